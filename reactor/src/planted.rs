@@ -66,6 +66,8 @@ pub enum Planted {
     CheckpointOfTheCache,
     /// Syncs a segment again whose sync has failed, and believes that.
     SyncedAgain,
+    /// Writes into blocks of a segment again whose first sync has failed.
+    FailedBlocksKept,
     /// Lets a start begin while writes of the process before are still on their way.
     LateWrites,
     /// Leaves a change of metadata that was refused where the next start finds it.
@@ -80,7 +82,7 @@ pub enum Planted {
 
 impl Planted {
     /// Those of storage, which its simulation finds.
-    pub const ALL: [Planted; 22] = [
+    pub const ALL: [Planted; 23] = [
         Planted::AckBeforeSync,
         Planted::SplitPair,
         Planted::StaleSuffix,
@@ -101,6 +103,7 @@ impl Planted {
         Planted::ClockBelieved,
         Planted::CheckpointOfTheCache,
         Planted::SyncedAgain,
+        Planted::FailedBlocksKept,
         Planted::LateWrites,
         Planted::RecordBetweenPieces,
     ];

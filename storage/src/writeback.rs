@@ -275,15 +275,24 @@ async fn open(
         unsynced.insert(dir.to_path_buf());
         unsynced.insert(inner.options.topics_dir());
     }
-    if let Some(file) = made {
-        return Ok(file);
+    let file = match made {
+        Some(file) if inner.options.direct == Direct::Required => return Ok(file),
+        // It may have been there, from a first attempt.
+        Some(file) => file,
+        None => {
+            let file = File::open(path, &open_options(inner, &job)).await;
+            if job.is_new {
+                inner.note_made_for(cell.id);
+            }
+            file.map_err(StorageError::io("open", path))?
+        }
+    };
+    let safe = cell.core.borrow().segment(job.base).map(|segment| segment.safe);
+    let Some(safe) = safe else { return Ok(file) };
+    let length = length_with(&file, path, safe).await?;
+    if inner.options.direct == Direct::Off && job.from <= safe {
+        cut_unsynced(&file, path, safe..length).await?;
     }
-    let file = File::open(path, &open_options(inner, &job)).await;
-    if job.is_new {
-        inner.note_made_for(cell.id);
-    }
-    let file = file.map_err(StorageError::io("open", path))?;
-    check_length(cell, &file, path, job.base).await?;
     Ok(file)
 }
 
@@ -292,22 +301,27 @@ fn open_options(inner: &StoreInner, job: &Job) -> OpenOptions {
     OpenOptions::new().read(true).write(true).create(job.is_new).direct(direct)
 }
 
-/// A file that is shorter than what was synced into it has lost records.
-async fn check_length(
-    cell: &LogCell,
-    file: &File,
-    path: &Path,
-    base: SegmentBase,
-) -> Result<(), StorageError> {
+/// The length of a file. One that is shorter than what was synced into it has lost records.
+pub(crate) async fn length_with(file: &File, path: &Path, safe: u64) -> Result<u64, StorageError> {
     let length = file.size().await.map_err(StorageError::io("look at", path))?;
-    let safe = cell.core.borrow().segment(base).map_or(0, |segment| segment.safe);
     if length < safe {
         return Err(StorageError::corrupt(
             path,
             format!("it has {length} bytes, of which {safe} were synced"),
         ));
     }
-    Ok(())
+    Ok(length)
+}
+
+/// Takes the blocks of its unsynced end from a file, before they are written through the page cache once more. A sync of them may
+/// have failed, in this life or in the one before: then ext4 (Linux 6.18) syncs what is written there with success, and has zeros after
+/// a power cut.
+pub(crate) async fn cut_unsynced(file: &File, path: &Path, unsynced: Range<u64>) -> Result<(), StorageError> {
+    let end = unsynced.start.next_multiple_of(BLOCK);
+    if end >= unsynced.end || planted(Planted::FailedBlocksKept) {
+        return Ok(());
+    }
+    file.set_len(end).await.map_err(StorageError::io("set the length of", path))
 }
 
 /// Reserves space ahead where much is written and there is much, best effort.

@@ -64,6 +64,7 @@ impl Cluster {
     pub(crate) fn new(plan: &Plan) -> Self {
         let sim = Simulation::new(Options::new(plan.seed));
         let broker = sim.machine(DISK_BYTES, plan.fua);
+        sim.set_loses_new_blocks(broker, true);
         let clients = sim.machine(DISK_BYTES, None);
         let address: SocketAddr = ([127, 0, 0, 1], 9092).into();
         Self {

@@ -9,7 +9,6 @@
 //! Best effort: a log whose file cannot be written stays in memory, and whoever writes it next meets what is wrong. So does every
 //! log when there is no space.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
@@ -22,6 +21,7 @@ use crate::limits::{BLOCK, SEGMENT_WRITE_BYTES};
 use crate::options::StoreOptions;
 use crate::store::log_dir;
 use crate::types::LogId;
+use crate::writeback::{cut_unsynced, length_with};
 
 /// What replay has taken from the ring since memory was last relieved.
 pub(super) struct Spill<'a> {
@@ -159,7 +159,7 @@ async fn write_log(dir: &Path, lacking: Lacking, sync: bool) -> Result<Option<Fi
     let (mut last, named) = (None, lacking.runs.iter().any(|run| run.safe == 0));
     for run in lacking.runs {
         let path = segment_path(dir, run.segment, "log");
-        let file = open(&path, run.safe).await?;
+        let file = open(&path, &run).await?;
         write_run(&file, run).await.map_err(StorageError::io("write", &path))?;
         if sync {
             file.sync_data().await.map_err(StorageError::io("sync", &path))?;
@@ -174,12 +174,11 @@ async fn write_log(dir: &Path, lacking: Lacking, sync: bool) -> Result<Option<Fi
 
 /// Opens a segment's file, which is made only if nothing was ever synced into it: one that is missing or cut has lost records, and
 /// must not look whole.
-async fn open(path: &Path, safe: u64) -> Result<File, StorageError> {
-    let options = OpenOptions::new().write(true).create(safe == 0);
+async fn open(path: &Path, run: &Run) -> Result<File, StorageError> {
+    let options = OpenOptions::new().write(true).create(run.safe == 0);
     let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
-    if file.size().await.map_err(StorageError::io("look at", path))? < safe {
-        return Err(StorageError::io("write", path)(ErrorKind::UnexpectedEof.into()));
-    }
+    let length = length_with(&file, path, run.safe).await?;
+    cut_unsynced(&file, path, run.safe.max(run.from)..length).await?;
     Ok(file)
 }
 

@@ -135,6 +135,7 @@ pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Outcome {
     }
     let machine = simulation.machine(u64::MAX, plan.fua);
     simulation.set_sector(machine, plan.sector);
+    simulation.set_loses_new_blocks(machine, !Random::new(seed, "new blocks").one_in(4));
     let seen = Rc::new(RefCell::new(Seen::new(plan.options.clone(), plan.active_logs)));
     let run = Run {
         simulation,

@@ -9,7 +9,7 @@
 //!
 //! On a machine that is told to ([`Disk::loses_new_blocks`](super::Disk)), where such a sync was the first that was to bring anything to a
 //! block, the block stays lost: what is written there later is seen, and its syncs succeed, but it is not there after a power cut.
-//! File systems that mark blocks without content could do that; ext4 was tried and did not.
+//! ext4 does that in Linux 6.18, after EIO and after ENOSPC of its device, and not in 6.1 or 7.3; XFS does in none of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +48,8 @@ pub(crate) struct Content {
     newest_length: u64,
     /// Blocks that what is written through the page cache does not reach any more, until the file is cut before them.
     lost: BTreeSet<usize>,
+    /// Up to where the disk was given bytes, be they zeros.
+    filled: usize,
     /// The last write went past the page cache.
     pub(crate) direct: bool,
 }
@@ -134,6 +136,7 @@ impl Content {
     pub(crate) fn set_length(&mut self, sequence: u64, length: usize) {
         self.seen.resize(length, 0);
         self.lost.retain(|block| block * BLOCK < length);
+        self.filled = self.filled.min(length);
         self.changes.push(Change { sequence, doomed: false, written: false, kind: Kind::Length(length) });
     }
 
@@ -154,6 +157,9 @@ impl Content {
             if !covered(&change) {
                 left.push(change);
                 continue;
+            }
+            if let Kind::Bytes { position, bytes } = &change.kind {
+                self.filled = self.filled.max(position + bytes.len()).min(self.seen.len());
             }
             // A newer write that was made durable by itself stays: the drive's cache holds the newest only.
             let (newest, lost) = (&self.newest, &self.lost);
@@ -195,10 +201,10 @@ impl Content {
     pub(crate) fn lose_new_blocks(&mut self) {
         for change in self.changes.iter().filter(|change| change.doomed) {
             let Kind::Bytes { position, bytes } = &change.kind else { continue };
-            for block in position / BLOCK..(position + bytes.len()).div_ceil(BLOCK) {
+            for block in position / BLOCK..(position + bytes.len()).min(self.seen.len()).div_ceil(BLOCK) {
                 let start = (block * BLOCK).min(self.durable.len());
                 let end = (start + BLOCK).min(self.durable.len());
-                if self.durable[start..end].iter().all(|byte| *byte == 0) {
+                if block * BLOCK >= self.filled && self.durable[start..end].iter().all(|byte| *byte == 0) {
                     self.lost.insert(block);
                 }
             }

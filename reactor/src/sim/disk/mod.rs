@@ -366,7 +366,7 @@ impl Disk {
                 if !content.direct {
                     content.doom(up_to);
                     if self.loses_new_blocks {
-                        lose_new_blocks(content, &error);
+                        content.lose_new_blocks();
                     }
                     self.note_failure(node, &error);
                 }
@@ -392,7 +392,7 @@ impl Disk {
         if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
             content.doom(up_to);
             if self.loses_new_blocks {
-                lose_new_blocks(content, error);
+                content.lose_new_blocks();
             }
             self.note_failure(node, error);
         }
@@ -601,13 +601,6 @@ impl Disk {
         }
         found.sort();
         (found, seen)
-    }
-}
-
-/// Of a sync that failed for want of space: there were no blocks yet.
-fn lose_new_blocks(content: &mut Content, error: &io::Error) {
-    if error.kind() != io::ErrorKind::StorageFull {
-        content.lose_new_blocks();
     }
 }
 
