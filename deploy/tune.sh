@@ -4,7 +4,7 @@
 #   deploy/tune.sh            says what it would change, and changes nothing
 #   deploy/tune.sh --apply    changes it, as root, until the next boot; says each change before it is made
 #   deploy/tune.sh --persist  the same, now and at each boot: a copy of this script becomes a service, corelane-tune
-#   deploy/tune.sh --forget   removes that service; what it changed stays until the next boot
+#   deploy/tune.sh --forget   removes that service; what it changed stays until the next boot, limits.d/corelane.conf for good
 #   deploy/tune.sh --check    changes nothing, and ends with 1 if anything is to be changed
 #
 # --user NAME      the user that the broker runs as [corelane]; for the limits of its logins
@@ -183,7 +183,7 @@ persist() {
 
 if [ $FORGET = yes ]; then
     rm -f "${TUNE_ROOT:-}$COPY" "$ETC/systemd/system/$SERVICE" "$ETC/systemd/system/multi-user.target.wants/$SERVICE"
-    say "done" "$SERVICE is removed; what it changed stays until the next boot"
+    say "done" "$SERVICE is removed; what it changed stays until the next boot, limits.d/corelane.conf for good"
     exit 0
 fi
 governor

@@ -245,8 +245,9 @@ fn facts(broker: &Broker, config: &BrokerConfig) -> Vec<String> {
     let admin = broker.admin_address.map_or_else(|| "none".to_owned(), |address| address.to_string());
     facts.push(format!("admin on {admin}"));
     let direct = if config.store.o_direct { "" } else { " (storage.o_direct=false: for trying out only)" };
+    let volatile = if config.store.volatile { " (storage.volatile=true: for trying out only)" } else { "" };
     let new = if broker.is_new { " (new)" } else { "" };
-    facts.push(format!("data in {}{new}{direct}", config.whole_data_dir().display()));
+    facts.push(format!("data in {}{new}{direct}{volatile}", config.whole_data_dir().display()));
     let shards = broker.recovered();
     let cores = if shards.len() == 1 { "1 core".to_owned() } else { format!("{} cores", shards.len()) };
     if let Some(slowest) = shards.iter().map(|shard| &shard.sync).max_by_key(|sync| sync.latency) {

@@ -106,6 +106,12 @@ fn a_folder_in_memory_is_refused_unless_it_is_asked_for() {
     let said = refused(disk.path(), &[format!("commit.log.dir={}", data.display())]);
     assert!(said.contains("tmpfs"), "{said}");
     assert!(!data.exists(), "nothing was made");
+    for inside in ["topics", "metadata", "shard-1"] {
+        let disk = folder();
+        std::os::unix::fs::symlink(memory.path(), disk.path().join(inside)).unwrap();
+        let said = refused(disk.path(), &[]);
+        assert!(said.contains(&format!("{inside} is on tmpfs")), "{said}");
+    }
 }
 
 #[test]

@@ -17,6 +17,8 @@ RUN useradd --system --uid 9092 --home-dir /var/lib/corelane --create-home corel
 COPY --from=build /source/target/release/corelane /usr/local/bin/corelane
 USER corelane
 WORKDIR /var/lib/corelane
+# A new volume belongs to whom its folder in the image does, and without one to root.
+RUN mkdir --mode 700 data
 VOLUME /var/lib/corelane/data
 ENV CORELANE_LOG_DIRS=/var/lib/corelane/data \
     CORELANE_LISTENERS=PLAINTEXT://:9092 \

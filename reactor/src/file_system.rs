@@ -29,12 +29,32 @@ pub fn forgets(path: &Path) -> io::Result<Option<&'static str>> {
         TMPFS => Ok(Some("tmpfs")),
         RAMFS => Ok(Some("ramfs")),
         OVERLAY => {
-            let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-            let upper = upper_folder(&mounts, &there).and_then(|upper| kind(&upper).ok());
+            let mounts = mount_lines();
+            let options = options_at(&mounts, &there);
+            if options.iter().any(|option| matches!(*option, "volatile" | "fsync=volatile")) {
+                return Ok(Some("an overlay that is mounted without syncs (volatile)"));
+            }
+            let upper = options.iter().find_map(|option| option.strip_prefix("upperdir="));
+            let upper = upper.and_then(|upper| kind(&unescaped(upper)).ok());
             Ok(upper.filter(|kind| matches!(*kind, TMPFS | RAMFS)).map(|_| "an overlay over tmpfs"))
         }
         _ => Ok(None),
     }
+}
+
+/// Where file systems are mounted in a folder, however deep; nowhere if that cannot be asked.
+pub fn mounts_below(dir: &Path) -> Vec<PathBuf> {
+    #[cfg(feature = "simulator")]
+    if crate::sim::is_running() {
+        return Vec::new();
+    }
+    let Ok(dir) = dir.canonicalize() else { return Vec::new() };
+    mount_lines()
+        .lines()
+        .filter_map(mount)
+        .map(|(point, _)| point)
+        .filter(|point| point.starts_with(&dir))
+        .collect()
 }
 
 /// A path without links, or the nearest above it that is there.
@@ -74,16 +94,27 @@ fn kind(path: &Path) -> io::Result<i64> {
     Ok(unsafe { status.assume_init() }.f_type)
 }
 
-/// Where the overlay that a path lies on keeps what is written to it, by the lines of `mountinfo` (proc(5)).
-fn upper_folder(mounts: &str, path: &Path) -> Option<PathBuf> {
-    let of_line = |line: &str| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let point = PathBuf::from(mount.split(' ').nth(4)?);
-        let upper = file_system.split([' ', ',']).find_map(|option| option.strip_prefix("upperdir="));
-        path.starts_with(&point).then(|| (point, upper.map(PathBuf::from)))
-    };
+/// See proc(5).
+fn mount_lines() -> String {
+    String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo").unwrap_or_default()).into_owned()
+}
+
+/// Of such a line: where it is mounted, and the options of its file system.
+fn mount(line: &str) -> Option<(PathBuf, &str)> {
+    let (mount, file_system) = line.split_once(" - ")?;
+    Some((unescaped(mount.split(' ').nth(4)?), file_system.split(' ').nth(2)?))
+}
+
+fn unescaped(path: &str) -> PathBuf {
+    path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
+}
+
+/// The options of the file system that a path lies on.
+fn options_at<'a>(mounts: &'a str, path: &Path) -> Vec<&'a str> {
+    let above = mounts.lines().filter_map(mount).filter(|(point, _)| path.starts_with(point));
     // Of two mounts at one point the later one is seen.
-    mounts.lines().filter_map(of_line).max_by_key(|(point, _)| point.components().count())?.1
+    let nearest = above.max_by_key(|(point, _)| point.components().count());
+    nearest.map(|(_, options)| options.split(',').collect()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -116,10 +147,10 @@ mod tests {
     fn an_overlay_is_looked_through() {
         let mounts = "22 1 0:21 / / rw - ext4 /dev/sda rw\n\
                       90 22 0:50 / /c rw,relatime - overlay overlay rw,lowerdir=/a:/b,upperdir=/run/up,workdir=/run/w\n\
-                      91 90 8:1 / /c/data rw - ext4 /dev/sdb rw\n";
-        let upper = |path: &str| upper_folder(mounts, Path::new(path));
-        assert_eq!(upper("/c/else"), Some(PathBuf::from("/run/up")));
-        assert_eq!(upper("/c/data/x"), None);
-        assert_eq!(upper("/home"), None);
+                      91 90 8:1 / /c/my\\040data rw - ext4 /dev/sdb rw,discard\n";
+        let options = |path: &str| options_at(mounts, Path::new(path));
+        assert!(options("/c/else").contains(&"upperdir=/run/up"));
+        assert_eq!(options("/c/my data/x"), ["rw", "discard"]);
+        assert_eq!(options("/home"), ["rw"]);
     }
 }

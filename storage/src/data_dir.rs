@@ -257,6 +257,19 @@ pub(crate) fn refuse_shard_folder(data: &Path, commit_logs: &Path) -> Result<(),
 /// # Errors
 /// [`StorageError::Volatile`].
 pub fn refuse_volatile(path: &Path) -> Result<(), StorageError> {
+    refuse_forgetting(path)?;
+    // Each folder in it may be a link to another disk, and anything below it may have one mounted.
+    let is_ours = |name: &str| name == "topics" || name == "metadata" || name.starts_with("shard-");
+    let inside = fs::read_dir(path).unwrap_or_default().into_iter();
+    let ours = inside.filter(|entry| entry.name.to_str().is_some_and(is_ours));
+    for folder in ours.map(|entry| path.join(entry.name)) {
+        refuse_forgetting(&folder)?;
+        fs::mounts_below(&folder).iter().try_for_each(|point| refuse_forgetting(point))?;
+    }
+    Ok(())
+}
+
+fn refuse_forgetting(path: &Path) -> Result<(), StorageError> {
     match fs::forgets(path).map_err(StorageError::io("look at the file system of", path))? {
         Some(kind) => Err(StorageError::Volatile { path: path.to_path_buf(), kind }),
         None => Ok(()),

@@ -154,7 +154,7 @@ impl fmt::Display for StorageError {
             Self::NotOurs { path, what } => write!(f, "{} cannot be used: {what}", path.display()),
             Self::Volatile { path, kind } => write!(
                 f,
-                "{} is on {kind}, which a restart of the machine empties: use a disk, or storage.volatile=true to try things out",
+                "{} is on {kind}, which loses records when the machine restarts: use a disk, or storage.volatile=true to try things out",
                 path.display()
             ),
             Self::NoDirectIo(path) => write!(

@@ -209,7 +209,7 @@ fn refused(folder: &DescribeLogDirsResult, settings: &Settings) -> String {
     // Records that wait to be written to segments are counted as if they were, so it is not the reserve alone.
     if (0..reserve.saturating_mul(2)).contains(&folder.usable_bytes) {
         format!(
-            "the disk of {} is full: {} are free, and {} are kept in reserve; delete topics or records",
+            "the disk of {} is full: {} are free, and {} are kept in reserve, with a margin above that; delete topics or records",
             &*folder.log_dir,
             size(folder.usable_bytes),
             size(reserve)
