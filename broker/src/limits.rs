@@ -34,6 +34,7 @@ const HEAVY_CHANGE_WORK_BYTES_MAX: Knob =
 const PRODUCE_WORK_BYTES_MAX: Knob = Knob::new("PRODUCE_WORK_BYTES_MAX", 4 * MIB, 64 * KIB..MIB);
 const HEAVY_PRODUCE_WORK_BYTES_MAX: Knob =
     Knob::new("HEAVY_PRODUCE_WORK_BYTES_MAX", 32 * MIB, 64 * KIB..4 * MIB);
+const PART_LISTS_BYTES_MAX: Knob = Knob::new("PART_LISTS_BYTES_MAX", 2 * MIB, 0..2 * KIB);
 const UNREAD_BYTES_MAX: Knob = Knob::new("UNREAD_BYTES_MAX", 8 * MIB, 16 * KIB..256 * KIB);
 const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
 
@@ -71,6 +72,8 @@ pub struct Budgets {
     pub admin_work_bytes: [u64; 2],
     /// The same of those that change it, and wait for the control plane.
     pub change_work_bytes: [u64; 2],
+    /// [Lists of the parts](crate::shard::part_lists) that reads have given.
+    pub read_bytes: u64,
     /// Answers that are not read, without the records in them.
     pub answer_bytes: u64,
     /// Fetch sessions.
@@ -94,7 +97,7 @@ impl Budgets {
         let work = [self.work_bytes, self.produce_work_bytes, self.admin_work_bytes, self.change_work_bytes];
         let work = work.into_iter().flatten().sum::<u64>();
         let waiting = self.parked_bytes + self.answer_bytes + MADE_ANSWERS_BYTES_MAX + self.session_bytes;
-        small + middle + self.large_bytes_beside(frame_bytes_max) + work + waiting
+        small + middle + self.large_bytes_beside(frame_bytes_max) + work + waiting + self.read_bytes
     }
 }
 
@@ -116,6 +119,7 @@ impl Default for Budgets {
             produce_work_bytes: [PRODUCE_WORK_BYTES_MAX.get(), HEAVY_PRODUCE_WORK_BYTES_MAX.get()],
             admin_work_bytes: [ADMIN_WORK_BYTES_MAX.get(), HEAVY_ADMIN_WORK_BYTES_MAX.get()],
             change_work_bytes: [CHANGE_WORK_BYTES_MAX.get(), HEAVY_CHANGE_WORK_BYTES_MAX.get()],
+            read_bytes: PART_LISTS_BYTES_MAX.get(),
             answer_bytes: UNREAD_BYTES_MAX.get(),
             session_bytes: SESSION_BYTES_MAX.get(),
         }
@@ -139,8 +143,9 @@ pub const PRODUCE_CALL_BYTES: usize = 256 << 10;
 pub const CRC_STEP_BYTES: usize = 256 << 10;
 /// Appends of such a call for which nobody else has to wait long: it is served in the order of the lane.
 pub const APPENDS_SHORT: usize = 4;
-/// Calls that one shard may have queued towards another on one lane of the mesh.
-pub const MESH_CALLS_MAX: usize = 1024;
+/// Calls that one shard may have queued towards another on one lane of the mesh: what a turn or two bring. The next one waits for
+/// all of them, whoever it is for.
+pub const MESH_CALLS_MAX: Knob = Knob::new("MESH_CALLS_MAX", 128, 1..4);
 /// Frames up to this are charged when they are whole; until then they are within what a connection may cost.
 pub const FRAME_SMALL_BYTES: usize = 16 << 10;
 /// Frames below this may be of any kind and share the memory of those that wait for nobody: those that may wait give it back first,
@@ -153,6 +158,8 @@ pub const FRAME_LARGE_BYTES: usize = 1 << 20;
 pub const MIDDLE_APART_BYTES: u64 = 2 * FRAME_LARGE_BYTES as u64;
 /// Memory for those up to it that append and would have to wait, one of each address at a time, whoever holds or fills the rest.
 pub const MIDDLE_PRODUCE_APART_BYTES: u64 = 3 << 20;
+/// One part in so many of each memory for small frames is apart in the same way.
+pub const SMALL_APART_ONE_IN: u64 = 8;
 /// Parts into which a large frame is cut: while others wait for the memory, one must arrive within [`FRAME_STALL`].
 pub const FRAME_LARGE_STEPS: usize = 32;
 /// How long a connection is not received from, because of its earlier requests, before it is asked whether the client is there.
@@ -383,6 +390,10 @@ pub const PARTITIONS_ASKED_AT_ONCE: usize = 128;
 pub const RESTS_A_LOOK: u32 = 10;
 /// Batches in memory that a shard gives to one fetch; the rest comes with the next one.
 pub const FETCH_PARTS_MAX: usize = 4096;
+/// So many of them are within what a connection may cost, and one more for each partition.
+pub const FETCH_PARTS_UNCHARGED: Knob = Knob::new("FETCH_PARTS_UNCHARGED", 32, 1..3);
+/// Bytes that the kernel copies in the time that it spends on one more part of a send.
+pub const SEND_PART_BYTES: usize = 256;
 /// Bytes between two entries of an offset index at least: with fewer it would be as large as the records,
 pub const INDEX_INTERVAL_BYTES_MIN: u32 = 1 << 10;
 /// and at most: who reads from an offset goes through what lies between.

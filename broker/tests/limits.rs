@@ -232,7 +232,7 @@ fn a_healthy_client_works_beside_five_hundred_requests_that_stand_still() {
     let broker = Broker::spawn(&[]);
     let topic = Admin::new(&broker).create("healthy", 2);
     // A few bytes of each cost little; most of each is more than there is memory for.
-    for (sent_bytes, worst_max) in [(20_000, Duration::from_secs(5)), (400_000, Duration::from_secs(10))] {
+    for sent_bytes in [20_000, 400_000] {
         let hostile: Vec<TcpStream> = (0..500).map(|_| half_a_request(&broker, sent_bytes)).collect();
         let (mut worst, mut worst_small) = (Duration::ZERO, Duration::ZERO);
         // Several connections, so that both shards are met.
@@ -254,7 +254,8 @@ fn a_healthy_client_works_beside_five_hundred_requests_that_stand_still() {
             "a small request waited for large ones: {worst_small:?}"
         );
         println!("{sent_bytes} bytes of 500 requests: the slowest answer beside them took {worst:?}");
-        assert!(worst < worst_max, "{worst:?}");
+        // One of them is found out in a second; all of them, as many at a time as have room, in six to ten.
+        assert!(worst < Duration::from_secs(5), "{worst:?}");
         drop(hostile);
     }
     assert!(broker.said().contains("its request stood still while others waited for memory"));
@@ -442,6 +443,55 @@ fn those_who_wait_keep_nobody_from_being_read_and_leave_nothing_behind() {
     while sum("corelane_memory_used_bytes") > 0.0 || sum("corelane_connections") > 10.0 {
         assert!(gone.elapsed() < Duration::from_secs(10), "not given back: {:?}", held(&broker));
         std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// The most memory that the broker has had.
+fn peak_bytes(broker: &Broker) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
+}
+
+#[test]
+fn a_crowd_that_asks_for_tiny_batches_is_answered_within_the_budgets() {
+    const COUNT: usize = 1500;
+    /// `parked`, the lighter `work`, `reads`, and small `requests`.
+    const BUDGETS_BYTES: usize = (12 + 6 + 2 + 4) << 20;
+    reactor::process::raise_descriptor_limit().unwrap();
+    for (partitions, batches) in [(1, 4000), (140, 12)] {
+        let broker = Broker::spawn(&["cores=1"]);
+        let topic = Admin::new(&broker).create("tiny", partitions);
+        let mut producer = connect(&broker);
+        for index in 0..partitions {
+            let request = ProduceRequest { acks: 0, ..produce_request(&topic, index, 1) };
+            producer
+                .write_all(&frame::request(9, 7, None, &request).into_contiguous().repeat(batches))
+                .unwrap();
+        }
+        produce(&mut producer, &topic, 0, 1);
+        let asked =
+            |partition| FetchPartition { partition, partition_max_bytes: 1 << 20, ..Default::default() };
+        let asked = FetchTopic {
+            topic: Str::from(&*topic),
+            partitions: (0..partitions).map(asked).collect(),
+            ..Default::default()
+        };
+        let fetch = FetchRequest { max_bytes: 1 << 20, topics: vec![asked], ..Default::default() };
+        let fetch = frame::request(11, 7, None, &fetch).into_contiguous();
+        let before = peak_bytes(&broker);
+        let mut crowd: Vec<TcpStream> = (0..COUNT).map(|_| connect(&broker)).collect();
+        for stream in &mut crowd {
+            stream.write_all(&fetch).unwrap();
+        }
+        for stream in &mut crowd {
+            let answer = receive::<FetchRequest>(stream, 11).unwrap();
+            assert!(!answer.responses[0].partitions[0].records.is_empty());
+        }
+        let taken = peak_bytes(&broker) - before;
+        let each = broker::limits::CONNECTION_BYTES + broker::limits::CONNECTION_SHARD_BYTES;
+        println!("{partitions} partitions: {taken} bytes");
+        assert!(taken < COUNT * each + BUDGETS_BYTES, "{partitions} partitions: {taken} bytes");
     }
 }
 

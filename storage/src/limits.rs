@@ -123,8 +123,10 @@ pub const TIME_SEARCH_BYTES_MAX: usize = 256 << 20;
 pub const TIME_SEARCH_STEP_BYTES: usize = 32 << 10;
 /// Bytes, as they lie or decompressed, after which a search by time takes long: a shard goes on with one of these at a time.
 pub const TIME_SEARCH_ALONE_FROM_BYTES: usize = 64 << 10;
-// So one of them at a time has a wide context of zstd.
-const _: () = assert!(TIME_SEARCH_ALONE_FROM_BYTES < wire::limits::ZSTD_FILLED_BYTES_MAX);
+/// Decompressed bytes of one batch of zstd after which a search needs [another turn](crate::Store::long_unpacking) instead.
+pub const TIME_SEARCH_WIDE_FROM_BYTES: usize = 1 << 20;
+// So nobody else has a wide context of zstd.
+const _: () = assert!(TIME_SEARCH_WIDE_FROM_BYTES < wire::limits::ZSTD_FILLED_BYTES_MAX);
 /// Bytes of a batch, decompressed, that such a search goes through before it gives up its turn, and with it what it has unpacked.
 pub const TIME_SEARCH_UNDISTURBED_BYTES: usize = 1 << 20;
 /// After which time it is the turn of others who wait: clients wait for one of these for each other client.

@@ -80,6 +80,8 @@ pub struct Read {
     pub parts: Vec<ReadPart>,
     /// How many.
     pub bytes: usize,
+    /// How many of them are the first batch; 0 of what is read again, which may begin anywhere.
+    pub first_bytes: usize,
     /// Where they begin; `None` when there are none.
     pub at: Option<ReadPlace>,
     /// There is more that might be read.
@@ -89,7 +91,7 @@ pub struct Read {
 impl Read {
     fn of(parts: Vec<ReadPart>) -> Self {
         let bytes = parts.iter().map(ReadPart::len).sum();
-        Self { parts, bytes, at: None, more: false }
+        Self { parts, bytes, ..Self::default() }
     }
 
     /// Whether nothing was read.
@@ -108,6 +110,7 @@ impl Read {
             left -= part.len();
         }
         self.parts.retain(|part| !part.is_empty());
+        self.parts.shrink_to_fit();
         (self.bytes, self.more) = (bytes, true);
     }
 
@@ -280,7 +283,7 @@ async fn read_there(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) ->
             _ if stale || has_left(log, from) => {}
             Ok(read) => {
                 let at = Some(ReadPlace::new(base, position));
-                return Ok(Read { at, more: more_left || read.more, ..read });
+                return Ok(Read { at, first_bytes: header.size, more: more_left || read.more, ..read });
             }
             Err(error) => return Err(error.into()),
         }
@@ -386,7 +389,7 @@ fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan
 /// Whole batches of one segment from memory.
 fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) -> Read {
     let mut parts = Vec::new();
-    let (mut bytes, mut whole, mut whole_bytes) = (0, 0, 0);
+    let (mut bytes, mut whole, mut whole_bytes, mut first_bytes) = (0, 0, 0, 0);
     let mut next_offset = limit;
     let at = core.tail.from(index).next().map(|first| first.at);
     for chunk in core.tail.from(index) {
@@ -398,6 +401,9 @@ fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) ->
         bytes += chunk.bytes.len();
         parts.push(ReadPart::Memory(chunk.bytes.clone()));
         if chunk.edges.ends() {
+            if whole == 0 {
+                first_bytes = bytes;
+            }
             (whole, whole_bytes, next_offset) = (parts.len(), bytes, chunk.next_offset);
             if bytes >= max_bytes {
                 break;
@@ -406,7 +412,7 @@ fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) ->
     }
     parts.truncate(whole);
     let at = at.filter(|_| whole > 0).map(|Place { segment, position }| ReadPlace::new(segment, position));
-    Read { parts, bytes: whole_bytes, at, more: next_offset < limit }
+    Read { parts, bytes: whole_bytes, first_bytes, at, more: next_offset < limit }
 }
 
 /// What the index says of the batch at `floor`: its last offset. Of the first batch, its first.

@@ -156,6 +156,8 @@ pub(crate) struct StoreInner {
     pub(crate) cold_reads: Rc<FairTurns>,
     /// The turn of searches by time that take long.
     pub(crate) long_searches: Rc<FairTurns>,
+    /// See [`Store::long_unpacking`].
+    pub(crate) long_unpacking: Rc<FairTurns>,
     pub(crate) pressure: Rc<Notify>,
     /// Tells the task that makes ring files that the ring is used.
     pub(crate) growth: Notify,
@@ -359,6 +361,7 @@ impl Store {
             cold: ColdSegments::new(),
             cold_reads: FairTurns::new(COLD_READS_MAX),
             long_searches: FairTurns::new(1),
+            long_unpacking: FairTurns::new(1),
             pressure: recovered.pressure,
             growth: Notify::new(),
             closing: Notify::new(),
@@ -509,6 +512,12 @@ impl Store {
             no_space: inner.no_space(),
             few_inodes: inner.has_few_inodes(),
         }
+    }
+
+    /// The turn to unpack megabytes of one batch, for a check or for a search. Whoever has it may fill a window of zstd, up to
+    /// 128 MiB, so a shard has one.
+    pub fn long_unpacking(&self) -> Rc<FairTurns> {
+        Rc::clone(&self.inner().long_unpacking)
     }
 
     /// The clock by which everything in this data folder gets old.

@@ -14,19 +14,22 @@
 //! sent, and no damage: then the header's word holds, a record of its largest timestamp.
 //!
 //! What a search has read and unpacked is in nobody's memory, and one request makes a hundred of them. So who waits for the turn has
-//! nothing: a batch that is given up is begun anew.
+//! nothing: a batch that is given up is begun anew. One that may fill a large window of zstd waits for the turn that checks of
+//! produced batches have too, so that a shard keeps one such window.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use reactor::planted::{Planted, planted};
+use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{BatchError, BatchHeader};
 use wire::kafka::record_walk::{Search, TimestampedOffset};
 
 use crate::error::{ReadError, StorageError};
-use crate::fair_turns::FairTurn;
+use crate::fair_turns::{FairTurn, FairTurns};
 use crate::limits::{
     TIME_SEARCH_ALONE_FROM_BYTES, TIME_SEARCH_BYTES_MAX, TIME_SEARCH_STEP_BYTES, TIME_SEARCH_TURN,
-    TIME_SEARCH_UNDISTURBED_BYTES,
+    TIME_SEARCH_UNDISTURBED_BYTES, TIME_SEARCH_WIDE_FROM_BYTES,
 };
 use crate::log::core::{Health, LogCore};
 use crate::log::{Log, TimestampedRecord};
@@ -357,6 +360,8 @@ impl Wanted {
 struct Turn<'a> {
     log: &'a Log,
     alone: Option<FairTurn>,
+    /// The batch that it looks through may fill a large window.
+    is_wide: bool,
     /// For how long it had turns before this one.
     had: Duration,
     done_bytes: usize,
@@ -364,7 +369,7 @@ struct Turn<'a> {
 
 impl<'a> Turn<'a> {
     fn new(log: &'a Log) -> Self {
-        Self { log, alone: None, had: Duration::ZERO, done_bytes: 0 }
+        Self { log, alone: None, is_wide: false, had: Duration::ZERO, done_bytes: 0 }
     }
 
     /// So many bytes of a segment are about to be gone through.
@@ -383,6 +388,19 @@ impl<'a> Turn<'a> {
     async fn search(
         &mut self,
         reader: &mut SegmentReader<'_>,
+        batch: (u64, &BatchHeader),
+        wanted: Wanted,
+    ) -> Result<Option<TimestampedOffset>, StorageError> {
+        let found = self.search_in_turns(reader, batch, wanted).await;
+        if std::mem::take(&mut self.is_wide) {
+            self.give_back();
+        }
+        found
+    }
+
+    async fn search_in_turns(
+        &mut self,
+        reader: &mut SegmentReader<'_>,
         (position, header): (u64, &BatchHeader),
         wanted: Wanted,
     ) -> Result<Option<TimestampedOffset>, StorageError> {
@@ -399,6 +417,13 @@ impl<'a> Turn<'a> {
                 }
                 done_bytes += TIME_SEARCH_STEP_BYTES;
                 self.done_bytes = self.done_bytes.saturating_add(TIME_SEARCH_STEP_BYTES);
+                if !self.is_wide
+                    && done_bytes >= TIME_SEARCH_WIDE_FROM_BYTES
+                    && header.codec() == Ok(Codec::Zstd)
+                {
+                    self.give_back();
+                    self.is_wide = true;
+                }
                 let gives_up = done_bytes >= undisturbed_bytes && self.is_over();
                 if gives_up || !self.has_turn_now() {
                     break;
@@ -422,9 +447,14 @@ impl<'a> Turn<'a> {
         self.had += self.alone.take().map_or(Duration::ZERO, |turn| turn.lasts());
     }
 
+    fn turns(&self) -> &'a Rc<FairTurns> {
+        let store = &self.log.store;
+        if self.is_wide { &store.long_unpacking } else { &store.long_searches }
+    }
+
     fn has_turn_now(&mut self) -> bool {
         if self.alone.is_none() {
-            self.alone = self.log.store.long_searches.take_now(self.log.reader);
+            self.alone = self.turns().take_now(self.log.reader);
         }
         self.alone.is_some()
     }
@@ -433,7 +463,7 @@ impl<'a> Turn<'a> {
     async fn wait(&mut self, reader: &mut SegmentReader<'_>) {
         reader.forget();
         self.give_back();
-        self.alone = Some(self.log.store.long_searches.take_again(self.log.reader, self.had).await);
+        self.alone = Some(self.turns().take_again(self.log.reader, self.had).await);
     }
 }
 

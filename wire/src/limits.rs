@@ -55,9 +55,9 @@ pub const ZSTD_CONTEXT_BYTES_KEPT_MAX: usize = 4 << 20;
 /// go on beyond some bytes of output has as few [wide contexts](ZSTD_WIDE_CONTEXTS_KEPT_MAX), if his bound is below this.
 pub const ZSTD_FILLED_BYTES_MAX: usize = 2 << 20;
 
-/// Contexts for frames that fill more, which their thread keeps, up to 128 MiB each: one for a batch that is checked, and one for a
-/// batch that is searched.
-pub const ZSTD_WIDE_CONTEXTS_KEPT_MAX: usize = 2;
+/// Contexts for frames that fill more, which their thread keeps, up to 128 MiB each. Checks and searches of a shard take turns
+/// for it.
+pub const ZSTD_WIDE_CONTEXTS_KEPT_MAX: usize = 1;
 
 /// The level from which on zstd may take milliseconds for a block and dozens of MiB for its tables, when nobody stops it,
 pub const ZSTD_SLOW_LEVEL: i32 = 4;

@@ -7,8 +7,8 @@
 //! Who sends no more is answered, for he may have closed only his own side, but gets only what is read soon: most are gone.
 //!
 //! A request has given its frame back before anything is read, which may take as long as the disk does, also where it does not want
-//! to wait for more, and keeps some hundred bytes of each partition. One for which there is no room for that is answered soon, with
-//! what there is then.
+//! to wait for more, and keeps some hundred bytes of each partition. One for which there is no room for that is charged as work, which
+//! it may have to wait for, and is answered soon, with what there is then.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -29,13 +29,12 @@ use wire::kafka::fetch::{
 use super::brokers::{Broker, Elsewhere, Leader};
 use super::context::Presence;
 use super::fetch_sessions::{FetchKey, FetchSessions, FetchSpec, Mode, Plan, same};
-use super::reply::{Home, Records, Response};
+use super::reply::{Home, Kept, Records, Response};
 use super::{Context, Incoming, Refusal, client_quotas};
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
 use crate::metadata::internal_topic::Operation;
-use crate::shard::memory::Held;
 use crate::shard::partition::{ReadOutcome, ReadSpec};
 use crate::shard::reading::{Gathered, MayRead, Wanted};
 use crate::shard::shard::{AskedPartition, TopicRef};
@@ -70,6 +69,9 @@ pub async fn handle(
     if !owed.is_zero() {
         return Ok(held_back(context, request, plan, owed));
     }
+    let Some(kept) = keep(context, request, &mut plan).await else {
+        return Ok(held_back(context, request, plan, Duration::ZERO));
+    };
     let mut items = Vec::with_capacity(plan.partitions.len());
     let (mut pace, reader) = (Pace::every(32), request.origin(context));
     for (key, spec) in &plan.partitions {
@@ -88,8 +90,7 @@ pub async fn handle(
         deadline: reactor::now() + Duration::from_millis(max_wait_ms.max(0) as u64),
         old_until: None,
     };
-    let held = park(context, request, &mut plan);
-    let refused = held.is_none();
+    let refused = matches!(kept, Kept::Work(_));
     if refused {
         wanted.deadline = reactor::now();
         wanted.old_until = Some(wanted.deadline + limits::NOT_PARKED_READ_MAX);
@@ -106,7 +107,7 @@ pub async fn handle(
     let throttle = if refused && bytes == 0 { throttle.max(limits::NOT_PARKED_PAUSE) } else { throttle };
     let isolation = Isolation::from_wire(isolation_level);
     let mut answer = answer(context, request, plan, (isolation, throttle), (&items, outcomes)).await;
-    answer.throttle = throttle;
+    (answer.throttle, answer.kept) = (throttle, Some(kept));
     Ok(answer)
 }
 
@@ -123,15 +124,24 @@ fn held_back(context: &Context, request: &Incoming, mut plan: Plan, throttle: Du
     answer
 }
 
-/// Gives back all that a request holds while it waits; `None` if there is no room for what it keeps.
-fn park(context: &Context, request: &mut Incoming, plan: &mut Plan) -> Option<Held> {
+/// Charges what a request keeps of its partitions. If there is room for it to wait it gives back all else that it holds. `None` when
+/// the client has left meanwhile.
+async fn keep(context: &Context, request: &mut Incoming, plan: &mut Plan) -> Option<Kept> {
     if request.is_large() {
         plan.detach();
     }
     // Its quota is asked for by the client's name, which may be long.
     let name = request.header.client_id.as_ref().filter(|_| request.is_large());
     let name_bytes = name.map_or(0, |name| name.len());
-    request.park(context, plan.partitions.len() * limits::PARKED_PARTITION_BYTES + name_bytes)
+    let bytes = plan.partitions.len() * limits::PARKED_PARTITION_BYTES + name_bytes;
+    if let Some(held) = request.park(context, bytes) {
+        return Some(Kept::Parked(held));
+    }
+    if let Some(work) = request.work.take() {
+        return Some(Kept::Work(work));
+    }
+    let work = context.shard.memory.work.begin(request.origin(context), bytes);
+    request.in_turn(work).await.ok().map(Kept::Work)
 }
 
 /// What a consumer wants to see of transactions (KIP-98).

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reactor::sync::Permit;
 pub use storage::ReadPart as Part;
+use storage::fair_turns::FairTurn;
 use storage::{Origin, ReadPlace};
 use wire::kafka::header::RequestHeader;
 use wire::kafka::{ApiKey, Encoded, Message, frame};
@@ -14,6 +15,7 @@ use super::settings_left::SettingsLeft;
 use crate::limits;
 use crate::metadata::ids::ShardId;
 use crate::shard::PartitionId;
+use crate::shard::memory::Held;
 use crate::shard::turn::Turn;
 
 /// Records of one partition in an answer.
@@ -47,6 +49,14 @@ pub struct Span {
     pub home: Home,
 }
 
+/// Where a fetch is charged with what it keeps of each partition, until its answer is sent or counted as unread.
+pub enum Kept {
+    /// Among those who may wait.
+    Parked(Held),
+    /// As work, for there was no room among those.
+    Work(FairTurn),
+}
+
 /// One whole response frame, length prefix included.
 #[derive(Default)]
 pub struct Response {
@@ -61,6 +71,8 @@ pub struct Response {
     pub throttle: Duration,
     /// Of a long answer, until it is sent or counted as unread.
     pub made: Option<Permit>,
+    /// Of a fetch.
+    pub kept: Option<Kept>,
     /// What is made while the client takes the parts before it.
     pub later: Option<Box<SettingsLeft>>,
 }
@@ -102,7 +114,8 @@ impl Response {
     }
 
     fn of(encoded: Encoded, external: &mut [Records]) -> Response {
-        let (mut parts, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let count = 1 + external.iter().map(|records| records.parts.len() + 1).sum::<usize>();
+        let (mut parts, mut records, mut bytes) = (Vec::with_capacity(count), Vec::new(), 0);
         for part in encoded.parts() {
             match part {
                 Ok(own) => {

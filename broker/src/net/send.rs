@@ -18,10 +18,11 @@ use reactor::sync::{Permit, Semaphore};
 use reactor::{Elapsed, TcpStream};
 
 use crate::handlers::Context;
-use crate::handlers::reply::{Part, Response, Span};
+use crate::handlers::reply::{Kept, Part, Response, Span};
 use crate::handlers::settings_left::SettingsLeft;
 use crate::limits;
 use crate::net::unread;
+use crate::shard::bulk;
 use crate::shard::memory::UnreadAnswer;
 
 /// What is still to be sent.
@@ -36,6 +37,8 @@ pub(super) struct Rest {
     pub(super) later: Option<Box<SettingsLeft>>,
     /// Of long answers, until all is sent or counted as unread.
     pub(super) made: Vec<Permit>,
+    /// Of a fetch, for as long.
+    pub(super) kept: Option<Kept>,
     /// For records that stay in memory until they are sent.
     pub(super) held: Option<Permit>,
     /// It was counted before its client was given up, since others wanted that room.
@@ -71,7 +74,7 @@ pub async fn send_all(
                 if bytes == 0 {
                     continue;
                 }
-                places.begin(bytes).await;
+                places.begin(bulk::weight(&parts)).await;
                 let (sent, left) = stream.send_now(parts).await;
                 rest.sent += sent? as u64;
                 let full = !left.is_empty();
@@ -81,16 +84,28 @@ pub async fn send_all(
                 full
             }
         };
+        // What was sent is no longer charged.
+        if rest.parts.capacity() > 2 * rest.parts.len() + SEND_PARTS_MAX {
+            rest.parts.shrink_to_fit();
+        }
+        if full && matches!(rest.kept, Some(Kept::Work(_))) {
+            // Others wait for that memory, and must not for this client.
+            break;
+        }
         if full {
             let since = *full_since.get_or_insert_with(reactor::now);
             let patience = limits::UNREAD_AFTER.saturating_sub(since.elapsed());
             match rest.taken(context, (stream, peer), patience).await {
                 Ok(writable) => writable?,
-                Err(_elapsed) => return unread::send(context, (stream, peer), rest, let_go).await,
+                Err(_elapsed) => break,
             }
         }
     }
-    Ok(rest.sent)
+    if rest.parts.is_empty() {
+        Ok(rest.sent)
+    } else {
+        unread::send(context, (stream, peer), rest, let_go).await
+    }
 }
 
 impl Rest {
@@ -108,7 +123,7 @@ impl Rest {
             );
             begin += bytes;
             // Nothing is answered behind one of these before it is sent.
-            rest.later = response.later;
+            (rest.later, rest.kept) = (response.later, response.kept);
             if rest.parts.is_empty() {
                 rest.parts = response.parts.into();
             } else {

@@ -17,6 +17,8 @@ use super::send::Rest;
 use crate::handlers::Context;
 use crate::handlers::reply::{Home, Part};
 use crate::limits;
+use crate::shard::bulk;
+use crate::shard::part_lists::AtLeast;
 
 /// A piece of an answer that holds nothing that is shared.
 enum Piece {
@@ -155,7 +157,10 @@ async fn send_again(
     let Home { partition, at, reader, .. } = *home;
     let read = move |owner: Rc<Context>| async move {
         let partition = owner.shard.partition(partition)?;
-        partition.log.on_behalf_of(reader).read_again(at, skipped, wanted).await.ok()
+        let mut read = partition.log.on_behalf_of(reader).read_again(at, skipped, wanted).await.ok()?;
+        let least = AtLeast { parts: limits::FETCH_PARTS_UNCHARGED.count(), bytes: 0 };
+        read.bytes -= owner.shard.memory.reads.fit(reader, &mut read.parts, least);
+        Some(read)
     };
     let read = context.on_shard(home.shard, read).await.ok().flatten();
     // Deleted since: what was promised cannot be sent.
@@ -175,7 +180,7 @@ async fn send_again(
                     len += next.len() as u64;
                     together.push(next);
                 }
-                context.shard.bulk_sends.begin(len as usize).await;
+                context.shard.bulk_sends.begin(bulk::weight(&together)).await;
                 stream.send_now(together).await.0? as u64
             }
             Part::File { file, position, len } => {

@@ -4,14 +4,20 @@
 //! shard arrives in the connection's order. A full lane makes the sender wait; it never drops and never grows.
 //! Answers travel on a one-shot slot that the caller made before it sent the call, so an answer always has a
 //! place to go and two full shards cannot wait for each other.
+//!
+//! Lanes are short, and before a full one clients take turns: one call does not wait for thousands of somebody else.
 
-use async_channel::{Receiver, Sender};
+use std::rc::Rc;
+
+use async_channel::{Receiver, Sender, TrySendError};
+use storage::Origin;
+use storage::fair_turns::FairTurns;
 
 use crate::metadata::ids::ShardId;
 
-/// One shard's end of a mesh whose calls are of type `C`. Clones are the same end.
+/// One shard's end of a mesh whose calls are of type `C`, on its way to the shard's thread.
 #[derive(Debug)]
-pub struct Mesh<C> {
+pub struct MeshEnd<C> {
     me: ShardId,
     /// By target shard; the slot of this shard is closed and never used.
     to: Vec<Sender<C>>,
@@ -19,10 +25,11 @@ pub struct Mesh<C> {
     from: Vec<Receiver<C>>,
 }
 
-impl<C> Clone for Mesh<C> {
-    fn clone(&self) -> Self {
-        Mesh { me: self.me, to: self.to.clone(), from: self.from.clone() }
-    }
+/// The same as its shard uses it.
+pub struct Mesh<C> {
+    end: MeshEnd<C>,
+    /// By target shard: the turn to wait for room in its lane.
+    turns: Vec<Rc<FairTurns>>,
 }
 
 /// The other shard has stopped and takes no calls.
@@ -30,9 +37,9 @@ impl<C> Clone for Mesh<C> {
 pub struct ShardGone;
 
 /// Ends of a full mesh over `shards` shards, by shard, with `capacity` calls per direction.
-pub fn mesh<C: Send>(shards: u32, capacity: usize) -> Vec<Mesh<C>> {
-    let mut ends: Vec<Mesh<C>> =
-        (0..shards).map(|me| Mesh { me: ShardId(me), to: Vec::new(), from: Vec::new() }).collect();
+pub fn mesh<C: Send>(shards: u32, capacity: usize) -> Vec<MeshEnd<C>> {
+    let mut ends: Vec<MeshEnd<C>> =
+        (0..shards).map(|me| MeshEnd { me: ShardId(me), to: Vec::new(), from: Vec::new() }).collect();
     for sender in 0..shards as usize {
         for receiver in 0..shards as usize {
             let (tx, rx) = async_channel::bounded(capacity);
@@ -46,30 +53,46 @@ pub fn mesh<C: Send>(shards: u32, capacity: usize) -> Vec<Mesh<C>> {
 }
 
 impl<C: Send> Mesh<C> {
+    /// On the thread of the end's shard.
+    pub fn new(MeshEnd { me, to, from }: &MeshEnd<C>) -> Mesh<C> {
+        let turns = to.iter().map(|_| FairTurns::new(1)).collect();
+        Mesh { end: MeshEnd { me: *me, to: to.clone(), from: from.clone() }, turns }
+    }
+
     /// This end's shard.
     pub fn me(&self) -> ShardId {
-        self.me
+        self.end.me
     }
 
     /// How many shards the mesh joins.
     pub fn shards(&self) -> u32 {
-        self.to.len() as u32
+        self.end.to.len() as u32
     }
 
     /// Queues `call` for `target`, waiting while the lane is full.
-    pub async fn send(&self, target: ShardId, call: C) -> Result<(), ShardGone> {
-        assert_ne!(target, self.me, "a shard does not call itself over the mesh");
-        self.to[target.0 as usize].send(call).await.map_err(|_| ShardGone)
+    pub async fn send(&self, target: ShardId, mut call: C) -> Result<(), ShardGone> {
+        assert_ne!(target, self.end.me, "a shard does not call itself over the mesh");
+        let (lane, turn) = (&self.end.to[target.0 as usize], &self.turns[target.0 as usize]);
+        if turn.free() > 0 {
+            call = match lane.try_send(call) {
+                Ok(()) => return Ok(()),
+                Err(TrySendError::Closed(_)) => return Err(ShardGone),
+                Err(TrySendError::Full(call)) => call,
+            };
+        }
+        // In a box: it would else be part of every connection.
+        let _turn = Box::pin(turn.take(Origin::of_task())).await;
+        lane.send(call).await.map_err(|_| ShardGone)
     }
 
     /// Queues on which calls of the other shards arrive, one per shard. Each is served by a task of its own.
     pub fn incoming(&self) -> &[Receiver<C>] {
-        &self.from
+        &self.end.from
     }
 
     /// Takes no further calls: senders see [`ShardGone`].
     pub fn close(&self) {
-        for receiver in &self.from {
+        for receiver in &self.end.from {
             receiver.close();
         }
     }
@@ -82,12 +105,12 @@ mod tests {
     #[test]
     fn every_shard_reaches_every_other_and_only_them() {
         let ends = mesh::<u32>(3, 4);
-        for end in &ends {
+        for end in ends.iter().map(Mesh::new) {
             assert_eq!(end.shards(), 3);
             assert_eq!(end.incoming().len(), 2);
         }
         ends[0].to[2].try_send(7).expect("room");
-        let got: Vec<u32> = ends[2].incoming().iter().filter_map(|r| r.try_recv().ok()).collect();
+        let got: Vec<u32> = ends[2].from.iter().filter_map(|r| r.try_recv().ok()).collect();
         assert_eq!(got, vec![7]);
     }
 
@@ -97,5 +120,32 @@ mod tests {
         ends[0].to[1].try_send(1).expect("room");
         ends[0].to[1].try_send(2).expect("room");
         assert!(ends[0].to[1].try_send(3).is_err());
+    }
+
+    #[test]
+    fn before_a_full_lane_one_client_does_not_wait_for_all_calls_of_another() {
+        let test = || async {
+            let ends = mesh::<u16>(2, 2);
+            let lane = Rc::new(Mesh::new(&ends[0]));
+            let (crowd, asked) = (200, Rc::new(std::cell::Cell::new(0)));
+            for (number, address) in std::iter::repeat_n(1, crowd).chain([2]).enumerate() {
+                let (lane, has_asked) = (lane.clone(), asked.clone());
+                let call = async move {
+                    has_asked.set(number + 1);
+                    lane.send(ShardId(1), address).await.unwrap();
+                };
+                let share = reactor::Share::of_client(address, 1);
+                reactor::spawn_for(share, reactor::Priority::Latency, "call", call).detach();
+                while asked.get() <= number {
+                    reactor::yield_now().await;
+                }
+            }
+            let mut before = 0;
+            while ends[1].from[0].recv().await != Ok(2) {
+                before += 1;
+            }
+            assert!(before <= 4, "{before} of {crowd}");
+        };
+        reactor::Builder::new("test").run(test).unwrap();
     }
 }

@@ -182,11 +182,6 @@ impl Charge {
 impl RequestBudget {
     /// Nothing is held. `frame_bytes_max` is `socket.request.max.bytes`: one such frame has room.
     pub fn new(budgets: &Budgets, frame_bytes_max: u64) -> RequestBudget {
-        let apart = |kind: Kind| match kind {
-            Kind::MiddleAdmin | Kind::MiddleChange | Kind::Middle => limits::MIDDLE_APART_BYTES,
-            Kind::MiddleProduce => limits::MIDDLE_PRODUCE_APART_BYTES,
-            _ => 0,
-        };
         let total = |kind: Kind| match kind {
             Kind::LightProduce => budgets.light_produce_bytes,
             Kind::SmallProduce => budgets.small_produce_bytes,
@@ -199,8 +194,19 @@ impl RequestBudget {
             Kind::MiddleProduce => budgets.middle_produce_bytes,
             Kind::Large => budgets.large_bytes_beside(frame_bytes_max),
         };
+        let claims = |kind: Kind| match kind {
+            Kind::LightProduce | Kind::SmallProduce | Kind::Small | Kind::Admin | Kind::Change => {
+                let apart = total(kind) / limits::SMALL_APART_ONE_IN;
+                Claims::new(total(kind) - apart, apart)
+            }
+            Kind::MiddleAdmin | Kind::MiddleChange | Kind::Middle => {
+                Claims::new(total(kind), limits::MIDDLE_APART_BYTES)
+            }
+            Kind::MiddleProduce => Claims::new(total(kind), limits::MIDDLE_PRODUCE_APART_BYTES),
+            Kind::Large => Claims::new(total(kind), 0),
+        };
         RequestBudget {
-            kinds: Kind::ALL.map(|kind| Claims::new(total(kind), apart(kind))),
+            kinds: Kind::ALL.map(claims),
             looked: Default::default(),
             waiters: Level::default(),
             open: Level::default(),
@@ -480,8 +486,9 @@ mod tests {
             let budget = Rc::new(RequestBudget::new(&Budgets::default(), 1 << 20));
             let of = |host| budget.share(stream.clone(), SocketAddr::from(([10, 0, 0, host], 9)));
             let (greedy, other) = (of(1), of(2));
-            for kind in [Of::Append, Of::Admin, Of::Change, Of::Other] {
-                let read = |share: &Share| share.begin(limits::FRAME_LARGE_BYTES, kind).now_or_never();
+            let sizes = |kind| [(kind, limits::FRAME_LARGE_BYTES), (kind, limits::FRAME_SMALL_BYTES)];
+            for (kind, len) in [Of::Append, Of::Admin, Of::Change, Of::Other].into_iter().flat_map(sizes) {
+                let read = |share: &Share| share.begin(len, kind).now_or_never();
                 let held: Vec<Charge> = std::iter::from_fn(|| read(&greedy)).collect();
                 assert!(held.len() > 1, "{kind:?}");
                 assert!(read(&other).is_some(), "{kind:?}: {} of one address hold all", held.len());

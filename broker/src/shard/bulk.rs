@@ -12,6 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use reactor::sync::{Sender, oneshot};
 use reactor::{PoolBuffer, Priority, TcpStream};
 use storage::Origin;
@@ -149,6 +150,11 @@ impl Places {
         }
         (Ok(received), buffer)
     }
+}
+
+/// As how many bytes a send counts: hundreds of tiny parts take the kernel longer than their bytes do.
+pub fn weight(parts: &[Bytes]) -> usize {
+    parts.iter().map(|part| part.len() + limits::SEND_PART_BYTES).sum()
 }
 
 #[cfg(test)]

@@ -9,8 +9,9 @@
 //! Those who go on come before those who begin. These take turns by address; and frames of more than half of all, which exclude
 //! one another, stand in a queue of their own.
 //!
-//! So whoever fills the memory and sends slowly would keep all others waiting. Therefore some of it is [apart](Apart): from there one
-//! who waits is lent all that his frame lacks, one frame of each address at a time. It needs nothing more, so it ends.
+//! So whoever fills the memory and sends slowly would keep all others waiting. Therefore some of it is [apart](apart).
+
+mod apart;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,8 +21,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use reactor::sync::{Notify, Permit, Semaphore};
+use reactor::sync::{Notify, Semaphore};
 
+use self::apart::{Apart, Whole};
 use super::network::network;
 use crate::limits;
 
@@ -169,33 +171,6 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Memory that is lent to one frame of each address at a time, and all at once.
-struct Apart {
-    total: u64,
-    free: Semaphore,
-    lines: Rc<Lines>,
-}
-
-impl Apart {
-    /// Waits for all that a frame lacks: for ever if that is more than there is, or as much as only ends of the largest lack. They would
-    /// leave nothing to others.
-    async fn lend(&self, bytes: u64, peer: SocketAddr) -> Whole {
-        if bytes > self.total.min(limits::FRAME_LARGE_BYTES as u64) {
-            std::future::pending::<()>().await;
-        }
-        let place = self.lines.place(peer);
-        let turn = place.turn.acquire(1).await;
-        Whole { lent: self.free.acquire(bytes).await, _turn: turn, _place: place }
-    }
-}
-
-/// What a frame was lent from there.
-struct Whole {
-    lent: Permit,
-    _turn: Permit,
-    _place: Place,
-}
-
 /// The memory of one kind.
 pub struct Claims {
     ledger: RefCell<Ledger>,
@@ -206,7 +181,7 @@ pub struct Claims {
     beginning: [Queue; 2],
     /// What all who wait lack.
     wanted: Cell<u64>,
-    apart: Apart,
+    apart: Rc<Apart>,
 }
 
 impl Claims {
@@ -219,7 +194,7 @@ impl Claims {
             going_on: RefCell::default(),
             beginning: [Queue::new(), Queue::new()],
             wanted: Cell::new(0),
-            apart: Apart { total: apart, free: Semaphore::new(apart), lines: Rc::default() },
+            apart: Apart::new(apart),
         })
     }
 
@@ -235,7 +210,7 @@ impl Claims {
 
     /// What is held, also of what is apart, and all there is.
     pub fn used_of(&self) -> (u64, u64) {
-        let (total, free) = (self.total() + self.apart.total, self.free() + self.apart.free.available());
+        let (total, free) = (self.total() + self.apart.total(), self.free() + self.apart.free());
         (total - free, total)
     }
 
@@ -262,34 +237,37 @@ impl Claims {
 
     /// The first bytes of a frame of `len`, if nobody has to be waited for.
     pub fn try_begin(self: &Rc<Self>, len: u64, first: u64) -> Option<Claim> {
-        if self.queue(len).waiting.get() > 0 { None } else { self.lend_first(len, first) }
+        if self.queue(len).waiting.get() > 0 { None } else { self.lend_first(self.frame(len), first) }
     }
 
     /// The same when there is room. `look` is called again and again until then.
     pub async fn begin(self: &Rc<Self>, len: u64, first: u64, peer: SocketAddr, look: impl Fn()) -> Claim {
         assert!(len <= self.total(), "it would wait for ever");
         let _wanted = Wanted::new(self, len);
-        let in_turn = pin!(self.begin_in_turn(len, first, peer, look));
-        match select(in_turn, pin!(self.apart.lend(len, peer))).await {
+        let frame = self.frame(len);
+        let in_turn = pin!(self.begin_in_turn(frame, first, peer, look));
+        match select(in_turn, pin!(self.apart.lend(frame.number, len, peer))).await {
             Either::Left((claim, _)) => claim,
-            Either::Right((whole, _)) => self.claim(self.frame(0), Some(whole)),
+            Either::Right((whole, _)) => self.claim(Frame { lacks: 0, ..frame }, Some(whole)),
         }
     }
 
     async fn begin_in_turn(
         self: &Rc<Self>,
-        len: u64,
+        frame: Frame,
         first: u64,
         peer: SocketAddr,
         look: impl Fn(),
     ) -> Claim {
-        let queue = self.queue(len);
+        let queue = self.queue(frame.lacks);
         let _waiting = queue.enter();
         let place = queue.lines.place(peer);
         let _turn = place.turn.acquire(1).await;
+        // Other addresses wait for it from here on.
+        let _awaited = reactor::awaited();
         let _first = queue.first.acquire(1).await;
         loop {
-            if let Some(claim) = self.lend_first(len, first) {
+            if let Some(claim) = self.lend_first(frame, first) {
                 return claim;
             }
             look();
@@ -298,8 +276,7 @@ impl Claims {
         }
     }
 
-    fn lend_first(self: &Rc<Self>, len: u64, first: u64) -> Option<Claim> {
-        let mut frame = self.frame(len);
+    fn lend_first(self: &Rc<Self>, mut frame: Frame, first: u64) -> Option<Claim> {
         let lent = self.going_on.borrow().is_empty() && self.ledger.borrow_mut().lend(&mut frame, first);
         lent.then(|| self.claim(frame, None))
     }
@@ -334,7 +311,7 @@ pub struct Claim {
 impl Claim {
     /// Bytes that may have come of it.
     pub fn holds(&self) -> u64 {
-        self.frame.holds + self.whole.as_ref().map_or(0, |whole| whole.lent.count())
+        self.frame.holds + self.whole.as_ref().map_or(0, Whole::bytes)
     }
 
     /// Bytes of it that are not charged yet.
@@ -364,7 +341,7 @@ impl Claim {
     pub async fn go_on(&mut self, bytes: u64, peer: SocketAddr, look: impl Fn()) {
         let of = self.of.clone();
         let _wanted = Wanted::new(&of, self.frame.lacks);
-        let whole = pin!(of.apart.lend(self.frame.lacks, peer));
+        let whole = pin!(of.apart.lend(self.frame.number, self.frame.lacks, peer));
         let Either::Right((whole, _)) = select(pin!(self.go_on_in_turn(bytes, look)), whole).await else {
             return;
         };
@@ -559,7 +536,6 @@ mod tests {
             drop((slow, other, begun));
             assert_eq!(*claims.ledger.borrow(), *Claims::new(TOTAL, 0).ledger.borrow());
             assert_eq!(claims.used_of(), (0, TOTAL + 200));
-            assert!(claims.apart.lines.0.borrow().is_empty());
         };
         reactor::Builder::new("test").run(test).unwrap();
     }

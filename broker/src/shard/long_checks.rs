@@ -85,10 +85,11 @@ impl Room {
 pub struct Crowded;
 
 impl LongChecks {
-    /// Nobody waits. `request_bytes` is the memory for produce requests: for small ones, middle ones and large ones.
-    pub fn new(request_bytes: [u64; 3]) -> LongChecks {
+    /// Nobody waits. `request_bytes` is the memory for produce requests: for small ones, middle ones and large ones. The
+    /// `turn` is [the store's](storage::Store::long_unpacking).
+    pub fn new(turn: Rc<FairTurns>, request_bytes: [u64; 3]) -> LongChecks {
         LongChecks {
-            turn: FairTurns::new(1),
+            turn,
             unpacking: FairTurns::new(limits::UNPACKED_AT_ONCE_MAX),
             grown: FairTurns::new(limits::GROWN_BYTES_MAX),
             waiting: request_bytes.map(|bytes| Shares::new(bytes as usize / 2)),
@@ -191,7 +192,7 @@ mod tests {
 
     #[test]
     fn who_has_waited_for_too_long_is_checked_no_more() {
-        let checks = LongChecks::new([1 << 20; 3]);
+        let checks = LongChecks::new(FairTurns::new(1), [1 << 20; 3]);
         let of = || checks.of(Origin::UNKNOWN, 100, Instant::from_ns(0));
         let (first, second) = (of(), of());
         let turn = first.room(Need::Turn).now_or_never().unwrap().ok();
@@ -203,7 +204,7 @@ mod tests {
 
     #[test]
     fn few_have_much_unpacked_and_one_has_very_much() {
-        let checks = LongChecks::new([1 << 20; 3]);
+        let checks = LongChecks::new(FairTurns::new(1), [1 << 20; 3]);
         let request = checks.of(Origin::UNKNOWN, 100, Instant::from_ns(0));
         let places: Vec<_> =
             (0..limits::UNPACKED_AT_ONCE_MAX).map(|_| request.room_now(Need::Place).unwrap()).collect();
@@ -217,7 +218,7 @@ mod tests {
     #[test]
     fn few_batches_do_not_wait_for_all_of_a_client_with_very_many() {
         let run = || async {
-            let checks = LongChecks::new([4 << 20; 3]);
+            let checks = LongChecks::new(FairTurns::new(1), [4 << 20; 3]);
             let of =
                 |connection, address| checks.of(origin(connection, address, address), 12_000, reactor::now());
             let heavy: Vec<_> = (0..600).map(|connection| of(connection, 1)).collect();
@@ -241,7 +242,7 @@ mod tests {
     #[test]
     fn batches_that_grow_do_not_wait_for_all_of_a_client_whose_batches_do() {
         let run = || async {
-            let checks = LongChecks::new([4 << 20; 3]);
+            let checks = LongChecks::new(FairTurns::new(1), [4 << 20; 3]);
             let of = |address| checks.of(origin(address, address, address), 100, reactor::now());
             let (bombs, light) = (of(1), of(2));
             let held = bombs.room_to_grow_now(limits::GROWN_BYTES_MAX).unwrap();
@@ -261,7 +262,7 @@ mod tests {
 
     #[test]
     fn those_who_wait_for_long_hold_half_of_the_memory() {
-        let checks = LongChecks::new([1000; 3]);
+        let checks = LongChecks::new(FairTurns::new(1), [1000; 3]);
         let place = |connection, bytes| checks.place(origin(connection, connection, connection), bytes);
         let places = (place(1, 250), place(2, 120));
         assert!(

@@ -26,6 +26,7 @@ use tracing::info;
 
 use super::budget::Of;
 use super::log_pace::LogPace;
+use super::part_lists::PartLists;
 use crate::limits::{self, Budgets};
 use crate::metrics::{Count, MemoryUse};
 use storage::fair_turns::{FairTurn, FairTurns};
@@ -125,6 +126,8 @@ pub struct Memory {
     pub parked: Rc<Account>,
     /// Of fetch sessions.
     pub sessions: Rc<Account>,
+    /// Of what was read and is not sent yet.
+    pub reads: PartLists,
     /// Of answers that are not read.
     pub answers: Rc<Unread>,
     /// Of requests that append.
@@ -143,6 +146,7 @@ impl Memory {
         Memory {
             parked: Account::new("parked", budgets.parked_bytes),
             sessions: Account::new("sessions", budgets.session_bytes),
+            reads: PartLists::new(budgets.read_bytes),
             answers: Rc::new(Unread::new(budgets.answer_bytes)),
             produce_work: Work::new("produce_work", budgets.produce_work_bytes),
             admin_work: Work::new("admin_work", budgets.admin_work_bytes),
@@ -162,13 +166,14 @@ impl Memory {
     }
 
     /// All accounts but that of requests.
-    pub fn copy(&self) -> [MemoryUse; 7] {
+    pub fn copy(&self) -> [MemoryUse; 8] {
         [
             self.parked.copy(),
             self.work.copy(),
             self.produce_work.copy(),
             self.admin_work.copy(),
             self.change_work.copy(),
+            self.reads.copy(),
             self.answers.account.copy(),
             self.sessions.copy(),
         ]

@@ -11,6 +11,7 @@ pub mod long_checks;
 pub mod made_answers;
 pub mod memory;
 pub mod network;
+pub mod part_lists;
 pub mod partition;
 pub mod quota;
 pub mod reading;

@@ -230,6 +230,8 @@ pub struct ReadOutcome {
     pub parts: Vec<ReadPart>,
     /// Bytes of the records.
     pub bytes: usize,
+    /// Bytes of the first batch.
+    pub first_bytes: usize,
     /// Where they begin in the log.
     pub at: Option<ReadPlace>,
     /// There is more than there was room for beside other partitions.
@@ -246,6 +248,7 @@ impl ReadOutcome {
             diverging: None,
             parts: Vec::new(),
             bytes: 0,
+            first_bytes: 0,
             at: None,
             cut: false,
         }
@@ -265,7 +268,7 @@ impl ReadOutcome {
 
     /// Gives the records up again: there is no room for them.
     pub fn leave_out(&mut self) {
-        self.parts.clear();
+        self.parts = Vec::new();
         (self.bytes, self.at, self.cut) = (0, None, true);
     }
 }
@@ -414,8 +417,8 @@ impl Partition {
         }
         let log = self.log.on_behalf_of(spec.reader);
         match log.read(Offset(spec.from), bytes_max, Offset(high_watermark)).await {
-            Ok(Read { parts, bytes, at, more }) => {
-                ReadOutcome { cut: more && bytes < spec.bytes_max, parts, bytes, at, ..empty }
+            Ok(Read { parts, bytes, first_bytes, at, more }) => {
+                ReadOutcome { cut: more && bytes < spec.bytes_max, parts, bytes, first_bytes, at, ..empty }
             }
             // There will be descriptors when others have their answers.
             Err(ReadError::Storage(cause)) if cause.is_shortage() => empty,

@@ -16,6 +16,7 @@ use reactor::{Instant, Pace};
 use storage::{ReadPart, Watch};
 use wire::kafka::error_code::ErrorCode;
 
+use super::part_lists::AtLeast;
 use super::partition::{ReadOutcome, ReadSpec};
 use super::shard::Shard;
 use crate::limits;
@@ -138,7 +139,7 @@ impl Shard {
         may: MayRead,
     ) -> Vec<ReadOutcome> {
         let MayRead { bytes: mut left, some: mut any, old_until } = may;
-        let mut parts = 0;
+        let (mut parts, mut uncharged) = (0, limits::FETCH_PARTS_UNCHARGED.count());
         let specs: Vec<&ReadSpec> = specs.into_iter().collect();
         let mut outcomes = Vec::with_capacity(specs.len());
         let mut pace = Pace::every(limits::PARTITIONS_STEP);
@@ -166,6 +167,7 @@ impl Shard {
                 outcome.leave_out();
             }
             parts += outcome.parts.len();
+            self.fit(spec, &mut outcome, &mut uncharged);
             self.count_read(&outcome.parts);
             any |= outcome.bytes > 0;
             left = left.saturating_sub(outcome.bytes);
@@ -188,7 +190,17 @@ impl Shard {
             let read = partition.read(spec, outcome.bytes);
             let read = reactor::timeout(until.since(reactor::now()), read).await;
             *outcome = read.unwrap_or_else(|_elapsed| partition.left_out());
+            self.fit(spec, outcome, &mut 0);
         }
+    }
+
+    /// Keeps of what was read as much as there is room to list. So many parts of the request need none yet.
+    fn fit(&self, spec: &ReadSpec, outcome: &mut ReadOutcome, uncharged: &mut usize) {
+        let least = AtLeast { parts: *uncharged + 1, bytes: outcome.first_bytes };
+        let cut_bytes = self.memory.reads.fit(spec.reader, &mut outcome.parts, least);
+        outcome.bytes -= cut_bytes;
+        outcome.cut |= cut_bytes > 0;
+        *uncharged = least.parts.saturating_sub(outcome.parts.len());
     }
 
     fn count_read(&self, parts: &[ReadPart]) {

@@ -110,7 +110,6 @@ impl Shard {
         let budgets = &Budgets::default();
         Shard {
             index,
-            store,
             metrics: Metrics::default(),
             request_budget: Rc::new(RequestBudget::new(budgets, frame_bytes_max)),
             memory: Memory::new(budgets),
@@ -119,11 +118,14 @@ impl Shard {
                 limits::FRAME_BUFFERS_BYTES_MAX,
                 limits::FRAME_BUFFERS_READY,
             ),
-            long_checks: LongChecks::new([
-                budgets.light_produce_bytes.min(budgets.small_produce_bytes),
-                budgets.middle_produce_bytes,
-                budgets.large_bytes_beside(frame_bytes_max),
-            ]),
+            long_checks: LongChecks::new(
+                store.long_unpacking(),
+                [
+                    budgets.light_produce_bytes.min(budgets.small_produce_bytes),
+                    budgets.middle_produce_bytes,
+                    budgets.large_bytes_beside(frame_bytes_max),
+                ],
+            ),
             long_answers: AnswerTurns::default(),
             large_changes: LargeChanges::default(),
             made_answers: MadeAnswers::default(),
@@ -136,6 +138,7 @@ impl Shard {
             image: RefCell::new(image),
             image_changed: Notify::new(),
             partitions: RefCell::default(),
+            store,
         }
     }
 

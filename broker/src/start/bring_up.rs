@@ -124,8 +124,8 @@ fn shard_setups(
     let brokers: Vec<Brokers> = told.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
     let (commit_marks, unsettled) = (Arc::default(), Arc::default());
     let origins = Origins::new(reactor::random_u64());
-    let lanes = mesh::<Call>(count, limits::MESH_CALLS_MAX);
-    let produce_lanes = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX);
+    let lanes = mesh::<Call>(count, limits::MESH_CALLS_MAX.count());
+    let produce_lanes = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
     for (index, (lane, produce_lane)) in (0..count).zip(lanes.into_iter().zip(produce_lanes)) {
         let (stop_tx, stop) = bounded(1);
         let (listen_tx, listen_rx) = bounded(1);

@@ -36,7 +36,7 @@ use crate::metrics::Ask;
 use crate::net::admission::Pace;
 use crate::net::connections::{self, Connections};
 use crate::net::listener;
-use crate::runtime::mesh::Mesh;
+use crate::runtime::mesh::{Mesh, MeshEnd};
 use crate::shard::PartitionId;
 use crate::shard::connection_counts::ConnectionCounts;
 use crate::shard::partition::Partition;
@@ -52,8 +52,8 @@ pub(super) struct ShardSetup {
     pub(super) image: Arc<MetadataImage>,
     pub(super) updates: Receiver<ImageUpdate>,
     pub(super) asks: Receiver<Ask>,
-    pub(super) produce_lane: Mesh<ProduceCall>,
-    pub(super) lane: Mesh<Call>,
+    pub(super) produce_lane: MeshEnd<ProduceCall>,
+    pub(super) lane: MeshEnd<Call>,
     pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
     /// By listener.
     pub(super) brokers: Vec<Brokers>,
@@ -154,18 +154,19 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
     for topic in image.topics() {
         take_all(&shard, topic).await;
     }
-    let slots = config.network.fetch_session_slots as usize / setup.lane.shards() as usize;
+    let lane = Mesh::new(&setup.lane);
+    let slots = config.network.fetch_session_slots as usize / lane.shards() as usize;
     let sessions = FetchSessions::new(slots, shard.memory.sessions.clone());
     let context = Rc::new(Context {
         groups: GroupHosts::new(hosts::Shared::new(
             GroupPolicy::from(&config.group),
             config.group.bytes_max as usize,
-            setup.lane.shards(),
+            lane.shards(),
             Some(Rc::clone(&shard)),
         )),
         shard,
-        produce_lane: setup.produce_lane.clone(),
-        lane: setup.lane.clone(),
+        produce_lane: Mesh::new(&setup.produce_lane),
+        lane,
         control: setup.control.clone(),
         fetch_sessions: RefCell::new(sessions),
         config: Arc::clone(config),

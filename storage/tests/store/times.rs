@@ -266,3 +266,25 @@ fn a_search_does_not_wait_for_all_of_a_client_with_very_many() {
         }
     });
 }
+
+#[test]
+fn a_search_fills_no_window_beside_that_of_a_check_and_keeps_no_other_search_waiting() {
+    let dir = folder();
+    let (options, specs) = (options(dir.path()), [spec(1), spec(2)]);
+    run(move || async move {
+        let (store, _) = open(options, &specs).await;
+        let [large, small] = specs.map(|spec| store.create_log(spec).unwrap());
+        append(&store, &large, &wide(3 << 20)).await;
+        append(&store, &small, &wide(512 << 10)).await;
+        let check = store.long_unpacking().take(Origin::UNKNOWN).await;
+        let search = async move { large.offset_for_timestamp(Timestamp(2), Offset(2)).await };
+        let search = reactor::spawn(reactor::Priority::Latency, "search", search);
+        while !check.is_over(std::time::Duration::ZERO) {
+            assert!(!search.is_finished(), "it has filled a second window");
+            reactor::yield_now().await;
+        }
+        assert!(small.offset_for_timestamp(Timestamp(2), Offset(2)).await.unwrap().is_some());
+        drop(check);
+        assert_eq!(search.await.unwrap().map(|found| found.offset), Some(Offset(1)));
+    });
+}
