@@ -390,6 +390,7 @@ async fn replay_all(
     let mut chain = Chain::new(snapshot.map_or(0, |snapshot| snapshot.summary.reclaimed));
     let mut spill = Spill::new(options, scan.named_durable);
     let mut held: Vec<(u64, usize, Vec<LogId>)> = Vec::new();
+    let mut is_whole = false;
     while let Some(found) = scan.next(&mut chain).await? {
         report.commits += 1;
         report.bytes += found.bytes;
@@ -402,7 +403,12 @@ async fn replay_all(
         }
         ids.sort_unstable();
         ids.dedup();
-        if spill.holds(&mut replay, found.sequence, found.bytes, &ids).await? {
+        if spill.holds(&replay, found.sequence, found.bytes, &ids) {
+            if !std::mem::replace(&mut is_whole, true) {
+                // What a damaged ring lacks may lie in segments: a start that is refused leaves them as they are.
+                refuse_lost_end(options, snapshot, scan, &scan.end_of(chain.clone()).await?).await?;
+            }
+            spill.relieve(&mut replay, found.sequence).await?;
             held.clear();
         } else {
             held.push((found.sequence, found.bytes as usize, ids));
@@ -411,14 +417,7 @@ async fn replay_all(
             reactor::yield_now().await;
         }
     }
-    refuse_older_copy(options, snapshot, &chain).await?;
-    let known = snapshot.map_or(0, |snapshot| snapshot.summary.incarnation_from.saturating_sub(1));
-    let durable = scan.named_durable.max(if planted(Planted::EmptyRingBelieved) { 0 } else { known });
-    if durable > chain.sequence {
-        let (first, last) = (chain.sequence + 1, durable);
-        let what = format!("commits {first} to {last} were acknowledged and are missing or damaged");
-        return Err(StorageError::corrupt(dir, what));
-    }
+    refuse_lost_end(options, snapshot, scan, &chain).await?;
     (report.held_max, report.relieved) = (spill.held_max, spill.relieved);
     let deleted = replay.deleted.len();
     let logs = replay.finish().map_err(place)?;
@@ -429,6 +428,24 @@ async fn replay_all(
         Retained { sequence, bytes, chunks: ids.len(), cells }
     });
     Ok(Replayed { retained: retained.collect(), logs, deleted, chain })
+}
+
+/// A chain that ends before a commit that is known to have been durable.
+async fn refuse_lost_end(
+    options: &StoreOptions,
+    snapshot: Option<&Snapshot>,
+    scan: &Scan,
+    chain: &Chain,
+) -> Result<(), StorageError> {
+    refuse_older_copy(options, snapshot, chain).await?;
+    let known = snapshot.map_or(0, |snapshot| snapshot.summary.incarnation_from.saturating_sub(1));
+    let durable = scan.named_durable.max(if planted(Planted::EmptyRingBelieved) { 0 } else { known });
+    if durable > chain.sequence {
+        let (first, last) = (chain.sequence + 1, durable);
+        let what = format!("commits {first} to {last} were acknowledged and are missing or damaged");
+        return Err(StorageError::corrupt(scan.dir(), what));
+    }
+    Ok(())
 }
 
 /// A commit log that ends before what was noted of it: nothing in it says what is missing.

@@ -327,7 +327,8 @@ pub(crate) async fn cut_unsynced(file: &File, path: &Path, unsynced: Range<u64>)
 /// Reserves space ahead where much is written and there is much, best effort.
 async fn allocate(inner: &StoreInner, cell: &Rc<LogCell>, file: &File, job: &Job) {
     let wanted = job.ahead && (job.to - job.from >= SEGMENT_AHEAD_FROM_BYTES || job.allocated > 0);
-    if !wanted || job.to <= job.allocated {
+    // The page cache gathers writes by itself, and there an unsynced end is cut off.
+    if !wanted || job.to <= job.allocated || inner.options.direct == Direct::Off {
         return;
     }
     let end = (job.to + SEGMENT_AHEAD_BYTES).next_multiple_of(SEGMENT_AHEAD_BYTES);

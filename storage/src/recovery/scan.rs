@@ -80,6 +80,7 @@ pub(crate) struct Found {
 }
 
 /// Where the chain stands.
+#[derive(Clone)]
 pub(crate) struct Chain {
     pub(crate) sequence: u64,
     pub(crate) crc: u32,
@@ -188,6 +189,22 @@ impl Scan {
 
     /// The next commit of the chain, with its entries; `None` at its end.
     pub(crate) async fn next(&mut self, chain: &mut Chain) -> Result<Option<Found>, StorageError> {
+        let Some((found, place)) = self.follow(chain).await? else { return Ok(None) };
+        let (file, sequence) = (&mut self.files[usize::from(place.file)], found.sequence);
+        file.holds = Some((file.holds.map_or(sequence, |(first, _)| first), sequence));
+        if sequence > self.named_durable {
+            self.unnamed.push(Unnamed { place, crc: chain.crc });
+        }
+        Ok(Some(found))
+    }
+
+    /// Where the chain will end. All of its rest is read for that, and nothing kept.
+    pub(crate) async fn end_of(&self, mut chain: Chain) -> Result<Chain, StorageError> {
+        while self.follow(&mut chain).await?.is_some() {}
+        Ok(chain)
+    }
+
+    async fn follow(&self, chain: &mut Chain) -> Result<Option<(Found, Candidate)>, StorageError> {
         let sequence = chain.sequence + 1;
         let from = self.candidates.partition_point(|candidate| candidate.sequence < sequence);
         let mut commits = Vec::new();
@@ -208,11 +225,7 @@ impl Scan {
             }
             let Some(entries) = body(&header, &bytes) else { continue };
             let (padded, at) = (bytes.len() as u64, place.at());
-            let file = &mut self.files[usize::from(place.file)];
-            file.holds = Some((file.holds.map_or(sequence, |(first, _)| first), sequence));
-            if sequence > self.named_durable {
-                self.unnamed.push(Unnamed { place, crc });
-            }
+            let file = &self.files[usize::from(place.file)];
             *chain = Chain {
                 sequence,
                 crc,
@@ -220,7 +233,7 @@ impl Scan {
                 first: false,
                 end: Some((file.number, at + padded)),
             };
-            return Ok(Some(Found { sequence, bytes: padded, entries }));
+            return Ok(Some((Found { sequence, bytes: padded, entries }, place)));
         }
         Ok(None)
     }

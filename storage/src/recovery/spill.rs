@@ -61,24 +61,24 @@ impl<'a> Spill<'a> {
         }
     }
 
-    /// Notes that these logs hold a commit of so many bytes; true when that was too much, and none of its buffers or of those before
-    /// is held any more.
-    pub(super) async fn holds(
-        &mut self,
-        replay: &mut Replay<'_>,
-        sequence: u64,
-        bytes: u64,
-        logs: &[LogId],
-    ) -> Result<bool, StorageError> {
+    /// Notes that these logs hold a commit of so many bytes; true when that is too much.
+    pub(super) fn holds(&mut self, replay: &Replay<'_>, sequence: u64, bytes: u64, logs: &[LogId]) -> bool {
         if !logs.is_empty() {
             // Aligned memory has a block more.
             self.held += bytes + BLOCK;
             self.logs.extend(logs);
         }
         self.held_max = self.held_max.max(self.held + replay.kept_bytes());
-        if self.held <= self.options.dirty_bytes + self.options.tail_bytes || sequence > self.durable {
-            return Ok(false);
-        }
+        self.held > self.options.dirty_bytes + self.options.tail_bytes && sequence <= self.durable
+    }
+
+    /// Afterwards no buffer of this commit is held, or of those before. Segments lose what they have behind it: the caller knows that
+    /// the ring has all of that.
+    pub(super) async fn relieve(
+        &mut self,
+        replay: &mut Replay<'_>,
+        sequence: u64,
+    ) -> Result<(), StorageError> {
         let mut logs = std::mem::take(&mut self.logs);
         logs.sort_unstable();
         logs.dedup();
@@ -90,7 +90,7 @@ impl<'a> Spill<'a> {
             reactor::give_way().await;
         }
         (self.held, self.since) = (0, sequence);
-        Ok(true)
+        Ok(())
     }
 
     /// Writes what segments lack of these logs, of each a block at least: less stays in memory, as while the broker runs.

@@ -193,10 +193,20 @@ fn a_commit_that_was_acknowledged_and_is_damaged_is_refused_by_name() {
     let middle = commits(&ring[0])[10];
     let file = std::fs::OpenOptions::new().write(true).open(&ring[0]).unwrap();
     file.write_all_at(b"rot", middle + 300).unwrap();
-    let refused = options(dir.path());
-    let error = run(move || async move { try_open(refused, &[spec(1)]).await.err().unwrap() });
-    let text = error.to_string();
-    assert!(matches!(error, StorageError::Corrupt { .. }) && text.contains("commits 11 to 20"), "{text}");
+    // What writeback has brought there may be the only copy now.
+    let segment = dir.path().join("topics/topic-1-0000000000000001/00000000000000000000.log");
+    std::fs::create_dir_all(segment.parent().unwrap()).unwrap();
+    std::fs::write(&segment, vec![7; 1 << 20]).unwrap();
+    let spills = StoreOptions { dirty_bytes: 1, tail_bytes: 1, ..options(dir.path()) };
+    for refused in [options(dir.path()), spills] {
+        let error = run(move || async move { try_open(refused, &[spec(1)]).await.err().unwrap() });
+        let text = error.to_string();
+        assert!(matches!(error, StorageError::Corrupt { .. }) && text.contains("commits 11 to 20"), "{text}");
+        assert!(
+            std::fs::read(&segment).unwrap() == vec![7; 1 << 20],
+            "a refused start has changed a segment"
+        );
+    }
 }
 
 #[test]
