@@ -182,6 +182,8 @@ pub const NOT_PARKED_PAUSE: Duration = Duration::from_millis(100);
 /// How long old records are read for such a request. Until then it keeps others from their memory; what was looked at need not be the
 /// next time.
 pub const NOT_PARKED_READ_MAX: Duration = Duration::from_millis(100);
+/// For how long its answer is charged as work while it is sent; then among those that are not read yet.
+pub const SENT_AS_WORK_MAX: Duration = Duration::from_millis(100);
 /// What a fetch session keeps of each partition, beside its name.
 pub const SESSION_PARTITION_BYTES: usize = 256;
 /// Bytes that the arrays of a request may take when it is taken apart.

@@ -137,7 +137,8 @@ async fn keep(context: &Context, request: &mut Incoming, plan: &mut Plan) -> Opt
     if let Some(held) = request.park(context, bytes) {
         return Some(Kept::Parked(held));
     }
-    if let Some(work) = request.work.take() {
+    // A session may have many more partitions than its request names.
+    if let Some(work) = request.work.take().filter(|_| bytes <= request.frame_bytes * limits::WORK_A_BYTE) {
         return Some(Kept::Work(work));
     }
     let work = context.shard.memory.work.begin(request.origin(context), bytes);

@@ -58,6 +58,7 @@ pub async fn send_all(
     if !rest.may_hold_records(&context.shard.held_records) {
         return unread::send(context, (stream, peer), rest, let_go).await;
     }
+    let mut at_work = matches!(rest.kept, Some(Kept::Work(_))).then(reactor::now);
     while rest.make_more(context).await?
         && let Some(first) = rest.parts.front()
     {
@@ -88,24 +89,22 @@ pub async fn send_all(
         if rest.parts.capacity() > 2 * rest.parts.len() + SEND_PARTS_MAX {
             rest.parts.shrink_to_fit();
         }
-        if full && matches!(rest.kept, Some(Kept::Work(_))) {
-            // Others wait for that memory, and must not for this client.
-            break;
+        // Others wait for work, and must not for this client.
+        if at_work.take_if(|since| full || since.elapsed() >= limits::SENT_AS_WORK_MAX).is_some() {
+            rest.counted =
+                Some(context.shard.memory.answers.take_slowly(stream, peer, rest.bytes_beside_records()));
+            rest.kept = None;
         }
         if full {
             let since = *full_since.get_or_insert_with(reactor::now);
             let patience = limits::UNREAD_AFTER.saturating_sub(since.elapsed());
             match rest.taken(context, (stream, peer), patience).await {
                 Ok(writable) => writable?,
-                Err(_elapsed) => break,
+                Err(_elapsed) => return unread::send(context, (stream, peer), rest, let_go).await,
             }
         }
     }
-    if rest.parts.is_empty() {
-        Ok(rest.sent)
-    } else {
-        unread::send(context, (stream, peer), rest, let_go).await
-    }
+    Ok(rest.sent)
 }
 
 impl Rest {
@@ -164,6 +163,14 @@ impl Rest {
     fn memory_bytes(&self) -> usize {
         let bytes = |part: &Part| if let Part::Memory(bytes) = part { bytes.len() } else { 0 };
         self.parts.iter().map(bytes).sum()
+    }
+
+    /// What is left of the answer to a fetch without its records, and what it takes to know where these are.
+    fn bytes_beside_records(&self) -> usize {
+        let unsent = |span: &Span| span.range.end.saturating_sub(span.range.start.max(self.sent)) as usize;
+        let own =
+            self.parts.iter().map(Part::len).sum::<usize>() - self.records.iter().map(unsent).sum::<usize>();
+        own + self.records.len() * (size_of::<Span>() + 2 * size_of::<Part>())
     }
 
     /// Bytes that nothing else remembers.

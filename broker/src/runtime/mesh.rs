@@ -7,11 +7,13 @@
 //!
 //! Lanes are short, and before a full one clients take turns: one call does not wait for thousands of somebody else.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use async_channel::{Receiver, Sender, TrySendError};
+use reactor::{Priority, Share, sync};
 use storage::Origin;
-use storage::fair_turns::FairTurns;
+use storage::fair_line::{FairLine, Place};
 
 use crate::metadata::ids::ShardId;
 
@@ -28,9 +30,19 @@ pub struct MeshEnd<C> {
 /// The same as its shard uses it.
 pub struct Mesh<C> {
     end: MeshEnd<C>,
-    /// By target shard: the turn to wait for room in its lane.
-    turns: Vec<Rc<FairTurns>>,
+    /// By target shard.
+    backlogs: Vec<Rc<Backlog<C>>>,
 }
+
+/// Calls that wait for room in a lane, each as long as its sender does.
+struct Backlog<C> {
+    line: RefCell<FairLine<(C, sync::Sender<()>)>>,
+    /// A task brings them there.
+    is_moved: Cell<bool>,
+}
+
+/// A place in a backlog, left when dropped.
+struct Waiting<'a, C>(&'a Backlog<C>, Place);
 
 /// The other shard has stopped and takes no calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,11 +64,12 @@ pub fn mesh<C: Send>(shards: u32, capacity: usize) -> Vec<MeshEnd<C>> {
     ends
 }
 
-impl<C: Send> Mesh<C> {
+impl<C: Send + 'static> Mesh<C> {
     /// On the thread of the end's shard.
     pub fn new(MeshEnd { me, to, from }: &MeshEnd<C>) -> Mesh<C> {
-        let turns = to.iter().map(|_| FairTurns::new(1)).collect();
-        Mesh { end: MeshEnd { me: *me, to: to.clone(), from: from.clone() }, turns }
+        let backlog = |_| Rc::new(Backlog { line: RefCell::default(), is_moved: Cell::new(false) });
+        let backlogs = to.iter().map(backlog).collect();
+        Mesh { end: MeshEnd { me: *me, to: to.clone(), from: from.clone() }, backlogs }
     }
 
     /// This end's shard.
@@ -72,17 +85,22 @@ impl<C: Send> Mesh<C> {
     /// Queues `call` for `target`, waiting while the lane is full.
     pub async fn send(&self, target: ShardId, mut call: C) -> Result<(), ShardGone> {
         assert_ne!(target, self.end.me, "a shard does not call itself over the mesh");
-        let (lane, turn) = (&self.end.to[target.0 as usize], &self.turns[target.0 as usize]);
-        if turn.free() > 0 {
+        let (lane, backlog) = (&self.end.to[target.0 as usize], &self.backlogs[target.0 as usize]);
+        if !backlog.is_moved.get() {
             call = match lane.try_send(call) {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Closed(_)) => return Err(ShardGone),
                 Err(TrySendError::Full(call)) => call,
             };
         }
-        // In a box: it would else be part of every connection.
-        let _turn = Box::pin(turn.take(Origin::of_task())).await;
-        lane.send(call).await.map_err(|_| ShardGone)
+        let (tell, queued) = sync::oneshot();
+        let _waiting = Waiting(backlog, backlog.line.borrow_mut().add(Origin::of_task(), 0, (call, tell)));
+        if !backlog.is_moved.replace(true) {
+            // For the broker: a client that has much to do would keep others waiting.
+            let moving = backlog.clone().move_into(lane.clone());
+            reactor::spawn_for(Share::OWN, Priority::Latency, "mesh-backlog", moving).detach();
+        }
+        queued.await.map_err(|_| ShardGone)
     }
 
     /// Queues on which calls of the other shards arrive, one per shard. Each is served by a task of its own.
@@ -95,6 +113,33 @@ impl<C: Send> Mesh<C> {
         for receiver in &self.end.from {
             receiver.close();
         }
+    }
+}
+
+impl<C> Backlog<C> {
+    async fn move_into(self: Rc<Self>, lane: Sender<C>) {
+        while let Some((call, tell)) = self.next() {
+            if lane.send(call).await.is_ok() {
+                // Who has left needs to know nothing.
+                let _ = tell.send(());
+            }
+            reactor::give_way().await;
+        }
+        self.is_moved.set(false);
+    }
+
+    fn next(&self) -> Option<(C, sync::Sender<()>)> {
+        let mut line = self.line.borrow_mut();
+        let (mut place, next) = line.take_next()?;
+        line.count_work(&mut place, 1);
+        Some(next)
+    }
+}
+
+impl<C> Drop for Waiting<'_, C> {
+    fn drop(&mut self) {
+        let call = self.0.line.borrow_mut().remove(self.1);
+        drop(call);
     }
 }
 
@@ -134,8 +179,8 @@ mod tests {
                     has_asked.set(number + 1);
                     lane.send(ShardId(1), address).await.unwrap();
                 };
-                let share = reactor::Share::of_client(address, 1);
-                reactor::spawn_for(share, reactor::Priority::Latency, "call", call).detach();
+                let share = Share::of_client(address, 1);
+                reactor::spawn_for(share, Priority::Latency, "call", call).detach();
                 while asked.get() <= number {
                     reactor::yield_now().await;
                 }
