@@ -175,11 +175,13 @@ pub const LEFT_SERVED_MAX: Duration = Duration::from_secs(1);
 pub const PARKED_LITTLE_BYTES: usize = 2 << 10;
 /// What one that waits for records keeps of each partition.
 pub const PARKED_PARTITION_BYTES: usize = 384;
+/// What one that waits for the disk keeps of each topic, partition or group that it names, with its part of the answer.
+pub const PARKED_NAMED_BYTES: usize = 192;
 /// What one that waits for topics to be made keeps of each topic or group that it names, and again of each that is missing, beside the names.
 pub const PARKED_TOPIC_BYTES: usize = 128;
 /// For how long a client is not read whose request found no room to wait in, so that it does not ask at once again.
 pub const NOT_PARKED_PAUSE: Duration = Duration::from_millis(100);
-/// How long old records are read for such a request. Until then it keeps others from their memory; what was looked at need not be the
+/// How long old records are read for such a request, or deletions begun. Until then it keeps others from their memory; what was looked at need not be the
 /// next time.
 pub const NOT_PARKED_READ_MAX: Duration = Duration::from_millis(100);
 /// For how long its answer is charged as work while it is sent; then among those that are not read yet.
@@ -263,11 +265,15 @@ pub const SEND_BATCH_BYTES: usize = 1 << 20;
 pub const DECOMPRESSED_BATCH_BYTES_MAX: usize = 128 << 20;
 /// Bytes by which batches have grown because their topics compress anew, until they are staged: their requests are charged with what
 /// came. One that grows by more is alone.
-pub const GROWN_BYTES_MAX: usize = 8 << 20;
+pub const GROWN_BYTES_MAX: usize = 6 << 20;
+/// The same of batches below [`COMPRESS_LONG_BYTES`], which never wait for those.
+pub const GROWN_SHORT_BYTES_MAX: usize = 2 << 20;
 /// Bytes of records, decompressed, that are checked before it is looked whether others should have their turn.
 pub const CHECK_STEP_BYTES: usize = 32 << 10;
 /// The same of records that are compressed anew, which takes many times as long.
-pub const COMPRESS_STEP_BYTES: usize = 8 << 10;
+pub const COMPRESS_STEP_BYTES: usize = 4 << 10;
+/// Bytes of records above which they are compressed at level 1, whatever their topic says: others wait for that turn.
+pub const COMPRESS_QUICKLY_FROM_BYTES: usize = 4 << 20;
 /// Bytes of records after which a check is a long one. A shard goes on with one of these at a time.
 pub const CHECK_LONG_BYTES: usize = 1 << 20;
 // So one of them at a time has a wide context of zstd.
@@ -345,17 +351,17 @@ pub const ANSWER_PIECE_BYTES: usize = 64 << 10;
 /// Bytes of an answer that tells of settings: what would go beyond is refused, for no frame may have 2 GiB.
 pub const SETTINGS_TOLD_BYTES_MAX: usize = 1 << 30;
 /// Partitions that Metadata tells of without waiting for the turn of long answers.
-pub const PARTITIONS_TOLD_SHORT: usize = 1_000;
+pub const PARTITIONS_TOLD_SHORT: usize = 256;
 /// Topics that may be made by one request, and told with their settings, without waiting for the turn of long answers.
 pub const TOPICS_MADE_SHORT: usize = 64;
 /// Positions that may be asked for without waiting for the turn of long answers.
 pub const POSITIONS_ASKED_SHORT: usize = 64;
+/// Bytes of their texts that may be told so.
+pub const POSITION_TEXTS_SHORT_BYTES: usize = 8 << 10;
 /// Bytes of the index of a segment of `__consumer_offsets`, which has an entry for each batch: 16,384 of them.
 pub const OFFSETS_INDEX_BYTES: i32 = 128 << 10;
 /// Types of groups that a list may be limited to; Kafka has four.
 pub const GROUP_TYPES_ASKED_MAX: usize = 16;
-/// Groups of one request that are asked about at the same time.
-pub const GROUPS_STEP: usize = 64;
 /// Members that leave a group in one go.
 pub const MEMBERS_STEP: usize = 1_000;
 /// Positions of a group that are read or taken in one go.
@@ -385,7 +391,7 @@ pub const READ_AHEAD_TOLD_FROM_BYTES: u64 = 1 << 20;
 pub const ENCODE_STEP_BYTES: usize = 16 << 10;
 /// Bytes of a request that are decoded without a look at the clock.
 pub const DECODE_STEP_BYTES: usize = 16 << 10;
-/// Partitions of a request that are asked at a time, where each is asked by itself.
+/// Partitions or groups of a request that are asked at a time at most, where each is asked by itself.
 pub const PARTITIONS_ASKED_AT_ONCE: usize = 128;
 /// How many times as long as a look for more records took it is rested before the next, while there are too few; once for each
 /// request that looks again and again.

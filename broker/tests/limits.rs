@@ -456,8 +456,8 @@ fn peak_bytes(broker: &Broker) -> usize {
 #[test]
 fn a_crowd_that_asks_for_tiny_batches_is_answered_within_the_budgets() {
     const COUNT: usize = 1500;
-    /// `parked`, the lighter `work`, `reads`, and small `requests`.
-    const BUDGETS_BYTES: usize = (12 + 6 + 2 + 4) << 20;
+    /// `parked`, the lighter `work`, `reads`, `answers`; and small `requests`, each with its list of partitions while it waits.
+    const BUDGETS_BYTES: usize = (12 + 6 + 2 + 8 + 4 * 5) << 20;
     reactor::process::raise_descriptor_limit().unwrap();
     for (partitions, batches) in [(1, 4000), (140, 12)] {
         let broker = Broker::spawn(&["cores=1"]);

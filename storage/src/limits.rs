@@ -123,8 +123,10 @@ pub const TIME_SEARCH_BYTES_MAX: usize = 256 << 20;
 pub const TIME_SEARCH_STEP_BYTES: usize = 32 << 10;
 /// Bytes, as they lie or decompressed, after which a search by time takes long: a shard goes on with one of these at a time.
 pub const TIME_SEARCH_ALONE_FROM_BYTES: usize = 64 << 10;
-/// Decompressed bytes of one batch of zstd after which a search needs [another turn](crate::Store::long_unpacking) instead.
-pub const TIME_SEARCH_WIDE_FROM_BYTES: usize = 1 << 20;
+/// Searches of a shard that are not that far and go on at a time: each reads indexes and a batch.
+pub const TIME_SEARCHES_SHORT_MAX: Knob = Knob::new("TIME_SEARCHES_SHORT_MAX", 8, 1..3);
+/// Bytes of one batch, as it lies or decompressed, after which a search needs [another turn](crate::Store::long_unpacking) instead.
+pub const TIME_SEARCH_WIDE_FROM_BYTES: usize = 3 << 19;
 // So nobody else has a wide context of zstd.
 const _: () = assert!(TIME_SEARCH_WIDE_FROM_BYTES < wire::limits::ZSTD_FILLED_BYTES_MAX);
 /// Bytes of a batch, decompressed, that such a search goes through before it gives up its turn, and with it what it has unpacked.

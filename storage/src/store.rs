@@ -24,7 +24,10 @@ use crate::deletion::Retired;
 use crate::error::{StageError, StorageError};
 use crate::fair_turns::FairTurns;
 use crate::index_budget::IndexBudget;
-use crate::limits::{COLD_INDEX_BYTES_MAX, COLD_READS_MAX, DOOMED_KEPT_MS_MAX, FOLDER_NAME_KEPT, LOGS_STEP};
+use crate::limits::{
+    COLD_INDEX_BYTES_MAX, COLD_READS_MAX, DOOMED_KEPT_MS_MAX, FOLDER_NAME_KEPT, LOGS_STEP,
+    TIME_SEARCHES_SHORT_MAX,
+};
 use crate::log::Log;
 use crate::log::core::{Health, LogCell, LogCore};
 use crate::lost_segments;
@@ -154,6 +157,8 @@ pub(crate) struct StoreInner {
     pub(crate) cold: ColdSegments,
     /// Turns of reads that look into segments.
     pub(crate) cold_reads: Rc<FairTurns>,
+    /// Places of searches by time that have just begun.
+    pub(crate) short_searches: Rc<FairTurns>,
     /// The turn of searches by time that take long.
     pub(crate) long_searches: Rc<FairTurns>,
     /// See [`Store::long_unpacking`].
@@ -360,6 +365,7 @@ impl Store {
             heard_of_file_system: Cell::new(false),
             cold: ColdSegments::new(),
             cold_reads: FairTurns::new(COLD_READS_MAX),
+            short_searches: FairTurns::new(TIME_SEARCHES_SHORT_MAX.count()),
             long_searches: FairTurns::new(1),
             long_unpacking: FairTurns::new(1),
             pressure: recovered.pressure,

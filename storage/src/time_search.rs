@@ -14,14 +14,13 @@
 //! sent, and no damage: then the header's word holds, a record of its largest timestamp.
 //!
 //! What a search has read and unpacked is in nobody's memory, and one request makes a hundred of them. So who waits for the turn has
-//! nothing: a batch that is given up is begun anew. One that may fill a large window of zstd waits for the turn that checks of
-//! produced batches have too, so that a shard keeps one such window.
+//! nothing: a batch that is given up is begun anew. Few searches begin at a time, and for a batch of megabytes one waits for the turn
+//! that checks of such batches have too: a shard unpacks one of them at a time, and searches in ordinary batches do not wait for it.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use reactor::planted::{Planted, planted};
-use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{BatchError, BatchHeader};
 use wire::kafka::record_walk::{Search, TimestampedOffset};
 
@@ -43,7 +42,7 @@ pub(crate) async fn first_at_or_after(
     timestamp: Timestamp,
     up_to: Offset,
 ) -> Result<Option<TimestampedRecord>, ReadError> {
-    let mut turn = Turn::new(log);
+    let mut turn = Turn::begin(log).await;
     let mut after = None;
     while let Some(part) = next_candidate(log, after, timestamp, up_to)? {
         after = Some(part.base);
@@ -60,7 +59,7 @@ pub(crate) async fn first_at_or_after(
 
 /// See [`Log::max_timestamp`].
 pub(crate) async fn newest(log: &Log, up_to: Offset) -> Result<Option<TimestampedRecord>, ReadError> {
-    let mut turn = Turn::new(log);
+    let mut turn = Turn::begin(log).await;
     let mut newest: Option<TimestampedRecord> = None;
     let mut tried = Vec::new();
     // Mostly one: the others' bounds are not above what it has.
@@ -356,55 +355,75 @@ impl Wanted {
     }
 }
 
+/// Which turn a search needs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// One of a few: it has done little.
+    Short,
+    /// That of long searches.
+    Long,
+    /// That for batches of megabytes, as long as it is at one.
+    Wide,
+}
+
 /// The work of one search, in steps.
 struct Turn<'a> {
     log: &'a Log,
-    alone: Option<FairTurn>,
-    /// The batch that it looks through may fill a large window.
-    is_wide: bool,
+    stage: Stage,
+    /// Of that stage.
+    taken: Option<FairTurn>,
     /// For how long it had turns before this one.
     had: Duration,
     done_bytes: usize,
 }
 
 impl<'a> Turn<'a> {
-    fn new(log: &'a Log) -> Self {
-        Self { log, alone: None, is_wide: false, had: Duration::ZERO, done_bytes: 0 }
+    async fn begin(log: &'a Log) -> Self {
+        let taken = Some(log.store.short_searches.take(log.reader).await);
+        Self { log, stage: Stage::Short, taken, had: Duration::ZERO, done_bytes: 0 }
     }
 
-    /// So many bytes of a segment are about to be gone through.
+    /// A batch of so many bytes is about to be gone through.
     async fn work(&mut self, reader: &mut SegmentReader<'_>, bytes: usize) {
         self.done_bytes = self.done_bytes.saturating_add(bytes);
+        self.enter(self.stage_at(bytes));
         if self.is_over() {
             self.give_back();
         }
-        if self.done_bytes > TIME_SEARCH_ALONE_FROM_BYTES && !self.has_turn_now() {
+        if !self.has_turn_now() {
             self.wait(reader).await;
         }
         reactor::give_way().await;
     }
 
-    /// Looks through a batch. What takes more than a step needs the turn.
-    async fn search(
-        &mut self,
-        reader: &mut SegmentReader<'_>,
-        batch: (u64, &BatchHeader),
-        wanted: Wanted,
-    ) -> Result<Option<TimestampedOffset>, StorageError> {
-        let found = self.search_in_turns(reader, batch, wanted).await;
-        if std::mem::take(&mut self.is_wide) {
-            self.give_back();
+    fn stage_at(&self, batch_bytes: usize) -> Stage {
+        if batch_bytes >= TIME_SEARCH_WIDE_FROM_BYTES {
+            Stage::Wide
+        } else if self.done_bytes > TIME_SEARCH_ALONE_FROM_BYTES {
+            Stage::Long
+        } else {
+            Stage::Short
         }
-        found
     }
 
-    async fn search_in_turns(
+    fn enter(&mut self, stage: Stage) {
+        if std::mem::replace(&mut self.stage, stage) != stage {
+            self.give_back();
+        }
+    }
+
+    /// Looks through a batch.
+    async fn search(
         &mut self,
         reader: &mut SegmentReader<'_>,
         (position, header): (u64, &BatchHeader),
         wanted: Wanted,
     ) -> Result<Option<TimestampedOffset>, StorageError> {
         let mut undisturbed_bytes = TIME_SEARCH_UNDISTURBED_BYTES;
+        self.enter(self.stage_at(header.size));
+        if !self.has_turn_now() {
+            self.wait(reader).await;
+        }
         loop {
             let batch = reader.batch(position, header).await?;
             let Ok(mut search) = wanted.search(&batch, header) else { return Ok(wanted.unread(header)) };
@@ -417,13 +436,7 @@ impl<'a> Turn<'a> {
                 }
                 done_bytes += TIME_SEARCH_STEP_BYTES;
                 self.done_bytes = self.done_bytes.saturating_add(TIME_SEARCH_STEP_BYTES);
-                if !self.is_wide
-                    && done_bytes >= TIME_SEARCH_WIDE_FROM_BYTES
-                    && header.codec() == Ok(Codec::Zstd)
-                {
-                    self.give_back();
-                    self.is_wide = true;
-                }
+                self.enter(self.stage.max(self.stage_at(done_bytes)));
                 let gives_up = done_bytes >= undisturbed_bytes && self.is_over();
                 if gives_up || !self.has_turn_now() {
                     break;
@@ -440,30 +453,34 @@ impl<'a> Turn<'a> {
 
     /// Whether it has had its turn, and others wait for theirs.
     fn is_over(&self) -> bool {
-        self.alone.as_ref().is_some_and(|turn| turn.is_over(TIME_SEARCH_TURN))
+        self.taken.as_ref().is_some_and(|turn| turn.is_over(TIME_SEARCH_TURN))
     }
 
     fn give_back(&mut self) {
-        self.had += self.alone.take().map_or(Duration::ZERO, |turn| turn.lasts());
+        self.had += self.taken.take().map_or(Duration::ZERO, |turn| turn.lasts());
     }
 
     fn turns(&self) -> &'a Rc<FairTurns> {
         let store = &self.log.store;
-        if self.is_wide { &store.long_unpacking } else { &store.long_searches }
+        match self.stage {
+            Stage::Short => &store.short_searches,
+            Stage::Long => &store.long_searches,
+            Stage::Wide => &store.long_unpacking,
+        }
     }
 
     fn has_turn_now(&mut self) -> bool {
-        if self.alone.is_none() {
-            self.alone = self.turns().take_now(self.log.reader);
+        if self.taken.is_none() {
+            self.taken = self.turns().take_now(self.log.reader);
         }
-        self.alone.is_some()
+        self.taken.is_some()
     }
 
     /// Waits for the turn, and holds nothing meanwhile.
     async fn wait(&mut self, reader: &mut SegmentReader<'_>) {
         reader.forget();
         self.give_back();
-        self.alone = Some(self.turns().take_again(self.log.reader, self.had).await);
+        self.taken = Some(self.turns().take_again(self.log.reader, self.had).await);
     }
 }
 

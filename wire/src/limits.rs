@@ -59,6 +59,9 @@ pub const ZSTD_FILLED_BYTES_MAX: usize = 2 << 20;
 /// for it.
 pub const ZSTD_WIDE_CONTEXTS_KEPT_MAX: usize = 1;
 
+/// The highest level of gzip that is used. At 9 a few KiB of two letters by chance hold a core for tens of milliseconds.
+pub const GZIP_LEVEL_MAX: u32 = 6;
+
 /// The level from which on zstd may take milliseconds for a block and dozens of MiB for its tables, when nobody stops it,
 pub const ZSTD_SLOW_LEVEL: i32 = 4;
 

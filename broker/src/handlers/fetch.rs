@@ -127,14 +127,13 @@ fn held_back(context: &Context, request: &Incoming, mut plan: Plan, throttle: Du
 /// Charges what a request keeps of its partitions. If there is room for it to wait it gives back all else that it holds. `None` when
 /// the client has left meanwhile.
 async fn keep(context: &Context, request: &mut Incoming, plan: &mut Plan) -> Option<Kept> {
-    if request.is_large() {
-        plan.detach();
-    }
-    // Its quota is asked for by the client's name, which may be long.
-    let name = request.header.client_id.as_ref().filter(|_| request.is_large());
-    let name_bytes = name.map_or(0, |name| name.len());
-    let bytes = plan.partitions.len() * limits::PARKED_PARTITION_BYTES + name_bytes;
+    // Names may be long: those of topics, and the client's, by which its quota is asked for.
+    let names_bytes = if request.is_large() { request.frame_bytes } else { 0 };
+    let bytes = plan.partitions.len() * limits::PARKED_PARTITION_BYTES + names_bytes;
     if let Some(held) = request.park(context, bytes) {
+        if request.is_large() {
+            plan.detach();
+        }
         return Some(Kept::Parked(held));
     }
     // A session may have many more partitions than its request names.

@@ -75,9 +75,20 @@ pub struct Session {
     /// What it remembers.
     held: Held,
     partitions: IndexMap<FetchKey, Cached>,
-    /// Place of the partition that comes first in the next answer: the one behind the last that had records, so that a busy
-    /// partition does not starve those behind it.
+    /// Place of the partition that comes first in the next answer, so that busy partitions do not starve others.
     first: usize,
+    why_first: WhyFirst,
+}
+
+/// What the answer that is being made has decided of the order of the next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WhyFirst {
+    /// Nothing: it has no records so far.
+    AsBefore,
+    /// That partition is behind the last one with records.
+    Next,
+    /// It has records, and was the first for which those before it left no room.
+    LeftOut,
 }
 
 /// How an answer relates to a session.
@@ -143,6 +154,7 @@ impl FetchSessions {
             all.borrow_mut().sessions.remove(&id);
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
+        session.why_first = WhyFirst::AsBefore;
         let mut partitions = Vec::with_capacity(session.partitions.len());
         let mut pace = Pace::every(64);
         while let Some(next) = session.at(partitions.len()) {
@@ -215,7 +227,7 @@ impl FetchSessions {
             partitions.insert(FetchKey { name: topic.clone(), ..*key }, cached);
             pace.step().await;
         }
-        let session = Some(Session { held, partitions, first: 0 });
+        let session = Some(Session { held, partitions, first: 0, why_first: WhyFirst::AsBefore });
         let (uses_ids, used) = (version >= 13, reactor::now());
         all.borrow_mut().insert(Place { epoch: 1, origin, connection, used, uses_ids, session })
     }
@@ -295,8 +307,10 @@ impl Session {
             // Named again in the next answer, also when nothing but this went away.
             cached.high_watermark = -1;
         }
-        if has_records {
-            self.first = index + 1;
+        if has_records && self.why_first != WhyFirst::LeftOut {
+            (self.first, self.why_first) = (index + 1, WhyFirst::Next);
+        } else if self.why_first == WhyFirst::Next && cached.spec.fetch_offset < cached.high_watermark {
+            (self.first, self.why_first) = (index, WhyFirst::LeftOut);
         }
         news
     }
@@ -473,7 +487,12 @@ mod tests {
             FetchSpec { fetch_offset: 9, bytes_max: 1, current_leader_epoch: 2, last_fetched_epoch: 1 };
         let cached = Cached { spec, high_watermark: 5, log_start_offset: 0 };
         let held = Memory::new(&Budgets::default()).sessions.hold_anyway(0);
-        let mut session = Session { held, partitions: IndexMap::from([(key.clone(), cached)]), first: 0 };
+        let mut session = Session {
+            held,
+            partitions: IndexMap::from([(key.clone(), cached)]),
+            first: 0,
+            why_first: WhyFirst::AsBefore,
+        };
         let same = PartitionData { high_watermark: 5, log_start_offset: 0, ..Default::default() };
         let diverging_epoch = EpochEndOffset { epoch: 0, end_offset: 4 };
         let diverging = PartitionData { diverging_epoch, ..same.clone() };
@@ -493,5 +512,33 @@ mod tests {
             assert_eq!(all.sessions.len(), 100);
         };
         reactor::Builder::new("test").run(test).unwrap();
+    }
+
+    #[test]
+    fn a_partition_that_was_left_out_between_two_others_is_first_in_the_next_answer() {
+        let key = |partition| FetchKey { name: Str::default(), topic_id: Uuid::ZERO, partition };
+        let spec =
+            FetchSpec { fetch_offset: 0, bytes_max: 9, current_leader_epoch: -1, last_fetched_epoch: -1 };
+        // Bytes and high watermark of each partition.
+        let first_after = |answers: [(usize, i64); 3]| {
+            let partitions =
+                (0..3).map(|index| (key(index), Cached { spec, high_watermark: 0, log_start_offset: 0 }));
+            let held = Memory::new(&Budgets::default()).sessions.hold_anyway(0);
+            let mut session =
+                Session { held, partitions: partitions.collect(), first: 0, why_first: WhyFirst::AsBefore };
+            for (index, (len, high_watermark)) in (0..).zip(answers) {
+                let records = wire::kafka::Records::External { len, id: 0 };
+                session
+                    .has_news(&key(index), &PartitionData { high_watermark, records, ..Default::default() });
+            }
+            session.at(0).unwrap().0.partition
+        };
+        assert_eq!(first_after([(9, 1), (0, 1), (9, 1)]), 1);
+        assert_eq!(first_after([(9, 1), (0, 0), (9, 1)]), 0, "it has nothing");
+        assert_eq!(
+            first_after([(0, 1), (9, 1), (0, 1)]),
+            2,
+            "who gives nothing although he is first does not stay so"
+        );
     }
 }

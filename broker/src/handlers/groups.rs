@@ -19,7 +19,7 @@ use wire::kafka::{ErrorCode, Message, Str};
 
 use super::reply::Response;
 use super::table::{answer, answer_long, answer_paced};
-use super::{Context, Incoming, Refusal, paced};
+use super::{Context, Incoming, Refusal, fan_out, paced};
 use crate::coordinator::host::{GroupHost, Token};
 use crate::coordinator::{
     Caller, GroupCoordinator, GroupState, Now, Outputs, Reply, join_refusal, partition_of,
@@ -262,17 +262,6 @@ async fn each_once(names: Vec<Str>) -> Vec<Str> {
     once
 }
 
-/// Asks about some groups at a time, in order: a request may name very many.
-pub async fn ask_about<T, Asked: Future>(groups: Vec<T>, ask: impl Fn(T) -> Asked) -> Vec<Asked::Output> {
-    let mut answers = Vec::with_capacity(groups.len());
-    let mut groups = groups.into_iter();
-    while groups.len() > 0 {
-        answers.extend(join_all(groups.by_ref().take(limits::GROUPS_STEP).map(&ask)).await);
-        reactor::give_way().await;
-    }
-    answers
-}
-
 /// Answers a `DescribeGroups` request.
 pub async fn describe(
     context: &Rc<Context>,
@@ -298,7 +287,7 @@ pub async fn describe(
         }
         described
     };
-    let groups = ask_about(each_once(body.groups).await, describe).await;
+    let groups = fan_out::each(context, request, each_once(body.groups).await, describe).await;
     answer_long(context, request, DescribeGroupsResponse { groups, ..Default::default() }).await
 }
 
@@ -363,14 +352,17 @@ pub async fn delete(
     if request.is_large() {
         paced::each(&mut body.groups_names, |name| *name = name.detached()).await;
     }
-    let _parked = request.park_for_disk(context, body.groups_names.len());
+    let groups = each_once(body.groups_names).await;
+    let parked = &request.park_for_disk(context, groups.len());
     let request = &*request;
     let delete = |group: Str| async move {
         let (caller, names) = (caller(context, request), vec![group.clone()]);
         let step = move |groups: &mut GroupCoordinator<Token>, token, now| {
             groups.delete_groups(&caller, &names, token, now)
         };
-        match ask(context, &group, step).await {
+        // Upon this one clients ask again.
+        let busy = Err(ErrorCode::CoordinatorLoadInProgress);
+        match if parked.is_over() { busy } else { ask(context, &group, step).await } {
             Ok(Reply::DeleteGroups(results)) => results,
             // Nobody has committed yet, so there is no such group.
             Err(ErrorCode::CoordinatorNotAvailable) if no_offsets_topic(context) => {
@@ -379,7 +371,7 @@ pub async fn delete(
             other => vec![DeletableGroupResult { group_id: group, error_code: code_of(other) }],
         }
     };
-    let deleted = ask_about(each_once(body.groups_names).await, delete).await;
+    let deleted = fan_out::each(context, request, groups, delete).await;
     let results = paced::collect(deleted.into_iter().flatten()).await;
     answer_paced(request, DeleteGroupsResponse { results, ..Default::default() }).await
 }

@@ -16,10 +16,10 @@ use wire::kafka::list_offsets::{
 };
 use wire::kafka::{Str, Uuid};
 
-use super::partitions::{Named, each, known, on_partition};
+use super::partitions::{Named, known, on_partition};
 use super::reply::Response;
 use super::table::answer_paced;
-use super::{Context, Incoming, Refusal, paced};
+use super::{Context, Incoming, Parked, Refusal, fan_out, paced};
 use crate::limits;
 use crate::metadata::internal_topic::Operation;
 use crate::shard::partition::{Edge, Found, OffsetQuery, Partition};
@@ -53,22 +53,25 @@ pub async fn handle(
         return answer_paced(request, ListOffsetsResponse { topics, ..Default::default() }).await;
     }
     let partitions: usize = body.topics.iter().map(|topic| topic.partitions.len()).sum();
-    let parked = request.park_for_disk(context, partitions);
-    let patience = if parked.is_some() { limits::SEARCH_MAX } else { limits::SEARCH_MAX_SHORT };
+    let parked = request.park_for_disk(context, body.topics.len() + partitions);
+    let patience =
+        if matches!(parked, Parked::Yes(_)) { limits::SEARCH_MAX } else { limits::SEARCH_MAX_SHORT };
     let until = Cell::new(reactor::now() + patience);
     let asked = &Asked { context, request, reader: request.origin(context), topics, repeated, until };
     let mut topics = Vec::with_capacity(body.topics.len());
     for (number, topic) in &asked.topics {
-        let partitions = each(&topic.partitions, |partition| async move {
-            let is_repeated = asked.repeated.contains(&(*number, partition.partition_index));
-            let found = if is_repeated {
-                Err(ErrorCode::InvalidRequest)
-            } else {
-                asked.look_up(&topic.name, partition).await
-            };
-            response(partition.partition_index, found, version)
-        });
+        let partitions =
+            fan_out::each(context, request, topic.partitions.iter().collect(), |partition| async move {
+                let is_repeated = asked.repeated.contains(&(*number, partition.partition_index));
+                let found = if is_repeated {
+                    Err(ErrorCode::InvalidRequest)
+                } else {
+                    asked.look_up(&topic.name, partition).await
+                };
+                response(partition.partition_index, found, version)
+            });
         topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions: partitions.await });
+        reactor::give_way().await;
     }
     answer_paced(request, ListOffsetsResponse { topics, ..Default::default() }).await
 }

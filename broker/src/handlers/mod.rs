@@ -18,6 +18,7 @@ pub mod describe_cluster;
 pub mod describe_configs;
 pub mod describe_log_dirs;
 pub mod describe_topic_partitions;
+pub mod fan_out;
 pub mod fetch;
 pub mod fetch_sessions;
 pub mod find_coordinator;
@@ -135,15 +136,36 @@ impl Incoming {
         Some(held)
     }
 
-    /// The same for one that waits for the disk, when there is room; else it keeps what it has meanwhile. It names so many things, by
-    /// texts that are no slices of a [large](Self::is_large) frame.
-    pub fn park_for_disk(&mut self, context: &Context, things: usize) -> Option<Held> {
-        self.park(context, self.frame_bytes + things * limits::PARKED_PARTITION_BYTES)
+    /// The same for one that waits for the disk, when there is room; else it keeps what it has, and has little time. It names so many
+    /// things, by texts that are no slices of a [large](Self::is_large) frame.
+    pub fn park_for_disk(&mut self, context: &Context, things: usize) -> Parked {
+        match self.park(context, self.frame_bytes + things * limits::PARKED_NAMED_BYTES) {
+            Some(held) => Parked::Yes(held),
+            None => Parked::No { until: reactor::now() + limits::NOT_PARKED_READ_MAX },
+        }
     }
 
     /// Whether its frame is so large that nothing may keep a slice of it for long.
     pub fn is_large(&self) -> bool {
         self.frame_bytes > limits::PARKED_LITTLE_BYTES
+    }
+}
+
+/// Whether a request that waits for the disk has given back the memory that others wait for.
+pub enum Parked {
+    /// It has, and keeps this.
+    Yes(Held),
+    /// There was no room for that.
+    No {
+        /// What has not begun by then is refused, to be asked for again.
+        until: Instant,
+    },
+}
+
+impl Parked {
+    /// Whether nothing more of it may begin.
+    pub fn is_over(&self) -> bool {
+        matches!(self, Parked::No { until } if reactor::now() >= *until)
     }
 }
 

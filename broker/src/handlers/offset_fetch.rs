@@ -10,10 +10,10 @@ use wire::kafka::offset_fetch::{
     OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
 };
 
-use super::groups::{ask_about, at_home};
+use super::groups::at_home;
 use super::reply::Response;
 use super::table::{answer_long, answer_paced};
-use super::{Context, Incoming, Refusal, paced};
+use super::{Context, Incoming, Refusal, fan_out, paced};
 use crate::coordinator::host::GroupHost;
 use crate::coordinator::{fetch_groups, fetch_response};
 use crate::limits;
@@ -69,13 +69,21 @@ pub async fn handle(
     // All positions of a group are as many as fit into the memory for groups.
     let things = asked.unwrap_or(limits::THINGS_TOLD_MIDDLE);
     let _long = if is_long { request.long_turn(context, things).await? } else { None };
-    let fetched = ask_about(groups, |group| fetch(context, group, version)).await;
+    let fetched = fan_out::each(context, request, groups, |group| fetch(context, group, version)).await;
+    // Until they are encoded the texts are the group's own.
+    let has_long_texts = !is_long && texts_bytes(&fetched) > limits::POSITION_TEXTS_SHORT_BYTES;
+    let _long = if has_long_texts { request.long_turn(context, things).await? } else { None };
     let response = fetch_response(version, fetched).await;
-    if is_long {
+    if is_long || has_long_texts {
         answer_long(context, request, response).await
     } else {
         answer_paced(request, response).await
     }
+}
+
+fn texts_bytes(groups: &[OffsetFetchResponseGroup]) -> usize {
+    let positions = groups.iter().flat_map(|group| &group.topics).flat_map(|topic| &topic.partitions);
+    positions.filter_map(|position| position.metadata.as_ref()).map(|text| text.len()).sum()
 }
 
 async fn fetch(

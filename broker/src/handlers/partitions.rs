@@ -115,16 +115,3 @@ impl<'a> Named<'a> {
         }
     }
 }
-
-/// Asks every partition of a topic in a request, many at once, and rests in between.
-pub async fn each<'a, P, T, Fut>(partitions: &'a [P], ask: impl Fn(&'a P) -> Fut) -> Vec<T>
-where
-    Fut: Future<Output = T>,
-{
-    let mut answers = Vec::with_capacity(partitions.len());
-    for some in partitions.chunks(limits::PARTITIONS_ASKED_AT_ONCE) {
-        answers.extend(join_all(some.iter().map(&ask)).await);
-        reactor::give_way().await;
-    }
-    answers
-}

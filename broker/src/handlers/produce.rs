@@ -34,7 +34,7 @@ use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
 use crate::metadata::internal_topic::Operation;
 use crate::shard::budget::Charge;
-use crate::shard::long_checks::{Crowded, RequestChecks};
+use crate::shard::long_checks::{Crowded, Need, RequestChecks};
 use crate::shard::partition::{AppendError, Appended, Partition};
 use crate::shard::recent_bytes::Sender;
 use crate::shard::refused_batches::{Numbered, Stream, TooLarge};
@@ -277,7 +277,7 @@ impl<'a> Staging<'a> {
             self.weight = self.weight.max(sender.weigh(grows_by));
         }
         // Until the batch is staged.
-        let grown = match self.room_to_grow(grows_by).await {
+        let grown = match self.room_to_grow(grows_by, vetted.need()).await {
             Ok(grown) => grown,
             Err(crowded) => return self.rejected(target, validate::crowded(crowded)).await,
         };
@@ -308,15 +308,15 @@ impl<'a> Staging<'a> {
     }
 
     /// Room for a batch that its topic compresses anew. What the request has for others, it gives to their owners before it waits.
-    async fn room_to_grow(&mut self, bytes: usize) -> Result<Option<FairTurn>, Crowded> {
+    async fn room_to_grow(&mut self, bytes: usize, need: Need) -> Result<Option<FairTurn>, Crowded> {
         if bytes == 0 {
             return Ok(None);
         }
-        if let Some(room) = self.long.room_to_grow_now(bytes) {
+        if let Some(room) = self.long.room_to_grow_now(bytes, need) {
             return Ok(Some(room));
         }
         self.send().await;
-        self.long.room_to_grow(bytes).await.map(Some)
+        self.long.room_to_grow(bytes, need).await.map(Some)
     }
 
     /// A batch that is not sent to its owner. What Kafka finds in the records is answered with the owner's log start.

@@ -57,13 +57,13 @@ settings! {
         "compression.type" => compression_type: CompressionType = Some("producer"), scope: Scope::Topic,
             check: Check::OneOf(CompressionType::WORDS),
             synonyms: &[Synonym::same("compression.type")];
-        /// The gzip level when the broker compresses; -1 is gzip's own default.
+        /// The gzip level when the broker compresses; -1 is gzip's own default. Those above 6 count as 6; batches above 4 MiB get 1.
         "compression.gzip.level" => compression_gzip_level: i32 = Some("-1"), scope: Scope::Topic,
             check: Check::Between(-1, 9);
         /// The LZ4 level when the broker compresses. No effect: there is one speed.
         "compression.lz4.level" => compression_lz4_level: i32 = Some("9"), scope: Scope::Topic,
             check: Check::Between(1, 17);
-        /// The Zstandard level when the broker compresses. Those above 12 count as 12.
+        /// The Zstandard level when the broker compresses. Those above 12 count as 12; batches above 4 MiB get 1.
         "compression.zstd.level" => compression_zstd_level: i32 = Some("3"), scope: Scope::Topic,
             check: Check::Between(-131_072, 22);
         /// Which time records carry: CreateTime, the producer's, or LogAppendTime, the broker's.

@@ -24,8 +24,8 @@ pub struct LongChecks {
     turn: Rc<FairTurns>,
     /// Places for checks that take more than a step and are not long.
     unpacking: Rc<FairTurns>,
-    /// Bytes by which batches may have grown that are not staged yet.
-    grown: Rc<FairTurns>,
+    /// Bytes by which batches may have grown that are not staged yet: of those that need no turn, and of those that do.
+    grown: [Rc<FairTurns>; 2],
     /// Frame bytes that wait for long: of small frames, of middle ones, of large ones.
     waiting: [Shares; 3],
 }
@@ -91,7 +91,7 @@ impl LongChecks {
         LongChecks {
             turn,
             unpacking: FairTurns::new(limits::UNPACKED_AT_ONCE_MAX),
-            grown: FairTurns::new(limits::GROWN_BYTES_MAX),
+            grown: [limits::GROWN_SHORT_BYTES_MAX, limits::GROWN_BYTES_MAX].map(FairTurns::new),
             waiting: request_bytes.map(|bytes| Shares::new(bytes as usize / 2)),
         }
     }
@@ -169,13 +169,14 @@ impl RequestChecks<'_> {
     }
 
     /// Room for a batch to grow by so many bytes, if there is some now.
-    pub fn room_to_grow_now(&self, bytes: usize) -> Option<FairTurn> {
-        self.all.grown.take_many_now(self.origin, bytes)
+    pub fn room_to_grow_now(&self, bytes: usize, need: Need) -> Option<FairTurn> {
+        self.all.grown[usize::from(need == Need::Turn)].take_many_now(self.origin, bytes)
     }
 
     /// Waits for it. Who has it waits for his turn to compress and for the disk, and the caller has none.
-    pub async fn room_to_grow(&self, bytes: usize) -> Result<FairTurn, Crowded> {
-        self.wait(Need::Place, self.all.grown.take_many(self.origin, bytes)).await
+    pub async fn room_to_grow(&self, bytes: usize, need: Need) -> Result<FairTurn, Crowded> {
+        self.wait(Need::Place, self.all.grown[usize::from(need == Need::Turn)].take_many(self.origin, bytes))
+            .await
     }
 }
 
@@ -245,17 +246,22 @@ mod tests {
             let checks = LongChecks::new(FairTurns::new(1), [4 << 20; 3]);
             let of = |address| checks.of(origin(address, address, address), 100, reactor::now());
             let (bombs, light) = (of(1), of(2));
-            let held = bombs.room_to_grow_now(limits::GROWN_BYTES_MAX).unwrap();
+            let held = bombs.room_to_grow_now(limits::GROWN_BYTES_MAX, Need::Turn).unwrap();
             let mut waiting: Vec<_> =
-                (0..50).map(|_| Box::pin(bombs.room_to_grow(limits::GROWN_BYTES_MAX))).collect();
+                (0..50).map(|_| Box::pin(bombs.room_to_grow(limits::GROWN_BYTES_MAX, Need::Turn))).collect();
             assert!(waiting.iter_mut().all(|one| one.as_mut().now_or_never().is_none()));
-            let mut light = Box::pin(light.room_to_grow(100));
+            assert!(light.room_to_grow_now(100, Need::Place).is_some(), "a short one waits for none of them");
+            let mut light = Box::pin(light.room_to_grow(100, Need::Turn));
             assert!(light.as_mut().now_or_never().is_none());
             drop(held);
             assert!(light.now_or_never().is_some_and(|room| room.is_ok()), "it is next");
             let late = checks.of(Origin::UNKNOWN, 100, Instant::from_ns(0));
             let _held = waiting.swap_remove(0).await.ok();
-            assert_eq!(late.room_to_grow(100).await.err(), Some(Crowded), "its client has given up");
+            assert_eq!(
+                late.room_to_grow(100, Need::Turn).await.err(),
+                Some(Crowded),
+                "its client has given up"
+            );
         };
         reactor::Builder::new("test").run(run).unwrap();
     }

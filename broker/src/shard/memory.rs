@@ -49,6 +49,11 @@ impl Account {
         held.change(bytes).then_some(held)
     }
 
+    /// The same for what only makes a request quicker: it leaves half to those who need it.
+    pub fn hold_spare(self: &Rc<Self>, origin: Origin, bytes: usize) -> Option<Held> {
+        self.shares.allow(origin, bytes, self.shares.limit() / 2).then(|| self.hold(origin, bytes))?
+    }
+
     /// Charges bytes to nobody, whatever the limit says.
     pub fn hold_anyway(self: &Rc<Self>, bytes: usize) -> Held {
         self.shares.take(Origin::UNKNOWN, bytes);

@@ -218,8 +218,10 @@ async fn check_records(
     long: &RequestChecks<'_>,
 ) -> Result<Accepted, Rejection> {
     let need = |bytes: usize| match bytes {
+        // Nothing is unpacked.
+        _ if codec == Codec::None => Need::Step,
         limits::CHECK_LONG_BYTES.. => Need::Turn,
-        limits::CHECK_STEP_BYTES.. if codec != Codec::None => Need::Place,
+        limits::CHECK_STEP_BYTES.. => Need::Place,
         _ => Need::Step,
     };
     // They are seldom fewer than as they came.
@@ -297,19 +299,24 @@ impl Vetted<'_> {
         most.min(self.config.max_message_bytes as usize).saturating_sub(self.batch.bytes.len())
     }
 
+    /// The room that it takes to compress it anew.
+    pub fn need(&self) -> Need {
+        match self.unpacked_bytes.map(|bytes| bytes.max(self.batch.bytes.len() - HEADER_LEN)) {
+            Some(..=limits::COMPRESS_STEP_BYTES) => Need::Step,
+            Some(..limits::COMPRESS_LONG_BYTES) => Need::Place,
+            _ => Need::Turn,
+        }
+    }
+
     /// The bytes as the topic wants them: its clock, its codec.
     ///
     /// # Errors
     /// They are more than the topic takes, or there was no room to compress them for too long.
     pub async fn stored(self, long: &RequestChecks<'_>) -> Result<Checked, Rejection> {
+        let need = self.need();
         let Vetted { mut batch, codecs, accepted, unpacked_bytes, config, now_ms } = self;
         let sent = batch.header;
         if codecs.0 != codecs.1 {
-            let need = match unpacked_bytes.map(|bytes| bytes.max(batch.bytes.len() - HEADER_LEN)) {
-                Some(..=limits::COMPRESS_STEP_BYTES) => Need::Step,
-                Some(..limits::COMPRESS_LONG_BYTES) => Need::Place,
-                _ => Need::Turn,
-            };
             let _room = long.room(need).await.map_err(crowded)?;
             // In a box: few need its state, and it would else be part of every connection.
             batch = Box::pin(recompressed(&batch, codecs.1, config, unpacked_bytes, need)).await?;
@@ -337,7 +344,9 @@ async fn recompressed(
     unpacked_bytes: Option<usize>,
     room: Need,
 ) -> Result<Batch, Rejection> {
+    let is_large = unpacked_bytes.is_some_and(|bytes| bytes > limits::COMPRESS_QUICKLY_FROM_BYTES);
     let level = match codec {
+        Codec::Gzip | Codec::Zstd if is_large => Some(1),
         Codec::Gzip => Some(config.compression_gzip_level),
         Codec::Zstd => Some(config.compression_zstd_level),
         Codec::None | Codec::Snappy | Codec::Lz4 => None,

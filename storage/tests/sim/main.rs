@@ -30,7 +30,7 @@ use reactor::planted::Planted;
 use run::{COUNTED, Seen, run};
 
 /// Seeds that found bugs, and what they found.
-const KEPT: [u64; 19] = [
+const KEPT: [u64; 20] = [
     2,   // an append of several pieces became whole while writeback ran, and was carried forward as a block
     62, // a checkpoint between the staging of DeleteRecords and its commit lost the log start that was answered
     59, // a truncation began inside a batch, below a log start
@@ -50,6 +50,7 @@ const KEPT: [u64; 19] = [
     51_718_816_022_699, // a start relied on a name that a killed one had given, and that the next power cut took back
     87_846_351_372_067, // the simulated disk brought back, with a later sync, what a durable write had overwritten
     105_398_167_247_763, // a file that was made with many others was there before, with blocks whose sync had failed
+    106_146_431_733_887, // the model took a start by retention for durable that waited for a checkpoint
 ];
 
 /// Fresh seeds of one run of the tests, unless the environment says otherwise.

@@ -367,10 +367,12 @@ async fn retain(shard: &Shard, id: u64) {
     }
     let answer = log.apply_retention(shard.store.ages().now_for_records()).await;
     say(|| format!("log {id}: retention: {answer:?}, starts at {}", log.start_offset()));
-    if let (Ok(_), Some(known)) = (answer, shard.model.borrow_mut().live.get_mut(&id)) {
+    // Retention answers nobody. Where the commit log had no room for it, its start is durable with the next checkpoint.
+    let durable = if answer.is_ok() { log.delete_records(Offset::ZERO).await.ok() } else { None };
+    if let (Some(durable), Some(known)) = (durable, shard.model.borrow_mut().live.get_mut(&id)) {
         checks::kept::check(known, shard.times, log.start_offset().0);
-        known.start = known.start.max(log.start_offset().0);
-        known.start_max = known.start_max.max(known.start);
+        known.start = known.start.max(durable.0);
+        known.start_max = known.start_max.max(log.start_offset().0);
         known.retaining = known.retaining.saturating_sub(1);
     }
 }

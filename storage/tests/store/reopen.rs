@@ -190,7 +190,7 @@ fn a_commit_that_was_acknowledged_and_is_damaged_is_refused_by_name() {
     let dir = folder();
     write_and_die(options(dir.path()), 0, 20);
     let ring = ring_files(dir.path());
-    let middle = commits(&ring[0])[10];
+    let middle = commits(&ring[0])[16];
     let file = std::fs::OpenOptions::new().write(true).open(&ring[0]).unwrap();
     file.write_all_at(b"rot", middle + 300).unwrap();
     // What writeback has brought there may be the only copy now.
@@ -201,7 +201,7 @@ fn a_commit_that_was_acknowledged_and_is_damaged_is_refused_by_name() {
     for refused in [options(dir.path()), spills] {
         let error = run(move || async move { try_open(refused, &[spec(1)]).await.err().unwrap() });
         let text = error.to_string();
-        assert!(matches!(error, StorageError::Corrupt { .. }) && text.contains("commits 11 to 20"), "{text}");
+        assert!(matches!(error, StorageError::Corrupt { .. }) && text.contains("commits 17 to 20"), "{text}");
         assert!(
             std::fs::read(&segment).unwrap() == vec![7; 1 << 20],
             "a refused start has changed a segment"

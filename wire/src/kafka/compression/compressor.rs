@@ -7,7 +7,8 @@ use ::zstd::zstd_safe::CParameter;
 use super::{Codec, broken, lz4, snappy};
 use crate::kafka::record_batch::BatchError;
 use crate::limits::{
-    ZSTD_LEVEL_MAX, ZSTD_SLOW_BLOCK_BYTES, ZSTD_SLOW_LEVEL, ZSTD_SLOW_WINDOW_LOG, ZSTD_TABLE_LOG_MAX,
+    GZIP_LEVEL_MAX, ZSTD_LEVEL_MAX, ZSTD_SLOW_BLOCK_BYTES, ZSTD_SLOW_LEVEL, ZSTD_SLOW_WINDOW_LOG,
+    ZSTD_TABLE_LOG_MAX,
 };
 
 /// Kafka's `compression.zstd.level` when none is set.
@@ -132,7 +133,7 @@ impl Compressor {
             Codec::None => Stream::None(out),
             Codec::Gzip => {
                 let level = match level.and_then(|level| u32::try_from(level).ok()) {
-                    Some(level) => flate2::Compression::new(level.min(9)),
+                    Some(level) => flate2::Compression::new(level.min(GZIP_LEVEL_MAX)),
                     None => flate2::Compression::default(),
                 };
                 Stream::Gzip(flate2::write::GzEncoder::new(out, level))
