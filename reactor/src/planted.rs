@@ -66,7 +66,7 @@ pub enum Planted {
     CheckpointOfTheCache,
     /// Syncs a segment again whose sync has failed, and believes that.
     SyncedAgain,
-    /// Writes into blocks of a segment again whose first sync has failed.
+    /// Writes into blocks of a segment, or of the metadata log, again whose first sync has failed.
     FailedBlocksKept,
     /// Lets a start begin while writes of the process before are still on their way.
     LateWrites,

@@ -171,10 +171,18 @@ async fn write_with_reserve(
     let mut result = write(inner, cells, &removed, freed, None).await;
     if result.as_ref().is_err_and(StorageError::is_no_space) {
         inner.note_full(true);
+        if is_failed_sync(&result) {
+            doubt(inner, tried.as_deref()).await;
+        }
         // Behind the last one there was no room. Now it is a full one, in space that has been its own.
         let again = async |reserve: Option<&Path>| {
             tried = Some(reserve.unwrap_or(&slot).to_path_buf());
-            write(inner, cells, &removed, freed, reserve).await
+            let written = write(inner, cells, &removed, freed, reserve).await;
+            // A reserve that has failed goes anyway.
+            if reserve.is_none() && is_failed_sync(&written) {
+                give_up(inner, &slot).await;
+            }
+            written
         };
         result = with_reserves(&inner.options.shard_dir(), &[Reserve::Running], again).await;
         inner.forget_reserves();
@@ -192,11 +200,7 @@ async fn write_with_reserve(
             inner.removed.borrow_mut().extend(removed);
             if !error.is_no_space() && !error.is_shortage() {
                 failures.set(failures.get() + 1);
-                match tried {
-                    Some(file) => give_up(inner, &file).await,
-                    // Until there is another it has the newest one.
-                    None => inner.slots.borrow_mut().doubted = true,
-                }
+                doubt(inner, tried.as_deref()).await;
             }
             if failures.get() == CHECKPOINT_FAILURES_MAX {
                 inner.commit.poison(&format!("no checkpoint can be written: {error}"));
@@ -204,6 +208,20 @@ async fn write_with_reserve(
         }
     }
     result
+}
+
+/// A device that has no space, a thin volume for one, says so only then.
+fn is_failed_sync(written: &Result<(), StorageError>) -> bool {
+    matches!(written, Err(StorageError::Io { doing: "sync", .. }))
+}
+
+/// Sees to it that a file which has failed is not written into again: that of a full checkpoint, or without one that of the newest.
+async fn doubt(inner: &StoreInner, full: Option<&Path>) {
+    match full {
+        Some(file) => give_up(inner, file).await,
+        // Until there is another it has the newest one.
+        None => inner.slots.borrow_mut().doubted = true,
+    }
 }
 
 /// Removes a file for checkpoints that has failed, if the disk still does that. A new one gets its name, and space when there is some.

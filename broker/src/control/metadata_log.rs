@@ -15,6 +15,7 @@
 //! files are removed. So at each moment one snapshot is whole with the log of its
 //! base, or without one when the crash came between the two; the highest base holds.
 
+mod anew;
 mod look;
 
 use std::fmt;
@@ -47,6 +48,8 @@ pub struct MetadataLog {
     snapshot_bytes: u64,
     /// The number of the last frame.
     sequence: u64,
+    /// The last frame is a seal that was not synced yet.
+    is_seal_new: bool,
     /// Up to where the file has disk space, as far as is known.
     room_to: u64,
 }
@@ -157,7 +160,7 @@ impl MetadataLog {
             return Err(error);
         }
         self.count(&bytes);
-        self.seal();
+        self.is_seal_new = self.seal();
         self.keep_room(Ask::WhenPlenty);
         Ok(())
     }
@@ -190,24 +193,29 @@ impl MetadataLog {
     }
 
     /// Writes behind the last frame, durably, or leaves no frame there, as durably.
-    fn write(&self, bytes: &[u8]) -> Result<(), LogError> {
-        let path = || path_of(&self.dir, self.header.base, "log");
+    fn write(&mut self, bytes: &[u8]) -> Result<(), LogError> {
+        let path = path_of(&self.dir, self.header.base, "log");
         // What comes of a write that fails is not whole: the next frame goes over it, or a start clears it.
-        self.file.write_all_at(bytes, self.log_bytes).map_err(|error| LogError::Io(path(), error))?;
-        match self.file.sync_data() {
-            Ok(()) => Ok(()),
-            Err(error) if planted(Planted::RefusedStays) || self.take_back().is_ok() => {
-                Err(LogError::Io(path(), error))
-            }
-            Err(error) => Err(LogError::Unknown(path(), error)),
-        }
+        self.file.write_all_at(bytes, self.log_bytes).map_err(at(&path))?;
+        let Err(error) = self.file.sync_data() else { return Ok(()) };
+        let is_gone = planted(Planted::RefusedStays) || self.take_back().is_ok();
+        Err(if is_gone { LogError::Io(path, error) } else { LogError::Unknown(path, error) })
     }
 
     /// Cuts what is behind the last frame, durably. The kernel may have dropped bytes whose sync failed, and another sync would say
     /// nothing of them. The length is the file system's own: once it is on disk, no byte behind it counts.
-    fn take_back(&self) -> io::Result<()> {
+    ///
+    /// A seal that this sync was to write goes too, and is made again: it may have begun a block, which [keeps nothing](anew) now.
+    fn take_back(&mut self) -> io::Result<()> {
+        let with_seal = self.is_seal_new && !planted(Planted::FailedBlocksKept);
+        if with_seal {
+            self.sequence -= 1;
+            self.log_bytes -= FRAME_HEADER_BYTES as u64;
+        }
         self.file.set_len(self.log_bytes)?;
-        self.file.sync_all()
+        self.file.sync_all()?;
+        self.is_seal_new = with_seal && self.seal();
+        Ok(())
     }
 
     /// Says behind a synced frame that it was whole. The log is as good without, and the next frame goes over what came of it.
@@ -289,7 +297,7 @@ impl MetadataLog {
         rename(dir, header.base, "log")?;
         sync_dir(dir)?;
         let (dir, log_bytes, sequence) = (dir.to_owned(), HEADER_BYTES as u64, header.base);
-        Ok(Self { dir, header, file, log_bytes, snapshot_bytes, sequence, room_to: 0 })
+        Ok(Self { dir, header, file, log_bytes, snapshot_bytes, sequence, is_seal_new: false, room_to: 0 })
     }
 
     /// Clears a torn end and makes what was read durable: a killed process may have left it in the page cache only. What
@@ -297,6 +305,9 @@ impl MetadataLog {
     /// a seal behind it makes the file longer.
     fn finish_open(&mut self, unsealed: &Unsealed) -> Result<(), LogError> {
         let path = path_of(&self.dir, self.header.base, "log");
+        if let Some(file) = anew::copy_if_doubted(&self.dir, self.header.base, unsealed)? {
+            self.file = file;
+        }
         self.keep_room(if remove_reserve(&self.dir) { Ask::Always } else { Ask::WhenPlenty });
         self.file.write_all_at(&unsealed.bytes, unsealed.position).map_err(at(&path))?;
         self.file.write_all_at(&vec![0; unsealed.torn_bytes], self.log_bytes).map_err(at(&path))?;
@@ -372,6 +383,8 @@ struct Unsealed {
     is_last: bool,
     /// Behind it is something that is no frame.
     torn_bytes: usize,
+    /// The length of the file, with them and with zeros.
+    file_bytes: u64,
 }
 
 fn read_log(path: &Path, base: u64, found: &mut Found) -> Result<(MetadataLog, Unsealed), LogError> {
@@ -410,8 +423,26 @@ fn read_log(path: &Path, base: u64, found: &mut Found) -> Result<(MetadataLog, U
     let file = File::open(path, &OpenOptions::new().write(true)).map_err(at(path))?;
     let (dir, log_bytes) = (PathBuf::new(), position as u64);
     let unread = bytes[unsealed..position].to_vec();
-    let unsealed = Unsealed { position: unsealed as u64, bytes: unread, is_last, torn_bytes };
-    Ok((MetadataLog { dir, header, file, log_bytes, snapshot_bytes: 0, sequence, room_to: 0 }, unsealed))
+    let unsealed = Unsealed {
+        position: unsealed as u64,
+        bytes: unread,
+        is_last,
+        torn_bytes,
+        file_bytes: bytes.len() as u64,
+    };
+    Ok((
+        MetadataLog {
+            dir,
+            header,
+            file,
+            log_bytes,
+            snapshot_bytes: 0,
+            sequence,
+            is_seal_new: false,
+            room_to: 0,
+        },
+        unsealed,
+    ))
 }
 
 /// A seal is not synced by itself: the power may be cut when it is lost and the frame behind it is not. What it was follows

@@ -183,7 +183,7 @@ pub async fn check<'a>(
     if batch.header.attributes.is_transactional() {
         return Err(Rejection::new(ErrorCode::TransactionalIdAuthorizationFailed, Reason::Transactional));
     }
-    check_crc(&batch).await?;
+    crc_of(&batch.bytes).await.finish(&batch.header).map_err(|error| malformed(&error))?;
     let accepted = match depth {
         Depth::Records => check_records(&batch, codec, &rules(config, clocks), long).await?,
         Depth::Header => {
@@ -196,17 +196,17 @@ pub async fn check<'a>(
     Ok(Vetted { batch, codecs, accepted, unpacked_bytes, config, now_ms: clocks.machine.0 })
 }
 
-/// Checks the checksum, and rests in between: of the largest batch it takes 10 ms and more.
-async fn check_crc(batch: &Batch) -> Result<(), Rejection> {
+/// The checksum of a batch, with rests in between: of the largest it takes 10 ms and more.
+async fn crc_of(batch: &[u8]) -> CrcSteps {
     let mut crc = CrcSteps::default();
-    let mut left = &batch.bytes[CRC_COVERS_FROM..];
+    let mut left = &batch[CRC_COVERS_FROM..];
     while let Some((step, rest)) = left.split_at_checked(limits::CRC_STEP_BYTES) {
         crc.take(step);
         left = rest;
         reactor::give_way().await;
     }
     crc.take(left);
-    crc.finish(&batch.header).map_err(|error| malformed(&error))
+    crc
 }
 
 /// Goes through the records. When that takes more room than there is, or it is the turn of others, it begins anew later: until then
@@ -380,7 +380,8 @@ async fn recompressed(
     header.size = bytes.len();
     header.attributes = header.attributes.with_codec(codec);
     bytes[..HEADER_LEN].copy_from_slice(&header.to_bytes());
-    record_batch::set_crc(&mut bytes);
+    header.crc = crc_of(&bytes).await.value();
+    bytes[..HEADER_LEN].copy_from_slice(&header.to_bytes());
     record_batch::single_batch(&Bytes::from(bytes)).map_err(|error| malformed(&error))
 }
 

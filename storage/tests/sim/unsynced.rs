@@ -164,7 +164,7 @@ fn a_start_on_a_checkpoint_that_was_never_synced_may_lose_the_power_at_any_step(
 
 #[test]
 fn after_a_failed_sync_no_checkpoint_is_written_into_that_file_again() {
-    for seed in 0..8 {
+    for (seed, errno) in (0..8).flat_map(|seed| [(seed, 5), (seed, 28)]) {
         let simulation = Simulation::new(Options::new(seed));
         let machine = simulation.machine(u64::MAX, None);
         simulation.set_loses_new_blocks(machine, true);
@@ -182,9 +182,13 @@ fn after_a_failed_sync_no_checkpoint_is_written_into_that_file_again() {
             // The first one behind that of the start, the second in the other file, the third behind it, the fourth where the
             // first was.
             for fails in [true, false, true, false] {
-                assert_eq!(store.checkpoint().await.is_err(), fails);
+                // Without space it is tried again at once, in the other file.
+                assert_eq!(store.checkpoint().await.is_err(), fails && errno == 5);
             }
             // This commit names it.
+            while store.stats().no_space {
+                reactor::sleep(Duration::from_millis(100)).await;
+            }
             append(&store, &logs[0], 100).await;
             now.set(3);
             std::future::pending::<()>().await;
@@ -192,7 +196,7 @@ fn after_a_failed_sync_no_checkpoint_is_written_into_that_file_again() {
         until(&simulation, || step.get() == 1);
         for after in [0, 1] {
             let path = "/checkpoint-".to_owned();
-            simulation.fail(machine, Fault { on: On::Sync, path, errno: 5, after, times: 1 });
+            simulation.fail(machine, Fault { on: On::Sync, path, errno, after, times: 1 });
         }
         step.set(2);
         until(&simulation, || step.get() == 3);

@@ -446,6 +446,12 @@ impl CrcSteps {
         self.computed = crc32c::crc32c_append(self.computed, covered);
     }
 
+    /// Of all that was taken.
+    #[must_use]
+    pub fn value(self) -> u32 {
+        self.computed
+    }
+
     /// Whether it is what the header says.
     ///
     /// # Errors

@@ -327,6 +327,43 @@ fn a_change_whose_sync_failed_is_taken_back_or_its_outcome_is_unknown() {
     }
 }
 
+/// Whether a change is there after a power cut that followed a failed sync, in the same life or in the second. The first one has a text of `bytes`.
+fn stays_behind_failed_syncs(bytes: usize, lives: u32, bug: Option<Planted>) -> bool {
+    let open = || MetadataLog::open(Path::new("/metadata"));
+    let simulation = Simulation::new(Options::new(bytes as u64));
+    bug.into_iter().for_each(|bug| simulation.plant(bug));
+    let machine = simulation.machine(u64::MAX, None);
+    simulation.set_loses_new_blocks(machine, true);
+    live(&simulation, machine, move || drop(open().unwrap()));
+    // Behind that of the start, and that of the first change.
+    simulation.fail(machine, Fault { on: On::Sync, path: ".log".to_owned(), errno: 5, after: 2, times: 1 });
+    live(&simulation, machine, move || {
+        let mut log = open().unwrap().0;
+        log.append(&[vec![Record::Cluster { id: "x".repeat(bytes) }]]).unwrap();
+        if lives == 1 {
+            log.append(&[group(2)]).unwrap_err();
+        } else {
+            // The kernel fails to write the seal, and the process ends before it cuts anything.
+            log.file.sync_data().unwrap_err();
+            log = open().unwrap().0;
+        }
+        log.append(&[group(3)]).unwrap();
+    });
+    simulation.power_cut(machine);
+    live(&simulation, machine, move || open().is_ok_and(|(_, found)| found.groups.last() == Some(&group(3))))
+}
+
+#[test]
+fn no_change_is_written_into_a_block_whose_first_sync_has_failed() {
+    for lives in [1, 2] {
+        let lost = |bug| {
+            (3700..4100).step_by(4).filter(|bytes| !stays_behind_failed_syncs(*bytes, lives, bug)).count()
+        };
+        assert_eq!(lost(None), 0);
+        assert!(lost(Some(Planted::FailedBlocksKept)) > 0, "no seal has begun a block");
+    }
+}
+
 #[test]
 fn a_folder_of_version_1_still_opens() {
     let dir = tempfile::tempdir().unwrap();
