@@ -23,10 +23,6 @@ pub(crate) async fn send_now(
     position: u64,
     length: u64,
 ) -> io::Result<u64> {
-    #[cfg(feature = "simulator")]
-    if file.simulated.is_some() {
-        return crate::sim::send_file(socket, file, position, length).await.map(|()| length);
-    }
     let mut sent = 0;
     while sent < length {
         let taken = some(socket, file, position + sent, length - sent).await?;
@@ -48,10 +44,6 @@ pub(crate) async fn send(
     position: u64,
     length: u64,
 ) -> io::Result<()> {
-    #[cfg(feature = "simulator")]
-    if file.simulated.is_some() {
-        return crate::sim::send_file(socket, file, position, length).await;
-    }
     let mut position = position;
     let mut left = length;
     while left > 0 {
@@ -70,6 +62,12 @@ pub(crate) async fn send(
 
 /// Sends a piece of a range, or as much of it as the socket takes.
 async fn some(socket: &Rc<Socket>, file: &Arc<OpenFile>, position: u64, left: u64) -> io::Result<usize> {
+    #[cfg(feature = "simulator")]
+    if file.simulated.is_some() {
+        return crate::sim::send_file(socket, file, position, left)
+            .await
+            .inspect(|sent| socket.has_moved(*sent));
+    }
     let count = left.min(SENDFILE_BYTES as u64);
     let sent = if is_resident(file, position, count) {
         from_cache(socket, file, position, count as usize)?

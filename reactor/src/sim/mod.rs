@@ -120,31 +120,26 @@ pub(crate) fn spend() {
     }
 }
 
-/// Sends a range of a simulated file.
+/// Sends a piece of a range of a simulated file, or as much of it as the socket takes now.
 pub(crate) async fn send_file(
     socket: &Rc<Socket>,
     file: &Arc<OpenFile>,
     position: u64,
     length: u64,
-) -> io::Result<()> {
-    let mut at = position;
-    let end = position + length;
-    while at < end {
-        let count = (end - at).min(64 << 10) as usize;
-        let buffer = BytesMut::with_capacity(count);
-        let read = executor::with(|reactor| reactor.driver().read(file, buffer, count, at));
-        let mut bytes = match executor::completed_read(read.await)? {
-            bytes if bytes.is_empty() => return Err(io::ErrorKind::UnexpectedEof.into()),
-            bytes => bytes,
-        };
-        at += bytes.len() as u64;
-        while !bytes.is_empty() {
-            let send = executor::with(|reactor| reactor.driver().send(socket, bytes.clone()));
-            let sent = crate::sys::outcome(send.await.result)?;
-            bytes::Buf::advance(&mut bytes, sent);
-        }
+) -> io::Result<usize> {
+    let count = length.min(64 << 10) as usize;
+    let read = executor::with(|reactor| {
+        reactor.driver().read(file, BytesMut::with_capacity(count), count, position)
+    });
+    let bytes = executor::completed_read(read.await)?;
+    if bytes.is_empty() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(())
+    let send = executor::with(|reactor| reactor.driver().send_now(socket, bytes));
+    match crate::sys::outcome(send.await.result) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
+        sent => sent,
+    }
 }
 
 /// Starts a reactor beside the current one, on its machine, within the next steps; it never starts if the machine stops

@@ -45,7 +45,13 @@ pub(super) async fn write(
     let mut block: BytesMut = reactor::aligned(BLOCK as usize);
     block.extend_from_slice(&bytes);
     block.resize(BLOCK as usize, 0);
-    let written = file.write_and_sync(block.freeze(), position, SyncMethod::LinkedFdatasync).await;
+    let block = block.freeze();
+    let mut written = file.write_and_sync(block.clone(), position, SyncMethod::LinkedFdatasync).await;
+    // A file without a commit of the chain was not synced yet, and may tell of a failure of an earlier life.
+    if let Err(error) = &written {
+        tracing::warn!(%error, "the commit log is written and synced once more");
+        written = file.write_and_sync(block, position, SyncMethod::LinkedFdatasync).await;
+    }
     written.map_err(StorageError::io("write the first commit in", options.ring_dir()))?;
     (chain.sequence, chain.crc) = (sequence, crc);
     Ok(true)

@@ -398,8 +398,12 @@ impl Run {
         let truncated: Vec<String> = truncated.map(|(id, _)| format!("-{id:016x}/")).collect();
         let deletes = |(path, _): &(String, u64)| !truncated.iter().any(|folder| path.contains(folder));
         let left = self.simulation.files(self.machine).into_iter().filter(in_segments).filter(deletes);
-        let left: u64 = left.map(|(_, bytes)| bytes).sum();
-        assert!(resumed || left < LEFT_BEHIND_MAX, "all is deleted, and {left} bytes of segments stay");
+        let files: Vec<_> = left.collect();
+        let left: u64 = files.iter().map(|(_, bytes)| bytes).sum();
+        assert!(
+            resumed || left < LEFT_BEHIND_MAX,
+            "all is deleted, and {left} bytes of segments stay: {files:?}"
+        );
         let refused = self.seen.borrow().get("refused for space") > 0;
         self.seen.borrow_mut().add("made room by deletion", u64::from(resumed && refused));
     }
