@@ -194,6 +194,8 @@ pub const REQUEST_HEAP_BYTES_MAX: usize = 4 << 20;
 pub const WORK_FROM_BYTES: usize = 4 << 10;
 /// each byte as so many: what a fetch, the most laborious, makes of a partition that it names in 16 bytes.
 pub const WORK_A_BYTE: usize = 40;
+/// Smaller ones that change metadata are counted too when their arrays take so much: a byte may name a topic.
+pub const CHANGE_WORK_FROM_HEAP_BYTES: usize = 4 << 10;
 /// Produce requests whose arrays take so much are counted as work, too,
 pub const PRODUCE_WORK_FROM_HEAP_BYTES: usize = 8 << 10;
 /// each byte of these as so many.
@@ -276,6 +278,8 @@ pub const COMPRESS_STEP_BYTES: usize = 4 << 10;
 pub const COMPRESS_QUICKLY_FROM_BYTES: usize = 4 << 20;
 /// Bytes of records after which a check is a long one. A shard goes on with one of these at a time.
 pub const CHECK_LONG_BYTES: usize = 1 << 20;
+/// Compressed bytes and small records count as more work than what they unpack to: up to so many times that makes no check a long one.
+pub const CHECK_WORK_A_BYTE_MAX: usize = 8;
 // So one of them at a time has a wide context of zstd.
 const _: () = assert!(CHECK_LONG_BYTES < wire::limits::ZSTD_FILLED_BYTES_MAX);
 /// The same of records that are compressed anew.

@@ -312,7 +312,9 @@ impl Working {
     ) -> Result<CreatedTopic, Refusal> {
         topics::check_internal(&topic.name, Operation::Create)?;
         let id = fresh_id(&self.image)?;
-        let decision = topics::create(self.rules(), topic, id, *left)?;
+        let decision = topics::create(self.rules(), topic, id, *left);
+        // Its partitions may have been laid out before something else of it was refused.
+        let decision = decision.inspect_err(|_| self.work += partitions_asked(topic))?;
         *left -= decision.answer.partitions as usize;
         let created = self.take(decision, mode)?;
         Ok(CreatedTopic { id: if mode == Mode::Apply { created.id } else { Uuid::ZERO }, ..created })

@@ -29,7 +29,8 @@ pub async fn handle(
     body: DescribeLogDirsRequest,
 ) -> Result<Response, Refusal> {
     let wanted = wanted(context, &body).await;
-    let _long = request.long_turn(context, context.shard.image().partition_count()).await?;
+    let things = context.shard.image().partition_count();
+    let _long = request.long_turn(context, things).await?;
     let folders = context.shards_of_broker().map(|shard| {
         context.on_shard(shard, |owner| async move {
             let store = &owner.shard.store;

@@ -15,7 +15,7 @@ use wire::kafka::{Str, Uuid};
 use super::brokers::Brokers;
 use super::metadata::TOPIC_OPERATIONS;
 use super::reply::Response;
-use super::table::answer_paced;
+use super::table::{answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Partition, Topic};
@@ -29,12 +29,13 @@ pub async fn handle(
     request: &Incoming,
     body: DescribeTopicPartitionsRequest,
 ) -> Result<Response, Refusal> {
-    let image = context.shard.image();
     if body.cursor.as_ref().is_some_and(|cursor| cursor.partition_index < 0) {
         let refused = body.topics.into_iter().map(|topic| failed(topic.name, ErrorCode::InvalidRequest));
         let topics = paced::collect(refused).await;
         return answer_paced(request, DescribeTopicPartitionsResponse { topics, ..Default::default() }).await;
     }
+    let _long = request.long_turn(context, body.topics.len().max(PAGE_MAX as usize)).await?;
+    let image = context.shard.image();
     let names = names(&image, &body).await;
     let mut left = body.response_partition_limit.clamp(1, PAGE_MAX) as usize;
     let mut topics = Vec::new();
@@ -62,7 +63,12 @@ pub async fn handle(
             break;
         }
     }
-    answer_paced(request, DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() }).await
+    answer_long(
+        context,
+        request,
+        DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() },
+    )
+    .await
 }
 
 /// What is asked for, in order, from the cursor on.

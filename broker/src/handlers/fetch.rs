@@ -128,7 +128,8 @@ fn held_back(context: &Context, request: &Incoming, mut plan: Plan, throttle: Du
 /// the client has left meanwhile.
 async fn keep(context: &Context, request: &mut Incoming, plan: &mut Plan) -> Option<Kept> {
     // Names may be long: those of topics, and the client's, by which its quota is asked for.
-    let names_bytes = if request.is_large() { request.frame_bytes } else { 0 };
+    let client_bytes = request.header.client_id.as_ref().map_or(0, |name| name.len());
+    let names_bytes = if request.is_large() { plan.names_bytes() + client_bytes } else { 0 };
     let bytes = plan.partitions.len() * limits::PARKED_PARTITION_BYTES + names_bytes;
     if let Some(held) = request.park(context, bytes) {
         if request.is_large() {

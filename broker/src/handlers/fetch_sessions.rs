@@ -375,6 +375,12 @@ fn weight<'a>(partitions: impl Iterator<Item = &'a FetchKey>) -> usize {
 }
 
 impl Plan {
+    /// What the names of its topics take when it has let go of the frame.
+    pub fn names_bytes(&self) -> usize {
+        let topics = self.partitions.chunk_by(|(one, _), (next, _)| same(&one.name, &next.name));
+        topics.map(|partitions| partitions[0].0.name.len()).sum()
+    }
+
     /// Lets go of the frame that the request came in.
     pub fn detach(&mut self) {
         let (mut theirs, mut ours) = (Str::default(), Str::default());

@@ -44,7 +44,8 @@ pub async fn handle(
     let mut long = None;
     let (topics, _parked) = match &mut asked {
         None => {
-            long = request.long_turn(context, context.shard.image().partition_count()).await?;
+            let partitions = context.shard.image().partition_count();
+            long = request.long_turn(context, partitions).await?;
             (all_topics(context, brokers).await, None)
         }
         Some(asked) => {
@@ -55,15 +56,18 @@ pub async fn handle(
             };
             let asked = &*asked;
             let image = context.shard.image();
-            let mut seen = HashSet::with_capacity(asked.len());
             let mut partitions = 0;
             paced::each(asked, |asked| {
                 partitions += find(&image, asked).map_or(0, |topic| topic.partitions.len());
             })
             .await;
+            // Who waits must not keep an image that has had its time.
+            drop(image);
             if partitions > limits::PARTITIONS_TOLD_SHORT {
                 long = request.long_turn(context, partitions).await?;
             }
+            let image = context.shard.image();
+            let mut seen = HashSet::with_capacity(asked.len());
             let mut topics = Vec::with_capacity(asked.len());
             for asked in asked.iter().filter(|topic| seen.insert((topic.name.clone(), topic.topic_id))) {
                 topics.push(match find(&image, asked) {

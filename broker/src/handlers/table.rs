@@ -113,21 +113,26 @@ pub async fn decode<M: Message>(context: &Context, request: &mut Incoming) -> Re
                 let things = request.frame_bytes / limits::THING_NAMED_BYTES;
                 request.long = request.long_turn(context, things).await?;
             } else {
-                if Of::from(request.key) == Of::Change {
-                    let changes = &context.shard.large_changes;
-                    request.change = Some(request.in_turn(changes.begin(request.origin(context))).await?);
-                }
-                let begun = work.begin(request.origin(context), request.frame_bytes * limits::WORK_A_BYTE);
-                request.work = Some(request.in_turn(begun).await?);
+                begin_work(context, request, request.frame_bytes * limits::WORK_A_BYTE).await?;
             }
         }
+        let is_uncounted = Of::from(request.key) == Of::Change && request.work.is_none();
+        let unread = is_uncounted.then(|| request.body.clone());
         let body = take_apart(request).await?;
         let may_wait = matches!(Of::from(request.key), Of::Admin | Of::Change);
         if may_wait && request.frame_bytes < limits::FRAME_TINY_BYTES {
             // It was charged with what those need who wait for nobody.
             request.charge = Charge::default();
         }
-        return Ok(body);
+        let heap_bytes = request.body.heap_bytes();
+        let Some(unread) = unread.filter(|_| heap_bytes >= limits::CHANGE_WORK_FROM_HEAP_BYTES) else {
+            return Ok(body);
+        };
+        // It waits as it came.
+        drop(body);
+        request.body = unread;
+        begin_work(context, request, heap_bytes * limits::PRODUCE_WORK_A_HEAP_BYTE).await?;
+        return take_apart(request).await;
     }
     let body = take_apart(request).await?;
     let heap_bytes = request.body.heap_bytes();
@@ -138,12 +143,23 @@ pub async fn decode<M: Message>(context: &Context, request: &mut Incoming) -> Re
     Ok(body)
 }
 
+/// Waits for room for what a request that does not produce is taken apart into.
+async fn begin_work(context: &Context, request: &mut Incoming, bytes: usize) -> Result<(), Refusal> {
+    let (kind, origin) = (Of::from(request.key), request.origin(context));
+    if kind == Of::Change {
+        request.change = Some(request.in_turn(context.shard.large_changes.begin(origin)).await?);
+    }
+    request.work = Some(request.in_turn(context.shard.memory.work_of(kind).begin(origin, bytes)).await?);
+    Ok(())
+}
+
 /// Whether the answer to a long request is a long one ([`answer_long`]).
 fn has_long_answer(key: ApiKey) -> bool {
     matches!(
         key,
         ApiKey::DescribeConfigs
             | ApiKey::DescribeLogDirs
+            | ApiKey::DescribeTopicPartitions
             | ApiKey::DescribeGroups
             | ApiKey::ListGroups
             | ApiKey::OffsetFetch

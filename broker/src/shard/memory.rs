@@ -49,9 +49,9 @@ impl Account {
         held.change(bytes).then_some(held)
     }
 
-    /// The same for what only makes a request quicker: it leaves half to those who need it.
+    /// The same for what only makes a request quicker: it leaves as much again to those who need it.
     pub fn hold_spare(self: &Rc<Self>, origin: Origin, bytes: usize) -> Option<Held> {
-        self.shares.allow(origin, bytes, self.shares.limit() / 2).then(|| self.hold(origin, bytes))?
+        self.shares.allow(origin, 2 * bytes, self.shares.limit()).then(|| self.hold(origin, bytes))?
     }
 
     /// Charges bytes to nobody, whatever the limit says.

@@ -117,12 +117,6 @@ async fn read_beside(read: impl Future<Output = ReadOutcome>, held: &mut [ReadOu
     read.await
 }
 
-/// Waits for growth, but says nothing of it before so much time has passed.
-async fn grown_after(watch: &Watch, rest: Duration) -> Vec<u32> {
-    reactor::sleep(rest).await;
-    watch.grown().await
-}
-
 fn is_over(outcome: &ReadOutcome) -> bool {
     outcome.error != ErrorCode::None || outcome.cut || outcome.diverging.is_some()
 }
@@ -237,10 +231,9 @@ impl Shard {
         );
         let watch = watch.await;
         let mut rest = Duration::ZERO;
-        let mut again = None;
         while !gathered.suffices(&wanted) {
             gathered.let_go();
-            let grown = pin!(grown_after(&watch, rest));
+            let grown = pin!(self.grown_after(&watch, rest));
             let left = wanted.deadline.since(reactor::now());
             let grown = match reactor::timeout(left, select(grown, &mut hurried)).await {
                 Ok(Either::Left((grown, _))) => grown,
@@ -251,7 +244,6 @@ impl Shard {
             for (token, outcome) in self.read_grown(&specs, grown, may).await {
                 gathered.put(token as usize, outcome);
             }
-            again.get_or_insert_with(|| self.looking_again.enter());
             rest = self.rest_after(began);
         }
         if gathered.lacks_records() {
@@ -265,15 +257,13 @@ impl Shard {
     pub async fn tell_more(&self, specs: Vec<ReadSpec>, seen: Vec<i64>, may: MayRead, news: Sender<More>) {
         let watch = self.watch(specs.iter().zip(seen)).await;
         let mut rest = Duration::ZERO;
-        let mut again = None;
         loop {
-            let grown = match select(pin!(grown_after(&watch, rest)), pin!(news.closed())).await {
+            let grown = match select(pin!(self.grown_after(&watch, rest)), pin!(news.closed())).await {
                 Either::Left((grown, _)) => grown,
                 Either::Right(_) => return,
             };
             let began = reactor::now();
             let more = self.read_grown(&specs, grown, may).await;
-            again.get_or_insert_with(|| self.looking_again.enter());
             rest = self.rest_after(began);
             if news.send((self.index, more)).await.is_err() {
                 return;
@@ -281,9 +271,18 @@ impl Shard {
         }
     }
 
+    /// Waits for growth, but says nothing of it before so much time has passed. Who waits for longer takes nothing of the core, and
+    /// does not count.
+    async fn grown_after(&self, watch: &Watch, rest: Duration) -> Vec<u32> {
+        let resting = self.looking_again.enter();
+        reactor::sleep(rest).await;
+        drop(resting);
+        watch.grown().await
+    }
+
     /// However many look again and again, together they take a part of the core.
     fn rest_after(&self, began: Instant) -> Duration {
-        let looking = u32::try_from(self.looking_again.get()).unwrap_or(u32::MAX);
+        let looking = u32::try_from(self.looking_again.get() + 1).unwrap_or(u32::MAX);
         began.elapsed().saturating_mul(limits::RESTS_A_LOOK.saturating_mul(looking))
     }
 

@@ -60,7 +60,7 @@ pub struct Shard {
     pub held_records: Semaphore,
     /// Large receives that may.
     pub bulk_receives: Rc<Places>,
-    /// Fetches that found too few records again when some had come.
+    /// Fetches that found too few records again when some had come, and rest before they look once more.
     pub looking_again: Level,
     /// Lines about connections.
     pub log_pace: LogPace,

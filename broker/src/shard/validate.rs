@@ -236,8 +236,12 @@ async fn check_records(
                 return Ok(accepted);
             }
             done += limits::CHECK_STEP_BYTES;
-            if need(done) > room.suffices_for {
-                let Some(more) = long.room_now(need(done)) else { break };
+            expected = expected
+                .max(validation.unpacked_bytes())
+                .max(limits::CHECK_STEP_BYTES)
+                .max(done / limits::CHECK_WORK_A_BYTE_MAX);
+            if need(expected) > room.suffices_for {
+                let Some(more) = long.room_now(need(expected)) else { break };
                 room = more;
             }
             if room.is_over(undisturbed) && long.may_wait() {
@@ -247,7 +251,6 @@ async fn check_records(
             }
             reactor::give_way().await;
         }
-        expected = done;
     }
 }
 

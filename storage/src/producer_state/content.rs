@@ -5,8 +5,7 @@ use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN};
 use crate::commit_log::combined;
 
 /// The CRC-32C of a batch's records, compressed as their client sent them: the topic may have them compressed otherwise, and next
-/// time otherwise again. Of a batch that a start has found in the commit log they are as they are stored; a start knows no clients, and
-/// believes them all.
+/// time otherwise again. Of a batch that a start has found in the commit log that is not known.
 ///
 /// Without the header: a client may give its batch another time when it sends it again, and so does the broker where a topic has its
 /// clock. It is made of the batch's CRC, not of its bytes.
@@ -14,7 +13,7 @@ use crate::commit_log::combined;
 pub struct Content(pub(super) u32);
 
 impl Content {
-    /// Of a batch that an earlier version noted.
+    /// Of a batch that an earlier version noted, or a start has replayed.
     pub const UNKNOWN: Content = Content(0);
 
     /// That of the batch with this header.

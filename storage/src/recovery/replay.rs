@@ -348,7 +348,8 @@ impl Partial {
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),
             epoch: first.epoch,
-            producer: producer.map(|producer| producer.with_content(&header)),
+            // Without its content: the topic may have compressed anew what the client sent.
+            producer,
         };
         if header.last_offset_delta < 0 {
             return Err("a batch with a negative length");
@@ -610,5 +611,23 @@ mod tests {
         assert!(replay.deleted.contains(&LogId(4)));
         let error = replay.entry(lsn(2), &entry(6), bytes.clone());
         assert!(matches!(error, Err(ReplayError::Unknown { id: LogId(6), .. })));
+    }
+
+    #[test]
+    fn a_replayed_batch_does_not_say_what_its_client_has_sent() {
+        use crate::producer_state::{Content, ProducerCheck};
+        let producer = wire::kafka::batch_builder::Producer { id: 5, epoch: 0, base_sequence: 0 };
+        let [sent, stored] = [Codec::Gzip, Codec::None].map(|codec| {
+            let mut builder = BatchBuilder::new(codec).producer(producer);
+            builder.push(&NewRecord::default());
+            builder.build().unwrap()
+        });
+        let catalog = catalog();
+        let mut replay = replay(&catalog);
+        replay.entry(lsn(1), &append(0, 0, stored.len(), 0..stored.len()), stored).unwrap();
+        let sent = BatchHeader::peek(&sent).unwrap();
+        let retry = ProducerBatch::of(&sent, Origin::UNKNOWN).unwrap().unwrap();
+        let found = replay.finish().unwrap()[&LogId(1)].producers.check(&retry);
+        assert!(matches!(found, ProducerCheck::Duplicate(first) if first.content.may_be(Content::of(&sent))));
     }
 }

@@ -225,6 +225,11 @@ impl<'a> Decompressor<'a> {
         Ok(true)
     }
 
+    /// Bytes of output so far.
+    pub(crate) fn produced(&self) -> usize {
+        self.produced
+    }
+
     /// Passes over `count` bytes of what is [`ready`](Self::ready).
     pub fn consume(&mut self, count: usize) {
         self.piece.start = self.piece.end.min(self.piece.start + count);

@@ -57,7 +57,7 @@ impl std::error::Error for DecodeError {}
 type Result<T> = std::result::Result<T, DecodeError>;
 
 /// A cursor over one frame.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Reader {
     bytes: Bytes,
     position: usize,

@@ -217,6 +217,12 @@ impl<'b> Validation<'b> {
         Ok(Self { walk, header, rules: *rules, refused: Vec::new(), largest: NO_TIMESTAMP })
     }
 
+    /// Bytes that were decompressed so far.
+    #[must_use]
+    pub fn unpacked_bytes(&self) -> usize {
+        self.walk.unpacked_bytes()
+    }
+
     /// Goes on by about `most` bytes, decompressed; the verdict, when all was looked at.
     ///
     /// # Errors

@@ -177,6 +177,11 @@ impl<'b> Walk<'b> {
         Err(BatchError::TrailingBytes)
     }
 
+    /// Bytes that were decompressed so far.
+    pub(crate) fn unpacked_bytes(&self) -> usize {
+        if let Records::Stream(stream) = &self.records { stream.produced() } else { 0 }
+    }
+
     fn total(&self) -> u32 {
         u32::try_from(self.header.record_count).unwrap_or(0)
     }

@@ -331,7 +331,9 @@ fn a_change_whose_sync_failed_is_taken_back_or_its_outcome_is_unknown() {
 fn stays_behind_failed_syncs(bytes: usize, lives: u32, bug: Option<Planted>) -> bool {
     let open = || MetadataLog::open(Path::new("/metadata"));
     let simulation = Simulation::new(Options::new(bytes as u64));
-    bug.into_iter().for_each(|bug| simulation.plant(bug));
+    if let Some(bug) = bug {
+        simulation.plant(bug);
+    }
     let machine = simulation.machine(u64::MAX, None);
     simulation.set_loses_new_blocks(machine, true);
     live(&simulation, machine, move || drop(open().unwrap()));

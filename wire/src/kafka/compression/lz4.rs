@@ -26,6 +26,8 @@ const BLOCK_CHECKSUM: u8 = 0x10;
 const CONTENT_SIZE: u8 = 0x08;
 const CONTENT_CHECKSUM: u8 = 0x04;
 const DICTIONARY: u8 = 0x01;
+/// Of the two bytes that describe a frame: consumers refuse one in which any is set.
+const RESERVED: [u8; 2] = [0x02, 0x8f];
 const STORED: u32 = 0x8000_0000;
 /// Bytes of output that one byte of an LZ4 block can stand for.
 const RATIO_MAX: usize = 255;
@@ -94,6 +96,9 @@ impl<'a> Frame<'a> {
         let [flags, sizes] = take(&mut rest)?;
         if flags & VERSION_MASK != VERSION {
             return Err(broken("unknown version"));
+        }
+        if flags & RESERVED[0] != 0 || sizes & RESERVED[1] != 0 {
+            return Err(broken("reserved bits are set"));
         }
         if flags & INDEPENDENT == 0 {
             return Err(broken("linked blocks are not accepted"));
@@ -221,4 +226,21 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], BatchError> {
     let (head, tail) = rest.split_first_chunk::<N>().ok_or(broken("it ends early"))?;
     *rest = tail;
     Ok(*head)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_with_a_reserved_bit_is_refused() {
+        let is_taken = |descriptor: [u8; 2]| {
+            Frame::new(&[&MAGIC.to_le_bytes()[..], &descriptor, &[header_checksum(&descriptor)]].concat())
+                .is_ok()
+        };
+        assert!(is_taken([0x60, 0x40]));
+        for descriptor in [[0x62, 0x40], [0x60, 0x41], [0x60, 0x48], [0x60, 0xc0]] {
+            assert!(!is_taken(descriptor), "{descriptor:x?}");
+        }
+    }
 }
