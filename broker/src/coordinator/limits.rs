@@ -86,8 +86,8 @@ pub const SWEEP_DELETED_MS: i64 = 10_000;
 /// and the group's positions are kept for as long as it has members.
 pub const SUBSCRIPTIONS_BYTES_MAX: usize = 256 << 10;
 
-/// Topics read from one member's subscription.
-pub const SUBSCRIBED_TOPICS_MAX: usize = 100_000;
+/// The same of the names in them, those not counted of a member that says what the one before it does: about a millisecond.
+pub const SUBSCRIBED_TOPICS_MAX: usize = 5_000;
 
 /// A snapshot is asked for when this many short records were appended since the last one, or fewer that weigh as much, and twice what
 /// is live.

@@ -130,11 +130,13 @@ impl GroupMemory {
 pub(super) struct Held {
     memory: Rc<GroupMemory>,
     by_origin: BTreeMap<Origin, usize>,
+    /// Of all.
+    bytes: usize,
 }
 
 impl Held {
     pub(super) fn nothing(memory: &Rc<GroupMemory>) -> Self {
-        Self { memory: Rc::clone(memory), by_origin: BTreeMap::new() }
+        Self { memory: Rc::clone(memory), by_origin: BTreeMap::new(), bytes: 0 }
     }
 
     pub(super) fn memory(&self) -> &Rc<GroupMemory> {
@@ -144,6 +146,7 @@ impl Held {
     pub(super) fn take(&mut self, origin: Origin, bytes: usize) {
         if bytes > 0 {
             *self.by_origin.entry(origin).or_default() += bytes;
+            self.bytes += bytes;
             self.memory.take(origin, bytes);
         }
     }
@@ -154,10 +157,20 @@ impl Held {
         if bytes < held {
             self.by_origin.insert(origin, held - bytes);
         }
+        self.bytes -= bytes;
         self.memory.shares.give_back(origin, bytes);
     }
 
+    /// Holds so much from now on: more for `origin`, or less for whoever it is.
+    pub(super) fn resize(&mut self, origin: Origin, bytes: usize) {
+        self.take(origin, bytes.saturating_sub(self.bytes));
+        while let Some((&origin, &held)) = self.by_origin.first_key_value().filter(|_| self.bytes > bytes) {
+            self.give_back(origin, held.min(self.bytes - bytes));
+        }
+    }
+
     pub(super) fn give_all_back(&mut self) {
+        self.bytes = 0;
         for (origin, bytes) in std::mem::take(&mut self.by_origin) {
             self.memory.shares.give_back(origin, bytes);
         }

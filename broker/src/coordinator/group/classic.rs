@@ -17,8 +17,9 @@ use wire::kafka::join_group::{JoinGroupResponse, JoinGroupResponseMember};
 use wire::kafka::sync_group::SyncGroupResponse;
 use wire::kafka::{ErrorCode, Str};
 
+use super::charges::Charges;
 use super::member::{Member, ParkedJoin, Protocol, Refusal, Terms};
-use super::subscription;
+use super::subscription::{self, Topics};
 use super::writing::Change;
 use crate::coordinator::effects::{Effects, Reply, TimerKey};
 use crate::coordinator::limits;
@@ -114,7 +115,8 @@ pub(crate) struct ClassicGroup<T> {
     pub(super) awaiting_join: usize,
     support: BTreeMap<Str, usize>,
     /// `None` when the members' metadata does not tell.
-    subscribed: Option<BTreeSet<Str>>,
+    subscribed: Option<Topics>,
+    pub(super) charges: Charges,
     pub(super) initial_delay: Option<InitialDelay>,
     pub(super) new_member_added: bool,
     /// The generation whose assignments are on their way to the log, or wait for it.
@@ -152,6 +154,7 @@ impl<T> ClassicGroup<T> {
             awaiting_join: 0,
             support: BTreeMap::new(),
             subscribed: None,
+            charges: Charges::default(),
             initial_delay: None,
             new_member_added: false,
             assigning: None,
@@ -179,7 +182,9 @@ impl<T> ClassicGroup<T> {
         // A leader that is no member would be a record of another broker's making; take any member instead.
         let known = value.leader.clone().filter(|leader| group.members.contains_key(leader));
         group.leader = known.or_else(|| group.members.keys().next().cloned());
-        group.note_subscriptions();
+        group.note_subscriptions(fx);
+        group.charges.begin_record();
+        group.charges.end_record(&fx.members);
         group.persisted = Some(value);
         group
     }
@@ -225,7 +230,7 @@ impl<T> ClassicGroup<T> {
         self.forget_pending(&member.id.clone(), fx);
         self.awaiting_join += usize::from(member.awaiting_join.is_some());
         self.count_protocols(&member.terms.protocols);
-        fx.members.take(member.terms.origin, member.bytes());
+        self.charges.take(member.terms.origin, member.bytes(), &mut fx.members);
         let before = self.members.insert(member.id.clone(), member);
         assert!(before.is_none(), "a member joins group {} twice", self.id);
     }
@@ -237,7 +242,7 @@ impl<T> ClassicGroup<T> {
         self.answer_sync(member_id, ErrorCode::UnknownMemberId, fx);
         if let Some(member) = self.members.remove(member_id) {
             self.uncount_protocols(&member.terms.protocols);
-            fx.members.give_back(member.terms.origin, member.bytes());
+            self.charges.give_back(member.terms.origin, member.bytes(), &mut fx.members);
             self.owing_sync -= usize::from(member.owes_sync);
             if let Some(instance) = &member.instance_id {
                 self.static_members.remove(instance);
@@ -288,8 +293,8 @@ impl<T> ClassicGroup<T> {
         let member = self.members.get_mut(member_id)?;
         let bytes_before = member.bytes();
         let old = std::mem::replace(&mut member.terms, terms);
-        fx.members.give_back(old.origin, bytes_before);
-        fx.members.take(member.terms.origin, member.bytes());
+        self.charges.give_back(old.origin, bytes_before, &mut fx.members);
+        self.charges.take(member.terms.origin, member.bytes(), &mut fx.members);
         let new = member.terms.protocols.clone();
         self.uncount_protocols(&old.protocols);
         self.count_protocols(&new);
@@ -302,8 +307,8 @@ impl<T> ClassicGroup<T> {
         self.answer_sync(old_id, ErrorCode::FencedInstanceId, fx);
         let Some(mut member) = self.members.remove(old_id) else { return };
         fx.timers.cancel(&TimerKey::Session(self.id.clone(), member.id.clone()));
-        fx.members.take(member.terms.origin, new_id.len());
-        fx.members.give_back(member.terms.origin, member.id.len());
+        self.charges.take(member.terms.origin, new_id.len(), &mut fx.members);
+        self.charges.give_back(member.terms.origin, member.id.len(), &mut fx.members);
         member.id = new_id.clone();
         member.is_new = false;
         if let Some(instance) = &member.instance_id {
@@ -416,27 +421,24 @@ impl<T> ClassicGroup<T> {
     }
 
     /// Reads what the members subscribe to in the protocol of this generation.
-    pub(super) fn note_subscriptions(&mut self) {
+    pub(super) fn note_subscriptions(&mut self, fx: &Effects<T>) {
         self.subscribed = self.read_subscriptions();
+        self.charges.subscribe(self.subscribed.as_ref().map_or(0, Topics::bytes), &fx.members);
     }
 
-    fn read_subscriptions(&self) -> Option<BTreeSet<Str>> {
+    fn read_subscriptions(&self) -> Option<Topics> {
         if !self.uses_consumer_protocol() {
             return None;
         }
         if self.members.is_empty() {
-            return Some(BTreeSet::new());
+            return Some(Topics::default());
         }
         let protocol = self.protocol_name.as_ref()?;
         let bytes: usize = self.members.values().map(|member| member.metadata(protocol).len()).sum();
         if bytes > limits::SUBSCRIPTIONS_BYTES_MAX {
             return None;
         }
-        let mut all = BTreeSet::new();
-        for member in self.members.values() {
-            subscription::add_topics(member.metadata(protocol), &mut all).ok()?;
-        }
-        Some(all)
+        subscription::read(self.members.values().map(|member| &member.metadata(protocol)[..]))
     }
 
     /// Whether members consume the topic. A consumer group whose subscriptions are unreadable may consume any.

@@ -114,9 +114,12 @@ impl<T> ClassicGroup<T> {
         let static_id = joiner.instance_id.as_ref().and_then(|instance| self.static_members.get(instance));
         let known = member.or_else(|| self.members.get(static_id?));
         let (memory, origin, bytes) = (fx.members.memory(), joiner.terms.origin, joiner.terms.bytes());
-        let has_memory = match known {
-            Some(member) => memory.lets_grow(origin, bytes.saturating_sub(member.terms.bytes())),
-            None => memory.takes_more(origin, bytes + MEMBER_BYTES + ASSIGNMENT_BYTES),
+        let had = known.map_or(0, |member| MEMBER_BYTES + ASSIGNMENT_BYTES + member.terms.bytes());
+        let more = (MEMBER_BYTES + ASSIGNMENT_BYTES + bytes).saturating_sub(had + self.charges.spare());
+        let has_memory = if known.is_some() {
+            memory.lets_grow(origin, more)
+        } else {
+            more == 0 || memory.takes_more(origin, more)
         };
         accepted && has_memory && !(is_dynamic_stranger && pending_full)
     }

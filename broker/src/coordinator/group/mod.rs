@@ -8,13 +8,14 @@
 //!                          └──────────────────────────────────────────────────────────┘
 //! ```
 //! [`classic`] holds the state and its small steps; [`join`], [`rebalance`], [`sync`] and [`leave`] are the protocol; [`writing`] has it
-//! written down, [`static_ids`] before a static member is told a new id.
+//! written down, [`static_ids`] before a static member is told a new id; [`charges`] says what memory it holds.
 //! All of it acts through [`super::effects::Effects`] and reads no clock.
 //!
 //! Sources: Kafka's `ClassicGroup` and `GroupMetadataManager` for behaviour; KIP-62 (rebalance timeout), KIP-134 (initial
 //! delay), KIP-345 (static members), KIP-394 (member id required), KIP-559 (protocol in answers), KIP-814 (static leader
 //! skips the assignment).
 
+mod charges;
 mod classic;
 mod join;
 mod leave;

@@ -112,7 +112,7 @@ impl<T> ClassicGroup<T> {
         self.generation = self.generation.wrapping_add(1).max(0);
         self.protocol_name = self.select_protocol();
         assert!(self.protocol_name.is_some(), "members of group {} have no protocol in common", self.id);
-        self.note_subscriptions();
+        self.note_subscriptions(fx);
         self.new_member_added = false;
         self.enter(GroupState::CompletingRebalance, fx.now.wall_ms);
         if fx.may_tell() {
@@ -150,7 +150,7 @@ impl<T> ClassicGroup<T> {
         self.protocol_name = None;
         self.leader = None;
         self.new_member_added = false;
-        self.note_subscriptions();
+        self.note_subscriptions(fx);
         self.enter(GroupState::Empty, fx.now.wall_ms);
         if fx.may_tell() {
             info!(group = %self.id, generation = self.generation, "empty");

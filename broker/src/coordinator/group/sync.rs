@@ -82,14 +82,14 @@ impl<T> ClassicGroup<T> {
         let more = self.assign(&request.assignments);
         let origin =
             self.members.get(&request.member_id).map_or(Origin::UNKNOWN, |leader| leader.terms.origin);
-        if !fx.members.memory().lets_grow(origin, more) {
+        if !fx.members.memory().lets_grow(origin, more.saturating_sub(self.charges.spare())) {
             self.assign(&[]);
             return self.answer_all_syncs(ErrorCode::GroupMaxSizeReached, fx);
         }
         // From now on, and not from when they are durable: who knows how many wait for the log.
         for member in self.members.values_mut() {
             let more = member.assigned.len().saturating_sub(member.assignment_room);
-            fx.members.take(member.terms.origin, more);
+            self.charges.take(member.terms.origin, more, &mut fx.members);
             member.assignment_room += more;
         }
         self.assigning = Some(self.generation);

@@ -95,6 +95,10 @@ impl<T> ClassicGroup<T> {
         }
         self.kib_allowed = 0;
         self.writing = Some(value);
+        match change {
+            Change::Ids => self.charges.repeat_record(),
+            Change::Assignments | Change::Returns(_) | Change::Empty => self.charges.begin_record(),
+        }
         let rest_ms = record.weight() * 1000 / limits::GROUP_KIB_A_SECOND;
         self.rests_until_ms = fx.now.monotonic_ms.saturating_add_unsigned(rest_ms);
         let written = Written { group: self.id.clone(), generation: self.generation, change };
@@ -116,6 +120,10 @@ impl<T> ClassicGroup<T> {
     pub(crate) fn written(&mut self, written: Written, result: AppendResult, fx: &mut Effects<T>) {
         let Written { generation, change, .. } = written;
         self.writing = None;
+        match result {
+            Ok(()) => self.charges.end_record(&fx.members),
+            Err(_) => self.charges.doubt_record(),
+        }
         match change {
             Change::Assignments => self.assignments_written(generation, result, fx),
             // Otherwise a rebalance began meanwhile and will answer them, or has done so.

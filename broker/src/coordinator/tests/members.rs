@@ -302,6 +302,25 @@ fn a_member_finds_room_in_the_place_of_one_that_has_left() {
 }
 
 #[test]
+fn what_the_log_says_of_members_stays_charged_until_it_says_otherwise() {
+    let mut world = World::new();
+    world.origin = Origin::new([1, 1, 1]);
+    let much = vec![7; 500_000];
+    let (id, joins) = world.enter(&Join::new("").speaking(&[("range", &much)]));
+    let generation = world.joined(joins).generation_id;
+    let syncs = world.sync(generation, &id, &[]);
+    assert_eq!(world.synced(syncs).error_code, 0);
+    let charged = world.memory.used();
+    world.pass(5_000);
+    let generation = world.join_now(&Join::new(&id)).generation_id;
+    assert_eq!(world.memory.used(), charged, "the member says little, and the log much");
+    assert!(world.memory.used() > much.len());
+    let syncs = world.sync(generation, &id, &[]);
+    assert_eq!(world.synced(syncs).error_code, 0);
+    assert!(world.memory.used() < 10_000, "{}", world.memory.used());
+}
+
+#[test]
 fn protocols_have_names_of_a_bounded_length() {
     let mut world = World::new();
     let long = "x".repeat(limits::PROTOCOL_NAME_BYTES_MAX + 1);

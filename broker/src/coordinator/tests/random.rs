@@ -285,7 +285,10 @@ impl Run {
         if self.dice.roll(2) == 0 && self.world.held.is_empty() {
             self.world.log = snapshot(&self.world, 2);
         }
+        let charged = self.world.memory.used();
         self.world.reload();
+        let loaded = self.world.memory.used();
+        assert!(loaded <= charged, "a start takes {loaded} bytes, of which {charged} were charged");
         // Requests that waited are gone with their connections.
         self.commits.clear();
         for client in &mut self.clients {
