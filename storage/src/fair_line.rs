@@ -9,6 +9,9 @@
 //! share. Who asks for little waits for one turn of all who ask for much, whatever they call themselves, and these go on beside
 //! any number of little requests. What turns out to be more than it seemed goes on among those of its true size.
 //!
+//! Who keeps memory of all while he waits must not wait behind thousands of his own address who keep none: others would wait for that
+//! memory as long. So those who keep the same ([`Keeps`]) have shares of their own there, by size again.
+//!
 //! Who comes after a while has no claim to what he did not use: he begins where the one is that is served, as in start-time fair
 //! queueing (Goyal, Vin and Cheng, 1996). Those who are equal go in the order in which they came. Of the requests of one client those
 //! that ask for little go first, as far as that is known: each is due when it would be done if all were served at once.
@@ -29,11 +32,15 @@ pub struct FairLine<T> {
     came: u64,
 }
 
+/// What somebody keeps from others while he waits, as a small number. What it stands for is the caller's choice.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Keeps(pub u8);
+
 /// The place of one who was next, to go back to or to leave.
 #[derive(Debug, Clone, Copy)]
 pub struct Place {
     client: Client,
-    /// See [`size_class`].
+    /// See [`size_class`]; and [`SIZE_CLASSES`] more for each number of [`Keeps`].
     size: usize,
     /// Since he was taken out.
     done: u64,
@@ -69,6 +76,9 @@ fn size_class(work: u64) -> usize {
     (work.max(1).ilog2() / 2) as usize
 }
 
+/// How many of these there are.
+const SIZE_CLASSES: usize = u64::BITS as usize / 2;
+
 /// What one client asks for.
 struct Requests<T> {
     /// By the time at which each is due, then in the order in which they came.
@@ -97,8 +107,13 @@ impl<T> Default for Requests<T> {
 impl<T> FairLine<T> {
     /// Somebody waits for something that takes `work` at first, as far as that is known. His place is for [`remove`](Self::remove).
     pub fn add(&mut self, origin: Origin, work: u64, one: T) -> Place {
+        self.add_keeping(origin, work, Keeps::default(), one)
+    }
+
+    /// The same for one who keeps something meanwhile.
+    pub fn add_keeping(&mut self, origin: Origin, work: u64, keeps: Keeps, one: T) -> Place {
         self.came += 1;
-        let (client, size) = (origin.client(), size_class(work));
+        let (client, size) = (origin.client(), size_class(work) + SIZE_CLASSES * usize::from(keeps.0));
         let due = self.requests(client, size).clock + work * CLOCK_A_UNIT;
         let place = Place { client, size, done: 0, due, came: self.came };
         self.put(place, one);
@@ -298,6 +313,18 @@ mod tests {
                 line.add(origin(connection, connection % 3, 1), 0, "heavy");
             });
             assert!(turns <= before, "{turns}");
+        }
+    }
+
+    #[test]
+    fn who_keeps_something_does_not_wait_for_all_at_his_address_who_keep_nothing() {
+        for names in [1, 500] {
+            let mut line = FairLine::default();
+            for connection in 0..2000 {
+                line.add(origin(connection, connection % names, 1), 20_000, "heavy");
+            }
+            line.add_keeping(origin(9, 0, 1), 20_000, Keeps(1), "light");
+            assert_eq!(turns_before_light(&mut line, |_| ()), 1, "{names} names");
         }
     }
 

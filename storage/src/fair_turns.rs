@@ -11,7 +11,7 @@ use std::time::Duration;
 use reactor::sync::Notify;
 use reactor::{Awaited, Instant};
 
-use crate::fair_line::{FairLine, Place};
+use crate::fair_line::{FairLine, Keeps, Place};
 use crate::shares::Origin;
 
 /// See the module.
@@ -84,7 +84,12 @@ impl FairTurns {
 
     /// Waits for one that will take about so long. Who needs little does not wait for all at his address who need much.
     pub async fn take_for(self: &Rc<Self>, origin: Origin, needs: Duration) -> FairTurn {
-        self.wait(origin, (1, needs), Some(reactor::awaited())).await
+        self.take_keeping(origin, needs, Keeps::default()).await
+    }
+
+    /// The same for one who keeps from others meanwhile what they may wait for.
+    pub async fn take_keeping(self: &Rc<Self>, origin: Origin, needs: Duration, keeps: Keeps) -> FairTurn {
+        self.wait(origin, (1, needs, keeps), Some(reactor::awaited())).await
     }
 
     /// Waits for another one, after having had some for so long together: nobody knows how much he needs yet, but it is no less.
@@ -113,18 +118,18 @@ impl FairTurns {
 
     /// Waits for them. Nobody who wants less comes before one whose turn it is.
     pub async fn take_many(self: &Rc<Self>, origin: Origin, count: usize) -> FairTurn {
-        self.wait(origin, (count.min(self.total), Duration::ZERO), None).await
+        self.wait(origin, (count.min(self.total), Duration::ZERO, Keeps::default()), None).await
     }
 
     async fn wait(
         self: &Rc<Self>,
         origin: Origin,
-        (count, needs): (usize, Duration),
+        (count, needs, keeps): (usize, Duration, Keeps),
         awaited: Option<Awaited>,
     ) -> FairTurn {
         let (called, told, state) = (Cell::new(None), Notify::new(), Cell::new(Waits::InLine));
         let waiter = Rc::new(Waiter { count, called, told, state });
-        self.line.borrow_mut().add(origin, needs.as_micros() as u64, Rc::clone(&waiter));
+        self.line.borrow_mut().add_keeping(origin, needs.as_micros() as u64, keeps, Rc::clone(&waiter));
         self.waiting.set(self.waiting.get() + 1);
         let waiting = Waiting { turns: self, waiter };
         self.call_next();

@@ -47,6 +47,7 @@ use reactor::Instant;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Permit;
 use storage::Origin;
+use storage::fair_line::Keeps;
 use wire::kafka::api_key::ApiKey;
 use wire::kafka::header::RequestHeader;
 use wire::kafka::{DecodeError, Reader, Str};
@@ -99,7 +100,15 @@ impl Incoming {
         if self.long.is_some() {
             return Ok(None);
         }
-        self.in_turn(context.shard.long_answers.take(self.origin(context), things)).await.map(Some)
+        let turn = context.shard.long_answers.take(self.origin(context), things, self.keeps());
+        self.in_turn(turn).await.map(Some)
+    }
+
+    /// Which memories that others wait for it has a part of: none, or one of those for frames, and perhaps work.
+    fn keeps(&self) -> Keeps {
+        let sizes = [0, limits::FRAME_SMALL_BYTES, limits::FRAME_LARGE_BYTES];
+        let frame = sizes.iter().filter(|bytes| self.charge.bytes() > **bytes).count();
+        Keeps(2 * frame as u8 + u8::from(self.work.is_some()))
     }
 
     /// Waits for what others have now. Who has left does not: else he would keep his connection, and his place before himself.

@@ -107,7 +107,7 @@ pub fn heap_bytes_max(key: ApiKey, frame_bytes: usize) -> usize {
 pub async fn decode<M: Message>(context: &Context, request: &mut Incoming) -> Result<M, Refusal> {
     let work = context.shard.memory.work_of(request.key.into());
     if request.key != ApiKey::Produce {
-        if request.frame_bytes >= limits::WORK_FROM_BYTES {
+        if request.frame_bytes >= limits::WORK_FROM_BYTES || will_be_work(context, request) {
             if has_long_answer(request.key) {
                 // One at a time, so it needs no work: others may hold that while they wait for this turn.
                 let things = request.frame_bytes / limits::THING_NAMED_BYTES;
@@ -141,6 +141,14 @@ pub async fn decode<M: Message>(context: &Context, request: &mut Incoming) -> Re
         request.work = Some(work.begin(request.origin(context), work_bytes).await);
     }
     Ok(body)
+}
+
+/// Whether it is a fetch that may find no room to wait in. It then waits for work as it came: its lists are five times as large.
+fn will_be_work(context: &Context, request: &Incoming) -> bool {
+    let keeps = request.frame_bytes * limits::WORK_A_BYTE;
+    request.key == ApiKey::Fetch
+        && request.frame_bytes >= limits::FRAME_TINY_BYTES
+        && context.shard.memory.parked.hold(request.origin(context), keeps).is_none()
 }
 
 /// Waits for room for what a request that does not produce is taken apart into.

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use storage::Origin;
+use storage::fair_line::Keeps;
 
 use crate::limits;
 use storage::fair_turns::{FairTurn, FairTurns};
@@ -26,10 +27,10 @@ impl Default for AnswerTurns {
 
 impl AnswerTurns {
     /// Waits for the turn to tell a client of about so many things.
-    pub async fn take(&self, origin: Origin, things: usize) -> FairTurn {
+    pub async fn take(&self, origin: Origin, things: usize, keeps: Keeps) -> FairTurn {
         let turns = if things > limits::THINGS_TOLD_MIDDLE { &self.long } else { &self.middle };
         // About a microsecond each.
-        turns.take_for(origin, Duration::from_micros(things as u64)).await
+        turns.take_keeping(origin, Duration::from_micros(things as u64), keeps).await
     }
 }
 
@@ -48,12 +49,12 @@ mod tests {
     #[test]
     fn clients_take_turns_and_who_asks_for_less_waits_for_no_long_answer() {
         let (turns, many) = (AnswerTurns::default(), limits::THINGS_TOLD_MIDDLE + 1);
-        let first = turns.take(client(1), many).now_or_never().unwrap();
-        let mut heavy: Vec<_> = (0..5).map(|_| Box::pin(turns.take(client(1), many))).collect();
+        let first = turns.take(client(1), many, Keeps(0)).now_or_never().unwrap();
+        let mut heavy: Vec<_> = (0..5).map(|_| Box::pin(turns.take(client(1), many, Keeps(0)))).collect();
         assert!(heavy.iter_mut().all(|one| one.as_mut().now_or_never().is_none()));
-        let mut other = pin!(turns.take(client(2), many));
+        let mut other = pin!(turns.take(client(2), many, Keeps(0)));
         assert!(other.as_mut().now_or_never().is_none());
-        assert!(turns.take(client(1), 100).now_or_never().is_some(), "a hundred things");
+        assert!(turns.take(client(1), 100, Keeps(0)).now_or_never().is_some(), "a hundred things");
         drop(first);
         assert!(heavy.iter_mut().all(|one| one.as_mut().now_or_never().is_none()));
         assert!(other.now_or_never().is_some(), "before the other five of the first");
