@@ -12,7 +12,7 @@ use bytes::Bytes;
 use support::Broker;
 use wire::kafka::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
-use wire::kafka::compression::Codec;
+use wire::kafka::compression::{Codec, Decompressor, compress};
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -28,7 +28,7 @@ use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use wire::kafka::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
-use wire::kafka::record_batch::Batches;
+use wire::kafka::record_batch::{BatchHeader, Batches, HEADER_LEN, set_crc};
 use wire::kafka::{Message, Reader, Records, Request, Str, Uuid, frame, header::ResponseHeader};
 
 /// One broker for all tests of this file, whose topics have names of their own; it ends with the last who holds it.
@@ -348,6 +348,43 @@ fn fetched_batches(answer: &FetchResponse) -> Vec<wire::kafka::record_batch::Bat
     let Records::Bytes(parts) = &answer.responses[0].partitions[0].records else { return Vec::new() };
     let bytes: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
     Batches::new(Bytes::from(bytes)).map(|batch| batch.expect("a batch")).collect()
+}
+
+#[test]
+fn records_in_several_streams_or_with_bytes_behind_them_are_stored_as_every_consumer_reads_them() {
+    let mut client = Client::new();
+    client.create("streams", 1);
+    let plain = batch(&["one", "two"]);
+    let records = &plain[HEADER_LEN..];
+    let stream = |codec, input: &[u8]| {
+        let mut compressed = Vec::new();
+        compress(codec, None, input, &mut compressed).unwrap();
+        compressed
+    };
+    let halves = |codec| [stream(codec, &records[..9]), stream(codec, &records[9..])].concat();
+    let padded = |codec| [stream(codec, records), vec![0, 0]].concat();
+    let odd = [Codec::Gzip, Codec::Snappy, Codec::Zstd].map(|codec| (codec, halves(codec)));
+    let odd =
+        odd.into_iter().chain([Codec::Gzip, Codec::Snappy, Codec::Lz4].map(|codec| (codec, padded(codec))));
+    for (codec, compressed) in odd {
+        let mut header = BatchHeader::parse(&plain).unwrap();
+        (header.size, header.attributes) =
+            (HEADER_LEN + compressed.len(), header.attributes.with_codec(codec));
+        let mut sent = [&header.to_bytes()[..], &compressed].concat();
+        set_crc(&mut sent);
+        let answer = client.produce("streams", -1, Some(sent.into()));
+        assert_eq!(answer.error_code, 0, "{codec}");
+        let stored = fetched_batches(&client.fetch("streams", answer.base_offset, 0)).remove(0);
+        let (compressed, codec_stored) = (&stored.bytes[HEADER_LEN..], stored.header.codec().unwrap());
+        assert_eq!(codec_stored, codec);
+        let mut read = Decompressor::new(codec, compressed, 1_000).unwrap();
+        let mut found = Vec::new();
+        while let count @ 1.. = read.fill().unwrap().len() {
+            found.extend_from_slice(read.ready());
+            read.consume(count);
+        }
+        assert!(found == records && read.is_one_stream(), "{codec}");
+    }
 }
 
 #[test]

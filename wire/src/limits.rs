@@ -52,12 +52,11 @@ pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 pub const ZSTD_CONTEXT_BYTES_KEPT_MAX: usize = 4 << 20;
 
 /// Of a larger one so much is filled at most, for it is given back in one go: that takes the kernel 0.15 ms a MiB. Whoever lets few
-/// go on beyond some bytes of output has as few [wide contexts](ZSTD_WIDE_CONTEXTS_KEPT_MAX), if his bound is below this.
+/// go on beyond some bytes of output has as few [wide frames](ZSTD_WIDE_BYTES_MAX) open, if his bound is below this.
 pub const ZSTD_FILLED_BYTES_MAX: usize = 2 << 20;
 
-/// Contexts for frames that fill more, which their thread keeps, up to 128 MiB each. Checks and searches of a shard take turns
-/// for it.
-pub const ZSTD_WIDE_CONTEXTS_KEPT_MAX: usize = 1;
+/// A frame that gives more has all of its output in memory instead, if it may give no more than this: the largest window.
+pub const ZSTD_WIDE_BYTES_MAX: usize = 1 << ZSTD_WINDOW_LOG_MAX;
 
 /// The highest level of gzip that is used. At 9 a few KiB of two letters by chance hold a core for tens of milliseconds.
 pub const GZIP_LEVEL_MAX: u32 = 6;

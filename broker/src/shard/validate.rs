@@ -1,7 +1,7 @@
 //! What a produced batch must be before it is appended, as Kafka's log validation has it.
 //!
 //! Runs on the shard of the connection, so that checking spreads over the cores. Gives the bytes to store: those
-//! that came, except that the topic's clock or codec may ask for others.
+//! that came, except that the topic's clock or codec may ask for others, and so may consumers that read less than Java does.
 
 use std::fmt;
 
@@ -293,9 +293,13 @@ fn wanted_codec(config: &TopicConfig, codec: Codec) -> Codec {
 }
 
 impl Vetted<'_> {
+    fn is_compressed_anew(&self) -> bool {
+        self.codecs.0 != self.codecs.1 || self.accepted.must_recompress
+    }
+
     /// Bytes by which it may grow when its topic compresses anew.
     pub fn grows_by(&self) -> usize {
-        if self.codecs.0 == self.codecs.1 {
+        if !self.is_compressed_anew() {
             return 0;
         }
         let most = HEADER_LEN + self.unpacked_bytes.unwrap_or(limits::DECOMPRESSED_BATCH_BYTES_MAX);
@@ -316,10 +320,10 @@ impl Vetted<'_> {
     /// # Errors
     /// They are more than the topic takes, or there was no room to compress them for too long.
     pub async fn stored(self, long: &RequestChecks<'_>) -> Result<Checked, Rejection> {
-        let need = self.need();
+        let (need, anew) = (self.need(), self.is_compressed_anew());
         let Vetted { mut batch, codecs, accepted, unpacked_bytes, config, now_ms } = self;
         let sent = batch.header;
-        if codecs.0 != codecs.1 {
+        if anew {
             let _room = long.room(need).await.map_err(crowded)?;
             // In a box: few need its state, and it would else be part of every connection.
             batch = Box::pin(recompressed(&batch, codecs.1, config, unpacked_bytes, need)).await?;

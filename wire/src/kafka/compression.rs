@@ -3,8 +3,8 @@
 //! A compressed batch is a claim: a few hundred bytes may say that they are gigabytes, or a hundred megabytes that they are nothing. [`Decompressor`] therefore produces one
 //! piece at a time, into one buffer, and stops with [`BatchError::TooLarge`] at the limit that its caller sets. What it holds at
 //! once is bounded by the bytes that arrived: one block of LZ4 (at most 255 times its input, and 4 MiB) or snappy (at most 22
-//! times its input), of which a large one is done in pieces too, one window of gzip (32 KiB), and of zstd what the frame header asks for (memory of the zstd library, touched
-//! only as output fills it, at most 128 MiB; the thread keeps it when much of it was).
+//! times its input), of which a large one is done in pieces too, one window of gzip (32 KiB), and of zstd a window of up to 4 MiB or, where the frame
+//! asks for a larger one, what the frame gives.
 //!
 //! Formats, as Kafka's clients write them:
 //! * gzip: one or more members (RFC 1952); what follows them and begins no other is passed over.
@@ -14,7 +14,8 @@
 //!   Linked blocks are refused, since Java consumers could not read them.
 //! * zstd: frames of RFC 8878, without a dictionary, and nothing else behind them.
 //!
-//! What may follow a stream is what Kafka 4 accepts there, which is what its codecs' Java libraries do.
+//! What may follow a stream is what Kafka 4 accepts there, which is what its codecs' Java libraries do. Other clients do not read all of
+//! that: [`Decompressor::is_one_stream`].
 //!
 //! On output, [`compress`] writes what the Java client writes, which every client reads.
 
@@ -186,7 +187,7 @@ impl<'a> Decompressor<'a> {
             Codec::Gzip => Stream::Gzip(Box::new(gzip::Members::new(input))),
             Codec::Snappy => Stream::Snappy(snappy::Blocks::new(input)),
             Codec::Lz4 => Stream::Lz4(lz4::Frame::new(input)?),
-            Codec::Zstd => Stream::Zstd(Box::new(zstd::Frames::new(input)?)),
+            Codec::Zstd => Stream::Zstd(Box::new(zstd::Frames::new(input, limit)?)),
         };
         Ok(Self { stream, limit, produced: 0, piece: Piece::default(), effort: 0, ahead: 0, repaid: 0 })
     }
@@ -223,6 +224,19 @@ impl<'a> Decompressor<'a> {
             self.repaid += repaid;
         }
         Ok(true)
+    }
+
+    /// Whether the input was one member, stream or frame and nothing else, once it is at its end. Of anything else librdkafka reads a
+    /// part, or nothing, and its consumers stand still there or end.
+    #[must_use]
+    pub fn is_one_stream(&self) -> bool {
+        match &self.stream {
+            Stream::None(_) => true,
+            Stream::Gzip(members) => !members.has_more,
+            Stream::Snappy(blocks) => !blocks.has_more,
+            Stream::Lz4(frame) => frame.input_left() == 0,
+            Stream::Zstd(frames) => !frames.has_more,
+        }
     }
 
     /// Bytes of output so far.
@@ -432,6 +446,27 @@ mod tests {
         }
         let raw = snap::raw::Encoder::new().compress_vec(&one).unwrap();
         assert!(read(Codec::Snappy, &[&raw, &raw]).is_err(), "a raw block is alone");
+    }
+
+    #[test]
+    fn whatever_is_behind_the_first_stream_is_noticed() {
+        let is_one = |codec, input: &[u8]| {
+            let mut stream = Decompressor::new(codec, input, 1 << 20).unwrap();
+            while let count @ 1.. = stream.fill().unwrap().len() {
+                stream.consume(count);
+            }
+            stream.is_one_stream()
+        };
+        for codec in Codec::ALL.into_iter().skip(1) {
+            let (mut one, mut empty) = (Vec::new(), Vec::new());
+            compress(codec, None, &sample(100_000), &mut one).unwrap();
+            compress(codec, None, &[], &mut empty).unwrap();
+            assert!(is_one(codec, &one), "{codec}");
+            for parts in [[&one[..], &one], [&empty, &one], [&one, &empty]] {
+                assert!(!is_one(codec, &parts.concat()), "{codec}");
+            }
+            assert!(codec == Codec::Zstd || !is_one(codec, &[&one[..], &[0, 0]].concat()), "{codec}");
+        }
     }
 
     #[test]

@@ -127,6 +127,9 @@ pub struct Accepted {
     /// The batch's clock or max timestamp is not what it must be: call
     /// [`set_timestamps`](super::record_batch::set_timestamps) with the topic's clock and `max_timestamp` before storing it.
     pub must_restamp: bool,
+    /// Its records are in several streams, or something lies behind them. Java reads that and other consumers do not: compress them
+    /// anew before storing it.
+    pub must_recompress: bool,
 }
 
 /// Checks a batch from a producer. Its header was parsed, nothing else was looked at.
@@ -179,6 +182,7 @@ pub fn validate_header_only(batch: &Batch, rules: &Rules) -> Result<Accepted, Re
         record_count: record_count as u32,
         max_timestamp,
         record_bytes: bytes,
+        must_recompress: false,
         must_restamp: header.attributes.timestamp_type() != rules.timestamp_type
             || header.max_timestamp != max_timestamp,
     })
@@ -248,6 +252,7 @@ impl<'b> Validation<'b> {
             record_count: header.record_count as u32,
             max_timestamp,
             record_bytes,
+            must_recompress: !walk.is_one_stream(),
             must_restamp: header.attributes.timestamp_type() != rules.timestamp_type
                 || header.max_timestamp != max_timestamp,
         }))

@@ -182,6 +182,11 @@ impl<'b> Walk<'b> {
         if let Records::Stream(stream) = &self.records { stream.produced() } else { 0 }
     }
 
+    /// When the walk is over: see [`Decompressor::is_one_stream`].
+    pub(crate) fn is_one_stream(&self) -> bool {
+        if let Records::Stream(stream) = &self.records { stream.is_one_stream() } else { true }
+    }
+
     fn total(&self) -> u32 {
         u32::try_from(self.header.record_count).unwrap_or(0)
     }

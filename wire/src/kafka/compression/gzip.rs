@@ -16,6 +16,8 @@ const MEMBER: [u8; 3] = [0x1f, 0x8b, 8];
 pub(super) struct Members<'a> {
     /// The one that is being read; none at the end.
     member: Option<GzDecoder<Input<'a>>>,
+    /// Something was behind the first.
+    pub(super) has_more: bool,
 }
 
 /// Input of which a reader gets a piece, and is then told to come again: it would else go on until something comes out.
@@ -55,7 +57,7 @@ impl BufRead for Input<'_> {
 
 impl<'a> Members<'a> {
     pub(super) fn new(input: &'a [u8]) -> Self {
-        Self { member: Some(GzDecoder::new(Input::new(input))) }
+        Self { member: Some(GzDecoder::new(Input::new(input))), has_more: false }
     }
 
     pub(super) fn input_left(&self) -> usize {
@@ -69,6 +71,7 @@ impl<'a> Members<'a> {
         match member.read(room) {
             Ok(0) => {
                 let rest = self.member.take().map_or(&[][..], |member| member.into_inner().rest);
+                self.has_more |= !rest.is_empty();
                 self.member = rest.starts_with(&MEMBER).then(|| GzDecoder::new(Input::new(rest)));
                 Ok(Some(0))
             }

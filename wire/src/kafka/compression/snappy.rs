@@ -41,13 +41,15 @@ pub(super) struct Blocks<'a> {
     decoder: snap::raw::Decoder,
     /// A large block that has begun.
     large: Option<Box<Block<'a>>>,
+    /// Something was behind the blocks of the first stream.
+    pub(super) has_more: bool,
 }
 
 impl<'a> Blocks<'a> {
     pub(super) fn new(input: &'a [u8]) -> Self {
         let framed = input.len() >= HEADER.len() && input[..MAGIC_LEN] == HEADER[..MAGIC_LEN];
         let rest = if framed { &input[HEADER.len()..] } else { input };
-        Self { rest, framed, decoder: snap::raw::Decoder::new(), large: None }
+        Self { rest, framed, decoder: snap::raw::Decoder::new(), large: None, has_more: false }
     }
 
     pub(super) fn input_left(&self) -> usize {
@@ -60,7 +62,7 @@ impl<'a> Blocks<'a> {
         if header[..MAGIC_LEN] != HEADER[..MAGIC_LEN] {
             return Err(broken("neither a block nor a header follows"));
         }
-        self.rest = &self.rest[HEADER.len()..];
+        (self.rest, self.has_more) = (&self.rest[HEADER.len()..], true);
         Ok(())
     }
 
@@ -71,7 +73,7 @@ impl<'a> Blocks<'a> {
             return Ok((!all.is_empty()).then_some(all));
         }
         let Some((len, rest)) = self.rest.split_first_chunk::<4>() else {
-            self.rest = &[];
+            self.has_more |= !std::mem::take(&mut self.rest).is_empty();
             return Ok(None);
         };
         let len = u32::from_be_bytes(*len) as usize;

@@ -1,19 +1,19 @@
 //! zstd, on decompression contexts that the thread keeps: making one costs more than a small batch does.
 //!
 //! The kernel takes back the pages of a context in one go, and for 128 MiB that holds the core for 15 ms and more. So of a context with
-//! a large window no more than [`ZSTD_FILLED_BYTES_MAX`] are filled. A frame that gives more begins again in a *wide* context: those
-//! have the largest window that there is, are never given back, and serve all such frames of the thread, one after the other.
-//! There are as many as the thread's callers have such frames open at a time.
+//! a large window no more than [`ZSTD_FILLED_BYTES_MAX`] are filled. A frame that gives more is *wide*: it begins again, and all that
+//! it gives lies in one buffer of ours, which is its window. That is freed as any other (decision 0018).
 
 use std::cell::RefCell;
 
+use ::zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 use ::zstd::zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer, ResetDirective};
 
 use super::Codec;
 use crate::kafka::record_batch::BatchError;
 use crate::limits::{
-    DECOMPRESSED_PIECE_BYTES, INPUT_PIECE_BYTES, ZSTD_CONTEXT_BYTES_KEPT_MAX, ZSTD_FILLED_BYTES_MAX,
-    ZSTD_WIDE_CONTEXTS_KEPT_MAX, ZSTD_WINDOW_LOG_MAX,
+    INPUT_PIECE_BYTES, ZSTD_CONTEXT_BYTES_KEPT_MAX, ZSTD_FILLED_BYTES_MAX, ZSTD_WIDE_BYTES_MAX,
+    ZSTD_WINDOW_LOG_MAX,
 };
 
 type Context = DCtx<'static>;
@@ -21,12 +21,7 @@ type Context = DCtx<'static>;
 thread_local! {
     /// The context of the last stream of this thread.
     static IDLE: RefCell<Option<Context>> = const { RefCell::new(None) };
-    /// Wide ones that no stream has.
-    static WIDE: RefCell<Vec<Context>> = const { RefCell::new(Vec::new()) };
 }
-
-/// A frame with the largest window and nothing in it: one block, the last, of no bytes.
-const WIDE_FRAME: [u8; 9] = [0x28, 0xb5, 0x2f, 0xfd, 0, (ZSTD_WINDOW_LOG_MAX as u8 - 10) << 3, 1, 0, 0];
 
 fn broken(reason: &'static str) -> BatchError {
     BatchError::Compressed { codec: Codec::Zstd, reason }
@@ -42,50 +37,42 @@ fn ready(idle: Option<Context>) -> Result<Context, BatchError> {
     Ok(context)
 }
 
-/// One whose window has room for any frame. The library changes it for a larger one when it must, and for a smaller one after many
-/// frames that need less, each time giving the old one back: not if the last frame needed the largest.
-fn wide() -> Result<Context, BatchError> {
-    let mut context = ready(WIDE.with_borrow_mut(Vec::pop))?;
-    let mut input = InBuffer::around(&WIDE_FRAME);
-    match context.decompress_stream(&mut OutBuffer::around(&mut [0; 1][..]), &mut input) {
-        Ok(0) => Ok(context),
-        _ => Err(broken("no memory for its window")),
-    }
-}
-
 /// The frames of a stream.
 pub(super) struct Frames<'a> {
     /// Always there until it is dropped.
     context: Option<Context>,
     /// Has the frame instead, when that gives much.
-    wide: Option<Context>,
+    wide: Option<Wide>,
     rest: &'a [u8],
+    /// The most that all frames may give.
+    limit: usize,
     /// The last frame has not ended, or not all of it was given out.
     in_frame: bool,
     /// What was left when it began.
     frame: &'a [u8],
     /// Bytes that it has given.
     given: usize,
-    /// Those that are still to come again, since it began anew.
-    again: usize,
-    /// Those that came again, and nobody has taken account of.
+    /// Those that were made again since it began anew, and nobody has taken account of.
     repeated: usize,
     /// Bytes of input that nobody has gone through.
     input_left: usize,
+    /// Something was behind the first.
+    pub(super) has_more: bool,
 }
 
 impl<'a> Frames<'a> {
-    pub(super) fn new(input: &'a [u8]) -> Result<Self, BatchError> {
+    pub(super) fn new(input: &'a [u8], limit: usize) -> Result<Self, BatchError> {
         Ok(Self {
             context: Some(ready(IDLE.with_borrow_mut(Option::take))?),
             wide: None,
             rest: input,
+            limit,
             in_frame: false,
             frame: input,
             given: 0,
-            again: 0,
             repeated: 0,
             input_left: input.len(),
+            has_more: false,
         })
     }
 
@@ -104,36 +91,35 @@ impl<'a> Frames<'a> {
             if self.rest.is_empty() {
                 return Ok(None);
             }
+            self.has_more |= self.rest.len() < self.frame.len();
             (self.frame, self.given) = (self.rest, 0);
         } else if self.is_too_much() {
-            self.wide = Some(wide()?);
+            self.wide = Some(Wide::new(self.limit)?);
             // The next frame may be its own again.
             self.context = Some(ready(self.context.take())?);
-            (self.rest, self.again) = (self.frame, self.given);
+            self.rest = self.frame;
         }
-        if self.again == 0 {
-            let count = self.decompress(room)?;
-            self.given += count;
-            return Ok(Some(count));
-        }
-        let mut known = [0; DECOMPRESSED_PIECE_BYTES];
-        let most = known.len().min(self.again);
-        let count = self.decompress(&mut known[..most])?;
-        self.again -= count;
-        self.repeated += count;
-        Ok(Some(0))
+        let count = match self.wide.take() {
+            Some(wide) => self.next_of_wide(wide, room)?,
+            None => self.decompress(room)?,
+        };
+        self.given += count;
+        self.input_left = self.input_left.min(self.rest.len());
+        Ok(Some(count))
     }
 
-    /// Whether the frame has filled as much of its window as can be given back at a time, and could fill more.
+    /// Whether the frame has filled as much of its window as can be given back at a time, and could fill more. Who lets it give more
+    /// than any window has is better served by the window.
     fn is_too_much(&self) -> bool {
         let is_large = |context: &Context| context.sizeof() > ZSTD_CONTEXT_BYTES_KEPT_MAX;
         self.wide.is_none()
             && self.given >= ZSTD_FILLED_BYTES_MAX
+            && self.limit <= ZSTD_WIDE_BYTES_MAX
             && self.context.as_ref().is_some_and(is_large)
     }
 
     fn decompress(&mut self, room: &mut [u8]) -> Result<usize, BatchError> {
-        let context = self.wide.as_mut().or(self.context.as_mut()).ok_or(broken("it has no context"))?;
+        let context = self.context.as_mut().ok_or(broken("it has no context"))?;
         let mut output = OutBuffer::around(room);
         let mut input = InBuffer::around(&self.rest[..self.rest.len().min(INPUT_PIECE_BYTES)]);
         let hint = context
@@ -141,37 +127,84 @@ impl<'a> Frames<'a> {
             .map_err(|_| broken("its bytes are corrupt"))?;
         let (consumed, count) = (input.pos(), output.pos());
         self.rest = &self.rest[consumed..];
-        self.input_left = self.input_left.min(self.rest.len());
         self.in_frame = hint != 0;
         if count == 0 && consumed == 0 && (self.in_frame || !self.rest.is_empty()) {
             return Err(broken("it ends early"));
         }
-        if !self.in_frame {
-            self.keep_wide();
-        }
         Ok(count)
     }
 
-    fn keep_wide(&mut self) {
-        let Some(context) = self.wide.take() else { return };
-        // While a thread ends there is nowhere to keep it.
-        let _ = WIDE.try_with(|kept| {
-            let mut kept = kept.borrow_mut();
-            if kept.len() < ZSTD_WIDE_CONTEXTS_KEPT_MAX {
-                kept.push(context);
-            }
-        });
+    fn next_of_wide(&mut self, mut wide: Wide, room: &mut [u8]) -> Result<usize, BatchError> {
+        let before = wide.output.len();
+        if before <= self.given && !wide.is_whole() {
+            self.rest = &self.rest[wide.go_on(self.rest, self.limit)?..];
+            self.repeated += wide.output.len().min(self.given) - before;
+        }
+        let new = wide.output.get(self.given..).unwrap_or_default();
+        let count = new.len().min(room.len());
+        room[..count].copy_from_slice(&new[..count]);
+        self.in_frame = count < new.len() || !wide.is_whole();
+        self.wide = self.in_frame.then_some(wide);
+        Ok(count)
     }
 }
 
 impl Drop for Frames<'_> {
     fn drop(&mut self) {
-        self.keep_wide();
         if let Some(context) =
             self.context.take().filter(|context| context.sizeof() <= ZSTD_CONTEXT_BYTES_KEPT_MAX)
         {
+            // While a thread ends there is nowhere to keep it.
             let _ = IDLE.try_with(|idle| idle.replace(Some(context)));
         }
+    }
+}
+
+/// One frame whose window is its output (`ZSTD_d_stableOutBuffer`).
+struct Wide {
+    context: Context,
+    /// Never moves: the library refuses any other. It has pages only as far as it is filled.
+    output: Vec<u8>,
+    /// Bytes of input up to the end of the next block's header; none at the end of the frame.
+    wants: usize,
+}
+
+impl Wide {
+    /// For a frame that may give so many bytes.
+    fn new(limit: usize) -> Result<Self, BatchError> {
+        let mut context = ready(None)?;
+        let stable = context.set_parameter(DParameter::StableOutBuffer(true));
+        stable.map_err(|_| broken("its context cannot be set"))?;
+        let mut output = Vec::new();
+        output.try_reserve_exact(limit).map_err(|_| broken("no memory for its window"))?;
+        Ok(Self { context, output, wants: 1 })
+    }
+
+    fn is_whole(&self) -> bool {
+        self.wants == 0
+    }
+
+    /// Goes on by a block at most, and says how much of `input` that took. With more input the library would fill all of the output.
+    fn go_on(&mut self, input: &[u8], limit: usize) -> Result<usize, BatchError> {
+        let mut input = InBuffer::around(&input[..input.len().min(self.wants).min(INPUT_PIECE_BYTES)]);
+        let filled = self.output.len();
+        let mut output = OutBuffer::around_pos(&mut self.output, filled);
+        self.wants = self.context.decompress_stream(&mut output, &mut input).map_err(|code| {
+            // The library's errors are its codes, negated.
+            if code.wrapping_neg() == ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize {
+                BatchError::TooLarge { limit }
+            } else {
+                broken("its bytes are corrupt")
+            }
+        })?;
+        if input.pos() == 0 { Err(broken("it ends early")) } else { Ok(input.pos()) }
+    }
+}
+
+impl Drop for Wide {
+    fn drop(&mut self) {
+        // What waits to be given back is counted by its size, filled or not.
+        self.output.shrink_to_fit();
     }
 }
 
@@ -179,6 +212,7 @@ impl Drop for Frames<'_> {
 mod tests {
     use super::*;
     use crate::kafka::compression::{Decompressor, decompress};
+    use crate::limits::{DECOMPRESSED_PIECE_BYTES, ZSTD_BLOCK_BYTES_MAX};
 
     /// A frame with a window of so many bytes, as a power of two, of blocks that are as they are or of one byte many times.
     fn frame(window_log: u8, blocks: &[(usize, &[u8])]) -> Vec<u8> {
@@ -202,43 +236,70 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_fills_a_large_window_gives_what_it_should_and_its_window_is_kept() {
-        std::thread::spawn(|| {
-            let (plain, values) = runs(9 * MIB);
-            let blocks: Vec<(usize, &[u8])> = values.iter().map(|value| (128 << 10, &value[..])).collect();
-            for window_logs in [&[27_u8][..], &[24, 27, 23], &[27, 20, 26]] {
-                let stream: Vec<u8> = window_logs.iter().flat_map(|log| frame(*log, &blocks)).collect();
-                let all = plain.repeat(window_logs.len());
-                assert!(decompress(Codec::Zstd, &stream, all.len()).unwrap() == all, "{window_logs:?}");
-                assert_eq!(
-                    decompress(Codec::Zstd, &stream, all.len() - 1),
-                    Err(BatchError::TooLarge { limit: all.len() - 1 })
-                );
-                let sizes: Vec<usize> = WIDE.with_borrow(|wide| wide.iter().map(DCtx::sizeof).collect());
-                assert!(matches!(sizes[..], [size] if size > 128 * MIB), "one serves all: {sizes:?}");
+    fn a_frame_that_fills_a_large_window_gives_what_it_should() {
+        let (plain, values) = runs(9 * MIB);
+        let blocks: Vec<(usize, &[u8])> = values.iter().map(|value| (128 << 10, &value[..])).collect();
+        for window_logs in [&[27_u8][..], &[24, 27, 23], &[27, 20, 26]] {
+            let stream: Vec<u8> = window_logs.iter().flat_map(|log| frame(*log, &blocks)).collect();
+            let all = plain.repeat(window_logs.len());
+            for limit in [all.len(), usize::MAX] {
+                assert!(decompress(Codec::Zstd, &stream, limit).unwrap() == all, "{window_logs:?}");
             }
-        })
-        .join()
-        .unwrap();
+            let limit = all.len() - 1;
+            assert_eq!(decompress(Codec::Zstd, &stream, limit), Err(BatchError::TooLarge { limit }));
+            assert_eq!(
+                decompress(Codec::Zstd, &stream[..stream.len() - 1], all.len()),
+                Err(broken("it ends early"))
+            );
+        }
     }
 
     #[test]
-    fn what_is_given_back_was_hardly_filled() {
-        std::thread::spawn(|| {
-            let (_, values) = runs(9 * MIB);
-            let blocks: Vec<(usize, &[u8])> = values.iter().map(|value| (128 << 10, &value[..])).collect();
-            let stream = frame(27, &blocks);
-            let mut frames = Frames::new(&stream).unwrap();
-            let mut room = vec![0; DECOMPRESSED_PIECE_BYTES];
-            let mut in_first = 0;
-            while let Some(count) = frames.next(&mut room).unwrap() {
-                in_first += if frames.wide.is_none() && frames.in_frame { count } else { 0 };
+    fn a_wide_frame_of_the_library_reaches_far_back_and_has_its_checksum_checked() {
+        use ::zstd::zstd_safe::CParameter;
+        let mut state = 1_u64;
+        let mut letter = || {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 60) as u8
+        };
+        let plain = (0..3 * MIB).map(|_| letter()).collect::<Vec<u8>>().repeat(2);
+        for says_its_size in [false, true] {
+            let mut compressor = ::zstd::bulk::Compressor::new(1).unwrap();
+            for parameter in [
+                CParameter::WindowLog(27),
+                CParameter::EnableLongDistanceMatching(true),
+                CParameter::ChecksumFlag(true),
+                CParameter::ContentSizeFlag(says_its_size),
+            ] {
+                compressor.set_parameter(parameter).unwrap();
             }
-            assert!(in_first < ZSTD_FILLED_BYTES_MAX + DECOMPRESSED_PIECE_BYTES, "{in_first}");
-            assert_eq!(frames.take_repeated(), in_first, "what is made twice counts twice");
-        })
-        .join()
-        .unwrap();
+            let mut stream = compressor.compress(&plain).unwrap();
+            assert!(stream.len() < 2 * MIB, "the second half is a copy of the first");
+            assert!(decompress(Codec::Zstd, &stream, plain.len()).unwrap() == plain);
+            let limit = plain.len() - 1;
+            assert_eq!(decompress(Codec::Zstd, &stream, limit), Err(BatchError::TooLarge { limit }));
+            *stream.last_mut().unwrap() ^= 1;
+            assert_eq!(decompress(Codec::Zstd, &stream, plain.len()), Err(broken("its bytes are corrupt")));
+        }
+    }
+
+    #[test]
+    fn the_librarys_window_is_hardly_filled_and_a_step_makes_a_block_at_most() {
+        let (_, values) = runs(9 * MIB);
+        let blocks: Vec<(usize, &[u8])> = values.iter().map(|value| (128 << 10, &value[..])).collect();
+        let stream = frame(27, &blocks);
+        let mut frames = Frames::new(&stream, ZSTD_WIDE_BYTES_MAX).unwrap();
+        let mut room = vec![0; DECOMPRESSED_PIECE_BYTES];
+        let (mut in_first, mut made) = (0, 0);
+        while let Some(count) = frames.next(&mut room).unwrap() {
+            in_first += if frames.wide.is_none() && frames.in_frame { count } else { 0 };
+            let now = frames.wide.as_ref().map_or(made, |wide| wide.output.len());
+            assert!(now - made <= ZSTD_BLOCK_BYTES_MAX, "from {made} to {now}");
+            made = now;
+        }
+        assert!(in_first < ZSTD_FILLED_BYTES_MAX + DECOMPRESSED_PIECE_BYTES, "{in_first}");
+        assert_eq!(frames.take_repeated(), in_first, "what is made twice counts twice");
+        assert!(made == 9 * MIB && frames.wide.is_none(), "nothing is kept of it");
     }
 
     #[test]
