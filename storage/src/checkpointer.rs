@@ -368,7 +368,7 @@ fn record(
         inner.commit.complete(cell);
     }
     let mut core = cell.core.borrow_mut();
-    if core.health == Health::Gone {
+    if core.health == Health::Gone || core.is_blank {
         return None;
     }
     if core.salvage != Salvage::Written

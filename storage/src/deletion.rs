@@ -47,6 +47,7 @@ pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
         core.bytes.leave();
         (Rc::clone(&core.name), std::mem::take(&mut core.unhandled))
     };
+    inner.space.remove_log(&name);
     inner.commit.tell([&cell]);
     inner.commit.handled(unhandled);
     inner.cold.forget_log(id);

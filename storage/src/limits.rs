@@ -88,8 +88,10 @@ pub const LIGHT_COMMITS_APART: Duration = Duration::from_secs(2);
 pub const GATHERED_A_STEP_BYTES: u64 = 128 << 10;
 /// Bytes from which a piece of such a write is written from where it lies; shorter ones are copied.
 pub const WRITE_IN_PLACE_FROM: usize = 8 << 10;
-/// Segment bytes reserved ahead for partitions that write much.
+/// Segment bytes reserved ahead for partitions that write much, at most,
 pub const SEGMENT_AHEAD_BYTES: u64 = 16 << 20;
+/// and no more than one part in this many of those that the segment has.
+pub const SEGMENT_AHEAD_ONE_IN: u64 = 4;
 /// A writeback of this many bytes or more makes a partition one that writes much.
 pub const SEGMENT_AHEAD_FROM_BYTES: u64 = 1 << 20;
 /// Writeback under pressure stops when one part in this many of the dirty budget is left.
@@ -117,8 +119,8 @@ pub const SYNC_TOGETHER_FROM: usize = 64;
 pub const WALK_BYTES: usize = 16 << 10;
 /// Largest batch that is read into memory as a whole (Kafka's own bound on a batch is `i32::MAX`).
 pub const BATCH_BYTES_MAX: usize = 128 << 20;
-/// Decompressed bytes that a search by time looks through in one batch.
-pub const TIME_SEARCH_BYTES_MAX: usize = 256 << 20;
+/// Decompressed bytes that a search by time looks through in one batch: no batch whose records were checked has more.
+pub const TIME_SEARCH_BYTES_MAX: usize = 128 << 20;
 /// Decompressed bytes that such a search goes through before it looks whether others should have their turn.
 pub const TIME_SEARCH_STEP_BYTES: usize = 32 << 10;
 /// Bytes, as they lie or decompressed, after which a search by time takes long: a shard goes on with one of these at a time.
@@ -127,8 +129,9 @@ pub const TIME_SEARCH_ALONE_FROM_BYTES: usize = 64 << 10;
 pub const TIME_SEARCHES_SHORT_MAX: Knob = Knob::new("TIME_SEARCHES_SHORT_MAX", 8, 1..3);
 /// Bytes of one batch, as it lies or decompressed, after which a search needs [another turn](crate::Store::long_unpacking) instead.
 pub const TIME_SEARCH_WIDE_FROM_BYTES: usize = 3 << 19;
-// So nobody else has a wide context of zstd.
+// So nobody else has a wide frame of zstd open.
 const _: () = assert!(TIME_SEARCH_WIDE_FROM_BYTES < wire::limits::ZSTD_FILLED_BYTES_MAX);
+const _: () = assert!(TIME_SEARCH_BYTES_MAX <= wire::limits::ZSTD_WIDE_BYTES_MAX);
 /// Bytes of a batch, decompressed, that such a search goes through before it gives up its turn, and with it what it has unpacked.
 pub const TIME_SEARCH_UNDISTURBED_BYTES: usize = 1 << 20;
 /// After which time it is the turn of others who wait: clients wait for one of these for each other client.
@@ -221,7 +224,7 @@ pub const CHECKPOINT_RESERVE_BYTES: u64 = 1 << 20;
 pub const CHECKPOINT_GROWS_ONE_IN: u64 = 4;
 /// Reserves that have more than so many times what they are to have are made anew.
 pub const CHECKPOINT_SHRINKS_FROM_TIMES: u64 = 4;
-/// What an idle partition takes in a checkpoint.
+/// What an idle partition takes in a checkpoint, beside its name.
 pub const CHECKPOINT_BYTES_A_LOG: u64 = 256;
 /// Space counts as there again when one part in this many of the reserve is free beside it.
 pub const HYSTERESIS_ONE_IN: u64 = 8;

@@ -66,8 +66,7 @@ async fn run(inner: Rc<StoreInner>) {
             freed = false;
             continue;
         }
-        // In its turn: a checkpoint on a full disk may be writing into a reserve.
-        if housekeeps {
+        if housekeeps || inner.reserves_are_due() {
             inner.keep_reserves().await;
         }
         let before = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());

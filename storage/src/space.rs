@@ -1,7 +1,7 @@
 //! Room on the disk: a state of the store, not a fault.
 //!
 //! Appends are refused ([`StageError::NoSpace`](crate::StageError::NoSpace), which clients try again) while there is
-//! *little* space, less than `free_bytes_min` beside what writeback has yet to write; or while the disk is *full*: the
+//! *little* space, less than `free_bytes_min` beside what writeback has yet to write and what checkpoints are yet to be given; or while the disk is *full*: the
 //! file system has refused a write, for a quota too. Little space ends when there is an eighth more than that; a full
 //! disk when everything could be written. Of little space some appends may take one half ([`Room`](crate::Room)). Reads, deletions and
 //! retention go on: what they must write, a checkpoint, goes into space that is its own and never anybody's in between ([`Held`]).
@@ -49,6 +49,12 @@ pub(crate) struct Space {
     full: Cell<bool>,
     /// Bytes that each file for checkpoints has, as far as is known.
     held: [Cell<u64>; Held::ALL.len()],
+    /// Bytes that they should have more, and there was no space for.
+    lacking: Cell<u64>,
+    /// What all logs take in a checkpoint, without producers and indexes.
+    logs_bytes: Cell<u64>,
+    /// What a checkpoint was expected to take when the files were looked at.
+    provided_for: Cell<u64>,
     /// When the file system was asked.
     looked: Cell<Option<Instant>>,
     /// Of the file system.
@@ -61,6 +67,16 @@ pub(crate) struct Space {
 }
 
 impl Space {
+    /// There is one more log, of this name.
+    pub(crate) fn add_log(&self, name: &str) {
+        self.logs_bytes.set(self.logs_bytes.get() + CHECKPOINT_BYTES_A_LOG + name.len() as u64);
+    }
+
+    /// It is deleted.
+    pub(crate) fn remove_log(&self, name: &str) {
+        self.logs_bytes.set(self.logs_bytes.get() - CHECKPOINT_BYTES_A_LOG - name.len() as u64);
+    }
+
     /// Free bytes of the file system a moment ago.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes.get()
@@ -102,7 +118,9 @@ impl StoreInner {
         self.space.free_bytes.set(free);
         self.space.free_files.set(space.free_files);
         self.note_inodes();
-        let wanted = self.options.free_bytes_min.saturating_add(self.commit.dirty());
+        // Records that took the room of checkpoints could never be deleted again.
+        let wanted =
+            self.options.free_bytes_min.saturating_add(self.commit.dirty() + self.space.lacking.get());
         let reserve = (self.options.free_bytes_min / 2).saturating_add(self.commit.dirty());
         self.commit.set_reserve_left(free >= reserve && !self.space.full.get());
         let more = if self.space.little.get() { self.options.free_bytes_min / HYSTERESIS_ONE_IN } else { 0 };
@@ -197,18 +215,48 @@ impl StoreInner {
         }
     }
 
-    /// Gives checkpoints the room that they may need, in each of the files that they are written into, when there is space for it.
+    /// Logs were made. What checkpoints need for them is not for records from now on: these may come before it is given.
+    pub(crate) fn claim_reserves(&self) {
+        if !self.reserves_are_due() {
+            return;
+        }
+        let wanted = self.checkpoint_wanted();
+        let lacks = |(held, has): (Held, &Cell<u64>)| held.bytes(wanted).saturating_sub(has.get());
+        let lacking = Held::ALL.into_iter().zip(&self.space.held).map(lacks).sum();
+        if self.space.lacking.replace(lacking) != lacking {
+            // Housekeeping tells when it cannot be asked.
+            let _ = self.look_at_space();
+            self.pressure.notify_one();
+        }
+    }
+
+    /// Whether checkpoints have come to need more room since [`Self::keep_reserves`].
+    pub(crate) fn reserves_are_due(&self) -> bool {
+        self.checkpoint_wanted() > self.space.provided_for.get()
+    }
+
+    /// Gives checkpoints the room that they may need, in each of the files that they are written into, when there is space for it. Holds
+    /// the store's maintenance turn: a checkpoint on a full disk may be writing into a reserve.
     pub(crate) async fn keep_reserves(&self) {
         let dir = self.options.shard_dir();
         let wanted = self.checkpoint_wanted();
+        self.space.provided_for.set(wanted);
+        let mut lacking = 0;
         for (held, has) in Held::ALL.into_iter().zip(&self.space.held) {
             let bytes = held.bytes(wanted);
-            if has.get() >= bytes || !self.has_space_for(&dir, bytes - has.get()) {
+            if has.get() >= bytes {
                 continue;
             }
             let path = held.path(&dir);
+            let allocated = allocated(&path).await;
+            let more = bytes.saturating_sub(allocated);
+            let free = reactor::fs::free_space(&dir).unwrap_or(0);
+            if self.disk_is_full() || free < self.options.free_bytes_min.saturating_add(more) {
+                lacking += more;
+                continue;
+            }
             // From a time when there was more to be said. What lies in a reserve is of no use; slots are made anew by each start.
-            let is_long = allocated(&path).await > CHECKPOINT_SHRINKS_FROM_TIMES * bytes;
+            let is_long = allocated > CHECKPOINT_SHRINKS_FROM_TIMES * bytes;
             if is_long && matches!(held, Held::Reserve(_)) {
                 let _ = reactor::fs::remove_file(&path).await;
             }
@@ -223,12 +271,17 @@ impl StoreInner {
                 }
             }
         }
+        if self.space.lacking.replace(lacking) != lacking {
+            let _ = self.look_at_space();
+        }
+        // Logs may have been made meanwhile.
+        self.claim_reserves();
     }
 
     /// Bytes that a checkpoint of all logs may need: in steps, so that they are seldom kept anew, and with some to grow. The last one
     /// says what little there is of many kinds; of what a crowd of clients can make much of, nothing may have been written yet.
     fn checkpoint_wanted(&self) -> u64 {
-        let logs = self.logs.borrow().len() as u64 * CHECKPOINT_BYTES_A_LOG;
+        let logs = self.space.logs_bytes.get();
         // In a checkpoint a producer takes half of what it does in memory, at most, and an entry of an index nearly all.
         let in_memory = (self.budget.used_bytes() / 2 + self.index_memory.used_bytes()) as u64;
         let full = self.slots.borrow().full_bytes();

@@ -219,7 +219,7 @@ impl StoreInner {
     pub(crate) fn list(&self, cell: &Rc<LogCell>) {
         let mut core = cell.core.borrow_mut();
         if !core.listed {
-            core.listed = true;
+            (core.listed, core.is_blank) = (true, false);
             self.listed.borrow_mut().push(Rc::clone(cell));
             if core.health != Health::Gone {
                 self.options.unsettled.add();
@@ -328,6 +328,7 @@ impl Store {
             let unsettled = {
                 let mut core = cell.core.borrow_mut();
                 core.bytes.join(&inner.counters.stored_bytes);
+                inner.space.add_log(&core.name);
                 let unfinished = core.first_unfinished() + 1 < core.segments.len();
                 core.changed || unfinished || core.unsafe_from() < core.end_at() || !core.doomed.is_empty()
             };
@@ -416,9 +417,13 @@ impl Store {
             let (budget, index_memory) = (Rc::clone(&inner.budget), Rc::clone(&inner.index_memory));
             let mut core = LogCore::new(&spec.name, Rc::clone(&config), budget, index_memory);
             core.bytes.join(&inner.counters.stored_bytes);
+            core.is_blank = true;
+            inner.space.add_log(&spec.name);
             LogCell::new(spec.id, core)
         });
         let cell = Rc::clone(cell);
+        drop(logs);
+        inner.claim_reserves();
         cell.core.borrow_mut().config = config;
         Ok(self.handle_of(cell))
     }

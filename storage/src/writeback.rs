@@ -24,7 +24,7 @@ use crate::error::StorageError;
 use crate::gathered::{Gather, Gathered, Lying};
 use crate::index_file;
 use crate::limits::{
-    BLOCK, GATHERED_A_STEP_BYTES, SEGMENT_AHEAD_BYTES, SEGMENT_AHEAD_FROM_BYTES,
+    BLOCK, GATHERED_A_STEP_BYTES, SEGMENT_AHEAD_BYTES, SEGMENT_AHEAD_FROM_BYTES, SEGMENT_AHEAD_ONE_IN,
     SEGMENT_WRITE_BESIDE_LIGHT_BYTES, SEGMENT_WRITE_BYTES,
 };
 use crate::log::core::{Health, LogCell, LogCore};
@@ -97,6 +97,10 @@ pub(crate) async fn write_back(
     extent: Extent,
     sync: Sync<'_>,
 ) -> Result<(), StorageError> {
+    // Before the files of thousands of new logs take the room: each is blocks, however few its bytes are.
+    if inner.reserves_are_due() {
+        Box::pin(inner.keep_reserves()).await;
+    }
     let mut after: Option<SegmentBase> = None;
     let due = {
         let core = cell.core.borrow();
@@ -324,14 +328,15 @@ pub(crate) async fn cut_unsynced(file: &File, path: &Path, unsynced: Range<u64>)
     file.set_len(end).await.map_err(StorageError::io("set the length of", path))
 }
 
-/// Reserves space ahead where much is written and there is much, best effort.
+/// Reserves space ahead where much is written and there is much, best effort. No more than a part of what the segment has: nothing
+/// may follow, and the space stays until it ends.
 async fn allocate(inner: &StoreInner, cell: &Rc<LogCell>, file: &File, job: &Job) {
     let wanted = job.ahead && (job.to - job.from >= SEGMENT_AHEAD_FROM_BYTES || job.allocated > 0);
     // The page cache gathers writes by itself, and there an unsynced end is cut off.
     if !wanted || job.to <= job.allocated || inner.options.direct == Direct::Off {
         return;
     }
-    let end = (job.to + SEGMENT_AHEAD_BYTES).next_multiple_of(SEGMENT_AHEAD_BYTES);
+    let end = (job.to + SEGMENT_AHEAD_BYTES.min(job.to / SEGMENT_AHEAD_ONE_IN)).next_multiple_of(BLOCK);
     if !inner.has_space_for(&inner.options.data_dir, end - job.from + inner.commit.dirty()) {
         return;
     }

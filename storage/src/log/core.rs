@@ -97,6 +97,8 @@ pub(crate) struct LogCore {
     pub(crate) changed: bool,
     /// In the store's list of logs that a checkpoint looks at.
     pub(crate) listed: bool,
+    /// Made in this life, and never in that list: nothing on disk is of it, and no checkpoint needs to name it.
+    pub(crate) is_blank: bool,
     /// The partial block was carried forward once and nothing came since.
     pub(crate) carried: bool,
     /// Bytes staged since writeback last went through the log: its part of the dirty budget.
@@ -220,6 +222,7 @@ impl LogCore {
             salvage: Salvage::No,
             changed: false,
             listed: false,
+            is_blank: false,
             carried: false,
             unhandled: 0,
             generation: 0,

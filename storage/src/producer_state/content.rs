@@ -16,10 +16,10 @@ impl Content {
     /// Of a batch that an earlier version noted, or a start has replayed.
     pub const UNKNOWN: Content = Content(0);
 
-    /// That of the batch with this header.
+    /// That of the batch with this header; never [`Self::UNKNOWN`], for a client can choose its CRC.
     pub fn of(header: &BatchHeader) -> Self {
         let before = crc32c::crc32c(&header.to_bytes()[CRC_COVERS_FROM..]);
-        Self(combined(before, header.crc, header.size - HEADER_LEN))
+        Self(combined(before, header.crc, header.size - HEADER_LEN).max(1))
     }
 
     /// Whether the two are not known to differ.
@@ -32,9 +32,27 @@ impl Content {
 mod tests {
     use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
     use wire::kafka::compression::Codec;
-    use wire::kafka::record_batch::{TimestampType, set_timestamps};
+    use wire::kafka::record_batch::{TimestampType, set_crc, set_timestamps};
 
     use super::*;
+
+    #[test]
+    fn records_whose_crc_is_zero_are_told_from_others() {
+        let of = |change: u32| {
+            let mut builder = BatchBuilder::new(Codec::None);
+            builder.push(&NewRecord { value: Some(b"12345678"), ..NewRecord::default() });
+            let mut bytes = builder.build().unwrap().to_vec();
+            let at = bytes.len() - 4;
+            // The four bytes that bring the CRC of those before them to 0.
+            let end = crc32c::crc32c(&bytes[HEADER_LEN..at]) ^ 0x9be0_9bab;
+            bytes[at..].copy_from_slice(&(end ^ change).to_le_bytes());
+            set_crc(&mut bytes);
+            (crc32c::crc32c(&bytes[HEADER_LEN..]), Content::of(&BatchHeader::parse(&bytes).unwrap()))
+        };
+        let ((crc, chosen), (_, other)) = (of(0), of(9));
+        assert_eq!(crc, 0);
+        assert!(!chosen.may_be(other) && !other.may_be(chosen));
+    }
 
     #[test]
     fn it_is_that_of_the_records_whatever_the_header_says() {

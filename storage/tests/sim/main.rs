@@ -30,7 +30,7 @@ use reactor::planted::Planted;
 use run::{COUNTED, Seen, run};
 
 /// Seeds that found bugs, and what they found.
-const KEPT: [u64; 21] = [
+const KEPT: [u64; 23] = [
     2,   // an append of several pieces became whole while writeback ran, and was carried forward as a block
     62, // a checkpoint between the staging of DeleteRecords and its commit lost the log start that was answered
     59, // a truncation began inside a batch, below a log start
@@ -52,6 +52,8 @@ const KEPT: [u64; 21] = [
     105_398_167_247_763, // a file that was made with many others was there before, with blocks whose sync had failed
     106_146_431_733_887, // the model took a start by retention for durable that waited for a checkpoint
     109_767_912_652_205, // the first commit of a life was told of a failure of the life before, and the start refused
+    109_120_965_719_346, // records took the room that checkpoints never had, and then none could be written to delete them
+    111_244_360_354_243, // the same, of one shard of two
 ];
 
 /// Fresh seeds of one run of the tests, unless the environment says otherwise.

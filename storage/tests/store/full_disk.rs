@@ -66,6 +66,26 @@ fn live_on_a_full_disk(simulation: &Simulation, machine: MachineId, specs: &Rc<V
 }
 
 #[test]
+fn logs_that_write_much_once_take_little_more_of_the_disk_than_their_records() {
+    const LOGS: u64 = 8;
+    const BYTES: usize = 2 << 20;
+    let simulation = Simulation::new(Options::new(1));
+    let machine = simulation.machine(u64::MAX, None);
+    on(&simulation, machine, || async {
+        let (store, _) = open(roomy(), &[]).await;
+        for id in 1..=LOGS {
+            let config = storage::LogConfig::default();
+            let log = store.create_log(spec_with(id, config)).unwrap();
+            append(&store, &log, &batch(&value(id, BYTES))).await;
+            store.checkpoint().await.unwrap();
+        }
+    });
+    let others = roomy().commit_log_bytes + (8 << 20);
+    let used = simulation.used(machine);
+    assert!(used < others + LOGS * BYTES as u64 * 13 / 10, "{used}");
+}
+
+#[test]
 fn a_shard_starts_and_writes_checkpoints_while_others_take_every_free_block() {
     let specs: Rc<Vec<LogSpec>> = Rc::new((1..=20).map(spec).collect());
     for seed in 0..20 {
@@ -87,6 +107,44 @@ fn checkpoints_that_outgrow_their_slots_on_a_full_disk_take_the_reserves() {
     let slots: Vec<u64> =
         files.iter().filter(|(path, _)| path.contains("/checkpoint-")).map(|(_, bytes)| *bytes).collect();
     assert!(slots.len() == 2 && slots.iter().all(|bytes| *bytes > 1 << 20), "they are no longer: {slots:?}");
+}
+
+#[test]
+fn first_records_of_very_many_logs_leave_room_for_a_start_however_little_is_free() {
+    let long = |id: u64| LogSpec { name: format!("{id:0>249}-0"), ..spec(id) };
+    let specs: Rc<Vec<LogSpec>> = Rc::new((1..=6_000).map(long).collect());
+    let mut taken = Vec::new();
+    for free_mib in [2, 28] {
+        let simulation = Simulation::new(Options::new(free_mib));
+        let machine = machine_with(&simulation, &Rc::new(specs[..1].to_vec()));
+        simulation.kill(machine);
+        simulation
+            .set_capacity(machine, simulation.used(machine) + roomy().free_bytes_min + (free_mib << 20));
+        let (all, count) = (specs.clone(), Rc::new(Cell::new(0)));
+        let counted = count.clone();
+        on(&simulation, machine, || async move {
+            let (store, _) = open(roomy(), &all[..1]).await;
+            let logs: Vec<Log> =
+                all[1..].iter().map(|spec| store.create_log(spec.clone()).unwrap()).collect();
+            for log in &logs {
+                let Ok(staged) = stage(log, &batch(b"x")) else { continue };
+                log.durable(staged.ticket).await.unwrap();
+                counted.set(counted.get() + 1);
+            }
+            let _ = store.checkpoint().await;
+        });
+        for _ in 0..3 {
+            simulation.kill(machine);
+            let (all, count) = (specs.clone(), count.get());
+            on(&simulation, machine, || async move {
+                let (store, report) = open(roomy(), &all).await;
+                assert_eq!(report.logs, 1 + count);
+                let _ = store.checkpoint().await;
+            });
+        }
+        taken.push(count.get());
+    }
+    assert!(taken[0] == 0 && taken[1] > 0, "{taken:?}");
 }
 
 /// Lays the folder out for so many shards, and opens them; false if the disk refused that.
