@@ -29,6 +29,8 @@ pub(crate) struct Writer {
     pub(crate) acked: u32,
     /// Batches that were refused for good: the number of the first record, and how many.
     pub(crate) given_up: BTreeMap<u32, u32>,
+    /// Those that were on their way behind these, and whose answers were lost. They are not sent again: each may be refused as well.
+    pub(crate) unanswered: BTreeMap<u32, u32>,
 }
 
 impl Writer {
@@ -116,7 +118,8 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn new_writer(&mut self, topic: usize, partition: i32, delivery: Delivery) -> u32 {
         self.writers += 1;
-        let writer = Writer { delivery, sent: 0, acked: 0, given_up: BTreeMap::new() };
+        let writer =
+            Writer { delivery, sent: 0, acked: 0, given_up: BTreeMap::new(), unanswered: BTreeMap::new() };
         let id = self.writers;
         self.partition(topic, partition).writers.insert(id, writer);
         id

@@ -14,7 +14,10 @@ pub(crate) fn none(partition: &Partition, content: &Content) -> Verdict {
             continue;
         }
         let expected = next.get(&stamp.writer).copied();
-        let expected = writer.next(expected.unwrap_or(if content.start > 0 { stamp.number } else { 0 }));
+        let mut expected = writer.next(expected.unwrap_or(if content.start > 0 { stamp.number } else { 0 }));
+        while let Some(count) = writer.unanswered.get(&expected).filter(|_| expected < stamp.number) {
+            expected += count;
+        }
         if stamp.number != expected {
             return Err(format!("at {offset} {stamp:?} comes, and {expected} should"));
         }

@@ -205,7 +205,10 @@ impl Session {
         // Refused ones, at the front of the open.
         let mut refused = 0;
         for id in sent {
-            let Ok(answer) = client.receive::<ProduceRequest>(VERSION, id).await else { return false };
+            let Ok(answer) = client.receive::<ProduceRequest>(VERSION, id).await else {
+                self.leave_unanswered(shared, open.range(refused..).copied());
+                return false;
+            };
             let answer = &answer.responses[0].partition_responses[0];
             let is_taken = [ErrorCode::None, ErrorCode::DuplicateSequenceNumber]
                 .contains(&super::code(answer.error_code));
@@ -227,6 +230,15 @@ impl Session {
             refused += 1;
         }
         all_sent && refused == 0
+    }
+
+    /// The answers to these batches are lost. Who has given up never hears what became of them.
+    fn leave_unanswered(&self, shared: &Shared, batches: impl Iterator<Item = (u32, u32)>) {
+        let mut history = shared.history_mut();
+        let writer = history.partition(self.topic, self.partition).writers.get_mut(&self.writer);
+        if let Some(writer) = writer.filter(|_| self.gave_up.get()) {
+            writer.unanswered.extend(batches);
+        }
     }
 
     /// The last of these batches is acknowledged, and the others with it.
