@@ -153,7 +153,9 @@ pub const FRAME_SMALL_BYTES: usize = 16 << 10;
 pub const FRAME_TINY_BYTES: usize = 1 << 10;
 /// Frames above this share memory of their own, so that half-read giants cannot starve small requests.
 pub const FRAME_LARGE_BYTES: usize = 1 << 20;
-/// Memory for those up to it that do not append and would have to wait, for each kind, [apart](crate::shard::claims): one of each
+/// Frames that bring no records, whatever `socket.request.max.bytes` says: their texts are copied and told back, several times over.
+pub const FRAME_WITHOUT_RECORDS_BYTES_MAX: usize = 16 << 20;
+/// Memory for those up to [`FRAME_LARGE_BYTES`] that do not append and would have to wait, for each kind, [apart](crate::shard::claims): one of each
 /// address at a time, so none has more than half.
 pub const MIDDLE_APART_BYTES: u64 = 2 * FRAME_LARGE_BYTES as u64;
 /// Memory for those up to it that append and would have to wait, one of each address at a time, whoever holds or fills the rest.
@@ -280,7 +282,8 @@ pub const COMPRESS_QUICKLY_FROM_BYTES: usize = 4 << 20;
 pub const CHECK_LONG_BYTES: usize = 1 << 20;
 /// Compressed bytes and small records count as more work than what they unpack to: up to so many times that makes no check a long one.
 pub const CHECK_WORK_A_BYTE_MAX: usize = 8;
-// So one of them at a time has a wide context of zstd.
+// So one of them at a time has a wide frame of zstd open, and it is given back in steps.
+const _: () = assert!(DECOMPRESSED_BATCH_BYTES_MAX <= wire::limits::ZSTD_WIDE_BYTES_MAX);
 const _: () = assert!(CHECK_LONG_BYTES < wire::limits::ZSTD_FILLED_BYTES_MAX);
 /// The same of records that are compressed anew.
 pub const COMPRESS_LONG_BYTES: usize = 256 << 10;
@@ -404,6 +407,8 @@ pub const RESTS_A_LOOK: u32 = 10;
 pub const FETCH_PARTS_MAX: usize = 4096;
 /// So many of them are within what a connection may cost, and one more for each partition.
 pub const FETCH_PARTS_UNCHARGED: Knob = Knob::new("FETCH_PARTS_UNCHARGED", 32, 1..3);
+/// Files that a shard gives to one fetch when half of the descriptors are in use: each is open until it is sent.
+pub const FETCH_SCARCE_FILES_MAX: usize = 2;
 /// Bytes that the kernel copies in the time that it spends on one more part of a send.
 pub const SEND_PART_BYTES: usize = 256;
 /// Bytes between two entries of an offset index at least: with fewer it would be as large as the records,

@@ -170,6 +170,46 @@ fn who_has_opened_all_connections_to_one_shard_loses_some_to_those_who_come_to_a
 }
 
 #[test]
+fn who_fetches_old_records_of_very_many_partitions_leaves_descriptors_to_others() {
+    const PARTITIONS: i32 = 600;
+    let mut broker = Broker::spawn(&["cores=1", "descriptors=400"]);
+    let topic = Admin::new(&broker).create("old", PARTITIONS);
+    let mut stream = connect(&broker);
+    (0..PARTITIONS).for_each(|index| produce(&mut stream, &topic, index, 100));
+    broker.stop();
+    broker.restart();
+    let (mut stream, mut unread) = (connect(&broker), (0..PARTITIONS).collect::<Vec<i32>>());
+    while !unread.is_empty() {
+        let asked =
+            |&partition| FetchPartition { partition, partition_max_bytes: 1 << 20, ..Default::default() };
+        let partitions = unread.iter().map(asked).collect();
+        let topics = vec![FetchTopic { topic: Str::from(&*topic), partitions, ..Default::default() }];
+        let answer = ask(&mut stream, 11, &FetchRequest { max_bytes: 1 << 20, topics, ..Default::default() });
+        let answers = answer.unwrap().responses.remove(0).partitions;
+        let left = answers.iter().filter(|told| told.records.is_empty()).map(|told| told.partition_index);
+        let before = std::mem::replace(&mut unread, left.collect()).len();
+        assert!(unread.len() < before, "it gets nothing of {before} partitions");
+    }
+    assert!(!broker.said().contains("wait for descriptors"));
+}
+
+#[test]
+fn only_a_produce_request_may_be_as_large_as_the_setting_says() {
+    let broker = Broker::spawn(&["cores=1"]);
+    let mut stream = connect(&broker);
+    let length = broker::limits::FRAME_WITHOUT_RECORDS_BYTES_MAX as u32 + 1;
+    stream
+        .write_all(
+            &[&length.to_be_bytes()[..], &(CreateTopicsRequest::API_KEY as i16).to_be_bytes()].concat(),
+        )
+        .unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0, "it is closed before it has sent more");
+    let topic = Admin::new(&broker).create("large", 1);
+    let answer = ask(&mut connect(&broker), 9, &produce_request(&topic, 0, length as usize)).unwrap();
+    assert_eq!(answer.responses[0].partition_responses[0].error_code, ErrorCode::MessageTooLarge.code());
+}
+
+#[test]
 fn connections_are_accepted_at_the_rate_that_is_set() {
     let broker = Broker::spawn(&["max.connection.creation.rate=20"]);
     let started = Instant::now();
@@ -456,8 +496,8 @@ fn peak_bytes(broker: &Broker) -> usize {
 #[test]
 fn a_crowd_that_asks_for_tiny_batches_is_answered_within_the_budgets() {
     const COUNT: usize = 1500;
-    /// `parked`, the lighter `work`, `reads`, `answers`; and small `requests`, each with its list of partitions while it waits.
-    const BUDGETS_BYTES: usize = (12 + 6 + 2 + 8 + 4 * 5) << 20;
+    /// `parked`, the lighter `work`, `reads`, `answers`; small `requests`.
+    const BUDGETS_BYTES: usize = (12 + 6 + 2 + 8 + 4) << 20;
     reactor::process::raise_descriptor_limit().unwrap();
     for (partitions, batches) in [(1, 4000), (140, 12)] {
         let broker = Broker::spawn(&["cores=1"]);
@@ -831,6 +871,36 @@ fn a_small_request_does_not_wait_behind_a_hundred_connections_that_ask_for_more(
         println!("{asks_for}: {light:?} for a small request, {round:?} for one of each in the crowd");
         assert!(light * 6 < round, "{asks_for}: {light:?}, and {round:?} for all others");
     }
+}
+
+#[test]
+fn who_waits_for_a_long_answer_with_memory_of_all_does_not_wait_behind_those_without() {
+    const CROWD: usize = 400;
+    let broker = Broker::spawn(&["cores=1"]);
+    let wide = Str::from(Admin::new(&broker).create("wide", 5_000));
+    let asking = |padding: usize| {
+        let mut body = metadata_of("absent", padding, false);
+        let topic = MetadataRequestTopic { name: Some(wide.clone()), ..Default::default() };
+        body.topics.get_or_insert_default().push(topic);
+        frame::request(9, 7, Some(&Str::from("crowd")), &body).into_contiguous()
+    };
+    // Twelve of 18 KB want more work than there is.
+    let requests = [vec![asking(0); CROWD], vec![asking(115); 12]].concat();
+    let mut crowd: Vec<TcpStream> = requests.iter().map(|_| connect(&broker)).collect();
+    let mut honest = connect_from_elsewhere(&broker);
+    assert!(crowd.iter_mut().all(is_served) && is_served(&mut honest));
+    let received = figures::sum(&broker, "corelane_received_bytes_total");
+    for (stream, request) in crowd.iter_mut().zip(&requests) {
+        stream.write_all(request).unwrap();
+    }
+    let sent: usize = requests.iter().map(Bytes::len).sum();
+    figures::wait_for(&broker, "corelane_received_bytes_total", received + sent as f64);
+    assert_eq!(ask(&mut honest, 9, &metadata_of("other", 115, false)).unwrap().topics.len(), 115);
+    let waits = |stream: &TcpStream| {
+        stream.set_nonblocking(true).unwrap();
+        stream.peek(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    };
+    assert!(crowd[..CROWD].iter().any(waits), "it has waited for all of the crowd");
 }
 
 #[test]

@@ -158,6 +158,11 @@ pub struct SharedFile {
 }
 
 impl SharedFile {
+    /// Whether half of the descriptors of the process were in use when it was opened.
+    pub fn is_one_of_few(&self) -> bool {
+        ring_file::left_for(&self.open) >= LeftFor::Few
+    }
+
     pub(crate) fn open_file(&self) -> &Arc<OpenFile> {
         &self.open
     }

@@ -58,6 +58,8 @@ pub fn descriptors_max() -> u64 {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum LeftFor {
     Anything,
+    /// From half of them on: the same, but nobody should have many.
+    Few,
     Files,
     /// Files that are written: whoever reads many must not keep commits and checkpoints from theirs.
     Writes,
@@ -75,6 +77,7 @@ impl LeftFor {
         match u64::try_from(descriptor) {
             Ok(descriptor) if descriptor >= most - for_writes => LeftFor::Writes,
             Ok(descriptor) if descriptor >= most - for_files => LeftFor::Files,
+            Ok(descriptor) if descriptor >= most / 2 => LeftFor::Few,
             _ => LeftFor::Anything,
         }
     }
@@ -90,7 +93,8 @@ mod tests {
             [(4096, 3072, 3584), (1024, 768, 896), (1_000_000, 998_976, 999_488)]
         {
             let used_for = |descriptor| LeftFor::among(most, descriptor);
-            assert_eq!([0, connections - 1].map(used_for), [LeftFor::Anything; 2]);
+            assert_eq!([0, most as i32 / 2 - 1].map(used_for), [LeftFor::Anything; 2]);
+            assert_eq!([most as i32 / 2, connections - 1].map(used_for), [LeftFor::Few; 2]);
             assert_eq!([connections, reads - 1].map(used_for), [LeftFor::Files; 2]);
             assert_eq!([reads, most as i32 - 1].map(used_for), [LeftFor::Writes; 2]);
         }

@@ -19,7 +19,7 @@ settings! {
         /// How many connections are accepted in a second; more wait.
         "max.connection.creation.rate" => max_connection_creation_rate: i32 = Some("2147483647"),
             check: Check::AtLeast(0);
-        /// The largest request in bytes; a larger one closes its connection.
+        /// The largest request in bytes; a larger one closes its connection. Any but a produce request may have 16 MiB at most.
         "socket.request.max.bytes" => socket_request_max_bytes: i32 = Some("104857600"), check: Check::AtLeast(1);
         /// The most bytes of one fetch response; whole batches are counted, and the first is always sent.
         "fetch.max.bytes" => fetch_max_bytes: i32 = Some("57671680"), check: Check::AtLeast(1024);

@@ -31,6 +31,9 @@ pub fn check(name: &str) -> Result<(), String> {
     } else if name == "." || name == ".." {
         format!("'{name}' is not allowed")
     } else if name.len() > TOPIC_NAME_BYTES_MAX {
+        // It may have 32 KB, and thousands of them are told in one answer.
+        let end = (0..=2 * TOPIC_NAME_BYTES_MAX).rfind(|end| name.is_char_boundary(*end)).unwrap_or(0);
+        let name = &name[..end];
         format!("the length of '{name}' is longer than the max allowed length {TOPIC_NAME_BYTES_MAX}")
     } else if !name.bytes().all(|c| c.is_ascii_alphanumeric() || b"._-".contains(&c)) {
         format!("'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'")

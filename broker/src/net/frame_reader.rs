@@ -48,6 +48,9 @@ impl Head {
         }
         // It may be too short to say what it is.
         let key = rest.first_chunk::<2>().and_then(|key| ApiKey::try_from(i16::from_be_bytes(*key)).ok());
+        if len > limits::FRAME_WITHOUT_RECORDS_BYTES_MAX && key != Some(ApiKey::Produce) {
+            return Err(FrameError::Length(claimed));
+        }
         Ok(Some(Head { len, key }))
     }
 

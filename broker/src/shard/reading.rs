@@ -134,6 +134,7 @@ impl Shard {
     ) -> Vec<ReadOutcome> {
         let MayRead { bytes: mut left, some: mut any, old_until } = may;
         let (mut parts, mut uncharged) = (0, limits::FETCH_PARTS_UNCHARGED.count());
+        let mut scarce_files = 0;
         let specs: Vec<&ReadSpec> = specs.into_iter().collect();
         let mut outcomes = Vec::with_capacity(specs.len());
         let mut pace = Pace::every(limits::PARTITIONS_STEP);
@@ -145,7 +146,8 @@ impl Shard {
             };
             // A limit of 0 still gives one batch while nothing was found; afterwards it gives nothing.
             let limit = if any { spec.bytes_max.min(left) } else { spec.bytes_max.min(left).max(1) };
-            let is_enough = parts >= limits::FETCH_PARTS_MAX;
+            let is_enough =
+                parts >= limits::FETCH_PARTS_MAX || scarce_files >= limits::FETCH_SCARCE_FILES_MAX;
             let limit = if is_enough { limit.min(1) } else { limit };
             let mut outcome = match old_until {
                 None if any => read_beside(partition.read(spec, limit), &mut outcomes).await,
@@ -161,6 +163,9 @@ impl Shard {
                 outcome.leave_out();
             }
             parts += outcome.parts.len();
+            let is_scarce =
+                |part: &ReadPart| matches!(part, ReadPart::File { file, .. } if file.is_one_of_few());
+            scarce_files += usize::from(outcome.parts.iter().any(is_scarce));
             self.fit(spec, &mut outcome, &mut uncharged);
             self.count_read(&outcome.parts);
             any |= outcome.bytes > 0;

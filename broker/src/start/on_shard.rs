@@ -243,6 +243,7 @@ async fn remove_files(gone: Vec<Retired>) {
 async fn take_all(shard: &Shard, topic: &Topic) {
     for partition in topic.partitions.iter().filter(|partition| partition.shard == shard.index) {
         let id = PartitionId { topic: topic.id, index: partition.index };
+        reactor::give_way().await;
         if shard.partition(id).is_some() {
             continue;
         }
@@ -260,7 +261,6 @@ async fn take_all(shard: &Shard, topic: &Topic) {
                 }
             }
         }
-        reactor::give_way().await;
     }
 }
 

@@ -23,7 +23,7 @@ const SMALL: (usize, f64) = (256 << 10, 150.0);
 /// Bytes of each text, at least, and all numbers that are not in the long array.
 const SHAPES: [(usize, i8); 3] = [(1, 0), (1, -1), (32_767, 0)];
 
-type Make = fn(i16, &mut Dice) -> Vec<u8>;
+pub(crate) type Make = fn(i16, &mut Dice) -> Vec<u8>;
 
 fn make<R: Request + Sample>(version: i16, dice: &mut Dice) -> Vec<u8> {
     let body = R::sample(dice, R::form(version));
@@ -31,7 +31,7 @@ fn make<R: Request + Sample>(version: i16, dice: &mut Dice) -> Vec<u8> {
 }
 
 /// Each API in its last version and in the first with the compact form, which still has names where the last has ids.
-fn requests() -> Vec<(ApiKey, i16, Make)> {
+pub(crate) fn requests() -> Vec<(ApiKey, i16, Make)> {
     let mut all: Vec<(ApiKey, i16, Make)> = Vec::new();
     macro_rules! each {
         ($module:ident $request:ident $response:ident) => {{

@@ -27,6 +27,11 @@ impl Process {
     }
 }
 
+/// The peak is what the process has now.
+pub(crate) fn forget_peak(broker: &Broker) {
+    fs::write(format!("/proc/{}/clear_refs", broker.pid()), "5").unwrap();
+}
+
 pub(crate) fn process(broker: &Broker) -> Process {
     let status = fs::read_to_string(format!("/proc/{}/status", broker.pid())).unwrap();
     let field = |name: &str| -> f64 {

@@ -11,7 +11,7 @@
 //!
 //! Without it the same program runs on 600 partitions, to see that it works.
 //!
-//! Beside it: requests of every API with arrays as long as they may be, and what batches take that are few bytes and unpack to many.
+//! Beside it: requests of every API with arrays as long as they may be, the same from crowds, and what batches take that are few bytes and unpack to many.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
 
 #[allow(dead_code, reason = "the list of APIs is used")]
@@ -19,6 +19,7 @@
 mod apis;
 mod arrays;
 mod client;
+mod crowds;
 mod load;
 mod look;
 #[path = "../support/mod.rs"]

@@ -2,13 +2,14 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use wire::kafka::record_batch::{HEADER_LEN, set_crc};
 use wire::kafka::{Str, frame};
 
 use crate::client::Client;
@@ -59,6 +60,27 @@ fn at_once(broker: &Broker, connections: i32, topic: &str, records: &Bytes) {
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let mut length = [0; 4];
         stream.read_exact(&mut length).unwrap();
+    }
+}
+
+#[test]
+fn the_window_that_a_batch_has_filled_is_given_back() {
+    const BYTES: usize = 60 << 20;
+    let broker = Broker::spawn(&["cores=1"]);
+    let mut client = Client::connect(&broker);
+    create(&mut client, "wide", &[]);
+    let mut records = batch(Codec::Zstd, BYTES).to_vec();
+    // The byte behind magic number and flags, where these say that a window is named: 128 MiB.
+    assert_eq!(records[HEADER_LEN + 4] & 0x20, 0);
+    records[HEADER_LEN + 5] = 17 << 3;
+    set_crc(&mut records);
+    let fresh = process(&broker).resident_mb();
+    at_once(&broker, 1, "wide", &records.into());
+    assert!(process(&broker).peak_mb() - fresh > 50.0, "it was filled");
+    let begun = Instant::now();
+    while process(&broker).resident_mb() - fresh > 30.0 {
+        assert!(begun.elapsed() < Duration::from_secs(10), "it stays");
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
