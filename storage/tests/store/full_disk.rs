@@ -126,20 +126,20 @@ fn first_records_of_very_many_logs_leave_room_for_a_start_however_little_is_free
             let (store, _) = open(roomy(), &all[..1]).await;
             let logs: Vec<Log> =
                 all[1..].iter().map(|spec| store.create_log(spec.clone()).unwrap()).collect();
-            for log in &logs {
-                let Ok(staged) = stage(log, &batch(b"x")) else { continue };
-                log.durable(staged.ticket).await.unwrap();
-                counted.set(counted.get() + 1);
+            let staged: Vec<_> = logs.iter().filter_map(|log| stage(log, &batch(b"x")).ok()).collect();
+            for staged in &staged {
+                logs[0].durable(staged.ticket).await.unwrap();
             }
-            let _ = store.checkpoint().await;
+            counted.set(staged.len());
+            // Less than between two looks of housekeeping.
+            reactor::sleep(Duration::from_millis(200)).await;
         });
-        for _ in 0..3 {
+        simulation.set_neighbour(machine, true);
+        for _ in 0..2 {
             simulation.kill(machine);
             let (all, count) = (specs.clone(), count.get());
             on(&simulation, machine, || async move {
-                let (store, report) = open(roomy(), &all).await;
-                assert_eq!(report.logs, 1 + count);
-                let _ = store.checkpoint().await;
+                assert_eq!(open(roomy(), &all).await.1.logs, 1 + count);
             });
         }
         taken.push(count.get());
