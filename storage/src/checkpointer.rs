@@ -17,7 +17,7 @@ use crate::cold_segments::segment_path;
 use crate::commit_log::ring;
 use crate::error::StorageError;
 use crate::limits::{CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, DOOMED_UNLINKED_MAX, LOGS_STEP};
-use crate::log::core::{Health, LogCell, LogCore, Salvage};
+use crate::log::core::{Health, Listed, LogCell, LogCore, Salvage};
 use crate::log_record::{self, LogRecord, Pieces};
 use crate::maintenance::{for_each, listed};
 use crate::producer_state::Parts;
@@ -368,7 +368,7 @@ fn record(
         inner.commit.complete(cell);
     }
     let mut core = cell.core.borrow_mut();
-    if core.health == Health::Gone || core.is_blank {
+    if core.health == Health::Gone || core.listed == Listed::Never {
         return None;
     }
     if core.salvage != Salvage::Written
@@ -467,7 +467,7 @@ async fn unlist(inner: &StoreInner) {
         let next = inner.listed.borrow().get(place).cloned();
         let Some(cell) = next else { return };
         let settled = is_settled(&cell.core.borrow());
-        cell.core.borrow_mut().listed = !settled;
+        cell.core.borrow_mut().listed = if settled { Listed::No } else { Listed::Yes };
         if settled {
             inner.listed.borrow_mut().swap_remove(place);
             // A deleted one needs no files since then.

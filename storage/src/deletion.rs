@@ -13,7 +13,7 @@ use reactor::limits::SMALL_DIRS_MAX;
 
 use crate::error::StorageError;
 use crate::limits::{NAMES_A_TIME, RENAMED_A_TURN, UNLINKS_A_TURN};
-use crate::log::core::Health;
+use crate::log::core::{Health, Listed};
 use crate::store::StoreInner;
 use crate::types::LogId;
 
@@ -34,7 +34,7 @@ pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
             inner.counters.offline_logs.set(inner.counters.offline_logs.get() - 1);
         }
         core.health = Health::Gone;
-        if core.listed {
+        if core.listed == Listed::Yes {
             inner.options.unsettled.remove();
         }
         core.tail.clear();

@@ -146,6 +146,10 @@ pub const PRODUCER_KEPT_MS_MIN: u64 = 15 * 60 * 1000;
 pub const PRODUCERS_STEP: usize = 2048;
 /// The log warns when one part in this many of them is left.
 pub const PRODUCER_BYTES_SHORT_ONE_IN: usize = 4;
+/// The last part in so many of it is for addresses
+pub const PRODUCER_BYTES_KEPT_ONE_IN: usize = 8;
+/// that hold no more than one in so many.
+pub const PRODUCER_BYTES_LITTLE_ONE_IN: usize = 64;
 /// How often the log says that new producers are refused, or idle ones forgotten early.
 pub const PRODUCERS_TOLD_EVERY: Duration = Duration::from_secs(10);
 /// How many times the free part of a memory a connection, the client of one name at one address, and an address may hold.

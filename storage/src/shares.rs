@@ -89,6 +89,11 @@ impl Shares {
         self.held[origin.places()[1]].get()
     }
 
+    /// The same of its address.
+    pub fn held_by_address(&self, origin: Origin) -> usize {
+        self.held[origin.places()[2]].get()
+    }
+
     /// Whether `origin` may hold so much more, when `limit` bytes are all there is. To one that is unknown only that matters.
     pub fn allow(&self, origin: Origin, bytes: usize, limit: usize) -> bool {
         let Some(free) = limit.checked_sub(self.used.get().saturating_add(bytes)) else { return false };

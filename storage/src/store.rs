@@ -29,7 +29,7 @@ use crate::limits::{
     TIME_SEARCHES_SHORT_MAX,
 };
 use crate::log::Log;
-use crate::log::core::{Health, LogCell, LogCore};
+use crate::log::core::{Health, Listed, LogCell, LogCore};
 use crate::lost_segments;
 use crate::options::{Catalog, LogConfig, LogSpec, Room, StoreOptions};
 use crate::producer_state::{ProducerBudget, ProducerExpiry};
@@ -218,8 +218,8 @@ impl StoreInner {
     /// Puts a log on the list of those that the next checkpoint looks at.
     pub(crate) fn list(&self, cell: &Rc<LogCell>) {
         let mut core = cell.core.borrow_mut();
-        if !core.listed {
-            (core.listed, core.is_blank) = (true, false);
+        if core.listed != Listed::Yes {
+            core.listed = Listed::Yes;
             self.listed.borrow_mut().push(Rc::clone(cell));
             if core.health != Health::Gone {
                 self.options.unsettled.add();
@@ -417,7 +417,7 @@ impl Store {
             let (budget, index_memory) = (Rc::clone(&inner.budget), Rc::clone(&inner.index_memory));
             let mut core = LogCore::new(&spec.name, Rc::clone(&config), budget, index_memory);
             core.bytes.join(&inner.counters.stored_bytes);
-            core.is_blank = true;
+            core.listed = Listed::Never;
             inner.space.add_log(&spec.name);
             LogCell::new(spec.id, core)
         });

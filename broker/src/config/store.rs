@@ -49,6 +49,9 @@ settings! {
         /// client that takes more than a third are forgotten earlier, after 15 minutes at least; when it takes half, its new
         /// ones get POLICY_VIOLATION. Those that are known go on, and so do other clients.
         "producer.state.bytes" => producer_state_bytes: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
+        /// Partitions that the broker takes for each of its shards; beyond, new ones get POLICY_VIOLATION. Memory, the time of
+        /// a start and that of a checkpoint grow with those that have records.
+        "shard.partitions.max" => shard_partitions_max: u64 = Some("131072"), check: Check::AtLeast(1);
         /// Whether files are written past the page cache. false is for trying out where O_DIRECT is missing.
         "storage.o_direct" => o_direct: bool = Some("true");
         /// Whether log.dirs may be empty at a start, and becomes a new data folder then. A disk that is not mounted looks the same:

@@ -171,7 +171,7 @@ pub fn more_partitions(rules: Rules<'_>, more: &MorePartitions, partitions_max: 
         ));
     }
     let added = wanted - has;
-    check_limits(image, name, added, partitions_max)?;
+    check_limits(rules, name, added, partitions_max)?;
     let factor = topic.partitions.first().map_or(1, |first| first.replicas.len());
     let replicas = match &more.assignments {
         Some(assignments) if assignments.len() != added => {
@@ -208,7 +208,7 @@ fn unknown_topic(code: ErrorCode) -> Refusal {
 
 fn replicas(rules: Rules<'_>, topic: &NewTopic, partitions_max: usize) -> Result<Replicas, Refusal> {
     if !topic.assignments.is_empty() {
-        check_limits(rules.image, &topic.name, topic.assignments.len(), partitions_max)?;
+        check_limits(rules, &topic.name, topic.assignments.len(), partitions_max)?;
         return manual_replicas(rules.image, topic);
     }
     let factor = match topic.replication_factor {
@@ -242,7 +242,7 @@ fn replicas(rules: Rules<'_>, topic: &NewTopic, partitions_max: usize) -> Result
         factor = nodes;
     }
     let partitions = usize::try_from(partitions).unwrap_or(1);
-    check_limits(rules.image, &topic.name, partitions, partitions_max)?;
+    check_limits(rules, &topic.name, partitions, partitions_max)?;
     Ok(spread(rules.image, partitions, factor))
 }
 
@@ -325,7 +325,7 @@ fn manual(image: &MetadataImage, brokers: &[i32], factor: Option<usize>) -> Resu
 
 /// Before anything is made for them. Consumers need the broker's own topics, whoever has used up what there is.
 fn check_limits(
-    image: &MetadataImage,
+    Rules { image, config }: Rules<'_>,
     topic: &str,
     added: usize,
     partitions_max: usize,
@@ -337,10 +337,21 @@ fn check_limits(
         ));
     }
     let has = image.partition_count();
-    if has + added > PARTITIONS_MAX && !topic_name::is_internal(topic) {
+    if topic_name::is_internal(topic) {
+        return Ok(());
+    }
+    if has + added > PARTITIONS_MAX {
         return refuse(format!(
             "The cluster may have no more than {PARTITIONS_MAX} partitions, whatever the settings are, and has {has}: \
              topics must be deleted first."
+        ));
+    }
+    let shards: u64 = image.nodes().map(|node| u64::from(node.shards)).sum();
+    let most = config.store.shard_partitions_max.saturating_mul(shards.max(1));
+    if (has + added) as u64 > most {
+        return refuse(format!(
+            "With its number of cores the cluster may have no more than {most} partitions, and has {has}: topics must be \
+             deleted first, or shard.partitions.max raised."
         ));
     }
     Ok(())

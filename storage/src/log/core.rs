@@ -52,6 +52,15 @@ pub(crate) enum Health {
     Gone,
 }
 
+/// Whether a log is in the store's list of those that a checkpoint looks at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listed {
+    /// It was made in this life, and has never been: nothing on disk is of it, and no checkpoint needs to name it.
+    Never,
+    No,
+    Yes,
+}
+
 /// Whether a file of salvaged bytes is there for a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Salvage {
@@ -95,10 +104,7 @@ pub(crate) struct LogCore {
     pub(crate) salvage: Salvage,
     /// Differs from what the last checkpoint says.
     pub(crate) changed: bool,
-    /// In the store's list of logs that a checkpoint looks at.
-    pub(crate) listed: bool,
-    /// Made in this life, and never in that list: nothing on disk is of it, and no checkpoint needs to name it.
-    pub(crate) is_blank: bool,
+    pub(crate) listed: Listed,
     /// The partial block was carried forward once and nothing came since.
     pub(crate) carried: bool,
     /// Bytes staged since writeback last went through the log: its part of the dirty budget.
@@ -221,8 +227,7 @@ impl LogCore {
             health: Health::Serving,
             salvage: Salvage::No,
             changed: false,
-            listed: false,
-            is_blank: false,
+            listed: Listed::No,
             carried: false,
             unhandled: 0,
             generation: 0,

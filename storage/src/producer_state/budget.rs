@@ -2,7 +2,7 @@
 //!
 //! A producer that is forgotten while it may send something again would have that stored twice. So the memory of one client is
 //! bounded by what it leaves to others ([`Shares`]): beyond that its idle producers are forgotten earlier ([`super::expiry`]), and
-//! those that are new are refused.
+//! those that are new are refused. Client ids cost nothing, so the last of it is only for addresses that hold little.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -10,7 +10,9 @@ use std::time::Duration;
 use reactor::Instant;
 
 use super::table::{SLOT_BYTES, Table};
-use crate::limits::{PRODUCER_BYTES_MAX, PRODUCER_BYTES_SHORT_ONE_IN};
+use crate::limits::{
+    PRODUCER_BYTES_KEPT_ONE_IN, PRODUCER_BYTES_LITTLE_ONE_IN, PRODUCER_BYTES_MAX, PRODUCER_BYTES_SHORT_ONE_IN,
+};
 use crate::shares::{Origin, Shares};
 
 /// Memory of the producers that one shard's partitions remember. Shared by them as `Rc`.
@@ -83,7 +85,11 @@ impl ProducerBudget {
 
     /// Whether a partition may remember another producer of this client.
     pub(super) fn has_room(&self, origin: Origin) -> bool {
-        self.shares.allow(origin, SLOT_BYTES, self.limit_bytes())
+        let limit = self.limit_bytes();
+        let holds_little = origin == Origin::UNKNOWN
+            || self.shares.held_by_address(origin) <= limit / PRODUCER_BYTES_LITTLE_ONE_IN;
+        let is_open = holds_little || self.used_bytes() < limit - limit / PRODUCER_BYTES_KEPT_ONE_IN;
+        is_open && self.shares.allow(origin, SLOT_BYTES, limit)
     }
 
     /// A new producer is refused.

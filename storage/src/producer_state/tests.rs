@@ -250,6 +250,19 @@ fn of_a_client_with_many_producers_new_ones_are_refused_and_others_go_on() {
 }
 
 #[test]
+fn an_address_with_any_number_of_names_leaves_an_eighth_to_others() {
+    const LIMIT: usize = 1 << 20;
+    let budget = Rc::new(ProducerBudget::new(LIMIT));
+    let mut states: Vec<ProducerState> = (0..41).map(|_| ProducerState::new(Rc::clone(&budget))).collect();
+    for (name, state) in (1..).zip(&mut states[..40]) {
+        crowd(state, 0, Origin::new([name, name, 1]), NOW);
+    }
+    assert!((LIMIT / 4 * 3..LIMIT / 10 * 9).contains(&budget.used_bytes()), "{}", budget.used_bytes());
+    let other = crowd(&mut states[40], 0, Origin::new([99, 99, 2]), NOW);
+    assert!(other > 100, "{other}");
+}
+
+#[test]
 fn idle_producers_of_a_client_with_many_go_early_and_none_that_may_send_again() {
     const DAY_MS: u64 = 24 * HOUR_MS;
     let mut state = ProducerState::new(Rc::new(ProducerBudget::new(1_000_000)));

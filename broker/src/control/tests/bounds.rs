@@ -184,6 +184,20 @@ fn metadata_that_is_full_stays_usable_also_after_a_restart() {
 }
 
 #[test]
+fn a_broker_takes_so_many_partitions_for_each_shard_and_opens_with_more() {
+    let dir = tempfile::tempdir().unwrap();
+    let control = start(dir.path(), 2, &[("shard.partitions.max", "5")]);
+    create(&control, topic("ten", 10, 1)).unwrap();
+    let refusal = create(&control, topic("more", 1, 1)).unwrap_err();
+    assert_eq!(refusal.code, ErrorCode::PolicyViolation);
+    assert!(refusal.message.contains("10 partitions") && refusal.message.contains("shard.partitions.max"));
+    control.stop();
+    let control = start(dir.path(), 2, &[("shard.partitions.max", "1")]);
+    assert_eq!(control.image().partition_count(), 10);
+    control.stop();
+}
+
+#[test]
 fn the_brokers_own_topics_are_made_when_clients_have_used_up_all_partitions() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
