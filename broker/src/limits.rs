@@ -408,7 +408,7 @@ pub const FETCH_PARTS_MAX: usize = 4096;
 /// So many of them are within what a connection may cost, and one more for each partition.
 pub const FETCH_PARTS_UNCHARGED: Knob = Knob::new("FETCH_PARTS_UNCHARGED", 32, 1..3);
 /// Files that a shard gives to one fetch when half of the descriptors are in use: each is open until it is sent.
-pub const FETCH_SCARCE_FILES_MAX: usize = 2;
+pub const FETCH_SCARCE_FILES_MAX: usize = 4;
 /// Bytes that the kernel copies in the time that it spends on one more part of a send.
 pub const SEND_PART_BYTES: usize = 256;
 /// Bytes between two entries of an offset index at least: with fewer it would be as large as the records,

@@ -472,7 +472,7 @@ async fn unlist(inner: &StoreInner) {
             inner.listed.borrow_mut().swap_remove(place);
             // A deleted one needs no files since then.
             if cell.core.borrow().health != Health::Gone {
-                inner.options.unsettled.remove();
+                inner.options.claims.remove_unsettled();
             }
         } else {
             place += 1;

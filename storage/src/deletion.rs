@@ -30,12 +30,15 @@ pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
     let cell = inner.logs.borrow_mut().remove(&id)?;
     let (name, unhandled) = {
         let mut core = cell.core.borrow_mut();
+        if core.listed != Listed::Never {
+            inner.space.remove_log(&core.name);
+        }
         if core.health == Health::Offline {
             inner.counters.offline_logs.set(inner.counters.offline_logs.get() - 1);
         }
         core.health = Health::Gone;
         if core.listed == Listed::Yes {
-            inner.options.unsettled.remove();
+            inner.options.claims.remove_unsettled();
         }
         core.tail.clear();
         core.producers.clear();
@@ -47,7 +50,6 @@ pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
         core.bytes.leave();
         (Rc::clone(&core.name), std::mem::take(&mut core.unhandled))
     };
-    inner.space.remove_log(&name);
     inner.commit.tell([&cell]);
     inner.commit.handled(unhandled);
     inner.cold.forget_log(id);

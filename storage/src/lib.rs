@@ -90,6 +90,6 @@ pub use recovery::{RecoveryReport, append_bytes_max};
 pub use retention::{Dropped, Limit};
 pub use shards::{begin_move, place_anew};
 pub use shares::{Origin, Shares};
-pub use space::UnsettledLogs;
+pub use space::DiskClaims;
 pub use store::{Store, StoreStats, SyncProbe};
 pub use watch::Watch;

@@ -225,6 +225,12 @@ impl Log {
         self.cell.core.borrow().start
     }
 
+    /// Whether there are records from this offset on, and the first of them is not in memory.
+    pub fn is_in_files(&self, offset: Offset) -> bool {
+        let core = self.cell.core.borrow();
+        (core.start..core.flushed).contains(&offset) && core.tail.batch_of(offset).is_none()
+    }
+
     /// Offset of the next batch to be staged.
     pub fn end_offset(&self) -> Offset {
         self.cell.core.borrow().end

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::commit_rate::CommitMarks;
 use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SYNC_TOGETHER_FROM};
-use crate::space::UnsettledLogs;
+use crate::space::DiskClaims;
 use crate::types::LogId;
 
 /// Whether files are written past the page cache.
@@ -76,7 +76,7 @@ pub struct StoreOptions {
     /// Shared by the shards of a broker, which share a device.
     pub commit_marks: Arc<CommitMarks>,
     /// The same, for they share a file system.
-    pub unsettled: Arc<UnsettledLogs>,
+    pub claims: Arc<DiskClaims>,
     /// Files of checkpoints keep their space, however little is in them: it is for logs that are to come.
     #[doc(hidden)]
     pub keeps_slots: bool,
@@ -108,7 +108,7 @@ impl StoreOptions {
             producer_bytes_max: PRODUCER_BYTES_MAX,
             index_bytes_max: None,
             commit_marks: Arc::default(),
-            unsettled: Arc::default(),
+            claims: Arc::default(),
             keeps_slots: false,
             sync_together_from: SYNC_TOGETHER_FROM,
             fail_commits_from: None,

@@ -12,6 +12,7 @@
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use reactor::{File, Instant, OpenOptions};
@@ -28,17 +29,48 @@ use crate::log::core::WantedFile;
 use crate::options::{Room, StoreOptions};
 use crate::store::StoreInner;
 
-/// How many logs of all shards have something for the next checkpoint, and may need files for it: shards share a file system.
+/// What all shards are yet to take of the file system, which they share.
 #[derive(Debug, Default)]
-pub struct UnsettledLogs(AtomicU64);
+pub struct DiskClaims {
+    /// Logs that have something for the next checkpoint, and may need files for it.
+    unsettled_logs: AtomicU64,
+    /// Bytes that files for checkpoints should have more.
+    lacking_bytes: AtomicU64,
+}
 
-impl UnsettledLogs {
-    pub(crate) fn add(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+impl DiskClaims {
+    pub(crate) fn add_unsettled(&self) {
+        self.unsettled_logs.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn remove(&self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn remove_unsettled(&self) {
+        self.unsettled_logs.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// One store's part of [`DiskClaims::lacking_bytes`], until it is dropped.
+#[derive(Default)]
+struct Lacking {
+    all: Arc<DiskClaims>,
+    own: Cell<u64>,
+}
+
+impl Lacking {
+    /// Says whether it was something else.
+    fn set(&self, bytes: u64) -> bool {
+        let before = self.own.replace(bytes);
+        self.all.lacking_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        before != bytes
+    }
+
+    fn of_all(&self) -> u64 {
+        self.all.lacking_bytes.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Lacking {
+    fn drop(&mut self) {
+        self.set(0);
     }
 }
 
@@ -49,9 +81,8 @@ pub(crate) struct Space {
     full: Cell<bool>,
     /// Bytes that each file for checkpoints has, as far as is known.
     held: [Cell<u64>; Held::ALL.len()],
-    /// Bytes that they should have more, and there was no space for.
-    lacking: Cell<u64>,
-    /// What all logs take in a checkpoint, without producers and indexes.
+    lacking: Lacking,
+    /// What all logs that ever had records take in a checkpoint, without producers and indexes.
     logs_bytes: Cell<u64>,
     /// What a checkpoint was expected to take when the files were looked at.
     provided_for: Cell<u64>,
@@ -67,7 +98,11 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    /// There is one more log, of this name.
+    pub(crate) fn new(claims: &Arc<DiskClaims>) -> Self {
+        Self { lacking: Lacking { all: Arc::clone(claims), own: Cell::new(0) }, ..Self::default() }
+    }
+
+    /// Checkpoints name one more log, of this name.
     pub(crate) fn add_log(&self, name: &str) {
         self.logs_bytes.set(self.logs_bytes.get() + CHECKPOINT_BYTES_A_LOG + name.len() as u64);
     }
@@ -120,7 +155,7 @@ impl StoreInner {
         self.note_inodes();
         // Records that took the room of checkpoints could never be deleted again.
         let wanted =
-            self.options.free_bytes_min.saturating_add(self.commit.dirty() + self.space.lacking.get());
+            self.options.free_bytes_min.saturating_add(self.commit.dirty() + self.space.lacking.of_all());
         let reserve = (self.options.free_bytes_min / 2).saturating_add(self.commit.dirty());
         self.commit.set_reserve_left(free >= reserve && !self.space.full.get());
         let more = if self.space.little.get() { self.options.free_bytes_min / HYSTERESIS_ONE_IN } else { 0 };
@@ -134,7 +169,7 @@ impl StoreInner {
     }
 
     fn inodes_wanted(&self, kept: u64) -> u64 {
-        kept + FILES_A_LOG * self.options.unsettled.0.load(Ordering::Relaxed)
+        kept + FILES_A_LOG * self.options.claims.unsettled_logs.load(Ordering::Relaxed)
     }
 
     /// Whether an append that needs a new file is refused for want of inodes. Logs that go on may take half of what is kept, and so
@@ -215,7 +250,7 @@ impl StoreInner {
         }
     }
 
-    /// Logs were made. What checkpoints need for them is not for records from now on: these may come before it is given.
+    /// Logs have got their first records. What checkpoints need for them is not for records from now on: these may come before it is given.
     pub(crate) fn claim_reserves(&self) {
         if !self.reserves_are_due() {
             return;
@@ -223,7 +258,7 @@ impl StoreInner {
         let wanted = self.checkpoint_wanted();
         let lacks = |(held, has): (Held, &Cell<u64>)| held.bytes(wanted).saturating_sub(has.get());
         let lacking = Held::ALL.into_iter().zip(&self.space.held).map(lacks).sum();
-        if self.space.lacking.replace(lacking) != lacking {
+        if self.space.lacking.set(lacking) {
             // Housekeeping tells when it cannot be asked.
             let _ = self.look_at_space();
             self.pressure.notify_one();
@@ -244,21 +279,25 @@ impl StoreInner {
         let mut lacking = 0;
         for (held, has) in Held::ALL.into_iter().zip(&self.space.held) {
             let bytes = held.bytes(wanted);
-            if has.get() >= bytes {
+            // From a time when there was more to be said. What lies in a reserve is of no use; slots are made anew by each start.
+            let is_long =
+                |has: u64| has > CHECKPOINT_SHRINKS_FROM_TIMES * bytes && matches!(held, Held::Reserve(_));
+            if has.get() >= bytes && !is_long(has.get()) {
                 continue;
             }
             let path = held.path(&dir);
             let allocated = allocated(&path).await;
             let more = bytes.saturating_sub(allocated);
-            let free = reactor::fs::free_space(&dir).unwrap_or(0);
-            if self.disk_is_full() || free < self.options.free_bytes_min.saturating_add(more) {
+            let wants =
+                if is_long(allocated) { bytes } else { self.options.free_bytes_min.saturating_add(more) };
+            if self.disk_is_full() || reactor::fs::free_space(&dir).unwrap_or(0) < wants {
+                has.set(allocated);
                 lacking += more;
                 continue;
             }
-            // From a time when there was more to be said. What lies in a reserve is of no use; slots are made anew by each start.
-            let is_long = allocated > CHECKPOINT_SHRINKS_FROM_TIMES * bytes;
-            if is_long && matches!(held, Held::Reserve(_)) {
+            if is_long(allocated) {
                 let _ = reactor::fs::remove_file(&path).await;
+                has.set(0);
             }
             match keep(&path, bytes).await {
                 Ok(()) => has.set(bytes),
@@ -267,14 +306,16 @@ impl StoreInner {
                     // This file system never will, and is not asked every second.
                     if error.kind() == std::io::ErrorKind::Unsupported {
                         has.set(bytes);
+                    } else {
+                        lacking += more;
                     }
                 }
             }
         }
-        if self.space.lacking.replace(lacking) != lacking {
+        if self.space.lacking.set(lacking) {
             let _ = self.look_at_space();
         }
-        // Logs may have been made meanwhile.
+        // More may have come meanwhile.
         self.claim_reserves();
     }
 
@@ -285,10 +326,9 @@ impl StoreInner {
         // In a checkpoint a producer takes half of what it does in memory, at most, and an entry of an index nearly all.
         let in_memory = (self.budget.used_bytes() / 2 + self.index_memory.used_bytes()) as u64;
         let full = self.slots.borrow().full_bytes();
-        CHECKPOINT_RESERVE_BYTES
-            .max(logs + in_memory)
-            .max(full + full / CHECKPOINT_GROWS_ONE_IN)
-            .next_power_of_two()
+        let bytes = CHECKPOINT_RESERVE_BYTES.max(logs + in_memory).max(full + full / CHECKPOINT_GROWS_ONE_IN);
+        // Four steps to twice as much.
+        bytes.next_multiple_of(bytes.next_power_of_two() / 8)
     }
 
     /// Which files have room is to be looked at again.

@@ -218,12 +218,19 @@ impl StoreInner {
     /// Puts a log on the list of those that the next checkpoint looks at.
     pub(crate) fn list(&self, cell: &Rc<LogCell>) {
         let mut core = cell.core.borrow_mut();
-        if core.listed != Listed::Yes {
-            core.listed = Listed::Yes;
-            self.listed.borrow_mut().push(Rc::clone(cell));
-            if core.health != Health::Gone {
-                self.options.unsettled.add();
-            }
+        let before = std::mem::replace(&mut core.listed, Listed::Yes);
+        if before == Listed::Yes {
+            return;
+        }
+        self.listed.borrow_mut().push(Rc::clone(cell));
+        if core.health == Health::Gone {
+            return;
+        }
+        self.options.claims.add_unsettled();
+        if before == Listed::Never {
+            self.space.add_log(&core.name);
+            drop(core);
+            self.claim_reserves();
         }
     }
 
@@ -349,6 +356,7 @@ impl Store {
     }
 
     fn assemble(recovered: Recovered, file_system: Option<File>) -> Rc<StoreInner> {
+        let space = Space::new(&recovered.options.claims);
         Rc::new(StoreInner {
             options: recovered.options,
             commit: recovered.commit,
@@ -377,7 +385,7 @@ impl Store {
             counters: Counters::default(),
             summary: Cell::new(recovered.summary),
             unsynced_dirs: RefCell::default(),
-            space: Space::default(),
+            space,
             ages: recovered.ages,
             unlink_at: Cell::new(None),
             hurries: Cell::new(false),
@@ -418,12 +426,9 @@ impl Store {
             let mut core = LogCore::new(&spec.name, Rc::clone(&config), budget, index_memory);
             core.bytes.join(&inner.counters.stored_bytes);
             core.listed = Listed::Never;
-            inner.space.add_log(&spec.name);
             LogCell::new(spec.id, core)
         });
         let cell = Rc::clone(cell);
-        drop(logs);
-        inner.claim_reserves();
         cell.core.borrow_mut().config = config;
         Ok(self.handle_of(cell))
     }

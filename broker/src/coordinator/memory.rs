@@ -161,9 +161,11 @@ impl Held {
         self.memory.shares.give_back(origin, bytes);
     }
 
-    /// Holds so much from now on: more for `origin`, or less for whoever it is.
+    /// Holds so much from now on: more or less for `origin`, and less for others when that is not enough.
     pub(super) fn resize(&mut self, origin: Origin, bytes: usize) {
         self.take(origin, bytes.saturating_sub(self.bytes));
+        let own = self.by_origin.get(&origin).copied().unwrap_or(0);
+        self.give_back(origin, own.min(self.bytes - bytes));
         while let Some((&origin, &held)) = self.by_origin.first_key_value().filter(|_| self.bytes > bytes) {
             self.give_back(origin, held.min(self.bytes - bytes));
         }

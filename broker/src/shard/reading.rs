@@ -13,6 +13,7 @@ use async_channel::Sender;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use reactor::{Instant, Pace};
+use storage::types::Offset;
 use storage::{ReadPart, Watch};
 use wire::kafka::error_code::ErrorCode;
 
@@ -144,10 +145,14 @@ impl Shard {
                 outcomes.push(ReadOutcome::failed(ErrorCode::NotLeaderOrFollower));
                 continue;
             };
+            if scarce_files >= limits::FETCH_SCARCE_FILES_MAX && partition.log.is_in_files(Offset(spec.from))
+            {
+                outcomes.push(partition.left_out());
+                continue;
+            }
             // A limit of 0 still gives one batch while nothing was found; afterwards it gives nothing.
             let limit = if any { spec.bytes_max.min(left) } else { spec.bytes_max.min(left).max(1) };
-            let is_enough =
-                parts >= limits::FETCH_PARTS_MAX || scarce_files >= limits::FETCH_SCARCE_FILES_MAX;
+            let is_enough = parts >= limits::FETCH_PARTS_MAX;
             let limit = if is_enough { limit.min(1) } else { limit };
             let mut outcome = match old_until {
                 None if any => read_beside(partition.read(spec, limit), &mut outcomes).await,

@@ -122,7 +122,7 @@ fn shard_setups(
     let ids = BrokerIds::new(config.server.listen);
     let told = config.listeners.iter().zip(addresses);
     let brokers: Vec<Brokers> = told.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
-    let (commit_marks, unsettled) = (Arc::default(), Arc::default());
+    let (commit_marks, claims) = (Arc::default(), Arc::default());
     let origins = Origins::new(reactor::random_u64());
     let lanes = mesh::<Call>(count, limits::MESH_CALLS_MAX.count());
     let produce_lanes = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
@@ -142,7 +142,7 @@ fn shard_setups(
             addresses: addresses_of(addresses, ShardId(index)),
             brokers: brokers.clone(),
             commit_marks: Arc::clone(&commit_marks),
-            unsettled: Arc::clone(&unsettled),
+            claims: Arc::clone(&claims),
             origins,
             recovered: recovered_tx.clone(),
             listen: listen_rx,

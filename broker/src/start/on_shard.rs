@@ -11,8 +11,7 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use reactor::{Instant, Priority, TcpListener};
 use storage::{
-    CommitMarks, Dropped, RecoveryReport, Retired, StorageError, Store, StoreOptions, SyncProbe,
-    UnsettledLogs,
+    CommitMarks, DiskClaims, Dropped, RecoveryReport, Retired, StorageError, Store, StoreOptions, SyncProbe,
 };
 use tracing::{error, info, warn};
 
@@ -58,7 +57,7 @@ pub(super) struct ShardSetup {
     /// By listener.
     pub(super) brokers: Vec<Brokers>,
     pub(super) commit_marks: Arc<CommitMarks>,
-    pub(super) unsettled: Arc<UnsettledLogs>,
+    pub(super) claims: Arc<DiskClaims>,
     pub(super) origins: Origins,
     pub(super) recovered: Sender<(ShardId, Result<Recovered, StartError>)>,
     pub(super) listen: Receiver<()>,
@@ -144,7 +143,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
     let config = &setup.config;
     let options = StoreOptions {
         commit_marks: Arc::clone(&setup.commit_marks),
-        unsettled: Arc::clone(&setup.unsettled),
+        claims: Arc::clone(&setup.claims),
         ..layout::store_options(config, &setup.data_dir, setup.index)
     };
     let (store, report) = Store::open(options, &layout::catalog(image).await).await?;

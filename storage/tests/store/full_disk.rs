@@ -144,7 +144,7 @@ fn first_records_of_very_many_logs_leave_room_for_a_start_however_little_is_free
         }
         taken.push(count.get());
     }
-    assert!(taken[0] == 0 && taken[1] > 0, "{taken:?}");
+    assert!(taken[0] < specs.len() / 2 && taken[1] == specs.len() - 1, "{taken:?}");
 }
 
 /// Lays the folder out for so many shards, and opens them; false if the disk refused that.

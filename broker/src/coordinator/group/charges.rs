@@ -20,8 +20,8 @@ pub(super) struct Charges {
     subscribed_bytes: usize,
     /// By how much the most of these is more than the members' now.
     kept: Option<Held>,
-    /// Who has given back last.
-    giver: Origin,
+    /// Whose member has changed last: it keeps more, or is the first to keep less.
+    last: Origin,
 }
 
 impl Charges {
@@ -34,6 +34,7 @@ impl Charges {
     /// A member has so much more.
     pub(super) fn take(&mut self, origin: Origin, bytes: usize, all: &mut Held) {
         self.members_bytes += bytes;
+        self.last = origin;
         self.settle(all);
         all.take(origin, bytes);
     }
@@ -42,7 +43,7 @@ impl Charges {
     pub(super) fn give_back(&mut self, origin: Origin, bytes: usize, all: &mut Held) {
         all.give_back(origin, bytes);
         self.members_bytes -= bytes;
-        self.giver = origin;
+        self.last = origin;
         self.settle(all);
     }
 
@@ -79,7 +80,7 @@ impl Charges {
         if spare == 0 {
             self.kept = None;
         } else {
-            self.kept.get_or_insert_with(|| Held::nothing(all.memory())).resize(self.giver, spare);
+            self.kept.get_or_insert_with(|| Held::nothing(all.memory())).resize(self.last, spare);
         }
     }
 }

@@ -114,11 +114,14 @@ impl<T> ClassicGroup<T> {
         let static_id = joiner.instance_id.as_ref().and_then(|instance| self.static_members.get(instance));
         let known = member.or_else(|| self.members.get(static_id?));
         let (memory, origin, bytes) = (fx.members.memory(), joiner.terms.origin, joiner.terms.bytes());
-        let had = known.map_or(0, |member| MEMBER_BYTES + ASSIGNMENT_BYTES + member.terms.bytes());
-        let more = (MEMBER_BYTES + ASSIGNMENT_BYTES + bytes).saturating_sub(had + self.charges.spare());
-        let has_memory = if known.is_some() {
-            memory.lets_grow(origin, more)
+        let has_memory = if let Some(member) = known {
+            memory.lets_grow(origin, bytes.saturating_sub(member.terms.bytes() + self.charges.spare()))
         } else {
+            let names = joiner.client_id.len() + joiner.instance_id.as_ref().map_or(0, |id| id.len());
+            // Who is only given an id takes nothing of what is spare yet.
+            let promised = if is_dynamic_stranger { self.pending_join.len() * MEMBER_BYTES } else { 0 };
+            let spare = self.charges.spare().saturating_sub(promised);
+            let more = (MEMBER_BYTES + ASSIGNMENT_BYTES + names + bytes).saturating_sub(spare);
             more == 0 || memory.takes_more(origin, more)
         };
         accepted && has_memory && !(is_dynamic_stranger && pending_full)

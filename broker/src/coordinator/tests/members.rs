@@ -299,6 +299,8 @@ fn a_member_finds_room_in_the_place_of_one_that_has_left() {
     assert_eq!(world.join_now(&Join::new("")).error_code, ErrorCode::GroupMaxSizeReached.code());
     world.leave(5, &[(&ids[1], None)]);
     assert_eq!(world.join_now(&Join::new("")).error_code, ErrorCode::MemberIdRequired.code());
+    let is_refused = |_| world.join_now(&Join::new("")).error_code == ErrorCode::GroupMaxSizeReached.code();
+    assert!((0..50).any(is_refused), "the one place is promised to any number");
 }
 
 #[test]
