@@ -72,12 +72,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Builder, sleep, take_longest_poll};
-
-    fn resident_bytes() -> usize {
-        let status = std::fs::read_to_string("/proc/thread-self/statm").unwrap();
-        status.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
-    }
+    use crate::{Builder, resident, sleep, take_longest_poll};
 
     #[test]
     #[cfg_attr(not(target_env = "gnu"), ignore = "only glibc keeps them")]
@@ -92,13 +87,15 @@ mod tests {
                     crate::give_way().await;
                 }
                 let stays = blocks.pop();
+                let places: Vec<usize> =
+                    blocks.iter().step_by(100).map(|block| block.as_ptr().addr()).collect();
                 while blocks.pop().is_some() {
                     crate::give_way().await;
                 }
-                let before = resident_bytes();
+                let before = resident::count(&places);
                 give_back_free_memory(BYTES).await;
-                let given = before.saturating_sub(resident_bytes());
-                assert!(given > BYTES / 10 * 9, "{} MiB were given back", given >> 20);
+                let given = before.saturating_sub(resident::count(&places));
+                assert!(given > places.len() * 9 / 10, "{given} of {} pages were given back", places.len());
                 drop(stays);
                 // The last step is looked at in the next turn.
                 sleep(Duration::from_millis(1)).await;

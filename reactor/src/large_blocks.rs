@@ -171,7 +171,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Builder, sleep, take_longest_poll, yield_now};
+    use crate::{Builder, resident, sleep, take_longest_poll, yield_now};
 
     /// Memory that was written to.
     async fn filled(bytes: usize, value: u8) -> Vec<u8> {
@@ -183,25 +183,21 @@ mod tests {
         block
     }
 
-    fn resident_bytes() -> usize {
-        let status = std::fs::read_to_string("/proc/thread-self/statm").unwrap();
-        status.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
-    }
-
     #[test]
     fn a_large_block_that_is_dropped_holds_the_core_for_no_millisecond() {
         let longest = Builder::new("test").run(|| async {
             let mut longest = Vec::new();
             for _ in 0..5 {
                 let block = filled(128 << 20, 1).await;
-                let before = resident_bytes();
+                let places: Vec<usize> = block.chunks(1 << 20).map(|piece| piece.as_ptr().addr()).collect();
+                let before = resident::count(&places);
                 drop(block);
                 assert!(are_aside());
                 while are_aside() {
                     yield_now().await;
                 }
-                let given = before.saturating_sub(resident_bytes());
-                assert!(given > 100 << 20, "{} MiB were given back", given >> 20);
+                let given = before.saturating_sub(resident::count(&places));
+                assert!(given > 100, "{given} MiB were given back");
                 // The call of the loop after the last piece is looked at in the next turn.
                 sleep(Duration::from_millis(1)).await;
                 longest.push(take_longest_poll().map_or(Duration::ZERO, |(_, held)| held));

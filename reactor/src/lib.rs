@@ -58,6 +58,8 @@ mod new_files;
 pub mod planted;
 mod pool_buffer;
 pub mod process;
+#[cfg(test)]
+mod resident;
 mod ring;
 mod side_thread;
 pub mod signal;
