@@ -298,6 +298,20 @@ fn batches_that_do_not_hold_together_get_kafkas_codes() {
 }
 
 #[test]
+fn a_false_largest_time_is_set_right_also_when_it_has_the_checksum_of_the_true_one() {
+    let mut client = Client::new();
+    client.create("forged", 1);
+    let honest = batch(&["one"]);
+    let mut header = BatchHeader::parse(&honest).unwrap();
+    let time = header.max_timestamp;
+    // The polynomial of CRC-32C, as its bits lie in five bytes.
+    header.max_timestamp ^= 0xf1_76_ec_05_01;
+    let forged = [&header.to_bytes()[..], &honest[HEADER_LEN..]].concat();
+    assert_eq!(client.produce("forged", -1, Some(forged.into())).error_code, 0, "its checksum is right");
+    assert_eq!(fetched_batches(&client.fetch("forged", 0, 0))[0].header.max_timestamp, time);
+}
+
+#[test]
 fn a_record_from_the_future_is_refused_by_name() {
     let mut client = Client::new();
     client.create("future", 1);

@@ -215,8 +215,11 @@ impl ProducerState {
         let written = WrittenBatch::of(batch, base_offset);
         if let Some(producer) = self.producers.as_mut().and_then(|producers| producers.get_mut(batch.id)) {
             // Its client may have another address since, or have been unknown since a start.
-            let before = std::mem::replace(&mut producer.origin, batch.origin);
-            if before != batch.origin {
+            // Who has no room takes over none of others: these would make as many again.
+            let before = producer.origin;
+            let is_own = || before.client() == batch.origin.client();
+            if before != batch.origin && (is_own() || self.budget.has_room(batch.origin)) {
+                producer.origin = batch.origin;
                 self.budget.forget(before);
                 self.budget.remember(batch.origin, 1);
             }

@@ -1,5 +1,6 @@
 //! Old segments go by time and size, as in Kafka: whole segments, oldest first, never above the flushed offset.
-//! A segment none of whose records has a timestamp is as old as the last change of its file.
+//! A segment with a batch without timestamps is no older than the last change of its file. (In Kafka only one without any timestamp:
+//! there one record of 1970 takes fresh ones along.)
 
 use std::fmt;
 
@@ -87,9 +88,7 @@ async fn date_by_files(log: &Log) {
         if core.config.retention_ms.is_none() || core.config.retention == Retention::Keep {
             return;
         }
-        let undated = |segment: &&Segment| {
-            segment.bytes > 0 && segment.largest.is_none() && segment.touched == Timestamp::NONE
-        };
+        let undated = |segment: &&Segment| segment.has_undated() && segment.touched == Timestamp::NONE;
         let bases: Vec<SegmentBase> = core
             .segments
             .iter()
@@ -120,11 +119,8 @@ fn kept_from(core: &LogCore, now: Timestamp) -> Option<(Offset, Limit)> {
     let mut start = None;
     for (index, segment) in core.segments.iter().enumerate() {
         let is_active = index + 1 == core.segments.len();
-        let newest = segment.largest.map_or(segment.touched, |(largest, _)| largest);
-        let aged = core
-            .config
-            .retention_ms
-            .is_some_and(|kept| newest > Timestamp::NONE && now.saturating_ms_since(newest) > kept);
+        let is_older = |(kept, newest)| now.saturating_ms_since(newest) > kept;
+        let aged = core.config.retention_ms.zip(segment.newest()).is_some_and(is_older);
         // A whole segment must be in excess; the active one never goes for its size alone.
         let large = !is_active && excess > 0 && excess >= segment.bytes;
         if segment.bytes == 0 || segment.next_offset > core.flushed || !(aged || large) {

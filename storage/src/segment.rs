@@ -27,12 +27,12 @@ pub(crate) struct Segment {
     pub(crate) bytes: u64,
     /// Offset after the last batch.
     pub(crate) next_offset: Offset,
-    /// Largest timestamp of the first batch: from it `segment.ms` counts.
+    /// Largest timestamp of the first batch: from it `segment.ms` counts. None when any batch has none.
     pub(crate) first_timestamp: Timestamp,
     /// Largest timestamp and the last offset of the batch that brought it.
     pub(crate) largest: Option<(Timestamp, Offset)>,
     /// By the broker's clock: the first append since the segment began or was recovered, and the last. A segment
-    /// whose records have no timestamps rolls by the one and ages by the other, as Kafka's do by their files' times.
+    /// with records that have no timestamps rolls by the one and ages by the other, as Kafka's do by their files' times.
     pub(crate) opened: Timestamp,
     pub(crate) touched: Timestamp,
     /// Writes below are complete; a multiple of the block.
@@ -111,6 +111,21 @@ impl Segment {
         if self.opened > Timestamp::NONE { now.0.abs_diff(self.opened.0) } else { 0 }
     }
 
+    /// Whether it has a batch without timestamps.
+    pub(crate) fn has_undated(&self) -> bool {
+        self.bytes > 0 && self.first_timestamp <= Timestamp::NONE
+    }
+
+    /// The time by which it gets old; none while that of its undated records is not known.
+    pub(crate) fn newest(&self) -> Option<Timestamp> {
+        let largest = self.largest.map(|(largest, _)| largest);
+        if !self.has_undated() {
+            return largest;
+        }
+        (self.touched > Timestamp::NONE)
+            .then(|| largest.map_or(self.touched, |largest| largest.max(self.touched)))
+    }
+
     /// Bytes that no write to the file has taken.
     pub(crate) fn unwritten(&self) -> u64 {
         self.bytes.saturating_sub(self.written.max(self.safe))
@@ -126,7 +141,7 @@ impl Segment {
             let indexes = self.indexes.get_or_insert_with(|| Box::new(OpenIndexes::new(Rc::clone(memory))));
             indexes.append(batch, arrival.max_timestamp, interval_bytes);
         }
-        if self.bytes == 0 {
+        if self.bytes == 0 || arrival.max_timestamp <= Timestamp::NONE {
             self.first_timestamp = arrival.max_timestamp;
         }
         if self.opened == Timestamp::NONE {

@@ -121,7 +121,7 @@ settings! {
         /// How far in the future, in ms, the time of a record may lie.
         "log.message.timestamp.after.max.ms" => timestamp_after_max_ms: i64 = Some("3600000"),
             check: Check::AtLeast(0), scope: Scope::ClusterWide;
-        /// How batches are compressed in the log: producer keeps them as they came, unless only Java could read them so; a codec compresses them anew.
+        /// How batches are compressed in the log: producer keeps them as they came, unless some consumers could not read them so; a codec compresses them anew.
         "compression.type" => compression_type: CompressionType = Some("producer"),
             check: Check::OneOf(CompressionType::WORDS), scope: Scope::ClusterWide;
         /// How many replicas must have a record before acks=all is answered; not more than a topic has. No effect before

@@ -87,11 +87,26 @@ impl GroupMemory {
 
     /// Whether groups that exist may have new members or partitions that take so much for a client.
     pub(super) fn takes_more(&self, origin: Origin, bytes: usize) -> bool {
+        self.tell(self.has_room(origin, bytes))
+    }
+
+    /// Who is charged for so many bytes that were `holder`'s when `user` has used them. One without room takes over nothing of others:
+    /// these would make as much again.
+    pub(super) fn next_holder(&self, holder: Origin, user: Origin, bytes: usize) -> Origin {
+        if holder.is_another_client(user) && !self.has_room(user, bytes) { holder } else { user }
+    }
+
+    /// Whether what takes so many bytes of `holder`'s may take `more` for `user`, who is charged for all of it then.
+    pub(super) fn lets_grow_for(&self, (holder, bytes): (Origin, usize), user: Origin, more: usize) -> bool {
+        more == 0 || (self.next_holder(holder, user, bytes + more) == user && self.lets_grow(user, more))
+    }
+
+    fn has_room(&self, origin: Origin, bytes: usize) -> bool {
         let limit = self.limit();
         let most = self.most.borrow().get(&origin.client().0).copied().unwrap_or(0);
         let is_open = self.held_with(origin, bytes) <= most.max(limit / LITTLE_ONE_IN);
         let open = if is_open { limit } else { limit / 8 * 7 };
-        self.tell(self.shares.allow(origin, bytes, open))
+        self.shares.allow(origin, bytes, open)
     }
 
     /// Whether members and positions that exist may take so much more for a client.

@@ -138,10 +138,9 @@ impl<T> GroupCoordinator<T> {
         }
         let offsets = self.offsets.group(&key.group);
         let is_full = offsets.is_some_and(|offsets| offsets.count() >= limits::OFFSETS_PER_GROUP_MAX);
-        let is_known = offsets.is_some_and(|offsets| offsets.contains(&key.topic, key.partition));
         let (memory, more) = (self.fx.members.memory(), self.offsets.growth(key, metadata));
-        let has_room = if is_known {
-            memory.lets_grow(origin, more)
+        let has_room = if let Some(charge) = self.offsets.charge(key) {
+            memory.lets_grow_for(charge, origin, more)
         } else {
             !is_full && memory.takes_more(origin, more)
         };

@@ -72,6 +72,12 @@ impl Offsets {
         POSITION_BYTES + topic_bytes + text_bytes(text)
     }
 
+    /// Who is charged for a position, and with how much; none if there is no such.
+    pub(super) fn charge(&self, key: &OffsetKey) -> Option<(Origin, usize)> {
+        let entry = self.groups.get(&key.group)?.topics.get(&key.topic)?.partitions.get(&key.partition)?;
+        Some((entry.origin, POSITION_BYTES + entry.text_bytes))
+    }
+
     /// The partitions of a group, if it has any.
     pub(super) fn group(&self, group: &str) -> Option<&GroupOffsets> {
         self.groups.get(group)
@@ -89,11 +95,13 @@ impl Offsets {
 
     /// A commit with this text is on its way to the log.
     pub(super) fn begin(&mut self, key: &OffsetKey, text: &str, origin: Origin) {
+        let memory = Rc::clone(self.held.memory());
         let entry = self.entry(key, origin);
         entry.pending += 1;
         let bytes_before = POSITION_BYTES + entry.text_bytes;
         entry.text_bytes = entry.text_bytes.max(text_bytes(text));
         let bytes = POSITION_BYTES + entry.text_bytes;
+        let origin = memory.next_holder(entry.origin, origin, bytes);
         let before = std::mem::replace(&mut entry.origin, origin);
         self.held.give_back(before, bytes_before);
         self.held.take(origin, bytes);
@@ -178,11 +186,6 @@ impl GroupOffsets {
     /// The durable position in a partition.
     pub(super) fn get(&self, topic: &str, partition: i32) -> Option<&OffsetCommitValue> {
         self.topics.get(topic)?.partitions.get(&partition)?.committed.as_deref()
-    }
-
-    /// Whether the partition has a position or one on its way.
-    pub(super) fn contains(&self, topic: &str, partition: i32) -> bool {
-        self.topics.get(topic).is_some_and(|topic| topic.partitions.contains_key(&partition))
     }
 
     /// The durable positions by topic.
@@ -300,6 +303,6 @@ mod tests {
         assert_eq!(group.settled_behind(Some(&("t".into(), 0))).count(), 1);
         assert_eq!(group.tombstones(&"g".into()).count(), 2);
         offsets.apply(&key(0), None);
-        assert!(!offsets.group("g").unwrap().contains("t", 0));
+        assert_eq!(offsets.charge(&key(0)), None);
     }
 }

@@ -53,7 +53,7 @@ settings! {
         /// replication.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), scope: Scope::Topic,
             check: Check::AtLeast(1), synonyms: &[Synonym::same("min.insync.replicas")];
-        /// How batches are compressed in the log: producer keeps them as they came, unless only Java could read them so; a codec compresses them anew.
+        /// How batches are compressed in the log: producer keeps them as they came, unless some consumers could not read them so; a codec compresses them anew.
         "compression.type" => compression_type: CompressionType = Some("producer"), scope: Scope::Topic,
             check: Check::OneOf(CompressionType::WORDS),
             synonyms: &[Synonym::same("compression.type")];

@@ -1,7 +1,7 @@
 //! What a produced batch must be before it is appended, as Kafka's log validation has it.
 //!
 //! Runs on the shard of the connection, so that checking spreads over the cores. Gives the bytes to store: those
-//! that came, except that the topic's clock or codec may ask for others, and so may consumers that read less than Java does.
+//! that came, except that the topic's clock or codec may ask for others, and so may consumers that do not read all that a codec allows.
 
 use std::fmt;
 

@@ -234,9 +234,8 @@ impl Inner {
         if at == 0 {
             // The first piece is never smaller than the header: a cut append begins in an empty commit.
             let copy = &mut state.buffer[range.clone()];
-            if !header.is_of(copy) {
-                copy[..HEADER_LEN].copy_from_slice(&header.to_bytes());
-            }
+            // Whatever its checksum says: a client can give a false time that of the true one.
+            copy[..HEADER_LEN].copy_from_slice(&header.to_bytes());
             set_base_offset(copy, slot.base_offset.0);
             set_leader_epoch(copy, epoch.0);
         }

@@ -263,6 +263,23 @@ fn an_address_with_any_number_of_names_leaves_an_eighth_to_others() {
 }
 
 #[test]
+fn who_has_no_room_takes_over_no_producers_of_others() {
+    const LIMIT: usize = 1 << 20;
+    let budget = Rc::new(ProducerBudget::new(LIMIT));
+    let mut state = ProducerState::new(Rc::clone(&budget));
+    let (maker, taker) = (Origin::new([1, 1, 1]), Origin::new([2, 2, 2]));
+    for id in 0..20_000 {
+        let first = ProducerBatch { origin: maker, ..of(id, 0) };
+        if state.check(&first) == ProducerCheck::Ok {
+            state.record(&first, Offset(2 * id), NOW);
+            state.record(&ProducerBatch { origin: taker, ..of(id, 1) }, Offset(2 * id + 1), NOW);
+        }
+    }
+    let others = ProducerBatch { origin: Origin::new([3, 3, 3]), ..of(77_777, 0) };
+    assert_eq!(state.check(&others), ProducerCheck::Ok, "{} bytes", budget.used_bytes());
+}
+
+#[test]
 fn idle_producers_of_a_client_with_many_go_early_and_none_that_may_send_again() {
     const DAY_MS: u64 = 24 * HOUR_MS;
     let mut state = ProducerState::new(Rc::new(ProducerBudget::new(1_000_000)));

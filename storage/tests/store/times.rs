@@ -86,6 +86,28 @@ fn taken_unread(time: i64, change: impl Fn(&mut [u8])) -> Bytes {
 }
 
 #[test]
+fn records_without_timestamps_do_not_go_with_an_old_one_beside_them() {
+    let dir = folder();
+    let options = options(dir.path());
+    let config = storage::LogConfig { retention_ms: Some(86_400_000), ..storage::LogConfig::default() };
+    let specs: Vec<_> = (1..=3).map(|id| spec_with(id, config.clone())).collect();
+    run(move || async move {
+        for life in 0..2 {
+            let (store, _) = open(options.clone(), &specs).await;
+            for (spec, (times, start)) in specs.iter().zip([([-1, 0], 0), ([0, -1], 0), ([0, 0], 2)]) {
+                let log = store.create_log(spec.clone()).unwrap();
+                for time in times.into_iter().filter(|_| life == 0) {
+                    append(&store, &log, &batch_at(b"x", time)).await;
+                }
+                log.apply_retention(store.ages().now_for_records()).await.unwrap();
+                assert_eq!(log.start_offset().0, start, "{times:?} in life {life}");
+            }
+            store.close().await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn records_that_nobody_can_read_are_no_damage_to_a_search() {
     const BASE_TIMESTAMP: std::ops::Range<usize> = 27..35;
     const CODEC: usize = 22;

@@ -226,15 +226,15 @@ impl<'a> Decompressor<'a> {
         Ok(true)
     }
 
-    /// Whether the input was one member, stream or frame and nothing else, once it is at its end. Of anything else librdkafka reads a
-    /// part, or nothing, and its consumers stand still there or end.
+    /// Whether the input was one member, stream or frame of usual blocks and nothing else, once it is at its end. Of anything else some
+    /// clients read a part, or nothing, and their consumers stand still there or end.
     #[must_use]
     pub fn is_one_stream(&self) -> bool {
         match &self.stream {
             Stream::None(_) => true,
             Stream::Gzip(members) => !members.has_more,
             Stream::Snappy(blocks) => !blocks.has_more,
-            Stream::Lz4(frame) => frame.input_left() == 0,
+            Stream::Lz4(frame) => frame.is_plain(),
             Stream::Zstd(frames) => !frames.has_more,
         }
     }
@@ -466,6 +466,36 @@ mod tests {
                 assert!(!is_one(codec, &parts.concat()), "{codec}");
             }
             assert!(codec == Codec::Zstd || !is_one(codec, &[&one[..], &[0, 0]].concat()), "{codec}");
+        }
+    }
+
+    #[test]
+    fn blocks_of_lz4_that_consumers_do_not_read_are_refused_or_noticed() {
+        // Its header says by `sizes` how large blocks may be; a word with the top bit is one that is stored.
+        let verdict = |sizes: u8, blocks: &[(u32, &[u8])]| {
+            let checksum = (twox_hash::xxhash32::Hasher::oneshot(0, &[0x60, sizes]) >> 8) as u8;
+            let mut frame = vec![4, 0x22, 0x4d, 0x18, 0x60, sizes, checksum];
+            for (top, block) in blocks {
+                frame.extend((top << 31 | block.len() as u32).to_le_bytes());
+                frame.extend(*block);
+            }
+            frame.extend([0; 4]);
+            let mut stream = Decompressor::new(Codec::Lz4, &frame, 1 << 20).ok()?;
+            while let count @ 1.. = stream.fill().ok()?.len() {
+                stream.consume(count);
+            }
+            Some(stream.is_one_stream())
+        };
+        assert_eq!(verdict(0x40, &[(1, b"abc")]), Some(true));
+        assert_eq!(verdict(0x40, &[(1, b""), (1, b"abc")]), Some(false));
+        assert_eq!(verdict(0x40, &[(0, &[0]), (1, b"abc")]), Some(false));
+        // A literal, a match of so many times 255 bytes and 19, and so many literals.
+        let block = |times: usize, literals: u8| {
+            [&[0x1f, 7, 1, 0][..], &vec![255; times], &[0, literals << 4], &vec![7; literals.into()]].concat()
+        };
+        for (sizes, times, odd) in [(0x40, 1, None), (0x70, 2_000, Some(false))] {
+            assert_eq!(verdict(sizes, &[(0, &block(times, 5))]), Some(true));
+            assert_eq!(verdict(sizes, &[(0, &block(times, 0))]), odd);
         }
     }
 

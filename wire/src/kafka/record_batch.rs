@@ -336,12 +336,6 @@ impl BatchHeader {
         if computed == self.crc { Ok(()) } else { Err(BatchError::Crc { stored: self.crc, computed }) }
     }
 
-    /// Whether `batch` begins with a header of the same checksum, which covers all that a broker changes but offset and epoch.
-    #[must_use]
-    pub fn is_of(&self, batch: &[u8]) -> bool {
-        batch.get(CRC_AT..CRC_AT + 4).is_some_and(|crc| crc == self.crc.to_be_bytes())
-    }
-
     /// As [`verify_crc`](Self::verify_crc), of a batch that lies in pieces.
     pub fn verify_crc_of<'a>(&self, pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<(), BatchError> {
         let (mut at, mut computed) = (0, 0);

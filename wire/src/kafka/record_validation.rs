@@ -127,8 +127,7 @@ pub struct Accepted {
     /// The batch's clock or max timestamp is not what it must be: call
     /// [`set_timestamps`](super::record_batch::set_timestamps) with the topic's clock and `max_timestamp` before storing it.
     pub must_restamp: bool,
-    /// Its records are in several streams, or something lies behind them. Java reads that and other consumers do not: compress them
-    /// anew before storing it.
+    /// Its records are compressed in a way that not all consumers read, in several streams for one: compress them anew before storing it.
     pub must_recompress: bool,
 }
 

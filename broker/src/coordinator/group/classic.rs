@@ -283,7 +283,7 @@ impl<T> ClassicGroup<T> {
         }
     }
 
-    /// New terms; gives the old ones. Who came with them is charged for the member from now on.
+    /// New terms; gives the old ones. Who came with them is charged for the member from now on, if he has room for it.
     pub(super) fn replace_terms(
         &mut self,
         member_id: &str,
@@ -293,6 +293,8 @@ impl<T> ClassicGroup<T> {
         let member = self.members.get_mut(member_id)?;
         let bytes_before = member.bytes();
         let old = std::mem::replace(&mut member.terms, terms);
+        member.terms.origin =
+            fx.members.memory().next_holder(old.origin, member.terms.origin, member.bytes());
         self.charges.give_back(old.origin, bytes_before, &mut fx.members);
         self.charges.take(member.terms.origin, member.bytes(), &mut fx.members);
         let new = member.terms.protocols.clone();

@@ -115,7 +115,8 @@ impl<T> ClassicGroup<T> {
         let known = member.or_else(|| self.members.get(static_id?));
         let (memory, origin, bytes) = (fx.members.memory(), joiner.terms.origin, joiner.terms.bytes());
         let has_memory = if let Some(member) = known {
-            memory.lets_grow(origin, bytes.saturating_sub(member.terms.bytes() + self.charges.spare()))
+            let more = bytes.saturating_sub(member.terms.bytes() + self.charges.spare());
+            memory.lets_grow_for((member.terms.origin, member.bytes()), origin, more)
         } else {
             let names = joiner.client_id.len() + joiner.instance_id.as_ref().map_or(0, |id| id.len());
             // Who is only given an id takes nothing of what is spare yet.

@@ -323,6 +323,22 @@ fn what_the_log_says_of_members_stays_charged_until_it_says_otherwise() {
 }
 
 #[test]
+fn who_has_no_room_takes_over_no_positions_of_others() {
+    let policy = GroupPolicy { initial_rebalance_delay_ms: 0, ..GroupPolicy::default() };
+    let mut world = World::with_memory(policy, 1 << 20);
+    for partition in 0..6_000 {
+        let mut request = World::commit_request(-1, "", 1);
+        request.topics[0].partitions[0].partition_index = partition;
+        for address in [1, 2] {
+            world.origin = Origin::new([address; 3]);
+            let token = world.commit_with(8, &request);
+            world.committed(token);
+        }
+    }
+    assert!(world.memory.used() < world.memory.limit() / 16 * 15, "{}", world.memory.used());
+}
+
+#[test]
 fn protocols_have_names_of_a_bounded_length() {
     let mut world = World::new();
     let long = "x".repeat(limits::PROTOCOL_NAME_BYTES_MAX + 1);

@@ -3,12 +3,17 @@
 //!
 //! Sources: snappy's `format_description.txt`; LZ4 block format description.
 
+use std::ops::Range;
+
 use super::Codec;
 use crate::kafka::record_batch::BatchError;
 use crate::limits::BLOCK_PIECE_BYTES;
 
 /// The shortest match of LZ4.
 const LZ4_MATCH_MIN: usize = 4;
+/// A block of LZ4 ends with so many literals, and its last match begins so far from its end, at least.
+const LZ4_LAST_LITERALS: usize = 5;
+const LZ4_LAST_MATCH_BEFORE: usize = 12;
 /// A length in a token of LZ4 that goes on in the bytes behind.
 const LZ4_LENGTH_GOES_ON: usize = 15;
 
@@ -23,6 +28,8 @@ pub(super) struct Block<'a> {
     size: usize,
     /// The element that is being worked on.
     element: Element,
+    /// Where the last match of LZ4 lies in the output.
+    last_match: Range<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -50,7 +57,7 @@ impl<'a> Block<'a> {
     }
 
     fn new(codec: Codec, input: &'a [u8], size: usize) -> Self {
-        Self { codec, input, output: Vec::new(), size, element: Element::None }
+        Self { codec, input, output: Vec::new(), size, element: Element::None, last_match: 0..0 }
     }
 
     fn broken(&self) -> BatchError {
@@ -90,6 +97,12 @@ impl<'a> Block<'a> {
     /// Whether nothing more comes.
     pub(super) fn is_done(&self) -> bool {
         matches!(self.element, Element::End)
+    }
+
+    /// Whether a block that is done keeps the format's conditions for its end, on which liblz4 insists.
+    pub(super) fn ends_as_lz4_must(&self) -> bool {
+        let end = self.output.len();
+        self.last_match.end + LZ4_LAST_LITERALS <= end && self.last_match.start + LZ4_LAST_MATCH_BEFORE <= end
     }
 
     /// Repeats bytes of the output. What is copied may reach into what the copy itself makes: a short pattern, many times.
@@ -142,6 +155,7 @@ impl<'a> Block<'a> {
         }
         let offset = self.little_endian(2)?;
         let length = self.lz4_length(length)?;
+        self.last_match = self.output.len()..self.output.len() + length + LZ4_MATCH_MIN;
         self.copied(offset, length + LZ4_MATCH_MIN)
     }
 

@@ -5,12 +5,13 @@
 //! | 00 00 00 00 | [xxh32 of the content]
 //! ```
 //! The frame is read here rather than by a library because the library allocates the 4 MiB that a 15-byte header may claim.
+//! Blocks are decompressed by liblz4, as Java and librdkafka do it: other decoders take blocks at which these consumers stand still.
 //!
 //! Source: LZ4 frame format description 1.6; KIP-57 (the header checksum, which is only right since message format v1).
 
 use std::hash::Hasher as _;
 
-use lz4_flex::block::{DecompressError, compress_into, decompress_into, get_maximum_output_size};
+use lz4_flex::block::{compress_into, get_maximum_output_size};
 use twox_hash::xxhash32::Hasher as Xxh32;
 
 use super::block::Block;
@@ -84,6 +85,8 @@ pub(super) struct Frame<'a> {
     large: Option<Box<Block<'a>>>,
     /// What is left of a block that is stored as it is.
     stored: &'a [u8],
+    /// A block gave nothing, which Java does not read, or a large one does not end as the format says.
+    has_odd_block: bool,
 }
 
 impl<'a> Frame<'a> {
@@ -126,11 +129,17 @@ impl<'a> Frame<'a> {
             ended: false,
             large: None,
             stored: &[],
+            has_odd_block: false,
         })
     }
 
     pub(super) fn input_left(&self) -> usize {
         self.rest.len() + self.stored.len()
+    }
+
+    /// At its end: whether nothing is behind it, and all consumers read its blocks.
+    pub(super) fn is_plain(&self) -> bool {
+        self.input_left() == 0 && !self.has_odd_block
     }
 
     /// A block, or a piece of a large one; 0 when what was gone through gave nothing, `None` at the end.
@@ -145,7 +154,7 @@ impl<'a> Frame<'a> {
             self.stored = later;
             piece.set(now)
         } else if let Some((block, stored)) = self.next_block()? {
-            self.begin(block, stored, piece, left)?
+            self.begin(block, stored, piece)?
         } else {
             return Ok(None);
         };
@@ -158,8 +167,8 @@ impl<'a> Frame<'a> {
         if let Some(hash) = &mut self.content_checksum {
             hash.write(piece.room(count));
         }
-        if count == 0 {
-            self.large = self.large.take().filter(|block| !block.is_done());
+        if let Some(done) = self.large.take_if(|block| count == 0 && block.is_done()) {
+            self.has_odd_block |= !done.ends_as_lz4_must();
         }
         Ok(Some(count))
     }
@@ -183,15 +192,10 @@ impl<'a> Frame<'a> {
         Ok(Some((block, word & STORED != 0)))
     }
 
-    /// One block into the buffer, or nothing yet of one that is large or stored; a count above `left` when it is larger than that.
-    fn begin(
-        &mut self,
-        block: &'a [u8],
-        stored: bool,
-        piece: &mut Piece,
-        left: usize,
-    ) -> Result<usize, BatchError> {
+    /// One block into the buffer, or nothing yet of one that is large or stored.
+    fn begin(&mut self, block: &'a [u8], stored: bool, piece: &mut Piece) -> Result<usize, BatchError> {
         if stored {
+            self.has_odd_block |= block.is_empty();
             self.stored = block;
             return Ok(0);
         }
@@ -200,12 +204,10 @@ impl<'a> Frame<'a> {
             self.large = Some(Box::new(Block::lz4(block, most)));
             return Ok(0);
         }
-        let room = piece.room(most.min(left));
-        match decompress_into(block, room) {
-            Ok(count) => Ok(count),
-            Err(DecompressError::OutputTooSmall { .. }) if most > left => Ok(left + 1),
-            Err(_) => Err(broken("a block is corrupt")),
-        }
+        let count = ::lz4::block::decompress_to_buffer(block, Some(most as i32), piece.room(most))
+            .map_err(|_| broken("a block is corrupt"))?;
+        self.has_odd_block |= count == 0;
+        Ok(count)
     }
 
     fn end(&mut self) -> Result<(), BatchError> {
