@@ -265,6 +265,8 @@ pub const TAIL_KEPT_BYTES_MIN: u64 = 8 << 20;
 pub const WATCHERS_TOLD_A_TURN: usize = 512;
 /// Watchers of a log that are looked at when another comes, for those that have ended: with one, they would gather.
 pub const ENDED_LOOKED_FOR: usize = 2;
+/// All logs are looked at for these when so many more watchers have come than there are logs: some MB at most.
+pub const WATCHERS_SWEPT_AFTER: Knob = Knob::new("WATCHERS_SWEPT_AFTER", 32_768, 10..500);
 /// Logs that a loop over all of them looks at before it looks at the clock.
 pub const LOGS_STEP: u32 = 32;
 /// Files of segments that are written when a store is closed; also quiet logs whose partial block one checkpoint writes; the others

@@ -24,7 +24,7 @@ use crate::commit_log::admission::Weight;
 use crate::commit_log::format::Entry;
 use crate::error::{ReadError, StageError, StorageError};
 use crate::leader_epochs::EpochEnd;
-use crate::limits::{FILES_KEPT, WATCHERS_TOLD_A_TURN};
+use crate::limits::FILES_KEPT;
 use crate::options::LogConfig;
 use crate::producer_state::{ProducerBatch, ProducerCheck, ProducerExpiry};
 use crate::reader::{Read, ReadPlace};
@@ -245,16 +245,12 @@ impl Log {
     /// is the caller's to look at, afterwards.
     pub fn watch(&self, watch: &Watch, token: u32) {
         self.cell.watch(watch.watcher(token));
+        crate::telling::note_watcher(&self.store);
     }
 
     /// Forgets watches that have ended, in steps: a log that does not grow keeps as many as there ever were at a time.
     pub async fn forget_ended_watches(&self) {
-        let mut left = self.cell.with_watchers(|watchers| watchers.count());
-        while left > 0 {
-            self.cell.with_watchers(|watchers| watchers.forget_ended(WATCHERS_TOLD_A_TURN));
-            left = left.saturating_sub(WATCHERS_TOLD_A_TURN);
-            reactor::give_way().await;
-        }
+        crate::telling::forget_ended(&self.cell).await;
     }
 
     /// Whether the log was deleted or its store closed.

@@ -37,6 +37,7 @@ use crate::recorded::Recorded;
 use crate::recovery::RecoveryReport;
 use crate::shares::Origin;
 use crate::space::Space;
+use crate::telling::Sweeps;
 use crate::types::{LogId, Timestamp};
 
 /// How commits are synced, and how long that took at start.
@@ -155,6 +156,7 @@ pub(crate) struct StoreInner {
     pub(crate) slots: RefCell<Slots>,
     pub(crate) recorded: Recorded,
     pub(crate) cold: ColdSegments,
+    pub(crate) sweeps: Sweeps,
     /// Turns of reads that look into segments.
     pub(crate) cold_reads: Rc<FairTurns>,
     /// Places of searches by time that have just begun.
@@ -373,6 +375,7 @@ impl Store {
             recorded: Recorded::default(),
             heard_of_file_system: Cell::new(false),
             cold: ColdSegments::new(),
+            sweeps: Sweeps::default(),
             cold_reads: FairTurns::new(COLD_READS_MAX),
             short_searches: FairTurns::new(TIME_SEARCHES_SHORT_MAX.count()),
             long_searches: FairTurns::new(1),
