@@ -25,6 +25,9 @@ use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic};
 use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use wire::kafka::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use wire::kafka::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
@@ -309,6 +312,18 @@ fn a_false_largest_time_is_set_right_also_when_it_has_the_checksum_of_the_true_o
     let forged = [&header.to_bytes()[..], &honest[HEADER_LEN..]].concat();
     assert_eq!(client.produce("forged", -1, Some(forged.into())).error_code, 0, "its checksum is right");
     assert_eq!(fetched_batches(&client.fetch("forged", 0, 0))[0].header.max_timestamp, time);
+}
+
+#[test]
+fn the_epoch_of_a_partition_without_records_ends_at_zero() {
+    let mut client = Client::new();
+    client.create("unwritten", 1);
+    let partitions =
+        vec![OffsetForLeaderPartition { partition: 0, current_leader_epoch: 0, leader_epoch: 0 }];
+    let topics = vec![OffsetForLeaderTopic { topic: Str::from("unwritten"), partitions }];
+    let answer = client.ask(4, &OffsetForLeaderEpochRequest { topics, ..Default::default() });
+    let end = &answer.topics[0].partitions[0];
+    assert_eq!((end.error_code, end.leader_epoch, end.end_offset), (0, 0, 0));
 }
 
 #[test]

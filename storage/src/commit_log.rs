@@ -230,6 +230,8 @@ struct Inner {
     queues: [RefCell<FairLine<Rc<Notify>>>; 2],
     /// One of them was let in and stages in the same poll.
     granted: Cell<bool>,
+    /// By weight: bytes of the other that were staged while the first of this one waited for room.
+    passed: [Cell<u64>; 2],
 }
 
 /// The commit log of a shard. Cloning gives another handle of the same.
@@ -298,6 +300,7 @@ impl CommitLog {
             pressure,
             queues: Default::default(),
             granted: Cell::new(false),
+            passed: Default::default(),
         });
         let commits = Rc::clone(&inner);
         let task = async move {

@@ -533,8 +533,11 @@ impl GroupHost {
         }
         let mut last = None;
         for (batches_before, batch) in batches.iter().enumerate() {
-            // All stand in one line, so nobody in it may have to wait for his turn ([`Self::turn`]).
-            let appended = self.partition.append(batch, Origin::UNKNOWN, Weight::Light).await;
+            // All stand in one line, so nobody in it may have to wait for his turn ([`Self::turn`]). But a record of megabytes waits for
+            // room, and all that is light on the shard would wait behind it.
+            let is_light = batch.bytes.len() <= 2 * limits::BATCH_BYTES_MAX;
+            let weight = if is_light { Weight::Light } else { Weight::Heavy };
+            let appended = self.partition.append(batch, Origin::UNKNOWN, weight).await;
             last = Some(appended.map_err(|error| NotStaged { code: error.code(), batches_before })?);
         }
         Ok(last)

@@ -610,6 +610,10 @@ impl Partition {
 
     /// The last epoch that is not above the one asked, and the offset at which it ended; -1 for none.
     pub fn epoch_end(&self, epoch: i32) -> (i32, i64) {
+        // The log knows of an epoch only from its first record on.
+        if epoch == self.leader_epoch.0 {
+            return (epoch, self.high_watermark());
+        }
         let end = self.log.epoch_end(LeaderEpoch(epoch));
         (end.epoch.0, end.end.0.min(self.high_watermark()))
     }

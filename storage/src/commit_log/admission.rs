@@ -4,6 +4,10 @@
 //! by all that is staged later. Heavy appends are therefore staged only when no more than two commits wait with them, and wait in
 //! a queue of their own until then; light ones wait for nothing but room, of which the heavy leave them some.
 //!
+//! **Neither queue starves the other.** Each may keep the bytes that wait for writeback so high that the first of the other never fits.
+//! So when as many bytes have passed him as he brings, he is let in above the budget, and light ones go on at half the pace of writeback
+//! until that is made good.
+//!
 //! In each queue clients take turns, by the bytes that they append ([`FairLine`](crate::fair_line::FairLine)): the connections of one
 //! that brings more than the disk takes wait for one another. Whoever is next is waited for, however large his append is. A part of the
 //! ring is kept back for carried blocks, because without them nothing would ever be freed.
@@ -78,7 +82,14 @@ impl CommitLog {
         if is_behind || self.is_staging(cell) {
             return Err(StageError::Full);
         }
-        self.check(bytes, room, weight)
+        self.check(bytes, room, weight)?;
+        let other = if weight == Weight::Light { Weight::Heavy } else { Weight::Light };
+        self.inner.passed[weight as usize].set(0);
+        if self.inner.lacks_room(other) {
+            let passed = &self.inner.passed[other as usize];
+            passed.set(passed.get() + bytes as u64);
+        }
+        Ok(())
     }
 
     /// Whether an append of `bytes` can be staged now; why not, if not.
@@ -127,8 +138,9 @@ impl CommitLog {
             Weight::Light => budget.max(inner.dirty_beside_large.get()),
             Weight::Heavy => budget - kept(budget),
         };
+        let is_his_turn = inner.passed[weight as usize].get() >= bytes as u64 && dirty <= budget;
         // A batch near the budget or above it gets in when not much else is there.
-        if dirty + bytes as u64 > most && dirty > budget / 4 {
+        if dirty + bytes as u64 > most && dirty > budget / 4 && !is_his_turn {
             return Ok(Lack::Writeback);
         }
         if inner.limits.is_large(bytes, weight) && (state.has_large() || inner.wanted_whole.get() > 0) {
@@ -262,7 +274,8 @@ impl CommitLog {
         let (dirty, beside) = (&self.inner.dirty, &self.inner.dirty_beside_large);
         assert!(bytes <= dirty.get());
         dirty.set(dirty.get() - bytes);
-        beside.set(beside.get().min(dirty.get() + self.inner.limits.dirty_bytes / BESIDE_LARGE_ONE_IN));
+        let most = dirty.get() + self.inner.limits.dirty_bytes / BESIDE_LARGE_ONE_IN;
+        beside.set(beside.get().saturating_sub(bytes.div_ceil(2)).min(most));
         self.inner.admit_next();
     }
 

@@ -267,6 +267,9 @@ impl Inner {
         // Only one that is let in for its size comes so far from there.
         if before <= budget / 4 && before + bytes > budget - kept {
             self.dirty_beside_large.set(before + bytes + beside);
+        } else if before + bytes > budget {
+            // It was its turn.
+            self.dirty_beside_large.set(self.dirty_beside_large.get().max(before + bytes));
         }
     }
 }

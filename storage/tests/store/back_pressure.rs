@@ -105,6 +105,41 @@ fn a_light_append_passes_heavy_ones_that_wait_for_the_disk() {
 }
 
 #[test]
+fn neither_light_nor_heavy_appends_keep_all_of_the_others_waiting() {
+    const LOGS: u64 = 600;
+    for (flood, waits) in [(Weight::Light, Weight::Heavy), (Weight::Heavy, Weight::Light)] {
+        let simulation = Simulation::new(Options::new(1));
+        let machine = simulation.machine(u64::MAX, None);
+        let options = StoreOptions { dirty_bytes: 1 << 20, ..large_ring(Path::new("/data")) };
+        on(&simulation, machine, || async move {
+            let (store, _) = open(options, &[]).await;
+            let logs: Vec<_> = (1..=LOGS).map(|id| store.create_log(spec(id)).unwrap()).collect();
+            let append = async |log: usize, bytes: &bytes::Bytes, weight| {
+                while stage_as(&logs[log], bytes, weight).is_err() {
+                    store.admit(bytes.len(), weight).await.unwrap();
+                }
+            };
+            let (small, count) = (batch(&value(1, 4_200)), Cell::new(0));
+            let floods = async {
+                while count.get() < 2_000 {
+                    append(count.get() % logs.len(), &small, flood).await;
+                    count.set(count.get() + 1);
+                }
+            };
+            let other = async {
+                while count.get() < 400 {
+                    reactor::sleep(std::time::Duration::from_micros(100)).await;
+                }
+                append(0, &batch(&value(2, 200_000)), waits).await;
+                assert!(count.get() < 700, "{} {flood:?} appends came before it", count.get());
+                count.set(usize::MAX / 2);
+            };
+            futures_util::future::join(floods, other).await;
+        });
+    }
+}
+
+#[test]
 fn small_appends_come_between_the_pieces_of_a_large_one() {
     let dir = folder();
     let options = StoreOptions {
