@@ -362,8 +362,10 @@ fn a_broker_that_keeps_nothing_free_starts_on_a_disk_without_a_free_block() {
     let topic = admin.create("full", 1);
     let mut random = Random::new(3);
     let mut acknowledged = Acknowledged::default();
+    // What the broker leaves free may be no more than its memory has yet to write: then there is no room unless others make some.
+    let mut fillers = vec![disk.path().join("others")];
+    fs::write(&fillers[0], vec![1; 8 << 20]).unwrap();
     fill(&broker, &topic, &mut acknowledged, &mut random);
-    let mut fillers = Vec::new();
     for life in 0..3 {
         let folder = disk.path().join(format!("others-{life}"));
         if fs::create_dir(&folder).is_ok() {
