@@ -248,7 +248,7 @@ async fn forget_salvage(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result<()
 /// Makes the names of new files and folders durable.
 async fn sync_dirs(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     let dirs = std::mem::take(&mut *inner.unsynced_dirs.borrow_mut());
-    for dir in dirs.iter().filter(|_| !planted(Planted::NoFolderSync)) {
+    for dir in dirs.iter().map(std::path::Path::new).filter(|_| !planted(Planted::NoFolderSync)) {
         match reactor::fs::sync_dir(dir).await {
             // Deleted meanwhile.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -414,7 +414,7 @@ async fn unlink_doomed(
     *left -= unlinked;
     // Durably, before a checkpoint forgets them.
     if were_there {
-        inner.unsynced_dirs.borrow_mut().insert(dir);
+        inner.unsynced_dirs.borrow_mut().insert(dir.into());
     } else if unlinked > 0 {
         // A killed process has removed them, or they never were. Then there may be no folder, and writeback believes that each name
         // that is noted is of one that is there.

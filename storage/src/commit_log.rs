@@ -215,7 +215,7 @@ struct Inner {
     /// Nobody is let in for now.
     held: Cell<bool>,
     /// By weight: what the append lacked that was looked at last.
-    lacks: [Cell<Lack>; 2],
+    lacks: [Cell<Lack>; 3],
     /// Tells the committing task that there is something to do.
     wake: Notify,
     /// All pieces of a large append are staged, or it is given up.
@@ -227,11 +227,13 @@ struct Inner {
     /// Tells maintenance that the ring fills or memory is short.
     pressure: Rc<Notify>,
     /// Those who wait to be admitted, by weight.
-    queues: [RefCell<FairLine<Rc<Notify>>>; 2],
+    queues: [RefCell<FairLine<Rc<Notify>>>; 3],
     /// One of them was let in and stages in the same poll.
     granted: Cell<bool>,
     /// By weight: bytes of the other that were staged while the first of this one waited for room.
-    passed: [Cell<u64>; 2],
+    passed: [Cell<u64>; 3],
+    /// Bytes of appends that are yet to be made, and have their room.
+    promised: Cell<u64>,
 }
 
 /// The commit log of a shard. Cloning gives another handle of the same.
@@ -301,6 +303,7 @@ impl CommitLog {
             queues: Default::default(),
             granted: Cell::new(false),
             passed: Default::default(),
+            promised: Cell::new(0),
         });
         let commits = Rc::clone(&inner);
         let task = async move {

@@ -75,7 +75,7 @@ mod seeded;
 
 pub use age_clock::{AgeClock, Clocks};
 pub use commit_log::CommitStats;
-pub use commit_log::admission::Weight;
+pub use commit_log::admission::{Promise, Weight};
 pub use commit_log::crc_with;
 pub use commit_rate::CommitMarks;
 pub use damage::first_readable;

@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -177,8 +178,8 @@ pub(crate) struct StoreInner {
     pub(crate) counters: Counters,
     /// What checkpoints say of the ring; `reclaimed` moves.
     pub(crate) summary: Cell<Summary>,
-    /// Folders with new names that are not yet durable.
-    pub(crate) unsynced_dirs: RefCell<BTreeSet<PathBuf>>,
+    /// Folders with new names that are not yet durable. Not as paths, which are compared part by part.
+    pub(crate) unsynced_dirs: RefCell<BTreeSet<OsString>>,
     pub(crate) space: Space,
     /// By which everything gets old.
     pub(crate) ages: AgeClock,
@@ -479,6 +480,21 @@ impl Store {
     pub async fn admit_to(&self, log: &Log, bytes: usize, of: (Origin, Weight)) -> Result<(), StageError> {
         let room = log.config().room;
         self.inner().commit.admit(bytes, room, of, Some(&log.cell)).await
+    }
+
+    /// Waits as a heavy append of `bytes` to this log does, and keeps its room: for one that is made afterwards, and that others will
+    /// stand behind.
+    ///
+    /// # Errors
+    /// There is no use in waiting.
+    pub async fn promise(
+        &self,
+        log: &Log,
+        bytes: usize,
+        origin: Origin,
+    ) -> Result<crate::Promise, StageError> {
+        let room = log.config().room;
+        self.inner().commit.promise(bytes, room, origin).await
     }
 
     /// Whether a batch of many commits is coming in, to whatever log.

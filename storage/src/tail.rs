@@ -113,6 +113,10 @@ impl Tail {
 
     /// Chunks without batch boundaries, which are in front.
     fn raw_count(&self) -> usize {
+        // Mostly there is none, among thousands that are in no cache.
+        if self.chunks.front().is_none_or(|chunk| chunk.edges != Edges::Raw) {
+            return 0;
+        }
         self.chunks.partition_point(|chunk| chunk.edges == Edges::Raw)
     }
 

@@ -272,12 +272,12 @@ async fn open(
     let made = sync.made().filter(|_| job.is_new).and_then(|new| new.take(cell.id, job.base));
     if job.is_new {
         // A name that is noted is of a folder that is there.
-        if made.is_none() && !inner.unsynced_dirs.borrow().contains(dir) {
+        if made.is_none() && !inner.unsynced_dirs.borrow().contains(dir.as_os_str()) {
             reactor::fs::create_dir_all(dir).await.map_err(StorageError::io("make folder", dir))?;
         }
         let mut unsynced = inner.unsynced_dirs.borrow_mut();
-        unsynced.insert(dir.to_path_buf());
-        unsynced.insert(inner.options.topics_dir());
+        unsynced.insert(dir.into());
+        unsynced.insert(inner.options.topics_dir().into());
     }
     let file = match made {
         Some(file) if inner.options.direct == Direct::Required => return Ok(file),
@@ -464,6 +464,6 @@ async fn write_indexes(
     if !matches!(sync, Sync::With(_)) {
         index_file::sync(dir, base, files).await?;
     }
-    inner.unsynced_dirs.borrow_mut().insert(dir.to_path_buf());
+    inner.unsynced_dirs.borrow_mut().insert(dir.into());
     Ok(())
 }

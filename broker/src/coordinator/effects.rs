@@ -76,13 +76,26 @@ pub struct Outputs<T> {
     pub replies: Vec<(T, Reply)>,
     /// Records for the log.
     pub appends: Vec<Append>,
+    /// Large records that wait for room in the log. Each must be answered with `room_given`.
+    pub rooms: Vec<RoomWanted>,
     /// What nobody needs any more, and takes long to free.
     pub outdated: Vec<Arc<GroupMetadataValue>>,
 }
 
+/// Room in the log for the next record of a group.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RoomWanted {
+    /// Of which group.
+    pub group: Str,
+    /// In whose turns it is waited for.
+    pub origin: Origin,
+    /// How much.
+    pub kib: u64,
+}
+
 impl<T> Default for Outputs<T> {
     fn default() -> Self {
-        Self { replies: Vec::new(), appends: Vec::new(), outdated: Vec::new() }
+        Self { replies: Vec::new(), appends: Vec::new(), rooms: Vec::new(), outdated: Vec::new() }
     }
 }
 
@@ -263,6 +276,11 @@ impl<T> Effects<T> {
     pub(super) fn append(&mut self, origin: Origin, records: Vec<Record>, after: After<T>) {
         let append = self.appends.push(origin, records, after);
         self.out.appends.push(append);
+    }
+
+    /// Has room waited for.
+    pub(super) fn want_room(&mut self, wanted: RoomWanted) {
+        self.out.rooms.push(wanted);
     }
 
     /// Whether another line about a group may be written: clients cause them.

@@ -10,7 +10,7 @@ use wire::kafka::sync_group::SyncGroupRequest;
 use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{After, AppendId, AppendResult, Finished};
-use super::effects::{Caller, Effects, Now, Outputs, Reply, TimerKey};
+use super::effects::{Caller, Effects, Now, Outputs, Reply, RoomWanted, TimerKey};
 use super::group::{ClassicGroup, GroupState, Joiner, join_refusal, sync_error};
 use super::groups::Groups;
 use super::limits;
@@ -338,6 +338,15 @@ impl<T> GroupCoordinator<T> {
                 self.sweep_written(result);
             }
         }
+    }
+
+    /// The room that a group wanted is kept for what this step appends, or there is no use in waiting for it.
+    pub fn room_given(&mut self, wanted: &RoomWanted, now: Now) -> Outputs<T> {
+        self.fx.now = now;
+        if let Some(group) = self.groups.get_mut(&wanted.group) {
+            group.room_given(wanted.kib, &mut self.fx);
+        }
+        self.fx.take_outputs()
     }
 
     /// The next time at which [`Self::tick`] has something to do, in monotonic milliseconds; it may have passed already.

@@ -22,7 +22,7 @@ use reactor::Priority;
 use reactor::sync::{Notify, Semaphore};
 use storage::fair_turns::FairTurn;
 use storage::types::Offset;
-use storage::{Origin, Weight};
+use storage::{Origin, Promise, Weight};
 use tracing::{error, info, warn};
 use wire::kafka::offset_commit::OffsetCommitRequest;
 use wire::kafka::record_batch::{BatchError, single_batch};
@@ -34,8 +34,8 @@ use super::load::{self, Contents, Unread};
 use super::strays::{Place, Strays};
 use super::topics_of_positions::TopicsOfPositions;
 use super::{
-    Append, AppendId, Caller, GroupCoordinator, Now, Outputs, Record, Reply, Walked, log_bytes, partition_of,
-    records,
+    Append, AppendId, Caller, GroupCoordinator, Now, Outputs, Record, Reply, RoomWanted, Walked, log_bytes,
+    partition_of, records,
 };
 use crate::metadata::image::MetadataImage;
 use crate::shard::partition::{Appended, Partition};
@@ -62,9 +62,24 @@ struct NotStaged {
 
 /// Work for the task that appends.
 enum Work {
-    Append(Append),
-    /// The part of a snapshot behind this place; told when it is durable, and where the next begins.
-    Snapshot(Option<Walked>, oneshot::Sender<Result<Option<Walked>, ErrorCode>>),
+    Append(Append, Option<Promise>),
+    /// The part of a snapshot behind this place.
+    Snapshot(Option<Walked>, Room, oneshot::Sender<Result<Part, ErrorCode>>),
+}
+
+/// Room in the log that was waited for.
+#[derive(Default)]
+struct Room {
+    kib: u64,
+    promise: Option<Promise>,
+}
+
+/// What has become of a part of a snapshot.
+enum Part {
+    /// It is durable, and the next begins here.
+    Written(Option<Walked>),
+    /// Nothing: the part behind this place needs so many KiB of room.
+    Large(Option<Walked>, u64),
 }
 
 /// The groups of one partition of `__consumer_offsets`.
@@ -232,19 +247,41 @@ impl GroupHost {
     }
 
     fn carry_out(self: &Rc<Self>, outputs: Outputs<Token>) {
+        self.carry_out_with(outputs, None);
+    }
+
+    /// The promise is for the first append.
+    fn carry_out_with(self: &Rc<Self>, outputs: Outputs<Token>, mut promise: Option<Promise>) {
         for (token, reply) in outputs.replies {
             // A client that has gone away needs no answer.
             let _ = token.send(reply);
         }
         if !outputs.appends.is_empty() {
-            self.work.borrow_mut().extend(outputs.appends.into_iter().map(Work::Append));
+            let appends = outputs.appends.into_iter().map(|append| Work::Append(append, promise.take()));
+            self.work.borrow_mut().extend(appends);
             self.work_added.notify_all();
+        }
+        for wanted in outputs.rooms {
+            reactor::spawn(Priority::Latency, "group-room", self.clone().give_room(wanted)).detach();
         }
         for value in outputs.outdated.into_iter().filter_map(Arc::into_inner) {
             let freed = async move { value.dissolve(&mut |_| {}, &mut Turn::default()).await };
             reactor::spawn(Priority::Latency, "group-free", freed).detach();
         }
         self.deadline_changed.notify_all();
+    }
+
+    async fn room(&self, kib: u64, origin: Origin) -> Room {
+        Room { kib, promise: self.partition.promise((kib << 10) as usize, origin).await }
+    }
+
+    async fn give_room(self: Rc<Self>, wanted: RoomWanted) {
+        let room = self.room(wanted.kib, wanted.origin).await;
+        // Else the group that wanted it is forgotten.
+        if self.check_open().is_ok() {
+            let outputs = self.coordinator.borrow_mut().room_given(&wanted, self.now());
+            self.carry_out_with(outputs, room.promise);
+        }
     }
 
     async fn run(self: Rc<Self>) {
@@ -382,7 +419,7 @@ impl GroupHost {
     }
 
     async fn write(&self, all: &[Record]) -> Result<(), ErrorCode> {
-        let staged = self.stage(all).await.map_err(|refused| refused.code)?;
+        let staged = self.stage(all, None).await.map_err(|refused| refused.code)?;
         self.wait(staged).await
     }
 
@@ -458,19 +495,19 @@ impl GroupHost {
             let work = self.work.borrow_mut().pop_front();
             match work {
                 None => self.work_added.notified().await,
-                Some(Work::Append(append)) => {
-                    if !self.append(append).await {
+                Some(Work::Append(append, promise)) => {
+                    if !self.append(append, promise).await {
                         return;
                     }
                 }
-                Some(Work::Snapshot(after, done)) => self.append_snapshot(after, done).await,
+                Some(Work::Snapshot(after, room, done)) => self.append_snapshot(after, room, done).await,
             }
         }
     }
 
     /// False when the host has had to give up.
-    async fn append(self: &Rc<Self>, Append { id, records }: Append) -> bool {
-        match self.stage(&records).await {
+    async fn append(self: &Rc<Self>, Append { id, records }: Append, promise: Option<Promise>) -> bool {
+        match self.stage(&records, promise).await {
             // Reported before anything else is staged: a snapshot must not hold what the log refused.
             Err(NotStaged { code, batches_before: 0 }) => self.finished(id, Err(code)),
             Err(NotStaged { code, batches_before }) => {
@@ -493,14 +530,20 @@ impl GroupHost {
     async fn append_snapshot(
         self: &Rc<Self>,
         after: Option<Walked>,
-        done: oneshot::Sender<Result<Option<Walked>, ErrorCode>>,
+        room: Room,
+        done: oneshot::Sender<Result<Part, ErrorCode>>,
     ) {
         let unstaged = self.work.borrow().iter().find_map(|work| match work {
-            Work::Append(append) => Some(append.id),
+            Work::Append(append, _) => Some(append.id),
             Work::Snapshot(..) => None,
         });
         let part = self.coordinator.borrow().snapshot(after.as_ref(), SNAPSHOT_WEIGHT, unstaged);
-        match self.stage(&part.records).await {
+        let largest_kib = part.records.iter().map(Record::weight).max().unwrap_or(0);
+        if largest_kib >= room.kib + limits::LARGE_RECORD_KIB.get() {
+            let _ = done.send(Ok(Part::Large(after, part.records.iter().map(Record::weight).sum())));
+            return;
+        }
+        match self.stage(&part.records, room.promise).await {
             // Half a part says nothing that the log before it does not say.
             Err(NotStaged { code, .. }) => {
                 let _ = done.send(Err(code));
@@ -508,7 +551,7 @@ impl GroupHost {
             Ok(staged) => {
                 let host = self.clone();
                 let report = async move {
-                    let _ = done.send(host.wait(staged).await.map(|()| part.next));
+                    let _ = done.send(host.wait(staged).await.map(|()| Part::Written(part.next)));
                 };
                 reactor::spawn(Priority::Latency, "group-snapshot", report).detach();
             }
@@ -516,7 +559,7 @@ impl GroupHost {
     }
 
     /// Puts records on their way to the disk; the last append is durable after the others.
-    async fn stage(&self, all: &[Record]) -> Result<Option<Appended>, NotStaged> {
+    async fn stage(&self, all: &[Record], promise: Option<Promise>) -> Result<Option<Appended>, NotStaged> {
         let wall_ms = reactor::wall_clock_ms();
         let not_encoded = |cause: BatchError| {
             error!(%cause, "group records not encoded");
@@ -533,10 +576,13 @@ impl GroupHost {
         }
         let mut last = None;
         for (batches_before, batch) in batches.iter().enumerate() {
-            // All stand in one line, so nobody in it may have to wait for his turn ([`Self::turn`]). But a record of megabytes waits for
-            // room, and all that is light on the shard would wait behind it.
-            let is_light = batch.bytes.len() <= 2 * limits::BATCH_BYTES_MAX;
-            let weight = if is_light { Weight::Light } else { Weight::Heavy };
+            // All stand in one line, so nobody in it may have to wait for his turn: those who bring much have ([`Self::turn`],
+            // [`Self::room`]). Before anything is served megabytes come without, and nothing that is light is to wait behind them.
+            let weight = match &promise {
+                Some(_) => Weight::Promised,
+                None if batch.bytes.len() > 2 * limits::BATCH_BYTES_MAX => Weight::Heavy,
+                None => Weight::Light,
+            };
             let appended = self.partition.append(batch, Origin::UNKNOWN, weight).await;
             last = Some(appended.map_err(|error| NotStaged { code: error.code(), batches_before })?);
         }
@@ -603,15 +649,16 @@ impl GroupHost {
     /// Gives the offset at which it begins, when it is durable.
     async fn write_snapshot(&self) -> Result<Offset, ErrorCode> {
         let start = self.partition.log.end_offset();
-        let mut after: Option<Walked> = None;
+        let (mut after, mut room) = (None, Room::default());
         loop {
             let (done, written) = oneshot::channel();
-            self.work.borrow_mut().push_back(Work::Snapshot(after.take(), done));
+            self.work.borrow_mut().push_back(Work::Snapshot(after, room, done));
             self.work_added.notify_all();
-            after = written.await.unwrap_or(Err(ErrorCode::NotCoordinator))?;
-            if after.is_none() {
-                return Ok(start);
-            }
+            (after, room) = match written.await.unwrap_or(Err(ErrorCode::NotCoordinator))? {
+                Part::Written(None) => return Ok(start),
+                Part::Written(next) => (next, Room::default()),
+                Part::Large(after, kib) => (after, self.room(kib, Origin::UNKNOWN).await),
+            };
         }
     }
 }

@@ -96,6 +96,9 @@ pub const SNAPSHOT_APPENDED_MIN: u64 = 10_000;
 /// How often a log is read, 10 s apart, before what the disk does not give is passed over.
 pub const LOADS_AWAITED: u32 = 6;
 
+/// KiB from which the record of a group waits for its room in the log before it is decided on.
+pub const LARGE_RECORD_KIB: Knob = Knob::new("LARGE_RECORD_KIB", 512, 1..3);
+
 /// Bytes of one batch of records that the coordinator appends, unless one record alone is larger.
 pub const BATCH_BYTES_MAX: usize = 512 << 10;
 

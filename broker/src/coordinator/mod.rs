@@ -52,7 +52,7 @@ mod walk;
 pub(crate) mod tests;
 
 pub use appends::{Append, AppendId, AppendResult};
-pub use effects::{Caller, Now, Outputs, Reply};
+pub use effects::{Caller, Now, Outputs, Reply, RoomWanted};
 pub use group::{GroupState, join_refusal};
 pub use group_coordinator::{GroupCoordinator, partition_of};
 pub use memory::GroupMemory;

@@ -353,6 +353,11 @@ impl Partition {
         }
     }
 
+    /// Waits for room for so many bytes that are yet to be made. None where they will be refused.
+    pub async fn promise(&self, bytes: usize, origin: Origin) -> Option<storage::Promise> {
+        self.store.promise(&self.log, bytes, origin).await.ok()
+    }
+
     /// The log has one refusal for want of space and of inodes.
     fn refused(&self, error: StageError) -> AppendError {
         if error == StageError::NoSpace {

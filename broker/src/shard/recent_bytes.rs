@@ -57,7 +57,7 @@ impl Sender {
     pub fn weigh(&self, bytes: usize) -> Weight {
         match self.own.weigh(bytes) {
             Weight::Light => self.little.weigh(bytes),
-            Weight::Heavy => Weight::Heavy,
+            heavy => heavy,
         }
     }
 }

@@ -8,6 +8,9 @@
 //! So when as many bytes have passed him as he brings, he is let in above the budget, and light ones go on at half the pace of writeback
 //! until that is made good.
 //!
+//! **Who must not wait when he stages waits before.** Appends that stand in one line for many clients would all wait with a heavy one. So
+//! its room is waited for among the heavy before it is made, and kept for it ([`Promise`]).
+//!
 //! In each queue clients take turns, by the bytes that they append ([`FairLine`](crate::fair_line::FairLine)): the connections of one
 //! that brings more than the disk takes wait for one another. Whoever is next is waited for, however large his append is. A part of the
 //! ring is kept back for carried blocks, because without them nothing would ever be freed.
@@ -40,6 +43,27 @@ pub enum Weight {
     Light,
     /// Of somebody who sends much.
     Heavy,
+    /// Of such a one who has a [`Promise`] for it.
+    Promised,
+}
+
+impl Weight {
+    const ALL: [Weight; 3] = [Weight::Light, Weight::Heavy, Weight::Promised];
+}
+
+/// Room for an append that is yet to be made, which heavy ones leave until this is dropped. With [`Weight::Promised`] that append waits
+/// for none of them, and not for writeback.
+#[must_use = "the room is kept only while this is"]
+pub struct Promise {
+    inner: Rc<Inner>,
+    bytes: u64,
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        self.inner.promised.set(self.inner.promised.get() - self.bytes);
+        self.inner.admit_next();
+    }
 }
 
 /// What an append has to wait for.
@@ -83,13 +107,22 @@ impl CommitLog {
             return Err(StageError::Full);
         }
         self.check(bytes, room, weight)?;
-        let other = if weight == Weight::Light { Weight::Heavy } else { Weight::Light };
-        self.inner.passed[weight as usize].set(0);
-        if self.inner.lacks_room(other) {
-            let passed = &self.inner.passed[other as usize];
-            passed.set(passed.get() + bytes as u64);
-        }
+        self.inner.has_passed(bytes, weight);
         Ok(())
+    }
+
+    /// Waits as a heavy append of `bytes` does, and keeps the room for it.
+    pub(crate) async fn promise(
+        &self,
+        bytes: usize,
+        room: Room,
+        origin: Origin,
+    ) -> Result<Promise, StageError> {
+        self.admit(bytes, room, (origin, Weight::Heavy), None).await?;
+        self.inner.granted.set(false);
+        self.inner.has_passed(bytes, Weight::Heavy);
+        self.inner.promised.set(self.inner.promised.get() + bytes as u64);
+        Ok(Promise { inner: Rc::clone(&self.inner), bytes: bytes as u64 })
     }
 
     /// Whether an append of `bytes` can be staged now; why not, if not.
@@ -133,17 +166,27 @@ impl CommitLog {
             let refused = inner.stuck.get() && in_vain;
             return if refused { Err(StageError::NoSpace) } else { Ok(Lack::Ring(needed)) };
         }
-        let dirty = inner.dirty.get();
         let most = match weight {
             Weight::Light => budget.max(inner.dirty_beside_large.get()),
             Weight::Heavy => budget - kept(budget),
+            Weight::Promised => u64::MAX,
         };
-        let is_his_turn = inner.passed[weight as usize].get() >= bytes as u64 && dirty <= budget;
-        // A batch near the budget or above it gets in when not much else is there.
-        if dirty + bytes as u64 > most && dirty > budget / 4 && !is_his_turn {
+        let is_too_much = |dirty: u64| {
+            let is_his_turn = inner.passed[weight as usize].get() >= bytes as u64 && dirty <= budget;
+            // A batch near the budget or above it gets in when not much else is there.
+            dirty + bytes as u64 > most && dirty > budget / 4 && !is_his_turn
+        };
+        if is_too_much(inner.dirty.get()) {
             return Ok(Lack::Writeback);
         }
-        if inner.limits.is_large(bytes, weight) && (state.has_large() || inner.wanted_whole.get() > 0) {
+        if weight == Weight::Heavy && is_too_much(inner.dirty.get() + inner.promised.get()) {
+            return Ok(Lack::Turn);
+        }
+        let is_passed =
+            weight == Weight::Heavy && !inner.queues[Weight::Promised as usize].borrow().is_empty();
+        if inner.limits.is_large(bytes, weight)
+            && (state.has_large() || inner.wanted_whole.get() > 0 || is_passed)
+        {
             return Ok(Lack::Turn);
         }
         let staged = state.staged_bytes();
@@ -251,7 +294,7 @@ impl CommitLog {
 
     /// Appends wait for room, which maintenance makes.
     pub(crate) fn wants_room(&self) -> bool {
-        [Weight::Light, Weight::Heavy].into_iter().any(|weight| self.inner.lacks_room(weight))
+        Weight::ALL.into_iter().any(|weight| self.inner.lacks_room(weight))
     }
 
     /// An append waits for room in the ring, which only a checkpoint makes.
@@ -261,7 +304,7 @@ impl CommitLog {
             Lack::Ring(needed) => self.inner.lacks_room(weight) && free < needed,
             _ => false,
         };
-        [Weight::Light, Weight::Heavy].into_iter().any(wants)
+        Weight::ALL.into_iter().any(wants)
     }
 
     /// Appends that wait to be admitted.
@@ -329,6 +372,21 @@ impl Inner {
             if let Some(first) = first {
                 first.notify_one();
             }
+        }
+    }
+
+    /// So many bytes have been let in, perhaps before the first of the other queue.
+    fn has_passed(&self, bytes: usize, weight: Weight) {
+        let other = match weight {
+            Weight::Light => Weight::Heavy,
+            Weight::Heavy => Weight::Light,
+            // When they were promised.
+            Weight::Promised => return,
+        };
+        self.passed[weight as usize].set(0);
+        if self.lacks_room(other) {
+            let passed = &self.passed[other as usize];
+            passed.set(passed.get() + bytes as u64);
         }
     }
 

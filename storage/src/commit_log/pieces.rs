@@ -69,7 +69,7 @@ pub(super) struct LargeAppends {
 impl CommitLimits {
     /// Whether an append of so many bytes is staged piece by piece.
     pub(super) fn is_large(&self, bytes: usize, weight: Weight) -> bool {
-        weight == Weight::Heavy && bytes > self.piece_bytes_max() && bytes > HEAVY_AHEAD_BYTES.count()
+        weight != Weight::Light && bytes > self.piece_bytes_max() && bytes > HEAVY_AHEAD_BYTES.count()
     }
 
     /// Bytes that an append, or its rest, takes in the ring.

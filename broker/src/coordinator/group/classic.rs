@@ -129,6 +129,8 @@ pub(crate) struct ClassicGroup<T> {
     pub(super) rests_until_ms: i64,
     /// So many KiB of the next one have had their turn among all that are written for its address.
     pub(super) kib_allowed: u64,
+    /// The next one is large, and waits for its room in the log.
+    pub(super) waits_for_room: bool,
     /// What the log says of the group.
     pub(crate) persisted: Option<Arc<GroupMetadataValue>>,
     /// Who made it, and is charged for it.
@@ -162,6 +164,7 @@ impl<T> ClassicGroup<T> {
             writing: None,
             rests_until_ms: i64::MIN,
             kib_allowed: 0,
+            waits_for_room: false,
             persisted: None,
             origin,
         }

@@ -4,6 +4,8 @@
 //! once, when that one is durable. And who has had much written waits before the next, by the group and by the address
 //! ([`RecordPace`](crate::coordinator::record_pace::RecordPace)). So whoever makes groups change again and again, by requests of some
 //! bytes, leaves the log to others, and all that is on its way is no more than what groups hold.
+//!
+//! A large record waits for its room in the log before it is decided on: afterwards the positions of all other groups would wait with it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use wire::kafka::Str;
 
 use super::classic::{Assignments, ClassicGroup, GroupState};
 use crate::coordinator::appends::{After, AppendResult};
-use crate::coordinator::effects::{Effects, TimerKey};
+use crate::coordinator::effects::{Effects, RoomWanted, TimerKey};
 use crate::coordinator::limits;
 use crate::coordinator::records::Record;
 
@@ -60,11 +62,23 @@ impl<T> ClassicGroup<T> {
 
     /// Of a group that is being deleted nothing comes behind its tombstone.
     fn may_write(&self) -> bool {
-        self.writing.is_none() && self.state != GroupState::Dead && self.unwritten.is_some()
+        let is_busy = self.writing.is_some() || self.waits_for_room;
+        !is_busy && self.state != GroupState::Dead && self.unwritten.is_some()
     }
 
     /// The group has rested since its last record.
     pub(crate) fn write_rested(&mut self, fx: &mut Effects<T>) {
+        self.write_into(0, fx);
+    }
+
+    /// The log has room for so many KiB of the group, during this step.
+    pub(crate) fn room_given(&mut self, kib: u64, fx: &mut Effects<T>) {
+        if std::mem::take(&mut self.waits_for_room) {
+            self.write_into(kib, fx);
+        }
+    }
+
+    fn write_into(&mut self, room_kib: u64, fx: &mut Effects<T>) {
         if !self.may_write() {
             return;
         }
@@ -80,18 +94,12 @@ impl<T> ClassicGroup<T> {
         };
         let value = Arc::new(value);
         let record = Record::Group(self.id.clone(), Some(value.clone()));
-        let more = record.weight().saturating_sub(self.kib_allowed);
-        if more > 0 {
-            self.kib_allowed += more;
-            let pace = &fx.members.memory().records;
-            let rest_ms = pace.rest_ms(self.asker(&change), more, fx.now.monotonic_ms);
-            if rest_ms > 0 {
-                drop(record);
-                fx.free(Some(value));
-                self.unwritten = Some(change);
-                self.rests_until_ms = fx.now.monotonic_ms.saturating_add(rest_ms);
-                return fx.after(rest_ms, TimerKey::Write(self.id.clone()));
-            }
+        let kib = record.weight();
+        if self.waits((kib, room_kib), self.asker(&change), fx) {
+            drop(record);
+            fx.free(Some(value));
+            self.unwritten = Some(change);
+            return;
         }
         self.kib_allowed = 0;
         self.writing = Some(value);
@@ -99,10 +107,29 @@ impl<T> ClassicGroup<T> {
             Change::Ids => self.charges.repeat_record(),
             Change::Assignments | Change::Returns(_) | Change::Empty => self.charges.begin_record(),
         }
-        let rest_ms = record.weight() * 1000 / limits::GROUP_KIB_A_SECOND;
+        let rest_ms = kib * 1000 / limits::GROUP_KIB_A_SECOND;
         self.rests_until_ms = fx.now.monotonic_ms.saturating_add_unsigned(rest_ms);
         let written = Written { group: self.id.clone(), generation: self.generation, change };
         fx.append(self.origin, vec![record], After::Group(Box::new(written)));
+    }
+
+    /// Whether a record of so many KiB has to wait, for its turn or for more room than there is. It is tried again then.
+    fn waits(&mut self, (kib, room_kib): (u64, u64), origin: Origin, fx: &mut Effects<T>) -> bool {
+        let more = kib.saturating_sub(self.kib_allowed);
+        if more > 0 {
+            self.kib_allowed += more;
+            let rest_ms = fx.members.memory().records.rest_ms(origin, more, fx.now.monotonic_ms);
+            if rest_ms > 0 {
+                self.rests_until_ms = fx.now.monotonic_ms.saturating_add(rest_ms);
+                fx.after(rest_ms, TimerKey::Write(self.id.clone()));
+                return true;
+            }
+        }
+        self.waits_for_room = kib >= room_kib + limits::LARGE_RECORD_KIB.get();
+        if self.waits_for_room {
+            fx.want_room(RoomWanted { group: self.id.clone(), origin, kib });
+        }
+        self.waits_for_room
     }
 
     /// Who has a change written: who made the group may be unknown since a start.

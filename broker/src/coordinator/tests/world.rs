@@ -19,7 +19,8 @@ use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, Sync
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use crate::coordinator::{
-    Append, Caller, GroupCoordinator, GroupMemory, GroupPolicy, Now, Outputs, Record, Reply, TopicsNow,
+    Append, Caller, GroupCoordinator, GroupMemory, GroupPolicy, Now, Outputs, Record, Reply, RoomWanted,
+    TopicsNow,
 };
 
 pub(super) type Token = u64;
@@ -173,6 +174,7 @@ impl World {
         }
         self.held.extend(outputs.appends);
         self.outdated += outputs.outdated.len();
+        self.give_rooms(&outputs.rooms);
         if self.mode == LogMode::Prompt {
             self.release();
         }
@@ -188,11 +190,19 @@ impl World {
             }
             self.held.extend(outputs.appends);
             self.outdated += outputs.outdated.len();
+            self.give_rooms(&outputs.rooms);
             if self.mode == LogMode::Prompt {
                 self.release();
             }
         }
         panic!("timers are due for ever");
+    }
+
+    fn give_rooms(&mut self, rooms: &[RoomWanted]) {
+        for wanted in rooms {
+            let outputs = self.coordinator.room_given(wanted, self.now);
+            self.carry_out(outputs);
+        }
     }
 
     /// Everything held is durable.
