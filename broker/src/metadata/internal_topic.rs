@@ -42,9 +42,13 @@ pub fn check(topic: &str, operation: Operation) -> Result<(), &'static str> {
     }
     match operation {
         // Its coordinator keeps what it needs whatever the settings are, and takes the number of partitions as it is.
-        Operation::Read | Operation::Create | Operation::Configure => Ok(()),
-        Operation::CreateOnUse if topic == OFFSETS_TOPIC => Ok(()),
-        Operation::CreateOnUse => Err("The coordinator of this internal topic is not built yet."),
+        Operation::Read | Operation::Configure => Ok(()),
+        Operation::Create | Operation::CreateOnUse if topic == OFFSETS_TOPIC => Ok(()),
+        Operation::Create | Operation::CreateOnUse => {
+            Err("The coordinator of this internal topic is not built yet.")
+        }
+        // Earlier versions let clients make these, and nothing is kept there.
+        Operation::Delete if topic != OFFSETS_TOPIC => Ok(()),
         Operation::Write if planted(Planted::ClientsWriteOffsets) => Ok(()),
         Operation::Write => Err("Cannot append to an internal topic: its coordinator keeps its state there."),
         Operation::Trim => Err("Cannot delete records of an internal topic: its coordinator needs them."),
@@ -66,11 +70,15 @@ mod tests {
     fn clients_may_look_at_internal_topics_and_change_nothing_that_is_kept_there() {
         use Operation::{Configure, Create, CreateOnUse, Delete, Grow, Read, Trim, Write};
         for topic in ["__consumer_offsets", "__transaction_state", "__share_group_state"] {
-            assert!([Read, Create, Configure].iter().all(|allowed| check(topic, *allowed).is_ok()));
-            assert!([Write, Trim, Grow, Delete].iter().all(|refused| check(topic, *refused).is_err()));
+            assert!([Read, Configure].iter().all(|allowed| check(topic, *allowed).is_ok()));
+            assert!([Write, Trim, Grow].iter().all(|refused| check(topic, *refused).is_err()));
         }
-        assert!(check("__consumer_offsets", CreateOnUse).is_ok());
-        assert!(check("__transaction_state", CreateOnUse).is_err());
+        assert!([Create, CreateOnUse].iter().all(|made| check("__consumer_offsets", *made).is_ok()));
+        assert!(check("__consumer_offsets", Delete).is_err());
+        for unused in ["__transaction_state", "__share_group_state"] {
+            assert!([Create, CreateOnUse].iter().all(|made| check(unused, *made).is_err()));
+            assert!(check(unused, Delete).is_ok());
+        }
         assert!([Write, Trim, Grow, Delete].iter().all(|any| check("orders", *any).is_ok()));
     }
 }
