@@ -38,7 +38,9 @@ while [ $# -gt 0 ]; do
     --check) CHECK=yes ;;
     --user) USER_NAME=$(value "$@"); OPTIONS+=" --user $USER_NAME"; shift ;;
     --irq-cpus) IRQ_CPUS=$(value "$@"); OPTIONS+=" --irq-cpus $IRQ_CPUS"; shift ;;
-    --cores) CORES=$(value "$@"); OPTIONS+=" --cores $CORES"; shift ;;
+    --cores)
+        CORES=$(value "$@"); OPTIONS+=" --cores $CORES"; shift
+        [[ $CORES =~ ^[1-9][0-9]*$ ]] || { echo "tune.sh: --cores needs a number from 1, not $CORES" >&2; exit 2; } ;;
     --help | -h) usage; exit 0 ;;
     *) echo "tune.sh: unknown option $1" >&2; usage >&2; exit 2 ;;
     esac

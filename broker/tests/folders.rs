@@ -204,3 +204,46 @@ fn another_folder_in_the_place_of_a_running_brokers_is_left_alone_and_ends_it() 
     let records = poll(&reader(since.bootstrap(), "kept", 1), 1);
     assert_eq!(records[0].value.as_deref(), Some(&b"since then"[..]));
 }
+
+#[test]
+fn a_file_that_another_user_has_left_is_found_by_a_check_as_by_a_start() {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+    use std::os::unix::process::CommandExt as _;
+    const NOBODY: u32 = 65534;
+
+    // Where any user may come, and not in the folder of the build.
+    let open = tempfile::tempdir().unwrap();
+    let (data, program) = (open.path().join("data"), open.path().join("corelane"));
+    Broker::spawn_in(Some(&data), &[], &["storage.volatile=true"]).stop();
+    let left = data.join("shard-0/checkpoint-0");
+    let is_root = std::fs::metadata(&left).unwrap().uid() == 0;
+    // By a process of its own: a program cannot be run while a child of another test has it open for writing.
+    copy(Path::new(env!("CARGO_BIN_EXE_corelane")), &program);
+    if is_root {
+        assert!(
+            Command::new("chown")
+                .args(["-R", &NOBODY.to_string()])
+                .arg(open.path())
+                .status()
+                .unwrap()
+                .success()
+        );
+        std::os::unix::fs::chown(&left, Some(0), None).unwrap();
+    } else {
+        std::fs::set_permissions(&left, std::fs::Permissions::from_mode(0o400)).unwrap();
+    }
+    for check in [&["--check"][..], &[]] {
+        let mut command = Command::new(&program);
+        command.arg("serve").args(check).args(["--set", "storage.volatile=true", "--data"]).arg(&data);
+        if is_root {
+            command.uid(NOBODY);
+        }
+        let ended = support::ends(&mut command);
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert_eq!(ended.status.code(), Some(78), "{said}");
+        assert!(
+            said.contains("shard-0/checkpoint-0, which belongs to uid") && said.contains("chown -R"),
+            "{said}"
+        );
+    }
+}

@@ -218,6 +218,46 @@ fn each_remedy_of_the_manual_makes_room_without_a_restart() {
     }
 }
 
+#[test]
+fn commit_logs_leave_the_room_that_deletions_make_to_records() {
+    let Some(disk) = Loop::mount(160 << 20) else { return };
+    let settings = ["cores=1", "free.bytes.min=16777216", "dirty.bytes=4194304"];
+    let broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
+    let admin = Admin::new(&broker);
+    let mut random = Random::new(9);
+    for round in 0..6 {
+        let topic = admin.create("full", 1);
+        let mut acknowledged = Acknowledged::default();
+        await_resumed(&broker, &topic, &mut acknowledged, &mut random);
+        fill(&broker, &topic, &mut acknowledged, &mut random);
+        let megabytes = acknowledged.0.len() / 25;
+        assert!(megabytes >= 32, "room for {megabytes} MB of records after {round} deletions");
+        admin.delete(&topic).unwrap();
+    }
+}
+
+#[test]
+fn a_broker_on_a_backup_deletes_nothing_for_its_age_also_when_the_disk_is_full() {
+    let Some(disk) = Loop::mount(64 << 20) else { return };
+    let settings = [
+        "cores=1",
+        "free.bytes.min=16777216",
+        "log.retention.check.interval.ms=10",
+        "storage.retention=false",
+    ];
+    let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
+    let admin = Admin::new(&broker);
+    let topic = admin.create("old", 1);
+    alter(&admin, &topic, "retention.ms", "1");
+    let mut acknowledged = Acknowledged::default();
+    fill(&broker, &topic, &mut acknowledged, &mut Random::new(4));
+    acknowledged.assert_there(&broker, &topic);
+    broker.stop();
+    broker.set("storage.retention=true");
+    broker.restart();
+    broker.await_said("retention has deleted records");
+}
+
 /// An ext4 file system in a file, unmounted when dropped.
 struct Loop {
     dir: tempfile::TempDir,

@@ -272,7 +272,7 @@ async fn grow(inner: Rc<StoreInner>) {
         }
         let number = inner.commit.with_ring(ring::Ring::next_number);
         let bytes = options.ring_file_bytes;
-        if !inner.has_space_for(&options.ring_dir(), bytes) {
+        if !inner.has_space_for_ring_file() {
             if !inner.commit.is_stuck() {
                 let folder = options.ring_dir().display().to_string();
                 tracing::warn!(

@@ -19,6 +19,7 @@ use reactor::{File, Instant, OpenOptions};
 
 use crate::beside::{beside, remove_unfinished};
 use crate::checkpoint::slot_path;
+use crate::commit_log::ring::Ring;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_BYTES_A_LOG, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES, CHECKPOINT_SHRINKS_FROM_TIMES,
@@ -225,6 +226,15 @@ impl StoreInner {
     pub(crate) fn has_space_for(&self, dir: &Path, bytes: u64) -> bool {
         let free = reactor::fs::free_space(dir).unwrap_or(0);
         !self.no_space() && free >= self.options.free_bytes_min.saturating_add(bytes)
+    }
+
+    /// Whether the ring may have another file. It never gives one back, so it leaves to records as much as it has: else it would take,
+    /// bit by bit, all room that deletions make, until there is nothing left to delete and no record is taken.
+    pub(crate) fn has_space_for_ring_file(&self) -> bool {
+        let (options, bytes) = (&self.options, self.options.ring_file_bytes);
+        let for_records = self.commit.with_ring(Ring::total) + options.free_bytes_min / HYSTERESIS_ONE_IN;
+        self.has_space_for(&options.ring_dir(), bytes)
+            && self.has_space_for(&options.data_dir, bytes + for_records)
     }
 
     fn note_space(&self, little: bool, full: bool) {

@@ -176,8 +176,9 @@ fn endpoints(setting: &'static str, texts: &[String]) -> Result<Vec<Endpoint>, B
     texts
         .iter()
         .map(|text| {
-            let endpoint = endpoint(text)
-                .ok_or_else(|| bad(setting, text, "not an address of the form name://host:port"))?;
+            let endpoint = endpoint(text).ok_or_else(|| {
+                bad(setting, text, "not an address of the form name://host:port (--listen takes host:port)")
+            })?;
             if names.insert(endpoint.name.clone()) {
                 Ok(endpoint)
             } else {
@@ -216,7 +217,13 @@ fn check_protocol(endpoint: &Endpoint, map: &[String]) -> Result<(), BadListener
             &format!("{known} is not supported yet: TLS and SASL are missing, only PLAINTEXT is built"),
         )),
         Some(other) => Err(bad(map_setting, other, "not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL")),
-        None => Err(bad(map_setting, &endpoint.name, "no protocol is given for this listener")),
+        None => {
+            let advice = format!(
+                "no protocol is given for this listener: add {}:PLAINTEXT to {map_setting}",
+                endpoint.name
+            );
+            Err(bad("listeners", &endpoint.text, &advice))
+        }
     }
 }
 

@@ -243,6 +243,13 @@ impl Gathered {
             };
         }
         let Some(definition) = find(name) else {
+            // Ignored, these would leave the default, which deletes what somebody wants to keep.
+            if matches!(name, "retention.ms" | "retention.bytes" | "cleanup.policy") {
+                let shown = format!("{key}={} (from {source})", value.trim());
+                return Err(ConfigError(format!(
+                    "{shown}: this is a setting of topics; for all of them say log.{name}"
+                )));
+            }
             let ignored = IGNORED.iter().any(|pattern| matches(pattern, name));
             let list = if ignored { &mut self.ignored } else { &mut self.unknown };
             list.push(key.to_owned());
@@ -354,6 +361,13 @@ mod tests {
         }
         assert!(warned_of("CORELANE_PORT", "9092"), "somebody means the listener's");
         assert!(warned_of("CORELANE_NUM_PARTITONS", "3"));
+    }
+
+    #[test]
+    fn what_topics_keep_is_not_ignored_under_the_name_that_it_has_there() {
+        let kept = file("retention.ms=-1\n");
+        let refused = Sources { file: Some(kept.path().into()), ..Sources::default() }.load().err().unwrap();
+        assert!(refused.0.ends_with("for all of them say log.retention.ms"), "{refused}");
     }
 
     #[test]

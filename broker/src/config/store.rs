@@ -27,7 +27,7 @@ choice! {
 settings! {
     /// The commit log and the memory in front of it.
     pub struct StoreSettings in STORE {
-        /// The size of each shard's commit log. It starts smaller and grows behind the scenes. Whatever max.message.bytes
+        /// The size of each shard's commit log. It starts smaller, grows while the disk has room, and never shrinks. Whatever max.message.bytes
         /// says, a record batch may have about a third of it at most: 3 MiB of 8 MiB, 22 of 64, 99 of 256.
         "commit.log.bytes" => commit_log_bytes: u64 = Some("268435456"), check: Check::AtLeast(8_388_608);
         /// The folder of the commit logs, to put them on a device of their own; not set means the data folder.
@@ -57,6 +57,9 @@ settings! {
         /// Whether log.dirs may be empty at a start, and becomes a new data folder then. A disk that is not mounted looks the same:
         /// where there is data already, false refuses a start without it.
         "storage.new" => new_folder: bool = Some("true");
+        /// Whether records are deleted for their age and size. false keeps them whatever topics say, also on a full disk: for a broker on
+        /// a backup.
+        "storage.retention" => retention: bool = Some("true");
         /// Whether log.dirs and commit.log.dir may be on a file system that lies in memory (tmpfs, ramfs), where a restart
         /// of the machine loses all records. true is for trying out.
         "storage.volatile" => volatile: bool = Some("false");

@@ -6,7 +6,8 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use reactor::fs;
 use storage::StorageError;
@@ -26,7 +27,7 @@ use crate::net::listener;
 pub(super) fn folders(config: &BrokerConfig) -> Result<(), StartError> {
     let all = [("log.dirs", config.data_dir()), ("commit.log.dir", config.commit_log_dir())];
     for (setting, path) in all {
-        if let Some(what) = unusable(path) {
+        if let Some(what) = unusable(path).or_else(|| closed_file(path)) {
             return Err(StartError::Folder { setting, path: path.to_path_buf(), what });
         }
         if !config.store.volatile {
@@ -54,6 +55,31 @@ fn unusable(path: &Path) -> Option<String> {
     }
 }
 
+/// Says which of the files that every start writes is not this user's to write: mostly root has run a broker there.
+fn closed_file(folder: &Path) -> Option<String> {
+    let entries =
+        |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_ours = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        matches!(&*name, "format" | "clock" | "metadata") || name.starts_with("shard-")
+    };
+    let is_closed = |path: &PathBuf| {
+        let opened = if path.is_dir() {
+            std::fs::read_dir(path).map(drop)
+        } else {
+            std::fs::File::options().read(true).write(true).open(path).map(drop)
+        };
+        opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    let closed =
+        entries(folder).filter(is_ours).flat_map(|path| entries(&path).chain([path])).find(is_closed)?;
+    let owner = std::fs::metadata(&closed).ok()?.uid();
+    Some(format!(
+        "the user that this runs as cannot write {}, which belongs to uid {owner}: give the whole folder to the broker's user (chown -R)",
+        closed.display()
+    ))
+}
+
 /// What somebody should hear who asks more than there is; one sentence each.
 pub(super) fn doubts(config: &BrokerConfig, shards: u32) -> Vec<String> {
     let mut doubts = Vec::new();
@@ -62,6 +88,12 @@ pub(super) fn doubts(config: &BrokerConfig, shards: u32) -> Vec<String> {
         doubts.push(format!(
             "cores={shards}, but this process may run on {cores}: more shards than cores make it slower, and each takes memory"
         ));
+    }
+    if !config.store.retention {
+        doubts.push(
+            "storage.retention=false: no record is deleted for its age or size, whatever topics say"
+                .to_owned(),
+        );
     }
     let space = |folder: &Path| fs::nearest(folder).and_then(|there| fs::space(&there)).ok();
     let (folder, reserve) = (config.data_dir(), config.store.free_bytes_min);
@@ -80,7 +112,8 @@ pub(super) fn doubts(config: &BrokerConfig, shards: u32) -> Vec<String> {
     let wanted = bytes.saturating_mul(shards.into());
     if let Some(space) = space(folder).filter(|space| space.total_bytes < wanted) {
         doubts.push(format!(
-            "commit.log.bytes={bytes} for each of {shards} cores, but the disk of {} has {} bytes in all",
+            "commit.log.bytes={bytes} for each of {shards} cores, but the disk of {} has {} bytes in all: commit logs stay smaller, and still take much \
+             of it. Set less",
             folder.display(),
             space.total_bytes
         ));

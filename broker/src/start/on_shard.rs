@@ -314,6 +314,9 @@ async fn settle_groups(context: Rc<Context>) {
 /// Drops what retention no longer keeps, every `log.retention.check.interval.ms`, and more often while there is no space: a shorter
 /// retention is what makes room.
 async fn retention(context: Rc<Context>) {
+    if !context.config.store.retention {
+        return;
+    }
     let interval = Duration::from_millis(context.config.log.retention_check_interval_ms.max(1) as u64);
     let mut looked = reactor::now();
     loop {

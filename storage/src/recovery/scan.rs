@@ -326,7 +326,7 @@ impl Scan {
 
 /// There is a checkpoint, and no file of the ring that it belongs to.
 pub(crate) fn no_commit_log(dir: &Path) -> StorageError {
-    let what = "the commit log is missing, of which the checkpoint knows: is its disk mounted? Is commit.log.dir as it was?";
+    let what = "the commit log is missing, of which the checkpoint knows: is its disk mounted? Is commit.log.dir as it was? To change that, move the files shard-*/ring-*.log along";
     StorageError::corrupt(dir, what)
 }
 
