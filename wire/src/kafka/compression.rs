@@ -235,7 +235,7 @@ impl<'a> Decompressor<'a> {
             Stream::Gzip(members) => !members.has_more,
             Stream::Snappy(blocks) => !blocks.has_more,
             Stream::Lz4(frame) => frame.is_plain(),
-            Stream::Zstd(frames) => !frames.has_more,
+            Stream::Zstd(frames) => frames.is_plain(),
         }
     }
 

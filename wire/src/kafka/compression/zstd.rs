@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 
 use ::zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
-use ::zstd::zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer, ResetDirective};
+use ::zstd::zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer, ResetDirective, get_frame_content_size};
 
 use super::Codec;
 use crate::kafka::record_batch::BatchError;
@@ -57,7 +57,43 @@ pub(super) struct Frames<'a> {
     /// Bytes of input that nobody has gone through.
     input_left: usize,
     /// Something was behind the first.
-    pub(super) has_more: bool,
+    has_more: bool,
+    /// Of the first.
+    blocks: Blocks,
+}
+
+/// A look at the headers of a frame's blocks, behind the library. As a stream it takes frames that it refuses in one go, as librdkafka
+/// unpacks them: it passes over a block without bytes, whatever that says it is, and after such a last one compares no sizes.
+#[derive(Default)]
+struct Blocks {
+    /// Where in the frame the next one begins, once that is known.
+    next: Option<usize>,
+    is_over: bool,
+    /// No encoder writes such a frame.
+    is_odd: bool,
+}
+
+impl Blocks {
+    /// Goes on over the part of a frame that the library has taken (RFC 8878, 3.1.1).
+    fn follow(&mut self, taken: &[u8]) {
+        const COMPRESSED: u32 = 2;
+        const ONE_BYTE_REPEATED: u32 = 1;
+        let header_bytes = |descriptor: &u8| {
+            let is_one_segment = usize::from(descriptor >> 5 & 1);
+            let dictionary = [0, 1, 2, 4][usize::from(descriptor & 3)];
+            6 - is_one_segment + dictionary + [is_one_segment, 2, 4, 8][usize::from(descriptor >> 6)]
+        };
+        self.next = self.next.or(taken.get(4).map(header_bytes));
+        while let Some(at) = self.next.filter(|_| !self.is_over)
+            && let Some(&[low, middle, high]) = taken.get(at..at + 3)
+        {
+            let header = u32::from_le_bytes([low, middle, high, 0]);
+            let (kind, size) = (header >> 1 & 3, header as usize >> 3);
+            self.is_over = header & 1 == 1;
+            self.is_odd |= kind == COMPRESSED && size == 0;
+            self.next = Some(at + 3 + if kind == ONE_BYTE_REPEATED { 1 } else { size });
+        }
+    }
 }
 
 impl<'a> Frames<'a> {
@@ -73,7 +109,14 @@ impl<'a> Frames<'a> {
             repeated: 0,
             input_left: input.len(),
             has_more: false,
+            blocks: Blocks::default(),
         })
+    }
+
+    /// At the end: whether it was one frame, and one that is read in one go as it was here.
+    pub(super) fn is_plain(&self) -> bool {
+        let said = get_frame_content_size(self.frame).ok().flatten();
+        !self.has_more && !self.blocks.is_odd && said.is_none_or(|bytes| bytes == self.given as u64)
     }
 
     pub(super) fn input_left(&self) -> usize {
@@ -104,6 +147,9 @@ impl<'a> Frames<'a> {
             None => self.decompress(room)?,
         };
         self.given += count;
+        if !self.has_more {
+            self.blocks.follow(&self.frame[..self.frame.len() - self.rest.len()]);
+        }
         self.input_left = self.input_left.min(self.rest.len());
         Ok(Some(count))
     }
@@ -224,6 +270,64 @@ mod tests {
             frame.extend_from_slice(bytes);
         }
         frame
+    }
+
+    /// What a stream gives, if it is taken and kept as it is.
+    fn kept(stream: &[u8]) -> Option<Vec<u8>> {
+        let mut frames = Frames::new(stream, MIB).ok()?;
+        let (mut given, mut room) = (Vec::new(), [0; 7]);
+        while let Some(count) = frames.next(&mut room).ok()? {
+            given.extend_from_slice(&room[..count]);
+        }
+        frames.is_plain().then_some(given)
+    }
+
+    #[test]
+    fn what_is_kept_as_it_is_gives_the_same_in_one_go() {
+        let headers: [&[u8]; 7] = [
+            &[0, 0x50],
+            &[0x20, 8],
+            &[0x20, 9],
+            &[0x80, 0x50, 8, 0, 0, 0],
+            &[0x80, 0x50, 0, 0, 0x10, 0],
+            &[0x21, 0, 8],
+            &[0x40, 0, 0, 0],
+        ];
+        // Kind, size, bytes: as they are, one byte many times, and compressed, with and without any.
+        let blocks: [(u32, u32, &[u8]); 7] = [
+            (0, 8, b"12345678"),
+            (0, 0, b""),
+            (1, 8, b"x"),
+            (1, 0, b"x"),
+            (2, 0, b""),
+            (2, 2, &[0, 0]),
+            (2, 3, &[8, b'y', 0]),
+        ];
+        let (mut taken, mut refused_in_one_go) = (0, 0);
+        for (header, choice) in
+            headers.iter().flat_map(|header| (1..8_usize.pow(3)).map(move |choice| (header, choice)))
+        {
+            let chosen: Vec<_> =
+                (0..3).filter_map(|place| blocks.get((choice >> (3 * place) & 7).wrapping_sub(1))).collect();
+            let mut frame = [&[0x28, 0xb5, 0x2f, 0xfd], *header].concat();
+            for (number, (kind, size, bytes)) in chosen.iter().enumerate() {
+                frame.extend_from_slice(
+                    &(size << 3 | kind << 1 | u32::from(number + 1 == chosen.len())).to_le_bytes()[..3],
+                );
+                frame.extend_from_slice(bytes);
+            }
+            let at_once = ::zstd::bulk::decompress(&frame, 2 * MIB).ok();
+            refused_in_one_go +=
+                usize::from(at_once.is_none() && decompress(Codec::Zstd, &frame, MIB).is_ok());
+            if let Some(given) = kept(&frame) {
+                assert_eq!(at_once, Some(given), "{frame:x?}");
+                taken += 1;
+            }
+        }
+        assert!(taken > 100 && refused_in_one_go > 100, "{taken} and {refused_in_one_go}");
+        let plain = b"what an encoder writes is kept".repeat(20_000);
+        assert!(kept(&::zstd::bulk::compress(&plain, 3).unwrap()).is_some_and(|given| given == plain));
+        assert!(kept(&::zstd::encode_all(&plain[..], 3).unwrap()).is_some_and(|given| given == plain));
     }
 
     const MIB: usize = 1 << 20;
