@@ -80,8 +80,8 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<Dropped, StorageE
     Ok(Dropped { segments: (before.0 + begun).saturating_sub(after.0), bytes, start, by })
 }
 
-/// Finds out when segments without timestamps that were recovered have last changed. One without a file is in the
-/// commit log only, and new. The oldest ones first; the rest waits for the next time, as what is not dated stays.
+/// Finds out when segments without timestamps that were recovered have last changed. One with bytes that are in the
+/// commit log only is new: its file knows nothing of them. The oldest ones first; the rest waits for the next time, as what is not dated stays.
 async fn date_by_files(log: &Log) {
     let (dir, undated) = {
         let core = log.cell.core.borrow();
@@ -89,19 +89,19 @@ async fn date_by_files(log: &Log) {
             return;
         }
         let undated = |segment: &&Segment| segment.has_undated() && segment.touched == Timestamp::NONE;
-        let bases: Vec<SegmentBase> = core
+        let bases: Vec<(SegmentBase, bool)> = core
             .segments
             .iter()
             .filter(undated)
-            .map(|each| each.base)
+            .map(|each| (each.base, each.safe >= each.bytes))
             .take(SEGMENTS_DATED_MAX.count())
             .collect();
         (log.store.log_dir(log.cell.id, &core.name), bases)
     };
     // A file whose date is later, be it by a wrong clock or by what is added for one, gets old from now on.
     let latest = log.store.ages.to_date();
-    for base in undated {
-        let file = reactor::fs::metadata(&segment_path(&dir, base, "log")).await;
+    for (base, is_in_file) in undated {
+        let file = reactor::fs::metadata(&segment_path(&dir, base, "log")).await.ok().filter(|_| is_in_file);
         let changed =
             file.map_or(latest, |file| log.store.ages.of_file(Timestamp(file.modified_ms)).min(latest));
         if let Some(segment) = log.cell.core.borrow_mut().segment_mut(base) {

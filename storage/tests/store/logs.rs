@@ -159,6 +159,34 @@ fn segments_without_timestamps_age_by_their_files() {
     });
 }
 
+#[test]
+fn a_record_without_a_timestamp_is_not_as_old_as_a_file_that_lacks_it() {
+    let dir = folder();
+    let spec = spec_with(1, LogConfig { retention_ms: Some(3_600_000), ..LogConfig::default() });
+    // Stopped, then killed again and again: the second start's checkpoint knows the record, which stays in the ring.
+    for life in 0..4 {
+        let (options, spec) = (options(dir.path()), spec.clone());
+        run(move || async move {
+            let (store, _) = open(options, std::slice::from_ref(&spec)).await;
+            let log = store.create_log(spec).unwrap();
+            if life < 2 {
+                append(&store, &log, &batch_at(b"x", -1)).await;
+            }
+            log.apply_retention(store.ages().now_for_records()).await.unwrap();
+            assert_eq!(log.start_offset(), Offset(0), "in life {life}");
+            if life == 0 {
+                store.close().await.unwrap();
+            }
+        });
+        let file = dir
+            .path()
+            .join(format!("topics/topic-1-{:016x}", 1))
+            .join(&segment_files(dir.path(), 1, ".log")[0]);
+        let old = std::time::SystemTime::now() - std::time::Duration::from_secs(7_200);
+        std::fs::File::open(file).unwrap().set_modified(old).unwrap();
+    }
+}
+
 /// What an earlier life says of the time: what it was, and by how much files may be dated too early.
 fn note_clock(dir: &std::path::Path, now_ms: i64, behind_ms: i64) {
     let numbers = format!("{now_ms} {now_ms} {behind_ms}");
