@@ -26,6 +26,8 @@ pub const TOPICS_RENEWED_A_STEP: Knob = Knob::new("TOPICS_RENEWED_A_STEP", 100, 
 pub const TEXT_BYTES_A_UNIT: usize = 256;
 /// Images on their way to one shard.
 pub const UPDATES_MAX: usize = 64;
+/// Partitions of one topic. librdkafka refuses all metadata in which a topic has more, so its consumers of other topics would stand still.
+pub const TOPIC_PARTITIONS_MAX: usize = 100_000;
 /// Partitions that one request may create, as in Kafka's controller.
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
 /// Partitions of a cluster. The broker's own topics are made beyond.

@@ -13,6 +13,7 @@ use crate::control::commands::{
 };
 use crate::control::limits::{
     CONFIG_VALUE_BYTES_MAX, LIST_ELEMENTS_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX,
+    TOPIC_PARTITIONS_MAX,
 };
 use crate::control::placement;
 use crate::metadata::ids::{NodeId, ShardId};
@@ -334,6 +335,11 @@ fn check_limits(
     if added > partitions_max {
         return refuse(format!(
             "Excessively large number of partitions per request: it may create {PARTITIONS_PER_REQUEST_MAX} in all."
+        ));
+    }
+    if image.topic(topic).map_or(0, |topic| topic.partitions.len()) + added > TOPIC_PARTITIONS_MAX {
+        return refuse(format!(
+            "A topic may have no more than {TOPIC_PARTITIONS_MAX} partitions: clients refuse more."
         ));
     }
     let has = image.partition_count();

@@ -198,6 +198,19 @@ fn a_broker_takes_so_many_partitions_for_each_shard_and_opens_with_more() {
 }
 
 #[test]
+fn no_topic_has_more_partitions_than_clients_take() {
+    let dir = tempfile::tempdir().unwrap();
+    let control = start(dir.path(), 2, &[]);
+    let config = options(dir.path(), 2, &[]).config;
+    let image = MetadataImage::clone(control.image());
+    let rules = Rules { image: &image, config: &config };
+    let made = |partitions| topics::create(rules, &topic("wide", partitions, 1), Uuid([1; 16]), usize::MAX);
+    assert!(made(100_000).is_ok());
+    assert!(made(100_001).unwrap_err().message.contains("no more than 100000 partitions"));
+    control.stop();
+}
+
+#[test]
 fn the_brokers_own_topics_are_made_when_clients_have_used_up_all_partitions() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
