@@ -278,6 +278,8 @@ async fn write(
         let file = open_full(&path, reserve).await?;
         inner.slots.borrow().full_into(file, &path, reserve)
     };
+    let new_segments = &inner.space.new_segments;
+    let known_segments = if kind == Kind::Full { new_segments.get() } else { 0 };
     let all: Vec<Rc<LogCell>> = match kind {
         Kind::Full => all_logs(inner).await,
         Kind::Delta => Vec::new(),
@@ -333,6 +335,7 @@ async fn write(
     writing.sync().await.map_err(StorageError::io("sync", &path))?;
     let_go(all).await;
     let sequence = inner.slots.borrow_mut().finished(writing);
+    new_segments.set(new_segments.get() - known_segments);
     inner.summary.set(summary);
     inner.commit.reclaim(sequence, reclaimed);
     Ok(())

@@ -18,6 +18,7 @@ pub(crate) mod admission;
 mod body_crc;
 mod committer;
 pub(crate) mod format;
+mod kept_room;
 mod pieces;
 pub(crate) mod ring;
 mod window;
@@ -234,6 +235,7 @@ struct Inner {
     passed: [Cell<u64>; 3],
     /// Bytes of appends that are yet to be made, and have their room.
     promised: Cell<u64>,
+    kept_room: kept_room::KeptRoom,
 }
 
 /// The commit log of a shard. Cloning gives another handle of the same.
@@ -304,6 +306,7 @@ impl CommitLog {
             granted: Cell::new(false),
             passed: Default::default(),
             promised: Cell::new(0),
+            kept_room: kept_room::KeptRoom::default(),
         });
         let commits = Rc::clone(&inner);
         let task = async move {

@@ -98,6 +98,9 @@ pub const SEGMENT_AHEAD_FROM_BYTES: u64 = 1 << 20;
 pub const RELIEVE_TO_ONE_IN: u64 = 4;
 /// Bytes from which a segment may end for what costs a client next to nothing: deleted records, a small index.
 pub const SEGMENT_ENDED_FROM_BYTES: Knob = Knob::new("SEGMENT_ENDED_FROM_BYTES", 1 << 20, 1..100_000);
+/// Segments of a shard that have ended and may lack their files, from which no more end for their age until these are made. Each is three
+/// files for some bytes, and a checkpoint frees nothing before all are there.
+pub const ENDED_UNWRITTEN_MAX: Knob = Knob::new("ENDED_UNWRITTEN_MAX", 1024, 1..8);
 /// Milliseconds that a segment is open at least, by the broker's clock, before timestamps of records end it.
 pub const SEGMENT_OPEN_MS_MIN: Knob = Knob::new("SEGMENT_OPEN_MS_MIN", 10_000, 20..500);
 /// A segment takes at most one part in this many of the disk: whole segments go, and on a small disk they must be small to make
@@ -230,6 +233,8 @@ pub const CHECKPOINT_GROWS_ONE_IN: u64 = 4;
 pub const CHECKPOINT_SHRINKS_FROM_TIMES: u64 = 4;
 /// What an idle partition takes in a checkpoint, beside its name.
 pub const CHECKPOINT_BYTES_A_LOG: u64 = 256;
+/// And each further segment of it, beside its indexes.
+pub const CHECKPOINT_BYTES_A_SEGMENT: u64 = 112;
 /// Space counts as there again when one part in this many of the reserve is free beside it.
 pub const HYSTERESIS_ONE_IN: u64 = 8;
 /// Checkpoints that fail one after another, not for want of space, until the shard takes nothing any more.

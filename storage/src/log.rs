@@ -24,7 +24,7 @@ use crate::commit_log::admission::Weight;
 use crate::commit_log::format::Entry;
 use crate::error::{ReadError, StageError, StorageError};
 use crate::leader_epochs::EpochEnd;
-use crate::limits::FILES_KEPT;
+use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT};
 use crate::options::LogConfig;
 use crate::producer_state::{ProducerBatch, ProducerCheck, ProducerExpiry};
 use crate::reader::{Read, ReadPlace};
@@ -127,13 +127,14 @@ impl Log {
             Health::Gone => return Err(StageError::Gone),
         }
         let room = self.cell.core.borrow().config.room;
-        self.store.commit.enter(&self.cell, append.bytes.len(), room, append.weight)?;
+        self.store.commit.enter(&self.cell, append.bytes.len(), room, (append.origin, append.weight))?;
         let arriving = Arriving {
             bytes: append.bytes.len() as u64,
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),
             epoch: append.epoch,
             producer,
+            may_age: self.store.ended.get() < ENDED_UNWRITTEN_MAX.get(),
         };
         let moment = self.store.ages.moment();
         if self.store.lacks_inodes(FILES_KEPT) {
@@ -144,7 +145,9 @@ impl Log {
         }
         let (slot, log_start, handled) = {
             let mut core = self.cell.core.borrow_mut();
+            let segments = core.segments.len();
             let slot = core.append(&arriving, moment).ok_or(StageError::Invalid)?;
+            self.store.ended.set(self.store.ended.get() + (core.segments.len() - segments) as u64);
             // The log start may have come to the end of the segment that has ended with this.
             let handled = if slot.at.position == 0 { core.doom_dead() } else { 0 };
             core.unhandled += arriving.bytes;
@@ -155,6 +158,10 @@ impl Log {
         if slot.at.position == 0 {
             self.store.commit.handled(handled);
             self.store.note_doomed(&self.cell);
+        }
+        if slot.at.position == 0 && slot.base_offset > Offset::ZERO {
+            self.store.space.new_segments.set(self.store.space.new_segments.get() + 1);
+            self.store.claim_reserves();
         }
         let last_offset = Offset(slot.next_offset.0 - 1);
         Ok(Staged { base_offset: slot.base_offset, last_offset, log_start, ticket: Ticket(durable_with) })

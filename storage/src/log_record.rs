@@ -526,6 +526,7 @@ mod tests {
     fn append(core: &mut LogCore, count: usize) {
         for _ in 0..count {
             let arriving = Arriving {
+                may_age: false,
                 bytes: 100,
                 last_offset_delta: 0,
                 max_timestamp: Timestamp(core.end.0),

@@ -55,6 +55,8 @@ pub(crate) struct Arrival {
     pub(crate) now: Timestamp,
     /// What a batch without timestamps is dated with.
     pub(crate) to_date: Timestamp,
+    /// It may end a segment for its age.
+    pub(crate) may_age: bool,
 }
 
 impl Segment {
@@ -87,7 +89,7 @@ impl Segment {
         } else {
             open_ms
         };
-        let open = open_ms >= SEGMENT_OPEN_MS_MIN.get();
+        let open = open_ms >= SEGMENT_OPEN_MS_MIN.get() && arrival.may_age;
         let aged = age > config.segment_ms && (open || planted(Planted::TimestampsMakeSegments));
         let full = self.bytes + arrival.bytes > config.segment_bytes;
         let unindexable =
@@ -205,6 +207,7 @@ mod tests {
 
     fn arrival(bytes: u64, last_offset: i64, timestamp: i64) -> Arrival {
         Arrival {
+            may_age: true,
             bytes,
             last_offset: Offset(last_offset),
             max_timestamp: Timestamp(timestamp),

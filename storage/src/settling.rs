@@ -216,6 +216,29 @@ pub(crate) async fn sync_written(inner: &Rc<StoreInner>) -> Result<(), StorageEr
     result
 }
 
+/// Makes the files of segments that have ended, so that no checkpoint has to make very many.
+///
+/// # Errors
+/// As [`write_back`].
+pub(crate) async fn write_ended(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let ended = inner.ended.get();
+    let mut pace = Pace::every(LOGS_STEP);
+    let mut due = Vec::new();
+    for cell in listed(inner).await {
+        pace.step().await;
+        let core = cell.core.borrow();
+        if core.first_unfinished() + 1 < core.segments.len() {
+            due.push(Rc::clone(&cell));
+        }
+    }
+    let (written, result) = write_all(inner, due, Extent::Blocks).await;
+    for cell in written {
+        pace.step().await;
+        forget_given_up(inner, &cell);
+    }
+    result.inspect(|()| inner.ended.set(inner.ended.get() - ended))
+}
+
 /// Copies of what files hold now.
 fn forget_given_up(inner: &StoreInner, cell: &LogCell) {
     let mut core = cell.core.borrow_mut();

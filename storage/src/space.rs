@@ -22,9 +22,9 @@ use crate::checkpoint::slot_path;
 use crate::commit_log::ring::Ring;
 use crate::error::StorageError;
 use crate::limits::{
-    CHECKPOINT_BYTES_A_LOG, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES, CHECKPOINT_SHRINKS_FROM_TIMES,
-    FILES_A_LOG, FILES_KEPT, HYSTERESIS_ONE_IN, SEGMENT_ENDED_FROM_BYTES, SEGMENTS_ON_DISK_MIN,
-    SPACE_KNOWN_FOR,
+    CHECKPOINT_BYTES_A_LOG, CHECKPOINT_BYTES_A_SEGMENT, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES,
+    CHECKPOINT_SHRINKS_FROM_TIMES, FILES_A_LOG, FILES_KEPT, HYSTERESIS_ONE_IN, SEGMENT_ENDED_FROM_BYTES,
+    SEGMENTS_ON_DISK_MIN, SPACE_KNOWN_FOR,
 };
 use crate::log::core::WantedFile;
 use crate::options::{Room, StoreOptions};
@@ -85,6 +85,8 @@ pub(crate) struct Space {
     lacking: Lacking,
     /// What all logs that ever had records take in a checkpoint, without producers and indexes.
     logs_bytes: Cell<u64>,
+    /// Segments that the last full checkpoint may not know, but for the first of each log.
+    pub(crate) new_segments: Cell<u64>,
     /// What a checkpoint was expected to take when the files were looked at.
     provided_for: Cell<u64>,
     /// When the file system was asked.
@@ -260,7 +262,7 @@ impl StoreInner {
         }
     }
 
-    /// Logs have got their first records. What checkpoints need for them is not for records from now on: these may come before it is given.
+    /// Logs have got their first records, or further segments. What checkpoints need for them is not for records from now on: these may come before it is given.
     pub(crate) fn claim_reserves(&self) {
         if !self.reserves_are_due() {
             return;
@@ -336,7 +338,9 @@ impl StoreInner {
         // In a checkpoint a producer takes half of what it does in memory, at most, and an entry of an index nearly all.
         let in_memory = (self.budget.used_bytes() / 2 + self.index_memory.used_bytes()) as u64;
         let full = self.slots.borrow().full_bytes();
-        let bytes = CHECKPOINT_RESERVE_BYTES.max(logs + in_memory).max(full + full / CHECKPOINT_GROWS_ONE_IN);
+        let known = (logs + in_memory).max(full + full / CHECKPOINT_GROWS_ONE_IN);
+        let bytes =
+            CHECKPOINT_RESERVE_BYTES.max(known + self.space.new_segments.get() * CHECKPOINT_BYTES_A_SEGMENT);
         // Four steps to twice as much.
         bytes.next_multiple_of(bytes.next_power_of_two() / 8)
     }

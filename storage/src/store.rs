@@ -180,6 +180,8 @@ pub(crate) struct StoreInner {
     pub(crate) summary: Cell<Summary>,
     /// Folders with new names that are not yet durable. Not as paths, which are compared part by part.
     pub(crate) unsynced_dirs: RefCell<BTreeSet<OsString>>,
+    /// Segments that appends have ended since [`write_ended`](crate::settling::write_ended).
+    pub(crate) ended: Cell<u64>,
     pub(crate) space: Space,
     /// By which everything gets old.
     pub(crate) ages: AgeClock,
@@ -389,6 +391,7 @@ impl Store {
             counters: Counters::default(),
             summary: Cell::new(recovered.summary),
             unsynced_dirs: RefCell::default(),
+            ended: Cell::new(0),
             space,
             ages: recovered.ages,
             unlink_at: Cell::new(None),
@@ -495,6 +498,12 @@ impl Store {
     ) -> Result<crate::Promise, StageError> {
         let room = log.config().room;
         self.inner().commit.promise(bytes, room, origin).await
+    }
+
+    /// What the next appends of a client count as, who by what he sends has this weight: heavy when his address has had its part of
+    /// the room that is kept for light ones, and nothing has been freed since.
+    pub fn weigh(&self, origin: Origin, weight: Weight) -> Weight {
+        self.inner().commit.weigh(origin, weight)
     }
 
     /// Whether a batch of many commits is coming in, to whatever log.

@@ -296,7 +296,8 @@ impl<'a> Staging<'a> {
         let Some(partition) = self.context.shard.partition(target.id) else {
             return Slot::failed(ErrorCode::NotLeaderOrFollower.into());
         };
-        let (origin, weight, too_large) = (self.origin, self.weight, self.too_large);
+        let (origin, too_large) = (self.origin, self.too_large);
+        let weight = self.context.shard.store.weigh(origin, self.weight);
         let sent = Sent { stream, forgot: false, too_large, origin, weight };
         match in_order::append(self.context, &partition, &checked, sent).await {
             Ok(appended) => {

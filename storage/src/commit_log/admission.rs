@@ -99,7 +99,7 @@ impl CommitLog {
         cell: &LogCell,
         bytes: usize,
         room: Room,
-        weight: Weight,
+        (origin, weight): (Origin, Weight),
     ) -> Result<(), StageError> {
         let granted = self.inner.granted.replace(false);
         let is_behind = !granted && !self.inner.queues[weight as usize].borrow().is_empty();
@@ -108,6 +108,7 @@ impl CommitLog {
         }
         self.check(bytes, room, weight)?;
         self.inner.has_passed(bytes, weight);
+        self.inner.note_taken(origin, bytes, weight);
         Ok(())
     }
 

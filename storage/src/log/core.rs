@@ -133,6 +133,8 @@ pub(crate) struct Arriving {
     pub(crate) max_timestamp: Timestamp,
     pub(crate) epoch: LeaderEpoch,
     pub(crate) producer: Option<ProducerBatch>,
+    /// It may end a segment for its age.
+    pub(crate) may_age: bool,
 }
 
 impl LogCell {
@@ -332,6 +334,7 @@ impl LogCore {
             max_timestamp: arriving.max_timestamp,
             now,
             to_date,
+            may_age: arriving.may_age,
         })
     }
 

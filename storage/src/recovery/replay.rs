@@ -344,6 +344,7 @@ impl Partial {
         }
         let producer = ProducerBatch::of(&header, Origin::UNKNOWN).ok().flatten();
         let arriving = Arriving {
+            may_age: false,
             bytes: u64::from(first.total),
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),

@@ -7,8 +7,9 @@ use std::rc::Rc;
 use futures_util::FutureExt as _;
 use reactor::sim::{Options, Simulation};
 use reactor::{File, OpenOptions, Priority};
-use storage::types::Offset;
-use storage::{Origin, StageError, StorageError, StoreOptions, Weight};
+use storage::types::{LeaderEpoch, Offset};
+use storage::{Append, Origin, StageError, StorageError, StoreOptions, Weight};
+use wire::kafka::record_batch::BatchHeader;
 
 use crate::support::*;
 
@@ -137,6 +138,62 @@ fn neither_light_nor_heavy_appends_keep_all_of_the_others_waiting() {
             futures_util::future::join(floods, other).await;
         });
     }
+}
+
+#[test]
+fn no_address_takes_more_of_the_room_for_light_appends_than_it_leaves() {
+    const DIRTY_BYTES: u64 = 4 << 20;
+    let simulation = Simulation::new(Options::new(1));
+    let machine = simulation.machine(u64::MAX, None);
+    let options = StoreOptions { dirty_bytes: DIRTY_BYTES, ..large_ring(Path::new("/data")) };
+    on(&simulation, machine, || async move {
+        let (store, _) = open(options, &[]).await;
+        let (log, bytes) = (store.create_log(spec(1)).unwrap(), batch(&value(1, 1_000)));
+        let header = BatchHeader::parse(&bytes).unwrap();
+        // Nothing is written back meanwhile, as during a long checkpoint.
+        let stage_while_light = |origin: Origin| {
+            let mut staged_bytes = 0;
+            while store.weigh(origin, Weight::Light) == Weight::Light {
+                let (epoch, weight) = (LeaderEpoch(1), Weight::Light);
+                log.stage(Append { bytes: &bytes, header: &header, epoch, origin, weight }).unwrap();
+                staged_bytes += bytes.len() as u64;
+            }
+            staged_bytes
+        };
+        let [flood, second, third] = [1, 2, 3].map(|address| Origin::new([address; 3]));
+        assert!(stage_while_light(flood) > DIRTY_BYTES - DIRTY_BYTES / 16);
+        assert!(stage_while_light(second) > DIRTY_BYTES / 80 && stage_while_light(third) > DIRTY_BYTES / 160);
+        store.admit(bytes.len(), Weight::Heavy).await.unwrap();
+        assert_eq!(store.weigh(flood, Weight::Light), Weight::Light, "there is room again");
+    });
+}
+
+#[test]
+fn segments_end_for_their_age_no_faster_than_their_files_are_made() {
+    let simulation = Simulation::new(Options::new(1));
+    let machine = simulation.machine(u64::MAX, None);
+    on(&simulation, machine, || async move {
+        let (store, _) = open(large_ring(Path::new("/data")), &[]).await;
+        let most = storage::limits::ENDED_UNWRITTEN_MAX.count();
+        let config = storage::LogConfig { segment_ms: 1, ..storage::LogConfig::default() };
+        let logs: Vec<_> = (1..=3 * most as u64)
+            .map(|id| store.create_log(spec_with(id, config.clone())).unwrap())
+            .collect();
+        let mut ended = Vec::new();
+        for (time, rest_seconds) in [(1_000, 11), (2_000, 0), (3_000, 5), (4_000, 0)] {
+            for log in &logs {
+                stage(log, &batch_at(b"x", time)).unwrap();
+            }
+            ended.push(logs.iter().map(|log| log.segment_count() - 1).sum::<usize>());
+            if rest_seconds > 0 {
+                reactor::sleep(std::time::Duration::from_secs(rest_seconds)).await;
+            }
+        }
+        assert_eq!(ended, [0, most, most, 2 * most]);
+        let has_files =
+            |log: &&storage::Log| reactor::fs::read_dir(&log.folder()).is_ok_and(|files| files.len() >= 3);
+        assert_eq!(logs.iter().filter(has_files).count(), most, "without a checkpoint");
+    });
 }
 
 #[test]

@@ -166,6 +166,34 @@ async fn serve(specs: &[LogSpec], shards: u32) -> bool {
 }
 
 #[test]
+fn very_many_new_segments_leave_room_for_a_start() {
+    const SEGMENTS: i64 = 40_000;
+    let config = storage::LogConfig { segment_bytes: 1, ..storage::LogConfig::default() };
+    let specs = Rc::new(vec![spec_with(1, config)]);
+    let simulation = Simulation::new(Options::new(1));
+    let machine = machine_with(&simulation, &specs);
+    simulation.kill(machine);
+    let all = specs.clone();
+    on(&simulation, machine, || async move {
+        let (store, _) = open(roomy(), &all).await;
+        let (log, tiny) = (store.create_log(all[0].clone()).unwrap(), batch(b"x"));
+        let last = (2..SEGMENTS).map(|_| stage(&log, &tiny).unwrap()).last().unwrap();
+        log.durable(last.ticket).await.unwrap();
+        // Less than between two looks of housekeeping.
+        reactor::sleep(Duration::from_millis(200)).await;
+    });
+    simulation.set_neighbour(machine, true);
+    for _ in 0..3 {
+        simulation.kill(machine);
+        let all = specs.clone();
+        on(&simulation, machine, || async move {
+            let (store, _) = open(roomy(), &all).await;
+            assert_eq!(store.create_log(all[0].clone()).unwrap().end_offset(), Offset(SEGMENTS));
+        });
+    }
+}
+
+#[test]
 fn a_number_of_shards_that_a_full_disk_refuses_leaves_the_one_before() {
     let specs: Rc<Vec<LogSpec>> = Rc::new((1..=20).map(spec).collect());
     let (mut moved, mut refused) = (0, 0);

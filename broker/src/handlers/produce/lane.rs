@@ -88,7 +88,8 @@ pub async fn serve_lane(context: Rc<Context>, calls: Receiver<ProduceCall>) {
     let apart = Rc::new(Apart::default());
     // Over calls, too: very many small ones may wait in the lane.
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
-    while let Ok(call) = calls.recv().await {
+    while let Ok(mut call) = calls.recv().await {
+        call.weight = context.shard.store.weigh(call.origin, call.weight);
         let is_coming_in = |(id, _): &(PartitionId, Checked)| {
             context.shard.partition(*id).is_some_and(|at| at.log.is_coming_in())
         };
