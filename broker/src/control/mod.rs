@@ -420,16 +420,9 @@ fn first_image(
     let node = NodeId(options.config.server.node_id);
     let local = Local { node, settings: Arc::clone(&options.config.settings) };
     let mut image = MetadataImage::empty(local).map_err(ControlError::Inconsistent)?;
-    let apply = |image: MetadataImage, group: &[Record]| {
-        image.apply(group).map(|applied| applied.image).map_err(ControlError::Inconsistent)
-    };
-    for group in &found.snapshot {
-        image = apply(image, group)?;
-    }
+    image = image.replay(&found.snapshot).map_err(ControlError::Inconsistent)?;
     image = image.at_version(found.snapshot_version);
-    for group in &found.groups {
-        image = apply(image, group)?;
-    }
+    image = image.replay(&found.groups).map_err(ControlError::Inconsistent)?;
     if image.nodes().len() > 0 && image.node(node).is_none() {
         let found = image.nodes().next().map_or(node, |known| known.id);
         return Err(ControlError::OtherNode { found, started: node });
@@ -450,7 +443,7 @@ fn first_image(
         facts.extend(moves);
     }
     if !facts.is_empty() {
-        image = apply(image, &facts)?;
+        image = image.apply(&facts).map_err(ControlError::Inconsistent)?.image;
     }
     // Once, however often the broker's settings changed.
     let image = image.renew_topics(usize::MAX).image;

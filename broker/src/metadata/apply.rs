@@ -39,18 +39,16 @@ impl MetadataImage {
     /// # Errors
     /// Records that do not fit this image. The image itself stays as it is.
     pub fn apply(&self, group: &[Record]) -> Result<Applied, Inconsistent> {
-        let mut next = Building::new(self);
-        next.image.version += 1;
-        let mut defaults_changed = false;
-        for record in group {
-            defaults_changed |= matches!(record, Record::BrokerConfig { .. });
-            next.record(record)?;
-        }
-        next.put_all()?;
-        if defaults_changed {
-            next.renew_defaults()?;
-        }
-        Ok(Applied { image: next.image, changes: next.changes })
+        Building::new(self).all(&[group])
+    }
+
+    /// The image that groups lead to, one after the other. A topic is copied once however many of them change it, for a change of some
+    /// bytes may be of one with very many partitions.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    pub fn replay(&self, groups: &[impl AsRef<[Record]>]) -> Result<MetadataImage, Inconsistent> {
+        Ok(Building { is_told: false, ..Building::new(self) }.all(groups)?.image)
     }
 
     /// Whether there are topics that do not follow the last change of the broker's settings yet.
@@ -112,6 +110,8 @@ struct Building {
     /// The touched topics in the order of their first record.
     order: Vec<Uuid>,
     changes: Vec<TopicChange>,
+    /// Whether anybody hears of these.
+    is_told: bool,
 }
 
 impl Building {
@@ -122,7 +122,22 @@ impl Building {
             new_names: HashSet::new(),
             order: Vec::new(),
             changes: Vec::new(),
+            is_told: true,
         }
+    }
+
+    fn all(mut self, groups: &[impl AsRef<[Record]>]) -> Result<Applied, Inconsistent> {
+        self.image.version += groups.len() as u64;
+        let mut defaults_changed = false;
+        for record in groups.iter().flat_map(AsRef::as_ref) {
+            defaults_changed |= matches!(record, Record::BrokerConfig { .. });
+            self.record(record)?;
+        }
+        self.put_all()?;
+        if defaults_changed {
+            self.renew_defaults()?;
+        }
+        Ok(Applied { image: self.image, changes: self.changes })
     }
 
     fn record(&mut self, record: &Record) -> Result<(), Inconsistent> {
@@ -242,8 +257,13 @@ impl Building {
     }
 
     fn remove(&mut self, id: Uuid) -> Result<(), Inconsistent> {
-        // What was decided about it earlier in this group comes first, so that shards see one story.
-        self.put_all()?;
+        if self.is_told {
+            // What was decided about it earlier in this group comes first, so that shards see one story.
+            self.put_all()?;
+        } else if let Some(topic) = self.touched.remove(&id) {
+            self.new_names.remove(&topic.name);
+            self.put(topic);
+        }
         let topic = self.image.by_id.get(&id).cloned();
         let topic = topic.ok_or_else(|| wrong("the removal of a topic that is not known"))?;
         self.image.by_id.remove_mut(&id);
@@ -259,7 +279,7 @@ impl Building {
         }
         self.image.partition_count -= topic.partitions.len();
         self.image.said_bytes -= said::of_topic(&topic);
-        self.changes.push(TopicChange::Removed(topic));
+        self.tell(TopicChange::Removed(topic));
         Ok(())
     }
 
@@ -285,10 +305,16 @@ impl Building {
         if topic_name::may_collide(&after.name) {
             self.image.unified.insert_mut(topic_name::unified(&after.name), after.name.clone());
         }
-        self.changes.push(match before {
+        self.tell(match before {
             Some(before) => TopicChange::Changed { before, after },
             None => TopicChange::Created(after),
         });
+    }
+
+    fn tell(&mut self, change: TopicChange) {
+        if self.is_told {
+            self.changes.push(change);
+        }
     }
 
     /// Topics without settings of their own share one resolved configuration.
@@ -368,6 +394,48 @@ mod tests {
         assert_eq!(image.colliding("b_x").map(Str::as_str), Some("b.x"));
         assert_eq!(image.colliding("b.x"), None);
         assert_eq!((image.version(), image.topic_count(), image.partition_count()), (2, 2, 3));
+    }
+
+    /// A topic of so many partitions that gets another setting and one more partition in each round, while others come and go.
+    fn changes(partitions: i32, rounds: i32) -> Vec<Vec<Record>> {
+        let mut groups = vec![topic(1, "wide", partitions + rounds, 1)];
+        let more = groups[0].split_off(1 + partitions as usize);
+        for (round, partition) in more.into_iter().enumerate() {
+            let (name, value) = ("retention.ms".to_owned(), Some(round.to_string()));
+            groups.push(vec![Record::TopicConfig { topic: [1; 16], name, value: value.clone() }]);
+            groups.push(vec![Record::BrokerConfig {
+                node: None,
+                name: "log.retention.bytes".to_owned(),
+                value,
+            }]);
+            groups.extend([topic(2, "other", 1, 1_000_000 + round as u64), vec![partition]]);
+            groups.push(vec![Record::RemoveTopic { topic: [2; 16] }]);
+        }
+        groups.push(topic(3, "other", 1, 2_000_000));
+        groups
+    }
+
+    #[test]
+    fn a_replay_gives_what_its_groups_did_one_by_one() {
+        let groups = changes(3, 5);
+        let one_by_one = groups.iter().fold(empty(), |image, group| image.apply(group).unwrap().image);
+        let [replayed, one_by_one] = [empty().replay(&groups).unwrap(), one_by_one].map(|image| {
+            let image = image.renew_topics(usize::MAX).image;
+            let topics: Vec<Topic> = image.topics().map(|topic| Topic::clone(topic)).collect();
+            (image.version(), image.state(), topics, image.said_bytes, image.partition_count())
+        });
+        assert_eq!(replayed, one_by_one);
+    }
+
+    #[test]
+    fn a_replay_costs_what_is_in_it_however_wide_the_topics_are_that_it_changes() {
+        let time = |partitions, rounds| {
+            let (groups, before) = (changes(partitions, rounds), std::time::Instant::now());
+            empty().replay(&groups).unwrap();
+            before.elapsed()
+        };
+        let (apart, together) = (time(20_000, 1) + time(1, 2_000), time(20_000, 2_000));
+        assert!(together < 10 * apart, "{together:?} against {apart:?}");
     }
 
     #[test]
