@@ -232,13 +232,16 @@ fn a_file_that_another_user_has_left_is_found_by_a_check_as_by_a_start() {
     } else {
         std::fs::set_permissions(&left, std::fs::Permissions::from_mode(0o400)).unwrap();
     }
-    for check in [&["--check"][..], &[]] {
+    let serve = |check: &[&str]| {
         let mut command = Command::new(&program);
         command.arg("serve").args(check).args(["--set", "storage.volatile=true", "--data"]).arg(&data);
         if is_root {
             command.uid(NOBODY);
         }
-        let ended = support::ends(&mut command);
+        ends(&mut command)
+    };
+    for check in [&["--check"][..], &[]] {
+        let ended = serve(check);
         let said = String::from_utf8_lossy(&ended.stderr);
         assert_eq!(ended.status.code(), Some(78), "{said}");
         assert!(
@@ -246,4 +249,7 @@ fn a_file_that_another_user_has_left_is_found_by_a_check_as_by_a_start() {
             "{said}"
         );
     }
+    // What is not the broker's may be anybody's, as on a disk of its own.
+    fs::rename(&left, data.join("shard-0/lost+found")).unwrap();
+    assert!(serve(&["--check"]).status.success());
 }

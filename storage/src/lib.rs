@@ -24,6 +24,7 @@ pub mod corrupt;
 mod damage;
 pub mod data_dir;
 mod deletion;
+mod ended_segments;
 mod error;
 pub mod fair_line;
 pub mod fair_turns;

@@ -10,6 +10,8 @@ pub const BLOCK: u64 = 4096;
 pub const COMMIT_BYTES_MAX: usize = 1 << 20;
 /// Files that a log with records in memory may soon need: a folder, a segment, two indexes.
 pub const FILES_A_LOG: u64 = 4;
+/// And a segment that has ended.
+pub const FILES_A_SEGMENT: u64 = 3;
 /// Free inodes of the file system that are kept beside these: for group positions, of which half may take them, and files of other kinds.
 pub const FILES_KEPT: u64 = 256;
 /// What direct writes from memory must begin and end at, in memory and in the file: a sector of most devices.
@@ -98,8 +100,7 @@ pub const SEGMENT_AHEAD_FROM_BYTES: u64 = 1 << 20;
 pub const RELIEVE_TO_ONE_IN: u64 = 4;
 /// Bytes from which a segment may end for what costs a client next to nothing: deleted records, a small index.
 pub const SEGMENT_ENDED_FROM_BYTES: Knob = Knob::new("SEGMENT_ENDED_FROM_BYTES", 1 << 20, 1..100_000);
-/// Segments of a shard that have ended and may lack their files, from which no more end for their age until these are made. Each is three
-/// files for some bytes, and a checkpoint frees nothing before all are there.
+/// Segments of a shard that have ended and may lack their files, from which no more end for their age until these are made.
 pub const ENDED_UNWRITTEN_MAX: Knob = Knob::new("ENDED_UNWRITTEN_MAX", 1024, 1..8);
 /// Milliseconds that a segment is open at least, by the broker's clock, before timestamps of records end it.
 pub const SEGMENT_OPEN_MS_MIN: Knob = Knob::new("SEGMENT_OPEN_MS_MIN", 10_000, 20..500);

@@ -24,7 +24,7 @@ use crate::commit_log::admission::Weight;
 use crate::commit_log::format::Entry;
 use crate::error::{ReadError, StageError, StorageError};
 use crate::leader_epochs::EpochEnd;
-use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT};
+use crate::limits::FILES_KEPT;
 use crate::options::LogConfig;
 use crate::producer_state::{ProducerBatch, ProducerCheck, ProducerExpiry};
 use crate::reader::{Read, ReadPlace};
@@ -134,7 +134,7 @@ impl Log {
             max_timestamp: Timestamp(header.max_timestamp),
             epoch: append.epoch,
             producer,
-            may_age: self.store.ended.get() < ENDED_UNWRITTEN_MAX.get(),
+            may_age: self.store.ended.has_room(),
         };
         let moment = self.store.ages.moment();
         if self.store.lacks_inodes(FILES_KEPT) {
@@ -146,8 +146,14 @@ impl Log {
         let (slot, log_start, handled) = {
             let mut core = self.cell.core.borrow_mut();
             let segments = core.segments.len();
+            let is_overdue = !arriving.may_age
+                && core.wanted_file(&Arriving { may_age: true, ..arriving }, moment).is_some();
             let slot = core.append(&arriving, moment).ok_or(StageError::Invalid)?;
-            self.store.ended.set(self.store.ended.get() + (core.segments.len() - segments) as u64);
+            if core.segments.len() > segments {
+                self.store.ended.add();
+            } else if is_overdue && slot.at.position > 0 {
+                self.store.ended.add_overdue(self.cell.id, slot.at.segment);
+            }
             // The log start may have come to the end of the segment that has ended with this.
             let handled = if slot.at.position == 0 { core.doom_dead() } else { 0 };
             core.unhandled += arriving.bytes;
@@ -160,8 +166,7 @@ impl Log {
             self.store.note_doomed(&self.cell);
         }
         if slot.at.position == 0 && slot.base_offset > Offset::ZERO {
-            self.store.space.new_segments.set(self.store.space.new_segments.get() + 1);
-            self.store.claim_reserves();
+            self.store.add_segment();
         }
         let last_offset = Offset(slot.next_offset.0 - 1);
         Ok(Staged { base_offset: slot.base_offset, last_offset, log_start, ticket: Ticket(durable_with) })

@@ -12,14 +12,15 @@ use reactor::{Instant, Pace};
 
 use crate::checkpointer::{Goal, checkpoint};
 use crate::commit_log::ring;
+use crate::ended_segments::catch_up;
 use crate::error::StorageError;
 use crate::limits::{
-    CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, ENDED_UNWRITTEN_MAX, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL,
-    LOGS_STEP, PRODUCERS_TOLD_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL, RING_FILES_MAX, WRITEBACKS_MAX,
+    CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL, LOGS_STEP,
+    PRODUCERS_TOLD_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL, RING_FILES_MAX, WRITEBACKS_MAX,
 };
 use crate::log::core::LogCell;
 use crate::new_segments::NewSegments;
-use crate::settling::{sync_written, write_ended};
+use crate::settling::sync_written;
 use crate::store::StoreInner;
 use crate::writeback::{Extent, Sync, write_back};
 
@@ -88,8 +89,7 @@ async fn run(inner: Rc<StoreInner>) {
             Ok(())
         };
         // However busy the shard is with all that.
-        let is_due = housekeeps && inner.ended.get() > ENDED_UNWRITTEN_MAX.get() / 2 && !inner.no_space();
-        let result = if is_due && result.is_ok() { write_ended(&inner).await } else { result };
+        let result = if housekeeps && result.is_ok() { catch_up(&inner).await } else { result };
         match result {
             // The store is being closed.
             Ok(()) | Err(StorageError::Gone) => {}

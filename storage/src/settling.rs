@@ -221,7 +221,6 @@ pub(crate) async fn sync_written(inner: &Rc<StoreInner>) -> Result<(), StorageEr
 /// # Errors
 /// As [`write_back`].
 pub(crate) async fn write_ended(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let ended = inner.ended.get();
     let mut pace = Pace::every(LOGS_STEP);
     let mut due = Vec::new();
     for cell in listed(inner).await {
@@ -236,7 +235,7 @@ pub(crate) async fn write_ended(inner: &Rc<StoreInner>) -> Result<(), StorageErr
         pace.step().await;
         forget_given_up(inner, &cell);
     }
-    result.inspect(|()| inner.ended.set(inner.ended.get() - ended))
+    result
 }
 
 /// Copies of what files hold now.

@@ -23,8 +23,8 @@ use crate::commit_log::ring::Ring;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_BYTES_A_LOG, CHECKPOINT_BYTES_A_SEGMENT, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES,
-    CHECKPOINT_SHRINKS_FROM_TIMES, FILES_A_LOG, FILES_KEPT, HYSTERESIS_ONE_IN, SEGMENT_ENDED_FROM_BYTES,
-    SEGMENTS_ON_DISK_MIN, SPACE_KNOWN_FOR,
+    CHECKPOINT_SHRINKS_FROM_TIMES, FILES_A_LOG, FILES_A_SEGMENT, FILES_KEPT, HYSTERESIS_ONE_IN,
+    SEGMENT_ENDED_FROM_BYTES, SEGMENTS_ON_DISK_MIN, SPACE_KNOWN_FOR,
 };
 use crate::log::core::WantedFile;
 use crate::options::{Room, StoreOptions};
@@ -35,6 +35,8 @@ use crate::store::StoreInner;
 pub struct DiskClaims {
     /// Logs that have something for the next checkpoint, and may need files for it.
     unsettled_logs: AtomicU64,
+    /// Segments that have ended and may lack their files.
+    pub(crate) ended_segments: AtomicU64,
     /// Bytes that files for checkpoints should have more.
     lacking_bytes: AtomicU64,
 }
@@ -172,7 +174,9 @@ impl StoreInner {
     }
 
     fn inodes_wanted(&self, kept: u64) -> u64 {
-        kept + FILES_A_LOG * self.options.claims.unsettled_logs.load(Ordering::Relaxed)
+        let DiskClaims { unsettled_logs, ended_segments, .. } = &*self.options.claims;
+        kept + FILES_A_LOG * unsettled_logs.load(Ordering::Relaxed)
+            + FILES_A_SEGMENT * ended_segments.load(Ordering::Relaxed)
     }
 
     /// Whether an append that needs a new file is refused for want of inodes. Logs that go on may take half of what is kept, and so
@@ -230,13 +234,15 @@ impl StoreInner {
         !self.no_space() && free >= self.options.free_bytes_min.saturating_add(bytes)
     }
 
-    /// Whether the ring may have another file. It never gives one back, so it leaves to records as much as it has: else it would take,
+    /// Whether the ring may have another file. It never gives one back, so on their disk it leaves to records as much as it has: else it would take,
     /// bit by bit, all room that deletions make, until there is nothing left to delete and no record is taken.
     pub(crate) fn has_space_for_ring_file(&self) -> bool {
         let (options, bytes) = (&self.options, self.options.ring_file_bytes);
         let for_records = self.commit.with_ring(Ring::total) + options.free_bytes_min / HYSTERESIS_ONE_IN;
-        self.has_space_for(&options.ring_dir(), bytes)
-            && self.has_space_for(&options.data_dir, bytes + for_records)
+        // One of another size is another one.
+        let is_apart = reactor::fs::space(&options.ring_dir())
+            .is_ok_and(|space| space.total_bytes != self.space.total_bytes.get());
+        self.has_space_for(&options.ring_dir(), if is_apart { bytes } else { bytes + for_records })
     }
 
     fn note_space(&self, little: bool, full: bool) {
@@ -260,6 +266,12 @@ impl StoreInner {
         } else {
             tracing::warn!(folder, reserve, "space again: appends are taken");
         }
+    }
+
+    /// Checkpoints name one more segment of a log.
+    pub(crate) fn add_segment(&self) {
+        self.space.new_segments.set(self.space.new_segments.get() + 1);
+        self.claim_reserves();
     }
 
     /// Logs have got their first records, or further segments. What checkpoints need for them is not for records from now on: these may come before it is given.

@@ -22,6 +22,7 @@ use crate::cold_segments::ColdSegments;
 use crate::commit_log::admission::Weight;
 use crate::commit_log::{CommitLog, CommitStats};
 use crate::deletion::Retired;
+use crate::ended_segments::EndedSegments;
 use crate::error::{StageError, StorageError};
 use crate::fair_turns::FairTurns;
 use crate::index_budget::IndexBudget;
@@ -180,8 +181,7 @@ pub(crate) struct StoreInner {
     pub(crate) summary: Cell<Summary>,
     /// Folders with new names that are not yet durable. Not as paths, which are compared part by part.
     pub(crate) unsynced_dirs: RefCell<BTreeSet<OsString>>,
-    /// Segments that appends have ended since [`write_ended`](crate::settling::write_ended).
-    pub(crate) ended: Cell<u64>,
+    pub(crate) ended: EndedSegments,
     pub(crate) space: Space,
     /// By which everything gets old.
     pub(crate) ages: AgeClock,
@@ -362,6 +362,7 @@ impl Store {
 
     fn assemble(recovered: Recovered, file_system: Option<File>) -> Rc<StoreInner> {
         let space = Space::new(&recovered.options.claims);
+        let ended = EndedSegments::new(&recovered.options.claims);
         Rc::new(StoreInner {
             options: recovered.options,
             commit: recovered.commit,
@@ -391,7 +392,7 @@ impl Store {
             counters: Counters::default(),
             summary: Cell::new(recovered.summary),
             unsynced_dirs: RefCell::default(),
-            ended: Cell::new(0),
+            ended,
             space,
             ages: recovered.ages,
             unlink_at: Cell::new(None),

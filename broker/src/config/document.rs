@@ -22,7 +22,8 @@ Settings have Kafka's property names. They come from, the later ones stronger:
 5. flags of their own: `--data` is `log.dirs`, `--listen` is `listeners`, `--cores` is `cores`.
 
 A value that is not allowed ends the start with a sentence that names the key, the value, where it came from and what
-is allowed. Unknown keys are warnings. Settings of Kafka that mean nothing here, such as `num.io.threads`, are
+is allowed. Unknown keys are warnings; `retention.ms`, `retention.bytes` and `cleanup.policy`, which here begin with
+`log.`, are refused. Settings of Kafka that mean nothing here, such as `num.io.threads`, are
 accepted and named in one warning. What is not built yet is refused by its name: encrypted listeners, access control,
 `cleanup.policy=compact`, `durability=replicated` and `memory`, tiered storage.
 

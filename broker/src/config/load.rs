@@ -169,17 +169,19 @@ impl Sources {
             if !variable.starts_with("CORELANE_") || OTHER_VARIABLES.contains(&variable.as_str()) {
                 continue;
             }
-            let mut all = sections().into_iter().flat_map(|(_, table)| table);
-            match all.find(|definition| variable_of(definition.name) == *variable) {
-                Some(definition) => {
-                    gathered.put(definition.name, value, Source::Environment(variable.clone()));
-                }
+            let all = sections().into_iter().flat_map(|(_, table)| table);
+            let mut all = all.map(|definition| definition.name).chain(KEPT_OF_TOPICS);
+            match all.find(|name| variable_of(name) == *variable) {
+                Some(name) => gathered.put(name, value, Source::Environment(variable.clone())),
                 None if is_of_a_service(variable, value) => {}
                 None => gathered.unknown.push(format!("environment variable {variable}")),
             }
         }
     }
 }
+
+/// What topics keep, by its names there. Ignored, these would leave the default, which deletes what somebody wants to keep.
+const KEPT_OF_TOPICS: [&str; 3] = ["retention.ms", "retention.bytes", "cleanup.policy"];
 
 /// Whether Kubernetes has set a variable: it does so in every pod, for each Service, by the Service's name.
 fn is_of_a_service(variable: &str, value: &str) -> bool {
@@ -243,8 +245,7 @@ impl Gathered {
             };
         }
         let Some(definition) = find(name) else {
-            // Ignored, these would leave the default, which deletes what somebody wants to keep.
-            if matches!(name, "retention.ms" | "retention.bytes" | "cleanup.policy") {
+            if KEPT_OF_TOPICS.contains(&name) {
                 let shown = format!("{key}={} (from {source})", value.trim());
                 return Err(ConfigError(format!(
                     "{shown}: this is a setting of topics; for all of them say log.{name}"

@@ -419,7 +419,7 @@ impl GroupHost {
     }
 
     async fn write(&self, all: &[Record]) -> Result<(), ErrorCode> {
-        let staged = self.stage(all, None).await.map_err(|refused| refused.code)?;
+        let staged = self.stage(all, Weight::Heavy).await.map_err(|refused| refused.code)?;
         self.wait(staged).await
     }
 
@@ -507,7 +507,9 @@ impl GroupHost {
 
     /// False when the host has had to give up.
     async fn append(self: &Rc<Self>, Append { id, records }: Append, promise: Option<Promise>) -> bool {
-        match self.stage(&records, promise).await {
+        let staged = self.stage(&records, Weight::Promised).await;
+        drop(promise);
+        match staged {
             // Reported before anything else is staged: a snapshot must not hold what the log refused.
             Err(NotStaged { code, batches_before: 0 }) => self.finished(id, Err(code)),
             Err(NotStaged { code, batches_before }) => {
@@ -543,7 +545,9 @@ impl GroupHost {
             let _ = done.send(Ok(Part::Large(after, part.records.iter().map(Record::weight).sum())));
             return;
         }
-        match self.stage(&part.records, room.promise).await {
+        let staged = self.stage(&part.records, Weight::Promised).await;
+        drop(room);
+        match staged {
             // Half a part says nothing that the log before it does not say.
             Err(NotStaged { code, .. }) => {
                 let _ = done.send(Err(code));
@@ -558,8 +562,8 @@ impl GroupHost {
         }
     }
 
-    /// Puts records on their way to the disk; the last append is durable after the others.
-    async fn stage(&self, all: &[Record], promise: Option<Promise>) -> Result<Option<Appended>, NotStaged> {
+    /// Puts records on their way to the disk; the last append is durable after the others. Large ones have the weight `large`.
+    async fn stage(&self, all: &[Record], large: Weight) -> Result<Option<Appended>, NotStaged> {
         let wall_ms = reactor::wall_clock_ms();
         let not_encoded = |cause: BatchError| {
             error!(%cause, "group records not encoded");
@@ -577,12 +581,9 @@ impl GroupHost {
         let mut last = None;
         for (batches_before, batch) in batches.iter().enumerate() {
             // All stand in one line, so nobody in it may have to wait for his turn: those who bring much have ([`Self::turn`],
-            // [`Self::room`]). Before anything is served megabytes come without, and nothing that is light is to wait behind them.
-            let weight = match &promise {
-                Some(_) => Weight::Promised,
-                None if batch.bytes.len() > 2 * limits::BATCH_BYTES_MAX => Weight::Heavy,
-                None => Weight::Light,
-            };
+            // [`Self::room`]). A heavy one would wait for room that is promised to those behind it.
+            let is_large = batch.bytes.len() > 2 * (limits::LARGE_RECORD_KIB.count() << 10);
+            let weight = if is_large { large } else { Weight::Light };
             let appended = self.partition.append(batch, Origin::UNKNOWN, weight).await;
             last = Some(appended.map_err(|error| NotStaged { code: error.code(), batches_before })?);
         }

@@ -59,9 +59,9 @@ fn unusable(path: &Path) -> Option<String> {
 fn closed_file(folder: &Path) -> Option<String> {
     let entries =
         |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_ours = |path: &PathBuf| {
+    let begins = |path: &Path, starts: &[&str]| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        matches!(&*name, "format" | "clock" | "metadata") || name.starts_with("shard-")
+        starts.iter().any(|start| name.starts_with(start))
     };
     let is_closed = |path: &PathBuf| {
         let opened = if path.is_dir() {
@@ -71,8 +71,12 @@ fn closed_file(folder: &Path) -> Option<String> {
         };
         opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
     };
-    let closed =
-        entries(folder).filter(is_ours).flat_map(|path| entries(&path).chain([path])).find(is_closed)?;
+    // Each may be a disk of its own, with more in it than is ours.
+    let files = |folder: &Path| {
+        entries(folder).filter(|file| begins(file, &["ring-", "checkpoint-", "reserve", "000"]))
+    };
+    let folders = entries(folder).filter(|path| path.ends_with("metadata") || begins(path, &["shard-"]));
+    let closed = folders.flat_map(|folder| files(&folder).chain([folder])).find(is_closed)?;
     let owner = std::fs::metadata(&closed).ok()?.uid();
     Some(format!(
         "the user that this runs as cannot write {}, which belongs to uid {owner}: give the whole folder to the broker's user (chown -R)",

@@ -180,7 +180,8 @@ impl CommitLog {
         if is_too_much(inner.dirty.get()) {
             return Ok(Lack::Writeback);
         }
-        if weight == Weight::Heavy && is_too_much(inner.dirty.get() + inner.promised.get()) {
+        let promised = if weight == Weight::Heavy { inner.promised.get() } else { 0 };
+        if state.ring.free() < needed + promised || is_too_much(inner.dirty.get() + promised) {
             return Ok(Lack::Turn);
         }
         let is_passed =

@@ -48,7 +48,7 @@ impl Inner {
     pub(super) fn note_taken(&self, origin: Origin, bytes: usize, weight: Weight) {
         let mut all = self.kept_room.taken.borrow_mut();
         let Left { dirty, ring } = self.left();
-        if weight == Weight::Heavy || (dirty.is_none() && ring.is_none()) {
+        if dirty.is_none() && ring.is_none() {
             all.clear();
         } else if weight == Weight::Light {
             let begins_commit = self.state.borrow().staged_bytes() == 0;

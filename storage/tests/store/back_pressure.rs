@@ -180,7 +180,7 @@ fn segments_end_for_their_age_no_faster_than_their_files_are_made() {
             .map(|id| store.create_log(spec_with(id, config.clone())).unwrap())
             .collect();
         let mut ended = Vec::new();
-        for (time, rest_seconds) in [(1_000, 11), (2_000, 0), (3_000, 5), (4_000, 0)] {
+        for (time, rest_seconds) in [(1_000, 11), (2_000, 0), (3_000, 15)] {
             for log in &logs {
                 stage(log, &batch_at(b"x", time)).unwrap();
             }
@@ -189,10 +189,11 @@ fn segments_end_for_their_age_no_faster_than_their_files_are_made() {
                 reactor::sleep(std::time::Duration::from_secs(rest_seconds)).await;
             }
         }
-        assert_eq!(ended, [0, most, most, 2 * most]);
+        assert_eq!(ended, [0, most, most]);
+        assert!(logs.iter().all(|log| log.segment_count() == 2), "the others have had their turns");
         let has_files =
             |log: &&storage::Log| reactor::fs::read_dir(&log.folder()).is_ok_and(|files| files.len() >= 3);
-        assert_eq!(logs.iter().filter(has_files).count(), most, "without a checkpoint");
+        assert!(logs.iter().filter(has_files).count() >= 2 * most, "without a checkpoint");
     });
 }
 
