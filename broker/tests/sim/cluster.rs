@@ -269,9 +269,17 @@ impl Cluster {
             self.count("looks at a full disk", full);
             let segments = shards.iter().flat_map(|shard| shard.partitions());
             let rolled = segments.filter(|partition| partition.log.segment_count() > 1).count() as u64;
+            let logs = shards.iter().flat_map(|shard| shard.partitions());
+            let cut = logs.filter(|partition| partition.log_start_offset() > 0);
+            let shortened =
+                cut.filter(|partition| partition.log.name().starts_with("__consumer_offsets")).count();
             let mut history = self.shared.history_mut();
-            let most = history.counts.0.entry("rolled partitions").or_default();
-            *most = rolled.max(*most);
+            for (what, now) in
+                [("rolled partitions", rolled), ("logs of positions shortened", shortened as u64)]
+            {
+                let most = history.counts.0.entry(what).or_default();
+                *most = now.max(*most);
+            }
         }
         drop(shards);
         self.judge(verdict);

@@ -85,10 +85,12 @@ pub(crate) struct Topic {
 }
 
 /// A position that a group committed.
-#[derive(Default, Clone, Copy, Debug)]
+#[derive(Default, Clone, Debug)]
 pub(crate) struct Position {
     pub(crate) acked: i64,
     pub(crate) sent: i64,
+    /// Those whose connections broke, each with the life of the broker in which it may have arrived last.
+    pub(crate) unanswered: Vec<(i64, u32)>,
 }
 
 /// By group, topic and partition.

@@ -64,13 +64,15 @@ async fn commit(
         topics: vec![topic],
         ..Default::default()
     };
-    let answer = client.ask(VERSION, &ask).await?;
+    let life = shared.lives.get();
+    let answer = client.ask(VERSION, &ask).await;
+    let mut history = shared.history_mut();
+    let Some(position) = history.positions.get_mut(&(group.to_owned(), at.0, at.1)) else { return Ok(()) };
+    let answer = answer.inspect_err(|_| position.unanswered.push((committed_offset, shared.lives.get())))?;
     if answer.topics[0].partitions[0].error_code == 0 {
-        let mut history = shared.history_mut();
+        position.acked = committed_offset;
+        position.unanswered.retain(|(_, last_life)| *last_life >= life);
         history.counts.add("positions", 1);
-        if let Some(position) = history.positions.get_mut(&(group.to_owned(), at.0, at.1)) {
-            position.acked = committed_offset;
-        }
     }
     Ok(())
 }
@@ -102,8 +104,8 @@ pub(super) async fn read(
     if !history.is_live(at.0) {
         return Ok(false);
     }
-    let position = history.positions.get(&(group.to_owned(), at.0, at.1)).copied().unwrap_or_default();
-    let verdict = groups::read(position, found.topics[0].partitions[0].committed_offset);
+    let position = history.positions.get(&(group.to_owned(), at.0, at.1)).cloned().unwrap_or_default();
+    let verdict = groups::read(&position, found.topics[0].partitions[0].committed_offset);
     let place = history.place(at.0, at.1);
     history.judge(verdict.map_err(|why| format!("{group} in {place}: {why}")));
     Ok(true)
