@@ -17,7 +17,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use reactor::{Instant, Shutdown, TcpStream};
@@ -214,6 +214,7 @@ struct Left {
 #[derive(Clone, Copy)]
 struct Candidate {
     number: u64,
+    address: IpAddr,
     bytes: u64,
     taken: Option<Instant>,
 }
@@ -326,6 +327,7 @@ impl Unread {
         let open = answers.iter().filter(|(_, left)| !left.closing);
         let open = open.map(|(number, left)| Candidate {
             number: *number,
+            address: left.peer.ip(),
             bytes: left.held.bytes as u64,
             taken: left.taken,
         });
@@ -347,12 +349,16 @@ impl Unread {
 }
 
 /// Which answers must go so that the others fit with a little room, given in the order in which they were left. Only those go that
-/// hold more than a fair share: first those of which nothing was taken, then those of which nothing was taken for longest. The last of
+/// hold more than a fair share, which is one for each address, cut in equal parts for its answers: first those of which nothing was taken, then those of which nothing was taken for longest. The last of
 /// them stays and is not counted, so that an answer larger than the limit can be read: it and its bytes are answered first.
 fn too_many(mut open: Vec<Candidate>, limit_bytes: u64) -> (Option<(u64, u64)>, Vec<u64>) {
     let all_bytes: u64 = open.iter().map(|answer| answer.bytes).sum();
-    let fair_bytes = limit_bytes / (open.len() as u64).max(1);
-    open.retain(|answer| answer.bytes > fair_bytes);
+    let mut of_address = BTreeMap::<IpAddr, u64>::new();
+    for answer in &open {
+        *of_address.entry(answer.address).or_default() += 1;
+    }
+    let address_bytes = limit_bytes / (of_address.len() as u64).max(1);
+    open.retain(|answer| answer.bytes > address_bytes / of_address[&answer.address]);
     open.sort_by_key(|answer| answer.taken);
     let spared = open.pop().map(|answer| (answer.number, answer.bytes));
     let mut left_bytes = all_bytes - spared.map_or(0, |(_, bytes)| bytes);
@@ -430,7 +436,7 @@ mod tests {
     }
 
     fn answer(number: u64, bytes: u64, taken_ns: Option<u64>) -> Candidate {
-        Candidate { number, bytes, taken: taken_ns.map(Instant::from_ns) }
+        Candidate { number, address: [127, 0, 0, 1].into(), bytes, taken: taken_ns.map(Instant::from_ns) }
     }
 
     #[test]
@@ -439,6 +445,14 @@ mod tests {
         let hostile = (1..=5).map(|number| answer(number, 30, None));
         let open: Vec<Candidate> = std::iter::once(honest).chain(hostile).collect();
         assert_eq!(too_many(open, 100), (Some((5, 30)), vec![1]), "121 bytes beside the one that stays");
+    }
+
+    #[test]
+    fn many_connections_give_an_address_no_larger_share() {
+        let honest = |number| Candidate { address: [127, 0, 0, 2].into(), ..answer(number, 20, None) };
+        let open = (0..2).map(honest).chain((2..50).map(|number| answer(number, 2, None)));
+        let closed = too_many(open.collect(), 100).1;
+        assert!(!closed.is_empty() && closed.iter().all(|number| *number >= 2), "{closed:?}");
     }
 
     #[test]
