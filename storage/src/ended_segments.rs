@@ -107,8 +107,8 @@ pub(crate) async fn catch_up(inner: &Rc<StoreInner>) -> Result<(), StorageError>
     Ok(())
 }
 
-/// Unless it has ended, or its log is busy: then the next append finds it too old again.
-fn end(inner: &StoreInner, cell: &Rc<LogCell>, base: SegmentBase) {
+/// Ends the segment that begins at `base`, unless it has ended, or its log is busy: then the next append finds it too old again.
+pub(crate) fn end(inner: &StoreInner, cell: &Rc<LogCell>, base: SegmentBase) {
     let is_staging = inner.commit.is_staging(cell);
     let mut core = cell.core.borrow_mut();
     let is_open = core.active().base == base && core.active().bytes > 0;

@@ -22,9 +22,10 @@ use crate::age_clock::AgeClock;
 use crate::commit_log::DurableWith;
 use crate::commit_log::admission::Weight;
 use crate::commit_log::format::Entry;
+use crate::ended_segments;
 use crate::error::{ReadError, StageError, StorageError};
 use crate::leader_epochs::EpochEnd;
-use crate::limits::FILES_KEPT;
+use crate::limits::{FILES_KEPT, SEGMENT_ENDED_FROM_BYTES};
 use crate::options::LogConfig;
 use crate::producer_state::{ProducerBatch, ProducerCheck, ProducerExpiry};
 use crate::reader::{Read, ReadPlace};
@@ -322,6 +323,19 @@ impl Log {
     /// The epoch under which the record at `offset` was written.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         self.cell.core.borrow().epochs.epoch_at(offset)
+    }
+
+    /// Lets the next record begin a segment, so that all before it leaves the disk when the log start is moved there. Nothing happens
+    /// where that is little, less than a megabyte, or inodes are short.
+    pub async fn end_segment(&self) {
+        self.store.commit.whole(&self.cell).await;
+        let (base, bytes) = {
+            let core = self.cell.core.borrow();
+            (core.active().base, core.active().bytes)
+        };
+        if bytes >= SEGMENT_ENDED_FROM_BYTES.get() && !self.store.lacks_inodes(FILES_KEPT / 2) {
+            ended_segments::end(&self.store, &self.cell, base);
+        }
     }
 
     /// Moves the log start up to `before` and answers the log start when that is durable (`DeleteRecords`). Also of a log that is

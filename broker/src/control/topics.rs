@@ -74,6 +74,8 @@ pub fn create(rules: Rules<'_>, topic: &NewTopic, id: Uuid, partitions_max: usiz
         return Err(Refusal::new(ErrorCode::InvalidTopicException, text));
     }
     let replicas = replicas(rules, topic, partitions_max)?;
+    internal_topic::check_partitions(name, replicas.len(), rules.config.group.offsets_topic_partitions)
+        .map_err(|text| Refusal::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(rules, topic)?;
     let shards = placement::place(rules.image, None, replicas.len());
     let mut records = vec![Record::Topic { topic: id.0, name: name.to_owned() }];

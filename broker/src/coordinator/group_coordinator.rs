@@ -304,7 +304,7 @@ impl<T> GroupCoordinator<T> {
 
     /// Records are durable: positions become visible.
     fn apply(&mut self, records: &[Record]) {
-        self.growth.appended += records.iter().map(Record::weight).sum::<u64>();
+        self.growth.add(records.iter().map(Record::weight).sum());
         for record in records {
             match record {
                 Record::Group(id, value) => {

@@ -2,12 +2,14 @@
 //!
 //! One task appends, so that records reach the log in the order in which the coordinator gave them out; each append's
 //! durability is awaited by a task of its own and reported back. One task keeps the timers. When the log has become
-//! much longer than what it says, its live records are written once more, and the log start moves up ([`super::snapshot`]).
+//! much longer than what it says, its live records are written once more, and the log start moves up ([`shortening`]).
 //!
 //! An append of several batches may be refused in the middle. Then the log says neither what was before nor what was
 //! asked, and the coordinator is loaded again from what the log has.
 //!
 //! What the log has of groups whose home is another partition is set apart until it is brought there ([`super::strays`]).
+
+mod shortening;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -18,8 +20,8 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
-use reactor::Priority;
 use reactor::sync::{Notify, Semaphore};
+use reactor::{Instant, Priority};
 use storage::fair_turns::FairTurn;
 use storage::types::Offset;
 use storage::{Origin, Promise, Weight};
@@ -28,6 +30,7 @@ use wire::kafka::offset_commit::OffsetCommitRequest;
 use wire::kafka::record_batch::{BatchError, single_batch};
 use wire::kafka::{ErrorCode, Message as _};
 
+use self::shortening::{Part, Snapshot};
 use super::hosts::Shared;
 use super::limits;
 use super::load::{self, Contents, Unread};
@@ -48,10 +51,20 @@ pub type Token = oneshot::Sender<Reply>;
 
 /// How long a log that cannot be read is left alone before it is tried again.
 const LOAD_AGAIN: Duration = Duration::from_secs(10);
-/// Short records that one part of a snapshot stands for, about.
-const SNAPSHOT_WEIGHT: u64 = 1_000;
 /// Timers that are due are looked at again after this long when a tick could not run them all.
 const TICK_AGAIN: Duration = Duration::from_millis(1);
+
+/// Positions that a client commits.
+pub struct Positions {
+    /// Of topics that are named both ways.
+    pub request: OffsetCommitRequest,
+    /// The version of the image that has these topics.
+    pub known_at: u64,
+    /// When the request had come.
+    pub arrived: Instant,
+    /// Whether its sender sends much.
+    pub weight: Weight,
+}
 
 /// Why records did not get into the log.
 struct NotStaged {
@@ -74,14 +87,6 @@ struct Room {
     promise: Option<Promise>,
 }
 
-/// What has become of a part of a snapshot.
-enum Part {
-    /// It is durable, and the next begins here.
-    Written(Option<Walked>),
-    /// Nothing: the part behind this place needs so many KiB of room.
-    Large(Option<Walked>, u64),
-}
-
 /// The groups of one partition of `__consumer_offsets`.
 pub struct GroupHost {
     partition: Rc<Partition>,
@@ -102,8 +107,12 @@ pub struct GroupHost {
     work: RefCell<VecDeque<Work>>,
     work_added: Notify,
     deadline_changed: Notify,
-    /// Where the last snapshot of this life begins.
-    snapshot_at: Cell<Option<Offset>>,
+    /// When those came, of all positions that were taken, that came last.
+    newest_positions: Cell<Option<Instant>>,
+    /// Of what was read or written since the log was read last.
+    last_snapshot: Cell<Option<Snapshot>>,
+    /// How often the groups were forgotten, to be read again.
+    loads: Cell<u64>,
     /// The log has what is not in memory and may be had by the next start: it is never shortened.
     keeps_log: Cell<bool>,
 }
@@ -136,7 +145,9 @@ impl GroupHost {
             work: RefCell::default(),
             work_added: Notify::new(),
             deadline_changed: Notify::new(),
-            snapshot_at: Cell::new(None),
+            newest_positions: Cell::new(None),
+            last_snapshot: Cell::new(None),
+            loads: Cell::new(0),
             keeps_log: Cell::new(false),
         });
         reactor::spawn(Priority::Latency, "group-load", host.clone().run()).detach();
@@ -161,23 +172,27 @@ impl GroupHost {
         Some(self.shared.heavy.take_many(Origin::of_task(), bytes).await)
     }
 
-    /// `OffsetCommit`, for topics that the image of this version has. Those that are gone when the coordinator decides are not in the
+    /// `OffsetCommit`. Topics that are gone when the coordinator decides are not in the
     /// answer: their positions would take the place of those in a new topic of the same name.
     ///
     /// `None` when the other end of `unwanted` is dropped while these positions wait for their turn: the client has gone, and may have
-    /// committed later ones meanwhile, which did not have to wait.
+    /// committed later ones meanwhile, which did not have to wait. So also when it has gone before, and some have been taken that `arrived`
+    /// later.
     pub async fn commit(
         self: &Rc<Self>,
         shard: &Shard,
         caller: &Caller,
-        (mut request, known_at): (OffsetCommitRequest, u64),
-        weight: Weight,
-        unwanted: oneshot::Receiver<()>,
+        Positions { mut request, known_at, arrived, weight }: Positions,
+        mut unwanted: oneshot::Receiver<()>,
     ) -> Result<Option<Reply>, ErrorCode> {
         // Else a topic that is newer than this shard's image would look like one that is gone.
         shard.image_since(known_at).await;
         let turn = pin!(self.turn(weight, log_bytes(&request)));
-        let Either::Left((_turn, _)) = select(turn, unwanted).await else { return Ok(None) };
+        let Either::Left((_turn, _)) = select(turn, &mut unwanted).await else { return Ok(None) };
+        if self.newest_positions.get() > Some(arrived) && unwanted.try_recv().is_err() {
+            return Ok(None);
+        }
+        self.newest_positions.set(self.newest_positions.get().max(Some(arrived)));
         let step = |groups: &mut GroupCoordinator<Token>, token, now| {
             let image = shard.image();
             request.topics.retain(|topic| image.topic_by_id(&topic.topic_id).is_some());
@@ -340,6 +355,9 @@ impl GroupHost {
         let outputs = self.coordinator.borrow_mut().loaded(self.now());
         self.closed.set(None);
         self.carry_out(outputs);
+        if self.coordinator.borrow().has_outgrown_log() {
+            self.shorten_when_due();
+        }
         let Contents { records, passed_over, .. } = contents;
         if records > 0 {
             info!(partition = %self.partition.log.name(), records, passed_over, "groups loaded");
@@ -362,6 +380,8 @@ impl GroupHost {
         let outputs = self.coordinator.borrow_mut().unload(ErrorCode::NotCoordinator);
         self.carry_out(outputs);
         self.work.borrow_mut().clear();
+        self.last_snapshot.set(None);
+        self.loads.set(self.loads.get() + 1);
     }
 
     /// Records of groups whose home is another partition, when the log is read.
@@ -529,39 +549,6 @@ impl GroupHost {
         true
     }
 
-    async fn append_snapshot(
-        self: &Rc<Self>,
-        after: Option<Walked>,
-        room: Room,
-        done: oneshot::Sender<Result<Part, ErrorCode>>,
-    ) {
-        let unstaged = self.work.borrow().iter().find_map(|work| match work {
-            Work::Append(append, _) => Some(append.id),
-            Work::Snapshot(..) => None,
-        });
-        let part = self.coordinator.borrow().snapshot(after.as_ref(), SNAPSHOT_WEIGHT, unstaged);
-        let largest_kib = part.records.iter().map(Record::weight).max().unwrap_or(0);
-        if largest_kib >= room.kib + limits::LARGE_RECORD_KIB.get() {
-            let _ = done.send(Ok(Part::Large(after, part.records.iter().map(Record::weight).sum())));
-            return;
-        }
-        let staged = self.stage(&part.records, Weight::Promised).await;
-        drop(room);
-        match staged {
-            // Half a part says nothing that the log before it does not say.
-            Err(NotStaged { code, .. }) => {
-                let _ = done.send(Err(code));
-            }
-            Ok(staged) => {
-                let host = self.clone();
-                let report = async move {
-                    let _ = done.send(host.wait(staged).await.map(|()| Part::Written(part.next)));
-                };
-                reactor::spawn(Priority::Latency, "group-snapshot", report).detach();
-            }
-        }
-    }
-
     /// Puts records on their way to the disk; the last append is durable after the others. Large ones have the weight `large`.
     async fn stage(&self, all: &[Record], large: Weight) -> Result<Option<Appended>, NotStaged> {
         let wall_ms = reactor::wall_clock_ms();
@@ -601,65 +588,8 @@ impl GroupHost {
         if self.is_gone() {
             return;
         }
-        let (outputs, crowded) = {
-            let mut coordinator = self.coordinator.borrow_mut();
-            let outputs = coordinator.append_finished(id, result, self.now());
-            let crowded = coordinator.wants_snapshot();
-            let crowded = crowded && !self.keeps_log.get();
-            if crowded {
-                coordinator.snapshot_begins();
-            }
-            (outputs, crowded)
-        };
+        let outputs = self.coordinator.borrow_mut().append_finished(id, result, self.now());
         self.carry_out(outputs);
-        if crowded {
-            reactor::spawn(Priority::Background, "group-snapshot", self.clone().shorten_log()).detach();
-        }
-    }
-
-    /// Writes what is live once more, then moves the log start up to where that was done the time before.
-    async fn shorten_log(self: Rc<Self>) {
-        let partition = self.partition.log.name();
-        match self.write_snapshots().await {
-            Ok(None) => {}
-            Ok(Some(cut)) => {
-                if let Err(code) = self.partition.delete_records(cut.0).await {
-                    warn!(%partition, ?code, "log of groups not shortened");
-                }
-            }
-            Err(code) => {
-                warn!(%partition, ?code, "groups not written once more, their log stays long");
-            }
-        }
-        self.coordinator.borrow_mut().snapshot_ends();
-    }
-
-    /// Where the log may begin: at a snapshot with another one behind it. The first of a life has none before it; when lives are so
-    /// short that the log gets too long by that, the second one follows at once.
-    async fn write_snapshots(&self) -> Result<Option<Offset>, ErrorCode> {
-        let is_long = self.coordinator.borrow().has_read_long_log();
-        let start = self.write_snapshot().await?;
-        let before = self.snapshot_at.replace(Some(start));
-        if before.is_some() || !is_long {
-            return Ok(before);
-        }
-        self.snapshot_at.set(Some(self.write_snapshot().await?));
-        Ok(Some(start))
-    }
-
-    /// Gives the offset at which it begins, when it is durable.
-    async fn write_snapshot(&self) -> Result<Offset, ErrorCode> {
-        let start = self.partition.log.end_offset();
-        let (mut after, mut room) = (None, Room::default());
-        loop {
-            let (done, written) = oneshot::channel();
-            self.work.borrow_mut().push_back(Work::Snapshot(after, room, done));
-            self.work_added.notify_all();
-            (after, room) = match written.await.unwrap_or(Err(ErrorCode::NotCoordinator))? {
-                Part::Written(None) => return Ok(start),
-                Part::Written(next) => (next, Room::default()),
-                Part::Large(after, kib) => (after, self.room(kib, Origin::UNKNOWN).await),
-            };
-        }
+        self.shorten_when_due();
     }
 }

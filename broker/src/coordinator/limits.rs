@@ -90,8 +90,8 @@ pub const SUBSCRIPTIONS_BYTES_MAX: usize = 256 << 10;
 pub const SUBSCRIBED_TOPICS_MAX: usize = 5_000;
 
 /// A snapshot is asked for when this many short records were appended since the last one, or fewer that weigh as much, and twice what
-/// is live.
-pub const SNAPSHOT_APPENDED_MIN: u64 = 10_000;
+/// is live. That is a megabyte at most.
+pub const SNAPSHOT_APPENDED_MIN: Knob = Knob::new("SNAPSHOT_APPENDED_MIN", 5_000, 1..40);
 
 /// How often a log is read, 10 s apart, before what the disk does not give is passed over.
 pub const LOADS_AWAITED: u32 = 6;

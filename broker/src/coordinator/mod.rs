@@ -17,7 +17,7 @@
 //!           after every call, it may have come nearer, also to now
 //! snapshot  when coordinator.wants_snapshot(): remember the log's end as `start`; coordinator.snapshot_begins();
 //!           parts = coordinator.snapshot(after, max, unstaged) until `next` is None, each staged as soon as it is taken
-//!           and awaited, requests served in between; then move the log start to the `start` before; coordinator.snapshot_ends()
+//!           and awaited, requests served in between; then move the log start to the `start` before; coordinator.snapshot_ends(its mark)
 //! move      carry_out(coordinator.unload(ErrorCode::NotCoordinator))
 //! ```
 //! Promises: every token is answered exactly once; positions are answered and seen only when durable; what is in memory
@@ -59,7 +59,7 @@ pub use memory::GroupMemory;
 pub use offset_requests::{fetch_groups, fetch_response, log_bytes};
 pub use policy::GroupPolicy;
 pub use records::{OffsetKey, Record};
-pub use snapshot::SnapshotPart;
+pub use snapshot::{SnapshotMark, SnapshotPart};
 pub use strays::{Added, Place};
 pub use sweep::TopicsNow;
 pub use walk::Walked;

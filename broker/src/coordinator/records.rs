@@ -80,14 +80,19 @@ impl Record {
         }
     }
 
-    /// How many short records it stands for in the log: one for each KiB that somebody has said in it, what members are called
-    /// included.
+    /// How many short records it stands for in the log: one more for each 128 bytes that somebody has said in it, what members
+    /// are called included.
     pub fn weight(&self) -> u64 {
         match self {
             Self::Group(_, value) => group_weight(value.as_deref()),
             Self::Offset(key, Some(value)) => position_weight(key, value),
             Self::Offset(_, None) => weight_of(0),
         }
+    }
+
+    /// KiB that somebody has said in it, rounded up.
+    pub fn kib(&self) -> u64 {
+        kib_of(self.weight())
     }
 
     /// Bytes that it takes on its way to the log, without what members of a group have said.
@@ -232,8 +237,15 @@ pub(super) fn position_weight(key: &OffsetKey, value: &OffsetCommitValue) -> u64
     weight_of(key.text_bytes() + value.metadata.len())
 }
 
+/// What is said in a record that weighs twice as much as a short one.
+const WEIGHT_BYTES: u64 = 128;
+
 fn weight_of(said_bytes: usize) -> u64 {
-    1 + said_bytes as u64 / 1024
+    1 + said_bytes as u64 / WEIGHT_BYTES
+}
+
+fn kib_of(weight: u64) -> u64 {
+    (weight * WEIGHT_BYTES).div_ceil(1024)
 }
 
 /// About what a member takes in the record of its group.
@@ -407,7 +419,7 @@ mod tests {
         let group = GroupMetadataValue { members: vec![member; 10], ..Arc::unwrap_or_clone(group) };
         let record = Record::Group(id, Some(Arc::new(group)));
         let kib = record.encode().1.unwrap().len() as u64 / 1024;
-        assert!(kib > 1_000 && record.weight().abs_diff(kib) < 10, "{} for {kib} KiB", record.weight());
+        assert!(kib > 1_000 && record.kib().abs_diff(kib) < 10, "{} for {kib} KiB", record.kib());
     }
 
     #[test]

@@ -23,11 +23,30 @@ use super::walk::{Walked, about};
 pub(super) struct Growth {
     /// Since the last snapshot.
     pub(super) appended: u64,
-    /// In all when it was read, also what says nothing any more.
-    read: u64,
+    /// All that was read or written, also what says nothing any more.
+    total: u64,
+    /// Of that, what lies before the log start.
+    cut: u64,
     /// A snapshot is being written.
     pub(super) running: bool,
+    /// The last one could not be written, or the log not be cut.
+    has_failed: bool,
 }
+
+impl Growth {
+    pub(super) fn add(&mut self, weight: u64) {
+        self.appended += weight;
+        self.total += weight;
+    }
+
+    fn held(&self) -> u64 {
+        self.total - self.cut
+    }
+}
+
+/// Where a snapshot begins, by the weight before it.
+#[derive(Clone, Copy, Debug)]
+pub struct SnapshotMark(u64);
 
 /// A part of a snapshot.
 #[derive(Debug, PartialEq)]
@@ -46,16 +65,17 @@ impl<T> GroupCoordinator<T> {
 
     /// The log that is read has this record, whatever becomes of it.
     pub(super) fn note_read(&mut self, record: &Record) {
-        self.growth.read += record.weight();
+        self.growth.total += record.weight();
     }
 
     /// Whether the log has become much longer than what it says.
     pub fn wants_snapshot(&self) -> bool {
-        !self.growth.running && self.growth.appended >= self.worth_a_snapshot()
+        let is_due = self.growth.appended >= self.worth_a_snapshot();
+        !self.growth.running && (is_due || (self.has_outgrown_log() && !self.growth.has_failed))
     }
 
     fn worth_a_snapshot(&self) -> u64 {
-        limits::SNAPSHOT_APPENDED_MIN.max(2 * self.live_weight())
+        limits::SNAPSHOT_APPENDED_MIN.get().max(2 * self.live_weight())
     }
 
     /// What the log has when it was cut last: that between two snapshots, and both of these.
@@ -63,9 +83,19 @@ impl<T> GroupCoordinator<T> {
         self.worth_a_snapshot() + 2 * self.live_weight()
     }
 
-    /// Whether the log was longer when it was read than one ever gets that is cut at each snapshot.
-    pub fn has_read_long_log(&self) -> bool {
-        self.growth.read > self.usual_weight() + self.worth_a_snapshot()
+    /// The most that a log has that is cut at each snapshot.
+    fn longest_weight(&self) -> u64 {
+        self.usual_weight() + self.worth_a_snapshot()
+    }
+
+    /// Whether the log is longer than one ever gets that is cut at each snapshot.
+    pub fn has_long_log(&self) -> bool {
+        self.growth.held() > self.longest_weight()
+    }
+
+    /// Whether it is far longer, as when most of its groups were deleted: nothing more may be appended that asks for a snapshot.
+    pub fn has_outgrown_log(&self) -> bool {
+        self.growth.held() > 2 * self.longest_weight()
     }
 
     /// The log was read: what it usually has is no reason for a snapshot.
@@ -74,14 +104,27 @@ impl<T> GroupCoordinator<T> {
     }
 
     /// A snapshot begins at the log's end; records from now on count for the next one.
-    pub fn snapshot_begins(&mut self) {
+    pub fn snapshot_begins(&mut self) -> SnapshotMark {
+        let mark = SnapshotMark(self.growth.total);
+        self.growth.total += self.live_weight();
         self.growth.appended = 0;
         self.growth.running = true;
+        mark
     }
 
-    /// The snapshot is durable and the log was cut, or it was given up: then another is asked for in time.
-    pub fn snapshot_ends(&mut self) {
+    /// It is given up: another is asked for when enough is appended.
+    pub fn snapshot_fails(&mut self) {
         self.growth.running = false;
+        self.growth.has_failed = true;
+    }
+
+    /// The snapshot is durable, and the log was cut where one began, if there was one before it.
+    pub fn snapshot_ends(&mut self, cut: Option<SnapshotMark>) {
+        self.growth.running = false;
+        self.growth.has_failed = false;
+        if let Some(SnapshotMark(weight)) = cut {
+            self.growth.cut = weight.min(self.growth.total);
+        }
     }
 
     /// The part that begins behind `after` (`None`: with the first group), of about `weight_max` short records, as

@@ -173,9 +173,10 @@ impl Presence {
 
     /// Waits for `awaited`, and drops `wanted` when the client sends no more, or the broker stops: who serves it may give up then.
     pub async fn while_here<T>(&self, wanted: oneshot::Sender<()>, awaited: impl Future<Output = T>) -> T {
-        match select(pin!(awaited), pin!(self.left())).await {
-            Either::Left((given, _)) => given,
-            Either::Right(((), awaited)) => {
+        // In this order: who has left is known to have before a step is made for him.
+        match select(pin!(self.left()), pin!(awaited)).await {
+            Either::Right((given, _)) => given,
+            Either::Left(((), awaited)) => {
                 drop(wanted);
                 awaited.await
             }

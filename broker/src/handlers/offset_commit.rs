@@ -17,6 +17,7 @@ use super::groups::{at_home, caller, code_of};
 use super::reply::Response;
 use super::table::answer_paced;
 use super::{Context, Incoming, Refusal};
+use crate::coordinator::host::Positions;
 use crate::coordinator::{Reply, log_bytes};
 use crate::limits;
 
@@ -100,9 +101,10 @@ async fn commit(
     // Who does not read his answers is not charged any more.
     let weight = request.charge.sender.as_ref().map_or(Weight::Heavy, |sender| sender.weigh(bytes));
     let known_at = context.shard.image().version();
+    let positions = Positions { request: body, known_at, arrived: request.arrived, weight };
     let (wanted, unwanted) = oneshot::channel();
     let asked = pin!(at_home(context, &group, move |owner, host| async move {
-        host.commit(&owner.shard, &caller, (body, known_at), weight, unwanted).await
+        host.commit(&owner.shard, &caller, positions, unwanted).await
     }));
     let answered = match request.peer.presence.while_here(wanted, asked).await {
         Ok(None) => return Err(Refusal::Left),

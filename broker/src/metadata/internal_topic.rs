@@ -62,9 +62,35 @@ pub fn check(topic: &str, operation: Operation) -> Result<(), &'static str> {
     }
 }
 
+/// Partitions that `__consumer_offsets` may have whatever is set: Kafka's default.
+const OFFSETS_PARTITIONS_USUAL: i32 = 50;
+
+/// Whether a topic of this name may be made with so many partitions, where `offsets.topic.num.partitions` is as `configured`. Nobody can
+/// take back what is asked here, and each partition of a coordinator keeps some megabytes of the disk.
+///
+/// # Errors
+/// A sentence for the client; the code is `POLICY_VIOLATION`.
+pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Result<(), String> {
+    let most = configured.max(OFFSETS_PARTITIONS_USUAL);
+    if topic == OFFSETS_TOPIC && partitions > most as usize {
+        return Err(format!("{topic} may have {most} partitions at most: see offsets.topic.num.partitions."));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_operator_decides_on_very_many_partitions_for_positions() {
+        assert!(
+            check_partitions(OFFSETS_TOPIC, 50, 3).is_ok() && check_partitions(OFFSETS_TOPIC, 51, 3).is_err()
+        );
+        assert!(
+            check_partitions(OFFSETS_TOPIC, 200, 200).is_ok() && check_partitions("orders", 200, 3).is_ok()
+        );
+    }
 
     #[test]
     fn clients_may_look_at_internal_topics_and_change_nothing_that_is_kept_there() {

@@ -314,8 +314,15 @@ pub(crate) async fn disturb(shard: Shard) {
             }
             10 => create_again(&shard, id).await,
             11 => expire_producers(&shard, id).await,
+            12 => end_segment(&shard, id).await,
             _ => count(&shard, id),
         }
+    }
+}
+
+async fn end_segment(shard: &Shard, id: u64) {
+    if let Some(log) = shard.log(id) {
+        log.end_segment().await;
     }
 }
 

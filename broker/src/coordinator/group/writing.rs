@@ -94,7 +94,7 @@ impl<T> ClassicGroup<T> {
         };
         let value = Arc::new(value);
         let record = Record::Group(self.id.clone(), Some(value.clone()));
-        let kib = record.weight();
+        let kib = record.kib();
         if self.waits((kib, room_kib), self.asker(&change), fx) {
             drop(record);
             fx.free(Some(value));

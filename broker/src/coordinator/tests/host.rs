@@ -20,7 +20,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 use super::strays::append;
 use super::world::fetch;
 use crate::config::Settings;
-use crate::coordinator::host::GroupHost;
+use crate::coordinator::host::{GroupHost, Positions};
 use crate::coordinator::hosts::Shared;
 use crate::coordinator::records::batch_now;
 use crate::coordinator::{Added, Caller, GroupPolicy, Now, Place, Record, Reply, load};
@@ -279,7 +279,12 @@ fn a_late_position_of_a_deleted_topic_takes_the_place_of_none_in_its_successor()
         let (wanted, unwanted) = oneshot::channel();
         let (_wanted, late_unwanted) = oneshot::channel();
         let commit = |request, known_at, weight, unwanted| {
-            host.commit(&shard, &caller, (request, known_at), weight, unwanted)
+            host.commit(
+                &shard,
+                &caller,
+                Positions { request, known_at, arrived: reactor::now(), weight },
+                unwanted,
+            )
         };
         let of_others = host.turn(Weight::Heavy, usize::MAX).await;
         let since = async {
@@ -299,6 +304,30 @@ fn a_late_position_of_a_deleted_topic_takes_the_place_of_none_in_its_successor()
 }
 
 #[test]
+fn positions_of_a_client_that_has_gone_are_taken_unless_later_ones_were() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (path, other) = (dir.path().to_path_buf(), other.path().to_path_buf());
+    let run = move || async move {
+        let host = open(&partitions(&path, 1).await[0]).await;
+        let shard = shard_with(&other, image(&[("t", 1)])).await;
+        let (caller, begun) = (Caller { api_version: 9, ..Caller::default() }, reactor::now());
+        // The higher the offset, the later it has come.
+        let commit = async |offset: u8, is_here: bool| {
+            let (wanted, unwanted) = oneshot::channel();
+            let _wanted = is_here.then_some(wanted);
+            let arrived = begun + std::time::Duration::from_millis(offset.into());
+            let request = position_of(1, offset.into());
+            let positions = Positions { request, known_at: 0, arrived, weight: Weight::Light };
+            (host.commit(&shard, &caller, positions, unwanted).await.unwrap().is_some(), offset_in(&host, 1))
+        };
+        assert_eq!(commit(8, false).await, (true, 8), "it commits and closes");
+        assert_eq!(commit(7, false).await, (false, 8), "this one has waited for the core");
+        assert_eq!(commit(6, true).await, (true, 6), "who waits for the answer gets it");
+    };
+    Builder::new("test").run(run).unwrap();
+}
+
+#[test]
 fn positions_that_wait_for_their_turn_are_given_up_when_their_client_has_gone() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (path, other) = (dir.path().to_path_buf(), other.path().to_path_buf());
@@ -308,7 +337,8 @@ fn positions_that_wait_for_their_turn_are_given_up_when_their_client_has_gone() 
         let shard = shard_with(&other, image(&[("t", 1)])).await;
         let caller = Caller { api_version: 9, ..Caller::default() };
         let commit = |offset, weight, unwanted| {
-            host.commit(&shard, &caller, (position_of(1, offset), 0), weight, unwanted)
+            let (request, arrived) = (position_of(1, offset), reactor::now());
+            host.commit(&shard, &caller, Positions { request, known_at: 0, arrived, weight }, unwanted)
         };
         let of_others = host.turn(Weight::Heavy, usize::MAX).await;
         let (wanted, unwanted) = oneshot::channel();

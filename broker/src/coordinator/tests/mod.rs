@@ -9,6 +9,7 @@ mod offsets;
 mod random;
 mod reload;
 mod shell;
+mod shortening;
 mod static_members;
 mod strays;
 mod sync;

@@ -76,7 +76,7 @@ fn a_snapshot_gives_the_same_state_as_the_log() {
         world.commit(generation, &ids[0], offset);
     }
     let records = snapshot(&world, 1);
-    assert_eq!(records.len() as u64, world.coordinator.live_weight());
+    assert_eq!(records.iter().map(Record::weight).sum::<u64>(), world.coordinator.live_weight());
     world.log = records;
     world.reload();
     assert_eq!((world.state(), world.position()), ("Stable".to_owned(), 99));
@@ -185,12 +185,12 @@ fn a_snapshot_is_asked_for_when_the_log_has_grown_and_once() {
     while !world.coordinator.wants_snapshot() {
         world.commit(-1, "", offset);
         offset += 1;
-        assert!(offset <= 10_000);
+        assert!(offset <= 5_000);
     }
     world.coordinator.snapshot_begins();
     world.commit(-1, "", offset);
     assert!(!world.coordinator.wants_snapshot());
-    world.coordinator.snapshot_ends();
+    world.coordinator.snapshot_ends(None);
     assert!(!world.coordinator.wants_snapshot());
 }
 

@@ -94,7 +94,7 @@ impl Shell {
 
     fn snapshot(&mut self) {
         let start = self.log.end;
-        self.coordinator.snapshot_begins();
+        let mark = self.coordinator.snapshot_begins();
         let mut after = None;
         loop {
             let part = self.coordinator.snapshot(after.as_ref(), 100, None);
@@ -108,7 +108,7 @@ impl Shell {
         }
         self.log.flush();
         self.log.delete_before(start);
-        self.coordinator.snapshot_ends();
+        self.coordinator.snapshot_ends(Some(mark));
     }
 }
 
@@ -134,7 +134,7 @@ fn the_log_stays_bounded_and_says_what_was_acknowledged() {
             if response.topics[0].partitions[0].error_code == ErrorCode::None.code())
     };
     assert!(shell.replies.values().all(accepted));
-    assert!(longest < 20_100, "the log has {longest} batches");
+    assert!(longest < 10_100, "the log has {longest} batches");
 
     let shell = Shell::load(shell.log);
     for group in 0..10_u64 {

@@ -222,7 +222,7 @@ fn whoever_has_many_groups_written_again_and_again_leaves_the_log_to_others() {
         }
         world.pass(100);
     }
-    let written: u64 = world.log.iter().map(Record::weight).sum();
+    let written: u64 = world.log.iter().map(Record::kib).sum();
     let a_second = LIGHT_TOGETHER_BYTES_A_SECOND >> 10;
     assert!((a_second / 2..a_second * 5 / 4).contains(&written), "{written} KiB");
     world.origin = Origin::new([1, 1, 2]);
