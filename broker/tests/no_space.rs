@@ -219,6 +219,45 @@ fn each_remedy_of_the_manual_makes_room_without_a_restart() {
 }
 
 #[test]
+fn the_reserve_is_kept_where_the_records_lie_when_they_have_a_disk_of_their_own() {
+    let Some(disk) = Loop::mount(96 << 20) else { return };
+    let mut broker = Broker::spawn(&["free.bytes.min=33554432", "dirty.bytes=4194304"]);
+    broker.stop();
+    let topics = broker.data_dir().join("topics");
+    fs::remove_dir(&topics).unwrap();
+    std::os::unix::fs::symlink(disk.path(), &topics).unwrap();
+    broker.restart();
+    let topic = Admin::new(&broker).create("full", 1);
+    fill(&broker, &topic, &mut Acknowledged::default(), &mut Random::new(3));
+    assert!(reactor::fs::free_space(&disk.path()).unwrap() >= 16 << 20);
+    assert_groups_go_on(&broker, &topic, "readers");
+}
+
+#[test]
+fn a_shard_on_a_disk_of_its_own_may_go_and_come_again() {
+    let Some(disk) = Loop::mount(256 << 20) else { return };
+    let mut broker = Broker::spawn(&["cores=1", "commit.log.bytes=16777216"]);
+    let topic = Admin::new(&broker).create("kept", 1);
+    broker.stop();
+    let shard = broker.data_dir().join("shard-1");
+    fs::create_dir(&shard).unwrap();
+    run("mount", &["--bind"], &[&disk.path(), &shard]).unwrap();
+    let (mut acknowledged, mut random) = (Acknowledged::default(), Random::new(5));
+    for (life, cores) in [2, 1, 2, 1, 2].into_iter().enumerate() {
+        if life == 3 {
+            fs::remove_dir(shard.join("lost+found")).unwrap();
+        }
+        broker.set_cores(cores);
+        broker.restart();
+        assert_eq!(shard.join("ring-0.log").exists(), cores == 2, "{}", broker.log_tail());
+        assert_eq!(acknowledged.produce(&broker, &topic, records(&mut random, 5, 100)), []);
+        acknowledged.assert_there(&broker, &topic);
+        broker.stop();
+    }
+    unmount(&shard).unwrap();
+}
+
+#[test]
 fn commit_logs_leave_the_room_that_deletions_make_to_records() {
     let Some(disk) = Loop::mount(160 << 20) else { return };
     let settings = ["cores=1", "free.bytes.min=16777216", "dirty.bytes=4194304"];

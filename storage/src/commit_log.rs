@@ -235,6 +235,8 @@ struct Inner {
     passed: [Cell<u64>; 3],
     /// Bytes of appends that are yet to be made, and have their room.
     promised: Cell<u64>,
+    /// Free bytes of the ring that heavy appends do not get yet.
+    withheld: Cell<u64>,
     kept_room: kept_room::KeptRoom,
 }
 
@@ -306,6 +308,7 @@ impl CommitLog {
             granted: Cell::new(false),
             passed: Default::default(),
             promised: Cell::new(0),
+            withheld: Cell::new(0),
             kept_room: kept_room::KeptRoom::default(),
         });
         let commits = Rc::clone(&inner);
@@ -414,6 +417,11 @@ impl CommitLog {
     /// Calls `f` with the ring.
     pub(crate) fn with_ring<T>(&self, f: impl FnOnce(&Ring) -> T) -> T {
         f(&self.inner.state.borrow().ring)
+    }
+
+    /// Bytes of the ring when it is grown.
+    pub(crate) fn ring_bytes_max(&self) -> u64 {
+        self.inner.limits.ring_bytes_max
     }
 
     /// Bytes of the ring that nothing staged takes.

@@ -2,10 +2,13 @@
 //!
 //! The kernel removes a folder in many steps, and what a crash leaves of a shard's looks like a damaged one. So it first gets a
 //! name that nobody reads, durably, and is emptied under that; the next start goes on with it.
+//!
+//! One on which a disk is mounted cannot get another name. It stays, and is emptied durably before a start reads it again.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
-use reactor::fs;
+use reactor::fs::{self, DirEntry};
 
 use crate::error::StorageError;
 
@@ -35,20 +38,33 @@ pub(crate) async fn remove_shards(above: &Path, count: u32) -> Result<(), Storag
 /// Removes the folder of one shard, which is there.
 pub(crate) async fn remove(above: &Path, name: &str) -> Result<(), StorageError> {
     let (dir, gone) = (above.join(name), above.join(format!("{GONE}{name}")));
-    refuse_folders(&dir)?;
-    fs::rename(&dir, &gone).await.map_err(StorageError::io("rename", &dir))?;
+    let entries = fs::read_dir(&dir).map_err(StorageError::io("read folder", &dir))?;
+    refuse_folders(&dir, &entries)?;
+    if entries.iter().any(|entry| entry.is_dir) {
+        return empty(&dir, &entries).await;
+    }
+    match fs::rename(&dir, &gone).await {
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => return empty(&dir, &entries).await,
+        renamed => renamed.map_err(StorageError::io("rename", &dir))?,
+    }
     fs::sync_dir(above).await.map_err(StorageError::io("sync", above))?;
     remove_all(&gone).await
+}
+
+async fn empty(dir: &Path, entries: &[DirEntry]) -> Result<(), StorageError> {
+    for path in entries.iter().filter(|entry| !entry.is_dir).map(|entry| dir.join(&entry.name)) {
+        fs::remove_file(&path).await.map_err(StorageError::io("remove", &path))?;
+    }
+    fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))
 }
 
 async fn remove_all(dir: &Path) -> Result<(), StorageError> {
     fs::remove_dir_all(dir).await.map_err(StorageError::io("remove folder", dir))
 }
 
-/// A shard's folder has none in it: what is there is somebody else's.
-fn refuse_folders(dir: &Path) -> Result<(), StorageError> {
-    let entries = fs::read_dir(dir).map_err(StorageError::io("read folder", dir))?;
-    match entries.iter().find(|entry| entry.is_dir) {
+/// A shard's folder has none in it but that of its file system: what is there is somebody else's.
+fn refuse_folders(dir: &Path, entries: &[DirEntry]) -> Result<(), StorageError> {
+    match entries.iter().find(|entry| entry.is_dir && entry.name != "lost+found") {
         Some(entry) => {
             let what = format!(
                 "the broker removes it, but made no folder {} in it; move that",

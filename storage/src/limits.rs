@@ -98,6 +98,10 @@ pub const SEGMENT_AHEAD_ONE_IN: u64 = 4;
 pub const SEGMENT_AHEAD_FROM_BYTES: u64 = 1 << 20;
 /// Writeback under pressure stops when one part in this many of the dirty budget is left.
 pub const RELIEVE_TO_ONE_IN: u64 = 4;
+/// Logs whose files a checkpoint writes before it looks after producers: some tenths of a second.
+pub const LOGS_A_ROUND: Knob = Knob::new("LOGS_A_ROUND", 4096, 1..8);
+/// A log is written back between such rounds when it has one part in so many of the dirty budget.
+pub const LARGE_LOG_ONE_IN: u64 = 1024;
 /// Bytes from which a segment may end for what costs a client next to nothing: deleted records, a small index.
 pub const SEGMENT_ENDED_FROM_BYTES: Knob = Knob::new("SEGMENT_ENDED_FROM_BYTES", 1 << 20, 1..100_000);
 /// Segments of a shard that have ended and may lack their files, from which no more end for their age until these are made.

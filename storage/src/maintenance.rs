@@ -16,7 +16,7 @@ use crate::ended_segments::catch_up;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL, LOGS_STEP,
-    PRODUCERS_TOLD_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL, RING_FILES_MAX, WRITEBACKS_MAX,
+    PRODUCERS_TOLD_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL, WRITEBACKS_MAX,
 };
 use crate::log::core::LogCell;
 use crate::new_segments::NewSegments;
@@ -256,10 +256,9 @@ fn wants_growth(inner: &StoreInner) -> bool {
     inner.commit.wants_room() || inner.commit.is_stuck() || inner.commit.with_ring(used)
 }
 
-/// The ring has its size.
+/// The ring has its size: that of which the largest append is reckoned. With files of other settings it may have a part of one more.
 fn is_grown(inner: &StoreInner) -> bool {
-    let (total, files) = inner.commit.with_ring(|ring| (ring.total(), ring.len()));
-    total + inner.options.ring_file_bytes > inner.options.commit_log_bytes || files == RING_FILES_MAX
+    inner.commit.with_ring(ring::Ring::total) >= inner.commit.ring_bytes_max()
 }
 
 /// Makes ring files when the ring is used, until it has its size.

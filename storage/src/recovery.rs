@@ -47,7 +47,7 @@ use crate::error::StorageError;
 use crate::index_budget::IndexBudget;
 use crate::limits::{
     BLOCK, CHECKPOINT_FRAME_BYTES, COMMIT_BYTES_MAX, COMMITS_IN_FLIGHT_MAX, RING_FILE_BYTES_MIN,
-    RING_FILES_MIN,
+    RING_FILES_MAX, RING_FILES_MIN,
 };
 use crate::log::core::LogCell;
 use crate::log_record::{Extent, LogRecord};
@@ -137,7 +137,9 @@ pub(crate) async fn recover(
     report.logs = replayed.logs.len();
 
     let pressure = Rc::new(Notify::new());
-    let smallest = ring.smallest();
+    let mut limits = limits(&options, probe.method, ring.smallest());
+    let may_get = (RING_FILES_MAX - ring.len()) as u64 * options.ring_file_bytes;
+    limits.ring_bytes_max = limits.ring_bytes_max.min(ring.total() + may_get);
     let beginning = Beginning {
         ring,
         ring_id: u128::from_le_bytes(summary.ring_id),
@@ -148,7 +150,7 @@ pub(crate) async fn recover(
         retained: replayed.retained,
         rate: CommitRate::new(Arc::clone(&options.commit_marks)),
     };
-    let commit = CommitLog::start(beginning, limits(&options, probe.method, smallest), Rc::clone(&pressure));
+    let commit = CommitLog::start(beginning, limits, Rc::clone(&pressure));
     commit.recovered_dirty(replayed.logs.values().map(|cell| cell.core.borrow().unhandled).sum());
     report.duration = started.elapsed();
     let recovered = Recovered {

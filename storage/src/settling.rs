@@ -15,7 +15,10 @@ use crate::checkpointer::Goal;
 use crate::commit_log::format::{ENTRY_BYTES, Entry, EntryKind};
 use crate::commit_log::ring;
 use crate::error::StorageError;
-use crate::limits::{BLOCK, CARRIED_AGAIN_ONE_IN, COMMIT_BYTES_MAX, LOGS_STEP, QUIET_WRITTEN_MAX};
+use crate::limits::{
+    BLOCK, CARRIED_AGAIN_ONE_IN, COMMIT_BYTES_MAX, LARGE_LOG_ONE_IN, LOGS_A_ROUND, LOGS_STEP,
+    QUIET_WRITTEN_MAX, RELIEVE_TO_ONE_IN,
+};
 use crate::log::core::{Health, LogCell, LogCore};
 use crate::maintenance::{for_each, listed};
 use crate::store::StoreInner;
@@ -94,8 +97,81 @@ pub(crate) async fn settle_together(
     result.and(written)
 }
 
-/// Writes logs back, durably: together if they are many. Answers those of which all is as it should be.
+/// Writes logs back, durably. Answers those of which all is as it should be.
+///
+/// The files of very many take seconds, and producers must not stand still for so long. So they are written in rounds; between these
+/// what has grown large is written too, and heavy appends get their room in the ring round by round, half of what there is in all.
 async fn write_all(
+    inner: &Rc<StoreInner>,
+    cells: Vec<Rc<LogCell>>,
+    extent: Extent,
+) -> (Vec<Rc<LogCell>>, Result<(), StorageError>) {
+    let mut rounds = rounds(cells, extent).await;
+    let count = rounds.len() as u64;
+    if count == 1 {
+        return write_round(inner, rounds.remove(0), extent).await;
+    }
+    let ration = inner.commit.ration();
+    let (mut done, mut result) = (Vec::new(), Ok(()));
+    for (round, cells) in (1..).zip(rounds) {
+        ration.give(round, 2 * count);
+        let (written, outcome) = write_round(inner, cells, extent).await;
+        done.extend(written);
+        result = result.and(outcome);
+        if result.is_ok() {
+            result = write_large(inner).await;
+        }
+        if let Some(cause) = inner.commit.poisoned() {
+            return (done, result.and(Err(StorageError::Poisoned(cause))));
+        }
+    }
+    (done, result)
+}
+
+/// The logs in parts, one at least, of which so many have something to write as one round takes.
+async fn rounds(cells: Vec<Rc<LogCell>>, extent: Extent) -> Vec<Vec<Rc<LogCell>>> {
+    if cells.len() <= LOGS_A_ROUND.count() {
+        return vec![cells];
+    }
+    let (mut rounds, mut round, mut due) = (Vec::new(), Vec::new(), 0);
+    let mut pace = Pace::every(LOGS_STEP);
+    for cell in cells {
+        pace.step().await;
+        let is_due = files_due(&cell.core.borrow(), extent, 1) > 0;
+        if is_due && due == LOGS_A_ROUND.count() {
+            rounds.push(std::mem::take(&mut round));
+            due = 0;
+        }
+        due += usize::from(is_due);
+        round.push(cell);
+    }
+    rounds.push(round);
+    rounds
+}
+
+/// Writes back the logs that take a notable part of the dirty budget, if that gets short.
+async fn write_large(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let budget = inner.options.dirty_bytes;
+    if inner.commit.dirty() <= budget / RELIEVE_TO_ONE_IN {
+        return Ok(());
+    }
+    let (mut large, mut pace) = (Vec::new(), Pace::every(LOGS_STEP));
+    for cell in listed(inner).await {
+        pace.step().await;
+        if cell.core.borrow().unhandled > budget / LARGE_LOG_ONE_IN {
+            large.push(cell);
+        }
+    }
+    let (written, result) = write_round(inner, large, Extent::Blocks).await;
+    for cell in written {
+        pace.step().await;
+        forget_given_up(inner, &cell);
+    }
+    result
+}
+
+/// Writes logs back, durably, in one go: together if they are many. Answers as [`write_all`].
+async fn write_round(
     inner: &Rc<StoreInner>,
     cells: Vec<Rc<LogCell>>,
     extent: Extent,

@@ -11,6 +11,7 @@
 //! 24 KiB to count, however many there are.
 
 use std::cell::Cell;
+use std::ops::RangeInclusive;
 
 use crate::limits::{SHARE_TIMES_FREE, UNKNOWN_TIMES_FREE};
 
@@ -47,6 +48,12 @@ impl Origin {
     /// Whether both are known, and are not the same client. Its connections may be others.
     pub fn is_another_client(self, other: Self) -> bool {
         self != Self::UNKNOWN && other != Self::UNKNOWN && self.client() != other.client()
+    }
+
+    /// All that have its address, in their order.
+    pub fn of_same_address(self) -> RangeInclusive<Self> {
+        let below = (1 << (2 * PLACE_BITS)) - 1;
+        Self(self.0 & !below)..=Self(self.0 | below)
     }
 
     fn place(self, kind: usize) -> usize {

@@ -151,7 +151,8 @@ impl StoreInner {
     /// Asks the file system.
     pub(crate) fn look_at_space(&self) -> Result<(), StorageError> {
         self.space.looked.set(Some(reactor::now()));
-        let dir = &self.options.data_dir;
+        // It may be on a disk of its own.
+        let dir = &self.options.topics_dir();
         let space = reactor::fs::space(dir).map_err(StorageError::io("ask the free space of", dir))?;
         self.space.total_bytes.set(space.total_bytes);
         let free = space.free_bytes;
@@ -443,12 +444,18 @@ pub(crate) async fn has_space_to_keep(
     options: &StoreOptions,
     files: &[(PathBuf, u64)],
 ) -> Result<bool, StorageError> {
-    let mut more = 0;
+    let (mut more, mut free) = (0, u64::MAX);
     for (path, bytes) in files {
-        more += bytes.saturating_sub(allocated(path).await);
+        let lacking = bytes.saturating_sub(allocated(path).await);
+        if lacking > 0 {
+            // The folder of a shard may be on a disk of its own, or not be there yet.
+            let dir = &options.data_dir;
+            let there = reactor::fs::free_space(path.parent().unwrap_or(dir))
+                .or_else(|_| reactor::fs::free_space(dir));
+            free = free.min(there.map_err(StorageError::io("ask the free space of", dir))?);
+            more += lacking;
+        }
     }
-    let dir = &options.data_dir;
-    let free = reactor::fs::free_space(dir).map_err(StorageError::io("ask the free space of", dir))?;
     Ok(more == 0 || free >= options.free_bytes_min.saturating_add(more))
 }
 
@@ -463,7 +470,7 @@ pub(crate) async fn new_slot(
     let wanted = CHECKPOINT_RESERVE_BYTES.max(checkpoint + checkpoint / CHECKPOINT_GROWS_ONE_IN);
     let is_long = has > CHECKPOINT_SHRINKS_FROM_TIMES * wanted && !options.keeps_slots;
     let bytes = if is_long { wanted } else { has.max(checkpoint) };
-    let free = reactor::fs::free_space(&options.data_dir).unwrap_or(0);
+    let free = reactor::fs::free_space(&options.shard_dir()).unwrap_or(0);
     if has == 0 || free < options.free_bytes_min.saturating_add(bytes) {
         return Ok(None);
     }

@@ -337,7 +337,7 @@ async fn allocate(inner: &StoreInner, cell: &Rc<LogCell>, file: &File, job: &Job
         return;
     }
     let end = (job.to + SEGMENT_AHEAD_BYTES.min(job.to / SEGMENT_AHEAD_ONE_IN)).next_multiple_of(BLOCK);
-    if !inner.has_space_for(&inner.options.data_dir, end - job.from + inner.commit.dirty()) {
+    if !inner.has_space_for(&inner.options.topics_dir(), end - job.from + inner.commit.dirty()) {
         return;
     }
     if file.allocate(job.from, end - job.from).await.is_ok()

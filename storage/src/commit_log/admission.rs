@@ -66,6 +66,29 @@ impl Drop for Promise {
     }
 }
 
+/// The room in the ring that heavy appends had when this was made, of which they get a part at a time until it is dropped.
+#[must_use = "the room is rationed only while this is"]
+pub(crate) struct Ration {
+    inner: Rc<Inner>,
+    bytes: u64,
+}
+
+impl Ration {
+    /// They may have taken so many of its parts by now.
+    pub(crate) fn give(&self, given: u64, parts: u64) {
+        assert!(given <= parts);
+        self.inner.withheld.set(self.bytes - self.bytes / parts * given);
+        self.inner.admit_next();
+    }
+}
+
+impl Drop for Ration {
+    fn drop(&mut self) {
+        self.inner.withheld.set(0);
+        self.inner.admit_next();
+    }
+}
+
 /// What an append has to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Lack {
@@ -126,6 +149,15 @@ impl CommitLog {
         Ok(Promise { inner: Rc::clone(&self.inner), bytes: bytes as u64 })
     }
 
+    /// For a time in which nothing of the ring is freed. Holds the store's maintenance turn: there is one at a time.
+    pub(crate) fn ration(&self) -> Ration {
+        assert_eq!(self.inner.withheld.get(), 0);
+        let total = self.inner.state.borrow().ring.total();
+        let kept = total / RING_RESERVE_ONE_IN + total / KEPT_FOR_LIGHT_ONE_IN;
+        let bytes = self.unclaimed().saturating_sub(kept + self.inner.limits.commit_bytes_max as u64);
+        Ration { inner: Rc::clone(&self.inner), bytes }
+    }
+
     /// Whether an append of `bytes` can be staged now; why not, if not.
     fn check(&self, bytes: usize, room: Room, weight: Weight) -> Result<(), StageError> {
         let lack = self.lack(bytes, room, weight)?;
@@ -180,8 +212,9 @@ impl CommitLog {
         if is_too_much(inner.dirty.get()) {
             return Ok(Lack::Writeback);
         }
-        let promised = if weight == Weight::Heavy { inner.promised.get() } else { 0 };
-        if state.ring.free() < needed + promised || is_too_much(inner.dirty.get() + promised) {
+        let (promised, withheld) =
+            if weight == Weight::Heavy { (inner.promised.get(), inner.withheld.get()) } else { (0, 0) };
+        if state.ring.free() < needed + promised + withheld || is_too_much(inner.dirty.get() + promised) {
             return Ok(Lack::Turn);
         }
         let is_passed =

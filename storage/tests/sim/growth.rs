@@ -262,3 +262,71 @@ fn what_a_commit_log_that_cannot_grow_never_takes_is_refused_and_holds_up_nobody
     assert!(all, "{} of 30 are answered", done.get());
     assert!(refused.get() > 0, "none is too long");
 }
+
+#[test]
+fn the_largest_append_is_taken_whatever_sizes_the_commit_log_was_given_before() {
+    const APPENDS: u64 = 6;
+    for (seed, megabytes) in (0..).zip([[8, 32], [9, 35], [12, 17], [8, 63], [32, 8], [20, 40]]) {
+        let simulation = Simulation::new(Options::new(seed));
+        let machine = simulation.machine(u64::MAX, None);
+        for (life, megabytes) in megabytes.into_iter().enumerate() {
+            let done = Rc::new(Cell::new(0));
+            let count = done.clone();
+            simulation.start(machine, move || async move {
+                let options = StoreOptions {
+                    commit_log_bytes: megabytes << 20,
+                    ..StoreOptions::new(Path::new("/data"), 0)
+                };
+                let (store, logs) = open_so(options, 1, LogConfig::default()).await;
+                for _ in 0..APPENDS {
+                    // The first life leaves the ring small.
+                    append(&store, &logs[0], if life == 0 { 100 } else { store.append_bytes_max() - 100 })
+                        .await;
+                    append(&store, &logs[0], 100_000).await;
+                    logs[0].delete_records(logs[0].flushed_offset()).await.expect("there is room for that");
+                    count.set(count.get() + 1);
+                }
+                std::future::pending::<()>().await;
+            });
+            let all =
+                simulation.run_until(reactor::now() + Duration::from_secs(120), || done.get() == APPENDS);
+            assert!(all, "seed {seed}, {megabytes} MiB: {} of {APPENDS} appends are durable", done.get());
+            simulation.kill(machine);
+        }
+    }
+}
+
+#[test]
+fn a_heavy_producer_goes_on_while_a_checkpoint_writes_very_many_files() {
+    const LOGS: u64 = 1_200;
+    let simulation = Simulation::new(Options::new(1));
+    simulation.set_knob(&storage::limits::LOGS_A_ROUND, 40);
+    let machine = simulation.machine(u64::MAX, None);
+    let seen = Rc::new(Cell::new(None));
+    let tell = seen.clone();
+    simulation.start(machine, move || async move {
+        let options = StoreOptions {
+            commit_log_bytes: 128 << 20,
+            ring_first_file_bytes: 32 << 20,
+            dirty_bytes: 1 << 20,
+            sync_together_from: 2,
+            ..StoreOptions::new(Path::new("/data"), 0)
+        };
+        let (store, logs) = open_so(options, LOGS, LogConfig::default()).await;
+        for log in &logs {
+            append(&store, log, 10).await;
+        }
+        let (begun, other) = (reactor::now(), store.clone());
+        let checkpoint = spawn(Priority::Latency, "checkpoint", async move { other.checkpoint().await });
+        let mut longest = Duration::ZERO;
+        while !checkpoint.is_finished() {
+            let asked = reactor::now();
+            append(&store, &logs[0], 200_000).await;
+            longest = longest.max(asked.elapsed());
+        }
+        tell.set(Some((longest, begun.elapsed())));
+    });
+    assert!(simulation.run_until(reactor::now() + Duration::from_secs(120), || seen.get().is_some()));
+    let (longest, all) = seen.get().expect("it has ended");
+    assert!(longest < all / 4, "it has waited for {longest:?} of {all:?}");
+}
