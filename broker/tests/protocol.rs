@@ -821,6 +821,22 @@ fn topics_are_known_by_name_and_by_id() {
 }
 
 #[test]
+fn a_topic_is_told_once_in_however_many_ways_it_is_named() {
+    let mut client = Client::new();
+    client.create("once", 3);
+    let by_name = MetadataRequestTopic { name: Some("once".into()), ..Default::default() };
+    let mut ask =
+        |topics| client.ask(12, &MetadataRequest { topics: Some(topics), ..Default::default() }).topics;
+    let id = ask(vec![by_name.clone()])[0].topic_id;
+    let beside = |topic_id| {
+        (0..100).map(move |n| MetadataRequestTopic { topic_id, name: Some(format!("n{n}").into()) })
+    };
+    let told = ask(beside(id).chain([by_name]).chain(beside(Uuid([7; 16]))).collect());
+    let told: Vec<_> = told.iter().map(|topic| (topic.error_code, topic.partitions.len())).collect();
+    assert_eq!(told, [(0, 3), (100, 0)]);
+}
+
+#[test]
 fn pipelined_requests_over_all_shards_are_answered_in_order() {
     let mut client = Client::new();
     client.create("pipelined", 8);

@@ -46,6 +46,12 @@ fn split_mix(state: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
+/// The length of an id that is made of this name.
+pub(super) fn id_bytes(name: &str) -> usize {
+    const UUID_BYTES: usize = 36;
+    beginning(name, limits::MEMBER_ID_PREFIX_BYTES_MAX).len() + 1 + UUID_BYTES
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -72,6 +72,12 @@ impl GroupMemory {
         self.shares.used()
     }
 
+    /// Who holds what.
+    #[cfg(test)]
+    pub(super) fn shares(&self) -> &Shares {
+        &self.shares
+    }
+
     /// Bytes that they may.
     pub fn limit(&self) -> usize {
         self.shares.limit()
@@ -99,6 +105,13 @@ impl GroupMemory {
     /// Whether what takes so many bytes of `holder`'s may take `more` for `user`, who is charged for all of it then.
     pub(super) fn lets_grow_for(&self, (holder, bytes): (Origin, usize), user: Origin, more: usize) -> bool {
         more == 0 || (self.next_holder(holder, user, bytes + more) == user && self.lets_grow(user, more))
+    }
+
+    /// Whether a client who wants so many bytes may have what is `spare` with other addresses for them. Not beyond his share: these
+    /// would take as much again.
+    pub(super) fn lets_take_over(&self, origin: Origin, wanted: usize, spare: usize) -> bool {
+        let holds_little = self.shares.held_by_address(origin) + wanted <= self.limit() / LITTLE_ONE_IN;
+        holds_little || self.shares.allow(origin, wanted, self.limit() + spare.min(wanted))
     }
 
     fn has_room(&self, origin: Origin, bytes: usize) -> bool {
@@ -176,13 +189,20 @@ impl Held {
         self.memory.shares.give_back(origin, bytes);
     }
 
-    /// Holds so much from now on: more or less for `origin`, and less for others when that is not enough.
+    /// What the address of `origin` holds, and nobody who is known.
+    pub(super) fn of_address_or_nobody(&self, origin: Origin) -> usize {
+        let own = self.by_origin.range(origin.of_same_address()).filter(|(one, _)| **one != Origin::UNKNOWN);
+        own.map(|(_, bytes)| bytes).chain(self.by_origin.get(&Origin::UNKNOWN)).sum()
+    }
+
+    /// Holds so much from now on: more or less for `origin`; when that is not enough less for its address, for nobody, and for others.
     pub(super) fn resize(&mut self, origin: Origin, bytes: usize) {
         self.take(origin, bytes.saturating_sub(self.bytes));
-        let own = self.by_origin.get(&origin).copied().unwrap_or(0);
-        self.give_back(origin, own.min(self.bytes - bytes));
-        while let Some((&origin, &held)) = self.by_origin.first_key_value().filter(|_| self.bytes > bytes) {
-            self.give_back(origin, held.min(self.bytes - bytes));
+        while self.bytes > bytes {
+            let own = self.by_origin.get_key_value(&origin);
+            let next = own.or_else(|| self.by_origin.range(origin.of_same_address()).next());
+            let Some((&holder, &held)) = next.or_else(|| self.by_origin.first_key_value()) else { break };
+            self.give_back(holder, held.min(self.bytes - bytes));
         }
     }
 

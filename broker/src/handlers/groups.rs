@@ -122,25 +122,33 @@ pub fn caller(context: &Context, request: &Incoming) -> Caller {
     }
 }
 
-/// Answers with so many bytes of what other members have said. Who asks for much of it again and again waits for its turn.
+/// Answers with so many bytes of what other members have said. Who asks for much of it again and again waits for its turn. Meanwhile the
+/// group may have forgotten all that, so it is charged; without room the answer is `busy`, upon which clients join again.
 async fn answer_member<M: Message>(
     context: &Context,
     request: &Incoming,
-    body: M,
-    told_bytes: usize,
+    (body, told_bytes): (M, usize),
+    busy: impl FnOnce(ErrorCode) -> M,
 ) -> Result<Response, Refusal> {
     if told_bytes <= limits::ANSWER_SHORT_BYTES {
         return answer(request, &body);
     }
+    let (shard, origin) = (&context.shard, request.origin(context));
+    let held = shard.memory.parked.hold(origin, told_bytes);
+    let beyond = if held.is_none() { shard.long_answers.beyond(origin) } else { None };
+    if held.is_none() && beyond.is_none() {
+        return answer(request, &busy(ErrorCode::CoordinatorNotAvailable));
+    }
     let _long = request.long_turn(context, told_bytes / limits::MEMBER_TOLD_BYTES).await?;
+    drop((held, beyond));
     answer_long(context, request, body).await
 }
 
-/// Bytes of what a leader is told of all members.
+/// Bytes of what a leader is told of all members, in memory.
 fn told_bytes(response: &JoinGroupResponse) -> usize {
     let of = |member: &JoinGroupResponseMember| {
         let instance_len = member.group_instance_id.as_ref().map_or(0, |id| id.len());
-        member.member_id.len() + instance_len + member.metadata.len()
+        size_of_val(member) + member.member_id.len() + instance_len + member.metadata.len()
     };
     response.members.iter().map(of).sum()
 }
@@ -157,8 +165,9 @@ pub async fn join(
         move |groups: &mut GroupCoordinator<Token>, token, now| groups.join(&caller, &body, token, now);
     match ask_and_wait(context, request, &group, step).await {
         Ok(Reply::Join(response)) => {
-            let told = told_bytes(&response);
-            answer_member(context, request, response, told).await
+            let (told, member_id) = (told_bytes(&response), response.member_id.clone());
+            let busy = |code| join_refusal(request.header.api_version, member_id, code);
+            answer_member(context, request, (response, told), busy).await
         }
         other => {
             let code = other.err().unwrap_or(ErrorCode::UnknownServerError);
@@ -190,7 +199,8 @@ pub async fn sync(
     match ask_and_wait(context, request, &group, step).await {
         Ok(Reply::Sync(response)) => {
             let told = response.assignment.len();
-            answer_member(context, request, response, told).await
+            let busy = |code: ErrorCode| SyncGroupResponse { error_code: code.code(), ..Default::default() };
+            answer_member(context, request, (response, told), busy).await
         }
         other => answer(request, &SyncGroupResponse { error_code: code_of(other), ..Default::default() }),
     }
@@ -392,6 +402,6 @@ mod tests {
             metadata: vec![7; 100].into(),
         };
         let response = JoinGroupResponse { members: vec![member; 10], ..Default::default() };
-        assert_eq!(told_bytes(&response), 111_000);
+        assert_eq!(told_bytes(&response), 111_000 + 10 * size_of::<JoinGroupResponseMember>());
     }
 }

@@ -69,11 +69,21 @@ pub async fn handle(
             let image = context.shard.image();
             let mut seen = HashSet::with_capacity(asked.len());
             let mut topics = Vec::with_capacity(asked.len());
-            for asked in asked.iter().filter(|topic| seen.insert((topic.name.clone(), topic.topic_id))) {
-                topics.push(match find(&image, asked) {
-                    Some(topic) => describe(brokers, topic).await,
-                    None => absent(asked),
-                });
+            for asked in asked {
+                // By what is told, not by what was asked: beside an id any name may stand.
+                match find(&image, asked) {
+                    Some(topic) if seen.insert((None, topic.id)) => {
+                        topics.push(describe(brokers, topic).await)
+                    }
+                    None if seen.insert((
+                        asked.name.clone().filter(|_| asked.topic_id.is_zero()),
+                        asked.topic_id,
+                    )) =>
+                    {
+                        topics.push(absent(asked))
+                    }
+                    Some(_) | None => {}
+                }
                 reactor::give_way().await;
             }
             (topics, parked)

@@ -4,6 +4,8 @@
 //! ([`FairTurns`]), by the time that their answers took. Those that tell of less have a turn of their own: a client that asks for a
 //! hundred things never waits for one that asks for a million.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,15 +19,35 @@ use storage::fair_turns::{FairTurn, FairTurns};
 pub struct AnswerTurns {
     middle: Rc<FairTurns>,
     long: Rc<FairTurns>,
+    /// Addresses that have a [`Beyond`].
+    beyond: RefCell<BTreeSet<usize>>,
+}
+
+/// Lets an answer wait for its turn that is charged to nothing, for it is too large or its client has too many.
+pub struct Beyond<'a> {
+    turns: &'a AnswerTurns,
+    address: usize,
+}
+
+impl Drop for Beyond<'_> {
+    fn drop(&mut self) {
+        self.turns.beyond.borrow_mut().remove(&self.address);
+    }
 }
 
 impl Default for AnswerTurns {
     fn default() -> AnswerTurns {
-        AnswerTurns { middle: FairTurns::new(1), long: FairTurns::new(1) }
+        AnswerTurns { middle: FairTurns::new(1), long: FairTurns::new(1), beyond: RefCell::default() }
     }
 }
 
 impl AnswerTurns {
+    /// Each address has one.
+    pub fn beyond(&self, origin: Origin) -> Option<Beyond<'_>> {
+        let address = origin.client().1;
+        self.beyond.borrow_mut().insert(address).then(|| Beyond { turns: self, address })
+    }
+
     /// Waits for the turn to tell a client of about so many things.
     pub async fn take(&self, origin: Origin, things: usize, keeps: Keeps) -> FairTurn {
         let turns = if things > limits::THINGS_TOLD_MIDDLE { &self.long } else { &self.middle };
@@ -44,6 +66,16 @@ mod tests {
 
     fn client(number: u64) -> Origin {
         Origin::new([number, number, 1])
+    }
+
+    #[test]
+    fn one_answer_of_each_address_may_wait_beyond_all_budgets() {
+        let turns = AnswerTurns::default();
+        let first = turns.beyond(client(1));
+        assert!(first.is_some() && turns.beyond(client(2)).is_none());
+        assert!(turns.beyond(Origin::new([1, 1, 2])).is_some());
+        drop(first);
+        assert!(turns.beyond(client(2)).is_some());
     }
 
     #[test]

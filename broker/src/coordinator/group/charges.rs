@@ -2,7 +2,8 @@
 //!
 //! The log's record of a group, and the topics of its generation, stay in memory when members leave or say less, and a start makes
 //! members of that record again. So what a member gives back stays charged to its client for as long as one of these is that large. It
-//! is the first that another member of the group has: nobody is refused in the place of one that has left.
+//! is the first that another member of the group has: nobody is refused in the place of one that has left, unless that was at
+//! another address and he has his share already.
 
 use storage::Origin;
 
@@ -12,7 +13,9 @@ use crate::coordinator::memory::Held;
 #[derive(Debug, Default)]
 pub(super) struct Charges {
     members_bytes: usize,
-    /// What they were when the record was made that the log has, or may have,
+    /// Of ids that members are to come back with.
+    pending_bytes: usize,
+    /// What members had when the record was made that the log has, or may have,
     recorded_bytes: usize,
     /// when the one was made that is on its way,
     recording_bytes: usize,
@@ -26,9 +29,33 @@ pub(super) struct Charges {
 
 impl Charges {
     /// Bytes that members may have without the group taking more.
-    pub(super) fn spare(&self) -> usize {
+    fn spare(&self) -> usize {
         let most = self.recorded_bytes.max(self.recording_bytes).max(self.subscribed_bytes);
-        most.saturating_sub(self.members_bytes)
+        most.saturating_sub(self.members_bytes + self.pending_bytes)
+    }
+
+    /// Those of them that are open to a client who wants so many.
+    pub(super) fn spare_for(&self, origin: Origin, wanted: usize) -> usize {
+        let Some(kept) = &self.kept else { return 0 };
+        if kept.memory().lets_take_over(origin, wanted, self.spare()) {
+            self.spare()
+        } else {
+            kept.of_address_or_nobody(origin)
+        }
+    }
+
+    /// An id is given out that takes so much.
+    pub(super) fn take_pending(&mut self, origin: Origin, bytes: usize, all: &mut Held) {
+        self.take(origin, bytes, all);
+        self.members_bytes -= bytes;
+        self.pending_bytes += bytes;
+    }
+
+    /// It is used or forgotten.
+    pub(super) fn give_back_pending(&mut self, origin: Origin, bytes: usize, all: &mut Held) {
+        self.pending_bytes -= bytes;
+        self.members_bytes += bytes;
+        self.give_back(origin, bytes, all);
     }
 
     /// A member has so much more.

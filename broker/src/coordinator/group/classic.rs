@@ -121,6 +121,8 @@ pub(crate) struct ClassicGroup<T> {
     pub(super) new_member_added: bool,
     /// The generation whose assignments are on their way to the log, or wait for it.
     pub(super) assigning: Option<i32>,
+    /// The generation whose leader was answered a second time. When it asks once more a rebalance begins.
+    pub(super) told_again: Option<i32>,
     /// What the next record is for.
     pub(super) unwritten: Option<Change>,
     /// The record of the group that is on its way to the log.
@@ -160,6 +162,7 @@ impl<T> ClassicGroup<T> {
             initial_delay: None,
             new_member_added: false,
             assigning: None,
+            told_again: None,
             unwritten: None,
             writing: None,
             rests_until_ms: i64::MIN,
@@ -259,14 +262,14 @@ impl<T> ClassicGroup<T> {
 
     /// Gives out an id for a member to come back with.
     pub(super) fn note_pending(&mut self, member_id: Str, origin: Origin, fx: &mut Effects<T>) {
-        fx.members.take(origin, PENDING_MEMBER_BYTES + member_id.len());
+        self.charges.take_pending(origin, PENDING_MEMBER_BYTES + member_id.len(), &mut fx.members);
         let before = self.pending_join.insert(member_id, origin);
         assert!(before.is_none(), "an id is given twice in group {}", self.id);
     }
 
     fn forget_pending(&mut self, member_id: &str, fx: &mut Effects<T>) {
         if let Some(origin) = self.pending_join.remove(member_id) {
-            fx.members.give_back(origin, PENDING_MEMBER_BYTES + member_id.len());
+            self.charges.give_back_pending(origin, PENDING_MEMBER_BYTES + member_id.len(), &mut fx.members);
         }
     }
 
@@ -312,8 +315,8 @@ impl<T> ClassicGroup<T> {
         self.answer_sync(old_id, ErrorCode::FencedInstanceId, fx);
         let Some(mut member) = self.members.remove(old_id) else { return };
         fx.timers.cancel(&TimerKey::Session(self.id.clone(), member.id.clone()));
-        self.charges.take(member.terms.origin, new_id.len(), &mut fx.members);
         self.charges.give_back(member.terms.origin, member.id.len(), &mut fx.members);
+        self.charges.take(member.terms.origin, new_id.len(), &mut fx.members);
         member.id = new_id.clone();
         member.is_new = false;
         if let Some(instance) = &member.instance_id {

@@ -13,8 +13,8 @@ use super::writing::Change;
 use crate::coordinator::appends::{AppendResult, client_error};
 use crate::coordinator::effects::{Caller, Effects, TimerKey};
 use crate::coordinator::limits;
-use crate::coordinator::member_ids::beginning;
-use crate::coordinator::memory::{ASSIGNMENT_BYTES, MEMBER_BYTES};
+use crate::coordinator::member_ids::{beginning, id_bytes};
+use crate::coordinator::memory::{ASSIGNMENT_BYTES, MEMBER_BYTES, PENDING_MEMBER_BYTES};
 
 /// The first version whose dynamic members must come back with the id they are given (KIP-394).
 const MEMBER_ID_REQUIRED_FROM: i16 = 4;
@@ -110,22 +110,32 @@ impl<T> ClassicGroup<T> {
         };
         let is_dynamic_stranger = joiner.member_id.is_empty() && joiner.instance_id.is_none();
         let pending_full = self.pending_join.len() >= limits::PENDING_MEMBERS_PER_GROUP_MAX;
+        accepted && !(is_dynamic_stranger && pending_full) && self.has_memory_for(joiner, fx)
+    }
+
+    /// Every byte counts: what is taken unasked would be spare when the member has left, and be taken again with as much more.
+    fn has_memory_for(&self, joiner: &Joiner<T>, fx: &Effects<T>) -> bool {
+        let (memory, origin, said) = (fx.members.memory(), joiner.terms.origin, joiner.terms.bytes());
         // Who is back with what it had before finds room, whatever others hold.
         let static_id = joiner.instance_id.as_ref().and_then(|instance| self.static_members.get(instance));
-        let known = member.or_else(|| self.members.get(static_id?));
-        let (memory, origin, bytes) = (fx.members.memory(), joiner.terms.origin, joiner.terms.bytes());
-        let has_memory = if let Some(member) = known {
-            let more = bytes.saturating_sub(member.terms.bytes() + self.charges.spare());
-            memory.lets_grow_for((member.terms.origin, member.bytes()), origin, more)
-        } else {
-            let names = joiner.client_id.len() + joiner.instance_id.as_ref().map_or(0, |id| id.len());
-            // Who is only given an id takes nothing of what is spare yet.
-            let promised = if is_dynamic_stranger { self.pending_join.len() * MEMBER_BYTES } else { 0 };
-            let spare = self.charges.spare().saturating_sub(promised);
-            let more = (MEMBER_BYTES + ASSIGNMENT_BYTES + names + bytes).saturating_sub(spare);
-            more == 0 || memory.takes_more(origin, more)
-        };
-        accepted && has_memory && !(is_dynamic_stranger && pending_full)
+        if let Some(member) = self.members.get(&joiner.member_id).or_else(|| self.members.get(static_id?)) {
+            let more = said.saturating_sub(member.terms.bytes());
+            let holder = memory.next_holder(member.terms.origin, origin, member.bytes() + more);
+            let more = more.saturating_sub(self.charges.spare_for(holder, more));
+            return more == 0 || (holder == origin && memory.lets_grow(origin, more));
+        }
+        let instance = joiner.instance_id.as_ref();
+        let names = joiner.client_id.len() + joiner.client_host.len() + instance.map_or(0, |id| id.len());
+        let id_bytes = id_bytes(instance.unwrap_or(&joiner.client_id)).max(joiner.member_id.len());
+        let mut wanted = MEMBER_BYTES + ASSIGNMENT_BYTES + names + id_bytes + said;
+        if self.pending_join.get(&joiner.member_id).is_some_and(|given| !given.is_another_client(origin)) {
+            wanted -= PENDING_MEMBER_BYTES + joiner.member_id.len();
+        }
+        // Who is only given an id takes little of what is spare yet.
+        let is_stranger = joiner.member_id.is_empty() && instance.is_none();
+        let promised = if is_stranger { self.pending_join.len() * MEMBER_BYTES } else { 0 };
+        let more = wanted.saturating_sub(self.charges.spare_for(origin, wanted).saturating_sub(promised));
+        more == 0 || memory.takes_more(origin, more)
     }
 
     fn join_new_dynamic(&mut self, mut joiner: Joiner<T>, fx: &mut Effects<T>) {
@@ -165,11 +175,19 @@ impl<T> ClassicGroup<T> {
         }
         let unchanged =
             self.members.get(&member_id).is_some_and(|m| m.terms.protocols == joiner.terms.protocols);
+        // Each answer to a leader is a list of all members.
+        let is_leader = self.is_leader(&member_id);
+        let is_insistent = is_leader && self.told_again == Some(self.generation);
         match self.state {
             // It may not have got its answer: the generation is still its own.
-            GroupState::CompletingRebalance if unchanged => self.answer_generation(joiner, fx),
+            GroupState::CompletingRebalance if unchanged && !is_insistent => {
+                if is_leader {
+                    self.told_again = Some(self.generation);
+                }
+                self.answer_generation(joiner, fx);
+            }
             // A leader that joins wants a rebalance: the topics may have changed, which metadata does not show.
-            GroupState::Stable if unchanged && !self.is_leader(&member_id) => {
+            GroupState::Stable if unchanged && !is_leader => {
                 self.answer_generation(joiner, fx);
             }
             GroupState::PreparingRebalance | GroupState::CompletingRebalance | GroupState::Stable => {

@@ -1,5 +1,7 @@
 //! `SyncGroup`: the leader brings the assignments, they are written down, then everybody gets their own.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use storage::Origin;
 use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
@@ -82,7 +84,7 @@ impl<T> ClassicGroup<T> {
         let more = self.assign(&request.assignments);
         let origin =
             self.members.get(&request.member_id).map_or(Origin::UNKNOWN, |leader| leader.terms.origin);
-        if !fx.members.memory().lets_grow(origin, more.saturating_sub(self.charges.spare())) {
+        if !self.has_memory_to_assign(origin, more, fx) {
             self.assign(&[]);
             return self.answer_all_syncs(ErrorCode::GroupMaxSizeReached, fx);
         }
@@ -94,6 +96,24 @@ impl<T> ClassicGroup<T> {
         }
         self.assigning = Some(self.generation);
         self.write(Change::Assignments, fx);
+    }
+
+    /// Whether the leader's client has room for so much more, and so has each other address whose members are charged for some of it.
+    fn has_memory_to_assign(&self, leader: Origin, more: usize, fx: &Effects<T>) -> bool {
+        let has_room = |origin, more: usize| {
+            fx.members.memory().lets_grow(origin, more.saturating_sub(self.charges.spare_for(origin, more)))
+        };
+        let mut addresses = BTreeMap::new();
+        for member in self.members.values() {
+            let origin = member.terms.origin;
+            let (_, bytes) = addresses.entry(origin.client().1).or_insert((origin, 0));
+            *bytes += member.assigned.len().saturating_sub(member.assignment_room);
+        }
+        addresses.remove(&leader.client().1);
+        // Each as if it were the last to get its part.
+        let others_have_room =
+            addresses.into_values().all(|(origin, bytes)| bytes == 0 || has_room(origin, more));
+        has_room(leader, more) && others_have_room
     }
 
     /// Gives each member what is meant for it, to be in force when it is durable. How many bytes more than they have room for.

@@ -238,3 +238,17 @@ fn a_version_0_member_has_its_session_timeout_to_join_again() {
     world.pass(1_000);
     assert_eq!(world.joined(second).members.len(), 1, "the first member had ten seconds");
 }
+
+#[test]
+fn a_leader_is_told_its_members_twice_in_a_generation_and_not_again_and_again() {
+    let mut world = World::new();
+    let (ids, _) = world.stable(2);
+    let first = world.join(&Join::new(&ids[0]));
+    let second = world.join_now(&Join::new(&ids[1]));
+    let leader = second.leader.clone();
+    world.joined(first);
+    assert_eq!(world.join_now(&Join::new(&leader)).members.len(), 2);
+    let third = world.join(&Join::new(&leader));
+    assert!(world.waiting.contains(&third));
+    assert_eq!(world.state(), "PreparingRebalance");
+}

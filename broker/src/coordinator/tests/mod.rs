@@ -8,6 +8,7 @@ mod members;
 mod offsets;
 mod random;
 mod reload;
+mod shares;
 mod shell;
 mod shortening;
 mod static_members;
