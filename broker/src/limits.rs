@@ -162,6 +162,8 @@ pub const MIDDLE_APART_BYTES: u64 = 2 * FRAME_LARGE_BYTES as u64;
 pub const MIDDLE_PRODUCE_APART_BYTES: u64 = 3 << 20;
 /// One part in so many of each memory for small frames is apart in the same way.
 pub const SMALL_APART_ONE_IN: u64 = 8;
+/// One part in so many of the memory for large frames may be had by those that pass others, half of it by one.
+pub const FRAMES_PASSING_ONE_IN: u64 = 8;
 /// Parts into which a large frame is cut: while others wait for the memory, one must arrive within [`FRAME_STALL`].
 pub const FRAME_LARGE_STEPS: usize = 32;
 /// How long a connection is not received from, because of its earlier requests, before it is asked whether the client is there.
@@ -360,7 +362,7 @@ pub const SETTINGS_TOLD_BYTES_MAX: usize = 1 << 30;
 /// Partitions that Metadata tells of without waiting for the turn of long answers.
 pub const PARTITIONS_TOLD_SHORT: usize = 256;
 /// Topics that may be made by one request, and told with their settings, without waiting for the turn of long answers.
-pub const TOPICS_MADE_SHORT: usize = 64;
+pub const TOPICS_MADE_SHORT: usize = 8;
 /// Positions that may be asked for without waiting for the turn of long answers.
 pub const POSITIONS_ASKED_SHORT: usize = 64;
 /// Bytes of their texts that may be told so.

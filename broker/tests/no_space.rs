@@ -231,6 +231,13 @@ fn the_reserve_is_kept_where_the_records_lie_when_they_have_a_disk_of_their_own(
     fill(&broker, &topic, &mut Acknowledged::default(), &mut Random::new(3));
     assert!(reactor::fs::free_space(&disk.path()).unwrap() >= 16 << 20);
     assert_groups_go_on(&broker, &topic, "readers");
+
+    // As if it were not mounted.
+    broker.kill();
+    fs::remove_file(&topics).unwrap();
+    fs::create_dir(&topics).unwrap();
+    let said = broker.try_restart().unwrap_err();
+    assert!(said.contains("which is not mounted"), "{said}");
 }
 
 #[test]

@@ -60,6 +60,8 @@ pub struct Metadata {
     pub modified_ms: i64,
     /// Which file or folder it is.
     pub identity: Identity,
+    /// Major and minor number of the device that it is on, until that is mounted again.
+    pub device: (u32, u32),
     /// Alignment in bytes that direct I/O needs of positions and lengths; `None` if the file system does not say.
     pub direct_alignment: Option<u32>,
 }
@@ -185,6 +187,7 @@ pub async fn metadata(path: &Path) -> io::Result<Metadata> {
         len: status.stx_size,
         allocated: status.stx_blocks * 512,
         modified_ms: status.stx_mtime.tv_sec * 1000 + i64::from(status.stx_mtime.tv_nsec / 1_000_000),
+        device: (status.stx_dev_major, status.stx_dev_minor),
         identity: Identity {
             inode: status.stx_ino,
             made_ns: status.stx_btime.tv_sec * 1_000_000_000 + i64::from(status.stx_btime.tv_nsec),

@@ -10,6 +10,7 @@
 //! <data>/clock                the time that was believed last (`age_clock`)
 //! <data>/id                   identity, once the commit logs are elsewhere (`owner`)
 //! <data>/topics/<topic>-<partition>-<log id>/…   segments, whichever shard they belong to
+//! <data>/topics-apart         is there once `topics` was on a disk of its own
 //! <data>/shard-<n>/ring-<n>.log, checkpoint-0, checkpoint-1
 //! <data>/shard-<n>/reached    how far the ring is, once the commit logs are elsewhere (`reached`)
 //! <data>/metadata/…           the control plane's
@@ -37,6 +38,8 @@ use crate::{age_clock, owner};
 pub const FORMAT_VERSION: u32 = 1;
 /// Name of the lock in each folder that a broker writes to.
 pub(crate) const LOCK: &str = "lock";
+/// Name of the note that `topics` is on a disk of its own.
+const TOPICS_APART: &str = "topics-apart";
 /// Bytes of the small text files in the folder at most.
 const TEXT_BYTES_MAX: usize = 4096;
 
@@ -120,6 +123,9 @@ impl DataDir {
         for (dir, disks) in dirs {
             fs::create_dir_all(&dir).await.map_err(StorageError::io("make folder", &dir))?;
             self.held.push(fs::hold(&dir, disks).map_err(StorageError::io("hold", &dir))?);
+        }
+        if has_topics_apart(&self.path).await? && !is_there(&self.path.join(TOPICS_APART)).await? {
+            replace(&self.path, TOPICS_APART, |_| "topics is on a disk of its own\n".to_owned()).await?;
         }
         Ok(())
     }
@@ -221,7 +227,7 @@ pub(crate) async fn has_format(dir: &Path) -> Result<bool, StorageError> {
     if let Some(text) = read_text(&path).await? {
         let found = text.trim().to_owned();
         return if found == format_text() {
-            Ok(true)
+            refuse_unmounted_topics(dir).await.map(|()| true)
         } else {
             Err(StorageError::UnknownFormat { path, found })
         };
@@ -232,6 +238,28 @@ pub(crate) async fn has_format(dir: &Path) -> Result<bool, StorageError> {
         }
     }
     Ok(false)
+}
+
+async fn has_topics_apart(dir: &Path) -> Result<bool, StorageError> {
+    let device = async |path: &Path| match fs::metadata(path).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found.map(|found| Some(found.device)).map_err(StorageError::io("look at", path)),
+    };
+    let topics = device(&dir.join("topics")).await?;
+    Ok(topics.is_some() && topics != device(dir).await?)
+}
+
+/// Records that are only in the commit log would be written below the mount point, and be hidden when their disk is back.
+async fn refuse_unmounted_topics(dir: &Path) -> Result<(), StorageError> {
+    let note = dir.join(TOPICS_APART);
+    if is_there(&note).await? && !has_topics_apart(dir).await? {
+        let what = format!(
+            "it was on a disk of its own, which is not mounted; if the records were moved here, remove {}",
+            note.display()
+        );
+        return Err(StorageError::not_ours(dir.join("topics"), what));
+    }
+    Ok(())
 }
 
 /// Refuses a data folder as that of commit logs.

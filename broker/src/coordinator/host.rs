@@ -107,8 +107,6 @@ pub struct GroupHost {
     work: RefCell<VecDeque<Work>>,
     work_added: Notify,
     deadline_changed: Notify,
-    /// When those came, of all positions that were taken, that came last.
-    newest_positions: Cell<Option<Instant>>,
     /// Of what was read or written since the log was read last.
     last_snapshot: Cell<Option<Snapshot>>,
     /// How often the groups were forgotten, to be read again.
@@ -145,7 +143,6 @@ impl GroupHost {
             work: RefCell::default(),
             work_added: Notify::new(),
             deadline_changed: Notify::new(),
-            newest_positions: Cell::new(None),
             last_snapshot: Cell::new(None),
             loads: Cell::new(0),
             keeps_log: Cell::new(false),
@@ -176,7 +173,7 @@ impl GroupHost {
     /// answer: their positions would take the place of those in a new topic of the same name.
     ///
     /// `None` when the other end of `unwanted` is dropped while these positions wait for their turn: the client has gone, and may have
-    /// committed later ones meanwhile, which did not have to wait. So also when it has gone before, and some have been taken that `arrived`
+    /// committed later ones meanwhile, which did not have to wait. So also when it has gone before, and some of its group have been taken that `arrived`
     /// later.
     pub async fn commit(
         self: &Rc<Self>,
@@ -189,14 +186,17 @@ impl GroupHost {
         shard.image_since(known_at).await;
         let turn = pin!(self.turn(weight, log_bytes(&request)));
         let Either::Left((_turn, _)) = select(turn, &mut unwanted).await else { return Ok(None) };
-        if self.newest_positions.get() > Some(arrived) && unwanted.try_recv().is_err() {
+        let arrived_ns = arrived.as_ns();
+        let is_passed = self.coordinator.borrow().has_newer_commit(&request.group_id, arrived_ns);
+        if is_passed && unwanted.try_recv().is_err() {
             return Ok(None);
         }
-        self.newest_positions.set(self.newest_positions.get().max(Some(arrived)));
         let step = |groups: &mut GroupCoordinator<Token>, token, now| {
             let image = shard.image();
             request.topics.retain(|topic| image.topic_by_id(&topic.topic_id).is_some());
-            groups.commit(caller, &request, token, now)
+            let outputs = groups.commit(caller, &request, token, now);
+            groups.note_commit_arrived(&request.group_id, arrived_ns);
+            outputs
         };
         self.ask(step).await.map(Some)
     }

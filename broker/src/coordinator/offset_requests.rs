@@ -58,6 +58,18 @@ impl<T> GroupCoordinator<T> {
         self.fx.take_outputs()
     }
 
+    /// A commit of this group was decided on that had come then, by the monotonic clock.
+    pub fn note_commit_arrived(&mut self, group_id: &str, arrived_ns: u64) {
+        if let Some(group) = self.groups.get_mut(group_id) {
+            group.newest_commit_ns = group.newest_commit_ns.max(arrived_ns);
+        }
+    }
+
+    /// Whether one was that had come later.
+    pub fn has_newer_commit(&self, group_id: &str, arrived_ns: u64) -> bool {
+        self.groups.get(group_id).is_some_and(|group| group.newest_commit_ns > arrived_ns)
+    }
+
     fn check_commit(&mut self, caller: &Caller, request: &OffsetCommitRequest) -> Result<(), ErrorCode> {
         self.check_appends(caller.origin, pending_bytes(request))?;
         match self.groups.get(&request.group_id) {

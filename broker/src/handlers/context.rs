@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_channel::Receiver;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
+use reactor::Instant;
 use reactor::sync::Notify;
 use reactor::{Pace, Priority, Share};
 
@@ -121,12 +122,26 @@ enum Patience {
 #[derive(Default)]
 pub struct Presence {
     patience: Cell<Patience>,
+    /// When the last request was taken before it had left.
+    seen: Cell<Option<Instant>>,
     told: Notify,
     /// What its software does with a batch that is too large.
     pub too_large: Cell<TooLarge>,
 }
 
 impl Presence {
+    /// A request is taken now.
+    pub fn note_request(&self, now: Instant) {
+        if !self.has_left() {
+            self.seen.set(Some(now));
+        }
+    }
+
+    /// When a request that was taken then was sent, about. Behind others it may have lain unread for long after its client had left.
+    pub fn sent(&self, taken: Instant) -> Instant {
+        self.seen.get().map_or(taken, |seen| seen.min(taken))
+    }
+
     /// The client sends no more, or the broker stops: nothing is waited for any more that only time would bring. What was asked
     /// is answered, for a client may close its own side and read on.
     pub fn leave(&self) {

@@ -8,7 +8,7 @@ use wire::kafka::create_topics::{
 };
 
 use super::reply::Response;
-use super::table::{answer_long, answer_paced};
+use super::table::{answer, answer_long};
 use super::{Context, Incoming, Refusal, paced};
 use crate::control::commands::{self, Assignment, CreatedTopic, Mode, NewTopic};
 use crate::limits;
@@ -38,14 +38,13 @@ pub async fn handle(
             Ok(created) => made(context, created),
             Err(refusal) => refused(name, refusal),
         });
-        reactor::give_way().await;
+        // Else in one go: of a crowd thousands would be half made at a time, and charged to nothing.
+        if is_long {
+            reactor::give_way().await;
+        }
     }
     let answered = CreateTopicsResponse { topics, ..Default::default() };
-    if is_long {
-        answer_long(context, request, answered).await
-    } else {
-        answer_paced(request, answered).await
-    }
+    if is_long { answer_long(context, request, answered).await } else { answer(request, &answered) }
 }
 
 fn new_topic(topic: CreatableTopic) -> NewTopic {

@@ -111,6 +111,11 @@ impl Incoming {
         Keeps(2 * frame as u8 + u8::from(self.work.is_some()))
     }
 
+    /// Whether others wait for memory of which it has a part.
+    pub fn keeps_others_waiting(&self) -> bool {
+        self.charge.is_wanted() || self.work.as_ref().is_some_and(|work| work.is_over(Duration::ZERO))
+    }
+
     /// Waits for what others have now. Who has left does not: else he would keep his connection, and his place before himself.
     pub async fn in_turn<T>(&self, awaited: impl Future<Output = T>) -> Result<T, Refusal> {
         let given = self.peer.presence.unless_left(limits::LEFT_SERVED_MAX, awaited).await;
@@ -262,6 +267,7 @@ pub async fn begin(
     let mut body = Reader::with_heap(frame, table::heap_bytes_max(key, frame_bytes));
     let header = RequestHeader::decode(&mut body).map_err(Refusal::Header)?;
     let arrived = reactor::now();
+    peer.presence.note_request(arrived);
     let mut request = Incoming {
         header,
         key,

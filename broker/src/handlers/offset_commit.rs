@@ -101,7 +101,8 @@ async fn commit(
     // Who does not read his answers is not charged any more.
     let weight = request.charge.sender.as_ref().map_or(Weight::Heavy, |sender| sender.weigh(bytes));
     let known_at = context.shard.image().version();
-    let positions = Positions { request: body, known_at, arrived: request.arrived, weight };
+    let arrived = request.peer.presence.sent(request.arrived);
+    let positions = Positions { request: body, known_at, arrived, weight };
     let (wanted, unwanted) = oneshot::channel();
     let asked = pin!(at_home(context, &group, move |owner, host| async move {
         host.commit(&owner.shard, &caller, positions, unwanted).await

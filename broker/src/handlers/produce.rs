@@ -157,6 +157,7 @@ pub async fn begin(
             let slot = staging.stage((asked, target), data.records, version).await;
             kept_bytes += size_of::<(i32, Slot)>() + slot.kept_bytes();
             slots.push((data.index, slot));
+            staging.long.give_way(|| request.keeps_others_waiting());
             pace.step().await;
         }
         kept_bytes += topic.name.len();
@@ -266,8 +267,11 @@ impl<'a> Staging<'a> {
             RecordValidation::Header => Depth::Header,
         };
         let clocks = self.context.shard.store.ages().clocks();
-        let checked = validate::check(records, &target.config, clocks, (version, depth), &self.long);
-        let vetted = match checked.await {
+        let has_codec = validate::has_codec(records.as_deref(), &target.config);
+        let begun = has_codec.then(reactor::now);
+        let checked = validate::check(records, &target.config, clocks, (version, depth), &self.long).await;
+        self.long.spend(begun);
+        let vetted = match checked {
             Ok(vetted) => vetted,
             Err(rejection) => return self.rejected(target, rejection).await,
         };
@@ -281,7 +285,10 @@ impl<'a> Staging<'a> {
             Ok(grown) => grown,
             Err(crowded) => return self.rejected(target, validate::crowded(crowded)).await,
         };
-        let checked = match vetted.stored(&self.long).await {
+        let begun = has_codec.then(reactor::now);
+        let stored = vetted.stored(&self.long).await;
+        self.long.spend(begun);
+        let checked = match stored {
             Ok(checked) => checked,
             Err(rejection) => return self.rejected(target, rejection).await,
         };

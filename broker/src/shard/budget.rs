@@ -172,6 +172,11 @@ impl Charge {
         self.bytes() == 0
     }
 
+    /// Whether others wait for memory of its kinds.
+    pub fn is_wanted(&self) -> bool {
+        self.claim.iter().map(|(_, claim)| claim).chain(&self.end).any(Claim::is_wanted)
+    }
+
     /// Bytes of the frame that may have arrived.
     pub fn bytes(&self) -> usize {
         let claims = self.claim.iter().map(|(_, claim)| claim).chain(&self.end);

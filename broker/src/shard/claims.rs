@@ -9,7 +9,8 @@
 //! Those who go on come before those who begin. These take turns by address; and frames of more than half of all, which exclude
 //! one another, stand in a queue of their own.
 //!
-//! So whoever fills the memory and sends slowly would keep all others waiting. Therefore some of it is [apart](apart).
+//! So whoever fills the memory and sends slowly would keep all others waiting. Therefore some of it is [apart](apart). Where none is, one
+//! short frame of each address may pass those who go on, with all that it needs.
 
 mod apart;
 
@@ -182,6 +183,8 @@ pub struct Claims {
     /// What all who wait lack.
     wanted: Cell<u64>,
     apart: Rc<Apart>,
+    /// Bytes of frames that have passed the others, by [`network`].
+    passed: RefCell<BTreeMap<u64, u64>>,
 }
 
 impl Claims {
@@ -195,6 +198,7 @@ impl Claims {
             beginning: [Queue::new(), Queue::new()],
             wanted: Cell::new(0),
             apart: Apart::new(apart),
+            passed: RefCell::default(),
         })
     }
 
@@ -265,6 +269,32 @@ impl Claims {
         let _turn = place.turn.acquire(1).await;
         // Other addresses wait for it from here on.
         let _awaited = reactor::awaited();
+        let in_order = pin!(self.begin_first(queue, frame, first, look));
+        select(in_order, pin!(self.pass(frame, place.network))).await.factor_first().0
+    }
+
+    /// All that a frame lacks, before those who go on. Not at once: these have their chance in between.
+    async fn pass(self: &Rc<Self>, mut frame: Frame, network: u64) -> Claim {
+        let (len, most) = (frame.lacks, self.total() / limits::FRAMES_PASSING_ONE_IN);
+        if self.apart.total() > 0 || len > most / 2 {
+            return std::future::pending().await;
+        }
+        loop {
+            reactor::sleep(limits::FRAME_STALL_LOOK).await;
+            let (mut passed, mut ledger) = (self.passed.borrow_mut(), self.ledger.borrow_mut());
+            // It would never have all that it needs.
+            let needs_all =
+                |key: &(u64, u64)| key.0 + ledger.begun.get(key).unwrap_or(&0) + most > ledger.total;
+            let is_open = !self.going_on.borrow().keys().next().is_some_and(needs_all);
+            let has_place = !passed.contains_key(&network) && passed.values().sum::<u64>() + len <= most;
+            if is_open && has_place && ledger.lend(&mut frame, len) {
+                passed.insert(network, len);
+                return Claim { of: self.clone(), frame, whole: None, passed_for: Some(network) };
+            }
+        }
+    }
+
+    async fn begin_first(self: &Rc<Self>, queue: &Queue, frame: Frame, first: u64, look: impl Fn()) -> Claim {
         let _first = queue.first.acquire(1).await;
         loop {
             if let Some(claim) = self.lend_first(frame, first) {
@@ -286,7 +316,7 @@ impl Claims {
     }
 
     fn claim(self: &Rc<Self>, frame: Frame, whole: Option<Whole>) -> Claim {
-        Claim { of: self.clone(), frame, whole }
+        Claim { of: self.clone(), frame, whole, passed_for: None }
     }
 
     /// Who waits looks again: of those who go on the one that lacks least, for if it cannot none can.
@@ -306,9 +336,16 @@ pub struct Claim {
     frame: Frame,
     /// What it holds beside that.
     whole: Option<Whole>,
+    /// The address for which it has passed others.
+    passed_for: Option<u64>,
 }
 
 impl Claim {
+    /// Whether others wait for this memory.
+    pub fn is_wanted(&self) -> bool {
+        self.of.wanted.get() > 0
+    }
+
     /// Bytes that may have come of it.
     pub fn holds(&self) -> u64 {
         self.frame.holds + self.whole.as_ref().map_or(0, Whole::bytes)
@@ -370,6 +407,9 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         self.of.ledger.borrow_mut().take_back(self.frame);
+        if let Some(network) = self.passed_for {
+            self.of.passed.borrow_mut().remove(&network);
+        }
         self.of.changed();
     }
 }
@@ -423,6 +463,26 @@ mod tests {
             assert!(*lacks <= free, "{ledger:?}");
             free += holds;
         }
+    }
+
+    #[test]
+    fn a_short_frame_of_each_address_passes_long_ones_that_wait_to_go_on() {
+        let test = || async {
+            let claims = Claims::new(TOTAL, 0);
+            let _slow = claims.try_begin(450, 400).unwrap();
+            let _next = claims.try_begin(450, 400).unwrap();
+            let mut last = claims.try_begin(450, 100).unwrap();
+            let mut waits = pin!(last.go_on(100, from(1), || {}));
+            assert!(waits.as_mut().now_or_never().is_none() && claims.try_begin(20, 5).is_none());
+            let begin =
+                |host| reactor::timeout(4 * limits::FRAME_STALL_LOOK, claims.begin(20, 5, from(host), || {}));
+            let first = begin(2).await.unwrap();
+            assert_eq!(first.lacks(), 0);
+            assert!(begin(2).await.is_err() && begin(3).await.is_ok());
+            drop(first);
+            assert!(begin(2).await.is_ok());
+        };
+        reactor::Builder::new("test").run(test).unwrap();
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Few bytes may unpack to very many, and a request may bring hundreds of such batches. While it waits its frame stays charged,
 //! and who only sends small batches needs the same memory. So a request waits for long only while those that do hold no more
 //! than half of it, of which nobody gets the last ([`Shares`]), and never for longer than its client waits for an answer. Then what is
-//! left of it is refused, to be sent again.
+//! left of it is refused, to be sent again. So is the rest of one that has been checked for long, when others wait for what it holds.
 //!
 //! What a check has unpacked is in no request's memory. So one that takes more than a step needs [`Room`]: a place among a few, or
 //! the turn. Who waits for room has nothing unpacked, and begins anew when there is some. Clients take turns, by what their checks
@@ -50,6 +50,9 @@ pub struct RequestChecks<'a> {
     arrived: Instant,
     origin: Origin,
     gave_up: Cell<bool>,
+    /// On batches with a codec, and of that in waiting for room.
+    spent: Cell<Duration>,
+    waited: Cell<Duration>,
 }
 
 /// How much work on the records of one batch may unpack.
@@ -98,7 +101,8 @@ impl LongChecks {
 
     /// Those of a client's request with a frame of so many bytes.
     pub fn of(&self, origin: Origin, frame_bytes: usize, arrived: Instant) -> RequestChecks<'_> {
-        RequestChecks { all: self, frame_bytes, arrived, origin, gave_up: Cell::new(false) }
+        let (gave_up, spent, waited) = Default::default();
+        RequestChecks { all: self, frame_bytes, arrived, origin, gave_up, spent, waited }
     }
 
     /// A place to wait for long, if there is one for this client.
@@ -118,6 +122,20 @@ impl RequestChecks<'_> {
     /// Whether batches of the request are still checked.
     pub fn go_on(&self) -> Result<(), Crowded> {
         if self.gave_up.get() { Err(Crowded) } else { Ok(()) }
+    }
+
+    /// A batch has been worked on since then; one without a codec is not timed.
+    pub fn spend(&self, since: Option<Instant>) {
+        if let Some(since) = since {
+            self.spent.set(self.spent.get() + since.elapsed());
+        }
+    }
+
+    /// Checks no more if that has taken long, and others wait for memory that the request holds.
+    pub fn give_way(&self, others_wait: impl FnOnce() -> bool) {
+        if self.spent.get() > self.waited.get() + limits::CHECK_TURN_MAX && others_wait() {
+            self.gave_up.set(true);
+        }
     }
 
     /// Whether it may give up its turn and wait for another: without a place for that it would be refused.
@@ -150,10 +168,12 @@ impl RequestChecks<'_> {
             None if need == Need::Turn && self.frame_bytes <= limits::FRAME_SMALL_BYTES => Duration::ZERO,
             None => limits::CHECK_AWAITED_CROWDED,
         };
-        let patience = patience.saturating_sub(self.arrived.elapsed());
+        let begun = reactor::now();
+        let patience = patience.saturating_sub(begun.since(self.arrived));
         if !patience.is_zero()
             && let Ok(turn) = reactor::timeout(patience, turn).await
         {
+            self.waited.set(self.waited.get() + begun.elapsed());
             return Ok(turn);
         }
         self.gave_up.set(true);
@@ -201,6 +221,18 @@ mod tests {
         assert_eq!((first.go_on(), second.go_on()), (Ok(()), Err(Crowded)));
         drop(turn);
         assert!(of().room(Need::Turn).now_or_never().unwrap().is_ok());
+    }
+
+    #[test]
+    fn who_has_been_checked_for_long_gives_way_to_those_who_wait_for_its_memory() {
+        let checks = LongChecks::new(FairTurns::new(1), [1 << 20; 3]);
+        let request = checks.of(Origin::UNKNOWN, 100, reactor::now());
+        request.give_way(|| true);
+        request.spend(Some(Instant::from_ns(0)));
+        request.give_way(|| false);
+        assert_eq!(request.go_on(), Ok(()));
+        request.give_way(|| true);
+        assert_eq!(request.go_on(), Err(Crowded));
     }
 
     #[test]

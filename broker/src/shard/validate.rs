@@ -196,6 +196,13 @@ pub async fn check<'a>(
     Ok(Vetted { batch, codecs, accepted, unpacked_bytes, config, now_ms: clocks.machine.0 })
 }
 
+/// Whether checking and storing these records may take much longer than their bytes let one think.
+pub fn has_codec(records: Option<&[u8]>, config: &TopicConfig) -> bool {
+    let header = records.and_then(|records| BatchHeader::parse(records).ok());
+    let codec = header.and_then(|header| header.codec().ok());
+    codec.is_some_and(|codec| codec != Codec::None || wanted_codec(config, codec) != Codec::None)
+}
+
 /// The checksum of a batch, with rests in between: of the largest it takes 10 ms and more.
 async fn crc_of(batch: &[u8]) -> CrcSteps {
     let mut crc = CrcSteps::default();

@@ -135,6 +135,8 @@ pub(crate) struct ClassicGroup<T> {
     pub(super) waits_for_room: bool,
     /// What the log says of the group.
     pub(crate) persisted: Option<Arc<GroupMetadataValue>>,
+    /// When the commit came, of all that were decided on, that came last.
+    pub(crate) newest_commit_ns: u64,
     /// Who made it, and is charged for it.
     pub(crate) origin: Origin,
 }
@@ -169,6 +171,7 @@ impl<T> ClassicGroup<T> {
             kib_allowed: 0,
             waits_for_room: false,
             persisted: None,
+            newest_commit_ns: 0,
             origin,
         }
     }
