@@ -88,7 +88,9 @@ pub use knob::Knob;
 pub use net::{ListenOptions, RecvBuf, Shutdown, TcpListener, TcpStream};
 pub use pool_buffer::{BufferPool, PoolBuffer, ReceiveBuffer};
 pub use stats::{LongPolls, Stats, stats, take_longest_poll};
-pub use task::{Awaited, Priority, Task, awaited, join_share, share, spawn, spawn_for};
+pub use task::{
+    Awaited, Priority, Standing, Task, awaited, join_share, share, spawn, spawn_as, spawn_for, standing,
+};
 pub use time::{Elapsed, Instant, Sleep, now, sleep, sleep_until, timeout, wall_clock_ms};
 pub use turns::Share;
 

@@ -78,10 +78,11 @@ impl Tasks {
         self.live
     }
 
-    /// Puts a task into a slot and queues its first poll. Unless it is said, it works for whom the task that runs does.
+    /// Puts a task into a slot and queues its first poll. Unless it is said, it works for whom the task that runs does. It may be awaited
+    /// for as long as it lives.
     pub(crate) fn insert(
         &mut self,
-        share: Option<Share>,
+        (share, is_awaited): (Option<Share>, bool),
         priority: Priority,
         name: &'static str,
         body: Body,
@@ -117,7 +118,7 @@ impl Tasks {
             cancelled: false,
             priority,
             share,
-            awaited: 0,
+            awaited: is_awaited.into(),
             name,
             body: Some(body),
             live: true,
@@ -367,7 +368,7 @@ pub fn spawn<F>(priority: Priority, name: &'static str, future: F) -> Task<F::Ou
 where
     F: Future + 'static,
 {
-    start(None, priority, name, future)
+    start((None, false), priority, name, future)
 }
 
 /// [`spawn`] for a task that works for another [`Share`].
@@ -378,7 +379,37 @@ pub fn spawn_for<F>(share: Share, priority: Priority, name: &'static str, future
 where
     F: Future + 'static,
 {
-    start(Some(share), priority, name, future)
+    start((Some(share), false), priority, name, future)
+}
+
+/// For whom a task works, and whether it is [`Awaited`]. May go to another reactor.
+#[derive(Clone, Copy, Debug)]
+pub struct Standing {
+    share: Share,
+    is_awaited: bool,
+}
+
+/// That of the current task.
+///
+/// # Panics
+/// Outside a reactor.
+pub fn standing() -> Standing {
+    executor::with(|reactor| {
+        let tasks = reactor.tasks().borrow();
+        let is_awaited = tasks.running.is_some_and(|slot| tasks.slots[slot as usize].awaited > 0);
+        Standing { share: tasks.share(), is_awaited }
+    })
+}
+
+/// [`spawn`] for a task that another one waits for, which has this standing: who waits for that one waits for this.
+///
+/// # Panics
+/// As [`spawn`].
+pub fn spawn_as<F>(standing: Standing, priority: Priority, name: &'static str, future: F) -> Task<F::Output>
+where
+    F: Future + 'static,
+{
+    start((Some(standing.share), standing.is_awaited), priority, name, future)
 }
 
 /// For whom the current task works.
@@ -426,14 +457,19 @@ impl Drop for Awaited {
     }
 }
 
-fn start<F>(share: Option<Share>, priority: Priority, name: &'static str, future: F) -> Task<F::Output>
+fn start<F>(
+    standing: (Option<Share>, bool),
+    priority: Priority,
+    name: &'static str,
+    future: F,
+) -> Task<F::Output>
 where
     F: Future + 'static,
 {
     let join =
         Rc::new(Join { output: RefCell::new(None), waiter: RefCell::new(None), ended: Cell::new(false) });
     let body = Box::pin(Whole { future, ending: Ending(join.clone()) });
-    let id = executor::with(|reactor| reactor.tasks().borrow_mut().insert(share, priority, name, body));
+    let id = executor::with(|reactor| reactor.tasks().borrow_mut().insert(standing, priority, name, body));
     Task { id, join }
 }
 
@@ -442,6 +478,20 @@ pub(crate) mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    #[test]
+    fn a_task_for_one_that_is_awaited_does_not_wait_for_all_of_its_client() {
+        let test = || async {
+            join_share(Share::of_client(1, 1));
+            let (done, _awaited) = (Rc::new(Cell::new(0)), awaited());
+            for _ in 0..100 {
+                let done = done.clone();
+                spawn(Priority::Latency, "crowd", async move { done.set(done.get() + 1) }).detach();
+            }
+            assert!(spawn_as(standing(), Priority::Latency, "call", async move { done.get() }).await < 3);
+        };
+        crate::Builder::new("test").run(test).unwrap();
+    }
 
     /// Chance, by a seed that is not 0 (xorshift64).
     pub(crate) struct Dice(pub(crate) u64);
@@ -475,7 +525,7 @@ pub(crate) mod tests {
             let client = Share::of_client(self.dice.below(3) as u16, self.dice.below(3) as u16);
             let share = (self.dice.below(2) == 0).then_some(client);
             let priority = if self.dice.below(5) == 0 { Priority::Background } else { Priority::Latency };
-            let id = self.tasks.insert(share, priority, "trial", Box::pin(std::future::pending()));
+            let id = self.tasks.insert((share, false), priority, "trial", Box::pin(std::future::pending()));
             assert!(self.woken.insert(key(id), true).is_none(), "a new task");
             self.all.push(id);
         }

@@ -11,7 +11,8 @@ use crate::error::StorageError;
 const ENDING: &str = ".new";
 
 /// What is written so, by its name, or by how that begins if there is a dash behind it.
-const KINDS: [&str; 8] = ["format", "shards", "clock", "id", "owner", "ring-", "salvage-", "checkpoint-"];
+const KINDS: [&str; 9] =
+    ["format", "shards", "topics-apart", "clock", "id", "owner", "ring-", "salvage-", "checkpoint-"];
 
 /// The name that a file has until it is whole.
 pub(crate) fn beside(path: &Path) -> PathBuf {

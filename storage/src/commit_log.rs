@@ -274,17 +274,14 @@ impl CommitLog {
             large: LargeAppends::default(),
             stats: CommitStats::default(),
         };
+        let pooled_bytes = limits.tail_bytes + limits.dirty_bytes + COMMIT_BUFFERS_AHEAD_BYTES;
         let inner = Rc::new(Inner {
             state: RefCell::new(state),
             ring_id: beginning.ring_id,
             incarnation: beginning.incarnation,
             limits,
             rate: beginning.rate,
-            pool: BufferPool::new(
-                COMMIT_BUFFER_BYTES,
-                limits.tail_bytes + limits.dirty_bytes + COMMIT_BUFFERS_AHEAD_BYTES,
-                COMMIT_BUFFERS_READY,
-            ),
+            pool: BufferPool::new(COMMIT_BUFFER_BYTES, pooled_bytes, COMMIT_BUFFERS_READY),
             copies: Copies::default(),
             dirty: Cell::new(0),
             dirty_beside_large: Cell::new(0),

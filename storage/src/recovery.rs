@@ -137,9 +137,7 @@ pub(crate) async fn recover(
     report.logs = replayed.logs.len();
 
     let pressure = Rc::new(Notify::new());
-    let mut limits = limits(&options, probe.method, ring.smallest());
-    let may_get = (RING_FILES_MAX - ring.len()) as u64 * options.ring_file_bytes;
-    limits.ring_bytes_max = limits.ring_bytes_max.min(ring.total() + may_get);
+    let limits = limits_of(&ring, &options, probe.method);
     let beginning = Beginning {
         ring,
         ring_id: u128::from_le_bytes(summary.ring_id),
@@ -278,6 +276,13 @@ fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLi
         method,
         fail_from: options.fail_commits_from,
     }
+}
+
+/// The same of a ring that is there: it may have so many small files that it cannot grow to its size.
+fn limits_of(ring: &Ring, options: &StoreOptions, method: SyncMethod) -> CommitLimits {
+    let limits = limits(options, method, ring.smallest());
+    let may_get = (RING_FILES_MAX - ring.len()) as u64 * options.ring_file_bytes;
+    CommitLimits { ring_bytes_max: limits.ring_bytes_max.min(ring.total() + may_get), ..limits }
 }
 
 /// Largest batch that commit logs of `commit_log_bytes` take, in bytes. One that has larger files from before may take more.

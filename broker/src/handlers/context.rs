@@ -13,7 +13,7 @@ use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use reactor::Instant;
 use reactor::sync::Notify;
-use reactor::{Pace, Priority, Share};
+use reactor::{Pace, Priority, Standing};
 
 use crate::config::BrokerConfig;
 use crate::config::listener::ListenerId;
@@ -226,8 +226,8 @@ pub struct Peer {
 
 /// Work for another shard, which makes a task of it there.
 pub struct Call {
-    /// For whom the task works.
-    share: Share,
+    /// Of the task that waits for it.
+    standing: Standing,
     work: Work,
 }
 
@@ -289,7 +289,7 @@ impl Context {
                 let _ = answer.send(work(context).await);
             })
         });
-        self.lane.send(target, Call { share: reactor::share(), work }).await?;
+        self.lane.send(target, Call { standing: reactor::standing(), work }).await?;
         answered.await.map_err(|_| ShardGone)
     }
 }
@@ -298,8 +298,8 @@ impl Context {
 pub async fn serve_lane(context: Rc<Context>, calls: Receiver<Call>) {
     // New ones may come as fast as they are taken.
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
-    while let Ok(Call { share, work }) = calls.recv().await {
-        reactor::spawn_for(share, Priority::Latency, "mesh-call", work(context.clone())).detach();
+    while let Ok(Call { standing, work }) = calls.recv().await {
+        reactor::spawn_as(standing, Priority::Latency, "mesh-call", work(context.clone())).detach();
         pace.step().await;
     }
 }

@@ -70,6 +70,45 @@ where
         .unwrap_or(Err(ErrorCode::NotCoordinator))
 }
 
+/// Asks about many groups, each on the shard of its home, by one call for each shard. For those who have a turn that others wait for: each
+/// call may have to wait for a poll of every client there. The answers are in their order; `ask` waits for nothing but the core.
+pub async fn at_homes<A, T, F, Fut>(
+    context: &Rc<Context>,
+    asked: Vec<A>,
+    group: fn(&A) -> &str,
+    ask: F,
+) -> Result<Vec<T>, Refusal>
+where
+    A: Send + 'static,
+    T: Send + 'static,
+    F: Fn(Rc<Context>, A) -> Fut + Copy + Send + 'static,
+    Fut: Future<Output = T> + 'static,
+{
+    let (mut by_shard, mut order) = (BTreeMap::<ShardId, Vec<A>>::new(), Vec::with_capacity(asked.len()));
+    paced::each(asked, |one| {
+        let home = home(context, group(&one)).ok().map(|(shard, _)| shard);
+        // Whoever is not served by this broker is told so here.
+        let shard = home.filter(|shard| context.answers_for(*shard)).unwrap_or(context.shard.index);
+        by_shard.entry(shard).or_default().push(one);
+        order.push(shard);
+    })
+    .await;
+    let calls = by_shard.into_iter().map(|(shard, asked)| async move {
+        let work = move |owner: Rc<Context>| async move {
+            let mut answers = Vec::with_capacity(asked.len());
+            for one in asked {
+                answers.push(ask(owner.clone(), one).await);
+                reactor::give_way().await;
+            }
+            answers
+        };
+        context.on_shard(shard, work).await.map(|answers| (shard, answers.into_iter()))
+    });
+    let answers: Result<BTreeMap<_, _>, _> = join_all(calls).await.into_iter().collect();
+    let mut answers = answers.map_err(|_| Refusal::Stopping)?;
+    Ok(paced::collect(order.into_iter().filter_map(|shard| answers.get_mut(&shard)?.next())).await)
+}
+
 /// Runs a step of the group's coordinator, wherever that is, and waits for its answer.
 pub async fn ask<F>(context: &Rc<Context>, group: &str, step: F) -> Result<Reply, ErrorCode>
 where
@@ -280,11 +319,10 @@ pub async fn describe(
 ) -> Result<Response, Refusal> {
     let version = request.header.api_version;
     let _long = request.long_turn(context, body.groups.len()).await?;
-    let describe = |group: Str| async move {
+    let with_operations = body.include_authorized_operations;
+    let describe = move |context: Rc<Context>, group: Str| async move {
         let id = group.clone();
-        let asked = with_host(context, &id, move |host| async move {
-            // Each may have thousands of members.
-            reactor::give_way().await;
+        let asked = with_host(&context, &id, move |host| async move {
             host.look(|groups, _| groups.describe(version, &group))
         });
         let mut described = asked.await.unwrap_or_else(|code| DescribedGroup {
@@ -292,12 +330,12 @@ pub async fn describe(
             group_id: id,
             ..Default::default()
         });
-        if body.include_authorized_operations && described.error_code == 0 {
+        if with_operations && described.error_code == 0 {
             described.authorized_operations = GROUP_OPERATIONS;
         }
         described
     };
-    let groups = fan_out::each(context, request, each_once(body.groups).await, describe).await;
+    let groups = at_homes(context, each_once(body.groups).await, Str::as_str, describe).await?;
     answer_long(context, request, DescribeGroupsResponse { groups, ..Default::default() }).await
 }
 

@@ -66,27 +66,7 @@ pub async fn handle(
             if partitions > limits::PARTITIONS_TOLD_SHORT {
                 long = request.long_turn(context, partitions).await?;
             }
-            let image = context.shard.image();
-            let mut seen = HashSet::with_capacity(asked.len());
-            let mut topics = Vec::with_capacity(asked.len());
-            for asked in asked {
-                // By what is told, not by what was asked: beside an id any name may stand.
-                match find(&image, asked) {
-                    Some(topic) if seen.insert((None, topic.id)) => {
-                        topics.push(describe(brokers, topic).await)
-                    }
-                    None if seen.insert((
-                        asked.name.clone().filter(|_| asked.topic_id.is_zero()),
-                        asked.topic_id,
-                    )) =>
-                    {
-                        topics.push(absent(asked))
-                    }
-                    Some(_) | None => {}
-                }
-                reactor::give_way().await;
-            }
-            (topics, parked)
+            (each_once(context, brokers, asked).await, parked)
         }
     };
     let image = context.shard.image();
@@ -142,6 +122,29 @@ async fn refused(asked: impl Iterator<Item = MetadataRequestTopic>) -> MetadataR
         ..Default::default()
     };
     MetadataResponse { topics: paced::collect(asked.map(refuse)).await, ..Default::default() }
+}
+
+/// Repeats are known by what is told, not by what was asked: beside an id any name may stand.
+async fn each_once(
+    context: &Context,
+    brokers: &Brokers,
+    asked: &[MetadataRequestTopic],
+) -> Vec<MetadataResponseTopic> {
+    let image = context.shard.image();
+    let mut seen = HashSet::with_capacity(asked.len());
+    let mut topics = Vec::with_capacity(asked.len());
+    for asked in asked {
+        let found = find(&image, asked);
+        let id = found.map_or(asked.topic_id, |topic| topic.id);
+        if seen.insert((id, asked.name.clone().filter(|_| id.is_zero()))) {
+            topics.push(match found {
+                Some(topic) => describe(brokers, topic).await,
+                None => absent(asked),
+            });
+        }
+        reactor::give_way().await;
+    }
+    topics
 }
 
 /// However many there are, with rests.

@@ -10,10 +10,10 @@ use wire::kafka::offset_fetch::{
     OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
 };
 
-use super::groups::at_home;
+use super::groups::{at_home, at_homes};
 use super::reply::Response;
 use super::table::{answer_long, answer_paced};
-use super::{Context, Incoming, Refusal, fan_out, paced};
+use super::{Context, Incoming, Refusal, paced};
 use crate::coordinator::host::GroupHost;
 use crate::coordinator::{fetch_groups, fetch_response};
 use crate::limits;
@@ -69,7 +69,10 @@ pub async fn handle(
     // All positions of a group are as many as fit into the memory for groups.
     let things = asked.unwrap_or(limits::THINGS_TOLD_MIDDLE);
     let _long = if is_long { request.long_turn(context, things).await? } else { None };
-    let fetched = fan_out::each(context, request, groups, |group| fetch(context, group, version)).await;
+    let known_at = context.shard.image().version();
+    let fetch =
+        move |context: Rc<Context>, group| async move { fetch(&context, (group, known_at), version).await };
+    let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
     // Until they are encoded the texts are the group's own.
     let has_long_texts = !is_long && texts_bytes(&fetched) > limits::POSITION_TEXTS_SHORT_BYTES;
     let _long = if has_long_texts { request.long_turn(context, things).await? } else { None };
@@ -88,13 +91,12 @@ fn texts_bytes(groups: &[OffsetFetchResponseGroup]) -> usize {
 
 async fn fetch(
     context: &Rc<Context>,
-    asked: OffsetFetchRequestGroup,
+    (asked, known_at): (OffsetFetchRequestGroup, u64),
     version: i16,
 ) -> OffsetFetchResponseGroup {
     let group_id = asked.group_id.clone();
     let asked_then =
         if version < GROUP_ERRORS_FROM { asked.topics.clone().unwrap_or_default() } else { Vec::new() };
-    let known_at = context.shard.image().version();
     let fetched = at_home(context, &group_id, move |owner, host| async move {
         at_owner(&owner.shard, &host, (asked, known_at), version).await
     });

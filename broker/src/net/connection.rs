@@ -29,7 +29,7 @@ use crate::handlers::{self, Begun, Context, Peer, Refusal, Reply};
 use crate::limits;
 use crate::metrics::Closed;
 use crate::net::connections::{Activity, Connections};
-use crate::net::frame_reader::{FrameError, FrameReader};
+use crate::net::frame_reader::{FrameError, FrameReader, Head};
 use crate::net::send;
 use crate::net::stranger::Stranger;
 
@@ -110,9 +110,8 @@ async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
         };
         // For its turn, or for memory.
         activity.frame_waits();
-        let runs_ahead = head.runs_ahead();
-        if !queue.may_go_on(runs_ahead) {
-            queue.wait_for_turn(stream, &peer.presence, runs_ahead).await;
+        if !queue.may_go_on(head.runs_ahead()) {
+            queue.wait_for_turn(stream, &peer.presence, head).await;
         }
         // The answer before it may have muted the client, and a frame that is not begun holds no memory.
         queue.unmuted_or_left(context, stream, &peer.presence).await;
@@ -255,9 +254,11 @@ impl Queue {
     /// Waits until the next request may be read. The client is not received from meanwhile, so it is asked whether it is there. If
     /// it is gone, and the kernel holds so much of it that its end cannot arrive, an answer finds that out: a request that only
     /// waits is answered early when others have been kept behind it for [`limits::WAITS_BESIDE_MORE`].
-    async fn wait_for_turn(&self, stream: &TcpStream, presence: &Presence, runs_ahead: bool) {
-        let mut turn = pin!(self.wait_until(|| self.may_go_on(runs_ahead)));
-        if reactor::timeout(limits::LEFT_LOOKED_FOR_AFTER, turn.as_mut()).await.is_ok() {
+    async fn wait_for_turn(&self, stream: &TcpStream, presence: &Presence, head: Head) {
+        let mut turn = pin!(self.wait_until(|| self.may_go_on(head.runs_ahead())));
+        if !head.may_be_outdated()
+            && reactor::timeout(limits::LEFT_LOOKED_FOR_AFTER, turn.as_mut()).await.is_ok()
+        {
             return;
         }
         let mut left = pin!(stream.peer_left());

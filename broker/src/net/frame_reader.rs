@@ -54,6 +54,11 @@ impl Head {
         Ok(Some(Head { len, key }))
     }
 
+    /// Whether it would undo what its client has asked for since over another connection.
+    pub fn may_be_outdated(&self) -> bool {
+        self.key == Some(ApiKey::OffsetCommit)
+    }
+
     /// Whether it begins before the requests before it are answered.
     pub fn runs_ahead(&self) -> bool {
         self.key == Some(ApiKey::Produce)
