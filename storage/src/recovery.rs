@@ -253,11 +253,7 @@ fn with_usable_ring(options: StoreOptions) -> StoreOptions {
 /// The ring that is there may have larger files than today's settings make: it too must free one while it fills another.
 fn with_room_for(options: StoreOptions, files: &[ring::RingFile]) -> StoreOptions {
     let largest = files.iter().map(|file| file.bytes).max().unwrap_or(0);
-    StoreOptions {
-        commit_log_bytes: options.commit_log_bytes.max(RING_FILES_MIN * largest),
-        ring_first_file_bytes: options.ring_first_file_bytes.max(largest),
-        ..options
-    }
+    StoreOptions { commit_log_bytes: options.commit_log_bytes.max(RING_FILES_MIN * largest), ..options }
 }
 
 /// Bounds of the commit log; a commit must fit every file several times, whatever the options were when it was made.
@@ -278,11 +274,15 @@ fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLi
     }
 }
 
-/// The same of a ring that is there: it may have so many small files that it cannot grow to its size.
+/// The same of a ring that is there: it may be larger, have larger files, or so many small ones that it cannot grow to its size.
 fn limits_of(ring: &Ring, options: &StoreOptions, method: SyncMethod) -> CommitLimits {
     let limits = limits(options, method, ring.smallest());
     let may_get = (RING_FILES_MAX - ring.len()) as u64 * options.ring_file_bytes;
-    CommitLimits { ring_bytes_max: limits.ring_bytes_max.min(ring.total() + may_get), ..limits }
+    CommitLimits {
+        ring_bytes_max: limits.ring_bytes_max.clamp(ring.total(), ring.total() + may_get),
+        file_bytes_max: limits.file_bytes_max.max(ring.largest()),
+        ..limits
+    }
 }
 
 /// Largest batch that commit logs of `commit_log_bytes` take, in bytes. One that has larger files from before may take more.

@@ -177,6 +177,11 @@ impl Ring {
         last
     }
 
+    /// Bytes of the largest file.
+    pub(crate) fn largest(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).max().unwrap_or(0)
+    }
+
     /// Bytes of all files.
     pub(crate) fn total(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()

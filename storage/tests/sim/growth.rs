@@ -330,3 +330,27 @@ fn a_heavy_producer_goes_on_while_a_checkpoint_writes_very_many_files() {
     let (longest, all) = seen.get().expect("it has ended");
     assert!(longest < all / 4, "it has waited for {longest:?} of {all:?}");
 }
+
+#[test]
+fn a_commit_log_that_has_grown_is_the_same_after_a_start() {
+    const BYTES: u64 = 64 << 20;
+    let simulation = Simulation::new(Options::new(1));
+    let machine = simulation.machine(u64::MAX, None);
+    let seen = Rc::new(RefCell::new(Vec::new()));
+    for life in 1..=2 {
+        let tell = seen.clone();
+        simulation.start(machine, move || async move {
+            let options =
+                StoreOptions { commit_log_bytes: BYTES, ..StoreOptions::new(Path::new("/data"), 0) };
+            let (store, logs) = open_so(options, 1, LogConfig::default()).await;
+            append(&store, &logs[0], store.append_bytes_max() - 100).await;
+            sleep(Duration::from_secs(10)).await;
+            tell.borrow_mut().push((store.append_bytes_max(), store.stats().ring_bytes));
+        });
+        assert!(
+            simulation.run_until(reactor::now() + Duration::from_secs(120), || seen.borrow().len() == life)
+        );
+        simulation.kill(machine);
+    }
+    assert_eq!(*seen.borrow(), [(storage::append_bytes_max(BYTES), 56 << 20); 2]);
+}
