@@ -9,17 +9,20 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::rc::Rc;
 
-use reactor::Pace;
 use reactor::planted::{Planted, planted};
+use reactor::{Instant, Pace};
 
 use crate::checkpoint::{Frame, Kind, Summary, open_full};
 use crate::cold_segments::segment_path;
 use crate::commit_log::ring;
 use crate::error::StorageError;
-use crate::limits::{CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, DOOMED_UNLINKED_MAX, LOGS_STEP};
+use crate::limits::{
+    CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, DOOMED_UNLINKED_MAX, LOGS_STEP,
+    UNLINKS_BESIDE_APPENDS_MAX,
+};
 use crate::log::core::{Health, Listed, LogCell, LogCore, Salvage};
 use crate::log_record::{self, LogRecord, Pieces};
-use crate::maintenance::{for_each, listed};
+use crate::maintenance::{for_each, listed, wants_writeback};
 use crate::producer_state::Parts;
 use crate::recovery::replay::SALVAGED_SEQUENCE;
 use crate::settling::{Again, are_many, settle, settle_together};
@@ -121,15 +124,29 @@ async fn write_one(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), StorageErro
     settled.and(cleaned)
 }
 
+/// Segments that one checkpoint may still unlink.
+struct Unlinks {
+    left: usize,
+    begun: Instant,
+}
+
+impl Unlinks {
+    /// One is done. When they take long, and producers wait for writeback or soon will, the others are left to the next checkpoint.
+    fn count(&mut self, inner: &StoreInner) {
+        let gives_way = self.begun.elapsed() >= UNLINKS_BESIDE_APPENDS_MAX && wants_writeback(inner);
+        self.left = if gives_way && !inner.no_space() { 0 } else { self.left - 1 };
+    }
+}
+
 /// Removes what the checkpoint just written no longer needs.
 async fn clean_up(inner: &Rc<StoreInner>, cells: &[Rc<LogCell>]) -> Result<(), StorageError> {
     let mut result = Ok(());
-    let mut left = DOOMED_UNLINKED_MAX.count();
+    let mut unlinks = Unlinks { left: DOOMED_UNLINKED_MAX.count(), begun: reactor::now() };
     let mut pace = Pace::every(LOGS_STEP);
     for cell in cells {
         pace.step().await;
         // A file that cannot be removed takes space and harms nobody; a later checkpoint tries again.
-        if let Err(error) = unlink_doomed(inner, cell, &mut left).await {
+        if let Err(error) = unlink_doomed(inner, cell, &mut unlinks).await {
             tracing::warn!(%error, "an old segment stays");
         }
         result = result.and(forget_salvage(inner, cell).await);
@@ -137,7 +154,7 @@ async fn clean_up(inner: &Rc<StoreInner>, cells: &[Rc<LogCell>]) -> Result<(), S
     inner.unlink_at.set(None);
     unlist(inner).await;
     // There were more than one checkpoint unlinks.
-    if left == 0 && inner.unlink_at.get().is_some() {
+    if unlinks.left == 0 && inner.unlink_at.get().is_some() {
         inner.unlink_at.set(Some(reactor::now()));
         inner.pressure.notify_one();
     }
@@ -391,18 +408,18 @@ fn record(
 async fn unlink_doomed(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
-    left: &mut usize,
+    unlinks: &mut Unlinks,
 ) -> Result<(), StorageError> {
     let (doomed, dir) = {
         let core = cell.core.borrow();
-        let count = core.doomed_recorded.min(*left);
+        let count = core.doomed_recorded.min(unlinks.left);
         if count == 0 || core.health == Health::Gone {
             return Ok(());
         }
         (core.doomed[..count].to_vec(), inner.log_dir(cell.id, &core.name))
     };
     let (mut unlinked, mut were_there, mut result) = (0, false, Ok(()));
-    while unlinked < doomed.len() && inner.go_on().is_ok() {
+    while unlinked < doomed.len() && unlinks.left > 0 && inner.go_on().is_ok() {
         let base = doomed[unlinked];
         // A truncated log may have come to the same base again.
         if cell.core.borrow().segment(base).is_none() {
@@ -413,8 +430,8 @@ async fn unlink_doomed(
             break;
         }
         unlinked += 1;
+        unlinks.count(inner);
     }
-    *left -= unlinked;
     // Durably, before a checkpoint forgets them.
     if were_there {
         inner.unsynced_dirs.borrow_mut().insert(dir.into());

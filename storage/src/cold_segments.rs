@@ -102,8 +102,8 @@ impl ColdSegments {
         let file = File::open(&path, &options).await.map_err(StorageError::io("open", &path))?;
         if file.takes_of_the_last() {
             self.state.borrow_mut().close_files(|_| true);
-            // Whoever is sent a file has its descriptor for as long as that takes; commits and checkpoints need the last.
-            if way == Way::Send && file.takes_of_writes() {
+            // Whoever reads a file has its descriptor for as long as that takes; commits and checkpoints need the last.
+            if file.takes_of_writes() {
                 self.tell_of_shortage(&path);
                 return Err(StorageError::last_descriptors(path));
             }

@@ -118,6 +118,8 @@ pub const DOOMED_KEPT_MS_MAX: Knob = Knob::new("DOOMED_KEPT_MS_MAX", 10_000, 1..
 pub const SEGMENTS_DATED_MAX: Knob = Knob::new("SEGMENTS_DATED_MAX", 256, 1..4);
 /// Segments that one checkpoint unlinks; the next follows at once.
 pub const DOOMED_UNLINKED_MAX: Knob = Knob::new("DOOMED_UNLINKED_MAX", 4096, 1..4);
+/// For how long it does so while producers need writeback.
+pub const UNLINKS_BESIDE_APPENDS_MAX: Duration = Duration::from_millis(100);
 /// Partitions written back at the same time. Few: their syncs share the kernel's workers with those of the commits.
 pub const WRITEBACKS_MAX: usize = 2;
 /// Files from which a checkpoint makes what it wrote durable together, by one sync of their file system. Each sync of its own

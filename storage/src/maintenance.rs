@@ -44,7 +44,7 @@ pub(crate) async fn start(inner: &Rc<StoreInner>, leftovers: Vec<String>) -> Res
 async fn run(inner: Rc<StoreInner>) {
     let mut looked = reactor::now();
     let mut closed = looked;
-    let mut freed = false;
+    let (mut freed, mut has_unlinked) = (false, false);
     while !inner.is_closed() {
         // Whoever waits for room may need more than one round.
         if !(freed && inner.commit.wants_room()) {
@@ -71,6 +71,8 @@ async fn run(inner: Rc<StoreInner>) {
             inner.keep_reserves().await;
         }
         let before = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
+        // There may be files to unlink for minutes.
+        let lets_write = std::mem::take(&mut has_unlinked) && !inner.no_space() && wants_writeback(&inner);
         let result = if inner.disk_is_full() {
             checkpoint(&inner, Goal::Everything).await.inspect(|()| inner.note_full(false))
         } else if housekeeps && !inner.commit.wants_checkpoint() && inner.settling_gives_inodes() {
@@ -79,11 +81,12 @@ async fn run(inner: Rc<StoreInner>) {
             checkpoint(&inner, Goal::Reclaim).await
         } else if inner.commit.is_stuck() && inner.commit.wants_checkpoint() {
             empty_ring(&inner).await
-        } else if must_unlink(&inner) {
+        } else if must_unlink(&inner) && !lets_write {
+            has_unlinked = true;
             checkpoint(&inner, Goal::Unlink).await.and_then(|()| inner.look_at_space())
         } else if holds_unsynced(&inner) {
             sync_written(&inner).await
-        } else if inner.commit.dirty() > inner.options.dirty_bytes / 2 || inner.commit.wants_room() {
+        } else if wants_writeback(&inner) {
             relieve(&inner).await
         } else {
             Ok(())
@@ -104,6 +107,11 @@ async fn run(inner: Rc<StoreInner>) {
         let after = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
         freed = after.0 > before.0 || after.1 < before.1;
     }
+}
+
+/// Half of the dirty budget is used, or an append waits for room.
+pub(crate) fn wants_writeback(inner: &StoreInner) -> bool {
+    inner.commit.dirty() > inner.options.dirty_bytes / 2 || inner.commit.wants_room()
 }
 
 /// Frees a ring that cannot grow and has no full file: the one being filled can be begun again when nothing in it is needed. So nobody is

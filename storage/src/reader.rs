@@ -245,7 +245,8 @@ async fn read_there(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) ->
             Err(StorageError::Gone) => continue,
             Err(error) if log.cell.core.borrow().generation == generation && !has_left(log, from) => {
                 // It may be the index that is wrong.
-                if cold.is_some() && log.store.cold.repair(log, base).await.is_ok_and(|repaired| repaired) {
+                let is_doubted = cold.is_some() && !error.is_shortage();
+                if is_doubted && log.store.cold.repair(log, base).await.is_ok_and(|repaired| repaired) {
                     continue;
                 }
                 return Err(error.into());

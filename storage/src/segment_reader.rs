@@ -32,8 +32,9 @@ impl<'a> SegmentReader<'a> {
         self.ahead = bytes.max(WALK_BYTES);
     }
 
-    /// Gives up what was read last.
+    /// Gives up what was read last, and the descriptor: thousands may wait for a turn.
     pub(crate) fn forget(&mut self) {
+        self.file = None;
         self.window = (0, Bytes::new());
     }
 

@@ -26,6 +26,10 @@ pub(crate) async fn truncate(log: &Log, to: Offset) -> Result<Offset, StorageErr
         if to >= core.end {
             return Ok(core.end);
         }
+        // Its segment may be gone.
+        if to < core.start {
+            return Err(StorageError::OffsetOutOfRange { start: core.start, end: core.end });
+        }
         let segment = &core.segments[core.segment_index(to)];
         (segment.base, segment.bytes)
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reactor::sim::{MachineId, Options, Simulation};
 use reactor::{Priority, sleep, spawn};
-use storage::types::{LeaderEpoch, LogId};
+use storage::types::{LeaderEpoch, LogId, Offset};
 use storage::{
     Append, Catalog, Log, LogConfig, LogSpec, Origin, StageError, Staged, StorageError, Store, StoreOptions,
     Weight,
@@ -353,4 +353,58 @@ fn a_commit_log_that_has_grown_is_the_same_after_a_start() {
         simulation.kill(machine);
     }
     assert_eq!(*seen.borrow(), [(storage::append_bytes_max(BYTES), 56 << 20); 2]);
+}
+
+#[test]
+fn a_heavy_producer_goes_on_while_very_many_segments_are_unlinked() {
+    const LOGS: u64 = 1_500;
+    let simulation = Simulation::new(Options::new(1));
+    simulation.set_knob(&storage::limits::DOOMED_UNLINKED_MAX, 50);
+    let machine = simulation.machine(u64::MAX, None);
+    let seen = Rc::new(Cell::new(None));
+    let tell = seen.clone();
+    simulation.start(machine, move || async move {
+        let options = StoreOptions { dirty_bytes: 1 << 20, ..StoreOptions::new(Path::new("/data"), 0) };
+        let (store, logs) = open_so(options, LOGS, LogConfig::default()).await;
+        for log in &logs {
+            append(&store, log, 10).await;
+        }
+        store.checkpoint().await.expect("the disk is well");
+        sleep(Duration::from_secs(11)).await;
+        for log in &logs[1..] {
+            log.delete_records(log.flushed_offset()).await.expect("there is room for that");
+        }
+        let before = store.stats().checkpoints;
+        while store.stats().checkpoints == before {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let mut most = 0;
+        for _ in 0..30 {
+            let before = store.stats().checkpoints;
+            append(&store, &logs[0], 200_000).await;
+            most = most.max(store.stats().checkpoints - before);
+        }
+        tell.set(Some(most));
+    });
+    assert!(simulation.run_until(reactor::now() + Duration::from_secs(300), || seen.get().is_some()));
+    assert!(seen.get() <= Some(3), "an append has waited for {:?} checkpoints", seen.get());
+}
+
+#[test]
+fn a_log_is_not_truncated_to_where_its_segments_are_gone() {
+    let simulation = Simulation::new(Options::new(1));
+    let machine = simulation.machine(u64::MAX, None);
+    let seen = Rc::new(Cell::new(None));
+    let tell = seen.clone();
+    simulation.start(machine, move || async move {
+        let (store, log) = open().await;
+        append(&store, &log, 2 << 20).await;
+        log.end_segment().await;
+        append(&store, &log, 10).await;
+        log.delete_records(Offset(1)).await.expect("there is room for that");
+        let is_refused = matches!(log.truncate(Offset(0)).await, Err(StorageError::OffsetOutOfRange { .. }));
+        tell.set(Some((is_refused, log.segment_count(), log.end_offset())));
+    });
+    assert!(simulation.run_until(reactor::now() + Duration::from_secs(60), || seen.get().is_some()));
+    assert_eq!(seen.get(), Some((true, 1, Offset(2))));
 }

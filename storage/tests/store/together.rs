@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use reactor::sim::{Fault, On, Options, Simulation};
-use storage::limits::SYNC_TOGETHER_FROM;
+use storage::limits::{LOGS_A_ROUND, SYNC_TOGETHER_FROM};
 use storage::types::{LogId, Offset};
 use storage::{Direct, LogSpec, StorageError, Store, StoreOptions};
 
@@ -140,6 +140,13 @@ fn simulated() -> StoreOptions {
     StoreOptions { sync_together_from: 2, commit_log_bytes: 8 << 20, ..options(Path::new("/data")) }
 }
 
+/// The faults here are counted for all eight files at once.
+fn in_one_round(seed: u64) -> Simulation {
+    let simulation = Simulation::new(Options::new(seed));
+    simulation.set_knob(&LOGS_A_ROUND, LOGS_A_ROUND.usual());
+    simulation
+}
+
 fn failing_segments(errno: i32) -> Fault {
     Fault { on: On::Sync, path: "/topics/".into(), errno, after: 0, times: 1 }
 }
@@ -152,7 +159,7 @@ fn failing_twice(errno: i32) -> Fault {
 #[test]
 fn a_file_system_that_cannot_be_synced_poisons_the_shard_and_loses_nothing() {
     for seed in 0..20 {
-        let simulation = Simulation::new(Options::new(seed));
+        let simulation = in_one_round(seed);
         let machine = simulation.machine(u64::MAX, None);
         on(&simulation, machine, || async {
             let (store, _) = open(simulated(), &specs(8)).await;
@@ -177,7 +184,7 @@ fn a_file_system_that_cannot_be_synced_poisons_the_shard_and_loses_nothing() {
 #[test]
 fn what_could_not_be_synced_for_want_of_space_is_written_again() {
     for seed in 0..20 {
-        let simulation = Simulation::new(Options::new(seed));
+        let simulation = in_one_round(seed);
         let machine = simulation.machine(u64::MAX, None);
         simulation.fail(machine, failing_twice(28));
         on(&simulation, machine, || async {
@@ -207,7 +214,7 @@ fn a_segment_that_could_not_be_synced_for_want_of_space_is_written_again() {
     let through_the_cache =
         || StoreOptions { sync_together_from: usize::MAX, direct: Direct::Off, ..simulated() };
     for seed in 0..20 {
-        let simulation = Simulation::new(Options::new(seed));
+        let simulation = in_one_round(seed);
         let machine = simulation.machine(u64::MAX, None);
         simulation.fail(machine, failing_segments(28));
         on(&simulation, machine, move || async move {
@@ -226,7 +233,7 @@ fn a_segment_that_could_not_be_synced_for_want_of_space_is_written_again() {
 
 /// A checkpoint of eight new logs while files cannot be made as the fault says.
 fn make_with_fault(seed: u64, fault: Fault, check: fn(&Store, Result<(), StorageError>)) {
-    let simulation = Simulation::new(Options::new(seed));
+    let simulation = in_one_round(seed);
     let machine = simulation.machine(u64::MAX, None);
     simulation.fail(machine, fault);
     on(&simulation, machine, move || async move {
