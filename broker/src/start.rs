@@ -188,6 +188,11 @@ impl SystemThreads {
 }
 
 impl Threads for SystemThreads {
+    fn check_free(&self, addresses: &[Addresses]) -> Result<(), StartError> {
+        let free = listener::reserve(addresses, Duration::ZERO);
+        free.map(drop).map_err(|(address, error)| StartError::Listen { address, error })
+    }
+
     fn start_control(&mut self, control: Control) -> Result<(), StartError> {
         self.control = Some(ControlThread::start(control, self.admin.take())?);
         Ok(())

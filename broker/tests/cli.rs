@@ -443,6 +443,41 @@ fn a_supervisor_is_told_and_nobody_has_to_read_what_is_said() {
 }
 
 #[test]
+fn a_broker_does_not_share_an_address_that_another_has_taken_during_its_start() {
+    let faults = support::faults::Faults::none();
+    let mut first = Broker::spawn_in(None, &faults.env(), &["cores=1"]);
+    first.stop();
+    faults.set(&["open */shard-0/ring-0.log BUSY=3000 times=1"]);
+    first.relaunch(Duration::ZERO);
+    first.await_said("metadata loaded");
+    first.freeze();
+    let dir = tempfile::tempdir().unwrap();
+    let mut second = Command::new(PROGRAM)
+        .args([
+            "--listen",
+            first.bootstrap(),
+            "--set",
+            "admin.listener=none",
+            "--set",
+            "storage.volatile=true",
+        ])
+        .arg("--data")
+        .arg(dir.path())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut line = String::new();
+    BufReader::new(second.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    assert!(Command::new("kill").args(["-CONT", &first.pid().to_string()]).status().unwrap().success());
+    let refused = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        first.await_said("another process has this address");
+    }));
+    second.kill().unwrap();
+    second.wait().unwrap();
+    assert!(line.contains("is ready on") && refused.is_ok(), "{line}");
+}
+
+#[test]
 fn a_start_that_waits_for_its_address_ends_when_somebody_lives_there_or_when_it_is_told_to() {
     let broker = Broker::spawn(&[]);
     let data = broker.data_dir();

@@ -5,7 +5,7 @@
 //! them: what they write is as volatile there until it is synced as anything else, and the power may be cut between any two of
 //! them.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::Path;
@@ -162,7 +162,15 @@ pub fn random_bytes<const COUNT: usize>() -> io::Result<[u8; COUNT]> {
     if crate::sim::calls::fill_random(&mut bytes) {
         return Ok(bytes);
     }
-    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    let mut left = &mut bytes[..];
+    while !left.is_empty() {
+        // SAFETY: the kernel writes no more than the length that it is told. It needs no descriptor, of which there may be none.
+        match sys::check(unsafe { libc::getrandom(left.as_mut_ptr().cast(), left.len(), 0) } as i64) {
+            Ok(count) => left = &mut left[count as usize..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
     Ok(bytes)
 }
 

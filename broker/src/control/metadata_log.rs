@@ -264,16 +264,22 @@ impl MetadataLog {
     pub fn snapshot(&mut self, version: u64, state: &[Record]) -> Result<(), LogError> {
         // At least one frame lies between two snapshots, so that no name is used twice.
         let base = self.sequence.max(self.header.base + 1);
-        let written = write_snapshot(&path_of(&self.dir, base, "snapshot.new"), base, version, state);
-        let written = written.and_then(|bytes| Ok((bytes, write_log(&self.dir, base, Ask::Always)?)));
-        let named = written.and_then(|written| rename(&self.dir, base, "snapshot").map(|()| written));
-        let (bytes, log) = named.inspect_err(|_| {
+        // Once the snapshot has its name nothing is opened: there may be no descriptor then, and that is no fault of the disk.
+        let named = open_dir(&self.dir).and_then(|folder| {
+            let bytes = write_snapshot(&path_of(&self.dir, base, "snapshot.new"), base, version, state)?;
+            let log = write_log(&self.dir, base, Ask::Always)?;
+            rename(&self.dir, base, "snapshot").map(|()| (folder, bytes, log))
+        });
+        let (folder, bytes, log) = named.inspect_err(|_| {
             for ending in ["snapshot.new", "log.new"] {
                 let _ = blocking::remove_file(&path_of(&self.dir, base, ending));
             }
             self.snapshot_bytes = self.log_bytes + LOG_BYTES_BEFORE_SNAPSHOT.get();
         })?;
-        let next = sync_dir(&self.dir).and_then(|()| Self::begin(&self.dir, bytes, log));
+        let next = folder
+            .sync_all()
+            .map_err(at(&self.dir))
+            .and_then(|()| Self::begin((&self.dir, &folder), bytes, log));
         *self = next.map_err(|failure| match failure {
             LogError::Io(path, error) => LogError::Unknown(path, error),
             other => other,
@@ -289,13 +295,17 @@ impl MetadataLog {
             Some(log) => log,
             None => write_log(dir, base, Ask::WhenPlenty)?,
         };
-        Self::begin(dir, snapshot_bytes, log)
+        Self::begin((dir, &open_dir(dir)?), snapshot_bytes, log)
     }
 
     /// Goes on with an empty log that [`write_log`] has written.
-    fn begin(dir: &Path, snapshot_bytes: u64, (header, file): (FileHeader, File)) -> Result<Self, LogError> {
+    fn begin(
+        (dir, folder): (&Path, &File),
+        snapshot_bytes: u64,
+        (header, file): (FileHeader, File),
+    ) -> Result<Self, LogError> {
         rename(dir, header.base, "log")?;
-        sync_dir(dir)?;
+        folder.sync_all().map_err(at(dir))?;
         let (dir, log_bytes, sequence) = (dir.to_owned(), HEADER_BYTES as u64, header.base);
         Ok(Self { dir, header, file, log_bytes, snapshot_bytes, sequence, is_seal_new: false, room_to: 0 })
     }
@@ -584,6 +594,10 @@ fn is_no_space(error: &io::Error) -> bool {
 /// Removes the file that versions before kept for a full disk; says whether there was one.
 fn remove_reserve(dir: &Path) -> bool {
     blocking::remove_file(&dir.join("reserve")).is_ok() && blocking::sync_dir(dir).is_ok()
+}
+
+fn open_dir(dir: &Path) -> Result<File, LogError> {
+    File::open(dir, &OpenOptions::new().read(true)).map_err(at(dir))
 }
 
 fn sync_dir(dir: &Path) -> Result<(), LogError> {

@@ -29,6 +29,11 @@ pub(super) trait Threads {
 
     /// Gives a shard its reactor, on which it lives ([`on_shard::run`](super::on_shard::run)).
     fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError>;
+
+    /// Refuses addresses that another process has taken meanwhile: it would share them with the shards.
+    fn check_free(&self, _addresses: &[Addresses]) -> Result<(), StartError> {
+        Ok(())
+    }
 }
 
 /// What runs, seen from outside.
@@ -91,6 +96,7 @@ pub(super) async fn bring_up(
         threads.start_shard(setup)?;
     }
     let recovered = steps.wait_until_recovered(shards).await?;
+    threads.check_free(&addresses)?;
     steps.open_listeners().await?;
     Ok(Up { recovered, control: client, stops, data_dir })
 }

@@ -405,3 +405,24 @@ fn damaged_or_missing_snapshots_are_refused() {
     let error = MetadataLog::open(dir.path()).unwrap_err().to_string();
     assert!(error.contains("its snapshot is missing"), "{error}");
 }
+
+#[test]
+fn a_want_of_descriptors_at_any_step_of_a_snapshot_leaves_nothing_unknown() {
+    const DIR: &str = "/metadata";
+    const EMFILE: i32 = 24;
+    let mut refused = 0;
+    for after in 0..16 {
+        let simulation = Simulation::new(Options::new(1));
+        let machine = simulation.machine(u64::MAX, None);
+        let open = || MetadataLog::open(Path::new(DIR));
+        live(&simulation, machine, move || open().unwrap().0.append(&[group(1)]).unwrap());
+        simulation.fail(
+            machine,
+            Fault { on: On::Open, path: DIR.to_owned(), errno: EMFILE, after, times: u64::MAX },
+        );
+        let written = live(&simulation, machine, move || Some(open().ok()?.0.snapshot(1, &group(1))));
+        assert!(!matches!(written, Some(Err(LogError::Unknown(..)))), "after {after} files: {written:?}");
+        refused += usize::from(matches!(written, Some(Err(_))));
+    }
+    assert!(refused >= 3, "{refused}");
+}

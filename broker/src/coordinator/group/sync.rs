@@ -91,6 +91,12 @@ impl<T> ClassicGroup<T> {
         // From now on, and not from when they are durable: who knows how many wait for the log.
         for member in self.members.values_mut() {
             let more = member.assigned.len().saturating_sub(member.assignment_room);
+            if more > 0 && member.terms.origin == Origin::UNKNOWN {
+                // It is from before a start and has not joined since. What is charged to nobody is in no share.
+                self.charges.give_back(Origin::UNKNOWN, member.bytes(), &mut fx.members);
+                self.charges.take(origin, member.bytes(), &mut fx.members);
+                member.terms.origin = origin;
+            }
             self.charges.take(member.terms.origin, more, &mut fx.members);
             member.assignment_room += more;
         }

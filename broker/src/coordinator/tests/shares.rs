@@ -152,3 +152,25 @@ fn no_address_gets_more_than_its_share_whatever_others_hand_on_to_it() {
     }
     assert!(crowded > 1_000, "an address had its share in {crowded} steps only");
 }
+
+#[test]
+fn what_is_assigned_to_members_from_before_a_start_is_charged_to_their_leader() {
+    let mut world = World::new();
+    let long = |instance| {
+        let mut join = Join::new("").instance(instance);
+        join.request.session_timeout_ms = 1_800_000;
+        join
+    };
+    let leader = world.join_now(&long("leader")).member_id;
+    let (silent, again) = (world.join(&long("silent")), world.join(&Join::new(&leader).instance("leader")));
+    let (silent, generation) = (world.joined(silent).member_id, world.joined(again).generation_id);
+    world.sync(generation, &leader, &[]);
+    world.reload();
+    world.origin = Origin::new([1, 1, 1]);
+    let again = world.join(&Join::new(&leader).instance("leader"));
+    world.pass(60_000);
+    let generation = world.joined(again).generation_id;
+    let synced = world.sync(generation, &leader, &[(&silent, &"a".repeat(100_000))]);
+    assert_eq!(world.synced(synced).error_code, 0);
+    assert!(world.memory.shares().held_by_address(world.origin) > 100_000);
+}
