@@ -241,6 +241,22 @@ fn the_reserve_is_kept_where_the_records_lie_when_they_have_a_disk_of_their_own(
 }
 
 #[test]
+fn small_files_that_ext4_keeps_in_their_inodes_are_there_after_it_was_mounted_again() {
+    let Some(disk) = Loop::mount_with(256 << 20, &["-O", "inline_data", "-I", "1024"]) else { return };
+    let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &["commit.log.bytes=16777216"]);
+    let topic = Admin::new(&broker).create("kept", 1);
+    let (mut acknowledged, mut random) = (Acknowledged::default(), Random::new(5));
+    for _ in 0..2 {
+        assert_eq!(acknowledged.produce(&broker, &topic, records(&mut random, 5, 10)), []);
+        broker.stop();
+        unmount(&disk.path()).unwrap();
+        mount(&disk.dir.path().join("image"), &disk.path()).unwrap();
+        broker.restart();
+        acknowledged.assert_there(&broker, &topic);
+    }
+}
+
+#[test]
 fn a_shard_on_a_disk_of_its_own_may_go_and_come_again() {
     let Some(disk) = Loop::mount(256 << 20) else { return };
     let mut broker = Broker::spawn(&["cores=1", "commit.log.bytes=16777216"]);

@@ -228,6 +228,12 @@ pub(crate) async fn open_full(slot: &Path, reserve: Option<&Path>) -> Result<Fil
     let path = reserve.unwrap_or(slot);
     let options = OpenOptions::new().read(true).write(true).create(true);
     let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
+    if file.size().await.is_ok_and(|bytes| bytes == 0) {
+        // Before the first byte: ext4 with `inline_data` (Linux 7.3) loses what is synced into a file that got space while its content
+        // lay in its inode. Where there is none the write says so.
+        file.write_in_place();
+        let _ = file.keep_space(1).await;
+    }
     let dir = path.parent().unwrap_or(path);
     reactor::fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
     Ok(file)

@@ -473,7 +473,9 @@ fn write_log(dir: &Path, base: u64, ask: Ask) -> Result<(FileHeader, File), LogE
     let _ = blocking::remove_file(&new);
     let options = OpenOptions::new().write(true).create_new(true);
     let file = File::open(&new, &options).map_err(at(&new))?;
-    let kept = if ask == Ask::Always { file.keep_space(0, RESERVE_BYTES) } else { Ok(()) };
+    // Always before the first byte: ext4 with `inline_data` (Linux 7.3) loses what is synced into a file that got space while its content
+    // lay in its inode.
+    let kept = file.keep_space(0, if ask == Ask::Always { RESERVE_BYTES } else { HEADER_BYTES as u64 });
     kept.or_else(|error| if is_no_space(&error) { Err(error) } else { Ok(()) }).map_err(at(&new))?;
     file.write_all_at(&header.encode(), 0).and_then(|()| file.sync_all()).map_err(at(&new))?;
     Ok((header, file))
