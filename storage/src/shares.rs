@@ -6,8 +6,8 @@
 //! room, whatever others do. Nobody is bounded as long as there is much room (Choudhury and Hahne, "Dynamic queue length
 //! thresholds for shared-memory packet switches", 1998).
 //!
-//! Each of the three is known by one of 1,023 places, which a secret hash picks. Two that meet in one share what it may hold; nobody
-//! can bring that about, and another connection is at another place (McKenney, "Stochastic fairness queueing", 1990). So it takes
+//! Each of the three is known by one of 1,023 places, which a secret hash picks. Two that meet in one share what it may hold, as
+//! far as their addresses hold so much; nobody can aim at that, and another connection is at another place (McKenney, "Stochastic fairness queueing", 1990). So it takes
 //! 24 KiB to count, however many there are.
 
 use std::cell::Cell;
@@ -93,7 +93,14 @@ impl Shares {
 
     /// Bytes that the client holds, over all of its connections; of one that is unknown, what all such do.
     pub fn held_by_client(&self, origin: Origin) -> usize {
-        self.held[origin.places()[1]].get()
+        self.held_by(origin)[1]
+    }
+
+    /// What its connection, its client and its address hold. Others may have the same places; but neither of the first two holds
+    /// more than its address, as in a count-min sketch (Cormode and Muthukrishnan, 2005).
+    fn held_by(&self, origin: Origin) -> [usize; KINDS] {
+        let [connection, client, address] = origin.places().map(|place| self.held[place].get());
+        [connection.min(address), client.min(address), address]
     }
 
     /// The same of its address.
@@ -104,10 +111,8 @@ impl Shares {
     /// Whether `origin` may hold so much more, when `limit` bytes are all there is. To one that is unknown only that matters.
     pub fn allow(&self, origin: Origin, bytes: usize, limit: usize) -> bool {
         let Some(free) = limit.checked_sub(self.used.get().saturating_add(bytes)) else { return false };
-        let fits = |(place, times): (usize, usize)| {
-            self.held[place].get().saturating_add(bytes) <= free.saturating_mul(times)
-        };
-        origin == Origin::UNKNOWN || origin.places().into_iter().zip(SHARE_TIMES_FREE).all(fits)
+        let fits = |(held, times): (usize, usize)| held.saturating_add(bytes) <= free.saturating_mul(times);
+        origin == Origin::UNKNOWN || self.held_by(origin).into_iter().zip(SHARE_TIMES_FREE).all(fits)
     }
 
     /// How much of what it may hold `origin` does, in thousandths, at most 1,000: then it gets no more.
@@ -115,10 +120,8 @@ impl Shares {
         let free = self.limit.saturating_sub(self.used.get()).max(1);
         let is_unknown = origin == Origin::UNKNOWN;
         let times = if is_unknown { [UNKNOWN_TIMES_FREE; KINDS] } else { SHARE_TIMES_FREE };
-        let crowding = |(place, times): (usize, usize)| {
-            self.held[place].get().saturating_mul(1000) / free.saturating_mul(times)
-        };
-        origin.places().into_iter().zip(times).map(crowding).max().unwrap_or(0).min(1000) as u64
+        let crowding = |(held, times): (usize, usize)| held.saturating_mul(1000) / free.saturating_mul(times);
+        self.held_by(origin).into_iter().zip(times).map(crowding).max().unwrap_or(0).min(1000) as u64
     }
 
     /// `origin` holds so much more, whatever it may.
@@ -162,6 +165,19 @@ mod tests {
             taken += 100;
         }
         taken
+    }
+
+    #[test]
+    fn who_holds_nothing_finds_room_whichever_places_another_address_has_filled() {
+        let shares = Shares::new(LIMIT);
+        for connection in (0..60).cycle().take(LIMIT / 100) {
+            let greedy = origin(connection, connection % 2, 1);
+            if shares.allow(greedy, 100, LIMIT) {
+                shares.take(greedy, 100);
+            }
+        }
+        assert!(!shares.allow(origin(0, 0, 1), 1_000, LIMIT));
+        assert!((0..60).all(|connection| shares.allow(origin(connection, connection, 2), 1_000, LIMIT)));
     }
 
     #[test]
