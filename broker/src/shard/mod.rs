@@ -17,6 +17,7 @@ pub mod quota;
 pub mod reading;
 pub mod recent_bytes;
 pub mod refused_batches;
+pub mod rests;
 #[expect(clippy::module_inception, reason = "the file that holds the struct Shard")]
 pub mod shard;
 pub mod turn;

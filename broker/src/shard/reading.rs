@@ -2,7 +2,7 @@
 //!
 //! A wait costs what grows. The partitions tell a watch; those that have grown are read again. Who waits keeps no records: how
 //! many there are is known, and they are read once more when there are enough. Each look reads all since the beginning, so the
-//! next one comes after a rest that is longer than the look was, and than those of all others who look together.
+//! next one comes after a rest that is longer than the look was, and than those of all others who look together ([`super::rests`]).
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -14,7 +14,7 @@ use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use reactor::{Instant, Pace};
 use storage::types::Offset;
-use storage::{ReadPart, Watch};
+use storage::{Origin, ReadPart, Watch};
 use wire::kafka::error_code::ErrorCode;
 
 use super::part_lists::AtLeast;
@@ -254,7 +254,7 @@ impl Shard {
             for (token, outcome) in self.read_grown(&specs, grown, may).await {
                 gathered.put(token as usize, outcome);
             }
-            rest = self.rest_after(began);
+            rest = self.rests.after(Origin::of_task(), began.elapsed());
         }
         if gathered.lacks_records() {
             return self.read_many(&specs, may).await;
@@ -274,7 +274,7 @@ impl Shard {
             };
             let began = reactor::now();
             let more = self.read_grown(&specs, grown, may).await;
-            rest = self.rest_after(began);
+            rest = self.rests.after(Origin::of_task(), began.elapsed());
             if news.send((self.index, more)).await.is_err() {
                 return;
             }
@@ -284,16 +284,10 @@ impl Shard {
     /// Waits for growth, but says nothing of it before so much time has passed. Who waits for longer takes nothing of the core, and
     /// does not count.
     async fn grown_after(&self, watch: &Watch, rest: Duration) -> Vec<u32> {
-        let resting = self.looking_again.enter();
+        let resting = self.rests.enter(Origin::of_task());
         reactor::sleep(rest).await;
         drop(resting);
         watch.grown().await
-    }
-
-    /// However many look again and again, together they take a part of the core.
-    fn rest_after(&self, began: Instant) -> Duration {
-        let looking = u32::try_from(self.looking_again.get() + 1).unwrap_or(u32::MAX);
-        began.elapsed().saturating_mul(limits::RESTS_A_LOOK.saturating_mul(looking))
     }
 
     async fn read_grown(&self, specs: &[ReadSpec], grown: Vec<u32>, may: MayRead) -> Vec<(u32, ReadOutcome)> {

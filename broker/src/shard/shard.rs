@@ -24,13 +24,14 @@ use super::made_answers::MadeAnswers;
 use super::memory::Memory;
 use super::partition::Partition;
 use super::refused_batches::RefusedBatches;
+use super::rests::Rests;
 use crate::limits::{self, Budgets};
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::internal_topic::{self, Operation};
 use crate::metadata::topic_config::TopicConfig;
-use crate::metrics::{Level, Metrics};
+use crate::metrics::Metrics;
 
 /// Data plane of one core.
 pub struct Shard {
@@ -61,7 +62,7 @@ pub struct Shard {
     /// Large receives that may.
     pub bulk_receives: Rc<Places>,
     /// Fetches that found too few records again when some had come, and rest before they look once more.
-    pub looking_again: Level,
+    pub rests: Rests,
     /// Lines about connections.
     pub log_pace: LogPace,
     /// Of idempotent producers, so that none behind them passes.
@@ -132,7 +133,7 @@ impl Shard {
             bulk_sends: Rc::default(),
             held_records: Semaphore::new(limits::HELD_RECORDS_BYTES_MAX.get()),
             bulk_receives: Rc::default(),
-            looking_again: Level::default(),
+            rests: Rests::default(),
             log_pace: LogPace::default(),
             refused_batches: RefusedBatches::default(),
             image: RefCell::new(image),
