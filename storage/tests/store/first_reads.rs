@@ -17,22 +17,25 @@ use crate::support::*;
 const BATCHES: u64 = 40;
 const BATCH: usize = 60_000;
 
-/// How many blocks of a file lie in the page cache, of some of them. Asking brings none there that matters: each is asked for once.
+/// How many blocks of a file lie in the page cache, of some of them. By `mincore`, for a read that does not wait asks the device
+/// all the same, and may find it done.
 fn cached(path: &Path) -> (usize, usize) {
     let file = std::fs::File::open(path).unwrap();
-    // SAFETY: no memory is given or taken.
-    assert_eq!(unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_RANDOM) }, 0);
-    let positions = (0..BATCHES - 10).map(|number| number * BATCH as u64);
-    let is_cached = |position: &u64| {
-        let mut byte = 0u8;
-        let vector = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
-        let place = &raw const vector;
-        // SAFETY: the vector describes `byte`; both outlive the call.
-        let read =
-            unsafe { libc::preadv2(file.as_raw_fd(), place, 1, *position as libc::off_t, libc::RWF_NOWAIT) };
-        read == 1
+    let length = file.metadata().unwrap().len() as usize;
+    // SAFETY: takes no memory.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let mut pages = vec![0u8; length.div_ceil(page)];
+    // SAFETY: a new mapping, which nothing reads.
+    let mapped = unsafe {
+        libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0)
     };
-    (positions.clone().filter(is_cached).count(), positions.count())
+    assert_ne!(mapped, libc::MAP_FAILED);
+    // SAFETY: `pages` has a byte for each page of the mapping.
+    assert_eq!(unsafe { libc::mincore(mapped, length, pages.as_mut_ptr()) }, 0);
+    // SAFETY: it is the mapping that was made above.
+    assert_eq!(unsafe { libc::munmap(mapped, length) }, 0);
+    let asked = (0..BATCHES as usize - 10).map(|number| pages[number * BATCH / page] & 1 == 1);
+    (asked.clone().filter(|is_cached| *is_cached).count(), asked.count())
 }
 
 /// Reads everything that a store has found written, while commits are frequent or not.

@@ -505,7 +505,11 @@ fn a_start_that_finds_no_time_goes_by_the_checkpoints_as_they_were_before_it() {
     }
     run(move || async move {
         let (store, _) = open(second, &[spec(1)]).await;
-        let behind_ms = reactor::wall_clock_ms() - store.ages().now().0;
-        assert!(behind_ms as u128 >= DAY.as_millis(), "{behind_ms}");
+        // In this order, what passes between the two readings only adds.
+        let believed_ms = store.ages().now().0;
+        let behind_ms = reactor::wall_clock_ms() - believed_ms;
+        // The time that has passed is the difference of two readings in whole milliseconds.
+        let rounding_ms = 1;
+        assert!(behind_ms + rounding_ms >= DAY.as_millis() as i64, "{behind_ms}");
     });
 }
