@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use reactor::{File, Instant, OpenOptions};
+use reactor::{File, Instant, OpenOptions, Pace};
 
 use crate::error::StorageError;
 use crate::index_file;
 use crate::limits::{
-    CHECKED_RANGES_MAX, COLD_INDEX_BYTES_EACH, COLD_INDEX_BYTES_MAX, COLD_SEGMENTS_MAX,
+    CHECKED_RANGES_MAX, COLD_INDEX_BYTES_EACH, COLD_INDEX_BYTES_MAX, COLD_SEGMENTS_MAX, LOGS_STEP,
     SHARD_INTERVAL_BYTES_MIN, SHORTAGE_TOLD_EVERY,
 };
 use crate::log::Log;
@@ -101,7 +101,7 @@ impl ColdSegments {
         let options = OpenOptions::new().read(true).direct(way == Way::Direct);
         let file = File::open(&path, &options).await.map_err(StorageError::io("open", &path))?;
         if file.takes_of_the_last() {
-            self.state.borrow_mut().close_files(|_| true);
+            self.state.borrow_mut().close_files();
             // Whoever reads a file has its descriptor for as long as that takes; commits and checkpoints need the last.
             if file.takes_of_writes() {
                 self.tell_of_shortage(&path);
@@ -123,10 +123,22 @@ impl ColdSegments {
     }
 
     /// Closes the files that nobody has asked for since the call before.
-    pub(crate) fn close_idle(&self) {
-        let state = &mut *self.state.borrow_mut();
-        let since = std::mem::replace(&mut state.looked, state.clock);
-        state.close_files(|entry| entry.used <= since);
+    pub(crate) async fn close_idle(&self) {
+        let (since, keys) = {
+            let state = &mut *self.state.borrow_mut();
+            let keys: Vec<Key> = state.entries.keys().copied().collect();
+            (std::mem::replace(&mut state.looked, state.clock), keys)
+        };
+        // Each takes two calls of the system.
+        let mut pace = Pace::every(LOGS_STEP);
+        for key in keys {
+            if let Some(idle) =
+                self.state.borrow_mut().entries.get_mut(&key).filter(|entry| entry.used <= since)
+            {
+                idle.files = Default::default();
+            }
+            pace.step().await;
+        }
     }
 
     /// Whether [`indexes`](Self::indexes) has them at hand.
@@ -229,7 +241,8 @@ impl ColdSegments {
     /// A log is gone.
     pub(crate) fn forget_log(&self, log: LogId) {
         let mut state = self.state.borrow_mut();
-        let keys: Vec<Key> = state.entries.keys().filter(|key| key.0 == log).copied().collect();
+        let of_log = (log, SegmentBase(i64::MIN))..=(log, SegmentBase(i64::MAX));
+        let keys: Vec<Key> = state.entries.range(of_log).map(|(key, _)| *key).collect();
         for key in keys {
             state.remove(key);
         }
@@ -280,8 +293,8 @@ impl State {
         }
     }
 
-    fn close_files(&mut self, are_closed: impl Fn(&Entry) -> bool) {
-        for entry in self.entries.values_mut().filter(|entry| are_closed(entry)) {
+    fn close_files(&mut self) {
+        for entry in self.entries.values_mut() {
             entry.files = Default::default();
         }
     }

@@ -56,7 +56,7 @@ async fn run(inner: Rc<StoreInner>) {
             housekeep(&inner).await;
             if closed.elapsed() >= COLD_FILES_KEPT {
                 closed = looked;
-                inner.cold.close_idle();
+                inner.cold.close_idle().await;
             }
         }
         if wants_growth(&inner) {

@@ -96,6 +96,9 @@ async fn date_by_files(log: &Log) {
             .map(|each| (each.base, each.safe >= each.bytes))
             .take(SEGMENTS_DATED_MAX.count())
             .collect();
+        if bases.is_empty() {
+            return;
+        }
         (log.store.log_dir(log.cell.id, &core.name), bases)
     };
     // A file whose date is later, be it by a wrong clock or by what is added for one, gets old from now on.

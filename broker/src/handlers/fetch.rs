@@ -217,7 +217,7 @@ async fn poll(
             let shares = self::shares(items).await;
             return read_all(context, items, &shares, wanted).await.outcomes;
         }
-        trim(&mut gathered.outcomes, wanted.bytes_max);
+        trim(&mut gathered.outcomes, wanted.bytes_max).await;
     }
     gathered.outcomes
 }
@@ -276,14 +276,18 @@ async fn read_all(context: &Rc<Context>, items: &[Item], shares: &Shares, wanted
     });
     let mut all = pin!(join_all(reads));
     while reactor::timeout(limits::HELD_BESIDE_READ_MAX, all.as_mut()).await.is_err() {
-        outcomes.borrow_mut().iter_mut().for_each(ReadOutcome::let_go);
+        let mut pace = Pace::every(limits::PARTITIONS_STEP);
+        for index in 0..items.len() {
+            outcomes.borrow_mut()[index].let_go();
+            pace.step().await;
+        }
     }
     if outcomes.borrow().iter().any(ReadOutcome::lacks_records) {
         Box::pin(read_let_go(context, shares, &outcomes)).await;
     }
     let mut outcomes = outcomes.take();
     if shares.len() > 1 {
-        trim(&mut outcomes, wanted.bytes_max);
+        trim(&mut outcomes, wanted.bytes_max).await;
     }
     Gathered::new(outcomes)
 }
@@ -340,7 +344,7 @@ async fn wait_for_more(
     let mut hurried = pin!(presence.hurried());
     let _parked = context.shard.metrics.fetches_parked.enter();
     while !gathered.suffices(&wanted) {
-        gathered.let_go();
+        gathered.let_go().await;
         let next = pin!(more.recv());
         let told = select(select(next, telling.as_mut()), hurried.as_mut());
         // Without it the owners end: nobody listens any more.
@@ -354,11 +358,13 @@ async fn wait_for_more(
 }
 
 /// Keeps the total within `bytes_max`, except that the first partition with records keeps what it has.
-fn trim(outcomes: &mut [ReadOutcome], bytes_max: usize) {
-    let mut total = 0;
+async fn trim(outcomes: &mut [ReadOutcome], bytes_max: usize) {
+    let (mut total, mut pace) = (0, Pace::every(limits::PARTITIONS_STEP));
     for outcome in outcomes {
         if total > 0 && total + outcome.bytes > bytes_max {
+            // It may be the last that has a file open.
             outcome.leave_out();
+            pace.step().await;
         }
         total += outcome.bytes;
     }

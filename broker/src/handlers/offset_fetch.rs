@@ -44,9 +44,11 @@ pub async fn handle(
     }
     paced::each(seen, drop).await;
     for group in &mut groups {
-        let mut seen: HashMap<_, HashSet<i32>> = HashMap::new();
+        // A table that grows goes through all that it has.
+        let mut seen: HashMap<_, HashSet<i32>> =
+            HashMap::with_capacity(group.topics.as_ref().map_or(0, Vec::len));
         for topic in group.topics.iter_mut().flatten() {
-            // A table that grows goes through all that it has.
+            pace.step().await;
             let count = topic.partition_indexes.len();
             let seen = seen.entry((topic.name.clone(), topic.topic_id));
             let seen = seen.or_insert_with(|| HashSet::with_capacity(count));
@@ -58,6 +60,7 @@ pub async fn handle(
             }
         }
         paced::each(seen, drop).await;
+        pace.step().await;
     }
     // Each position may have a long text, and a group very many positions.
     let asked = |group: &OffsetFetchRequestGroup| {
@@ -179,6 +182,7 @@ async fn in_steps(
         None => host.look(|groups, _| groups.partitions_of(&group_id))?,
     };
     let mut response = OffsetFetchResponseGroup { group_id: group_id.clone(), ..Default::default() };
+    let mut pace = Pace::every(limits::PARTITIONS_STEP);
     for topic in topics {
         let OffsetFetchRequestTopics { name, partition_indexes, mut topic_id, .. } = topic;
         if wants_all {
@@ -201,6 +205,7 @@ async fn in_steps(
         if !answered.partitions.is_empty() || !wants_all {
             response.topics.push(answered);
         }
+        pace.step().await;
     }
     Ok(response)
 }

@@ -86,8 +86,8 @@ impl Gathered {
     }
 
     /// See [`ReadOutcome::let_go`].
-    pub fn let_go(&mut self) {
-        self.outcomes.iter_mut().for_each(ReadOutcome::let_go);
+    pub async fn let_go(&mut self) {
+        let_go(&mut self.outcomes).await;
     }
 
     /// Whether there are records that were let go.
@@ -103,6 +103,15 @@ impl Gathered {
     }
 }
 
+/// Lets go of records in steps: each outcome may be the last that has a file open.
+async fn let_go(outcomes: &mut [ReadOutcome]) {
+    let mut pace = Pace::every(limits::PARTITIONS_STEP);
+    for outcome in outcomes.iter_mut().filter(|outcome| !outcome.parts.is_empty()) {
+        outcome.let_go();
+        pace.step().await;
+    }
+}
+
 /// Reads a partition for one who has records of others. If it takes long, for old records are read in turns, he holds none of these
 /// meanwhile.
 async fn read_beside(read: impl Future<Output = ReadOutcome>, held: &mut [ReadOutcome]) -> ReadOutcome {
@@ -114,7 +123,7 @@ async fn read_beside(read: impl Future<Output = ReadOutcome>, held: &mut [ReadOu
     if let Ok(outcome) = reactor::timeout(limits::HELD_BESIDE_READ_MAX, read.as_mut()).await {
         return outcome;
     }
-    held.iter_mut().for_each(ReadOutcome::let_go);
+    let_go(held).await;
     read.await
 }
 
@@ -242,7 +251,7 @@ impl Shard {
         let watch = watch.await;
         let mut rest = Duration::ZERO;
         while !gathered.suffices(&wanted) {
-            gathered.let_go();
+            gathered.let_go().await;
             let grown = pin!(self.grown_after(&watch, rest));
             let left = wanted.deadline.since(reactor::now());
             let grown = match reactor::timeout(left, select(grown, &mut hurried)).await {
