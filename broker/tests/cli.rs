@@ -152,6 +152,7 @@ fn the_unit_starts_again_for_ever_but_not_what_was_refused() {
         lines.next().unwrap_or_else(|| panic!("{name} is not set"))
     };
     assert_eq!((value("Restart"), value("RestartPreventExitStatus")), ("on-failure", "78"));
+    assert_eq!(value("RestartForceExitStatus"), "SIGHUP");
     // Else it stays down when others have kept the disk full for some minutes.
     assert_eq!(value("StartLimitIntervalSec"), "0");
 }
