@@ -264,7 +264,7 @@ pub const BULK_BEGUN_A_TURN: usize = 2;
 /// Such receives that the kernel has while their clients have sent too little. It copies for all of them in one turn when they do.
 pub const BULK_AWAITED_MAX: Knob = Knob::new("BULK_AWAITED_MAX", 8, 0..3);
 /// Refused batches that one answer to a produce request has words for, and refused records that it names.
-pub const ERRORS_TOLD_MAX: usize = 100;
+pub const ERRORS_EXPLAINED_MAX: usize = 100;
 /// Bytes of answers that are gathered before they are sent.
 pub const SEND_BATCH_BYTES: usize = 1 << 20;
 /// Bytes that a batch may decompress to while its records are checked.
@@ -348,19 +348,19 @@ pub const MADE_ANSWERS_BYTES_MAX: u64 = 8 << 20;
 /// Answers up to this size are not counted among them.
 pub const ANSWER_SHORT_BYTES: usize = 64 << 10;
 /// Things that an answer may tell of without waiting for the turn of those that tell of more,
-pub const THINGS_TOLD_MIDDLE: usize = 10_000;
+pub const ANSWER_THINGS_MIDDLE: usize = 10_000;
 /// and the fewest bytes in which a request names one.
 pub const THING_NAMED_BYTES: usize = 4;
 /// Bytes of what is told of a member of a group that count as one thing.
-pub const MEMBER_TOLD_BYTES: usize = 1 << 10;
+pub const ANSWER_MEMBER_BYTES: usize = 1 << 10;
 /// Bytes that quotas of a client take in an answer while it is made, the client's id not counted; as much is one thing.
-pub const ENTITY_TOLD_BYTES: usize = 256;
+pub const ANSWER_ENTITY_BYTES: usize = 256;
 /// Bytes of an answer that is made while it is sent, at a time.
 pub const ANSWER_PIECE_BYTES: usize = 64 << 10;
 /// Bytes of an answer that tells of settings: what would go beyond is refused, for no frame may have 2 GiB.
-pub const SETTINGS_TOLD_BYTES_MAX: usize = 1 << 30;
+pub const ANSWER_SETTINGS_BYTES_MAX: usize = 1 << 30;
 /// Partitions that Metadata tells of without waiting for the turn of long answers.
-pub const PARTITIONS_TOLD_SHORT: usize = 256;
+pub const ANSWER_PARTITIONS_SHORT: usize = 256;
 /// Topics that may be made by one request, and told with their settings, without waiting for the turn of long answers.
 pub const TOPICS_MADE_SHORT: usize = 8;
 /// Positions that may be asked for without waiting for the turn of long answers.
@@ -384,18 +384,18 @@ pub const PRODUCER_EXPIRY_SHORT_FROM_ONE_IN: u64 = 3;
 /// By how many milliseconds the time by which producers get old may part from the steady one between two looks, and has not jumped.
 pub const CLOCK_JUMP_MS: u64 = 1_000;
 /// How often a partition of which reads fail says so.
-pub const READ_FAILED_TOLD_EVERY: Duration = Duration::from_secs(10);
+pub const READ_FAILED_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// For how long a file that could not be read is named to those who ask for failed folders,
-pub const UNREADABLE_TOLD_FOR: Duration = Duration::from_secs(60);
+pub const UNREADABLE_REPORTED_FOR: Duration = Duration::from_secs(60);
 /// and how many such files of a shard.
-pub const FAILED_FILES_TOLD_MAX: usize = 100;
+pub const FAILED_FILES_REPORTED_MAX: usize = 100;
 /// How often a shard says which task held its core for longest,
-pub const STALL_TOLD_EVERY: Duration = Duration::from_secs(10);
+pub const STALL_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// and how long that must have been. Shorter ones, from a millisecond, are only counted.
-pub const STALL_TOLD_FROM: Duration = Duration::from_millis(5);
+pub const STALL_LOGGED_FROM: Duration = Duration::from_millis(5);
 /// A device that reads further ahead of readers is told of. Beside a consumer of old data at 200 MB/s the p50 of others was 5 to
 /// 8 ms at 8 MiB, and 1.1 to 1.3 ms at 512 KiB (perf-reports/reports/2026-11-22-compare).
-pub const READ_AHEAD_TOLD_FROM_BYTES: u64 = 1 << 20;
+pub const READ_AHEAD_LOGGED_FROM_BYTES: u64 = 1 << 20;
 /// Work on an answer, in bytes, before the clock is looked at, whether others should run.
 pub const ENCODE_STEP_BYTES: usize = 16 << 10;
 /// Bytes of a request that are decoded without a look at the clock.
@@ -421,6 +421,30 @@ pub const INDEX_INTERVAL_BYTES_MAX: u32 = 64 << 10;
 pub const PARTITIONS_STEP: u32 = 16;
 /// How often a broker looks whether its folders are where a start finds them.
 pub const FOLDERS_LOOKED_AT_EVERY: Duration = Duration::from_secs(1);
+
+// What the code takes for granted of these.
+const _: () = {
+    assert!(FRAME_TINY_BYTES <= PARKED_LITTLE_BYTES && PARKED_LITTLE_BYTES <= FRAME_SMALL_BYTES);
+    assert!(FRAME_SMALL_BYTES < FRAME_LARGE_BYTES && FRAME_LARGE_BYTES < FRAME_WITHOUT_RECORDS_BYTES_MAX);
+    assert!(FRAME_LARGE_BYTES as u64 <= MIDDLE_PRODUCE_APART_BYTES);
+    assert!((FRAME_BUFFER_BYTES * FRAME_BUFFERS_READY) as u64 <= FRAME_BUFFERS_BYTES_MAX);
+    assert!(
+        FRAME_STALL_LOOK.as_nanos() < FRAME_STALL_MIN.as_nanos()
+            && FRAME_STALL_MIN.as_nanos() <= FRAME_STALL.as_nanos()
+    );
+    assert!(STEP_BYTES <= STEP_BYTES_ALONE && GROWN_SHORT_BYTES_MAX <= GROWN_BYTES_MAX);
+    assert!(CHECK_STEP_BYTES <= CHECK_LONG_BYTES && COMPRESS_STEP_BYTES <= COMPRESS_LONG_BYTES);
+    assert!(
+        DECOMPRESSED_BATCH_BYTES_MAX <= storage::limits::TIME_SEARCH_BYTES_MAX,
+        "what is taken can be searched"
+    );
+    assert!(ANSWER_SHORT_BYTES as u64 <= MADE_ANSWERS_BYTES_MAX);
+    assert!(
+        IDLE_SWEEP_MIN.as_nanos() <= IDLE_SWEEP_MAX.as_nanos()
+            && THROTTLE_STEP.as_nanos() <= THROTTLE_MAX.as_nanos()
+    );
+    assert!(INDEX_INTERVAL_BYTES_MIN <= INDEX_INTERVAL_BYTES_MAX);
+};
 
 #[cfg(test)]
 mod tests {

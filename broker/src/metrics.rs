@@ -4,58 +4,16 @@
 //! sends an [`Ask`] to the shard, which answers with a [`ShardSnapshot`], a copy. Nothing here grows with the number of
 //! partitions, connections or clients: series are per API, per error code and per name of a task.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use reactor::metrics::{Count, Level};
 use storage::StoreStats;
 use wire::kafka::ApiKey;
 
 /// Buckets of a histogram: the n-th counts what is below 2^n and in no lower one, the last everything else.
 pub const HISTOGRAM_BUCKETS: usize = 24;
-
-/// A sum that only grows.
-#[derive(Debug, Default)]
-pub struct Count(Cell<u64>);
-
-impl Count {
-    /// Adds to it.
-    pub fn add(&self, more: u64) {
-        self.0.set(self.0.get().wrapping_add(more));
-    }
-
-    /// What it is now.
-    pub fn get(&self) -> u64 {
-        self.0.get()
-    }
-}
-
-/// A number that goes up and down.
-#[derive(Debug, Default)]
-pub struct Level(Cell<u64>);
-
-impl Level {
-    /// Counts one until the guard is dropped.
-    pub fn enter(&self) -> LevelGuard<'_> {
-        self.0.set(self.0.get() + 1);
-        LevelGuard(self)
-    }
-
-    /// What it is now.
-    pub fn get(&self) -> u64 {
-        self.0.get()
-    }
-}
-
-/// One that is counted in a [`Level`].
-#[derive(Debug)]
-pub struct LevelGuard<'a>(&'a Level);
-
-impl Drop for LevelGuard<'_> {
-    fn drop(&mut self) {
-        self.0.0.set(self.0.0.get() - 1);
-    }
-}
 
 /// Times by powers of two of a microsecond.
 #[derive(Debug, Default)]
@@ -135,71 +93,88 @@ impl Closed {
     }
 }
 
-/// What one shard counts.
-#[derive(Debug)]
-pub struct Metrics {
-    latencies: Vec<OnceCell<Box<Histogram>>>,
-    errors: RefCell<BTreeMap<(ApiKey, i16), u64>>,
-    closed: [Count; Closed::ALL.len()],
-    /// Bytes of requests, lengths included.
-    pub received_bytes: Count,
-    /// Bytes of answers.
-    pub sent_bytes: Count,
-    /// Connections that the listener took.
-    pub connections_accepted: Count,
-    /// Microseconds for which accepting was held back by `max.connections` and `max.connection.creation.rate`.
-    pub accept_throttle_us: Count,
-    /// Microseconds for which clients were told to wait for their quotas.
-    pub client_throttle_us: Count,
-    /// Calls to other shards.
-    pub hops: Count,
-    /// Fetch requests that wait for records.
-    pub fetches_parked: Level,
-    /// Bytes given to fetches from memory.
-    pub read_memory_bytes: Count,
-    /// Bytes given to fetches from segment files.
-    pub read_file_bytes: Count,
-    /// Reads of a partition that memory answered alone.
-    pub reads_memory: Count,
-    /// Reads of a partition that needed a segment file.
-    pub reads_file: Count,
-    /// Batches appended by clients.
-    pub appended_batches: Count,
-    /// Records in them.
-    pub appended_records: Count,
-    /// Their bytes.
-    pub appended_bytes: Count,
+reactor::metrics! {
+    /// What one shard counts.
+    #[derive(Debug, Default)]
+    pub struct Metrics {
+        hops: Count => Requests ByShard "corelane_mesh_calls_total"
+            "calls that a `shard` sent to others: parts of its clients' requests for partitions, groups or counts that another shard owns"
+            "with `listen=direct` it stands still, unless connections are limited ([two ways to listen](#two-ways-to-listen))";
+        fetches_parked: Level => Requests Summed "corelane_fetches_parked"
+            "fetches that wait for records"
+            "";
+        connections_accepted: Count => Connections Summed "corelane_connections_accepted_total"
+            "connections that listeners took"
+            "thousands a second: clients that connect for every request";
+        accept_throttle_us: Count => Connections Summed "corelane_accept_throttle_seconds_total"
+            "how long accepting waited for `max.connections` or `max.connection.creation.rate`"
+            "grows when nobody expects it";
+        client_throttle_us: Count => Connections Summed "corelane_client_throttle_seconds_total"
+            "how long clients were told to wait, and were not read, because of their quotas"
+            "grows when nobody set a quota, or faster than expected: `kafka-configs.sh --describe --entity-type clients` tells what is set";
+        received_bytes: Count => Traffic Summed "corelane_received_bytes_total"
+            "bytes of requests"
+            "";
+        sent_bytes: Count => Traffic Summed "corelane_sent_bytes_total"
+            "bytes of answers"
+            "";
+        appended_batches: Count => Traffic Summed "corelane_appended_batches_total"
+            "batches that clients appended"
+            "";
+        appended_records: Count => Traffic Summed "corelane_appended_records_total"
+            "records that clients appended; records / batches is how well clients batch"
+            "a few records a batch at a high rate: raise the clients' `linger.ms`";
+        appended_bytes: Count => Traffic Summed "corelane_appended_bytes_total"
+            "bytes that clients appended"
+            "";
+        /// Bytes given to fetches from memory.
+        read_memory_bytes: Count;
+        /// Bytes given to fetches from segment files.
+        read_file_bytes: Count;
+        /// Reads of a partition that memory answered alone.
+        reads_memory: Count;
+        /// Reads of a partition that needed a segment file.
+        reads_file: Count;
+    }
+    also {
+        latencies: Latencies,
+        errors: RefCell<BTreeMap<(ApiKey, i16), u64>>,
+        closed: [Count; Closed::ALL.len()],
+    }
+    /// [`Metrics`] as they were when they were asked for.
+    #[derive(Debug, Clone, Default)]
+    pub struct CountersSnapshot of (metrics: &Metrics) counted in *metrics, {
+        /// Of the APIs that were asked.
+        latencies: Vec<(ApiKey, HistogramSnapshot)> = metrics.latencies.copy();
+        /// How often each code was in answers.
+        errors: Vec<(ApiKey, i16, u64)> =
+            metrics.errors.borrow().iter().map(|((key, code), count)| (*key, *code, *count)).collect();
+        /// Connections, by [`Closed`].
+        closed: [u64; Closed::ALL.len()] = metrics.closed.each_ref().map(Count::get);
+    }
 }
 
-impl Default for Metrics {
+/// By API key; one that nobody asks for takes no histogram.
+#[derive(Debug)]
+struct Latencies(Vec<OnceCell<Box<Histogram>>>);
+
+impl Default for Latencies {
     fn default() -> Self {
         let keys = ApiKey::ALL.last().map_or(0, |key| *key as usize + 1);
-        Metrics {
-            latencies: (0..keys).map(|_| OnceCell::new()).collect(),
-            errors: RefCell::default(),
-            closed: Default::default(),
-            received_bytes: Count::default(),
-            sent_bytes: Count::default(),
-            connections_accepted: Count::default(),
-            accept_throttle_us: Count::default(),
-            client_throttle_us: Count::default(),
-            hops: Count::default(),
-            fetches_parked: Level::default(),
-            read_memory_bytes: Count::default(),
-            read_file_bytes: Count::default(),
-            reads_memory: Count::default(),
-            reads_file: Count::default(),
-            appended_batches: Count::default(),
-            appended_records: Count::default(),
-            appended_bytes: Count::default(),
-        }
+        Latencies((0..keys).map(|_| OnceCell::new()).collect())
+    }
+}
+
+impl Latencies {
+    fn copy(&self) -> Vec<(ApiKey, HistogramSnapshot)> {
+        ApiKey::ALL.iter().filter_map(|key| Some((*key, self.0[*key as usize].get()?.copy()))).collect()
     }
 }
 
 impl Metrics {
     /// A request was answered, `time` after its last byte had come, with these codes other than 0.
     pub fn answered(&self, key: ApiKey, time: Duration, errors: &[i16]) {
-        self.latencies[key as usize].get_or_init(Box::default).observe(time);
+        self.latencies.0[key as usize].get_or_init(Box::default).observe(time);
         // A request may have hundreds of thousands, most of them alike.
         for alike in errors.chunk_by(|one, next| one == next) {
             *self.errors.borrow_mut().entry((key, alike[0])).or_default() += alike.len() as u64;
@@ -213,50 +188,8 @@ impl Metrics {
 
     /// A copy of the counters.
     pub fn copy(&self) -> CountersSnapshot {
-        let latency = |key: &ApiKey| Some((*key, self.latencies[*key as usize].get()?.copy()));
-        CountersSnapshot {
-            latencies: ApiKey::ALL.iter().filter_map(latency).collect(),
-            errors: self.errors.borrow().iter().map(|((key, code), count)| (*key, *code, *count)).collect(),
-            closed: std::array::from_fn(|at| self.closed[at].get()),
-            received_bytes: self.received_bytes.get(),
-            sent_bytes: self.sent_bytes.get(),
-            connections_accepted: self.connections_accepted.get(),
-            accept_throttle_us: self.accept_throttle_us.get(),
-            client_throttle_us: self.client_throttle_us.get(),
-            hops: self.hops.get(),
-            fetches_parked: self.fetches_parked.get(),
-            read_memory_bytes: self.read_memory_bytes.get(),
-            read_file_bytes: self.read_file_bytes.get(),
-            reads_memory: self.reads_memory.get(),
-            reads_file: self.reads_file.get(),
-            appended_batches: self.appended_batches.get(),
-            appended_records: self.appended_records.get(),
-            appended_bytes: self.appended_bytes.get(),
-        }
+        CountersSnapshot::of(self)
     }
-}
-
-/// [`Metrics`] as they were when they were asked for.
-#[derive(Debug, Clone, Default)]
-#[allow(missing_docs, reason = "as in Metrics")]
-pub struct CountersSnapshot {
-    pub latencies: Vec<(ApiKey, HistogramSnapshot)>,
-    pub errors: Vec<(ApiKey, i16, u64)>,
-    pub closed: [u64; Closed::ALL.len()],
-    pub received_bytes: u64,
-    pub sent_bytes: u64,
-    pub connections_accepted: u64,
-    pub accept_throttle_us: u64,
-    pub client_throttle_us: u64,
-    pub hops: u64,
-    pub fetches_parked: u64,
-    pub read_memory_bytes: u64,
-    pub read_file_bytes: u64,
-    pub reads_memory: u64,
-    pub reads_file: u64,
-    pub appended_batches: u64,
-    pub appended_records: u64,
-    pub appended_bytes: u64,
 }
 
 /// Memory that requests in flight hold on a shard.
@@ -330,15 +263,5 @@ mod tests {
         assert_eq!(copy.errors, [(ApiKey::Produce, 3, 2), (ApiKey::Produce, 6, 1)]);
         let [(ApiKey::Produce, latency)] = copy.latencies[..] else { panic!("{copy:?}") };
         assert_eq!((latency.sum, latency.buckets[7], latency.buckets[9]), (400, 1, 1));
-    }
-
-    #[test]
-    fn a_level_falls_with_its_guards() {
-        let level = Level::default();
-        let (first, second) = (level.enter(), level.enter());
-        drop(first);
-        assert_eq!(level.get(), 1);
-        drop(second);
-        assert_eq!(level.get(), 0);
     }
 }

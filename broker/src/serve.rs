@@ -49,10 +49,10 @@ pub fn run(args: &ServeArgs) -> ExitCode {
     match loaded.and_then(|loaded| start(loaded, manner)) {
         Ok((broker, config, signals)) => {
             say_ready(&broker, &config, started);
-            supervisor::tell(supervisor::READY);
-            tell_of_read_ahead(&config, manner);
+            supervisor::notify(supervisor::READY);
+            log_read_ahead(&config, manner);
             let reason = wait(&signals, &broker);
-            supervisor::tell(supervisor::STOPPING);
+            supervisor::notify(supervisor::STOPPING);
             info!("stopping: answering what is in flight, writing back");
             broker.stop();
             info!("stopped");
@@ -198,10 +198,10 @@ fn start(loaded: Loaded, manner: Manner) -> Result<(Broker, BrokerConfig, Signal
 }
 
 /// Consumers of old data make the disk read ahead, and commits wait behind that.
-fn tell_of_read_ahead(config: &BrokerConfig, manner: Manner) {
+fn log_read_ahead(config: &BrokerConfig, manner: Manner) {
     let folder = config.data_dir();
     let Some(bytes) = reactor::blocking::read_ahead_bytes(folder) else { return };
-    if bytes <= limits::READ_AHEAD_TOLD_FROM_BYTES || !tracing::enabled!(Level::WARN) {
+    if bytes <= limits::READ_AHEAD_LOGGED_FROM_BYTES || !tracing::enabled!(Level::WARN) {
         return;
     }
     let (folder, kib) = (folder.display(), bytes >> 10);

@@ -63,7 +63,7 @@ impl Broker {
         let mut threads = SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None };
         let started = Builder::new("start").run(move || async move {
             let up = bring_up(config, addresses.clone(), shards, &mut threads).await?;
-            threads.tell(Phase::Serving);
+            threads.set_phase(Phase::Serving);
             Ok(Broker { up, threads, addresses, admin_address, is_new: !used_before })
         });
         started.map_err(StartError::Reactor)?
@@ -112,7 +112,7 @@ impl Broker {
 
     /// Answers what is in flight, writes back, checkpoints, and returns when all threads have ended.
     pub fn stop(self) {
-        self.threads.tell(Phase::Stopping);
+        self.threads.set_phase(Phase::Stopping);
         self.up.stop_shards();
         for shard in self.threads.shards {
             if let Err(error) = shard.join() {
@@ -154,8 +154,8 @@ fn addresses(
 ) -> Result<Addresses, StartError> {
     let mode = config.server.listen;
     let no_port = || StartError::NoPorts { shared, shards };
-    let told = SocketAddr::new(shared.ip(), listener.advertised_port);
-    Addresses::new(told, mode, shards).ok_or_else(no_port)?;
+    let advertised = SocketAddr::new(shared.ip(), listener.advertised_port);
+    Addresses::new(advertised, mode, shards).ok_or_else(no_port)?;
     if mode == ListenMode::Direct && shards > IDS_PER_NODE {
         return Err(no_port());
     }
@@ -180,7 +180,7 @@ struct SystemThreads {
 }
 
 impl SystemThreads {
-    fn tell(&self, phase: Phase) {
+    fn set_phase(&self, phase: Phase) {
         if let Some(control) = &self.control {
             control.phase().set(phase);
         }

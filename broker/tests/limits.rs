@@ -857,7 +857,7 @@ fn a_small_request_does_not_wait_behind_a_hundred_connections_that_ask_for_more(
     const VERSION: i16 = 3;
     let broker = Broker::spawn(&[]);
     let admin = Admin::new(&broker);
-    let wide = Str::from(admin.create("wide", broker::limits::PARTITIONS_TOLD_SHORT as i32));
+    let wide = Str::from(admin.create("wide", broker::limits::ANSWER_PARTITIONS_SHORT as i32));
     // On both shards, so that both are waited for.
     let narrow = latest(&Str::from(admin.create("narrow", 2)), 2);
     let topic = MetadataRequestTopic { name: Some(wide.clone()), ..Default::default() };

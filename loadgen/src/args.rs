@@ -18,7 +18,7 @@ pub(crate) use cluster::{ClusterArgs, TargetArgs};
 pub(crate) use invocation::{Invocation, commands_and_options};
 pub(crate) use output::OutputArgs;
 pub(crate) use profile::ProfileArgs;
-pub(crate) use read::{Isolation, ReadArgs};
+pub(crate) use read::ReadArgs;
 pub(crate) use transaction::TransactionArgs;
 pub(crate) use write::WriteArgs;
 

@@ -8,6 +8,7 @@
 mod cluster;
 mod connection;
 mod error;
+mod isolation;
 mod sasl;
 mod scram;
 mod security;
@@ -16,5 +17,6 @@ mod transport;
 pub(crate) use cluster::{Cluster, ClusterFacts, EARLIEST, LATEST, PartitionLeader, Topic, TopicSpec};
 pub(crate) use connection::{Connection, Reply};
 pub(crate) use error::ClientError;
+pub(crate) use isolation::Isolation;
 pub(crate) use sasl::{Login, Mechanism, Secret};
 pub(crate) use security::{Access, OwnCertificate, Security, Tls};

@@ -15,7 +15,7 @@ use wire::kafka::Records;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use wire::kafka::record_batch::{Batch, Batches};
 
-use crate::args::Isolation;
+use crate::client::Isolation;
 use crate::client::{ClientError, Cluster, Connection, LATEST, PartitionLeader, Reply, Topic};
 use crate::limits::RETRY_PAUSE;
 use crate::sender::leader_of;

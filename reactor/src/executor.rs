@@ -186,7 +186,7 @@ impl Reactor {
 
     /// Notes that another reactor has new work: it is told at the end of the turn, if it sleeps then.
     pub(crate) fn notify_later(&self, target: &'static Shared) {
-        self.counters.remote_wakes_sent.set(self.counters.remote_wakes_sent.get() + 1);
+        self.counters.remote_wakes_sent.add(1);
         self.driver.notify_later(target);
     }
 
@@ -222,7 +222,7 @@ impl Reactor {
 
     /// The part of a turn that polls tasks.
     fn run_tasks(&self) {
-        self.counters.turns.set(self.counters.turns.get() + 1);
+        self.counters.turns.add(1);
         self.take_remote();
         let start = time::now();
         if let Some(until) = self.polled_until.get() {
@@ -266,9 +266,7 @@ impl Reactor {
             return;
         }
         let mut tasks = self.tasks.borrow_mut();
-        self.counters
-            .remote_wakes_received
-            .set(self.counters.remote_wakes_received.get() + remote.len() as u64);
+        self.counters.remote_wakes_received.add(remote.len() as u64);
         for id in remote.drain(..) {
             tasks.wake(id);
         }
@@ -286,7 +284,7 @@ impl Reactor {
         if fired == 0 {
             return now;
         }
-        self.counters.timers_fired.set(self.counters.timers_fired.get() + fired);
+        self.counters.timers_fired.add(fired);
         let after = time::now();
         self.counters.held("timers", now, after);
         after
@@ -338,7 +336,7 @@ impl Reactor {
             },
         };
         let result = if !matches!(wait, Wait::No) && self.shared.begin_sleep() {
-            self.counters.sleeps.set(self.counters.sleeps.get() + 1);
+            self.counters.sleeps.add(1);
             self.slept.set(true);
             self.driver.turn(wait)
         } else {

@@ -52,6 +52,7 @@ mod knob;
 mod large_blocks;
 mod late_writes;
 pub mod limits;
+pub mod metrics;
 mod names;
 mod net;
 mod new_files;

@@ -119,3 +119,22 @@ pub const FOLDERS_LOCKED_MAX: u32 = 256;
 pub const LATE_WRITES_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often it looks for them.
 pub const LATE_WRITES_LOOKED_EVERY: Duration = Duration::from_millis(2);
+
+// What the code takes for granted of these.
+const _: () = {
+    assert!(
+        RING_ENTRIES.is_power_of_two()
+            && RING_ENTRIES_MIN.is_power_of_two()
+            && RING_ENTRIES_MIN <= RING_ENTRIES
+    );
+    assert!(RECV_BUFFERS.is_power_of_two(), "the kernel's ring of them");
+    assert!(REACTORS_MAX <= u16::MAX as usize + 1, "the id of a reactor");
+    assert!(SEND_PARTS_MAX <= 1024 && WRITE_PARTS_MAX <= 1024, "UIO_MAXIOV");
+    assert!(PIPES_KEPT_MAX as u64 <= PIPES_MAX && SPLICE_BYTES <= PIPE_BYTES);
+    assert!(
+        FIXED_BUFFER_BYTES.is_multiple_of(BUFFER_ALIGNMENT)
+            && READ_BUFFER_BYTES.is_multiple_of(BUFFER_ALIGNMENT)
+    );
+    assert!(OWN_PAGES_FROM_BYTES as usize <= LARGE_BLOCK_BYTES && LARGE_BLOCK_BYTES <= ASIDE_BYTES_MAX);
+    assert!(LATENCY_BUDGET.as_nanos() + BACKGROUND_BUDGET.as_nanos() < LONG_POLL.as_nanos());
+};

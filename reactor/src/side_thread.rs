@@ -28,23 +28,23 @@ struct Answer<T> {
 }
 
 /// Tells the task that waits, whatever becomes of the call.
-struct Teller<T> {
+struct Answerer<T> {
     answer: Arc<Mutex<Answer<T>>>,
     /// What becomes the answer when this is dropped.
     result: Option<io::Result<T>>,
 }
 
-impl<T> Teller<T> {
+impl<T> Answerer<T> {
     fn is_heard(&self) -> bool {
         Arc::strong_count(&self.answer) > 1
     }
 
-    fn tell(mut self, result: io::Result<T>) {
+    fn send(mut self, result: io::Result<T>) {
         self.result = Some(result);
     }
 }
 
-impl<T> Drop for Teller<T> {
+impl<T> Drop for Answerer<T> {
     fn drop(&mut self) {
         let waker = {
             let mut answer = lock(&self.answer);
@@ -76,10 +76,10 @@ impl SideThread {
     ) -> io::Result<T> {
         let answer = Arc::new(Mutex::new(Answer { result: None, waker: None }));
         let ended = io::Error::other(format!("the thread \"{}\" has ended", self.name));
-        let teller = Teller { answer: Arc::clone(&answer), result: Some(Err(ended)) };
+        let answerer = Answerer { answer: Arc::clone(&answer), result: Some(Err(ended)) };
         self.send(Box::new(move || {
-            if teller.is_heard() {
-                teller.tell(call());
+            if answerer.is_heard() {
+                answerer.send(call());
             }
         }))?;
         std::future::poll_fn(|context| {

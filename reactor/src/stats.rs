@@ -4,45 +4,68 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::executor;
+use crate::executor::{self, Reactor};
 use crate::limits::LONG_POLL;
+use crate::metrics::Count;
 use crate::time::{self, Instant};
 
-/// Counters of the current reactor since it started.
-#[derive(Clone, Debug, Default)]
-pub struct Stats {
-    /// Turns of the loop.
-    pub turns: u64,
-    /// Times the thread slept in the kernel.
-    pub sleeps: u64,
-    /// Calls of `io_uring_enter`.
-    pub enters: u64,
-    /// Polls of tasks.
-    pub polls: u64,
-    /// Polls that took over a millisecond, by name of the task.
-    pub long_polls: Vec<LongPolls>,
-    /// Tasks alive.
-    pub tasks: usize,
-    /// Timers that wait for their deadline.
-    pub timers: usize,
-    /// Timers that have fired.
-    pub timers_fired: u64,
-    /// Operations started on the ring.
-    pub operations: u64,
-    /// Operations the kernel has now.
-    pub operations_in_flight: usize,
-    /// Wake-ups of tasks on other reactors.
-    pub remote_wakes_sent: u64,
-    /// Wake-ups of tasks here by other threads.
-    pub remote_wakes_received: u64,
-    /// Notifications sent to sleeping reactors; at most one for each of their sleeps.
-    pub notifications_sent: u64,
-    /// Times the submission queue was full and was submitted early.
-    pub submit_queue_full: u64,
-    /// Times the kernel had to keep completions aside because their queue was full.
-    pub completion_queue_overflows: u64,
-    /// Times a receive found no provided buffer and waited for one.
-    pub receive_buffer_waits: u64,
+crate::metrics! {
+    /// The executor's own counters.
+    #[derive(Default)]
+    pub(crate) struct Counters {
+        turns: Count => Cores ByShard "corelane_reactor_turns_total"
+            "turns of the loop"
+            "stands still: stuck";
+        sleeps: Count => Cores ByShard "corelane_reactor_sleeps_total"
+            "sleeps in the kernel; no sleeps means a core without a rest"
+            "";
+        polls: Count => Cores ByShard "corelane_reactor_polls_total"
+            "polls of tasks"
+            "";
+        /// Timers that have fired.
+        timers_fired: Count;
+        remote_wakes_sent: Count => Cores ByShard "corelane_reactor_wakes_sent_total"
+            "wake-ups of tasks on other shards"
+            "";
+        /// Wake-ups of tasks here by other threads.
+        remote_wakes_received: Count;
+    }
+    also {
+        long_polls: RefCell<BTreeMap<&'static str, LongPolls>>,
+        /// The longest since it was last taken.
+        longest: Cell<Option<(&'static str, Duration)>>,
+        /// CPU time of the thread when last read, and when that was.
+        cpu: Cell<Option<(Instant, Duration)>>,
+        /// How long the thread has slept since.
+        slept: Cell<Duration>,
+    }
+    /// Counters of the current reactor since it started. What is not read here, its driver fills in.
+    #[derive(Clone, Debug, Default)]
+    pub struct Stats of (reactor: &Reactor) counted in reactor.counters, {
+        /// Polls that took over a millisecond, by name of the task.
+        long_polls: Vec<LongPolls> = reactor.counters.long_polls.borrow().values().cloned().collect();
+        tasks: usize = reactor.tasks_live() => Cores ByShard "corelane_reactor_tasks"
+            "tasks alive, two a connection and some more"
+            "grows without end";
+        /// Timers that wait for their deadline.
+        timers: usize = reactor.timers().borrow().live();
+        /// Calls of `io_uring_enter`.
+        enters: u64;
+        /// Operations started on the ring.
+        operations: u64;
+        operations_in_flight: usize => Cores ByShard "corelane_reactor_operations"
+            "operations that the kernel has"
+            "";
+        /// Notifications sent to sleeping reactors; at most one for each of their sleeps.
+        notifications_sent: u64;
+        /// Times the submission queue was full and was submitted early.
+        submit_queue_full: u64;
+        /// Times the kernel had to keep completions aside because their queue was full.
+        completion_queue_overflows: u64;
+        receive_buffer_waits: u64 => Cores ByShard "corelane_reactor_receive_buffer_waits_total"
+            "receives that waited for a buffer"
+            "grows";
+    }
 }
 
 /// Polls of one task name that took longer than [`LONG_POLL`]. Besides the names given to `spawn` there are `timers` (the
@@ -66,19 +89,7 @@ pub struct LongPolls {
 /// Outside a reactor.
 pub fn stats() -> Stats {
     executor::with(|reactor| {
-        let counters = &reactor.counters;
-        let mut stats = Stats {
-            turns: counters.turns.get(),
-            sleeps: counters.sleeps.get(),
-            polls: counters.polls.get(),
-            long_polls: counters.long_polls.borrow().values().cloned().collect(),
-            tasks: reactor.tasks_live(),
-            timers: reactor.timers().borrow().live(),
-            timers_fired: counters.timers_fired.get(),
-            remote_wakes_sent: counters.remote_wakes_sent.get(),
-            remote_wakes_received: counters.remote_wakes_received.get(),
-            ..Stats::default()
-        };
+        let mut stats = Stats::of(reactor);
         reactor.driver().fill_stats(&mut stats);
         stats
     })
@@ -90,24 +101,6 @@ pub fn stats() -> Stats {
 /// Outside a reactor.
 pub fn take_longest_poll() -> Option<(&'static str, Duration)> {
     executor::with(|reactor| reactor.counters.longest.take())
-}
-
-/// The executor's own counters.
-#[derive(Default)]
-pub(crate) struct Counters {
-    pub(crate) turns: Cell<u64>,
-    pub(crate) sleeps: Cell<u64>,
-    pub(crate) polls: Cell<u64>,
-    pub(crate) timers_fired: Cell<u64>,
-    pub(crate) remote_wakes_sent: Cell<u64>,
-    pub(crate) remote_wakes_received: Cell<u64>,
-    long_polls: RefCell<BTreeMap<&'static str, LongPolls>>,
-    /// The longest since it was last taken.
-    longest: Cell<Option<(&'static str, Duration)>>,
-    /// CPU time of the thread when last read, and when that was.
-    cpu: Cell<Option<(Instant, Duration)>>,
-    /// How long the thread has slept since.
-    slept: Cell<Duration>,
 }
 
 /// How old the CPU time of the thread may be when a long poll is judged by it. Reading it is a call of the kernel, 0.2 to
@@ -136,7 +129,7 @@ impl Counters {
 
     /// Counts one poll.
     pub(crate) fn polled(&self, name: &'static str, began: Instant, ended: Instant) {
-        self.polls.set(self.polls.get() + 1);
+        self.polls.add(1);
         self.held(name, began, ended);
     }
 

@@ -116,7 +116,7 @@ pub struct AgeClock {
     /// What the file says, or would if it could be written.
     kept: Cell<Belief>,
     /// A doubt was told of.
-    told: Cell<bool>,
+    logged: Cell<bool>,
 }
 
 impl AgeClock {
@@ -136,7 +136,7 @@ impl AgeClock {
             evenly: Cell::new(Evenly { ahead_ms: wall_ms - monotonic_ms, since_ms: monotonic_ms }),
             doubted_ms: Cell::new(None),
             kept: Cell::new(believed),
-            told: Cell::new(false),
+            logged: Cell::new(false),
         }
     }
 
@@ -200,10 +200,10 @@ impl AgeClock {
     }
 
     /// Says in the log when a clock is not believed, and when it is after all.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn log_doubt(&self) {
         self.now();
         let doubted_ms = self.doubted_ms.get();
-        if self.told.replace(doubted_ms.is_some()) == doubted_ms.is_some() {
+        if self.logged.replace(doubted_ms.is_some()) == doubted_ms.is_some() {
             return;
         }
         if let Some(ahead_ms) = doubted_ms {

@@ -3,7 +3,7 @@
 //! **Crash order of a checkpoint**: data → sync of each file, or of all together → sync of folders with new names → (carried blocks and
 //! everything the records speak of are durable in the ring) → checkpoint → its sync → ring files reused → unlink.
 //!
-//! What is done for each log before its record is written is in [`settling`](crate::settling).
+//! What is done for each log before its record is written is in [`drain`](crate::drain).
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
@@ -15,6 +15,7 @@ use reactor::{Instant, Pace};
 use crate::checkpoint::{Frame, Kind, Summary, open_full};
 use crate::cold_segments::segment_path;
 use crate::commit_log::ring;
+use crate::drain::{Again, are_many, drain_log, drain_with_shared_sync};
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, DOOMED_UNLINKED_MAX, LOGS_STEP,
@@ -25,7 +26,6 @@ use crate::log_record::{self, LogRecord, Pieces};
 use crate::maintenance::{for_each, listed, wants_writeback};
 use crate::producer_state::Parts;
 use crate::recovery::replay::SALVAGED_SEQUENCE;
-use crate::settling::{Again, are_many, settle, settle_together};
 use crate::space::{Reserve, with_reserves};
 use crate::store::StoreInner;
 use crate::types::{LogId, SegmentBase};
@@ -89,21 +89,21 @@ async fn write_one(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), StorageErro
     // Logs that could not be written back keep their commits in the ring: what the others have done counts, and what
     // was deleted makes room.
     let again = Rc::new(Again::new(inner));
-    let settled = if goal == Goal::Unlink {
+    let drained = if goal == Goal::Unlink {
         Ok(())
     } else if are_many(inner, &cells, goal.extent()).await {
-        settle_together(inner, &cells, freed, goal, &again).await
+        drain_with_shared_sync(inner, &cells, freed, goal, &again).await
     } else {
         let each = Rc::clone(&cells);
         let each = (0..cells.len()).map(move |index| Rc::clone(&each[index]));
-        let settle_one = move |cell| {
+        let drain_one = move |cell| {
             let (inner, again) = (Rc::clone(&shared), Rc::clone(&again));
-            async move { settle(&inner, &cell, freed, goal, &again).await.map(ControlFlow::Continue) }
+            async move { drain_log(&inner, &cell, freed, goal, &again).await.map(ControlFlow::Continue) }
         };
-        for_each(each, settle_one).await
+        for_each(each, drain_one).await
     };
-    if settled.is_err() && inner.commit.poisoned().is_some() {
-        return settled;
+    if drained.is_err() && inner.commit.poisoned().is_some() {
+        return drained;
     }
     if goal != Goal::Unlink {
         inner.commit.set_synced();
@@ -118,10 +118,10 @@ async fn write_one(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), StorageErro
     }
     write_with_reserve(inner, &cells, freed).await?;
     inner.recorded.end(number);
-    inner.counters.checkpoints.set(inner.counters.checkpoints.get() + 1);
+    inner.counters.checkpoints.add(1);
     let cleaned = clean_up(inner, &cells).await;
     let_go(Rc::unwrap_or_clone(cells)).await;
-    settled.and(cleaned)
+    drained.and(cleaned)
 }
 
 /// Segments that one checkpoint may still unlink.
@@ -470,7 +470,7 @@ async fn unlink_segment(dir: &std::path::Path, base: SegmentBase) -> Result<bool
 }
 
 /// Whether a log has nothing left for a checkpoint.
-fn is_settled(core: &LogCore) -> bool {
+fn is_drained(core: &LogCore) -> bool {
     let in_segments = core.unsafe_from() == core.end_at()
         && core.first_unfinished() + 1 == core.segments.len()
         && core.unhandled == 0;
@@ -486,13 +486,13 @@ async fn unlist(inner: &StoreInner) {
     loop {
         let next = inner.listed.borrow().get(place).cloned();
         let Some(cell) = next else { return };
-        let settled = is_settled(&cell.core.borrow());
-        cell.core.borrow_mut().listed = if settled { Listed::No } else { Listed::Yes };
-        if settled {
+        let drained = is_drained(&cell.core.borrow());
+        cell.core.borrow_mut().listed = if drained { Listed::No } else { Listed::Yes };
+        if drained {
             inner.listed.borrow_mut().swap_remove(place);
             // A deleted one needs no files since then.
             if cell.core.borrow().health != Health::Gone {
-                inner.options.claims.remove_unsettled();
+                inner.options.claims.remove_undrained();
             }
         } else {
             place += 1;

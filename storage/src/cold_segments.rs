@@ -15,7 +15,7 @@ use crate::error::StorageError;
 use crate::index_file;
 use crate::limits::{
     CHECKED_RANGES_MAX, COLD_INDEX_BYTES_EACH, COLD_INDEX_BYTES_MAX, COLD_SEGMENTS_MAX, LOGS_STEP,
-    SHARD_INTERVAL_BYTES_MIN, SHORTAGE_TOLD_EVERY,
+    SHARD_INTERVAL_BYTES_MIN, SHORTAGE_LOGGED_EVERY,
 };
 use crate::log::Log;
 use crate::offset_index::{IndexBounds, IndexedBatch, OffsetIndex};
@@ -77,7 +77,7 @@ struct State {
 pub(crate) struct ColdSegments {
     state: RefCell<State>,
     /// When it was said that descriptors are short.
-    told: Cell<Option<Instant>>,
+    logged: Cell<Option<Instant>>,
 }
 
 /// Path of one of a segment's files: `log`, `index`, `timeindex`.
@@ -87,7 +87,7 @@ pub(crate) fn segment_path(dir: &Path, base: SegmentBase, extension: &str) -> Pa
 
 impl ColdSegments {
     pub(crate) fn new() -> Self {
-        Self { state: RefCell::default(), told: Cell::new(None) }
+        Self { state: RefCell::default(), logged: Cell::new(None) }
     }
 
     /// The file of a segment, opened in one of the ways.
@@ -104,7 +104,7 @@ impl ColdSegments {
             self.state.borrow_mut().close_files();
             // Whoever reads a file has its descriptor for as long as that takes; commits and checkpoints need the last.
             if file.takes_of_writes() {
-                self.tell_of_shortage(&path);
+                self.log_shortage(&path);
                 return Err(StorageError::last_descriptors(path));
             }
         }
@@ -115,9 +115,9 @@ impl ColdSegments {
         Ok(file)
     }
 
-    fn tell_of_shortage(&self, path: &Path) {
-        if self.told.get().is_none_or(|told| told.elapsed() >= SHORTAGE_TOLD_EVERY) {
-            self.told.set(Some(reactor::now()));
+    fn log_shortage(&self, path: &Path) {
+        if self.logged.get().is_none_or(|logged| logged.elapsed() >= SHORTAGE_LOGGED_EVERY) {
+            self.logged.set(Some(reactor::now()));
             tracing::warn!(file = %path.display(), "old records wait for descriptors");
         }
     }

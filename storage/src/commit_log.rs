@@ -41,8 +41,8 @@ use crate::limits::{
     BLOCK, COMMIT_BUFFER_BYTES, COMMIT_BUFFERS_AHEAD_BYTES, COMMIT_BUFFERS_READY, RING_RESERVE_ONE_IN, SECTOR,
 };
 use crate::log::core::LogCell;
+use crate::notifier::Notifier;
 use crate::tail::{Edges, Place};
-use crate::telling::Telling;
 use crate::types::Offset;
 use admission::{Lack, Weight};
 use body_crc::BodyCrc;
@@ -224,7 +224,7 @@ struct Inner {
     /// Those who wait for that, and want no other large append before their turn.
     wanted_whole: Cell<usize>,
     /// Tells those who watch logs.
-    telling: Rc<Telling>,
+    notifier: Rc<Notifier>,
     /// Tells maintenance that the ring fills or memory is short.
     pressure: Rc<Notify>,
     /// Those who wait to be admitted, by weight.
@@ -299,7 +299,7 @@ impl CommitLog {
             wake: Notify::new(),
             large_staged: Notify::new(),
             wanted_whole: Cell::new(0),
-            telling: Rc::default(),
+            notifier: Rc::default(),
             pressure,
             queues: Default::default(),
             granted: Cell::new(false),
@@ -407,8 +407,8 @@ impl CommitLog {
     }
 
     /// Tells those who watch these logs: they begin or end elsewhere, or are gone.
-    pub(crate) fn tell<'a>(&self, changed: impl IntoIterator<Item = &'a Rc<LogCell>>) {
-        self.inner.telling.grew(changed.into_iter());
+    pub(crate) fn notify<'a>(&self, changed: impl IntoIterator<Item = &'a Rc<LogCell>>) {
+        self.inner.notifier.grew(changed.into_iter());
     }
 
     /// Calls `f` with the ring.

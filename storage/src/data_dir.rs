@@ -35,7 +35,7 @@ use crate::limits::FILE_READ_BYTES;
 use crate::{age_clock, owner};
 
 /// Version of the on-disk formats that this program writes and reads.
-pub const FORMAT_VERSION: u32 = 1;
+pub(crate) const FORMAT_VERSION: u32 = 1;
 /// Name of the lock in each folder that a broker writes to.
 pub(crate) const LOCK: &str = "lock";
 /// Name of the note that `topics` is on a disk of its own.

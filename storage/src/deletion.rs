@@ -38,7 +38,7 @@ pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
         }
         core.health = Health::Gone;
         if core.listed == Listed::Yes {
-            inner.options.claims.remove_unsettled();
+            inner.options.claims.remove_undrained();
         }
         core.tail.clear();
         core.producers.clear();
@@ -50,7 +50,7 @@ pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
         core.bytes.leave();
         (Rc::clone(&core.name), std::mem::take(&mut core.unhandled))
     };
-    inner.commit.tell([&cell]);
+    inner.commit.notify([&cell]);
     inner.commit.handled(unhandled);
     inner.cold.forget_log(id);
     Some(Retired { inner: Rc::clone(inner), id, name })

@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering;
 
 use reactor::Pace;
 
+use crate::drain::write_ended;
 use crate::error::StorageError;
 use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT, LOGS_STEP};
 use crate::log::core::{Health, LogCell};
-use crate::settling::write_ended;
 use crate::space::DiskClaims;
 use crate::store::StoreInner;
 use crate::types::{LogId, SegmentBase};

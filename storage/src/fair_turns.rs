@@ -28,7 +28,7 @@ struct Waiter {
     count: usize,
     /// Set when it is its turn, until it has seen that.
     called: Cell<Option<Place>>,
-    told: Notify,
+    wake: Notify,
     state: Cell<Waits>,
 }
 
@@ -127,8 +127,8 @@ impl FairTurns {
         (count, needs, keeps): (usize, Duration, Keeps),
         awaited: Option<Awaited>,
     ) -> FairTurn {
-        let (called, told, state) = (Cell::new(None), Notify::new(), Cell::new(Waits::InLine));
-        let waiter = Rc::new(Waiter { count, called, told, state });
+        let (called, wake, state) = (Cell::new(None), Notify::new(), Cell::new(Waits::InLine));
+        let waiter = Rc::new(Waiter { count, called, wake, state });
         self.line.borrow_mut().add_keeping(origin, needs.as_micros() as u64, keeps, Rc::clone(&waiter));
         self.waiting.set(self.waiting.get() + 1);
         let waiting = Waiting { turns: self, waiter };
@@ -137,7 +137,7 @@ impl FairTurns {
             if let Some(place) = waiting.waiter.called.take() {
                 return self.turn(place, count, awaited);
             }
-            waiting.waiter.told.notified().await;
+            waiting.waiter.wake.notified().await;
         }
     }
 
@@ -151,7 +151,7 @@ impl FairTurns {
                 self.waiting.set(self.waiting.get() - 1);
                 self.free.set(self.free.get() - next.count);
                 next.called.set(Some(place));
-                next.told.notify_all();
+                next.wake.notify_all();
             }
         }
     }

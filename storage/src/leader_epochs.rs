@@ -12,22 +12,22 @@ use crate::corrupt::{Corrupt, split_array};
 use crate::types::{LeaderEpoch, Offset};
 
 /// Bytes of one entry in the image.
-pub const ENTRY_BYTES: usize = 12;
+pub(crate) const ENTRY_BYTES: usize = 12;
 
 /// Most entries kept; the oldest is merged into its successor beyond that, which only makes the answer for epochs
 /// that old less exact: their followers truncate further back than they had to.
-pub const EPOCHS_MAX: usize = 4096;
+pub(crate) const EPOCHS_MAX: usize = 4096;
 
 /// What the structure is called in errors.
 const WHAT: &str = "leader epoch history";
 
 /// Start of one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EpochStart {
+pub(crate) struct EpochStart {
     /// The epoch.
-    pub epoch: LeaderEpoch,
+    pub(crate) epoch: LeaderEpoch,
     /// Offset of the first record that may have been written under it.
-    pub start: Offset,
+    pub(crate) start: Offset,
 }
 
 /// Where an epoch ended: the answer to `OffsetForLeaderEpoch`.
@@ -41,18 +41,18 @@ pub struct EpochEnd {
 
 impl EpochEnd {
     /// "Unknown", as the protocol says it: −1 and −1.
-    pub const UNKNOWN: EpochEnd = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset::NONE };
+    pub(crate) const UNKNOWN: EpochEnd = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset::NONE };
 }
 
 /// The epoch history of one partition. Empty until the first assignment, and then without allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeaderEpochs {
+pub(crate) struct LeaderEpochs {
     entries: Vec<EpochStart>,
 }
 
 impl LeaderEpochs {
     /// The history of a log that no leader has written yet.
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { entries: Vec::new() }
     }
 
@@ -60,7 +60,7 @@ impl LeaderEpochs {
     ///
     /// The latest epoch again is no change, unless it starts lower than known. Entries at or above the epoch, or at
     /// or above the start, contradict the new one and are dropped: an epoch that wrote nothing leaves no trace.
-    pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
+    pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
         assert!(epoch > LeaderEpoch::NONE && start >= Offset::ZERO);
         if self.latest().is_some_and(|latest| latest.epoch == epoch && start >= latest.start) {
             return false;
@@ -80,7 +80,7 @@ impl LeaderEpochs {
     }
 
     /// The newest epoch and its start.
-    pub fn latest(&self) -> Option<EpochStart> {
+    pub(crate) fn latest(&self) -> Option<EpochStart> {
         self.entries.last().copied()
     }
 
@@ -90,7 +90,7 @@ impl LeaderEpochs {
     /// * an epoch between two known ones: the one below it, ended where the next known one starts;
     /// * an epoch below all known ones: that epoch itself, ended where the log's first known one starts;
     /// * an epoch above the newest, or none: [`EpochEnd::UNKNOWN`].
-    pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> EpochEnd {
+    pub(crate) fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> EpochEnd {
         if epoch <= LeaderEpoch::NONE {
             return EpochEnd::UNKNOWN;
         }
@@ -106,20 +106,20 @@ impl LeaderEpochs {
     }
 
     /// The epoch under which `offset` was written, or will be when it is the log's end; `None` below the history.
-    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let above = self.entries.partition_point(|entry| entry.start <= offset);
         self.entries[..above].last().map(|entry| entry.epoch)
     }
 
     /// The log was truncated to end at `log_end`: epochs that start there or later are forgotten.
-    pub fn truncate_end(&mut self, log_end: Offset) {
+    pub(crate) fn truncate_end(&mut self, log_end: Offset) {
         let kept = self.entries.partition_point(|entry| entry.start < log_end);
         self.entries.truncate(kept);
     }
 
     /// The log now starts at `log_start`: epochs that ended before are forgotten, and the one that holds the new
     /// start begins there.
-    pub fn truncate_start(&mut self, log_start: Offset) {
+    pub(crate) fn truncate_start(&mut self, log_start: Offset) {
         let above = self.entries.partition_point(|entry| entry.start <= log_start);
         if above == 0 {
             return;
@@ -129,12 +129,13 @@ impl LeaderEpochs {
     }
 
     /// The entries, ascending.
-    pub fn entries(&self) -> &[EpochStart] {
+    #[cfg(test)]
+    pub(crate) fn entries(&self) -> &[EpochStart] {
         &self.entries
     }
 
     /// Appends the byte image to `out`: [`ENTRY_BYTES`] per entry.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.entries.len() * ENTRY_BYTES);
         for entry in &self.entries {
             out.extend_from_slice(&entry.epoch.0.to_be_bytes());
@@ -143,7 +144,7 @@ impl LeaderEpochs {
     }
 
     /// The history whose image is `bytes`; fails when it is cut, too long, negative or does not ascend.
-    pub fn decode(mut bytes: &[u8]) -> Result<Self, Corrupt> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, Corrupt> {
         let corrupt = |entry, why| Corrupt { what: WHAT, entry, why };
         let count = bytes.len() / ENTRY_BYTES;
         if !bytes.len().is_multiple_of(ENTRY_BYTES) {

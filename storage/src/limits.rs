@@ -87,7 +87,7 @@ pub const LIGHT_COMMITS_FROM: Duration = Duration::from_millis(100);
 /// without a longer pause than this.
 pub const LIGHT_COMMITS_APART: Duration = Duration::from_secs(2);
 /// Bytes of it that are gathered before it is looked whether others should have their turn.
-pub const GATHERED_A_STEP_BYTES: u64 = 128 << 10;
+pub const GATHER_STEP_BYTES: u64 = 128 << 10;
 /// Bytes from which a piece of such a write is written from where it lies; shorter ones are copied.
 pub const WRITE_IN_PLACE_FROM: usize = 8 << 10;
 /// Segment bytes reserved ahead for partitions that write much, at most,
@@ -124,7 +124,7 @@ pub const UNLINKS_BESIDE_APPENDS_MAX: Duration = Duration::from_millis(100);
 pub const WRITEBACKS_MAX: usize = 2;
 /// Files from which a checkpoint makes what it wrote durable together, by one sync of their file system. Each sync of its own
 /// holds a kernel worker, flushes the device and wakes the shard; a sync of everything waits for what others have dirty there.
-pub const SYNC_TOGETHER_FROM: usize = 64;
+pub const SHARED_SYNC_FROM: usize = 64;
 /// Bytes read at a time when batch headers are walked.
 pub const WALK_BYTES: usize = 16 << 10;
 /// Largest batch that is read into memory as a whole (Kafka's own bound on a batch is `i32::MAX`).
@@ -161,7 +161,7 @@ pub const PRODUCER_BYTES_KEPT_ONE_IN: usize = 8;
 /// that hold no more than one in so many.
 pub const PRODUCER_BYTES_LITTLE_ONE_IN: usize = 64;
 /// How often the log says that new producers are refused, or idle ones forgotten early.
-pub const PRODUCERS_TOLD_EVERY: Duration = Duration::from_secs(10);
+pub const PRODUCERS_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// How many times the free part of a memory a connection, the client of one name at one address, and an address may hold.
 pub const SHARE_TIMES_FREE: [usize; 3] = [1, 32, 64];
 /// What was there before the start crowds from half of this many times the free part on.
@@ -174,7 +174,7 @@ pub const COLD_READS_MAX: usize = 4;
 /// and after how many bytes it is somebody else's turn: as many as a first read takes.
 pub const CHECKED_A_TURN_BYTES: usize = FIRST_READ_BUFFERS_MAX * reactor::limits::READ_BUFFER_BYTES;
 /// How often it is said that old records wait for descriptors.
-pub const SHORTAGE_TOLD_EVERY: Duration = Duration::from_secs(10);
+pub const SHORTAGE_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// Segments whose descriptor and indexes are kept ready for readers.
 pub const COLD_SEGMENTS_MAX: usize = 512;
 /// Files of segments that nobody reads stay open for so long, and up to twice as long.
@@ -251,7 +251,7 @@ pub const FILE_READ_BYTES: usize = 1 << 20;
 /// Logs whose segments are looked for at the same time when a store opens: on a cold disk each look waits for it.
 pub const SEGMENTS_LOOKED_FOR_AT_ONCE: usize = 32;
 /// Logs without their files that a start names one by one; of more, the number follows.
-pub const LOST_TOLD_MAX: usize = 10;
+pub const LOST_LOGGED_MAX: usize = 10;
 /// How often it is noted how far a commit log is that is not in the data folder.
 pub const REACHED_NOTED_EVERY: Duration = Duration::from_secs(1);
 /// How often it is looked whether such files are back.
@@ -274,7 +274,7 @@ pub const EVICTED_A_TURN_BYTES: usize = 512 << 10;
 /// Newest records that stay in memory whatever else has to, if `tail_bytes` says no less.
 pub const TAIL_KEPT_BYTES_MIN: u64 = 8 << 20;
 /// Who watch logs and are told of their growth in one go: of everybody who waits for records thousands may wait for the same.
-pub const WATCHERS_TOLD_A_TURN: usize = 512;
+pub const WATCHERS_NOTIFIED_A_TURN: usize = 512;
 /// Watchers of a log that are looked at when another comes, for those that have ended: with one, they would gather.
 pub const ENDED_LOOKED_FOR: usize = 2;
 /// All logs are looked at for these when so many more watchers have come than there are logs: some MB at most.
@@ -286,3 +286,22 @@ pub const LOGS_STEP: u32 = 32;
 pub const QUIET_WRITTEN_MAX: Knob = Knob::new("QUIET_WRITTEN_MAX", 2048, 0..6);
 /// within this part of the ring.
 pub const CARRIED_AGAIN_ONE_IN: u64 = 16;
+
+// What the code takes for granted of these.
+const _: () = {
+    assert!(BLOCK.is_multiple_of(SECTOR as u64) && reactor::limits::BUFFER_ALIGNMENT.is_multiple_of(SECTOR));
+    assert!((COMMIT_BYTES_MAX as u64).is_multiple_of(BLOCK) && COMMIT_BYTES_MAX <= COMMIT_BUFFER_BYTES);
+    assert!(COMMIT_BYTES_MAX <= COMMITS_BYTES_MIN && COMMITS_BYTES_MIN <= COMMITS_BYTES_MAX);
+    assert!(RING_FILE_BYTES_MIN <= RING_FIRST_FILE_BYTES && RING_FILE_BYTES_MIN <= RING_FILE_BYTES);
+    assert!(RING_FILE_BYTES_MIN.is_multiple_of(BLOCK) && RING_FILES_MIN <= RING_FILES_MAX as u64);
+    assert!((RING_FILL_STEP_BYTES as u64).is_multiple_of(BLOCK) && RING_FILL_STEP_BYTES <= RING_FILL_BYTES);
+    assert!(CHECKPOINT_AT_ONE_IN <= GROW_AT_ONE_IN, "a ring grows before it needs a checkpoint");
+    assert!((SEGMENT_WRITE_BESIDE_LIGHT_BYTES as u64).is_multiple_of(BLOCK));
+    assert!(SEGMENT_WRITE_BESIDE_LIGHT_BYTES <= SEGMENT_WRITE_BYTES);
+    assert!(WRITE_IN_PLACE_FROM <= PAYLOAD_ALIGNED_FROM, "what is aligned is not copied");
+    assert!(TIME_SEARCH_ALONE_FROM_BYTES <= TIME_SEARCH_WIDE_FROM_BYTES);
+    assert!(COLD_READS_MAX * FIRST_READ_BUFFERS_MAX <= reactor::limits::READ_BUFFERS as usize);
+    assert!(COLD_INDEX_BYTES_EACH <= COLD_INDEX_BYTES_MAX);
+    assert!(SHARD_INTERVAL_BYTES_MIN <= SHARD_INTERVAL_BYTES_MAX);
+    assert!(FOLDER_NAME_KEPT + "-0123456789abcdef".len() <= 255);
+};

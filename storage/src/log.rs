@@ -258,12 +258,12 @@ impl Log {
     /// is the caller's to look at, afterwards.
     pub fn watch(&self, watch: &Watch, token: u32) {
         self.cell.watch(watch.watcher(token));
-        crate::telling::note_watcher(&self.store);
+        crate::notifier::note_watcher(&self.store);
     }
 
     /// Forgets watches that have ended, in steps: a log that does not grow keeps as many as there ever were at a time.
     pub async fn forget_ended_watches(&self) {
-        crate::telling::forget_ended(&self.cell).await;
+        crate::notifier::forget_ended(&self.cell).await;
     }
 
     /// Whether the log was deleted or its store closed.
@@ -346,7 +346,7 @@ impl Log {
     pub async fn delete_records(&self, before: Offset) -> Result<Offset, StorageError> {
         let moved = self.move_start(|_| Some(before)).await?;
         let deleted = &self.store.counters.delete_records_deleted_bytes;
-        deleted.set(deleted.get() + moved.deleted_bytes);
+        deleted.add(moved.deleted_bytes);
         self.store.recorded.starts(&self.store).await?;
         Ok(moved.start)
     }
@@ -401,7 +401,7 @@ impl Log {
         self.store.commit.handled(handled);
         self.store.list(&self.cell);
         self.store.note_doomed(&self.cell);
-        self.store.commit.tell([&self.cell]);
+        self.store.commit.notify([&self.cell]);
         if !is_noted {
             self.store.recorded.note_start();
         }

@@ -13,7 +13,7 @@ use reactor::Priority;
 
 use crate::cold_segments::segment_path;
 use crate::error::StorageError;
-use crate::limits::{LOST_LOOKED_FOR_EVERY, LOST_TOLD_MAX, SEGMENTS_LOOKED_FOR_AT_ONCE};
+use crate::limits::{LOST_LOGGED_MAX, LOST_LOOKED_FOR_EVERY, SEGMENTS_LOOKED_FOR_AT_ONCE};
 use crate::log::core::{Health, LogCell, Salvage};
 use crate::maintenance::{pause, turn};
 use crate::options::{Retention, StoreOptions};
@@ -49,11 +49,11 @@ pub(crate) async fn take_offline(options: &StoreOptions, logs: &[Rc<LogCell>]) -
     for (place, (cell, error)) in lost.values().enumerate() {
         let mut core = cell.core.borrow_mut();
         core.health = Health::Offline;
-        if place < LOST_TOLD_MAX {
+        if place < LOST_LOGGED_MAX {
             tracing::error!(log = &*core.name, %error, "partition offline: its files have failed");
         }
     }
-    if lost.len() > LOST_TOLD_MAX {
+    if lost.len() > LOST_LOGGED_MAX {
         let (shard, partitions) = (options.shard, lost.len());
         tracing::error!(shard, partitions, "many partitions offline: their files are missing or cut");
     }

@@ -12,15 +12,15 @@ use reactor::{Instant, Pace};
 
 use crate::checkpointer::{Goal, checkpoint};
 use crate::commit_log::ring;
+use crate::drain::sync_written;
 use crate::ended_segments::catch_up;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL, LOGS_STEP,
-    PRODUCERS_TOLD_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL, WRITEBACKS_MAX,
+    PRODUCERS_LOGGED_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL, WRITEBACKS_MAX,
 };
 use crate::log::core::LogCell;
 use crate::new_segments::NewSegments;
-use crate::settling::sync_written;
 use crate::store::StoreInner;
 use crate::writeback::{Extent, Sync, write_back};
 
@@ -33,7 +33,7 @@ pub(crate) async fn start(inner: &Rc<StoreInner>, leftovers: Vec<String>) -> Res
     let growth = reactor::spawn(reactor::Priority::Background, "commit-log-growth", grow(Rc::clone(inner)));
     let thinning = thin_indexes(Rc::clone(inner));
     let thinning = reactor::spawn(reactor::Priority::Background, "storage-indexes", thinning);
-    inner.counters.leftovers.set(leftovers.len());
+    inner.counters.leftovers.set(leftovers.len() as u64);
     let sweep = crate::sweep::run(Rc::clone(inner), leftovers);
     let sweep = reactor::spawn(reactor::Priority::Background, "storage-sweep", sweep);
     inner.tasks.borrow_mut().extend([maintenance, growth, thinning, sweep]);
@@ -75,7 +75,7 @@ async fn run(inner: Rc<StoreInner>) {
         let lets_write = std::mem::take(&mut has_unlinked) && !inner.no_space() && wants_writeback(&inner);
         let result = if inner.disk_is_full() {
             checkpoint(&inner, Goal::Everything).await.inspect(|()| inner.note_full(false))
-        } else if housekeeps && !inner.commit.wants_checkpoint() && inner.settling_gives_inodes() {
+        } else if housekeeps && !inner.commit.wants_checkpoint() && inner.drain_gives_inodes() {
             checkpoint(&inner, Goal::Everything).await.and_then(|()| inner.look_at_space())
         } else if is_crowded(&inner) {
             checkpoint(&inner, Goal::Reclaim).await
@@ -139,22 +139,22 @@ async fn housekeep(inner: &Rc<StoreInner>) {
     while inner.budget.forget_leaving() {
         reactor::give_way().await;
     }
-    tell_of_producers(inner);
+    log_producers(inner);
     // The shards of a broker have one machine's clock, and the first is always there.
     if inner.options.shard == 0 {
-        inner.ages.tell();
+        inner.ages.log_doubt();
         inner.ages.keep_at_times(&inner.options.data_dir).await;
     }
 }
 
 /// Says in the log that the memory for idempotent producers gets short, and what follows from that.
-fn tell_of_producers(inner: &StoreInner) {
+fn log_producers(inner: &StoreInner) {
     let (shard, budget) = (inner.options.shard, &inner.budget);
     let (used, limit) = (budget.used_bytes(), budget.limit_bytes());
     if budget.has_become_short() {
         tracing::warn!(shard, used, limit, "memory for idempotent producers gets short");
     }
-    if let Some(producers) = budget.tell_forgotten_early(PRODUCERS_TOLD_EVERY) {
+    if let Some(producers) = budget.forgotten_early_to_log(PRODUCERS_LOGGED_EVERY) {
         tracing::warn!(
             shard,
             used,
@@ -163,7 +163,7 @@ fn tell_of_producers(inner: &StoreInner) {
             "a client has many idle producers: they are forgotten early"
         );
     }
-    if let Some(batches) = budget.tell_refused(PRODUCERS_TOLD_EVERY) {
+    if let Some(batches) = budget.refused_to_log(PRODUCERS_LOGGED_EVERY) {
         tracing::warn!(
             shard,
             used,

@@ -80,7 +80,7 @@ impl NewSegments {
         let mut all = self.files.borrow_mut();
         let before = all.len();
         all.extend(made);
-        let counter = &inner.counters.made_together;
-        counter.set(counter.get() + (all.len() - before) as u64);
+        let counter = &inner.counters.made_in_bulk;
+        counter.add((all.len() - before) as u64);
     }
 }

@@ -15,7 +15,7 @@ use crate::corrupt::{Corrupt, split_array};
 use crate::types::{Offset, Position, SegmentBase};
 
 /// Bytes of one entry in the file.
-pub const ENTRY_BYTES: usize = 8;
+pub(crate) const ENTRY_BYTES: usize = 8;
 
 /// An index that is full grows by one part in this many,
 pub(crate) const GROWS_BY_ONE_IN: usize = 8;
@@ -27,29 +27,29 @@ const WHAT: &str = "offset index";
 
 /// One entry: the batch that ends at `relative_offset` starts at `position`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IndexEntry {
+pub(crate) struct IndexEntry {
     /// Last offset of the batch, counted from the segment's base.
-    pub relative_offset: u32,
+    pub(crate) relative_offset: u32,
     /// First byte of the batch in the segment's file.
-    pub position: u32,
+    pub(crate) position: u32,
 }
 
 /// A batch just appended to a segment, as both indexes see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IndexedBatch {
+pub(crate) struct IndexedBatch {
     /// Its last offset, counted from the segment's base.
-    pub last_relative_offset: u32,
+    pub(crate) last_relative_offset: u32,
     /// Its first byte in the segment's file.
-    pub position: u32,
+    pub(crate) position: u32,
     /// Its length in bytes.
-    pub len: u32,
+    pub(crate) len: u32,
 }
 
 impl IndexedBatch {
     /// A batch that ends at `last_offset` and lies at `position`, seen from its segment.
     ///
     /// `None` when either does not fit a Kafka index entry (31 bits): the segment must be rolled first.
-    pub fn new(base: SegmentBase, last_offset: Offset, position: Position, len: u32) -> Option<Self> {
+    pub(crate) fn new(base: SegmentBase, last_offset: Offset, position: Position, len: u32) -> Option<Self> {
         let last_relative_offset = last_offset.relative_to(base)?;
         let position = u32::try_from(position.0).ok().filter(|p| i32::try_from(*p).is_ok())?;
         Some(Self { last_relative_offset, position, len })
@@ -58,29 +58,29 @@ impl IndexedBatch {
 
 /// What the entries of a segment's index must lie within.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IndexBounds {
+pub(crate) struct IndexBounds {
     /// Bytes of the segment: every position is below.
-    pub segment_bytes: u64,
+    pub(crate) segment_bytes: u64,
     /// Offsets that the segment spans, from its base to its end: every relative offset is below.
-    pub offset_span: u64,
+    pub(crate) offset_span: u64,
 }
 
 /// The offset index of one segment, in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OffsetIndex {
+pub(crate) struct OffsetIndex {
     entries: Vec<IndexEntry>,
     /// Bytes appended to the segment since the newest entry (the batch of that entry included).
     bytes_since_entry: u32,
 }
 
 /// How many entries `segment.index.bytes` allows; a segment whose index holds as many is rolled.
-pub fn capacity(segment_index_bytes: u32) -> usize {
+pub(crate) fn capacity(segment_index_bytes: u32) -> usize {
     segment_index_bytes as usize / ENTRY_BYTES
 }
 
 impl OffsetIndex {
     /// The index of an empty segment. Allocates nothing.
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { entries: Vec::new(), bytes_since_entry: 0 }
     }
 
@@ -88,7 +88,7 @@ impl OffsetIndex {
     /// did, which is also when the time index takes an entry.
     ///
     /// Batches must come in the order of the segment: that is asserted against the newest entry.
-    pub fn append(&mut self, batch: IndexedBatch, interval_bytes: u32) -> bool {
+    pub(crate) fn append(&mut self, batch: IndexedBatch, interval_bytes: u32) -> bool {
         if let Some(newest) = self.entries.last() {
             assert!(newest.relative_offset < batch.last_relative_offset && newest.position < batch.position);
         }
@@ -105,20 +105,14 @@ impl OffsetIndex {
 
     /// Where to start looking for `relative_offset`: the position of the last indexed batch that ends at or below
     /// it, or the segment's start. The batch that holds the offset is never before that position.
-    pub fn floor(&self, relative_offset: u32) -> Position {
+    pub(crate) fn floor(&self, relative_offset: u32) -> Position {
         let above = self.entries.partition_point(|entry| entry.relative_offset <= relative_offset);
         self.entries[..above].last().map_or(Position::ZERO, |entry| Position(u64::from(entry.position)))
     }
 
-    /// Where a walk that started at or before `position` may stop: the first indexed position above it.
-    pub fn next_position(&self, position: Position) -> Option<Position> {
-        let above = self.entries.partition_point(|entry| u64::from(entry.position) <= position.0);
-        self.entries.get(above).map(|entry| Position(u64::from(entry.position)))
-    }
-
     /// Forgets the batches that end at `relative_offset` or later: the segment now ends below it, at
     /// `segment_bytes`.
-    pub fn truncate(&mut self, relative_offset: u32, segment_bytes: u64) {
+    pub(crate) fn truncate(&mut self, relative_offset: u32, segment_bytes: u64) {
         let kept = self.entries.partition_point(|entry| {
             entry.relative_offset < relative_offset && u64::from(entry.position) < segment_bytes
         });
@@ -131,7 +125,7 @@ impl OffsetIndex {
     }
 
     /// Gives up entries that are closer than `interval_bytes` to the one before, and their memory; says whether there were any.
-    pub fn thin(&mut self, interval_bytes: u32) -> bool {
+    pub(crate) fn thin(&mut self, interval_bytes: u32) -> bool {
         let (before, newest) = (self.entries.len(), self.newest_position());
         let mut kept = 0;
         self.entries.retain(|entry| {
@@ -145,7 +139,7 @@ impl OffsetIndex {
     }
 
     /// Gives back memory kept for growth; for a segment that is rolled.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.entries.shrink_to_fit();
     }
 
@@ -155,27 +149,23 @@ impl OffsetIndex {
     }
 
     /// The entries, ascending.
-    pub fn entries(&self) -> &[IndexEntry] {
+    pub(crate) fn entries(&self) -> &[IndexEntry] {
         &self.entries
     }
 
     /// Number of entries.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is no entry.
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     /// Bytes on the heap.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<IndexEntry>()
     }
 
     /// Appends the `.index` image to `out`: [`ENTRY_BYTES`] per entry.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    #[cfg(test)]
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         encode(&self.entries, out);
     }
 
@@ -183,7 +173,7 @@ impl OffsetIndex {
     ///
     /// Fails when the length is no multiple of [`ENTRY_BYTES`], an entry does not ascend or lies outside.
     /// Allocates what the entries at hand need.
-    pub fn decode(mut bytes: &[u8], bounds: IndexBounds) -> Result<Self, Corrupt> {
+    pub(crate) fn decode(mut bytes: &[u8], bounds: IndexBounds) -> Result<Self, Corrupt> {
         let corrupt = |entry, why| Corrupt { what: WHAT, entry, why };
         if !bytes.len().is_multiple_of(ENTRY_BYTES) {
             return Err(corrupt(bytes.len() / ENTRY_BYTES, "the last entry is cut"));
@@ -263,7 +253,6 @@ mod tests {
         let index = OffsetIndex::new();
         assert_eq!(index.heap_bytes(), 0);
         assert_eq!(index.floor(17), Position::ZERO);
-        assert_eq!(index.next_position(Position::ZERO), None);
     }
 
     #[test]
@@ -285,10 +274,6 @@ mod tests {
                 assert!(floor <= u64::from(batch.position), "seed {seed}");
                 let walked = u64::from(batch.position) - floor;
                 assert!(walked <= u64::from(INTERVAL) + 2 * 3061, "seed {seed}: {walked} bytes to walk");
-                assert!(
-                    index.next_position(Position(floor)).is_none_or(|next| next.0 > floor),
-                    "seed {seed}"
-                );
             }
         }
     }

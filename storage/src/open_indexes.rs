@@ -158,7 +158,7 @@ mod tests {
         for number in 0..3 {
             indexes.append(batch(number), Timestamp::NONE, 50);
         }
-        assert!(indexes.offsets.is_empty());
+        assert!(indexes.offsets.entries().is_empty());
         memory.resize(1, 0);
         indexes.append(batch(3), Timestamp::NONE, 50);
         assert_eq!(indexes.offsets.entries(), [IndexEntry { relative_offset: 3, position: 300 }]);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::commit_rate::CommitMarks;
-use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SYNC_TOGETHER_FROM};
+use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SHARED_SYNC_FROM};
 use crate::space::DiskClaims;
 use crate::types::LogId;
 
@@ -82,7 +82,7 @@ pub struct StoreOptions {
     pub keeps_slots: bool,
     /// For tests: files from which a checkpoint syncs their file system instead of each.
     #[doc(hidden)]
-    pub sync_together_from: usize,
+    pub shared_sync_from: usize,
     /// For tests: writes of the commit log from this sequence on fail.
     #[doc(hidden)]
     pub fail_commits_from: Option<u64>,
@@ -110,7 +110,7 @@ impl StoreOptions {
             commit_marks: Arc::default(),
             claims: Arc::default(),
             keeps_slots: false,
-            sync_together_from: SYNC_TOGETHER_FROM,
+            shared_sync_from: SHARED_SYNC_FROM,
             fail_commits_from: None,
         }
     }

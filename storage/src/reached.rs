@@ -37,15 +37,15 @@ pub(crate) async fn keep(inner: Rc<StoreInner>) {
         return;
     }
     let path = path_of(&inner.options);
-    let (mut file, mut noted, mut told) = (None, 0, false);
+    let (mut file, mut noted, mut logged) = (None, 0, false);
     loop {
         let closed = inner.is_closed();
         let durable = inner.commit.durable_sequence();
         if durable > noted {
             match note(&mut file, &path, &inner.summary.get(), durable).await {
                 Ok(()) => noted = durable,
-                Err(error) if !told => {
-                    told = true;
+                Err(error) if !logged => {
+                    logged = true;
                     tracing::warn!(%error, "how far the commit log is cannot be noted");
                 }
                 Err(_) => {}

@@ -75,7 +75,7 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<Dropped, StorageE
     let counters = &log.store.counters;
     let deleted =
         if by.is_some() { &counters.retention_deleted_bytes } else { &counters.delete_records_deleted_bytes };
-    deleted.set(deleted.get() + bytes);
+    deleted.add(bytes);
     let begun = usize::from(after.1 != before.1);
     Ok(Dropped { segments: (before.0 + begun).saturating_sub(after.0), bytes, start, by })
 }

@@ -62,7 +62,7 @@ pub(crate) async fn take_offline(
             tracing::error!(log = &*core.name, error = %cause, "partition offline: its files have failed");
         }
     }
-    inner.commit.tell([cell]);
+    inner.commit.notify([cell]);
     finish(inner, cell).await
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn finish(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result
     pieces.extend(before);
     let bytes: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
     let path = save(&inner.options, cell.id, &name, &pieces).await?;
-    inner.counters.salvaged_bytes.set(inner.counters.salvaged_bytes.get() + bytes);
+    inner.counters.salvaged_bytes.add(bytes);
     let held = inner.counters.salvaged_held.get() + bytes;
     let mut core = cell.core.borrow_mut();
     core.salvage = Salvage::Written;

@@ -34,7 +34,7 @@ use crate::store::StoreInner;
 #[derive(Debug, Default)]
 pub struct DiskClaims {
     /// Logs that have something for the next checkpoint, and may need files for it.
-    unsettled_logs: AtomicU64,
+    undrained_logs: AtomicU64,
     /// Segments that have ended and may lack their files.
     pub(crate) ended_segments: AtomicU64,
     /// Bytes that files for checkpoints should have more.
@@ -42,12 +42,12 @@ pub struct DiskClaims {
 }
 
 impl DiskClaims {
-    pub(crate) fn add_unsettled(&self) {
-        self.unsettled_logs.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn add_undrained(&self) {
+        self.undrained_logs.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn remove_unsettled(&self) {
-        self.unsettled_logs.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn remove_undrained(&self) {
+        self.undrained_logs.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -175,8 +175,8 @@ impl StoreInner {
     }
 
     fn inodes_wanted(&self, kept: u64) -> u64 {
-        let DiskClaims { unsettled_logs, ended_segments, .. } = &*self.options.claims;
-        kept + FILES_A_LOG * unsettled_logs.load(Ordering::Relaxed)
+        let DiskClaims { undrained_logs, ended_segments, .. } = &*self.options.claims;
+        kept + FILES_A_LOG * undrained_logs.load(Ordering::Relaxed)
             + FILES_A_SEGMENT * ended_segments.load(Ordering::Relaxed)
     }
 
@@ -201,7 +201,7 @@ impl StoreInner {
 
     /// Whether there are enough inodes, but for those that are set aside for logs in memory: files that are there need fewer than
     /// those that may be to come. Without room for all of them a checkpoint would only find the disk full.
-    pub(crate) fn settling_gives_inodes(&self) -> bool {
+    pub(crate) fn drain_gives_inodes(&self) -> bool {
         let (free, logs) = (self.space.free_files.get(), self.listed.borrow().len() as u64);
         let is_needless = logs > 0 && free >= FILES_KEPT + FILES_KEPT / HYSTERESIS_ONE_IN;
         is_needless && self.lacks_inodes(FILES_KEPT) && FILES_A_LOG * logs <= free

@@ -19,27 +19,27 @@ use crate::age_clock::AgeClock;
 use crate::checkpoint::{Slots, Summary};
 use crate::checkpointer::Goal;
 use crate::cold_segments::ColdSegments;
+use crate::commit_log::CommitLog;
 use crate::commit_log::admission::Weight;
-use crate::commit_log::{CommitLog, CommitStats};
 use crate::deletion::Retired;
 use crate::ended_segments::EndedSegments;
 use crate::error::{StageError, StorageError};
 use crate::fair_turns::FairTurns;
 use crate::index_budget::IndexBudget;
 use crate::limits::{
-    COLD_INDEX_BYTES_MAX, COLD_READS_MAX, DOOMED_KEPT_MS_MAX, FOLDER_NAME_KEPT, LOGS_STEP,
-    TIME_SEARCHES_SHORT_MAX,
+    COLD_READS_MAX, DOOMED_KEPT_MS_MAX, FOLDER_NAME_KEPT, LOGS_STEP, TIME_SEARCHES_SHORT_MAX,
 };
 use crate::log::Log;
 use crate::log::core::{Health, Listed, LogCell, LogCore};
 use crate::lost_segments;
+use crate::metrics::{Counters, StoreStats};
+use crate::notifier::Sweeps;
 use crate::options::{Catalog, LogConfig, LogSpec, Room, StoreOptions};
 use crate::producer_state::{ProducerBudget, ProducerExpiry};
 use crate::recorded::Recorded;
 use crate::recovery::RecoveryReport;
 use crate::shares::Origin;
 use crate::space::Space;
-use crate::telling::Sweeps;
 use crate::types::{LogId, Timestamp};
 
 /// How commits are synced, and how long that took at start.
@@ -49,92 +49,6 @@ pub struct SyncProbe {
     pub method: SyncMethod,
     /// Median time of a 4 KiB commit with it, at start.
     pub latency: Duration,
-}
-
-/// State and counters of a store.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct StoreStats {
-    /// Of the commit log.
-    pub commits: CommitStats,
-    /// Bytes of the ring's files.
-    pub ring_bytes: u64,
-    /// Bytes that commits may take before anything is freed.
-    pub ring_free_bytes: u64,
-    /// Appended bytes that writeback has not gone through.
-    pub dirty_bytes: u64,
-    /// Bytes of commit buffers kept for readers.
-    pub tail_bytes: usize,
-    /// Bytes written to segments.
-    pub writeback_bytes: u64,
-    /// Writes that it took.
-    pub writeback_writes: u64,
-    /// Of these bytes, those that were copied for it; the others were written from where they lay.
-    pub writeback_copied_bytes: u64,
-    /// Bytes that remember idempotent producers.
-    pub producer_bytes: u64,
-    /// Bytes that may.
-    pub producer_bytes_max: u64,
-    /// Bytes of the indexes of segments: of those that are not finished, and of others that somebody reads.
-    pub index_bytes: u64,
-    /// Bytes that these may take.
-    pub index_bytes_max: u64,
-    /// Producers that were forgotten before `producer.id.expiration.ms`, for want of memory.
-    pub producers_forgotten_early: u64,
-    /// Checkpoints written.
-    pub checkpoints: u64,
-    /// Syncs of the whole file system, each for what a checkpoint wrote to many files.
-    pub synced_together: u64,
-    /// Files of segments that were made many at a time.
-    pub made_together: u64,
-    /// Partial blocks carried forward.
-    pub carried: u64,
-    /// Logs.
-    pub logs: usize,
-    /// Logs whose files have failed.
-    pub offline_logs: usize,
-    /// Bytes of such logs that were brought from the commit log to files of their own.
-    pub salvaged_bytes: u64,
-    /// Folders of deleted logs, left by an earlier life, that are still to be removed.
-    pub leftovers: usize,
-    /// Bytes of the segments of all logs.
-    pub stored_bytes: u64,
-    /// Bytes of segments that retention has deleted.
-    pub retention_deleted_bytes: u64,
-    /// Bytes of segments that went because somebody asked for it ([`Log::delete_records`](crate::Log::delete_records)).
-    pub delete_records_deleted_bytes: u64,
-    /// Free bytes of the data folder's file system, a second ago at most.
-    pub disk_free_bytes: u64,
-    /// Appends that wait to be admitted.
-    pub appends_waiting: usize,
-    /// The commit log has failed.
-    pub poisoned: bool,
-    /// Free space is below the reserve, or the file system refused a write for want of it.
-    pub no_space: bool,
-    /// The file system has few inodes left: records that need a new file are refused.
-    pub few_inodes: bool,
-}
-
-#[derive(Default)]
-pub(crate) struct Counters {
-    /// See [`StoredBytes`](crate::stored_bytes::StoredBytes).
-    pub(crate) stored_bytes: Rc<Cell<u64>>,
-    pub(crate) retention_deleted_bytes: Cell<u64>,
-    pub(crate) delete_records_deleted_bytes: Cell<u64>,
-    pub(crate) writeback_bytes: Cell<u64>,
-    pub(crate) writeback_writes: Cell<u64>,
-    pub(crate) writeback_copied_bytes: Cell<u64>,
-    pub(crate) checkpoints: Cell<u64>,
-    pub(crate) synced_together: Cell<u64>,
-    pub(crate) made_together: Cell<u64>,
-    pub(crate) carried: Cell<u64>,
-    pub(crate) offline_logs: Cell<usize>,
-    pub(crate) salvaged_bytes: Cell<u64>,
-    /// Of these, bytes that are kept in memory for readers.
-    pub(crate) salvaged_held: Cell<u64>,
-    /// Folders of deleted logs, found at the start, that are still to be removed.
-    pub(crate) leftovers: Cell<usize>,
-    /// Checkpoints that failed since the last good one.
-    pub(crate) checkpoint_failures: Cell<u32>,
 }
 
 /// What the store's handles, its logs and its tasks share.
@@ -231,7 +145,7 @@ impl StoreInner {
         if core.health == Health::Gone {
             return;
         }
-        self.options.claims.add_unsettled();
+        self.options.claims.add_undrained();
         if before == Listed::Never {
             self.space.add_log(&core.name);
             drop(core);
@@ -333,24 +247,24 @@ impl Store {
         let logs: Vec<Rc<LogCell>> = recovered.logs.values().cloned().collect();
         let lost = lost_segments::take_offline(&recovered.options, &logs).await;
         let leftovers = recovered.leftovers.clone();
-        let file_system = crate::together::open(&recovered.options).await?;
+        let file_system = crate::shared_sync::open(&recovered.options).await?;
         let inner = Self::assemble(recovered, file_system);
         let mut pace = reactor::Pace::every(LOGS_STEP);
         for cell in logs {
-            let unsettled = {
+            let undrained = {
                 let mut core = cell.core.borrow_mut();
                 core.bytes.join(&inner.counters.stored_bytes);
                 inner.space.add_log(&core.name);
                 let unfinished = core.first_unfinished() + 1 < core.segments.len();
                 core.changed || unfinished || core.unsafe_from() < core.end_at() || !core.doomed.is_empty()
             };
-            if unsettled {
+            if undrained {
                 inner.list(&cell);
                 inner.note_doomed(&cell);
             }
             pace.step().await;
         }
-        inner.counters.offline_logs.set(lost.len());
+        inner.counters.offline_logs.set(lost.len() as u64);
         crate::maintenance::start(&inner, leftovers).await?;
         let watch = lost_segments::watch(Rc::clone(&inner), lost);
         let watch = reactor::spawn(reactor::Priority::Background, "lost-segments", watch);
@@ -524,39 +438,7 @@ impl Store {
 
     /// State and counters.
     pub fn stats(&self) -> StoreStats {
-        let inner = self.inner();
-        let (ring_bytes, ring_free_bytes) = inner.commit.with_ring(|ring| (ring.total(), ring.free()));
-        StoreStats {
-            commits: inner.commit.stats(),
-            ring_bytes,
-            ring_free_bytes,
-            dirty_bytes: inner.commit.dirty(),
-            tail_bytes: inner.commit.retained_bytes(),
-            writeback_bytes: inner.counters.writeback_bytes.get(),
-            writeback_writes: inner.counters.writeback_writes.get(),
-            writeback_copied_bytes: inner.counters.writeback_copied_bytes.get(),
-            producer_bytes: inner.budget.used_bytes() as u64,
-            producer_bytes_max: inner.budget.limit_bytes() as u64,
-            index_bytes: (inner.index_memory.used_bytes() + inner.cold.index_bytes()) as u64,
-            index_bytes_max: (inner.index_memory.limit_bytes() + COLD_INDEX_BYTES_MAX) as u64,
-            producers_forgotten_early: inner.budget.forgotten_early(),
-            checkpoints: inner.counters.checkpoints.get(),
-            synced_together: inner.counters.synced_together.get(),
-            made_together: inner.counters.made_together.get(),
-            carried: inner.counters.carried.get(),
-            logs: inner.logs.borrow().len(),
-            offline_logs: inner.counters.offline_logs.get(),
-            salvaged_bytes: inner.counters.salvaged_bytes.get(),
-            leftovers: inner.counters.leftovers.get(),
-            stored_bytes: inner.counters.stored_bytes.get(),
-            retention_deleted_bytes: inner.counters.retention_deleted_bytes.get(),
-            delete_records_deleted_bytes: inner.counters.delete_records_deleted_bytes.get(),
-            disk_free_bytes: inner.space.free_bytes(),
-            appends_waiting: inner.commit.waiting(),
-            poisoned: inner.commit.poisoned().is_some(),
-            no_space: inner.no_space(),
-            few_inodes: inner.has_few_inodes(),
-        }
+        StoreStats::of(self.inner())
     }
 
     /// The turn to unpack megabytes of one batch, for a check or for a search. Whoever has it may fill a window of zstd, up to
@@ -617,7 +499,7 @@ impl Store {
                 *health = Health::Gone;
             }
         }
-        inner.commit.tell(&cells);
+        inner.commit.notify(&cells);
         // None of them may touch a file of the folder when this returns: it may be removed. The logs are gone by now, so
         // that whoever held a turn gives it back.
         let tasks = std::mem::take(&mut *inner.tasks.borrow_mut());

@@ -13,42 +13,42 @@ use crate::offset_index::{OffsetIndex, make_room};
 use crate::types::Timestamp;
 
 /// Bytes of one entry in the file.
-pub const ENTRY_BYTES: usize = 12;
+pub(crate) const ENTRY_BYTES: usize = 12;
 
 /// What the structure is called in errors.
 const WHAT: &str = "time index";
 
 /// A timestamp and the offset, counted from the segment's base, of the batch that brought it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeEntry {
+pub(crate) struct TimeEntry {
     /// The largest timestamp of the segment up to that offset.
-    pub timestamp: Timestamp,
+    pub(crate) timestamp: Timestamp,
     /// The offset, counted from the segment's base.
-    pub relative_offset: u32,
+    pub(crate) relative_offset: u32,
 }
 
 /// The time index of one segment, in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TimeIndex {
+pub(crate) struct TimeIndex {
     entries: Vec<TimeEntry>,
     largest: Option<TimeEntry>,
 }
 
 /// How many entries `segment.index.bytes` allows before the segment is rolled: one less than fit, because rolling
 /// appends one more.
-pub fn capacity(segment_index_bytes: u32) -> usize {
+pub(crate) fn capacity(segment_index_bytes: u32) -> usize {
     (segment_index_bytes as usize / ENTRY_BYTES).saturating_sub(1)
 }
 
 impl TimeIndex {
     /// The index of an empty segment. Allocates nothing.
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { entries: Vec::new(), largest: None }
     }
 
     /// Takes note of a batch: its largest timestamp and the offset to answer for it, which is not below those seen
     /// before. Equal timestamps keep the first offset; batches without timestamp change nothing.
-    pub fn observe(&mut self, timestamp: Timestamp, relative_offset: u32) {
+    pub(crate) fn observe(&mut self, timestamp: Timestamp, relative_offset: u32) {
         if timestamp > self.largest.map_or(Timestamp::NONE, |largest| largest.timestamp) {
             self.largest = Some(TimeEntry { timestamp, relative_offset });
         }
@@ -57,7 +57,7 @@ impl TimeIndex {
     /// Makes the running maximum an entry if it grew since the newest one; says whether it did.
     ///
     /// Called when the offset index takes an entry, and when the segment is rolled.
-    pub fn append(&mut self) -> bool {
+    pub(crate) fn append(&mut self) -> bool {
         let Some(largest) = self.largest else { return false };
         let newest = self.entries.last();
         if newest.is_some_and(|newest| newest.timestamp >= largest.timestamp) {
@@ -70,13 +70,13 @@ impl TimeIndex {
     }
 
     /// The largest timestamp of the segment and the first batch that has it; `None` when no batch has one.
-    pub fn largest(&self) -> Option<TimeEntry> {
+    pub(crate) fn largest(&self) -> Option<TimeEntry> {
         self.largest
     }
 
     /// The largest timestamp below an offset, as far as an entry or the running maximum says so: batches since the offset
     /// index's last entry below it may be newer.
-    pub fn largest_below(&self, relative_offset: u32) -> Option<TimeEntry> {
+    pub(crate) fn largest_below(&self, relative_offset: u32) -> Option<TimeEntry> {
         let below = self.entries.partition_point(|entry| entry.relative_offset < relative_offset);
         let largest = self.largest.filter(|largest| largest.relative_offset < relative_offset);
         largest.or(self.entries[..below].last().copied())
@@ -86,7 +86,7 @@ impl TimeIndex {
     ///
     /// `None` means the segment's start. No record before the entry's offset is newer than the entry, and the
     /// entry's own offset may be the answer when the timestamps are equal.
-    pub fn floor(&self, timestamp: Timestamp) -> Option<TimeEntry> {
+    pub(crate) fn floor(&self, timestamp: Timestamp) -> Option<TimeEntry> {
         let above = self.entries.partition_point(|entry| entry.timestamp <= timestamp);
         self.entries[..above].last().copied()
     }
@@ -95,7 +95,7 @@ impl TimeIndex {
     ///
     /// When the running maximum lay in what is gone, it stays as a bound, at the last offset kept: a batch behind the
     /// newest entry may be newer than that. Who needs it exact looks at the batch that it names.
-    pub fn truncate(&mut self, relative_offset: u32) {
+    pub(crate) fn truncate(&mut self, relative_offset: u32) {
         let kept = self.entries.partition_point(|entry| entry.relative_offset < relative_offset);
         self.entries.truncate(kept);
         if let Some(largest) = self.largest.filter(|largest| largest.relative_offset >= relative_offset) {
@@ -112,7 +112,7 @@ impl TimeIndex {
 
     /// Gives up what the entries of the offset index, of which some were given up, do not need: for each the newest entry up to it,
     /// which has the largest timestamp until there. The last one stays.
-    pub fn thin(&mut self, offsets: &OffsetIndex) {
+    pub(crate) fn thin(&mut self, offsets: &OffsetIndex) {
         let mut needed = offsets.entries().iter().map(|entry| entry.relative_offset).peekable();
         let mut kept = 0;
         for place in 0..self.entries.len() {
@@ -129,37 +129,33 @@ impl TimeIndex {
     }
 
     /// Gives up all entries. The running maximum stays, and becomes one when the segment is rolled.
-    pub fn forget_entries(&mut self) {
+    pub(crate) fn forget_entries(&mut self) {
         self.entries = Vec::new();
     }
 
     /// Gives back memory kept for growth; for a segment that is rolled.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.entries.shrink_to_fit();
     }
 
     /// The entries, ascending.
-    pub fn entries(&self) -> &[TimeEntry] {
+    pub(crate) fn entries(&self) -> &[TimeEntry] {
         &self.entries
     }
 
     /// Number of entries.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is no entry.
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     /// Bytes on the heap.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<TimeEntry>()
     }
 
     /// Appends the `.timeindex` image to `out`: [`ENTRY_BYTES`] per entry.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    #[cfg(test)]
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         encode(&self.entries, out);
     }
 
@@ -168,7 +164,7 @@ impl TimeIndex {
     /// Fails when the length is no multiple of [`ENTRY_BYTES`], an entry does not ascend, has no timestamp or lies
     /// outside. The running maximum is the newest entry: exact for a rolled segment, see [`TimeIndex::truncate`]
     /// for an active one.
-    pub fn decode(mut bytes: &[u8], offset_span: u64) -> Result<Self, Corrupt> {
+    pub(crate) fn decode(mut bytes: &[u8], offset_span: u64) -> Result<Self, Corrupt> {
         let corrupt = |entry, why| Corrupt { what: WHAT, entry, why };
         if !bytes.len().is_multiple_of(ENTRY_BYTES) {
             return Err(corrupt(bytes.len() / ENTRY_BYTES, "the last entry is cut"));

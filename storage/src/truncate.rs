@@ -68,7 +68,7 @@ pub(crate) async fn truncate(log: &Log, to: Offset) -> Result<Offset, StorageErr
     inner.cold.forget_log(log.cell.id);
     inner.list(&log.cell);
     checkpoint(inner, Goal::Everything).await?;
-    inner.commit.tell([&log.cell]);
+    inner.commit.notify([&log.cell]);
     give_space_back(log, base, position).await;
     Ok(to)
 }

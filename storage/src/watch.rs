@@ -14,7 +14,7 @@ pub struct Watch(Rc<State>);
 
 struct State {
     marks: RefCell<Marks>,
-    told: Notify,
+    wake: Notify,
     ended: Cell<bool>,
 }
 
@@ -36,7 +36,7 @@ impl Watch {
     /// A watch of logs with the tokens 0 to `logs` - 1.
     pub fn new(logs: usize) -> Watch {
         let marks = RefCell::new(Marks { grown: Vec::new(), marked: vec![false; logs] });
-        Watch(Rc::new(State { marks, told: Notify::new(), ended: Cell::new(false) }))
+        Watch(Rc::new(State { marks, wake: Notify::new(), ended: Cell::new(false) }))
     }
 
     /// As if the log with this token had grown.
@@ -56,7 +56,7 @@ impl Watch {
                     return std::mem::take(&mut marks.grown);
                 }
             }
-            self.0.told.notified().await;
+            self.0.wake.notified().await;
         }
     }
 
@@ -84,14 +84,14 @@ impl State {
             marks.grown.len() == 1
         };
         if first {
-            self.told.notify_all();
+            self.wake.notify_all();
         }
     }
 }
 
 impl Watcher {
     /// Tells it of growth; false when nobody wants to know any more.
-    pub(crate) fn tell(&self) -> bool {
+    pub(crate) fn notify(&self) -> bool {
         let wanted = self.is_wanted();
         if wanted {
             self.state.mark(self.token);
@@ -123,10 +123,10 @@ mod tests {
         let watch = Watch::new(3);
         assert_eq!(now(watch.grown()), None);
         let watchers: Vec<Watcher> = (0..3).map(|token| watch.watcher(token)).collect();
-        assert!(watchers[2].tell() && watchers[0].tell() && watchers[2].tell());
+        assert!(watchers[2].notify() && watchers[0].notify() && watchers[2].notify());
         assert_eq!(now(watch.grown()), Some(vec![2, 0]));
         assert_eq!(now(watch.grown()), None);
-        watchers[2].tell();
+        watchers[2].notify();
         watch.mark(1);
         assert_eq!(now(watch.grown()), Some(vec![2, 1]));
     }
@@ -135,8 +135,8 @@ mod tests {
     fn a_watch_that_has_ended_is_not_wanted_any_more() {
         let watch = Watch::new(1);
         let watcher = watch.watcher(0);
-        assert!(watcher.tell());
+        assert!(watcher.notify());
         drop(watch);
-        assert!(!watcher.is_wanted() && !watcher.tell());
+        assert!(!watcher.is_wanted() && !watcher.notify());
     }
 }

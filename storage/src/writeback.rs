@@ -1,12 +1,12 @@
 //! From memory to segment files, in the background.
 //!
 //! Only bytes that are durable in the ring are written, in whole aligned blocks, past the page cache, large batches from
-//! where they lie in memory (`gathered`). What is left of the last block stays in memory (and in the ring) and is
+//! where they lie in memory (`source`). What is left of the last block stays in memory (and in the ring) and is
 //! written, padded with zeros, only when no more bytes can come into the same write: at roll, at shutdown, and for a
 //! partition that has gone quiet. Writing that block again later, longer, is safe for its old bytes: both versions hold
 //! them, sector by sector.
 //!
-//! Crash order: data → sync of the file, or of all files at once (`together`) → `safe` moves → a checkpoint says so. A finished segment also gets its exact
+//! Crash order: data → sync of the file, or of all files at once (`shared_sync`) → `safe` moves → a checkpoint says so. A finished segment also gets its exact
 //! length and its index files, before `safe` reaches its end. New names are noted, and synced by the checkpoint.
 
 use std::io::ErrorKind;
@@ -21,10 +21,9 @@ use reactor::{File, OpenOptions};
 
 use crate::cold_segments::segment_path;
 use crate::error::StorageError;
-use crate::gathered::{Gather, Gathered, Lying};
 use crate::index_file;
 use crate::limits::{
-    BLOCK, GATHERED_A_STEP_BYTES, SEGMENT_AHEAD_BYTES, SEGMENT_AHEAD_FROM_BYTES, SEGMENT_AHEAD_ONE_IN,
+    BLOCK, GATHER_STEP_BYTES, SEGMENT_AHEAD_BYTES, SEGMENT_AHEAD_FROM_BYTES, SEGMENT_AHEAD_ONE_IN,
     SEGMENT_WRITE_BESIDE_LIGHT_BYTES, SEGMENT_WRITE_BYTES,
 };
 use crate::log::core::{Health, LogCell, LogCore};
@@ -32,9 +31,10 @@ use crate::new_segments::NewSegments;
 use crate::options::Direct;
 use crate::salvage;
 use crate::segment::Segment;
+use crate::shared_sync::{SharedSync, Written};
 use crate::store::StoreInner;
-use crate::together::{Together, Written};
 use crate::types::SegmentBase;
+use crate::write_gather::{Gather, Lying, WriteSource};
 
 /// How far writeback goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +50,7 @@ pub(crate) enum Extent {
 pub(crate) enum Sync<'a> {
     Yes,
     /// By the caller, with others.
-    With(&'a Together),
+    With(&'a SharedSync),
     /// By a checkpoint, one day.
     No(&'a NewSegments),
 }
@@ -64,7 +64,7 @@ impl Sync<'_> {
     fn made(&self) -> Option<&NewSegments> {
         match self {
             Sync::Yes => None,
-            Sync::With(together) => Some(&together.new),
+            Sync::With(shared_sync) => Some(&shared_sync.new),
             Sync::No(new) => Some(new),
         }
     }
@@ -235,9 +235,9 @@ async fn run(
     }
     match sync {
         Sync::No(_) => return Ok(()),
-        Sync::With(together) => {
+        Sync::With(shared_sync) => {
             let Job { base, to, finish, generation, .. } = job;
-            together.add(Written { cell: Rc::clone(cell), generation, base, to, finish }, file);
+            shared_sync.add(Written { cell: Rc::clone(cell), generation, base, to, finish }, file);
             return Ok(());
         }
         Sync::Yes => {}
@@ -365,7 +365,7 @@ async fn write_blocks(
         };
         let (buffer, in_place) = (reactor::fixed_buffer().await, inner.writes_in_place.get());
         let to_fill = Gather::new(buffer, from, in_place);
-        let Some(gathered) = gather(to_fill, cell, job.base, from..to, &block).await else {
+        let Some(source) = gather(to_fill, cell, job.base, from..to, &block).await else {
             // The segment went, or its bytes did: the log was deleted or its start moved.
             return if still_needed(cell, job.base) {
                 Err(StorageError::corrupt(path, format!("bytes at {from} are not in memory")))
@@ -374,8 +374,8 @@ async fn write_blocks(
             };
         };
         let length = (to - from).next_multiple_of(BLOCK);
-        let written = match gathered.bytes {
-            Lying::Together(bytes) => file.write_at(bytes, from).await,
+        let written = match source.bytes {
+            Lying::Contiguous(bytes) => file.write_at(bytes, from).await,
             Lying::Parts(parts) => match file.write_parts_at(parts, from).await {
                 // A device with larger sectors: from now on everything is copied.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => {
@@ -387,9 +387,9 @@ async fn write_blocks(
         };
         written.map_err(StorageError::io("write", path))?;
         let counters = &inner.counters;
-        counters.writeback_writes.set(counters.writeback_writes.get() + 1);
-        counters.writeback_bytes.set(counters.writeback_bytes.get() + length);
-        counters.writeback_copied_bytes.set(counters.writeback_copied_bytes.get() + gathered.copied);
+        counters.writeback_writes.add(1);
+        counters.writeback_bytes.add(length);
+        counters.writeback_copied_bytes.add(source.copied);
         inner.look_at_space_again()?;
         if let Some(segment) = cell.core.borrow_mut().segment_mut(job.base) {
             segment.advance_written(to / BLOCK * BLOCK);
@@ -431,16 +431,16 @@ async fn gather(
     base: SegmentBase,
     range: Range<u64>,
     start: &Bytes,
-) -> Option<Gathered> {
+) -> Option<WriteSource> {
     let length = (range.end - range.start) as usize;
     gather.add(&start.slice(..start.len().min(length)));
     let parts = cell.core.borrow().memory(base, gather.at(), range.end);
-    let mut step_end = gather.at() + GATHERED_A_STEP_BYTES;
+    let mut step_end = gather.at() + GATHER_STEP_BYTES;
     for part in &parts {
         gather.add(part);
         if gather.at() >= step_end && reactor::should_yield() {
             reactor::yield_now().await;
-            step_end = gather.at() + GATHERED_A_STEP_BYTES;
+            step_end = gather.at() + GATHER_STEP_BYTES;
         }
     }
     (gather.at() == range.end).then(|| gather.finish())

@@ -20,7 +20,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often who waits for an answer looks whether the command was asked to end.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long an answer takes before the reason is told, where there is one.
-const TOLD_AFTER: Duration = Duration::from_millis(500);
+const REPORTED_AFTER: Duration = Duration::from_millis(500);
 /// The largest answer that is read: a fetch of the most bytes the commands ask for, and one batch more.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// An answer's memory grows as its bytes arrive, not as they are announced.
@@ -171,7 +171,7 @@ impl Connection {
             if interrupt::is_asked() && waited >= interrupt::ANSWER_WITHIN {
                 return Err(CliError::Interrupted);
             }
-            if waited >= TOLD_AFTER
+            if waited >= REPORTED_AFTER
                 && let Some(reason) = reason.take()
             {
                 note(reason);

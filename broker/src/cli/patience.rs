@@ -10,7 +10,7 @@ use super::{interrupt, note};
 pub(super) const RETRY_TIME: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(200);
 /// What passes sooner is not worth a word.
-const TOLD_AFTER: Duration = Duration::from_secs(1);
+const REPORTED_AFTER: Duration = Duration::from_secs(1);
 
 /// How long something has not worked, and whether that was told.
 #[derive(Debug, Default)]
@@ -18,13 +18,13 @@ pub(super) struct Patience {
     /// `None` for as long as it takes.
     most: Option<Duration>,
     since: Option<Instant>,
-    told: bool,
+    reported: bool,
 }
 
 impl Patience {
     /// Patience for so long, or without end.
     pub(super) fn new(most: Option<Duration>) -> Self {
-        Self { most, since: None, told: false }
+        Self { most, since: None, reported: false }
     }
 
     /// A little pause before the next try.
@@ -37,7 +37,7 @@ impl Patience {
         if self.most.is_some_and(|most| lasted >= most) {
             return Err(error);
         }
-        if lasted >= TOLD_AFTER && !std::mem::replace(&mut self.told, true) {
+        if lasted >= REPORTED_AFTER && !std::mem::replace(&mut self.reported, true) {
             let how_long = self.most.map_or_else(String::new, |most| format!(" for {} s", most.as_secs()));
             note(&format!("{}; trying again{how_long}", error.cause()));
         }
@@ -58,10 +58,10 @@ impl Patience {
 
     /// It works.
     pub(super) fn over(&mut self) {
-        if self.told {
+        if self.reported {
             note("it works again");
         }
-        (self.since, self.told) = (None, false);
+        (self.since, self.reported) = (None, false);
     }
 }
 

@@ -131,11 +131,11 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, BadListener
             continue;
         }
         check_protocol(&endpoint, &settings.protocol_map)?;
-        let told = advertised.iter().find(|each| each.name == endpoint.name);
-        let source = told.unwrap_or(&endpoint);
+        let matching = advertised.iter().find(|each| each.name == endpoint.name);
+        let source = matching.unwrap_or(&endpoint);
         let (advertised_host, advertised_port) = (default_host(&source.host), source.port);
         if matches!(advertised_host.as_str(), "0.0.0.0" | "::") {
-            let setting = if told.is_some() { "advertised.listeners" } else { "listeners" };
+            let setting = if matching.is_some() { "advertised.listeners" } else { "listeners" };
             let reason = format!(
                 "clients cannot connect to {advertised_host}; name a host that they can reach in advertised.listeners"
             );

@@ -41,8 +41,8 @@ settings! {
         /// Free bytes of the data folder's file system below which produce requests get KAFKA_STORAGE_ERROR until
         /// there is space again. Fetches and deletions go on.
         "free.bytes.min" => free_bytes_min: u64 = Some("67108864"), check: Check::AtLeast(0);
-        /// Bytes of each shard that keep the newest batches in memory for readers, whatever dirty.bytes needs; what that
-        /// does not need they have too.
+        /// Bytes of each shard that keep the newest batches in memory for readers. The part of dirty.bytes that is not in use
+        /// keeps more of them.
         "tail.bytes" => tail_bytes: u64 = Some("8388608"), check: Check::AtLeast(1_048_576);
         /// Bytes of each shard that remember idempotent producers, so that nothing they send again is stored twice: about
         /// 120 for each partition that one writes to, until it was idle for producer.id.expiration.ms. Idle producers of a

@@ -24,7 +24,7 @@ use crate::control::commands::{
     AlterClientQuotas, AlterConfigs, Asked, ConfigChange, ControlRequest, CreatedTopic, Mode, MorePartitions,
     NewTopic, Refusal, Reply, TopicKey,
 };
-use crate::control::jobs::{Job, Jobs, told_twice};
+use crate::control::jobs::{Job, Jobs, marking_repeated};
 use crate::control::limits::{
     ELEMENTS_GUESSED_MAX, JOBS_MAX, METADATA_BYTES_MAX, PARTITIONS_PER_REQUEST_MAX, REPLACED_IMAGES_MAX,
     TEXT_BYTES_A_UNIT, TOPIC_RESOLVED_WORK, TOPICS_RENEWED_A_STEP, TURN_WORK_MAX,
@@ -225,13 +225,13 @@ impl Controller {
                     working.work += work_of_texts(topic.configs.iter().map(|(_, value)| value));
                     working.create_topic(&topic, &mut left, mode)
                 };
-                let all = told_twice(all, |topic| topic.name.clone());
-                jobs.add((origin, work), all, create, tell(reply));
+                let all = marking_repeated(all, |topic| topic.name.clone());
+                jobs.add((origin, work), all, create, answer_to(reply));
             }
             ControlRequest::EnsureTopics(names, reply) => {
                 let mut left = PARTITIONS_PER_REQUEST_MAX;
                 let ensure = move |working: &mut Working, name: Str| working.ensure_topic(&name, &mut left);
-                jobs.add((origin, 0), || names.into_iter(), ensure, tell(reply));
+                jobs.add((origin, 0), || names.into_iter(), ensure, answer_to(reply));
             }
             ControlRequest::DeleteTopics(keys, reply) => {
                 let delete = |working: &mut Working, (key, is_twice): (TopicKey, bool)| {
@@ -240,7 +240,7 @@ impl Controller {
                     refuse_twice(is_twice, sentence)?;
                     working.take(topics::delete(working.rules(), &key)?, Mode::Apply)
                 };
-                jobs.add((origin, 0), told_twice(keys, TopicKey::clone), delete, tell(reply));
+                jobs.add((origin, 0), marking_repeated(keys, TopicKey::clone), delete, answer_to(reply));
             }
             ControlRequest::CreatePartitions(all, mode, reply) => {
                 let mut left = PARTITIONS_PER_REQUEST_MAX;
@@ -250,8 +250,8 @@ impl Controller {
                     refuse_twice(is_twice, "Duplicate topic name.")?;
                     working.create_partitions(&more, &mut left, mode)
                 };
-                let all = told_twice(all, |more| more.topic.clone());
-                jobs.add((origin, work), all, create, tell(reply));
+                let all = marking_repeated(all, |more| more.topic.clone());
+                jobs.add((origin, work), all, create, answer_to(reply));
             }
             ControlRequest::AlterConfigs(all, mode, reply) => {
                 let guessed = all.iter().take(ELEMENTS_GUESSED_MAX);
@@ -264,8 +264,8 @@ impl Controller {
                     };
                     working.take(configs::alter(working.rules(), &one)?, mode)
                 };
-                let all = told_twice(all, |one| (one.resource_type, one.resource_name.clone()));
-                jobs.add((origin, work), all, alter, tell(reply));
+                let all = marking_repeated(all, |one| (one.resource_type, one.resource_name.clone()));
+                jobs.add((origin, work), all, alter, answer_to(reply));
             }
             ControlRequest::AlterClientQuotas(all, mode, reply) => {
                 let alter = move |working: &mut Working, (one, is_twice): (AlterClientQuotas, bool)| {
@@ -274,8 +274,8 @@ impl Controller {
                     }
                     working.take(quotas::alter(&working.image, &one)?, mode)
                 };
-                let all = told_twice(all, |one| one.entity.clone());
-                jobs.add((origin, 0), all, alter, tell(reply));
+                let all = marking_repeated(all, |one| one.entity.clone());
+                jobs.add((origin, 0), all, alter, answer_to(reply));
             }
         }
     }
@@ -424,7 +424,7 @@ fn refuse_twice(is_twice: bool, sentence: &str) -> Result<(), Refusal> {
 }
 
 /// Gives an answer. A client that went away needs none.
-fn tell<T: Send + 'static>(reply: Reply<T>) -> impl FnOnce(T) + Send + 'static {
+fn answer_to<T: Send + 'static>(reply: Reply<T>) -> impl FnOnce(T) + Send + 'static {
     move |answer| drop(reply.try_send(answer))
 }
 

@@ -141,7 +141,7 @@ where
 }
 
 /// The elements, when they are begun, each with whether another one has the same key.
-pub(super) fn told_twice<E, K: Hash + Eq>(
+pub(super) fn marking_repeated<E, K: Hash + Eq>(
     all: Vec<E>,
     key: impl Fn(&E) -> K,
 ) -> impl FnOnce() -> Zip<IntoIter<E>, IntoIter<bool>> {

@@ -190,7 +190,7 @@ pub struct Control {
 }
 
 /// Who edits the configuration file would otherwise wonder why nothing changes.
-fn tell_of_changed_settings(image: &MetadataImage, node: NodeId) {
+fn log_changed_settings(image: &MetadataImage, node: NodeId) {
     let changed = [Some(node), None].into_iter().filter_map(|whose| image.broker_overrides(whose));
     let names: BTreeSet<&str> = changed.flat_map(|all| all.keys().map(String::as_str)).collect();
     if !names.is_empty() {
@@ -217,7 +217,7 @@ impl Control {
             partitions = image.partition_count(),
             "metadata loaded"
         );
-        tell_of_changed_settings(&image, NodeId(config.server.node_id));
+        log_changed_settings(&image, NodeId(config.server.node_id));
         let (shards, updates): (Vec<_>, Vec<_>) =
             (0..image.shards()).map(|_| async_channel::bounded(UPDATES_MAX)).unzip();
         let (client, requests) = async_channel::bounded(REQUESTS_MAX);

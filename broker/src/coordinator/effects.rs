@@ -115,12 +115,12 @@ pub(super) enum TimerKey {
     /// More appends have their result than are carried out in one go.
     Finished,
     /// More members are told something than can be in one go.
-    Tell,
+    AnswerMembers,
 }
 
 /// A member that is told that its group goes on. Its session begins anew then.
 #[derive(Debug)]
-pub(super) struct Told<T> {
+pub(super) struct Answered<T> {
     pub(super) member: Str,
     pub(super) session_timeout_ms: i32,
     /// None for a member that does not wait.
@@ -158,9 +158,9 @@ impl Answer {
 
 /// Members of one group that are yet to be told something.
 #[derive(Debug)]
-struct Untold<T> {
+struct Unanswered<T> {
     group: Str,
-    members: std::vec::IntoIter<Told<T>>,
+    members: std::vec::IntoIter<Answered<T>>,
     answer: Answer,
 }
 
@@ -175,9 +175,9 @@ pub(super) struct Effects<T> {
     /// Memory of all members, and of ids that were given to some.
     pub(super) members: Held,
     /// Members that are to be told something: their state is as if they had been. None of these is empty.
-    untold: VecDeque<Untold<T>>,
+    unanswered: VecDeque<Unanswered<T>>,
     /// How many of those there are of each group.
-    untold_of: BTreeMap<Str, usize>,
+    unanswered_of: BTreeMap<Str, usize>,
     /// Members that this step may still tell something, or drop.
     members_left: usize,
     out: Outputs<T>,
@@ -192,8 +192,8 @@ impl<T> Effects<T> {
             appends: Appends::new(memory),
             member_ids,
             members: Held::nothing(memory),
-            untold: VecDeque::new(),
-            untold_of: BTreeMap::new(),
+            unanswered: VecDeque::new(),
+            unanswered_of: BTreeMap::new(),
             members_left: limits::MEMBERS_A_STEP.count(),
             out: Outputs::default(),
         }
@@ -204,45 +204,50 @@ impl<T> Effects<T> {
     }
 
     /// Tells members of a group what they wait for: at once, or with rests when they are many.
-    pub(super) fn tell(&mut self, group: &Str, members: Vec<Told<T>>, answer: Answer) {
+    pub(super) fn answer_members(&mut self, group: &Str, members: Vec<Answered<T>>, answer: Answer) {
         if !members.is_empty() {
-            *self.untold_of.entry(group.clone()).or_default() += 1;
-            self.untold.push_back(Untold { group: group.clone(), members: members.into_iter(), answer });
-            self.tell_some();
+            *self.unanswered_of.entry(group.clone()).or_default() += 1;
+            self.unanswered.push_back(Unanswered {
+                group: group.clone(),
+                members: members.into_iter(),
+                answer,
+            });
+            self.answer_some_members();
         }
     }
 
     /// Whether members of the group are still to be told something.
     pub(super) fn is_telling(&self, group: &str) -> bool {
-        self.untold_of.contains_key(group)
+        self.unanswered_of.contains_key(group)
     }
 
     /// Tells the next members, as many as one step may in all.
-    pub(super) fn tell_some(&mut self) {
-        while let Some(mut untold) = self.untold.pop_front() {
+    pub(super) fn answer_some_members(&mut self) {
+        while let Some(mut unanswered) = self.unanswered.pop_front() {
             while self.members_left > 0
-                && let Some(Told { member, session_timeout_ms, token, assignment }) = untold.members.next()
+                && let Some(Answered { member, session_timeout_ms, token, assignment }) =
+                    unanswered.members.next()
             {
                 self.members_left -= 1;
                 if let Some(token) = token {
-                    self.reply(token, untold.answer.to(&member, assignment));
+                    self.reply(token, unanswered.answer.to(&member, assignment));
                 }
-                let session = TimerKey::Session(untold.group.clone(), member);
+                let session = TimerKey::Session(unanswered.group.clone(), member);
                 self.after(i64::from(session_timeout_ms), session);
             }
-            if untold.members.len() > 0 {
-                self.untold.push_front(untold);
-                return self.after(0, TimerKey::Tell);
+            if unanswered.members.len() > 0 {
+                self.unanswered.push_front(unanswered);
+                return self.after(0, TimerKey::AnswerMembers);
             }
-            self.has_told(&untold.group);
+            self.has_told(&unanswered.group);
         }
     }
 
     fn has_told(&mut self, group: &Str) {
-        if let Some(left) = self.untold_of.get_mut(group) {
+        if let Some(left) = self.unanswered_of.get_mut(group) {
             *left -= 1;
             if *left == 0 {
-                self.untold_of.remove(group);
+                self.unanswered_of.remove(group);
             }
         }
     }
@@ -265,10 +270,10 @@ impl<T> Effects<T> {
     }
 
     /// Tells all who are left.
-    pub(super) fn tell_all(&mut self) {
-        while !self.untold.is_empty() {
+    pub(super) fn answer_all_members(&mut self) {
+        while !self.unanswered.is_empty() {
             self.members_left = limits::MEMBERS_A_STEP.count();
-            self.tell_some();
+            self.answer_some_members();
         }
     }
 
@@ -284,7 +289,7 @@ impl<T> Effects<T> {
     }
 
     /// Whether another line about a group may be written: clients cause them.
-    pub(super) fn may_tell(&self) -> bool {
+    pub(super) fn may_log(&self) -> bool {
         self.members.memory().lines.allows()
     }
 

@@ -120,7 +120,7 @@ impl<T> GroupCoordinator<T> {
         for group in self.groups.values_mut() {
             group.unload(error, &mut self.fx);
         }
-        self.fx.tell_all();
+        self.fx.answer_all_members();
         for finished in self.fx.appends.take_all(error) {
             match finished.after {
                 After::OffsetCommit { token, response } => {
@@ -389,7 +389,7 @@ impl<T> GroupCoordinator<T> {
                     self.carry_out_some();
                     break;
                 }
-                TimerKey::Tell => self.fx.tell_some(),
+                TimerKey::AnswerMembers => self.fx.answer_some_members(),
             }
             if self.fx.members_left() == 0 {
                 break;

@@ -21,7 +21,7 @@ const LOAD_BYTES: usize = 1 << 20;
 /// Records that are taken before the clock is looked at.
 const RECORDS_STEP: u32 = 16;
 /// Places that cannot be read and are told of one by one; of more, the number follows.
-const PLACES_TOLD: u64 = 10;
+const PLACES_LOGGED: u64 = 10;
 
 /// Reads of one place before it is called damaged,
 const TRIES: u32 = 3;
@@ -112,7 +112,7 @@ pub(super) async fn read(
         }
         reactor::give_way().await;
     }
-    if contents.passed_over > PLACES_TOLD {
+    if contents.passed_over > PLACES_LOGGED {
         let (partition, places) = (log.name(), contents.passed_over);
         error!(%partition, places, "many group records could not be read");
     }
@@ -122,7 +122,7 @@ pub(super) async fn read(
 impl Contents {
     fn pass_over(&mut self, log: &Log, what: &PassedOver) {
         self.passed_over += 1;
-        if self.passed_over <= PLACES_TOLD {
+        if self.passed_over <= PLACES_LOGGED {
             let PassedOver { offset, records, cause } = what;
             error!(partition = %log.name(), offset, records, %cause, "group records that cannot be read are passed over");
         }

@@ -49,7 +49,7 @@ pub struct GroupMemory {
     pub(super) pending: Shares,
     /// Records of groups on their way there.
     pub(super) records: RecordPace,
-    told: Cell<bool>,
+    logged: Cell<bool>,
     /// Of all groups of the shard.
     pub(super) lines: LogPace,
 }
@@ -62,7 +62,7 @@ impl GroupMemory {
             most: RefCell::default(),
             pending: Shares::new(limits::PENDING_BYTES_MAX),
             records: RecordPace::default(),
-            told: Cell::new(false),
+            logged: Cell::new(false),
             lines: LogPace::default(),
         })
     }
@@ -88,12 +88,12 @@ impl GroupMemory {
         let limit = self.limit();
         let holds_little = self.held_with(origin, GROUP_BYTES) <= limit / LITTLE_ONE_IN;
         let open = if holds_little { limit } else { limit / 4 * 3 };
-        self.tell(self.shares.allow(origin, GROUP_BYTES, open))
+        self.log_if_full(self.shares.allow(origin, GROUP_BYTES, open))
     }
 
     /// Whether groups that exist may have new members or partitions that take so much for a client.
     pub(super) fn takes_more(&self, origin: Origin, bytes: usize) -> bool {
-        self.tell(self.has_room(origin, bytes))
+        self.log_if_full(self.has_room(origin, bytes))
     }
 
     /// Who is charged for so many bytes that were `holder`'s when `user` has used them. One without room takes over nothing of others:
@@ -124,7 +124,7 @@ impl GroupMemory {
 
     /// Whether members and positions that exist may take so much more for a client.
     pub(super) fn lets_grow(&self, origin: Origin, bytes: usize) -> bool {
-        bytes == 0 || self.tell(self.shares.allow(origin, bytes, self.limit()))
+        bytes == 0 || self.log_if_full(self.shares.allow(origin, bytes, self.limit()))
     }
 
     /// What a client holds, with so much more.
@@ -141,13 +141,13 @@ impl GroupMemory {
     }
 
     /// Says once that something is refused, and again when it was better in between.
-    fn tell(&self, fits: bool) -> bool {
+    fn log_if_full(&self, fits: bool) -> bool {
         let (used, limit) = (self.used(), self.limit());
-        if !fits && !self.told.replace(true) {
+        if !fits && !self.logged.replace(true) {
             warn!(used, limit, "a client has no memory left for new groups");
         }
         if used < limit / 4 {
-            self.told.set(false);
+            self.logged.set(false);
         }
         fits
     }

@@ -8,8 +8,7 @@ use wire::kafka::incremental_alter_configs::{
     AlterConfigsResourceResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 
-use super::reply::Response;
-use super::table::answer_paced;
+use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::control::commands::{AlterConfigs, ConfigChange, ConfigOperation, Mode};
 

@@ -9,8 +9,8 @@ use wire::kafka::api_versions::{
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::types::Str;
 
-use super::reply::Response;
-use super::table::{self, answer};
+use super::response::{Response, answer};
+use super::table;
 use super::{Context, Incoming, Refusal};
 use crate::shard::refused_batches::TooLarge;
 

@@ -61,12 +61,12 @@ impl Brokers {
     /// What a listener tells, bound to these addresses. Its advertised port is that of the shared address; those of the
     /// shards follow it as the bound ones do. Port 0 stands for the one that was bound.
     pub fn new(ids: BrokerIds, listener: &Listener, bound: &Addresses) -> Brokers {
-        let told = listener.advertised_port;
+        let advertised = listener.advertised_port;
         let ports = match bound.of_shards.as_slice() {
-            [] if told == 0 => vec![bound.shared.port()],
-            [] => vec![told],
-            shards if told == 0 => shards.iter().map(std::net::SocketAddr::port).collect(),
-            shards => (1..=shards.len() as u16).map(|step| told.saturating_add(step)).collect(),
+            [] if advertised == 0 => vec![bound.shared.port()],
+            [] => vec![advertised],
+            shards if advertised == 0 => shards.iter().map(std::net::SocketAddr::port).collect(),
+            shards => (1..=shards.len() as u16).map(|step| advertised.saturating_add(step)).collect(),
         };
         Brokers { ids, host: Str::from(listener.advertised_host.as_str()), ports }
     }
@@ -114,7 +114,7 @@ impl Brokers {
 impl Context {
     /// Whom clients of a listener are told to connect to.
     pub fn brokers(&self, listener: ListenerId) -> &Brokers {
-        &self.brokers_told[listener.0]
+        &self.advertised_brokers[listener.0]
     }
 
     /// How brokers are numbered, whoever asks.

@@ -13,8 +13,7 @@ use wire::kafka::error_code::ErrorCode;
 use wire::kafka::header::RequestHeader;
 use wire::kafka::{Float64, Str};
 
-use super::reply::Response;
-use super::table::{answer, answer_long, answer_paced};
+use super::response::{Response, answer, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::control::commands::{AlterClientQuotas, Mode};
 use crate::control::quotas::CLIENT_ID;
@@ -88,14 +87,14 @@ pub async fn describe(
         return answer(request, &refused);
     }
     // Names are told whole, and may be many and long.
-    let mut told_bytes = 0;
+    let mut answer_bytes = 0;
     let count = |client_id: Option<&str>, _: &Quotas| {
-        told_bytes += limits::ENTITY_TOLD_BYTES + client_id.map_or(0, str::len);
+        answer_bytes += limits::ANSWER_ENTITY_BYTES + client_id.map_or(0, str::len);
     };
     each_matching(context, &body, count).await;
     // Held until the answer is encoded.
-    let _long = if told_bytes > limits::ANSWER_SHORT_BYTES {
-        request.long_turn(context, told_bytes / limits::ENTITY_TOLD_BYTES).await?
+    let _long = if answer_bytes > limits::ANSWER_SHORT_BYTES {
+        request.long_turn(context, answer_bytes / limits::ANSWER_ENTITY_BYTES).await?
     } else {
         None
     };

@@ -57,7 +57,7 @@ pub struct Context {
     /// For clients of other shards, once this one listens.
     pub make_room: OnceCell<MakeRoom>,
     /// Whom clients are told to connect to, by listener.
-    pub brokers_told: Vec<Brokers>,
+    pub advertised_brokers: Vec<Brokers>,
     /// What clients with quotas used, that this shard counts for the node.
     pub quota_buckets: QuotaBuckets,
     /// Tells clients apart that make this node remember something.
@@ -70,27 +70,27 @@ pub struct Stopping {
     begun: Cell<bool>,
     /// Other shards that have answered their clients.
     done: Cell<u32>,
-    told: Notify,
+    wake: Notify,
 }
 
 impl Stopping {
     /// Another shard has answered its clients, and needs no partitions of this one any more.
     pub fn another_is_done(&self) {
         self.done.set(self.done.get() + 1);
-        self.told.notify_all();
+        self.wake.notify_all();
     }
 
     /// Waits until so many have.
     pub async fn others_done(&self, count: u32) {
         while self.done.get() < count {
-            self.told.notified().await;
+            self.wake.notified().await;
         }
     }
 
     /// From now on it does.
     pub fn begin(&self) {
         self.begun.set(true);
-        self.told.notify_all();
+        self.wake.notify_all();
     }
 
     /// Whether it does.
@@ -101,7 +101,7 @@ impl Stopping {
     /// Waits until it does.
     pub async fn wait(&self) {
         while !self.begun.get() {
-            self.told.notified().await;
+            self.wake.notified().await;
         }
     }
 }
@@ -124,7 +124,7 @@ pub struct Presence {
     patience: Cell<Patience>,
     /// When the last request was taken before it had left.
     seen: Cell<Option<Instant>>,
-    told: Notify,
+    wake: Notify,
     /// What its software does with a batch that is too large.
     pub too_large: Cell<TooLarge>,
 }
@@ -146,13 +146,13 @@ impl Presence {
     /// is answered, for a client may close its own side and read on.
     pub fn leave(&self) {
         self.patience.set(Patience::None);
-        self.told.notify_all();
+        self.wake.notify_all();
     }
 
     /// The client has waited for a while, and more of its requests for that.
     pub fn hurry(&self) {
         self.patience.set(self.patience.get().max(Patience::Short));
-        self.told.notify_all();
+        self.wake.notify_all();
     }
 
     /// It has its answer.
@@ -170,7 +170,7 @@ impl Presence {
     /// Waits until there is a reason to answer with what there is.
     pub async fn hurried(&self) {
         while !self.is_hurried() {
-            self.told.notified().await;
+            self.wake.notified().await;
         }
     }
 
@@ -182,7 +182,7 @@ impl Presence {
     /// Waits for that.
     pub async fn left(&self) {
         while !self.has_left() {
-            self.told.notified().await;
+            self.wake.notified().await;
         }
     }
 

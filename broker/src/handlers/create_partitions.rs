@@ -7,8 +7,7 @@ use wire::kafka::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopicResult,
 };
 
-use super::reply::Response;
-use super::table::answer_paced;
+use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::control::commands::{Mode, MorePartitions};
 

@@ -7,8 +7,7 @@ use wire::kafka::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
 
-use super::reply::Response;
-use super::table::{answer, answer_long};
+use super::response::{Response, answer, answer_long};
 use super::{Context, Incoming, Refusal, paced};
 use crate::control::commands::{self, Assignment, CreatedTopic, Mode, NewTopic};
 use crate::limits;

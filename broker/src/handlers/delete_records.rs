@@ -14,8 +14,7 @@ use wire::kafka::error_code::ErrorCode;
 use tracing::info;
 
 use super::partitions::on_partition;
-use super::reply::Response;
-use super::table::answer_paced;
+use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, fan_out, paced};
 use crate::metadata::internal_topic::Operation;
 use crate::shard::shard::{AskedPartition, TopicRef};

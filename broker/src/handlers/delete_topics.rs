@@ -5,8 +5,7 @@ use std::rc::Rc;
 use wire::kafka::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
 use wire::kafka::{ErrorCode, Uuid};
 
-use super::reply::Response;
-use super::table::answer_paced;
+use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::control::commands::TopicKey;
 

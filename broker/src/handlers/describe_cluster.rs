@@ -7,8 +7,7 @@ use wire::kafka::describe_cluster::{DescribeClusterBroker, DescribeClusterReques
 use wire::kafka::error_code::ErrorCode;
 
 use super::metadata::CLUSTER_OPERATIONS;
-use super::reply::Response;
-use super::table::answer;
+use super::response::{Response, answer};
 use super::{Context, Incoming, Refusal};
 
 /// Endpoints of brokers; the other kind, controllers, has no port of its own here.
@@ -31,8 +30,8 @@ pub async fn handle(
         return answer(request, &refused);
     }
     let image = context.shard.image();
-    let told = context.brokers(request.peer.listener);
-    let brokers = told.all(&image).into_iter().map(|broker| DescribeClusterBroker {
+    let advertised = context.brokers(request.peer.listener);
+    let brokers = advertised.all(&image).into_iter().map(|broker| DescribeClusterBroker {
         broker_id: broker.id,
         host: broker.host,
         port: broker.port,
@@ -42,7 +41,7 @@ pub async fn handle(
     let mut answered = DescribeClusterResponse {
         endpoint_type: BROKERS,
         cluster_id: image.cluster_id().clone(),
-        controller_id: told.controller(&image),
+        controller_id: advertised.controller(&image),
         brokers: brokers.collect(),
         ..Default::default()
     };

@@ -16,7 +16,7 @@ use wire::kafka::describe_configs::{
 };
 use wire::kafka::{ErrorCode, Message, Str, Writer, frame};
 
-use super::reply::Response;
+use super::response::Response;
 use super::settings_left::SettingsLeft;
 use super::{Context, Incoming, Refusal, paced};
 use crate::config::listener::ListenerId;
@@ -39,17 +39,17 @@ pub async fn handle(
     let image = context.shard.image();
     // Numbers are the same whichever listener is asked.
     let brokers = context.brokers(ListenerId::FIRST);
-    let teller = Teller {
+    let describer = Describer {
         version: request.header.api_version,
         synonyms: body.include_synonyms,
         documentation: body.include_documentation,
         own: brokers.of_shard(&image, context.shard.index).id,
         brokers: brokers.all(&image).iter().map(|each| each.id).collect(),
-        left_bytes: limits::SETTINGS_TOLD_BYTES_MAX,
+        left_bytes: limits::ANSWER_SETTINGS_BYTES_MAX,
         last: None,
     };
     let resources = each_once(body.resources).await;
-    let Told { lengths, bytes, short, errors } = teller.clone().tell_all(&image, &resources).await;
+    let Measured { lengths, bytes, short, errors } = describer.clone().measure_all(&image, &resources).await;
     let header = &request.header;
     let sizes = (resources.len(), bytes);
     let throttle = |w: &mut Writer| w.put_i32(0);
@@ -63,7 +63,7 @@ pub async fn handle(
         return Ok(Response::begun(parts, bytes, errors, None));
     }
     let kept_bytes = request.frame_bytes + request.body.heap_bytes() + limits::ANSWER_PIECE_BYTES;
-    let left = SettingsLeft::new((teller, image), (resources, lengths), end, kept_bytes);
+    let left = SettingsLeft::new((describer, image), (resources, lengths), end, kept_bytes);
     let mut response = Response::begun(parts, bytes, errors, Some(Box::new(left)));
     response.made = Some(context.shard.made_answers.hold(kept_bytes).await);
     Ok(response)
@@ -87,7 +87,7 @@ async fn each_once(resources: Vec<DescribeConfigsResource>) -> Vec<DescribeConfi
 
 /// Tells of one resource after the other, twice the same if nothing has changed.
 #[derive(Clone)]
-pub struct Teller {
+pub struct Describer {
     version: i16,
     synonyms: bool,
     documentation: bool,
@@ -101,7 +101,7 @@ pub struct Teller {
 }
 
 /// All resources, told.
-struct Told {
+struct Measured {
     lengths: Vec<u32>,
     bytes: usize,
     /// If it is short.
@@ -111,12 +111,12 @@ struct Told {
 
 type Refused = (ErrorCode, String);
 
-impl Teller {
-    async fn tell_all(mut self, image: &MetadataImage, resources: &[DescribeConfigsResource]) -> Told {
+impl Describer {
+    async fn measure_all(mut self, image: &MetadataImage, resources: &[DescribeConfigsResource]) -> Measured {
         let lengths = Vec::with_capacity(resources.len());
-        let mut told = Told { lengths, bytes: 0, short: Some(Vec::new()), errors: Vec::new() };
+        let mut told = Measured { lengths, bytes: 0, short: Some(Vec::new()), errors: Vec::new() };
         for resource in resources {
-            let (bytes, code) = self.tell(image, resource).await;
+            let (bytes, code) = self.result_of(image, resource).await;
             told.lengths.push(bytes.len() as u32);
             told.bytes += bytes.len();
             if code != 0 {
@@ -133,7 +133,11 @@ impl Teller {
     }
 
     /// The element of the answer for one resource, and its code.
-    pub async fn tell(&mut self, image: &MetadataImage, resource: &DescribeConfigsResource) -> (Bytes, i16) {
+    pub async fn result_of(
+        &mut self,
+        image: &MetadataImage,
+        resource: &DescribeConfigsResource,
+    ) -> (Bytes, i16) {
         let settings = self.settings(image, resource).await;
         let (mut bytes, mut code, configs) = self.encode(resource, settings);
         if bytes.len() > self.left_bytes {
@@ -295,9 +299,9 @@ pub(super) mod tests {
     }
 
     /// Tells everything, in so many bytes.
-    pub(in super::super) fn teller(left_bytes: usize) -> Teller {
+    pub(in super::super) fn describer(left_bytes: usize) -> Describer {
         let (synonyms, documentation, own, brokers) = (true, true, 1, vec![1]);
-        Teller { version: 4, synonyms, documentation, own, brokers, left_bytes, last: None }
+        Describer { version: 4, synonyms, documentation, own, brokers, left_bytes, last: None }
     }
 
     /// So many of them.
@@ -313,21 +317,21 @@ pub(super) mod tests {
     #[test]
     fn a_topic_is_told_alike_whatever_was_told_before_it() {
         let image = image("5");
-        let mut teller = teller(1 << 20);
+        let mut describer = describer(1 << 20);
         let mut resources = topics(41);
         resources[4].configuration_keys = Some(vec!["retention.ms".into()]);
         for resource in resources {
-            let alone = self::teller(1 << 20).tell(&image, &resource).now_or_never().unwrap();
-            assert_eq!(teller.tell(&image, &resource).now_or_never().unwrap(), alone);
+            let alone = self::describer(1 << 20).result_of(&image, &resource).now_or_never().unwrap();
+            assert_eq!(describer.result_of(&image, &resource).now_or_never().unwrap(), alone);
             assert_eq!(alone.1 != 0, &*resource.resource_name == "t40");
         }
     }
 
     #[test]
     fn what_would_make_the_answer_too_long_is_refused() {
-        let (image, mut teller) = (image("5"), teller(40_000));
+        let (image, mut describer) = (image("5"), describer(40_000));
         let told: Vec<_> =
-            topics(10).iter().map(|one| teller.tell(&image, one).now_or_never().unwrap()).collect();
+            topics(10).iter().map(|one| describer.result_of(&image, one).now_or_never().unwrap()).collect();
         let refused = told.iter().filter(|(_, code)| *code == ErrorCode::PolicyViolation.code()).count();
         assert!((1..10).contains(&refused), "{refused}");
         assert!(told.iter().map(|(bytes, _)| bytes.len()).sum::<usize>() < 42_000);

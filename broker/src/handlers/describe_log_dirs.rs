@@ -15,8 +15,7 @@ use wire::kafka::describe_log_dirs::{
 };
 use wire::kafka::{ErrorCode, Str};
 
-use super::reply::Response;
-use super::table::answer_long;
+use super::response::{Response, answer_long};
 use super::{Context, Incoming, Refusal};
 use crate::config::whole_path;
 use crate::limits;

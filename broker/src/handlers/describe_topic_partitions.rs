@@ -14,8 +14,7 @@ use wire::kafka::{Str, Uuid};
 
 use super::brokers::Brokers;
 use super::metadata::TOPIC_OPERATIONS;
-use super::reply::Response;
-use super::table::{answer_long, answer_paced};
+use super::response::{Response, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Partition, Topic};

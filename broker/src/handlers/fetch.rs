@@ -29,7 +29,7 @@ use wire::kafka::fetch::{
 use super::brokers::{Broker, Elsewhere, Leader};
 use super::context::Presence;
 use super::fetch_sessions::{FetchKey, FetchSessions, FetchSpec, Mode, Plan, same};
-use super::reply::{Home, Kept, Records, Response};
+use super::response::{Home, Kept, Records, Response};
 use super::{Context, Incoming, Refusal, client_quotas};
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
@@ -330,26 +330,26 @@ async fn wait_for_more(
     let (news, more) = async_channel::bounded(shares.len().max(1));
     let may = gathered.left_for(std::iter::empty(), &wanted);
     let mut places: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
-    let mut telling = Vec::with_capacity(shares.len());
+    let mut reporting = Vec::with_capacity(shares.len());
     for (shard, Share { indexes, specs }) in shares {
         let seen = indexes.iter().map(|index| gathered.outcomes[*index].high_watermark).collect();
         let news = news.clone();
-        telling.push(context.on_shard(shard, move |owner| async move {
-            owner.shard.tell_more(specs, seen, may, news).await;
+        reporting.push(context.on_shard(shard, move |owner| async move {
+            owner.shard.report_growth(specs, seen, may, news).await;
         }));
         places.insert(shard, indexes);
     }
     drop(news);
-    let mut telling = pin!(join_all(telling));
+    let mut reporting = pin!(join_all(reporting));
     let mut hurried = pin!(presence.hurried());
     let _parked = context.shard.metrics.fetches_parked.enter();
     while !gathered.suffices(&wanted) {
         gathered.let_go().await;
         let next = pin!(more.recv());
-        let told = select(select(next, telling.as_mut()), hurried.as_mut());
+        let reported = select(select(next, reporting.as_mut()), hurried.as_mut());
         // Without it the owners end: nobody listens any more.
-        let told = reactor::timeout(wanted.deadline.since(reactor::now()), told).await;
-        let Ok(Either::Left((Either::Left((Ok((shard, read)), _)), _))) = told else { return };
+        let reported = reactor::timeout(wanted.deadline.since(reactor::now()), reported).await;
+        let Ok(Either::Left((Either::Left((Ok((shard, read)), _)), _))) = reported else { return };
         let Some(indexes) = places.get(&shard) else { return };
         for (place, outcome) in read {
             gathered.put(indexes[place as usize], outcome);

@@ -455,7 +455,7 @@ mod tests {
     use wire::kafka::{ApiKey, Message as _, Reader, frame};
 
     use super::*;
-    use crate::handlers::table::heap_bytes_max;
+    use crate::handlers::request::heap_bytes_max;
     use crate::limits::Budgets;
     use crate::shard::memory::Memory;
 

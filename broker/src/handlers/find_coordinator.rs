@@ -9,8 +9,7 @@ use wire::kafka::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoo
 use super::brokers::Broker;
 use super::groups::home;
 use super::missing::{self, Missing};
-use super::reply::Response;
-use super::table::{answer, answer_paced};
+use super::response::{Response, answer, answer_paced};
 use super::{Context, Incoming, Refusal, auto_create, paced};
 use crate::limits;
 use crate::metadata::topic_name::OFFSETS_TOPIC;

@@ -17,8 +17,7 @@ use wire::kafka::list_groups::{ListGroupsRequest, ListGroupsResponse};
 use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
 use wire::kafka::{ErrorCode, Message, Str};
 
-use super::reply::Response;
-use super::table::{answer, answer_long, answer_paced};
+use super::response::{Response, answer, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, fan_out, paced};
 use crate::coordinator::host::{GroupHost, Token};
 use crate::coordinator::{
@@ -166,25 +165,25 @@ pub fn caller(context: &Context, request: &Incoming) -> Caller {
 async fn answer_member<M: Message>(
     context: &Context,
     request: &Incoming,
-    (body, told_bytes): (M, usize),
+    (body, answer_bytes): (M, usize),
     busy: impl FnOnce(ErrorCode) -> M,
 ) -> Result<Response, Refusal> {
-    if told_bytes <= limits::ANSWER_SHORT_BYTES {
+    if answer_bytes <= limits::ANSWER_SHORT_BYTES {
         return answer(request, &body);
     }
     let (shard, origin) = (&context.shard, request.origin(context));
-    let held = shard.memory.parked.hold(origin, told_bytes);
+    let held = shard.memory.parked.hold(origin, answer_bytes);
     let beyond = if held.is_none() { shard.long_answers.beyond(origin) } else { None };
     if held.is_none() && beyond.is_none() {
         return answer(request, &busy(ErrorCode::CoordinatorNotAvailable));
     }
-    let _long = request.long_turn(context, told_bytes / limits::MEMBER_TOLD_BYTES).await?;
+    let _long = request.long_turn(context, answer_bytes / limits::ANSWER_MEMBER_BYTES).await?;
     drop((held, beyond));
     answer_long(context, request, body).await
 }
 
 /// Bytes of what a leader is told of all members, in memory.
-fn told_bytes(response: &JoinGroupResponse) -> usize {
+fn answer_bytes(response: &JoinGroupResponse) -> usize {
     let of = |member: &JoinGroupResponseMember| {
         let instance_len = member.group_instance_id.as_ref().map_or(0, |id| id.len());
         size_of_val(member) + member.member_id.len() + instance_len + member.metadata.len()
@@ -204,7 +203,7 @@ pub async fn join(
         move |groups: &mut GroupCoordinator<Token>, token, now| groups.join(&caller, &body, token, now);
     match ask_and_wait(context, request, &group, step).await {
         Ok(Reply::Join(response)) => {
-            let (told, member_id) = (told_bytes(&response), response.member_id.clone());
+            let (told, member_id) = (answer_bytes(&response), response.member_id.clone());
             let busy = |code| join_refusal(request.header.api_version, member_id, code);
             answer_member(context, request, (response, told), busy).await
         }
@@ -347,7 +346,7 @@ pub async fn list(
 ) -> Result<Response, Refusal> {
     // As many as fit into the memory for groups. Shards have about as many each.
     let groups = context.groups.group_count() * context.shards_of_broker().count();
-    let _long = request.long_turn(context, groups.min(limits::THINGS_TOLD_MIDDLE)).await?;
+    let _long = request.long_turn(context, groups.min(limits::ANSWER_THINGS_MIDDLE)).await?;
     body.states_filter = known_states(body.states_filter).await;
     body.types_filter.truncate(limits::GROUP_TYPES_ASKED_MAX);
     let lists = context.shards_of_broker().map(|shard| {
@@ -440,6 +439,6 @@ mod tests {
             metadata: vec![7; 100].into(),
         };
         let response = JoinGroupResponse { members: vec![member; 10], ..Default::default() };
-        assert_eq!(told_bytes(&response), 111_000 + 10 * size_of::<JoinGroupResponseMember>());
+        assert_eq!(answer_bytes(&response), 111_000 + 10 * size_of::<JoinGroupResponseMember>());
     }
 }

@@ -13,8 +13,7 @@ use wire::kafka::ErrorCode;
 use wire::kafka::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
 use super::missing::{self, Missing};
-use super::reply::Response;
-use super::table::answer;
+use super::response::{Response, answer};
 use super::{Context, Incoming, Refusal};
 
 /// Set in all ids that are drawn: no broker that counts comes this far.

@@ -17,8 +17,7 @@ use wire::kafka::list_offsets::{
 use wire::kafka::{Str, Uuid};
 
 use super::partitions::{Named, known, on_partition};
-use super::reply::Response;
-use super::table::answer_paced;
+use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Parked, Refusal, fan_out, paced};
 use crate::limits;
 use crate::metadata::internal_topic::Operation;

@@ -13,8 +13,7 @@ use wire::kafka::metadata::{
 };
 
 use super::brokers::{Broker, Brokers};
-use super::reply::Response;
-use super::table::{answer_long, answer_paced};
+use super::response::{Response, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, auto_create, paced};
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Partition, Topic};
@@ -63,7 +62,7 @@ pub async fn handle(
             .await;
             // Who waits must not keep an image that has had its time.
             drop(image);
-            if partitions > limits::PARTITIONS_TOLD_SHORT {
+            if partitions > limits::ANSWER_PARTITIONS_SHORT {
                 long = request.long_turn(context, partitions).await?;
             }
             (each_once(context, brokers, asked).await, parked)
@@ -71,7 +70,7 @@ pub async fn handle(
     };
     let image = context.shard.image();
     let mut answered = MetadataResponse {
-        brokers: brokers.all(&image).into_iter().map(told).collect(),
+        brokers: brokers.all(&image).into_iter().map(advertised).collect(),
         cluster_id: Some(image.cluster_id().clone()),
         controller_id: brokers.controller(&image),
         topics,
@@ -158,7 +157,7 @@ async fn all_topics(context: &Context, brokers: &Brokers) -> Vec<MetadataRespons
     topics
 }
 
-fn told(Broker { id, host, port, rack }: Broker) -> MetadataResponseBroker {
+fn advertised(Broker { id, host, port, rack }: Broker) -> MetadataResponseBroker {
     MetadataResponseBroker { node_id: id, host, port, rack }
 }
 

@@ -15,8 +15,7 @@ use wire::kafka::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, Consu
 use wire::kafka::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use wire::kafka::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
-use super::reply::Response;
-use super::table::answer;
+use super::response::{Response, answer};
 use super::{Context, Incoming, Refusal};
 
 /// Something that is not built yet.

@@ -14,8 +14,7 @@ use wire::kafka::offset_commit::{
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::groups::{at_home, caller, code_of};
-use super::reply::Response;
-use super::table::answer_paced;
+use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal};
 use crate::coordinator::host::Positions;
 use crate::coordinator::{Reply, log_bytes};

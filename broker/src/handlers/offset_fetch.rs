@@ -11,8 +11,7 @@ use wire::kafka::offset_fetch::{
 };
 
 use super::groups::{at_home, at_homes};
-use super::reply::Response;
-use super::table::{answer_long, answer_paced};
+use super::response::{Response, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::coordinator::host::GroupHost;
 use crate::coordinator::{fetch_groups, fetch_response};
@@ -70,7 +69,7 @@ pub async fn handle(
     let asked: Option<usize> = groups.iter().map(asked).sum();
     let is_long = asked.is_none_or(|asked| asked > limits::POSITIONS_ASKED_SHORT);
     // All positions of a group are as many as fit into the memory for groups.
-    let things = asked.unwrap_or(limits::THINGS_TOLD_MIDDLE);
+    let things = asked.unwrap_or(limits::ANSWER_THINGS_MIDDLE);
     let _long = if is_long { request.long_turn(context, things).await? } else { None };
     let known_at = context.shard.image().version();
     let fetch =

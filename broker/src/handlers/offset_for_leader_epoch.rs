@@ -10,8 +10,7 @@ use wire::kafka::offset_for_leader_epoch::{
 };
 
 use super::partitions::known;
-use super::reply::Response;
-use super::table::answer_paced;
+use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::metadata::internal_topic::Operation;
 use crate::shard::partition::Partition;

@@ -26,8 +26,9 @@ use wire::kafka::produce::{
 use wire::kafka::{Str, Uuid};
 
 use super::brokers::{Broker, Elsewhere, Leader};
-use super::reply::Response;
-use super::{Context, Incoming, Refusal, client_quotas, table};
+use super::request::decode;
+use super::response::Response;
+use super::{Context, Incoming, Refusal, client_quotas};
 use crate::config::store::RecordValidation;
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
@@ -140,7 +141,7 @@ pub async fn begin(
 ) -> Result<(Option<ProduceReply>, Duration), Refusal> {
     let version = request.header.api_version;
     let bytes = request.body.left();
-    let body: ProduceRequest = table::decode(context, request).await?;
+    let body: ProduceRequest = decode(context, request).await?;
     let acks = Acks::from_wire(body.acks);
     let mut staging = Staging::new(context, acks, request);
     let mut topics = Vec::with_capacity(body.topic_data.len());
@@ -223,7 +224,7 @@ impl<'a> Staging<'a> {
             remote: Vec::new(),
             remote_bytes: 0,
             calls: Vec::new(),
-            records_named_left: limits::ERRORS_TOLD_MAX,
+            records_named_left: limits::ERRORS_EXPLAINED_MAX,
             long,
         }
     }
@@ -362,7 +363,7 @@ impl<'a> Staging<'a> {
         self.remote_bytes = 0;
         for (shard, Deferred { appends, grown }) in std::mem::take(&mut self.remote) {
             let (answer, answered) = oneshot::channel();
-            let grown = (!grown.is_empty()).then(|| kept_until_told(grown));
+            let grown = (!grown.is_empty()).then(|| kept_until_staged(grown));
             let (connection, too_large) = (self.connection, self.too_large);
             let (origin, weight) = (self.origin, self.weight);
             let (from, forgot) =
@@ -388,7 +389,7 @@ impl<'a> Staging<'a> {
 }
 
 /// Gives room back when what this returns is dropped, on whatever shard.
-fn kept_until_told(grown: Vec<FairTurn>) -> oneshot::Sender<()> {
+fn kept_until_staged(grown: Vec<FairTurn>) -> oneshot::Sender<()> {
     let (staged, told) = oneshot::channel();
     let wait = async move {
         let _ = told.await;
@@ -496,7 +497,7 @@ impl ProduceReply {
         let _work = charged.take().map(|(_frame, work)| work);
         let mut responses = Vec::with_capacity(self.topics.len());
         let named: usize = self.topics.iter().map(|topic| topic.slots.len()).sum();
-        let (mut leaders, mut errors_told_left) = (Leaders::default(), limits::ERRORS_TOLD_MAX);
+        let (mut leaders, mut explanations_left) = (Leaders::default(), limits::ERRORS_EXPLAINED_MAX);
         let mut pace = Pace::every(limits::PARTITIONS_STEP);
         for TopicSlots { name, topic_id, slots } in std::mem::take(&mut self.topics) {
             let mut partition_responses = Vec::with_capacity(slots.len());
@@ -515,7 +516,7 @@ impl ProduceReply {
                     }
                     _ => LeaderIdAndEpoch::default(),
                 };
-                let response = partition_response(index, result, &mut errors_told_left);
+                let response = partition_response(index, result, &mut explanations_left);
                 partition_responses.push(PartitionProduceResponse { current_leader: leader, ..response });
             }
             responses.push(TopicProduceResponse { name, topic_id, partition_responses });

@@ -11,13 +11,13 @@ use std::vec::IntoIter;
 use bytes::Bytes;
 use wire::kafka::describe_configs::DescribeConfigsResource;
 
-use super::describe_configs::Teller;
+use super::describe_configs::Describer;
 use crate::limits;
 use crate::metadata::image::MetadataImage;
 
 /// See the module.
 pub struct SettingsLeft {
-    teller: Teller,
+    describer: Describer,
     image: Option<Arc<MetadataImage>>,
     resources: IntoIter<DescribeConfigsResource>,
     lengths: IntoIter<u32>,
@@ -29,13 +29,13 @@ pub struct SettingsLeft {
 impl SettingsLeft {
     /// Of `resources`, each of which takes as much as its length says.
     pub fn new(
-        (teller, image): (Teller, Arc<MetadataImage>),
+        (describer, image): (Describer, Arc<MetadataImage>),
         (resources, lengths): (Vec<DescribeConfigsResource>, Vec<u32>),
         end: Bytes,
         kept_bytes: usize,
     ) -> SettingsLeft {
         let (resources, lengths) = (resources.into_iter(), lengths.into_iter());
-        SettingsLeft { teller, image: Some(image), resources, lengths, end: Some(end), kept_bytes }
+        SettingsLeft { describer, image: Some(image), resources, lengths, end: Some(end), kept_bytes }
     }
 
     /// What it holds until it is sent.
@@ -56,7 +56,7 @@ impl SettingsLeft {
             && made.len() < limits::PARTITIONS_STEP as usize
             && let Some(resource) = self.resources.next()
         {
-            let (bytes, _) = self.teller.tell(&image, &resource).await;
+            let (bytes, _) = self.describer.result_of(&image, &resource).await;
             if self.lengths.next() != Some(bytes.len() as u32) {
                 return Err(io::ErrorKind::NotFound.into());
             }
@@ -74,7 +74,7 @@ impl SettingsLeft {
 mod tests {
     use futures_util::FutureExt as _;
 
-    use super::super::describe_configs::tests::{image, teller, topics};
+    use super::super::describe_configs::tests::{describer, image, topics};
     use super::*;
 
     fn left() -> SettingsLeft {
@@ -82,10 +82,15 @@ mod tests {
     }
 
     fn left_of(topics: Vec<DescribeConfigsResource>) -> SettingsLeft {
-        let (before, mut first) = (Arc::new(image("5")), teller(1 << 20));
-        let length = |one| first.tell(&before, one).now_or_never().unwrap().0.len() as u32;
+        let (before, mut first) = (Arc::new(image("5")), describer(1 << 20));
+        let length = |one| first.result_of(&before, one).now_or_never().unwrap().0.len() as u32;
         let lengths = topics.iter().map(length).collect();
-        SettingsLeft::new((teller(1 << 20), before.clone()), (topics, lengths), Bytes::from_static(b"!"), 0)
+        SettingsLeft::new(
+            (describer(1 << 20), before.clone()),
+            (topics, lengths),
+            Bytes::from_static(b"!"),
+            0,
+        )
     }
 
     /// Its bytes, and how many were made at a time at most.

@@ -4,9 +4,10 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use wire::kafka::api_key::ApiKey;
-use wire::kafka::message::{Message, Request};
+use wire::kafka::message::Request;
 
-use super::reply::Response;
+use super::request::decode;
+use super::response::Response;
 use super::{Context, Incoming, Refusal};
 use super::{
     alter_configs, api_versions, client_quotas, create_partitions, create_topics, delete_records,
@@ -14,9 +15,6 @@ use super::{
     find_coordinator, groups, init_producer_id, list_offsets, metadata, missing, offset_commit, offset_fetch,
     offset_for_leader_epoch,
 };
-use crate::limits;
-use crate::shard::budget::{Charge, Of};
-use crate::shard::turn::Turn;
 
 /// One row: an API, the versions that are spoken, and whether `ApiVersions` names it.
 pub struct Row {
@@ -91,101 +89,6 @@ table! {
     wire::kafka::share_group_heartbeat::ShareGroupHeartbeatRequest => missing::share_group_heartbeat,
 }
 
-/// What the arrays of a request may take. Those of a produce request take little more than its frame, unless it names partitions
-/// without records.
-pub fn heap_bytes_max(key: ApiKey, frame_bytes: usize) -> usize {
-    let own = if key == ApiKey::Produce {
-        2 * frame_bytes + limits::PRODUCE_WORK_FROM_HEAP_BYTES
-    } else {
-        usize::MAX
-    };
-    own.min(limits::REQUEST_HEAP_BYTES_MAX)
-}
-
-/// The body of a request, when there is room for what it is taken apart into ([`crate::shard::memory::Work`]). A long one is
-/// read with rests, in which others of the shard run.
-pub async fn decode<M: Message>(context: &Context, request: &mut Incoming) -> Result<M, Refusal> {
-    let work = context.shard.memory.work_of(request.key.into());
-    if request.key != ApiKey::Produce {
-        if request.frame_bytes >= limits::WORK_FROM_BYTES || will_be_work(context, request) {
-            if has_long_answer(request.key) {
-                // One at a time, so it needs no work: others may hold that while they wait for this turn.
-                let things = request.frame_bytes / limits::THING_NAMED_BYTES;
-                request.long = request.long_turn(context, things).await?;
-            } else {
-                begin_work(context, request, request.frame_bytes * limits::WORK_A_BYTE).await?;
-            }
-        }
-        let is_uncounted = Of::from(request.key) == Of::Change && request.work.is_none();
-        let unread = is_uncounted.then(|| request.body.clone());
-        let body = take_apart(request).await?;
-        let may_wait = matches!(Of::from(request.key), Of::Admin | Of::Change);
-        if may_wait && request.frame_bytes < limits::FRAME_TINY_BYTES {
-            // It was charged with what those need who wait for nobody.
-            request.charge = Charge::default();
-        }
-        let heap_bytes = request.body.heap_bytes();
-        let Some(unread) = unread.filter(|_| heap_bytes >= limits::CHANGE_WORK_FROM_HEAP_BYTES) else {
-            return Ok(body);
-        };
-        // It waits as it came.
-        drop(body);
-        request.body = unread;
-        begin_work(context, request, heap_bytes * limits::PRODUCE_WORK_A_HEAP_BYTE).await?;
-        return take_apart(request).await;
-    }
-    let body = take_apart(request).await?;
-    let heap_bytes = request.body.heap_bytes();
-    if heap_bytes >= limits::PRODUCE_WORK_FROM_HEAP_BYTES {
-        let work_bytes = heap_bytes * limits::PRODUCE_WORK_A_HEAP_BYTE;
-        request.work = Some(work.begin(request.origin(context), work_bytes).await);
-    }
-    Ok(body)
-}
-
-/// Whether it is a fetch that may find no room to wait in. It then waits for work as it came: its lists are five times as large.
-fn will_be_work(context: &Context, request: &Incoming) -> bool {
-    let keeps = request.frame_bytes * limits::WORK_A_BYTE;
-    request.key == ApiKey::Fetch
-        && request.frame_bytes >= limits::FRAME_TINY_BYTES
-        && context.shard.memory.parked.hold(request.origin(context), keeps).is_none()
-}
-
-/// Waits for room for what a request that does not produce is taken apart into.
-async fn begin_work(context: &Context, request: &mut Incoming, bytes: usize) -> Result<(), Refusal> {
-    let (kind, origin) = (Of::from(request.key), request.origin(context));
-    if kind == Of::Change {
-        request.change = Some(request.in_turn(context.shard.large_changes.begin(origin)).await?);
-    }
-    request.work = Some(request.in_turn(context.shard.memory.work_of(kind).begin(origin, bytes)).await?);
-    Ok(())
-}
-
-/// Whether the answer to a long request is a long one ([`answer_long`]).
-fn has_long_answer(key: ApiKey) -> bool {
-    matches!(
-        key,
-        ApiKey::DescribeConfigs
-            | ApiKey::DescribeLogDirs
-            | ApiKey::DescribeTopicPartitions
-            | ApiKey::DescribeGroups
-            | ApiKey::ListGroups
-            | ApiKey::OffsetFetch
-    )
-}
-
-async fn take_apart<M: Message>(request: &mut Incoming) -> Result<M, Refusal> {
-    let version = request.header.api_version;
-    let decoded = if request.body.left() > limits::DECODE_STEP_BYTES {
-        let mut turn = Turn::default();
-        // In a box: the state of so deep a walk would else be part of every connection.
-        Box::pin(M::decode_paced(&mut request.body, version, &mut turn)).await
-    } else {
-        M::decode(&mut request.body, version)
-    };
-    decoded.map_err(|error| Refusal::Body(request.key, version, error))
-}
-
 /// All rows, in order of key.
 pub fn rows() -> &'static [Row] {
     ROWS
@@ -199,29 +102,4 @@ pub fn knows(key: ApiKey) -> bool {
 /// Whether this version of the API is decoded and answered.
 pub fn speaks(key: ApiKey, version: i16) -> bool {
     ROWS.iter().any(|row| row.key == key && row.spoken.contains(&version))
-}
-
-/// The answer to `request` when its handler has a body and no records.
-pub fn answer<M: Message>(request: &Incoming, body: &M) -> Result<Response, Refusal> {
-    Ok(Response::encode(request.key, &request.header, body, &mut []))
-}
-
-/// [`answer_paced`] for what may be much longer than its request. Who calls it has the turn of long answers
-/// ([`Shard::long_answers`](crate::shard::shard::Shard::long_answers)), and so nobody makes another one before there is
-/// [room](crate::shard::made_answers) for this one among those that are being sent.
-pub async fn answer_long<M: Message>(
-    context: &Context,
-    request: &Incoming,
-    body: M,
-) -> Result<Response, Refusal> {
-    let mut response = answer_paced(request, body).await?;
-    if response.bytes() > limits::ANSWER_SHORT_BYTES {
-        response.made = Some(context.shard.made_answers.hold(response.bytes()).await);
-    }
-    Ok(response)
-}
-
-/// [`answer`] for bodies with very many elements: others of the shard run in between.
-pub async fn answer_paced<M: Message>(request: &Incoming, body: M) -> Result<Response, Refusal> {
-    Ok(Response::encode_paced(request.key, &request.header, body, &mut []).await)
 }

@@ -48,7 +48,7 @@ impl MetadataImage {
     /// # Errors
     /// As for [`Self::apply`].
     pub fn replay(&self, groups: &[impl AsRef<[Record]>]) -> Result<MetadataImage, Inconsistent> {
-        Ok(Building { is_told: false, ..Building::new(self) }.all(groups)?.image)
+        Ok(Building { notes_changes: false, ..Building::new(self) }.all(groups)?.image)
     }
 
     /// Whether there are topics that do not follow the last change of the broker's settings yet.
@@ -111,7 +111,7 @@ struct Building {
     order: Vec<Uuid>,
     changes: Vec<TopicChange>,
     /// Whether anybody hears of these.
-    is_told: bool,
+    notes_changes: bool,
 }
 
 impl Building {
@@ -122,7 +122,7 @@ impl Building {
             new_names: HashSet::new(),
             order: Vec::new(),
             changes: Vec::new(),
-            is_told: true,
+            notes_changes: true,
         }
     }
 
@@ -257,7 +257,7 @@ impl Building {
     }
 
     fn remove(&mut self, id: Uuid) -> Result<(), Inconsistent> {
-        if self.is_told {
+        if self.notes_changes {
             // What was decided about it earlier in this group comes first, so that shards see one story.
             self.put_all()?;
         } else if let Some(topic) = self.touched.remove(&id) {
@@ -279,7 +279,7 @@ impl Building {
         }
         self.image.partition_count -= topic.partitions.len();
         self.image.said_bytes -= said::of_topic(&topic);
-        self.tell(TopicChange::Removed(topic));
+        self.note_change(TopicChange::Removed(topic));
         Ok(())
     }
 
@@ -305,14 +305,14 @@ impl Building {
         if topic_name::may_collide(&after.name) {
             self.image.unified.insert_mut(topic_name::unified(&after.name), after.name.clone());
         }
-        self.tell(match before {
+        self.note_change(match before {
             Some(before) => TopicChange::Changed { before, after },
             None => TopicChange::Created(after),
         });
     }
 
-    fn tell(&mut self, change: TopicChange) {
-        if self.is_told {
+    fn note_change(&mut self, change: TopicChange) {
+        if self.notes_changes {
             self.changes.push(change);
         }
     }

@@ -24,7 +24,7 @@ use tracing::{debug, info};
 
 use crate::config::listener::ListenerId;
 use crate::handlers::context::Presence;
-use crate::handlers::reply::Response;
+use crate::handlers::response::Response;
 use crate::handlers::{self, Begun, Context, Peer, Refusal, Reply};
 use crate::limits;
 use crate::metrics::Closed;

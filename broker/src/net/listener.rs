@@ -52,7 +52,7 @@ pub fn reserve(
 }
 
 fn hold(address: SocketAddr, patience: Duration) -> std::io::Result<std::net::TcpListener> {
-    let (mut told, mut asked) = (false, false);
+    let (mut logged, mut asked) = (false, false);
     let began = reactor::now();
     loop {
         let waited = reactor::now().since(began);
@@ -61,13 +61,13 @@ fn hold(address: SocketAddr, patience: Duration) -> std::io::Result<std::net::Tc
                 if error.kind() == ErrorKind::AddrNotAvailable
                     && waited < patience.min(limits::ADDRESS_COMES_WITHIN) =>
             {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut logged, true) {
                     warn!(%address, "this machine does not have the address, waiting for it");
                 }
                 std::thread::sleep(Duration::from_millis(50));
             }
             Err(error) if error.kind() == ErrorKind::AddrInUse && waited < patience => {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut logged, true) {
                     warn!(%address, "address in use, waiting for it");
                 }
                 if waited >= limits::NEIGHBOUR_ASKED_AFTER

@@ -18,7 +18,7 @@ use reactor::sync::{Permit, Semaphore};
 use reactor::{Elapsed, TcpStream};
 
 use crate::handlers::Context;
-use crate::handlers::reply::{Kept, Part, Response, Span};
+use crate::handlers::response::{Kept, Part, Response, Span};
 use crate::handlers::settings_left::SettingsLeft;
 use crate::limits;
 use crate::net::unread;

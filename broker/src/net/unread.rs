@@ -15,7 +15,7 @@ use reactor::{SharedFile, TcpStream};
 
 use super::send::Rest;
 use crate::handlers::Context;
-use crate::handlers::reply::{Home, Part};
+use crate::handlers::response::{Home, Part};
 use crate::limits;
 use crate::shard::bulk;
 use crate::shard::part_lists::AtLeast;

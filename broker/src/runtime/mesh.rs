@@ -93,8 +93,8 @@ impl<C: Send + 'static> Mesh<C> {
                 Err(TrySendError::Full(call)) => call,
             };
         }
-        let (tell, queued) = sync::oneshot();
-        let _waiting = Waiting(backlog, backlog.line.borrow_mut().add(Origin::of_task(), 0, (call, tell)));
+        let (notify, queued) = sync::oneshot();
+        let _waiting = Waiting(backlog, backlog.line.borrow_mut().add(Origin::of_task(), 0, (call, notify)));
         if !backlog.is_moved.replace(true) {
             // For the broker: a client that has much to do would keep others waiting.
             let moving = backlog.clone().move_into(lane.clone());
@@ -118,10 +118,10 @@ impl<C: Send + 'static> Mesh<C> {
 
 impl<C> Backlog<C> {
     async fn move_into(self: Rc<Self>, lane: Sender<C>) {
-        while let Some((call, tell)) = self.next() {
+        while let Some((call, notify)) = self.next() {
             if lane.send(call).await.is_ok() {
                 // Who has left needs to know nothing.
-                let _ = tell.send(());
+                let _ = notify.send(());
             }
             reactor::give_way().await;
         }

@@ -15,7 +15,7 @@ pub(super) const READY: &str = "READY=1\nSTATUS=clients are served";
 pub(super) const STOPPING: &str = "STOPPING=1\nSTATUS=answering what is in flight, writing back";
 
 /// Tells a state. A supervisor that does not listen is no reason to stop.
-pub(super) fn tell(state: &str) {
+pub(super) fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
         warn!(%error, "the supervisor is not told how far the broker is");

@@ -50,7 +50,7 @@ impl AnswerTurns {
 
     /// Waits for the turn to tell a client of about so many things.
     pub async fn take(&self, origin: Origin, things: usize, keeps: Keeps) -> FairTurn {
-        let turns = if things > limits::THINGS_TOLD_MIDDLE { &self.long } else { &self.middle };
+        let turns = if things > limits::ANSWER_THINGS_MIDDLE { &self.long } else { &self.middle };
         // About a microsecond each.
         turns.take_keeping(origin, Duration::from_micros(things as u64), keeps).await
     }
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn clients_take_turns_and_who_asks_for_less_waits_for_no_long_answer() {
-        let (turns, many) = (AnswerTurns::default(), limits::THINGS_TOLD_MIDDLE + 1);
+        let (turns, many) = (AnswerTurns::default(), limits::ANSWER_THINGS_MIDDLE + 1);
         let first = turns.take(client(1), many, Keeps(0)).now_or_never().unwrap();
         let mut heavy: Vec<_> = (0..5).map(|_| Box::pin(turns.take(client(1), many, Keeps(0)))).collect();
         assert!(heavy.iter_mut().all(|one| one.as_mut().now_or_never().is_none()));

@@ -7,7 +7,7 @@
 //! they arrive ([`super::claims`]): a step is little while half is in use, and no more than has come. The end of the very largest
 //! is in the memory of smaller ones, which then have what is apart for those who wait. Whoever cannot be served at
 //! once waits and is not read meanwhile; addresses take turns, and at each of them it is first come, first served. The smallest of
-//! those that may wait for others are charged until they are taken apart ([`crate::handlers::table::decode`]): nobody waits for them.
+//! those that may wait for others are charged until they are taken apart ([`crate::handlers::request::decode`]): nobody waits for them.
 //!
 //! While others wait, a frame that has begun must arrive by a step a second ([`limits::FRAME_STALL`]), and in less when frames
 //! that exclude one another wait, for a queue of those that stand still would take a second each; the connections whose
@@ -21,6 +21,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use reactor::metrics::{Count, Level, LevelGuard};
 use reactor::{Instant, Shutdown, TcpStream};
 use storage::Weight;
 use tracing::info;
@@ -31,7 +32,7 @@ use super::log_pace::LogPace;
 use super::network::network;
 use super::recent_bytes::{Sender, Senders};
 use crate::limits::{self, Budgets};
-use crate::metrics::{BudgetSnapshot, Count, Level, LevelGuard};
+use crate::metrics::BudgetSnapshot;
 
 /// What a frame may be charged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,13 +13,13 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use reactor::metrics::Level;
 use reactor::sync::{Sender, oneshot};
 use reactor::{PoolBuffer, Priority, TcpStream};
 use storage::Origin;
 use storage::fair_line::FairLine;
 
 use crate::limits;
-use crate::metrics::Level;
 use crate::shard::budget::Share;
 
 /// The places of a shard, of sends or of receives.

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
+use reactor::metrics::Count;
 use reactor::{Instant, Shutdown, TcpStream};
 use storage::{Origin, Shares};
 use tracing::info;
@@ -28,7 +29,7 @@ use super::budget::Of;
 use super::log_pace::LogPace;
 use super::part_lists::PartLists;
 use crate::limits::{self, Budgets};
-use crate::metrics::{Count, MemoryUse};
+use crate::metrics::MemoryUse;
 use storage::fair_turns::{FairTurn, FairTurns};
 
 /// Bytes held for one purpose, and for whom.

@@ -28,7 +28,7 @@ pub struct Partition {
     config: RefCell<Arc<TopicConfig>>,
     leader_epoch: LeaderEpoch,
     /// When a failing disk was told of last.
-    told: Cell<Option<reactor::Instant>>,
+    logged: Cell<Option<reactor::Instant>>,
     /// What could not be read last.
     unreadable: RefCell<Option<Box<Unreadable>>>,
 }
@@ -289,7 +289,7 @@ impl Partition {
             store,
             config,
             leader_epoch,
-            told: Cell::new(None),
+            logged: Cell::new(None),
             unreadable: RefCell::new(None),
         }
     }
@@ -466,7 +466,7 @@ impl Partition {
 }
 
 /// Says what could not be read of a log, and where consumers can go on.
-async fn tell_of_damage(log: Log, index: i32, offset: i64, cause: StorageError) {
+async fn log_damage(log: Log, index: i32, offset: i64, cause: StorageError) {
     // Without descriptors nobody knows. It is said again while somebody asks for these records.
     let next = log.next_readable(Offset(offset)).await.ok();
     let read_on = next.map(|next| format!("--partition {index} --from {next}"));
@@ -549,7 +549,7 @@ impl Partition {
         let lately = unreadable.as_ref().filter(|failed| {
             // It serves again when its files are back, or are not wanted any more.
             let repaired = failed.offline && !offline || failed.offset < self.log_start_offset();
-            !repaired && failed.at.elapsed() < limits::UNREADABLE_TOLD_FOR
+            !repaired && failed.at.elapsed() < limits::UNREADABLE_REPORTED_FOR
         });
         let file = lately.map(|failed| failed.file.clone());
         file.or_else(|| offline.then(|| self.log.folder()))
@@ -566,9 +566,9 @@ impl Partition {
                     let (at, offline) = (reactor::now(), self.log.is_offline());
                     Box::new(Unreadable { at, file: file.to_path_buf(), offset, offline })
                 });
-                if self.tells_now() {
-                    let telling = tell_of_damage(self.log.clone(), self.id.index, offset, cause.clone());
-                    reactor::spawn(Priority::Background, "damage", telling).detach();
+                if self.logs_now() {
+                    let logging = log_damage(self.log.clone(), self.id.index, offset, cause.clone());
+                    reactor::spawn(Priority::Background, "damage", logging).detach();
                 }
                 storage_code(cause)
             }
@@ -576,10 +576,10 @@ impl Partition {
     }
 
     /// Whether it is time to say again that the disk fails: clients ask again and again.
-    fn tells_now(&self) -> bool {
-        let due = self.told.get().is_none_or(|told| told.elapsed() >= limits::READ_FAILED_TOLD_EVERY);
+    fn logs_now(&self) -> bool {
+        let due = self.logged.get().is_none_or(|logged| logged.elapsed() >= limits::READ_FAILED_LOGGED_EVERY);
         if due {
-            self.told.set(Some(reactor::now()));
+            self.logged.set(Some(reactor::now()));
         }
         due
     }
@@ -605,7 +605,7 @@ impl Partition {
         match self.log.delete_records(Offset(before)).await {
             Ok(start) => Ok(start.0),
             Err(error) => {
-                if self.tells_now() {
+                if self.logs_now() {
                     tracing::error!(partition = %self.log.name(), %error, "records not deleted");
                 }
                 Err(storage_code(&error))

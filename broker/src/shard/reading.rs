@@ -273,7 +273,13 @@ impl Shard {
 
     /// Tells what partitions give that leave the high watermark that was seen, or are gone; again and again, until nobody
     /// listens.
-    pub async fn tell_more(&self, specs: Vec<ReadSpec>, seen: Vec<i64>, may: MayRead, news: Sender<More>) {
+    pub async fn report_growth(
+        &self,
+        specs: Vec<ReadSpec>,
+        seen: Vec<i64>,
+        may: MayRead,
+        news: Sender<More>,
+    ) {
         let watch = self.watch(specs.iter().zip(seen)).await;
         let mut rest = Duration::ZERO;
         loop {

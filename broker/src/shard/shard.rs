@@ -211,7 +211,7 @@ impl Shard {
     pub async fn failed_files(&self) -> Vec<(PartitionId, PathBuf)> {
         let (mut failed, mut next) = (Vec::new(), 0);
         while let Some(partition) =
-            self.partition_at(next).filter(|_| failed.len() < limits::FAILED_FILES_TOLD_MAX)
+            self.partition_at(next).filter(|_| failed.len() < limits::FAILED_FILES_REPORTED_MAX)
         {
             next += 1;
             failed.extend(partition.failed_file().map(|file| (partition.id, file)));

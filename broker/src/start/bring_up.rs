@@ -126,8 +126,9 @@ fn shard_setups(
     let (listening_tx, listening) = bounded(count as usize);
     let (mut setups, mut stops, mut listen) = (Vec::new(), Vec::new(), Vec::new());
     let ids = BrokerIds::new(config.server.listen);
-    let told = config.listeners.iter().zip(addresses);
-    let brokers: Vec<Brokers> = told.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
+    let listeners = config.listeners.iter().zip(addresses);
+    let brokers: Vec<Brokers> =
+        listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
     let (commit_marks, claims) = (Arc::default(), Arc::default());
     let origins = Origins::new(reactor::random_u64());
     let lanes = mesh::<Call>(count, limits::MESH_CALLS_MAX.count());

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use async_channel::Receiver;
 
 use crate::handlers::Context;
-use crate::limits::{STALL_TOLD_EVERY, STALL_TOLD_FROM};
+use crate::limits::{STALL_LOGGED_EVERY, STALL_LOGGED_FROM};
 use crate::metrics::{Ask, BudgetSnapshot, MemoryUse, ShardSnapshot};
 use crate::net::connections::Connections;
 use crate::shard::shard::Shard;
@@ -18,11 +18,11 @@ pub(super) async fn answer(context: Rc<Context>, connections: Rc<Connections>, a
     }
 }
 
-/// Says which task held the core for longest, if that was long, and at most once in [`STALL_TOLD_EVERY`].
-pub(super) async fn tell_stalls(context: Rc<Context>) {
+/// Says which task held the core for longest, if that was long, and at most once in [`STALL_LOGGED_EVERY`].
+pub(super) async fn log_stalls(context: Rc<Context>) {
     loop {
-        reactor::sleep(STALL_TOLD_EVERY).await;
-        let longest = reactor::take_longest_poll().filter(|(_, held)| *held >= STALL_TOLD_FROM);
+        reactor::sleep(STALL_LOGGED_EVERY).await;
+        let longest = reactor::take_longest_poll().filter(|(_, held)| *held >= STALL_LOGGED_FROM);
         if let Some((task, held)) = longest {
             let ms = held.as_secs_f64() * 1e3;
             tracing::warn!(shard = %context.shard.index, task, ms, "a task held the core");

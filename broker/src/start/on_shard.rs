@@ -97,7 +97,7 @@ pub(super) async fn run(setup: ShardSetup) {
     let connections = Rc::new(Connections::default());
     let observing = observe::answer(context.clone(), connections.clone(), asks.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
-    reactor::spawn(Priority::Background, "stalls", observe::tell_stalls(context.clone())).detach();
+    reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
     let idle = Duration::from_millis(context.config.network.connections_max_idle_ms.max(1) as u64);
     let sweeping = connections::sweep(context.clone(), connections.clone(), idle);
     reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
@@ -171,7 +171,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
         config: Arc::clone(config),
         connection_counts: ConnectionCounts::default(),
         make_room: OnceCell::new(),
-        brokers_told: setup.brokers.clone(),
+        advertised_brokers: setup.brokers.clone(),
         quota_buckets: QuotaBuckets::default(),
         origins: setup.origins,
         stopping: Stopping::default(),
@@ -366,8 +366,8 @@ async fn await_others(context: &Rc<Context>, deadline: Instant) {
     let all_done = async {
         let mut there = 0;
         for other in others {
-            let tell = |other: Rc<Context>| async move { other.stopping.another_is_done() };
-            there += u32::from(context.on_shard_uncounted(other, tell).await.is_ok());
+            let notify = |other: Rc<Context>| async move { other.stopping.another_is_done() };
+            there += u32::from(context.on_shard_uncounted(other, notify).await.is_ok());
         }
         context.stopping.others_done(there).await;
     };

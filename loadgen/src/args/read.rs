@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
+use crate::client::Isolation;
 use crate::fetcher::FetchSettings;
 
 /// How to read.
@@ -22,25 +23,6 @@ pub(crate) struct ReadArgs {
     /// transactions reads what is committed.
     #[arg(long, value_name = "LEVEL")]
     isolation: Option<Isolation>,
-}
-
-/// Which records a consumer is given.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Isolation {
-    #[value(name = "read_uncommitted")]
-    ReadUncommitted,
-    #[value(name = "read_committed")]
-    ReadCommitted,
-}
-
-impl Isolation {
-    /// As requests say it.
-    pub(crate) fn level(self) -> i8 {
-        match self {
-            Self::ReadUncommitted => 0,
-            Self::ReadCommitted => 1,
-        }
-    }
 }
 
 impl ReadArgs {

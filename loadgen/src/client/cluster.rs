@@ -15,7 +15,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 use super::connection::Connection;
 use super::error::ClientError;
 use super::security::Access;
-use crate::args::Isolation;
+use crate::client::Isolation;
 use crate::limits::RETRY_PAUSE;
 
 /// What a topic is to be like when it does not exist.

@@ -17,8 +17,9 @@ use reactor::{Instant, Priority};
 use wire::kafka::record::Records;
 
 use super::produce::{put_arrivals, put_sent, put_transactions};
-use crate::args::{Isolation, VerifyArgs};
+use crate::args::VerifyArgs;
 use crate::arrivals::Pattern;
+use crate::client::Isolation;
 use crate::client::{Access, ClientError, Cluster, LATEST, Topic};
 use crate::fetcher::{FetchSettings, Fetcher};
 use crate::lanes::{Lanes, Promise, Stop};

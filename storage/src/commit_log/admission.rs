@@ -284,14 +284,14 @@ impl CommitLog {
         // Of one client they go in the order in which they came.
         let place = queue.borrow_mut().add(origin, 0, Rc::clone(&notify));
         let _queued = Queued { inner: &self.inner, weight, place };
-        let mut told = false;
+        let mut notified = false;
         loop {
             let first = queue.borrow().first().is_some_and(|first| Rc::ptr_eq(first, &notify));
             if first {
                 match self.check(bytes, room, weight) {
                     Err(StageError::Full) => {
                         // Maintenance hears once of each that it makes room for.
-                        if self.inner.lacks_room(weight) && !std::mem::replace(&mut told, true) {
+                        if self.inner.lacks_room(weight) && !std::mem::replace(&mut notified, true) {
                             self.inner.pressure.notify_one();
                         }
                     }

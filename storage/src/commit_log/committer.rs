@@ -160,7 +160,7 @@ impl Inner {
                 cells.push(placed.cell);
             }
         }
-        self.telling.grew(cells.iter().filter(|cell| cell.has_grown()));
+        self.notifier.grew(cells.iter().filter(|cell| cell.has_grown()));
         let bytes = sealed.bytes.len();
         state.retained_bytes += bytes;
         state.retained_chunks += chunks;

@@ -12,13 +12,13 @@ use crate::copies::Copies;
 use crate::index_budget::IndexBudget;
 use crate::leader_epochs::LeaderEpochs;
 use crate::limits::{BLOCK, READ_PARTS_MAX};
+use crate::notifier::Watchers;
 use crate::open_indexes::OpenIndexes;
 use crate::options::LogConfig;
 use crate::producer_state::{ProducerBatch, ProducerBudget, ProducerState};
 use crate::segment::{Arrival, Segment};
 use crate::stored_bytes::StoredBytes;
 use crate::tail::{Chunk, Place, Tail};
-use crate::telling::Watchers;
 use crate::types::{LeaderEpoch, LogId, Offset, SegmentBase, Timestamp};
 use crate::watch::Watcher;
 

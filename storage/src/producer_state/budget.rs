@@ -18,8 +18,8 @@ use crate::shares::{Origin, Shares};
 /// Memory of the producers that one shard's partitions remember. Shared by them as `Rc`.
 pub struct ProducerBudget {
     pub(super) shares: Shares,
-    refused: Untold,
-    forgotten_early: Untold,
+    refused: Unlogged,
+    forgotten_early: Unlogged,
     is_short: Cell<bool>,
     /// Producers of partitions that are gone, which take longer to forget than others should wait.
     leaving: RefCell<Vec<Table>>,
@@ -27,25 +27,25 @@ pub struct ProducerBudget {
 
 /// What the log says now and then.
 #[derive(Default)]
-struct Untold {
+struct Unlogged {
     all: Cell<u64>,
-    told: Cell<u64>,
-    told_at: Cell<Option<Instant>>,
+    logged: Cell<u64>,
+    logged_at: Cell<Option<Instant>>,
 }
 
-impl Untold {
+impl Unlogged {
     fn add(&self, count: u64) {
         self.all.set(self.all.get() + count);
     }
 
     /// How many came since this last gave some, which is as long ago as `every`.
-    fn tell(&self, every: Duration) -> Option<u64> {
-        let new = self.all.get() - self.told.get();
-        if new == 0 || self.told_at.get().is_some_and(|at| at.elapsed() < every) {
+    fn take(&self, every: Duration) -> Option<u64> {
+        let new = self.all.get() - self.logged.get();
+        if new == 0 || self.logged_at.get().is_some_and(|at| at.elapsed() < every) {
             return None;
         }
-        self.told.set(self.all.get());
-        self.told_at.set(Some(reactor::now()));
+        self.logged.set(self.all.get());
+        self.logged_at.set(Some(reactor::now()));
         Some(new)
     }
 }
@@ -61,8 +61,8 @@ impl ProducerBudget {
     pub fn new(limit_bytes: usize) -> Self {
         Self {
             shares: Shares::new(limit_bytes),
-            refused: Untold::default(),
-            forgotten_early: Untold::default(),
+            refused: Unlogged::default(),
+            forgotten_early: Unlogged::default(),
             is_short: Cell::new(false),
             leaving: RefCell::default(),
         }
@@ -145,12 +145,12 @@ impl ProducerBudget {
     }
 
     /// Batches of new producers that were refused since this last gave some, which is as long ago as `every`.
-    pub(crate) fn tell_refused(&self, every: Duration) -> Option<u64> {
-        self.refused.tell(every)
+    pub(crate) fn refused_to_log(&self, every: Duration) -> Option<u64> {
+        self.refused.take(every)
     }
 
     /// The same of producers that were forgotten early.
-    pub(crate) fn tell_forgotten_early(&self, every: Duration) -> Option<u64> {
-        self.forgotten_early.tell(every)
+    pub(crate) fn forgotten_early_to_log(&self, every: Duration) -> Option<u64> {
+        self.forgotten_early.take(every)
     }
 }

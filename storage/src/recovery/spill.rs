@@ -97,7 +97,7 @@ impl<'a> Spill<'a> {
     async fn write(&mut self, replay: &mut Replay<'_>, logs: &[LogId]) -> Result<(), StorageError> {
         let topics = self.options.topics_dir();
         if !std::mem::replace(&mut self.begun, true) {
-            self.file_system = crate::together::open(self.options).await?;
+            self.file_system = crate::shared_sync::open(self.options).await?;
         }
         // The reserve is for those who must go on.
         let free = fs::free_space(&topics).map_err(StorageError::io("look at", &topics))?;
@@ -112,12 +112,12 @@ impl<'a> Spill<'a> {
             reactor::give_way().await;
         }
         let files: usize = due.iter().map(|(_, lacking)| lacking.runs.len()).sum();
-        let together = self.file_system.as_ref().filter(|_| files >= self.options.sync_together_from.max(1));
+        let shared_sync = self.file_system.as_ref().filter(|_| files >= self.options.shared_sync_from.max(1));
         let (mut written, mut last) = (Vec::with_capacity(due.len()), None);
         for (log, lacking) in due {
             let dir = log_dir(self.options, log, &lacking.name);
             let to = lacking.to;
-            match write_log(&dir, lacking, together.is_none()).await {
+            match write_log(&dir, lacking, shared_sync.is_none()).await {
                 Ok(file) => {
                     last = file.or(last);
                     written.push((log, to));
@@ -129,8 +129,8 @@ impl<'a> Spill<'a> {
                 Err(_) => replay.keep(log),
             }
         }
-        let synced = match (together, last) {
-            // As in `together`: the second flushes the device. Nobody says whose writes have failed.
+        let synced = match (shared_sync, last) {
+            // As in `shared_sync`: the second flushes the device. Nobody says whose writes have failed.
             (Some(all), Some(last)) => match fs::sync_file_system(all).await {
                 Ok(()) => last.sync_data().await,
                 failed => failed,

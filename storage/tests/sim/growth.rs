@@ -309,7 +309,7 @@ fn a_heavy_producer_goes_on_while_a_checkpoint_writes_very_many_files() {
             commit_log_bytes: 128 << 20,
             ring_first_file_bytes: 32 << 20,
             dirty_bytes: 1 << 20,
-            sync_together_from: 2,
+            shared_sync_from: 2,
             ..StoreOptions::new(Path::new("/data"), 0)
         };
         let (store, logs) = open_so(options, LOGS, LogConfig::default()).await;

@@ -111,7 +111,7 @@ impl Plan {
         let file = *random.pick(&[64 << 10, 96 << 10, 128 << 10]);
         // A stream of its own: the other settings of a seed stay what they were.
         let together = Random::new(seed, "together");
-        let sync_together_from = *together.pick(&[1, 1, 2, 3, 6, usize::MAX]);
+        let shared_sync_from = *together.pick(&[1, 1, 2, 3, 6, usize::MAX]);
         let segment_errno = *together.pick(&[5, 5, 5, 28]);
         let sector = *together.pick(&[512, 512, 512, 4096]);
         // What lay in the page cache when a sync failed is lost, and only then.
@@ -130,7 +130,7 @@ impl Plan {
             free_bytes_min: *Random::new(seed, "reserve").pick(&[32 << 10, 128 << 10, 128 << 10, 512 << 10]),
             commit_log_dir,
             direct,
-            sync_together_from,
+            shared_sync_from,
             sync: *random.pick(&[SyncChoice::Auto, SyncChoice::Fdatasync, SyncChoice::Dsync]),
             ..StoreOptions::new(Path::new("/data"), 0)
         };

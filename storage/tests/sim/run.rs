@@ -574,10 +574,10 @@ fn take_counters(shard: &Shard, before: &mut StoreStats) {
     seen.add("ring wrapped", laps(&stats).saturating_sub(laps(before)));
     seen.add("checkpoints", stats.checkpoints - before.checkpoints);
     seen.add("carried", stats.carried - before.carried);
-    seen.add("synced together", stats.synced_together - before.synced_together);
+    seen.add("synced together", stats.shared_syncs - before.shared_syncs);
     let in_place = |stats: &StoreStats| (stats.writeback_bytes - stats.writeback_copied_bytes) / BLOCK;
     seen.add("blocks written in place", in_place(&stats) - in_place(before));
-    seen.add("made together", stats.made_together - before.made_together);
+    seen.add("made together", stats.made_in_bulk - before.made_in_bulk);
     seen.add("poisoned", u64::from(stats.poisoned && !before.poisoned));
     *before = stats;
 }

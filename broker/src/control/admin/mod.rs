@@ -8,6 +8,7 @@
 //! * `/health/live`: 200 unless a shard has not answered for a long time; then a restart is the cure.
 //! * `/health/ready`: 200 when clients are served; else 503 with a sentence for each reason.
 
+mod families;
 mod listener;
 mod observer;
 mod open_metrics;
@@ -183,7 +184,9 @@ impl Node {
 }
 
 async fn metrics(State(node): State<Arc<Node>>) -> Response {
-    match open_metrics::page(node.look().await) {
+    let Look { uptime, shards, published, complaints } = node.look().await;
+    let (is_ready, process) = (complaints.is_empty(), process::read());
+    match open_metrics::page(families::Scrape { uptime, shards, published, is_ready, process }) {
         Ok(page) => ([(header::CONTENT_TYPE, OPEN_METRICS)], page).into_response(),
         Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "metrics cannot be written\n").into_response(),
     }
@@ -211,7 +214,7 @@ fn remarks(shards: &[ShardView]) -> String {
     let few_inodes = shards.iter().any(|shard| shard.last.store.few_inodes);
     let refused =
         if few_inodes { "few inodes are left: records that need a new file are refused\n" } else { "" };
-    let offline = match shards.iter().map(|shard| shard.last.store.offline_logs).sum::<usize>() {
+    let offline = match shards.iter().map(|shard| shard.last.store.offline_logs).sum::<u64>() {
         0 => String::new(),
         count => {
             format!("partitions offline, their files have failed: {count} (corelane status names them)\n")

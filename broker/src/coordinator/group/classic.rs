@@ -122,7 +122,7 @@ pub(crate) struct ClassicGroup<T> {
     /// The generation whose assignments are on their way to the log, or wait for it.
     pub(super) assigning: Option<i32>,
     /// The generation whose leader was answered a second time. When it asks once more a rebalance begins.
-    pub(super) told_again: Option<i32>,
+    pub(super) answered_again: Option<i32>,
     /// What the next record is for.
     pub(super) unwritten: Option<Change>,
     /// The record of the group that is on its way to the log.
@@ -164,7 +164,7 @@ impl<T> ClassicGroup<T> {
             initial_delay: None,
             new_member_added: false,
             assigning: None,
-            told_again: None,
+            answered_again: None,
             unwritten: None,
             writing: None,
             rests_until_ms: i64::MIN,

@@ -177,12 +177,12 @@ impl<T> ClassicGroup<T> {
             self.members.get(&member_id).is_some_and(|m| m.terms.protocols == joiner.terms.protocols);
         // Each answer to a leader is a list of all members.
         let is_leader = self.is_leader(&member_id);
-        let is_insistent = is_leader && self.told_again == Some(self.generation);
+        let is_insistent = is_leader && self.answered_again == Some(self.generation);
         match self.state {
             // It may not have got its answer: the generation is still its own.
             GroupState::CompletingRebalance if unchanged && !is_insistent => {
                 if is_leader {
-                    self.told_again = Some(self.generation);
+                    self.answered_again = Some(self.generation);
                 }
                 self.answer_generation(joiner, fx);
             }

@@ -8,7 +8,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::classic::{ClassicGroup, GroupState, join_error};
 use super::member::{Member, Refusal};
-use crate::coordinator::effects::{Answer, Effects, TimerKey, Told};
+use crate::coordinator::effects::{Answer, Answered, Effects, TimerKey};
 
 impl<T> ClassicGroup<T> {
     /// The answer to a `Heartbeat`; it restarts the member's session.
@@ -115,14 +115,18 @@ impl<T> ClassicGroup<T> {
 
     /// After a load nobody has been heard of: every session begins anew, with rests when they are many.
     pub(crate) fn restart_all_sessions(&self, fx: &mut Effects<T>) {
-        let begins = |member: &Member<T>| Told {
+        let begins = |member: &Member<T>| Answered {
             member: member.id.clone(),
             session_timeout_ms: member.terms.session_timeout_ms,
             token: None,
             assignment: Bytes::new(),
         };
         // Nobody waits for an answer.
-        fx.tell(&self.id, self.members.values().map(begins).collect(), Answer::Assignment(Box::default()));
+        fx.answer_members(
+            &self.id,
+            self.members.values().map(begins).collect(),
+            Answer::Assignment(Box::default()),
+        );
     }
 
     /// Takes every trace of the group out of timers and budgets; nobody waits in it any more.

@@ -7,7 +7,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::classic::{ClassicGroup, GroupState, InitialDelay, sync_error};
 use super::writing::Change;
-use crate::coordinator::effects::{Answer, Effects, TimerKey, Told};
+use crate::coordinator::effects::{Answer, Answered, Effects, TimerKey};
 
 impl<T> ClassicGroup<T> {
     /// Starts a rebalance where one may start, or sees whether the one under way can end.
@@ -30,7 +30,7 @@ impl<T> ClassicGroup<T> {
         self.unwritten = None;
         let initial = self.state == GroupState::Empty;
         self.enter(GroupState::PreparingRebalance, fx.now.wall_ms);
-        if fx.may_tell() {
+        if fx.may_log() {
             info!(group = %self.id, generation = self.generation, members = self.members.len(), reason, "rebalance");
         }
         if initial {
@@ -88,7 +88,7 @@ impl<T> ClassicGroup<T> {
         let some: Vec<Str> = late.by_ref().take(fx.members_left()).collect();
         let has_more = late.next().is_some();
         for member_id in &some {
-            if fx.may_tell() {
+            if fx.may_log() {
                 info!(group = %self.id, member = %member_id, "did not join in time");
             }
             self.remove(member_id, fx);
@@ -115,7 +115,7 @@ impl<T> ClassicGroup<T> {
         self.note_subscriptions(fx);
         self.new_member_added = false;
         self.enter(GroupState::CompletingRebalance, fx.now.wall_ms);
-        if fx.may_tell() {
+        if fx.may_log() {
             info!(group = %self.id, generation = self.generation, members = self.members.len(), "generation begins");
         }
         self.answer_generation_to_all(fx);
@@ -129,20 +129,20 @@ impl<T> ClassicGroup<T> {
             others: Box::new(self.generation_for(&Str::default())),
         };
         // Static members that did not join are told nothing, and their sessions go on.
-        let told = self.members.values_mut().filter_map(|member| {
+        let answered = self.members.values_mut().filter_map(|member| {
             member.is_new = false;
             member.owes_sync = true;
-            Some(Told {
+            Some(Answered {
                 token: Some(member.awaiting_join.take()?.token),
                 member: member.id.clone(),
                 session_timeout_ms: member.terms.session_timeout_ms,
                 assignment: Bytes::new(),
             })
         });
-        let told = told.collect();
+        let answered = answered.collect();
         self.owing_sync = self.members.len();
         self.awaiting_join = 0;
-        fx.tell(&self.id, told, answer);
+        fx.answer_members(&self.id, answered, answer);
     }
 
     fn become_empty(&mut self, fx: &mut Effects<T>) {
@@ -152,7 +152,7 @@ impl<T> ClassicGroup<T> {
         self.new_member_added = false;
         self.note_subscriptions(fx);
         self.enter(GroupState::Empty, fx.now.wall_ms);
-        if fx.may_tell() {
+        if fx.may_log() {
             info!(group = %self.id, generation = self.generation, "empty");
         }
         self.write(Change::Empty, fx);
@@ -175,7 +175,7 @@ impl<T> ClassicGroup<T> {
             // It may be one whose answer is on its way.
             return self.restart_session(member_id, fx);
         }
-        if fx.may_tell() {
+        if fx.may_log() {
             info!(group = %self.id, member = %member_id, "session ended");
         }
         self.remove(member_id, fx);
@@ -207,7 +207,7 @@ impl<T> ClassicGroup<T> {
             return;
         }
         for member_id in &silent {
-            if fx.may_tell() {
+            if fx.may_log() {
                 info!(group = %self.id, member = %member_id, "did not sync in time");
             }
             self.remove(member_id, fx);
@@ -246,15 +246,15 @@ impl<T> ClassicGroup<T> {
         } else {
             sync_error(error)
         };
-        let told = self.members.values_mut().filter_map(|member| {
-            Some(Told {
+        let answered = self.members.values_mut().filter_map(|member| {
+            Some(Answered {
                 token: Some(member.awaiting_sync.take()?),
                 member: member.id.clone(),
                 session_timeout_ms: member.terms.session_timeout_ms,
                 assignment: if is_assigned { member.assignment.clone() } else { Bytes::new() },
             })
         });
-        let told = told.collect();
-        fx.tell(&self.id, told, Answer::Assignment(Box::new(answer)));
+        let answered = answered.collect();
+        fx.answer_members(&self.id, answered, Answer::Assignment(Box::new(answer)));
     }
 }

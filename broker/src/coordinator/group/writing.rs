@@ -163,7 +163,7 @@ impl<T> ClassicGroup<T> {
             Change::Returns(_) | Change::Ids => {}
             Change::Empty => {
                 if let Err(error) = result
-                    && fx.may_tell()
+                    && fx.may_log()
                 {
                     // The generation before is what the log has; its members are gone and time out after a reload.
                     warn!(group = %self.id, ?error, "an empty group could not be written down");

@@ -76,7 +76,7 @@ impl PartitionError {
 pub(super) fn partition_response(
     index: i32,
     result: Result<Outcome, PartitionError>,
-    errors_told_left: &mut usize,
+    explanations_left: &mut usize,
 ) -> PartitionProduceResponse {
     let error = match result {
         Ok(outcome) => {
@@ -91,7 +91,7 @@ pub(super) fn partition_response(
         }
         Err(error) => error,
     };
-    let mut told = PartitionProduceResponse {
+    let mut response = PartitionProduceResponse {
         index,
         error_code: error.code.code(),
         base_offset: -1,
@@ -99,20 +99,20 @@ pub(super) fn partition_response(
         log_start_offset: error.log_start_offset,
         ..Default::default()
     };
-    if *errors_told_left == 0 {
-        return told;
+    if *explanations_left == 0 {
+        return response;
     }
     let message = match &error.why {
-        Why::CodeSaysIt => return told,
+        Why::CodeSaysIt => return response,
         Why::Rejected(reason) => {
-            told.record_errors = reason.records().iter().map(record_error).collect();
+            response.record_errors = reason.records().iter().map(record_error).collect();
             Some(reason.to_string())
         }
         Why::Failed(error) => error.message(),
     };
-    *errors_told_left -= 1;
-    told.error_message = message.map(Str::from);
-    told
+    *explanations_left -= 1;
+    response.error_message = message.map(Str::from);
+    response
 }
 
 fn record_error(refusal: &RecordRefusal) -> BatchIndexAndErrorMessage {

@@ -12,8 +12,8 @@ pub(crate) mod faults;
 pub(crate) mod folder;
 mod late;
 pub(crate) mod lock;
+mod reported;
 mod space;
-mod told;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ use crate::fs::DirEntry;
 use content::{Content, Loss};
 use faults::Faults;
 use folder::{Folder, Node};
-use told::{Failures, Told};
+use reported::{Failures, Reported};
 
 pub use faults::{Fault, On};
 
@@ -47,7 +47,7 @@ struct Open {
     direct: bool,
     path: Rc<str>,
     /// Failures of the file, and of the file system.
-    told: (Told, Told),
+    reported: (Reported, Reported),
 }
 
 /// What happened to a disk, counted.
@@ -217,9 +217,10 @@ impl Disk {
         let handle = self.next_open;
         self.next_open += 1;
         let direct = flags & libc::O_DIRECT != 0;
-        let of_file = self.failures_of.get(&node).map(Failures::told).unwrap_or_default();
-        let told = (of_file, self.failures.told());
-        self.open.insert(handle, Open { node, count: 1, direct, path: path.to_string_lossy().into(), told });
+        let of_file = self.failures_of.get(&node).map(Failures::reported).unwrap_or_default();
+        let reported = (of_file, self.failures.reported());
+        self.open
+            .insert(handle, Open { node, count: 1, direct, path: path.to_string_lossy().into(), reported });
         Ok(handle)
     }
 
@@ -330,8 +331,9 @@ impl Disk {
         let open = self.open.get_mut(&handle).ok_or_else(|| errno(libc::EBADF))?;
         let node = open.node;
         // Also what somebody else's sync of all files has failed to write.
-        let told = self.failures_of.get_mut(&node).map_or(Ok(()), |failures| failures.tell(&mut open.told.0));
-        failed.map_or(Ok(()), Err).and(told)?;
+        let reported =
+            self.failures_of.get_mut(&node).map_or(Ok(()), |failures| failures.report(&mut open.reported.0));
+        failed.map_or(Ok(()), Err).and(reported)?;
         match self.inodes.get_mut(&node) {
             Some(Inode::File(content)) => content.persist(up_to),
             Some(Inode::Folder(folder)) => folder.persist(up_to),
@@ -376,7 +378,7 @@ impl Disk {
             }
         }
         let open = self.open.get_mut(&handle).ok_or_else(|| errno(libc::EBADF))?;
-        result.and(self.failures.tell(&mut open.told.1))?;
+        result.and(self.failures.report(&mut open.reported.1))?;
         self.stats.syncs_of_all += 1;
         let ended = self.tick();
         self.in_cache.push((ended, up_to));

@@ -12,7 +12,7 @@ use reactor::FixedBuffer;
 use crate::limits::{BLOCK, SECTOR, WRITE_IN_PLACE_FROM};
 
 /// Bytes for one write, whole blocks.
-pub(crate) struct Gathered {
+pub(crate) struct WriteSource {
     pub(crate) bytes: Lying,
     /// How many of them were copied.
     pub(crate) copied: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Gathered {
 /// Where they are.
 pub(crate) enum Lying {
     /// Copied, all of them.
-    Together(Bytes),
+    Contiguous(Bytes),
     /// In the order of the file.
     Parts(Vec<Bytes>),
 }
@@ -89,7 +89,7 @@ impl Gather {
     }
 
     /// What was added, with zeros up to the end of the block.
-    pub(crate) fn finish(mut self) -> Gathered {
+    pub(crate) fn finish(mut self) -> WriteSource {
         let zeros = (self.at.next_multiple_of(BLOCK) - self.at) as usize;
         if zeros > 0 {
             self.buffer.resize(self.buffer.len() + zeros, 0);
@@ -98,13 +98,13 @@ impl Gather {
         let copies = self.buffer.freeze();
         let copied = copies.len() as u64;
         if self.pieces.iter().all(|piece| matches!(piece, Piece::Copied(_))) {
-            return Gathered { bytes: Lying::Together(copies), copied };
+            return WriteSource { bytes: Lying::Contiguous(copies), copied };
         }
         let part = |piece| match piece {
             Piece::Copied(range) => copies.slice(range),
             Piece::InPlace(bytes) => bytes,
         };
-        Gathered { bytes: Lying::Parts(self.pieces.into_iter().map(part).collect()), copied }
+        WriteSource { bytes: Lying::Parts(self.pieces.into_iter().map(part).collect()), copied }
     }
 }
 
@@ -140,15 +140,15 @@ mod tests {
         }
         assert_eq!(gather.at(), from + wanted.len() as u64);
         wanted.resize(wanted.len().next_multiple_of(BLOCK as usize), 0);
-        let gathered = gather.finish();
-        match gathered.bytes {
-            Lying::Together(bytes) => {
+        let source = gather.finish();
+        match source.bytes {
+            Lying::Contiguous(bytes) => {
                 assert_eq!(bytes, wanted);
-                assert_eq!(gathered.copied, wanted.len() as u64);
+                assert_eq!(source.copied, wanted.len() as u64);
                 false
             }
             Lying::Parts(parts) => {
-                assert!(gathered.copied < wanted.len() as u64);
+                assert!(source.copied < wanted.len() as u64);
                 assert!(parts.iter().all(is_sectors));
                 assert_eq!(parts.concat(), wanted);
                 true

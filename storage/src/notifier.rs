@@ -12,31 +12,31 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::rc::Rc;
 
-use crate::limits::{ENDED_LOOKED_FOR, WATCHERS_SWEPT_AFTER, WATCHERS_TOLD_A_TURN};
+use crate::limits::{ENDED_LOOKED_FOR, WATCHERS_NOTIFIED_A_TURN, WATCHERS_SWEPT_AFTER};
 use crate::log::core::LogCell;
 use crate::store::StoreInner;
 use crate::watch::Watcher;
 
 /// See the module.
 #[derive(Default)]
-pub(crate) struct Telling {
+pub(crate) struct Notifier {
     /// Logs that have grown and have watchers who were not told of it.
     logs: RefCell<VecDeque<Rc<LogCell>>>,
     /// There is a task that tells them.
     goes_on: Cell<bool>,
 }
 
-impl Telling {
+impl Notifier {
     /// These have grown, or are gone.
     pub(crate) fn grew<'a>(self: &Rc<Self>, grown: impl Iterator<Item = &'a Rc<LogCell>>) {
         self.logs.borrow_mut().extend(grown.filter(|cell| cell.with_watchers(Watchers::grew)).cloned());
-        if self.tell_some() && !self.goes_on.replace(true) {
-            let telling = Rc::clone(self);
+        if self.notify_some() && !self.goes_on.replace(true) {
+            let notifier = Rc::clone(self);
             let others = async move {
-                while telling.tell_some() {
+                while notifier.notify_some() {
                     reactor::yield_now().await;
                 }
-                telling.goes_on.set(false);
+                notifier.goes_on.set(false);
             };
             // For all logs, whoever it is that makes one grow now.
             let share = reactor::Share::OWN;
@@ -45,11 +45,11 @@ impl Telling {
     }
 
     /// Says whether there are more.
-    fn tell_some(&self) -> bool {
-        let mut left = WATCHERS_TOLD_A_TURN;
+    fn notify_some(&self) -> bool {
+        let mut left = WATCHERS_NOTIFIED_A_TURN;
         while left > 0 {
             let Some(cell) = self.logs.borrow_mut().pop_front() else { return false };
-            left = cell.with_watchers(|watchers| watchers.tell(left));
+            left = cell.with_watchers(|watchers| watchers.notify(left));
             if cell.with_watchers(|watchers| watchers.untold > 0) {
                 self.logs.borrow_mut().push_back(cell);
             }
@@ -92,9 +92,9 @@ async fn sweep(inner: Rc<StoreInner>) {
 pub(crate) async fn forget_ended(cell: &LogCell) {
     let mut left = cell.with_watchers(|watchers| watchers.count());
     loop {
-        cell.with_watchers(|watchers| watchers.forget_ended(WATCHERS_TOLD_A_TURN));
+        cell.with_watchers(|watchers| watchers.forget_ended(WATCHERS_NOTIFIED_A_TURN));
         reactor::give_way().await;
-        left = left.saturating_sub(WATCHERS_TOLD_A_TURN);
+        left = left.saturating_sub(WATCHERS_NOTIFIED_A_TURN);
         if left == 0 {
             return;
         }
@@ -145,14 +145,14 @@ impl Watchers {
     }
 
     /// Tells so many at most; answers how many more it might have told.
-    fn tell(&mut self, most: usize) -> usize {
-        let told = most.min(self.untold);
-        for _ in 0..told {
+    fn notify(&mut self, most: usize) -> usize {
+        let wake = most.min(self.untold);
+        for _ in 0..wake {
             let first = self.all.pop_front();
-            self.all.extend(first.filter(Watcher::tell));
+            self.all.extend(first.filter(Watcher::notify));
         }
-        self.untold -= told;
-        most - told
+        self.untold -= wake;
+        most - wake
     }
 }
 
@@ -224,19 +224,19 @@ mod tests {
             log.flush_to(Offset::ZERO, Place { segment: SegmentBase(0), position: 0 });
         }
         assert!(log.has_grown() && !log.has_grown() && !was_told(&watch));
-        Rc::<Telling>::default().grew([&log].into_iter());
+        Rc::<Notifier>::default().grew([&log].into_iter());
         assert!(was_told(&watch) && !was_told(&watch));
     }
 
     #[test]
     fn a_crowd_of_watchers_is_told_in_steps_and_keeps_no_other_log_waiting() {
         let run = || async {
-            let (telling, crowded, other) = (Rc::<Telling>::default(), log(1), log(2));
-            let mut crowd: Vec<Watch> = (0..10 * WATCHERS_TOLD_A_TURN).map(|_| watch(&crowded)).collect();
+            let (notifier, crowded, other) = (Rc::<Notifier>::default(), log(1), log(2));
+            let mut crowd: Vec<Watch> = (0..10 * WATCHERS_NOTIFIED_A_TURN).map(|_| watch(&crowded)).collect();
             let one = watch(&other);
-            telling.grew([&crowded].into_iter());
-            assert_eq!(crowd.iter().filter(|watch| was_told(watch)).count(), WATCHERS_TOLD_A_TURN);
-            telling.grew([&other].into_iter());
+            notifier.grew([&crowded].into_iter());
+            assert_eq!(crowd.iter().filter(|watch| was_told(watch)).count(), WATCHERS_NOTIFIED_A_TURN);
+            notifier.grew([&other].into_iter());
             assert!(!was_told(&one), "a step of the crowd is before it");
             reactor::yield_now().await;
             reactor::yield_now().await;
@@ -244,12 +244,12 @@ mod tests {
             assert!(!was_told(&crowd[crowd.len() - 1]));
             // Growing meanwhile begins nothing anew: the last ones are never passed over.
             for _ in 0..10 {
-                telling.grew([&crowded].into_iter());
+                notifier.grew([&crowded].into_iter());
             }
             assert!(was_told(&crowd[crowd.len() - 1]));
             crowd.truncate(1);
-            telling.grew([&crowded].into_iter());
-            while telling.goes_on.get() {
+            notifier.grew([&crowded].into_iter());
+            while notifier.goes_on.get() {
                 reactor::yield_now().await;
             }
             assert_eq!(
@@ -265,17 +265,17 @@ mod tests {
     fn nobody_waits_for_the_client_who_made_a_crowded_log_grow() {
         const BUSY: usize = 100;
         let run = || async {
-            let (telling, crowded) = (Rc::<Telling>::default(), log(1));
-            let crowd: Vec<Watch> = (0..5 * WATCHERS_TOLD_A_TURN).map(|_| watch(&crowded)).collect();
+            let (notifier, crowded) = (Rc::<Notifier>::default(), log(1));
+            let crowd: Vec<Watch> = (0..5 * WATCHERS_NOTIFIED_A_TURN).map(|_| watch(&crowded)).collect();
             let (client, polls) = (reactor::Share::of_client(1, 1), Rc::new(Cell::new(0)));
-            let by_client = Rc::clone(&telling);
+            let by_client = Rc::clone(&notifier);
             let grows = async move { by_client.grew([&crowded].into_iter()) };
             reactor::spawn_for(client, reactor::Priority::Latency, "grows", grows).await;
             for _ in 0..BUSY {
                 let busy = always_busy(Rc::clone(&polls));
                 reactor::spawn_for(client, reactor::Priority::Latency, "busy", busy).detach();
             }
-            while telling.goes_on.get() {
+            while notifier.goes_on.get() {
                 reactor::yield_now().await;
             }
             assert!(was_told(&crowd[crowd.len() - 1]));

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use reactor::sim::{Fault, On, Options, Simulation};
-use storage::limits::{LOGS_A_ROUND, SYNC_TOGETHER_FROM};
+use storage::limits::{LOGS_A_ROUND, SHARED_SYNC_FROM};
 use storage::types::{LogId, Offset};
 use storage::{Direct, LogSpec, StorageError, Store, StoreOptions};
 
 use crate::support::*;
 
-const MANY: u64 = SYNC_TOGETHER_FROM as u64 + 20;
+const MANY: u64 = SHARED_SYNC_FROM as u64 + 20;
 
 fn specs(count: u64) -> Vec<LogSpec> {
     (1..=count).map(spec).collect()
@@ -51,7 +51,7 @@ fn checkpoint_twice(options: &StoreOptions, count: u64) -> u64 {
             append_all(&store, &specs, round).await;
             store.checkpoint().await.unwrap();
             check_all(&store, &specs, round + 1).await;
-            store.stats().synced_together
+            store.stats().shared_syncs
         });
     }
     let options = options.clone();
@@ -129,7 +129,7 @@ fn new_files_of_many_logs_cost_no_operation_each() {
         let before = reactor::stats().operations;
         store.checkpoint().await.unwrap();
         let operations = reactor::stats().operations - before;
-        assert_eq!(store.stats().made_together, MANY);
+        assert_eq!(store.stats().made_in_bulk, MANY);
         // One write of each; making its folder and its file would be two more.
         assert!((MANY..2 * MANY).contains(&operations), "{operations} for {MANY} logs");
         check_all(&store, &specs, 1).await;
@@ -137,7 +137,7 @@ fn new_files_of_many_logs_cost_no_operation_each() {
 }
 
 fn simulated() -> StoreOptions {
-    StoreOptions { sync_together_from: 2, commit_log_bytes: 8 << 20, ..options(Path::new("/data")) }
+    StoreOptions { shared_sync_from: 2, commit_log_bytes: 8 << 20, ..options(Path::new("/data")) }
 }
 
 /// The faults here are counted for all eight files at once.
@@ -212,7 +212,7 @@ fn what_could_not_be_synced_for_want_of_space_is_written_again() {
 #[test]
 fn a_segment_that_could_not_be_synced_for_want_of_space_is_written_again() {
     let through_the_cache =
-        || StoreOptions { sync_together_from: usize::MAX, direct: Direct::Off, ..simulated() };
+        || StoreOptions { shared_sync_from: usize::MAX, direct: Direct::Off, ..simulated() };
     for seed in 0..20 {
         let simulation = in_one_round(seed);
         let machine = simulation.machine(u64::MAX, None);
@@ -255,15 +255,15 @@ fn a_file_that_cannot_be_made_concerns_its_log_and_no_other() {
     for seed in 0..20 {
         make_with_fault(seed, fault(5, 1), |store, result| {
             result.unwrap();
-            assert_eq!((store.stats().made_together, store.stats().offline_logs), (7, 0), "made once more");
+            assert_eq!((store.stats().made_in_bulk, store.stats().offline_logs), (7, 0), "made once more");
         });
         make_with_fault(seed, fault(5, u64::MAX), |store, result| {
             result.unwrap();
-            assert_eq!((store.stats().made_together, store.stats().offline_logs), (7, 1));
+            assert_eq!((store.stats().made_in_bulk, store.stats().offline_logs), (7, 1));
         });
         make_with_fault(seed, fault(24, u64::MAX), |store, result| {
             result.unwrap_err();
-            assert_eq!((store.stats().made_together, store.stats().offline_logs), (0, 0));
+            assert_eq!((store.stats().made_in_bulk, store.stats().offline_logs), (0, 0));
             assert!(store.poisoned().is_none());
         });
     }

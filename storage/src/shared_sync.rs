@@ -26,7 +26,7 @@ use crate::types::SegmentBase;
 pub(crate) async fn open(options: &StoreOptions) -> Result<Option<File>, StorageError> {
     let dir = options.topics_dir();
     let can = reactor::fs::can_sync_file_system(&dir);
-    if options.sync_together_from == usize::MAX || !can.map_err(StorageError::io("look at", &dir))? {
+    if options.shared_sync_from == usize::MAX || !can.map_err(StorageError::io("look at", &dir))? {
         return Ok(None);
     }
     let folder = File::open(&dir, &OpenOptions::new().read(true)).await;
@@ -35,7 +35,7 @@ pub(crate) async fn open(options: &StoreOptions) -> Result<Option<File>, Storage
 
 /// What is to become durable together.
 #[derive(Default)]
-pub(crate) struct Together {
+pub(crate) struct SharedSync {
     written: RefCell<Vec<Written>>,
     /// The file that was written last.
     last: RefCell<Option<File>>,
@@ -54,7 +54,7 @@ pub(crate) struct Written {
     pub(crate) finish: bool,
 }
 
-impl Together {
+impl SharedSync {
     /// Adds a segment: its writes have completed.
     pub(crate) fn add(&self, written: Written, file: File) {
         self.written.borrow_mut().push(written);
@@ -129,7 +129,7 @@ async fn sync_file_system(inner: &StoreInner, last: &File) -> Result<(), Storage
     if !planted(Planted::NoFlushOfDevice) {
         last.sync_data().await.map_err(StorageError::io("sync a segment in", dir))?;
     }
-    inner.counters.synced_together.set(inner.counters.synced_together.get() + 1);
+    inner.counters.shared_syncs.add(1);
     Ok(())
 }
 

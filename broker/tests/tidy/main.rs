@@ -1,6 +1,8 @@
 //! The rules of the house that a compiler does not check: lengths, imports, and pages that name real paths.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
 
+mod imports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +10,9 @@ use std::path::{Path, PathBuf};
 use broker::config;
 use broker::config::definition::Definition;
 use broker::metadata::topic_config::TOPIC;
+use imports::{Imports, floor_of};
 
+const CRATES: [&str; 6] = ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports"];
 const LINES_MAX: usize = 700;
 
 fn root() -> PathBuf {
@@ -33,7 +37,7 @@ fn sources(under: &Path, out: &mut Vec<PathBuf>) {
 /// Source files with their path from the root and their text.
 fn crate_sources() -> Vec<(String, String)> {
     let mut paths = Vec::new();
-    for crate_name in ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports"] {
+    for crate_name in CRATES {
         sources(&root().join(crate_name), &mut paths);
     }
     assert!(paths.len() > 30, "the sources were found");
@@ -96,33 +100,71 @@ fn tokio_stays_on_the_control_thread() {
     }
 }
 
+/// Of a crate's library, or of its program if it has none.
+fn imports_of(crate_name: &str) -> Imports {
+    let (all, folder) = (crate_sources(), format!("{crate_name}/src/"));
+    let has_library = root().join(&folder).join("lib.rs").exists();
+    let own = all.iter().filter_map(|(path, text)| match path.strip_prefix(&folder)? {
+        "main.rs" if has_library => None,
+        "main.rs" => Some(("lib.rs", text.as_str())),
+        file => (!file.contains("tests")).then_some((file, text.as_str())),
+    });
+    Imports::of(&own.collect::<Vec<_>>())
+}
+
+/// The broker's folders and files from the lowest floor up. None uses what is on a higher one.
+const FLOORS: [&[&str]; 9] = [
+    &["lib", "limits", "metrics"],
+    // Settings name brokers and topics' settings, which `metadata` has; no file of them is in a circle.
+    &["config", "metadata"],
+    &["args", "control", "runtime"],
+    &["cli", "error", "shard"],
+    &["coordinator"],
+    &["handlers"],
+    &["net"],
+    &["start"],
+    &["serve"],
+];
+
 #[test]
 fn lower_floors_do_not_look_up() {
-    let floors: [(&str, u8); 9] = [
-        ("broker/src/net/", 6),
-        ("broker/src/handlers/", 5),
-        ("broker/src/coordinator/", 4),
-        ("broker/src/shard/", 3),
-        ("broker/src/runtime/", 2),
-        ("broker/src/control/", 2),
-        ("broker/src/metadata/", 1),
-        ("broker/src/config", 1),
-        ("broker/src/limits.rs", 1),
-    ];
-    let module =
-        |floor: &str| floor.trim_start_matches("broker/src/").trim_end_matches(['/']).replace(".rs", "");
-    for (path, text) in crate_sources() {
-        let Some((_, own)) = floors.iter().find(|(floor, _)| path.starts_with(floor)) else { continue };
-        for line in code_lines(&text) {
-            for (floor, height) in &floors {
-                let import = format!("crate::{}", module(floor));
-                assert!(
-                    height <= own || !line.contains(&format!("{import}::")),
-                    "{path} (floor {own}) looks up to {import} (floor {height}): {line}"
-                );
-            }
+    let height = |file: &str| {
+        let found = FLOORS.iter().position(|floor| floor.contains(&floor_of(file)));
+        found.unwrap_or_else(|| panic!("broker/src/{file} is on no floor"))
+    };
+    for (file, used) in &imports_of("broker").0 {
+        let own = height(file);
+        for other in used {
+            assert!(height(other) <= own, "broker/src/{file} looks up to {other}");
         }
     }
+}
+
+/// Circles that there are, by one of their files, and how many they have at most. They may only shrink.
+const CIRCLES_KNOWN: [(&str, &str, usize); 2] = [
+    // Everything reaches its thread's reactor, which owns the drivers of everything.
+    ("reactor", "executor.rs", 39),
+    // The state that all share lies in `store.rs`, which calls them all.
+    ("storage", "store.rs", 50),
+];
+
+#[test]
+fn no_circle_of_imports_leaves_its_folder() {
+    let mut known = 0;
+    for crate_name in CRATES {
+        for circle in imports_of(crate_name).circles() {
+            let is_known = |(of, file, most): &(&str, &str, usize)| {
+                *of == crate_name && circle.contains(file) && circle.len() <= *most
+            };
+            if CIRCLES_KNOWN.iter().any(is_known) {
+                known += 1;
+                continue;
+            }
+            let folders: BTreeSet<&str> = circle.iter().map(|file| floor_of(file)).collect();
+            assert!(folders.len() == 1, "these files of {crate_name} use one another: {circle:#?}");
+        }
+    }
+    assert_eq!(known, CIRCLES_KNOWN.len(), "one that is gone is taken off the list");
 }
 
 #[test]
@@ -250,7 +292,7 @@ fn no_client_writes_the_log_without_a_pace() {
                 continue;
             }
             // The question stands in the condition before the line, or in a match's before that.
-            let asks = |before: &&str| before.contains(".allows()") || before.contains(".may_tell()");
+            let asks = |before: &&str| before.contains(".allows()") || before.contains(".may_log()");
             if lines[at.saturating_sub(8)..at].iter().any(asks) {
                 paced += 1;
                 continue;

@@ -12,6 +12,7 @@ use wire::kafka::header::RequestHeader;
 use wire::kafka::{ApiKey, Encoded, Message, frame};
 
 use super::settings_left::SettingsLeft;
+use super::{Context, Incoming, Refusal};
 use crate::limits;
 use crate::metadata::ids::ShardId;
 use crate::shard::PartitionId;
@@ -152,6 +153,31 @@ impl Response {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
+}
+
+/// The answer to `request` when its handler has a body and no records.
+pub fn answer<M: Message>(request: &Incoming, body: &M) -> Result<Response, Refusal> {
+    Ok(Response::encode(request.key, &request.header, body, &mut []))
+}
+
+/// [`answer_paced`] for what may be much longer than its request. Who calls it has the turn of long answers
+/// ([`Shard::long_answers`](crate::shard::shard::Shard::long_answers)), and so nobody makes another one before there is
+/// [room](crate::shard::made_answers) for this one among those that are being sent.
+pub async fn answer_long<M: Message>(
+    context: &Context,
+    request: &Incoming,
+    body: M,
+) -> Result<Response, Refusal> {
+    let mut response = answer_paced(request, body).await?;
+    if response.bytes() > limits::ANSWER_SHORT_BYTES {
+        response.made = Some(context.shard.made_answers.hold(response.bytes()).await);
+    }
+    Ok(response)
+}
+
+/// [`answer`] for bodies with very many elements: others of the shard run in between.
+pub async fn answer_paced<M: Message>(request: &Incoming, body: M) -> Result<Response, Refusal> {
+    Ok(Response::encode_paced(request.key, &request.header, body, &mut []).await)
 }
 
 fn note(errors: &mut Vec<i16>, code: i16) {

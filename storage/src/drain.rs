@@ -21,14 +21,14 @@ use crate::limits::{
 };
 use crate::log::core::{Health, LogCell, LogCore};
 use crate::maintenance::{for_each, listed};
+use crate::shared_sync::SharedSync;
 use crate::store::StoreInner;
 use crate::tail::Chunk;
-use crate::together::Together;
 use crate::types::{LeaderEpoch, Offset, Position};
 use crate::writeback::{Extent, Sync, files_due, write_back};
 
 /// Brings one log so far that commits up to `freed` are not needed for it.
-pub(crate) async fn settle(
+pub(crate) async fn drain_log(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
     freed: u64,
@@ -56,7 +56,7 @@ pub(crate) async fn settle(
 }
 
 /// The same for many logs, step by step: what they wrote becomes durable together.
-pub(crate) async fn settle_together(
+pub(crate) async fn drain_with_shared_sync(
     inner: &Rc<StoreInner>,
     cells: &[Rc<LogCell>],
     freed: u64,
@@ -179,20 +179,20 @@ async fn write_round(
     if !are_many(inner, &cells, extent).await {
         return write_some(inner, cells, extent, None).await;
     }
-    let together = Rc::new(Together::default());
+    let shared_sync = Rc::new(SharedSync::default());
     let mut done = Vec::with_capacity(cells.len());
     let mut result = Ok(());
-    let mut ahead = Some(prepare(inner, &together, cells.into_iter(), extent));
+    let mut ahead = Some(prepare(inner, &shared_sync, cells.into_iter(), extent));
     while let Some(preparing) = ahead.take() {
         let (some, rest) = preparing.await;
         // While these are written, the files of the next are made.
         let goes_on = rest.len() > 0 && inner.go_on().is_ok();
-        ahead = goes_on.then(|| prepare(inner, &together, rest, extent));
-        let (written, outcome) = write_some(inner, some, extent, Some(&together)).await;
+        ahead = goes_on.then(|| prepare(inner, &shared_sync, rest, extent));
+        let (written, outcome) = write_some(inner, some, extent, Some(&shared_sync)).await;
         done.extend(written);
         result = result.and(outcome);
     }
-    match together.sync(inner).await {
+    match shared_sync.sync(inner).await {
         Ok(()) => (done, result),
         Err(error) => (Vec::new(), result.and(Err(error))),
     }
@@ -204,13 +204,13 @@ type Prepared = (Vec<Rc<LogCell>>, std::vec::IntoIter<Rc<LogCell>>);
 /// Makes the files that the next logs need.
 fn prepare(
     inner: &Rc<StoreInner>,
-    together: &Rc<Together>,
+    shared_sync: &Rc<SharedSync>,
     mut cells: std::vec::IntoIter<Rc<LogCell>>,
     extent: Extent,
 ) -> Task<Prepared> {
-    let (inner, together) = (Rc::clone(inner), Rc::clone(together));
+    let (inner, shared_sync) = (Rc::clone(inner), Rc::clone(shared_sync));
     reactor::spawn(reactor::Priority::Background, "new-segments", async move {
-        let some = together.new.prepare(&inner, &mut cells, extent, Sync::With(&together)).await;
+        let some = shared_sync.new.prepare(&inner, &mut cells, extent, Sync::With(&shared_sync)).await;
         (some, cells)
     })
 }
@@ -220,14 +220,14 @@ async fn write_some(
     inner: &Rc<StoreInner>,
     cells: Vec<Rc<LogCell>>,
     extent: Extent,
-    together: Option<&Rc<Together>>,
+    shared_sync: Option<&Rc<SharedSync>>,
 ) -> (Vec<Rc<LogCell>>, Result<(), StorageError>) {
     let done = Rc::new(RefCell::new(Vec::with_capacity(cells.len())));
-    let shared = (Rc::clone(inner), together.cloned(), Rc::clone(&done));
+    let shared = (Rc::clone(inner), shared_sync.cloned(), Rc::clone(&done));
     let written = for_each(cells.into_iter(), move |cell| {
-        let (inner, together, done) = shared.clone();
+        let (inner, shared_sync, done) = shared.clone();
         async move {
-            let sync = together.as_deref().map_or(Sync::Yes, Sync::With);
+            let sync = shared_sync.as_deref().map_or(Sync::Yes, Sync::With);
             write_back(&inner, &cell, extent, sync).await?;
             done.borrow_mut().push(cell);
             Ok(ControlFlow::Continue(()))
@@ -242,7 +242,7 @@ pub(crate) async fn are_many(inner: &StoreInner, cells: &[Rc<LogCell>], extent: 
     if inner.file_system.is_none() {
         return false;
     }
-    let mut left = inner.options.sync_together_from.max(1);
+    let mut left = inner.options.shared_sync_from.max(1);
     let mut pace = Pace::every(LOGS_STEP);
     for cell in cells {
         pace.step().await;
@@ -434,7 +434,7 @@ fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, freed: u64) -> Carried {
     // Staging may seal the open commit, which gives this log its slices.
     drop(core);
     let sequence = inner.commit.note(cell, &entry, &bytes);
-    inner.counters.carried.set(inner.counters.carried.get() + 1);
+    inner.counters.carried.add(1);
     cell.core.borrow_mut().tail.carried(from, end, bytes, sequence);
     Carried::Done
 }

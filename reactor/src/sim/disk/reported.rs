@@ -8,32 +8,32 @@ use std::io;
 pub(super) struct Failures {
     count: u64,
     errno: i32,
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// How many of them an open file knows of.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Told(u64);
+pub(super) struct Reported(u64);
 
 impl Failures {
     pub(super) fn add(&mut self, error: &io::Error) {
         self.count += 1;
         self.errno = error.raw_os_error().unwrap_or(libc::EIO);
-        self.is_told = false;
+        self.is_reported = false;
     }
 
     /// For a file that is opened now.
-    pub(super) fn told(&self) -> Told {
-        Told(if self.is_told { self.count } else { 0 })
+    pub(super) fn reported(&self) -> Reported {
+        Reported(if self.is_reported { self.count } else { 0 })
     }
 
     /// Tells an open file what it does not know.
-    pub(super) fn tell(&mut self, told: &mut Told) -> io::Result<()> {
-        if *told == Told(self.count) {
+    pub(super) fn report(&mut self, reported: &mut Reported) -> io::Result<()> {
+        if *reported == Reported(self.count) {
             return Ok(());
         }
-        *told = Told(self.count);
-        self.is_told = true;
+        *reported = Reported(self.count);
+        self.is_reported = true;
         Err(io::Error::from_raw_os_error(self.errno))
     }
 }
