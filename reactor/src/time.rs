@@ -73,7 +73,7 @@ pub(crate) fn thread_cpu() -> Duration {
 pub fn wall_clock_ms() -> i64 {
     #[cfg(feature = "simulator")]
     if let Some(ns) = crate::sim::clock::now_ns() {
-        return crate::sim::clock::wall_ms(ns);
+        return crate::sim::wall_clock_ms(ns);
     }
     (sys::realtime_ns() / 1_000_000) as i64
 }

@@ -13,6 +13,7 @@ mod client;
 mod cluster;
 mod history;
 mod kept;
+mod nodes;
 mod plan;
 mod run;
 mod scenarios;

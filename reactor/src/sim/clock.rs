@@ -20,9 +20,21 @@ pub(crate) fn now_ns() -> Option<u64> {
     (now != 0).then_some(now)
 }
 
-/// The wall clock's reading at a virtual moment.
-pub(crate) fn wall_ms(now_ns: u64) -> i64 {
-    right_ms(now_ns) + WRONG_MS.get()
+/// How one machine's wall clock differs from those of all.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct WallClock {
+    pub(super) wrong_ms: i64,
+    pub(super) drift_ppm: i64,
+    /// When it was wrong by just that.
+    pub(super) since_ns: u64,
+}
+
+impl WallClock {
+    /// Its reading at a virtual moment.
+    pub(super) fn read_ms(self, now_ns: u64) -> i64 {
+        let passed_ms = ((now_ns - self.since_ns) / 1_000_000) as i64;
+        right_ms(now_ns) + WRONG_MS.get() + self.wrong_ms + passed_ms * self.drift_ppm / 1_000_000
+    }
 }
 
 /// What it would be if the clock were right.

@@ -11,12 +11,17 @@
 //!
 //! **Power cuts** ([`Simulation::power_cut`]) take what no sync has made durable, wholly, partly or not at all; writes under way
 //! tear by sectors. **Kills** ([`Simulation::kill`]) end the process and leave what the system has.
+//!
+//! **Several nodes.** Machines that are given [addresses](Simulation::set_address) have [`Link`]s between them, and can be
+//! [paused](Simulation::pause), get [a wall clock of their own](Simulation::set_wall_clock), and [another disk](Simulation::put_disk).
 
 pub(crate) mod calls;
 pub(crate) mod clock;
 pub(crate) mod disk;
 mod driver;
 pub(crate) mod either;
+mod links;
+mod machines;
 pub(crate) mod net;
 mod random;
 #[cfg(test)]
@@ -24,7 +29,7 @@ mod tests;
 mod trace;
 mod world;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::fmt;
 use std::io;
 use std::rc::Rc;
@@ -34,6 +39,8 @@ use bytes::BytesMut;
 
 pub use disk::{DiskStats, Fault, On};
 pub(crate) use driver::Driver;
+pub use links::Link;
+pub use machines::LooseDisk;
 pub use random::Random;
 
 pub use crate::planted::Planted;
@@ -73,6 +80,12 @@ pub(crate) fn current() -> Option<Rc<World>> {
 /// Milliseconds since 1970 by a clock that is right, whatever the machines' are.
 pub fn right_wall_clock_ms() -> i64 {
     clock::right_ms(World::now_ns())
+}
+
+/// The same by the clock of the current reactor's machine.
+pub(crate) fn wall_clock_ms(now_ns: u64) -> i64 {
+    let own = executor::try_with(|reactor| Some(reactor?.driver().simulated()?.machine.wall_clock.get()));
+    own.unwrap_or_default().read_ms(now_ns)
 }
 
 /// True if a simulation runs on this thread.
@@ -201,15 +214,13 @@ impl Simulation {
     pub fn machine(&self, capacity: u64, fua: Option<bool>) -> MachineId {
         let mut machines = self.world.machines.borrow_mut();
         let id = machines.len() as u32;
-        let disk = RefCell::new(disk::Disk::new(capacity, fua));
-        let (boot, calls_left, ended_itself) = (Cell::new(0), Cell::new(None), Cell::new(false));
-        machines.push(Rc::new(Machine { id, boot, disk, calls_left, ended_itself }));
+        machines.push(Rc::new(Machine::new(id, disk::Disk::new(capacity, fua))));
         MachineId(id)
     }
 
     /// What direct writes to a machine's disk must be multiples of, 512 bytes at first.
     pub fn set_sector(&self, machine: MachineId, bytes: u64) {
-        self.world.machines.borrow()[machine.0 as usize].disk.borrow_mut().sector = bytes;
+        self.world.machine(machine.0).disk.borrow_mut().sector = bytes;
     }
 
     /// Starts a reactor on a machine; it ends when the future that `main` makes returns.
@@ -218,7 +229,11 @@ impl Simulation {
         F: FnOnce() -> Fut,
         Fut: Future<Output = ()> + 'static,
     {
-        self.world.machines.borrow()[machine.0 as usize].ended_itself.set(false);
+        let host = self.world.machine(machine.0);
+        host.ended_itself.set(false);
+        if host.is_off.replace(false) {
+            self.world.send_again();
+        }
         ReactorId(start(&self.world, machine.0, main))
     }
 
@@ -229,7 +244,7 @@ impl Simulation {
 
     /// True when the process on a machine has ended itself ([`process::end`](crate::process::end)), until another is started there.
     pub fn has_ended_itself(&self, machine: MachineId) -> bool {
-        self.world.machines.borrow()[machine.0 as usize].ended_itself.get()
+        self.world.machine(machine.0).ended_itself.get()
     }
 
     /// Does the next thing. False: nothing will ever happen again.
@@ -249,7 +264,8 @@ impl Simulation {
         true
     }
 
-    /// Cuts the power of a machine: its reactors are gone, and so is what was not durable, or a part of it.
+    /// Cuts the power of a machine: its reactors are gone, and so is what was not durable, or a part of it. One that has an address
+    /// is silent until something is started on it: its peers hear nothing.
     pub fn power_cut(&self, machine: MachineId) {
         self.world.stop_machine(machine.0, Stop::PowerCut);
     }
@@ -257,12 +273,12 @@ impl Simulation {
     /// Lets the power of a machine fail after so many more calls that block ([`crate::blocking`]): it does none from then on,
     /// and the test, which asks [`power_has_failed`](Self::power_has_failed) after each step, cuts it for good.
     pub fn fail_power_after_calls(&self, machine: MachineId, calls: u64) {
-        self.world.machines.borrow()[machine.0 as usize].calls_left.set(Some(calls));
+        self.world.machine(machine.0).calls_left.set(Some(calls));
     }
 
     /// True when those calls are used up, until the machine is stopped.
     pub fn power_has_failed(&self, machine: MachineId) -> bool {
-        self.world.machines.borrow()[machine.0 as usize].calls_left.get() == Some(0)
+        self.world.machine(machine.0).calls_left.get() == Some(0)
     }
 
     /// Kills the process on a machine: its reactors are gone, what the system has of their writes stays.
@@ -300,7 +316,7 @@ impl Simulation {
     }
 
     fn disk<T>(&self, machine: MachineId, f: impl FnOnce(&mut disk::Disk) -> T) -> T {
-        let machine = self.world.machines.borrow()[machine.0 as usize].clone();
+        let machine = self.world.machine(machine.0);
         let mut disk = machine.disk.borrow_mut();
         f(&mut disk)
     }

@@ -1,13 +1,15 @@
 //! A simulated network: connections whose bytes arrive late, in order within each, in any order across them; which can be cut.
+//! What may happen to them between machines is in [`links`](super::links).
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
 use bytes::Bytes;
 
+use super::links::{CONNECT_WAIT_MAX, Packet, Route};
 use super::world::{self, Event, World};
 use crate::executor;
 use crate::limits::RECV_BUFFER_BYTES;
@@ -20,10 +22,16 @@ const FIRST_PORT: u16 = 40_000;
 
 /// Something of the network that happens at its time.
 pub(crate) enum NetEvent {
+    /// The wish for a connection reaches another machine; its answer has to get back.
+    Call(Attempt),
     /// A connection reaches the listener.
-    Connect { reactor: u32, op: OpId, from: u64, to: SocketAddr },
+    Connect(Attempt),
+    /// A connect has had no answer for long.
+    GiveUp(Attempt),
     /// Bytes reach a socket.
-    Arrive { from: u64, to: u64, bytes: Bytes },
+    Arrive { route: Route, from: u64, to: u64, bytes: Bytes },
+    /// A sender hears that so many of its bytes were taken.
+    Taken { sender: u64, bytes: usize },
     /// The peer sends no more.
     ArriveEnd { to: u64 },
     /// The connection breaks.
@@ -36,6 +44,16 @@ pub(crate) enum NetEvent {
     Look(u64),
     /// A listener looks for connections that came before it accepted.
     Accept(u64),
+}
+
+/// A connect under way.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt {
+    reactor: u32,
+    op: OpId,
+    from: u64,
+    to: SocketAddr,
+    route: Route,
 }
 
 /// What is waited for without receiving or sending.
@@ -52,6 +70,10 @@ pub(super) enum Wish {
 #[derive(Default)]
 struct Connection {
     reactor: u32,
+    /// From its machine to that of its peer, if it has one.
+    route: Route,
+    /// A connect that may wait for long, and so may be given up.
+    connecting: Option<OpId>,
     local: Option<SocketAddr>,
     remote: Option<SocketAddr>,
     peer: Option<u64>,
@@ -92,9 +114,9 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    fn make(&mut self, reactor: u32) -> u64 {
+    fn make(&mut self, reactor: u32, route: Route) -> u64 {
         self.next += 1;
-        self.sockets.insert(self.next, Connection { reactor, ..Connection::default() });
+        self.sockets.insert(self.next, Connection { reactor, route, ..Connection::default() });
         self.next
     }
 
@@ -106,6 +128,9 @@ impl Net {
     /// Forgets a waiting operation. False: there is none.
     pub(super) fn forget(&mut self, reactor: u32, op: OpId) -> bool {
         for socket in self.sockets.values_mut().filter(|socket| socket.reactor == reactor) {
+            if socket.connecting.take_if(|connecting| *connecting == op).is_some() {
+                return true;
+            }
             if socket.receiving == Some(op) {
                 socket.receiving = None;
                 return true;
@@ -132,10 +157,11 @@ impl Net {
         self.sockets.get(&id).is_some_and(|socket| !socket.inbox.is_empty())
     }
 
-    fn listener(&self, address: SocketAddr, chance: u64) -> Option<u64> {
+    /// One of the listeners at a port whose machine and address fit.
+    fn listener(&self, port: u16, fits: impl Fn(u32, IpAddr) -> bool, chance: u64) -> Option<u64> {
         let listeners = self.sockets.iter().filter(|(_, socket)| {
-            let same = socket.local.is_some_and(|local| local.port() == address.port());
-            socket.listening.is_some() && same
+            let is_at = |local: SocketAddr| local.port() == port && fits(socket.route.from, local.ip());
+            socket.listening.is_some() && socket.local.is_some_and(is_at)
         });
         let all: Vec<u64> = listeners.map(|(id, _)| *id).collect();
         (!all.is_empty()).then(|| all[(chance % all.len() as u64) as usize])
@@ -148,7 +174,7 @@ impl Net {
 }
 
 impl World {
-    fn delay(&self) -> u64 {
+    pub(super) fn delay(&self) -> u64 {
         let random = &self.net_random;
         let us = match random.below(100) {
             0 => random.range(1_000..30_000),
@@ -159,20 +185,47 @@ impl World {
     }
 
     /// Sends something to the other end of a connection, behind what was sent before.
-    fn to_peer(&self, from: u64, make: impl FnOnce(u64) -> NetEvent) {
-        let delay = self.delay();
-        let mut net = self.net.borrow_mut();
-        let Some(socket) = net.sockets.get_mut(&from) else { return };
-        let Some(peer) = socket.peer else { return };
-        let at = (World::now_ns() + delay).max(socket.last_arrival_ns + 1);
-        socket.last_arrival_ns = at;
-        drop(net);
-        self.at(at, Event::Net(make(peer)));
+    fn to_peer(&self, from: u64, make: impl FnOnce(Route, u64) -> NetEvent) {
+        let found =
+            self.net.borrow().sockets.get(&from).and_then(|socket| Some((socket.route, socket.peer?)));
+        match found {
+            Some((route, peer)) => {
+                self.transmit(route, Packet { behind: Some(from), event: make(route, peer) });
+            }
+            // Drawn all the same: seeds that are kept stay what they were.
+            None => drop(self.delay()),
+        }
     }
 
-    pub(super) fn connect(&self, reactor: u32, op: OpId, from: u64, to: SocketAddr) {
-        let at = World::now_ns() + self.delay();
-        self.at(at, Event::Net(NetEvent::Connect { reactor, op, from, to }));
+    /// When something arrives that would at `at_ns`, and overtakes nothing that a socket has sent.
+    pub(super) fn in_order(&self, behind: Option<u64>, at_ns: u64) -> u64 {
+        let net = &mut self.net.borrow_mut();
+        let Some(socket) = behind.and_then(|id| net.sockets.get_mut(&id)) else { return at_ns };
+        socket.last_arrival_ns = at_ns.max(socket.last_arrival_ns + 1);
+        socket.last_arrival_ns
+    }
+
+    pub(super) fn connect(&self, (reactor, machine): (u32, u32), op: OpId, from: u64, to: SocketAddr) {
+        let attempt = Attempt { reactor, op, from, to, route: Route { from: machine, to: machine } };
+        let packet = |event| Packet { behind: None, event };
+        if self.machine(machine).address.get().is_none() {
+            return self.transmit(attempt.route, packet(NetEvent::Connect(attempt)));
+        }
+        if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&from) {
+            socket.connecting = Some(op);
+        }
+        self.at(World::now_ns() + CONNECT_WAIT_MAX.as_nanos() as u64, Event::Net(NetEvent::GiveUp(attempt)));
+        if let Some(owner) = if to.ip().is_loopback() { Some(machine) } else { self.owner_of(to.ip()) } {
+            let route = Route { from: machine, to: owner };
+            self.transmit(route, packet(NetEvent::Call(Attempt { route, ..attempt })));
+        }
+    }
+
+    /// Whether a connect of a machine with an address was still waiting; now it is not.
+    fn end_attempt(&self, attempt: Attempt) -> bool {
+        let net = &mut self.net.borrow_mut();
+        let socket = net.sockets.get_mut(&attempt.from);
+        socket.is_some_and(|socket| socket.connecting.take_if(|op| *op == attempt.op).is_some())
     }
 
     pub(super) fn accept(&self, reactor: u32, op: OpId, listener: u64, queue: &Rc<AcceptQueue>) {
@@ -238,15 +291,32 @@ impl World {
 
     pub(super) fn net_event(&self, event: NetEvent) {
         match event {
-            NetEvent::Connect { reactor, op, from, to } => self.connected(reactor, op, from, to),
-            NetEvent::Arrive { from, to, bytes } => {
+            NetEvent::Call(attempt) => {
+                self.transmit(
+                    attempt.route.back(),
+                    Packet { behind: None, event: NetEvent::Connect(attempt) },
+                );
+            }
+            NetEvent::Connect(attempt) => self.connected(attempt),
+            NetEvent::GiveUp(attempt) => {
+                if self.end_attempt(attempt) {
+                    self.finish(attempt.reactor, attempt.op, -libc::ETIMEDOUT);
+                }
+            }
+            NetEvent::Taken { sender, bytes } => self.taken(sender, bytes),
+            NetEvent::Arrive { route, from, to, bytes } => {
                 self.trace.note("arrive", to, bytes.len() as u64);
-                if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&to) {
+                let is_there = self.net.borrow_mut().sockets.get_mut(&to).is_some_and(|socket| {
                     socket.inbox_bytes += bytes.len();
                     socket.inbox.push_back(bytes);
-                } else {
+                    true
+                });
+                if !is_there {
                     // Nobody is there to take it, and the sender is told.
-                    self.at(World::now_ns() + self.delay(), Event::Net(NetEvent::ArriveReset { to: from }));
+                    self.transmit(
+                        route.back(),
+                        Packet { behind: None, event: NetEvent::ArriveReset { to: from } },
+                    );
                 }
                 self.fulfil(to);
                 self.try_receive(to);
@@ -281,23 +351,35 @@ impl World {
         }
     }
 
-    fn connected(&self, reactor: u32, op: OpId, from: u64, to: SocketAddr) {
+    fn connected(&self, attempt: Attempt) {
+        let Attempt { reactor, op, from, to, route } = attempt;
+        let own = self.machine(route.from).address.get();
+        if own.is_some() && !self.end_attempt(attempt) {
+            return;
+        }
+        let fits = |machine: u32, bound: IpAddr| match own {
+            Some(_) => machine == route.to && (bound.is_unspecified() || bound == to.ip()),
+            None => self.machine(machine).address.get().is_none(),
+        };
         let chance = self.net_random.next();
         let mut net = self.net.borrow_mut();
-        let listener = net.listener(to, chance);
+        let listener = net.listener(to.port(), fits, chance);
         let Some(listener) = listener.filter(|_| net.sockets.contains_key(&from)) else {
             drop(net);
             self.finish(reactor, op, -libc::ECONNREFUSED);
             return;
         };
         let owner = net.sockets[&listener].reactor;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, net.port()));
-        let accepted = net.make(owner);
+        let route = Route { to: net.sockets[&listener].route.from, ..route };
+        let own = own.filter(|_| !to.ip().is_loopback()).unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let address = SocketAddr::new(own, net.port());
+        let accepted = net.make(owner, route.back());
         if let Some(socket) = net.sockets.get_mut(&accepted) {
             (socket.local, socket.remote, socket.peer) = (Some(to), Some(address), Some(from));
         }
         if let Some(socket) = net.sockets.get_mut(&from) {
             (socket.local, socket.remote, socket.peer) = (Some(address), Some(to), Some(accepted));
+            socket.route = route;
         }
         if let Some(listening) = net.sockets.get_mut(&listener).and_then(|socket| socket.listening.as_mut()) {
             listening.backlog.push_back(accepted);
@@ -354,10 +436,7 @@ impl World {
             socket.inbox.push_front(bytes.split_off(room));
         }
         socket.inbox_bytes -= bytes.len();
-        let peer = socket.peer;
-        if let Some(sender) = peer.and_then(|peer| net.sockets.get_mut(&peer)) {
-            sender.outstanding = sender.outstanding.saturating_sub(bytes.len());
-        }
+        let (peer, route) = (socket.peer, socket.route);
         drop(net);
         let count = bytes.len() as i32;
         if let Some(keep) = reactor.driver().ops().borrow_mut().keep_of(op) {
@@ -371,9 +450,23 @@ impl World {
             }
         }
         world::finish(&reactor, op, count);
-        if let Some(peer) = peer {
-            self.soon(Event::Net(NetEvent::Send(peer)));
+        let Some(sender) = peer else { return };
+        if self.is_linked(route) {
+            self.transmit(
+                route,
+                Packet { behind: None, event: NetEvent::Taken { sender, bytes: count as usize } },
+            );
+        } else {
+            self.taken(sender, count as usize);
         }
+    }
+
+    /// A sender has room for so many more bytes.
+    fn taken(&self, sender: u64, bytes: usize) {
+        if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&sender) {
+            socket.outstanding = socket.outstanding.saturating_sub(bytes);
+        }
+        self.soon(Event::Net(NetEvent::Send(sender)));
     }
 
     fn try_send(&self, id: u64) {
@@ -406,13 +499,13 @@ impl World {
         socket.outstanding += bytes.len();
         drop(net);
         let count = bytes.len() as i32;
-        self.to_peer(id, |to| NetEvent::Arrive { from: id, to, bytes });
+        self.to_peer(id, |route, to| NetEvent::Arrive { route, from: id, to, bytes });
         world::finish(&reactor, op, count);
     }
 
     /// Breaks a connection, at both ends.
     pub(super) fn reset(&self, id: u64) {
-        self.to_peer(id, |to| NetEvent::ArriveReset { to });
+        self.to_peer(id, |_, to| NetEvent::ArriveReset { to });
         self.soon(Event::Net(NetEvent::ArriveReset { to: id }));
     }
 
@@ -424,7 +517,7 @@ impl World {
             gone.map(|(id, _)| *id).collect()
         };
         for id in gone {
-            self.to_peer(id, |to| NetEvent::ArriveReset { to });
+            self.to_peer(id, |_, to| NetEvent::ArriveReset { to });
             let removed = self.net.borrow_mut().sockets.remove(&id);
             drop(removed);
         }
@@ -441,7 +534,7 @@ impl World {
         if how != libc::SHUT_RD && !socket.sends_no_more {
             socket.sends_no_more = true;
             drop(net);
-            self.to_peer(id, |to| NetEvent::ArriveEnd { to });
+            self.to_peer(id, |_, to| NetEvent::ArriveEnd { to });
             net = self.net.borrow_mut();
         }
         if how != libc::SHUT_WR
@@ -474,7 +567,11 @@ impl Endpoint {
     pub(crate) fn open() -> Option<Self> {
         executor::try_with(|reactor| {
             let driver = reactor?.driver().simulated()?;
-            let id = driver.world.net.borrow_mut().make(driver.key);
+            let id = driver
+                .world
+                .net
+                .borrow_mut()
+                .make(driver.key, Route { from: driver.machine.id, to: driver.machine.id });
             Some(Self { id, shut: Cell::new(false) })
         })
     }
@@ -486,6 +583,13 @@ impl Endpoint {
     }
 
     pub(crate) fn listen(&self, address: SocketAddr) -> io::Result<()> {
+        let own = executor::try_with(|reactor| reactor?.driver().simulated()?.machine.address.get());
+        if own.is_some_and(|own| own != address.ip())
+            && !address.ip().is_loopback()
+            && !address.ip().is_unspecified()
+        {
+            return Err(io::Error::from_raw_os_error(libc::EADDRNOTAVAIL));
+        }
         self.with(|net, id| {
             let port = if address.port() == 0 { net.port() } else { address.port() };
             let socket = net.sockets.get_mut(&id)?;
@@ -518,7 +622,7 @@ impl Drop for Endpoint {
         let unread = world.net.try_borrow().is_ok_and(|net| net.has_unread(self.id));
         if unread {
             // Closing a socket without having read everything breaks the connection.
-            world.to_peer(self.id, |to| NetEvent::ArriveReset { to });
+            world.to_peer(self.id, |_, to| NetEvent::ArriveReset { to });
         }
         let removed = world.net.try_borrow_mut().ok().and_then(|mut net| net.sockets.remove(&self.id));
         drop(removed);

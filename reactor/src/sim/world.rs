@@ -4,14 +4,16 @@ use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::clock;
+use super::clock::{self, WallClock};
 use super::disk::Disk;
+use super::links::Links;
 use super::net::Net;
 use super::random::Random;
 use super::trace::Trace;
@@ -50,6 +52,8 @@ pub(crate) enum Event {
     Start { machine: u32, boot: u32, main: Main },
     /// Something of the network.
     Net(super::net::NetEvent),
+    /// A moment that somebody wants time to come to.
+    Nothing,
 }
 
 /// Makes the main future of a reactor.
@@ -75,6 +79,29 @@ pub(crate) struct Machine {
     pub(crate) calls_left: Cell<Option<u64>>,
     /// Its process has asked to end, and has ended since, or is about to.
     pub(crate) ended_itself: Cell<bool>,
+    /// Without one it shares its loopback with all others that have none.
+    pub(super) address: Cell<Option<IpAddr>>,
+    /// It has an address, and no power.
+    pub(super) is_off: Cell<bool>,
+    /// Its reactors get no turns.
+    pub(super) is_paused: Cell<bool>,
+    pub(super) wall_clock: Cell<WallClock>,
+}
+
+impl Machine {
+    pub(super) fn new(id: u32, disk: Disk) -> Self {
+        Self {
+            id,
+            boot: Cell::new(0),
+            disk: RefCell::new(disk),
+            calls_left: Cell::new(None),
+            ended_itself: Cell::new(false),
+            address: Cell::new(None),
+            is_off: Cell::new(false),
+            is_paused: Cell::new(false),
+            wall_clock: Cell::default(),
+        }
+    }
 }
 
 pub(super) struct Node {
@@ -118,6 +145,7 @@ pub(crate) struct World {
     events: RefCell<BinaryHeap<Reverse<Timed>>>,
     next_event: Cell<u64>,
     pub(super) net: RefCell<Net>,
+    pub(super) links: RefCell<Links>,
     pub(super) trace: Trace,
     pub(super) schedule: Random,
     pub(super) disk_random: Random,
@@ -140,6 +168,7 @@ impl World {
             events: RefCell::default(),
             next_event: Cell::new(0),
             net: RefCell::default(),
+            links: RefCell::default(),
             trace: Trace::default(),
             schedule: Random::new(seed, "schedule"),
             disk_random: Random::new(seed, "disk"),
@@ -201,6 +230,28 @@ impl World {
         self.at(Self::now_ns() + us * 1_000 * self.slowness.get() + random.below(1_000), event);
     }
 
+    pub(super) fn machine(&self, id: u32) -> Rc<Machine> {
+        self.machines.borrow()[id as usize].clone()
+    }
+
+    /// The machine that has an address.
+    pub(super) fn owner_of(&self, address: IpAddr) -> Option<u32> {
+        self.machines
+            .borrow()
+            .iter()
+            .find(|machine| machine.address.get() == Some(address))
+            .map(|machine| machine.id)
+    }
+
+    /// Whether a machine has reactors.
+    pub(super) fn runs(&self, machine: u32) -> bool {
+        self.nodes.borrow().values().any(|node| node.machine == machine)
+    }
+
+    fn is_paused(&self, node: &Node) -> bool {
+        self.machines.borrow()[node.machine as usize].is_paused.get()
+    }
+
     fn reactor(&self, key: u32) -> Option<(Rc<Reactor>, Rc<Machine>)> {
         let nodes = self.nodes.borrow();
         let node = nodes.get(&key)?;
@@ -230,7 +281,8 @@ impl World {
         let now = crate::time::now();
         let ready: Vec<(u32, Rc<Reactor>)> = {
             let nodes = self.nodes.borrow();
-            let ready = nodes.iter().filter(|(_, node)| node.reactor.wants_turn(now));
+            let ready =
+                nodes.iter().filter(|(_, node)| !self.is_paused(node) && node.reactor.wants_turn(now));
             ready.map(|(key, node)| (*key, node.reactor.clone())).collect()
         };
         if !ready.is_empty() {
@@ -241,7 +293,10 @@ impl World {
         }
         let next_event = self.events.borrow().peek().map(|Reverse(first)| first.at_ns);
         let nodes = self.nodes.borrow();
-        let timers = nodes.values().filter_map(|node| node.reactor.next_deadline());
+        let timers = nodes
+            .values()
+            .filter(|node| !self.is_paused(node))
+            .filter_map(|node| node.reactor.next_deadline());
         let next = timers.map(crate::Instant::as_ns).chain(next_event).min();
         if let Some(next) = next {
             clock::set(next.max(Self::now_ns()));
@@ -286,6 +341,7 @@ impl World {
                 machine.disk.borrow_mut().land_until(Self::now_ns());
             }
             Event::Net(event) => self.net_event(event),
+            Event::Nothing => {}
         }
     }
 
@@ -345,7 +401,7 @@ impl World {
                     status.stx_ino = disk.node(&path).unwrap_or(0);
                     status.stx_mask = libc::STATX_DIOALIGN;
                     status.stx_dio_offset_align = 512;
-                    let ms = clock::wall_ms(Self::now_ns());
+                    let ms = machine.wall_clock.get().read_ms(Self::now_ns());
                     status.stx_mtime.tv_sec = ms / 1000;
                 }
                 0
@@ -377,11 +433,17 @@ impl World {
         // The machine's files are closed before destructors of its tasks could close them once more.
         machine.boot.set(machine.boot.get() + 1);
         machine.calls_left.set(None);
+        machine.is_paused.set(false);
+        let goes_off = how == Stop::PowerCut && machine.address.get().is_some();
+        machine.is_off.set(machine.is_off.get() || goes_off);
         match how {
             Stop::PowerCut => machine.disk.borrow_mut().cut(&self.disk_random),
             Stop::Kill => machine.disk.borrow_mut().close_all(),
         }
         self.drop_connections(&stopped);
+        if goes_off {
+            self.forget_held(id);
+        }
         for key in stopped {
             let node = self.nodes.borrow_mut().remove(&key);
             if let Some(node) = node {
@@ -408,7 +470,7 @@ impl World {
                 | Event::Call { reactor, .. }
                 | Event::Finish { reactor, .. }
                 | Event::Cancel { reactor, .. } => *reactor,
-                Event::Net(_) | Event::Start { .. } | Event::Late { .. } => 0,
+                Event::Net(_) | Event::Start { .. } | Event::Late { .. } | Event::Nothing => 0,
             };
             if !stopped.contains(&key) {
                 events.push(Reverse(timed));

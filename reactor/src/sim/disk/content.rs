@@ -20,11 +20,13 @@ pub(crate) const SECTOR: usize = 512;
 /// Unit in which a file system knows whether anything was written.
 const BLOCK: usize = super::BLOCK as usize;
 
+#[derive(Clone)]
 enum Kind {
     Bytes { position: usize, bytes: Box<[u8]> },
     Length(usize),
 }
 
+#[derive(Clone)]
 struct Change {
     sequence: u64,
     doomed: bool,
@@ -34,7 +36,7 @@ struct Change {
 }
 
 /// A file's bytes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Content {
     seen: Vec<u8>,
     durable: Vec<u8>,

@@ -39,7 +39,7 @@ pub struct Fault {
 }
 
 /// The rules of a disk.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Faults {
     rules: Vec<Fault>,
 }

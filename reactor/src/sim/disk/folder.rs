@@ -18,7 +18,7 @@ enum Change {
 }
 
 /// A folder.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(crate) struct Folder {
     seen: BTreeMap<String, Node>,
     durable: BTreeMap<String, Node>,

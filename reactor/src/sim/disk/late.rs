@@ -9,6 +9,7 @@ use super::folder::Node;
 use super::{Disk, Inode};
 
 /// One such write.
+#[derive(Clone)]
 pub(super) struct Late {
     at_ns: u64,
     node: Node,

@@ -36,11 +36,13 @@ pub use faults::{Fault, On};
 const BLOCK: u64 = 4096;
 const ROOT: Node = 1;
 
+#[derive(Clone)]
 enum Inode {
     File(Content),
     Folder(Folder),
 }
 
+#[derive(Clone)]
 struct Open {
     node: Node,
     count: u32,
@@ -68,6 +70,7 @@ pub struct DiskStats {
 }
 
 /// The disk of one machine.
+#[derive(Clone)]
 pub(crate) struct Disk {
     inodes: BTreeMap<Node, Inode>,
     next_node: Node,
@@ -124,6 +127,12 @@ impl Disk {
             faults: Faults::default(),
             stats: DiskStats::default(),
         }
+    }
+
+    /// A new disk of the same make.
+    pub(crate) fn empty_like(&self) -> Self {
+        let (sector, loses_new_blocks) = (self.sector, self.loses_new_blocks);
+        Self { loses_new_blocks, sector, ..Self::new(self.capacity, self.fua) }
     }
 
     fn tick(&mut self) -> u64 {

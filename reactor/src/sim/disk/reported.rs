@@ -4,7 +4,7 @@
 use std::io;
 
 /// Failures of what lay in the page cache of one file, or of any.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Failures {
     count: u64,
     errno: i32,
