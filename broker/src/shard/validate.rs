@@ -180,10 +180,11 @@ pub async fn check<'a>(
     if batch.bytes.len() > config.max_message_bytes as usize {
         return Err(too_large(batch.bytes.len(), config));
     }
+    crc_of(&batch.bytes).await.finish(&batch.header).map_err(|error| malformed(&error))?;
+    // Behind the checksum: this ends a client, and one whose bit has flipped on the way only has to send again.
     if batch.header.attributes.is_transactional() {
         return Err(Rejection::new(ErrorCode::TransactionalIdAuthorizationFailed, Reason::Transactional));
     }
-    crc_of(&batch.bytes).await.finish(&batch.header).map_err(|error| malformed(&error))?;
     let accepted = match depth {
         Depth::Records => check_records(&batch, codec, &rules(config, clocks), long).await?,
         Depth::Header => {
