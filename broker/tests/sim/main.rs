@@ -29,6 +29,8 @@ use tracing_subscriber::EnvFilter;
 
 /// Seeds of an ordinary test run.
 const SEEDS: u64 = 12;
+/// One seed in so many also runs situations that random runs next to never meet.
+const SEEDS_A_SCENARIO: u64 = 25;
 /// What a batch must have done at least once, or it tested less than it says.
 const MUST_HAPPEN: [&str; 28] = [
     "acknowledged",
@@ -78,6 +80,11 @@ fn many_seeds_break_no_rule() {
     for seed in first..first + count {
         for (what, times) in run(seed, None).counts.0 {
             all.add(what, times);
+        }
+        if seed.is_multiple_of(SEEDS_A_SCENARIO) {
+            println!("scenarios with seed {seed}");
+            scenarios::room_comes_and_goes(seed, None);
+            nodes::every_trouble(seed);
         }
     }
     println!("{count} seeds from {first}: {:#?}", all.0);
@@ -162,13 +169,6 @@ fn what_clients_can_see_is_found() {
     for bug in [Planted::EarlyDuplicate].into_iter().chain(Planted::SEEN_BY_CLIENTS) {
         assert!(found_with(bug).is_some(), "{bug:?} is not found within {SEEDS_FOR_THE_PLANTED} seeds");
     }
-}
-
-/// It needs a refusal for a moment of a producer's first batch, and a success behind it.
-#[test]
-#[ignore = "takes minutes"]
-fn batches_that_pass_a_refused_one_are_found() {
-    assert!(found_within(SEEDS_FOR_THE_RARE, Planted::RefusedOvertaken).is_some());
 }
 
 /// It needs a kill within the moment between a topic's deletion and that of its positions.

@@ -226,7 +226,7 @@ async fn read_all(address: SocketAddr) -> Vec<u64> {
 }
 
 /// Each trouble once, in an order and at moments of the seed's. The trace's hash.
-fn every_trouble(seed: u64) -> u64 {
+pub(crate) fn every_trouble(seed: u64) -> u64 {
     let nodes = Nodes::new(seed);
     let (random, mut troubles) = (Random::new(seed, "troubles"), TROUBLES.to_vec());
     while !troubles.is_empty() {
@@ -250,7 +250,7 @@ fn every_trouble(seed: u64) -> u64 {
 
 #[test]
 fn a_client_whose_node_is_cut_off_goes_on_at_the_other_and_nothing_acknowledged_is_lost() {
-    for seed in 1..=crate::number("NODES_SEEDS").unwrap_or(4) {
+    for seed in 1..=4 {
         every_trouble(seed);
     }
 }

@@ -94,7 +94,7 @@ fn records_that_no_coordinator_wrote_take_no_group_away() {
 
 /// Others fill the disk and free it again, while producers begin anew all the time: of the batches that one has on their way, the
 /// first are refused, and the others come when there is room.
-fn room_comes_and_goes(seed: u64, planted: Option<Planted>) -> Counts {
+pub(crate) fn room_comes_and_goes(seed: u64, planted: Option<Planted>) -> Counts {
     let plan = Plan {
         producers: 8,
         batches_max: 6,
