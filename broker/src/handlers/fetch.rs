@@ -343,7 +343,8 @@ async fn wait_for_more(
     let mut reporting = pin!(join_all(reporting));
     let mut hurried = pin!(presence.hurried());
     let _parked = context.shard.metrics.fetches_parked.enter();
-    while !gathered.suffices(&wanted) {
+    // News that is there is taken whatever the time: it may never end.
+    while !gathered.suffices(&wanted) && reactor::now() < wanted.deadline {
         gathered.let_go().await;
         let next = pin!(more.recv());
         let reported = select(select(next, reporting.as_mut()), hurried.as_mut());
