@@ -8,7 +8,7 @@
 //!
 //! The way of a batch: `Log::stage` → `commit_log` (write, sync) → `tail` (readers) → `writeback` → segment files →
 //! `reader` (ranges of them). The order of writes that makes a crash harmless is told where it is kept:
-//! `commit_log`, `writeback`, `checkpointer`, `settling`, `recovery`, `truncate`, `deletion`.
+//! `commit_log`, `writeback`, `checkpointer`, `drain`, `recovery`, `truncate`, `deletion`.
 #![forbid(unsafe_code)]
 
 mod age_clock;

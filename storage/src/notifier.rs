@@ -146,13 +146,13 @@ impl Watchers {
 
     /// Tells so many at most; answers how many more it might have told.
     fn notify(&mut self, most: usize) -> usize {
-        let wake = most.min(self.untold);
-        for _ in 0..wake {
+        let notified = most.min(self.untold);
+        for _ in 0..notified {
             let first = self.all.pop_front();
             self.all.extend(first.filter(Watcher::notify));
         }
-        self.untold -= wake;
-        most - wake
+        self.untold -= notified;
+        most - notified
     }
 }
 

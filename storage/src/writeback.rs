@@ -1,7 +1,7 @@
 //! From memory to segment files, in the background.
 //!
 //! Only bytes that are durable in the ring are written, in whole aligned blocks, past the page cache, large batches from
-//! where they lie in memory (`source`). What is left of the last block stays in memory (and in the ring) and is
+//! where they lie in memory (`write_gather`). What is left of the last block stays in memory (and in the ring) and is
 //! written, padded with zeros, only when no more bytes can come into the same write: at roll, at shutdown, and for a
 //! partition that has gone quiet. Writing that block again later, longer, is safe for its old bytes: both versions hold
 //! them, sector by sector.

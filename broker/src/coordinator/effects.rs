@@ -217,7 +217,7 @@ impl<T> Effects<T> {
     }
 
     /// Whether members of the group are still to be told something.
-    pub(super) fn is_telling(&self, group: &str) -> bool {
+    pub(super) fn is_answering(&self, group: &str) -> bool {
         self.unanswered_of.contains_key(group)
     }
 
@@ -239,11 +239,11 @@ impl<T> Effects<T> {
                 self.unanswered.push_front(unanswered);
                 return self.after(0, TimerKey::AnswerMembers);
             }
-            self.has_told(&unanswered.group);
+            self.has_answered(&unanswered.group);
         }
     }
 
-    fn has_told(&mut self, group: &Str) {
+    fn has_answered(&mut self, group: &Str) {
         if let Some(left) = self.unanswered_of.get_mut(group) {
             *left -= 1;
             if *left == 0 {

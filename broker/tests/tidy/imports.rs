@@ -73,37 +73,50 @@ impl<'a> Module<'a> {
         let own = module_of(file);
         let mut module = Module { file, uses: Vec::new(), passed_on: BTreeMap::new() };
         let tokens = tokens(text);
+        // Modules by the names that they have here.
+        let children = names.iter().filter_map(|name| Some((name.strip_prefix(&own[..])?, name)));
+        let children = children.filter(|(rest, _)| rest.len() == 1);
+        let mut known: BTreeMap<String, Path> =
+            children.map(|(rest, name)| (rest[0].clone(), name.clone())).collect();
         let mut at = 0;
         while at < tokens.len() {
             let before = |back: usize| at.checked_sub(back).map_or("", |at| tokens[at].as_str());
-            let is_ours = matches!(tokens[at].as_str(), "crate" | "super" | "self")
-                || names.contains(&[&own[..], &tokens[at..=at]].concat());
+            let is_ours =
+                matches!(tokens[at].as_str(), "crate" | "super" | "self") || known.contains_key(&tokens[at]);
             if !is_ours || before(1) == "::" || tokens.get(at + 1).is_none_or(|next| next != "::") {
                 at += 1;
                 continue;
             }
-            let passes_on = before(1) == "use" && matches!(before(2), "pub" | ")");
-            let mut paths = Vec::new();
-            tree(&tokens, &mut at, own.clone(), &mut paths);
-            if passes_on {
-                module.passed_on.extend(paths.into_iter().map(|path| (path.last().unwrap().clone(), path)));
-            } else {
-                module.uses.extend(paths);
+            let (is_use, is_public) = (before(1) == "use", matches!(before(2), "pub" | ")"));
+            let from = known.get(&tokens[at]).inspect(|_| at += 2).unwrap_or(&own).clone();
+            let mut found = Vec::new();
+            tree(&tokens, &mut at, from, &mut found);
+            for (name, path) in found {
+                if is_use && names.contains(&path) {
+                    known.insert(name.clone(), path.clone());
+                }
+                // A folder's face passes on what lies in it, and needs none of it.
+                let is_named_once = tokens.iter().filter(|token| **token == name).count() == 1;
+                if !(is_use && is_public && path.starts_with(&own) && is_named_once && name != "*") {
+                    module.uses.push(path.clone());
+                }
+                if is_use && is_public && !names.contains(&path) {
+                    module.passed_on.insert(name, path);
+                }
             }
         }
         module
     }
 }
 
-/// Reads `a::{b, c::d}` as paths from the crate's root.
-fn tree(tokens: &[String], at: &mut usize, mut path: Path, out: &mut Vec<Path>) {
+/// Reads `a::{b, c::d}` as paths from the crate's root, each with the name that it gets.
+fn tree(tokens: &[String], at: &mut usize, mut path: Path, out: &mut Vec<(String, Path)>) {
     loop {
         *at += 1;
         match tokens[*at - 1].as_str() {
             "{" => {
                 while tokens[*at] != "}" {
                     tree(tokens, at, path.clone(), out);
-                    *at += if tokens[*at] == "as" { 2 } else { 0 };
                     *at += usize::from(tokens[*at] == ",");
                 }
                 *at += 1;
@@ -115,7 +128,8 @@ fn tree(tokens: &[String], at: &mut usize, mut path: Path, out: &mut Vec<Path>) 
             name => path.push(name.to_owned()),
         }
         if tokens[*at] != "::" {
-            return out.push(path);
+            let alias = (tokens[*at] == "as").then(|| tokens[*at + 1].clone()).inspect(|_| *at += 2);
+            return out.push((alias.or(path.last().cloned()).unwrap_or_default(), path));
         }
         *at += 1;
     }
@@ -147,19 +161,23 @@ fn tokens(text: &str) -> Vec<String> {
 #[test]
 fn imports_are_seen_however_they_are_written() {
     let imports = Imports::of(&[
-        ("lib.rs", "mod a; mod b; pub use b::deep::Thing;"),
+        ("lib.rs", "mod a; mod b; pub use b::deep::Other as Thing;"),
         ("a/mod.rs", "use crate::{b::{self as c, flat::X}, Thing};\n// crate::a::one::Y"),
         (
             "a/one.rs",
             "fn f() { super::two::g::<u8>(); }\n#[cfg(test)]\nmod tests {\nuse crate::b::flat::X; }",
         ),
         ("a/two.rs", "use super::{super::b::flat::X};"),
-        ("b.rs", "use flat::X;"),
+        ("b.rs", "pub use flat::X; pub use crate::a::two::Z; fn f(x: X) {}"),
         ("b/flat.rs", "use crate::a::one::f;"),
-        ("b/deep.rs", "use std::a::one;"),
+        ("b/deep.rs", "use std::a::one; use crate::a; fn f() { a::two::g(); }"),
     ]);
     let of = |file: &str| imports.0[file].iter().cloned().collect::<Vec<_>>().join(" ");
     let all = ["lib.rs", "a/mod.rs", "a/one.rs", "a/two.rs", "b.rs", "b/deep.rs"].map(of);
-    assert_eq!(all, ["", "b.rs b/deep.rs b/flat.rs", "a/two.rs", "b/flat.rs", "b/flat.rs", ""]);
-    assert_eq!(imports.circles(), [["a/one.rs", "a/two.rs", "b/flat.rs"].into()].into());
+    assert_eq!(
+        all,
+        ["", "b.rs b/deep.rs b/flat.rs", "a/two.rs", "b/flat.rs", "a/two.rs b/flat.rs", "a/mod.rs a/two.rs"]
+    );
+    let circles = [["a/mod.rs", "b/deep.rs"].into(), ["a/one.rs", "a/two.rs", "b/flat.rs"].into()];
+    assert_eq!(imports.circles(), circles.into());
 }

@@ -3,11 +3,11 @@
 //! Programs see TCP, not packets. What meets a silent link, or a machine without power, is not lost: it is sent again until the link is
 //! mended, and then arrives in order, after a pause as that of a retransmission. So a cut makes connections hang, it does not break them.
 //! That the other end has taken bytes goes back over the other direction: when only that is cut, a sender gets one window through and
-//! no more, and no connection is made. A connect gives up after [`CONNECT_WAIT_MAX`]; a connection never does.
+//! no more, and no connection is made. A connect tries once a second and gives up after [`CONNECT_WAIT_MAX`]; a connection never does.
 //!
 //! Machines without an address share one loopback, which has no links.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::net::NetEvent;
@@ -57,12 +57,12 @@ pub(super) struct Packet {
 #[derive(Default)]
 struct Line {
     link: Link,
-    /// What is sent again until it gets through, in order.
-    held: Vec<Packet>,
-    /// Until when it is sending what it has.
-    busy_until_ns: u64,
-    /// When the last of all that it has sent arrives.
-    last_arrival_ns: u64,
+    /// What has not left its machine yet, in order: the link is thin, or was silent.
+    waiting: VecDeque<Packet>,
+    /// When the next of these leaves. `None`: there is none, or the link is silent.
+    next_ns: Option<u64>,
+    /// When the last packet of each socket arrives, as long as it has not. A socket may be closed before.
+    last_arrival_ns: BTreeMap<u64, u64>,
 }
 
 /// All directions that were ever used.
@@ -76,82 +76,100 @@ impl World {
         route.from != route.to && has_address(route.from) && has_address(route.to)
     }
 
-    fn is_silent(&self, route: Route, link: Link) -> bool {
-        link == Link::Silent || self.machine(route.from).is_off.get() || self.machine(route.to).is_off.get()
+    /// Whether nothing gets through now, for the link's sake or for want of power at one end.
+    pub(super) fn is_silent(&self, route: Route) -> bool {
+        let is_cut = self.links.borrow().0.get(&route).is_some_and(|line| line.link == Link::Silent);
+        is_cut || self.machine(route.from).is_off.get() || self.machine(route.to).is_off.get()
     }
 
     /// Sends something on its way.
     pub(super) fn transmit(&self, route: Route, packet: Packet) {
-        let jitter_ns = self.delay();
         if !self.is_linked(route) {
-            return self.arrive_at(World::now_ns() + jitter_ns, packet);
+            let at_ns = self.in_order(packet.behind, World::now_ns() + self.delay());
+            return self.at(at_ns, Event::Net(packet.event));
         }
-        let links = &mut self.links.borrow_mut().0;
-        let line = links.entry(route).or_default();
-        if self.is_silent(route, line.link) {
-            line.held.push(packet);
-        } else {
-            self.put_on(line, packet, jitter_ns);
-        }
-    }
-
-    fn put_on(&self, line: &mut Line, Packet { behind, event }: Packet, jitter_ns: u64) {
-        line.busy_until_ns = line.busy_until_ns.max(World::now_ns());
-        let most = if matches!(line.link, Link::Thin(_)) { PACKET_BYTES } else { usize::MAX };
-        let mut send = |event, bytes: usize| {
-            let mut delay_ns = jitter_ns;
-            match line.link {
-                Link::Slow(more) => delay_ns += more.as_nanos() as u64,
-                Link::Thin(a_second) => line.busy_until_ns += bytes as u64 * 1_000_000_000 / a_second,
-                Link::Open | Link::Silent => {}
-            }
-            let at_ns = self.in_order(behind, line.busy_until_ns + delay_ns);
-            line.last_arrival_ns = line.last_arrival_ns.max(at_ns);
-            self.at(at_ns, Event::Net(event));
+        let is_idle = {
+            let links = &mut self.links.borrow_mut().0;
+            let line = links.entry(route).or_default();
+            line.waiting.push_back(packet);
+            line.next_ns.is_none()
         };
-        match event {
-            NetEvent::Arrive { route, from, to, mut bytes } => {
-                while !bytes.is_empty() {
-                    let bytes = bytes.split_to(bytes.len().min(most));
-                    let length = bytes.len();
-                    send(NetEvent::Arrive { route, from, to, bytes }, length);
-                }
-            }
-            event => send(event, 0),
+        if is_idle {
+            self.send_waiting(route);
         }
     }
 
-    fn arrive_at(&self, at_ns: u64, Packet { behind, event }: Packet) {
-        self.at(self.in_order(behind, at_ns), Event::Net(event));
+    /// The time has come that a line was waiting for, unless it was given another since.
+    pub(super) fn line_is_due(&self, route: Route, at_ns: u64) {
+        if self.links.borrow().0[&route].next_ns == Some(at_ns) {
+            self.send_waiting(route);
+        }
     }
 
-    /// Changes one direction. What is on its way arrives as it would have.
+    /// Sends all that waits, or over a thin link one packet of it.
+    fn send_waiting(&self, route: Route) {
+        let is_silent = self.is_silent(route);
+        let links = &mut self.links.borrow_mut().0;
+        let (line, now_ns) = (links.entry(route).or_default(), World::now_ns());
+        line.next_ns = None;
+        line.last_arrival_ns.retain(|_, at_ns| *at_ns >= now_ns);
+        while !is_silent && line.next_ns.is_none() {
+            let Some(mut packet) = line.waiting.pop_front() else { return };
+            let mut at_ns = now_ns;
+            match (line.link, &mut packet.event) {
+                (Link::Slow(more), _) => at_ns += more.as_nanos() as u64,
+                (Link::Thin(a_second), NetEvent::Arrive { from, to, bytes, .. }) => {
+                    if bytes.len() > PACKET_BYTES {
+                        let bytes = bytes.split_off(PACKET_BYTES);
+                        let event = NetEvent::Arrive { route, from: *from, to: *to, bytes };
+                        line.waiting.push_front(Packet { behind: packet.behind, event });
+                    }
+                    at_ns += bytes.len() as u64 * 1_000_000_000 / a_second;
+                    self.go_on_at(route, line, at_ns);
+                }
+                _ => {}
+            }
+            at_ns += self.delay();
+            if let Some(socket) = packet.behind {
+                let last_ns = line.last_arrival_ns.entry(socket).or_default();
+                at_ns = at_ns.max(*last_ns + 1);
+                *last_ns = at_ns;
+            }
+            self.at(at_ns, Event::Net(packet.event));
+        }
+    }
+
+    fn go_on_at(&self, route: Route, line: &mut Line, at_ns: u64) {
+        line.next_ns = Some(at_ns);
+        self.at(at_ns, Event::Net(NetEvent::LineDue { route, at_ns }));
+    }
+
+    /// Changes one direction. What has left its machine arrives as it would have.
     pub(super) fn set_link(&self, route: Route, link: Link) {
         assert!(self.is_linked(route), "links are between two machines that have addresses");
         assert!(link != Link::Thin(0), "a link that takes nothing is silent");
         self.trace.note("link", u64::from(route.from), u64::from(route.to));
-        self.links.borrow_mut().0.entry(route).or_default().link = link;
-        self.send_again();
-    }
-
-    /// Sends what was held, wherever that can be now.
-    pub(super) fn send_again(&self) {
-        for (route, line) in &mut self.links.borrow_mut().0 {
-            if line.held.is_empty() || self.is_silent(*route, line.link) {
-                continue;
-            }
-            let again_ns = World::now_ns() + self.net_random.range(SENT_AGAIN_US) * 1_000;
-            // Behind all that is on its way, and without jitter: a socket that is closed no longer keeps its packets in order.
-            line.busy_until_ns = line.busy_until_ns.max(again_ns).max(line.last_arrival_ns + 1);
-            for packet in std::mem::take(&mut line.held) {
-                self.put_on(line, packet, 0);
-            }
+        let before = std::mem::replace(&mut self.links.borrow_mut().0.entry(route).or_default().link, link);
+        if before != link {
+            self.send_again(|changed| changed == route);
         }
     }
 
-    /// A machine has lost its power, and with it all that it would have sent again.
-    pub(super) fn forget_held(&self, machine: u32) {
+    /// What waits on some routes is sent again soon.
+    pub(super) fn send_again(&self, on: impl Fn(Route) -> bool) {
         let links = &mut self.links.borrow_mut().0;
-        links.iter_mut().filter(|(route, _)| route.from == machine).for_each(|(_, line)| line.held.clear());
+        for (route, line) in links.iter_mut().filter(|(route, line)| on(**route) && !line.waiting.is_empty())
+        {
+            self.go_on_at(*route, line, World::now_ns() + self.net_random.range(SENT_AGAIN_US) * 1_000);
+        }
+    }
+
+    /// A machine has lost its power, and with it all that had not left it.
+    pub(super) fn forget_waiting(&self, machine: u32) {
+        let links = &mut self.links.borrow_mut().0;
+        links
+            .iter_mut()
+            .filter(|(route, _)| route.from == machine)
+            .for_each(|(_, line)| line.waiting.clear());
     }
 }

@@ -232,7 +232,8 @@ impl Simulation {
         let host = self.world.machine(machine.0);
         host.ended_itself.set(false);
         if host.is_off.replace(false) {
-            self.world.send_again();
+            self.world.send_again(|route| route.from == machine.0 || route.to == machine.0);
+            self.world.probe(machine.0);
         }
         ReactorId(start(&self.world, machine.0, main))
     }

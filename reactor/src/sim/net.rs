@@ -18,6 +18,7 @@ use crate::ring::ops::{Keep, OpId};
 
 /// Bytes on their way or unread in one direction of a connection, at most.
 const WINDOW_BYTES: usize = 64 << 10;
+const CONNECT_AGAIN_NS: u64 = 1_000_000_000;
 const FIRST_PORT: u16 = 40_000;
 
 /// Something of the network that happens at its time.
@@ -26,8 +27,10 @@ pub(crate) enum NetEvent {
     Call(Attempt),
     /// A connection reaches the listener.
     Connect(Attempt),
-    /// A connect has had no answer for long.
-    GiveUp(Attempt),
+    /// A connect that is given up at this time calls, if it has had no answer.
+    Try(Attempt, u64),
+    /// What waits for a link may go on.
+    LineDue { route: Route, at_ns: u64 },
     /// Bytes reach a socket.
     Arrive { route: Route, from: u64, to: u64, bytes: Bytes },
     /// A sender hears that so many of its bytes were taken.
@@ -207,17 +210,43 @@ impl World {
 
     pub(super) fn connect(&self, (reactor, machine): (u32, u32), op: OpId, from: u64, to: SocketAddr) {
         let attempt = Attempt { reactor, op, from, to, route: Route { from: machine, to: machine } };
-        let packet = |event| Packet { behind: None, event };
         if self.machine(machine).address.get().is_none() {
-            return self.transmit(attempt.route, packet(NetEvent::Connect(attempt)));
+            return self.transmit(attempt.route, Packet { behind: None, event: NetEvent::Connect(attempt) });
         }
         if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&from) {
             socket.connecting = Some(op);
         }
-        self.at(World::now_ns() + CONNECT_WAIT_MAX.as_nanos() as u64, Event::Net(NetEvent::GiveUp(attempt)));
-        if let Some(owner) = if to.ip().is_loopback() { Some(machine) } else { self.owner_of(to.ip()) } {
-            let route = Route { from: machine, to: owner };
-            self.transmit(route, packet(NetEvent::Call(Attempt { route, ..attempt })));
+        self.try_connect(attempt, World::now_ns() + CONNECT_WAIT_MAX.as_nanos() as u64);
+    }
+
+    /// Unlike bytes, a call and its answer are lost where it is silent.
+    fn try_connect(&self, attempt: Attempt, until_ns: u64) {
+        let Attempt { reactor, op, from, to, route } = attempt;
+        if self.net.borrow().sockets.get(&from).is_none_or(|socket| socket.connecting != Some(op)) {
+            return;
+        }
+        if World::now_ns() >= until_ns {
+            self.end_attempt(attempt);
+            return self.finish(reactor, op, -libc::ETIMEDOUT);
+        }
+        self.at(World::now_ns() + CONNECT_AGAIN_NS, Event::Net(NetEvent::Try(attempt, until_ns)));
+        let owner = if to.ip().is_loopback() { Some(route.from) } else { self.owner_of(to.ip()) };
+        if let Some(route) = owner.map(|to| Route { to, ..route }).filter(|route| !self.is_silent(*route)) {
+            self.transmit(
+                route,
+                Packet { behind: None, event: NetEvent::Call(Attempt { route, ..attempt }) },
+            );
+        }
+    }
+
+    /// A machine has power again. Whoever waits to hear that it has taken his bytes asks again, and is reset.
+    pub(super) fn probe(&self, machine: u32) {
+        let waits =
+            |socket: &Connection| socket.route.to == machine && socket.outstanding > 0 && !socket.reset;
+        let senders: Vec<u64> =
+            self.net.borrow().sockets.iter().filter(|(_, socket)| waits(socket)).map(|(id, _)| *id).collect();
+        for from in senders {
+            self.to_peer(from, |route, to| NetEvent::Arrive { route, from, to, bytes: Bytes::new() });
         }
     }
 
@@ -291,6 +320,7 @@ impl World {
 
     pub(super) fn net_event(&self, event: NetEvent) {
         match event {
+            NetEvent::Call(attempt) if self.is_silent(attempt.route.back()) => {}
             NetEvent::Call(attempt) => {
                 self.transmit(
                     attempt.route.back(),
@@ -298,11 +328,8 @@ impl World {
                 );
             }
             NetEvent::Connect(attempt) => self.connected(attempt),
-            NetEvent::GiveUp(attempt) => {
-                if self.end_attempt(attempt) {
-                    self.finish(attempt.reactor, attempt.op, -libc::ETIMEDOUT);
-                }
-            }
+            NetEvent::Try(attempt, until_ns) => self.try_connect(attempt, until_ns),
+            NetEvent::LineDue { route, at_ns } => self.line_is_due(route, at_ns),
             NetEvent::Taken { sender, bytes } => self.taken(sender, bytes),
             NetEvent::Arrive { route, from, to, bytes } => {
                 self.trace.note("arrive", to, bytes.len() as u64);
@@ -354,7 +381,7 @@ impl World {
     fn connected(&self, attempt: Attempt) {
         let Attempt { reactor, op, from, to, route } = attempt;
         let own = self.machine(route.from).address.get();
-        if own.is_some() && !self.end_attempt(attempt) {
+        if own.is_some() && (self.is_silent(route) || !self.end_attempt(attempt)) {
             return;
         }
         let fits = |machine: u32, bound: IpAddr| match own {

@@ -442,7 +442,7 @@ impl World {
         }
         self.drop_connections(&stopped);
         if goes_off {
-            self.forget_held(id);
+            self.forget_waiting(id);
         }
         for key in stopped {
             let node = self.nodes.borrow_mut().remove(&key);

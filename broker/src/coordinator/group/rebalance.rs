@@ -171,7 +171,7 @@ impl<T> ClassicGroup<T> {
         if member.satisfies_heartbeat() {
             return;
         }
-        if fx.is_telling(&self.id) {
+        if fx.is_answering(&self.id) {
             // It may be one whose answer is on its way.
             return self.restart_session(member_id, fx);
         }

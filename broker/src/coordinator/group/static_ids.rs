@@ -19,8 +19,8 @@ impl<T> ClassicGroup<T> {
         let records = self.persisted.iter().chain(&self.writing);
         records.flat_map(|value| &value.members).filter_map(|said| {
             let id = self.static_members.get(said.group_instance_id.as_ref()?)?;
-            let is_answered = self.members.get(id)?.awaiting_join.is_some();
-            (is_answered && *id != said.member_id).then_some(id)
+            let awaits_answer = self.members.get(id)?.awaiting_join.is_some();
+            (awaits_answer && *id != said.member_id).then_some(id)
         })
     }
 

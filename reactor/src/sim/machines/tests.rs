@@ -168,7 +168,7 @@ fn when_only_the_way_back_is_cut_a_window_gets_through_and_no_connection_is_made
     assert_eq!(bed.bytes_at(1), 64 << 10);
     assert!(sent.borrow().is_none() && connected.iter().all(|each| each.borrow().is_none()));
     bed.link(1, 0, Link::Open);
-    bed.sim.run_for(SECOND);
+    bed.sim.run_for(2 * SECOND);
     assert_eq!(bed.heard[1].borrow().bytes, pattern(MUCH));
     assert_eq!(connected.map(|each| each.take()), [Some(Ok(())); 2]);
 }
@@ -229,9 +229,71 @@ fn a_kill_is_heard_of_at_once_and_a_power_cut_when_the_machine_is_back() {
     bed.sim.run_for(60 * SECOND);
     assert!(sent.borrow().is_none() && connected.borrow().is_none());
     bed.listen(1);
-    bed.sim.run_for(SECOND);
+    bed.sim.run_for(2 * SECOND);
     assert_eq!(sent.take().unwrap().unwrap_err().kind(), ErrorKind::ConnectionReset);
     assert_eq!((connected.take(), bed.bytes_at(1)), (Some(Ok(())), 0));
+}
+
+#[test]
+fn who_waits_for_room_at_a_machine_that_loses_its_power_is_reset_when_it_is_back() {
+    let bed = Bed::new(1);
+    let sent = bed.send_soon(MUCH);
+    bed.sim.pause(bed.machines[1]);
+    bed.sim.run_for(5 * SECOND);
+    bed.sim.power_cut(bed.machines[1]);
+    bed.sim.run_for(5 * SECOND);
+    assert!(sent.borrow().is_none());
+    bed.listen(1);
+    bed.sim.run_for(SECOND);
+    assert_eq!(sent.take().unwrap().unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+#[test]
+fn a_machine_that_loses_its_power_during_a_connect_refuses_nothing_and_is_called_again() {
+    let bed = Bed::new(1);
+    bed.link(1, 0, Link::Slow(2 * SECOND));
+    let connected = bed.on(0, connect(address(1)));
+    bed.sim.run_for(SECOND / 2);
+    bed.sim.power_cut(bed.machines[1]);
+    bed.sim.run_for(10 * SECOND);
+    assert!(connected.borrow().is_none());
+    bed.listen(1);
+    bed.sim.run_for(4 * SECOND);
+    assert_eq!(connected.take(), Some(Ok(())));
+}
+
+#[test]
+fn what_waits_for_a_thin_link_goes_with_its_machine_and_comes_at_once_when_the_link_is_open() {
+    for loses_power in [false, true] {
+        let bed = Bed::new(1);
+        bed.send_soon(50_000);
+        bed.link(0, 1, Link::Thin(2_000));
+        bed.sim.run_for(3 * SECOND);
+        if loses_power {
+            bed.sim.power_cut(bed.machines[0]);
+            bed.listen(0);
+        }
+        bed.link(0, 1, Link::Open);
+        bed.sim.run_for(SECOND);
+        assert!(if loses_power { bed.bytes_at(1) < 10_000 } else { bed.has_all(50_000) });
+    }
+}
+
+#[test]
+fn bytes_stay_in_order_however_links_change() {
+    let links = [Link::Open, Link::Silent, Link::Slow(SECOND), Link::Thin(100_000)];
+    for seed in 1..40 {
+        let (bed, random) = (Bed::new(seed), crate::sim::Random::new(seed, "links"));
+        bed.send_soon(MUCH);
+        for _ in 0..100 {
+            let from = random.below(2) as usize;
+            bed.link(from, 1 - from, *random.pick(&links));
+            bed.sim.run_for(Duration::from_millis(random.below(100)));
+        }
+        bed.sim.set_cable(bed.machines[0], Link::Open);
+        bed.sim.run_for(5 * SECOND);
+        assert!(bed.has_all(MUCH), "seed {seed}");
+    }
 }
 
 #[test]
