@@ -32,6 +32,8 @@ pub const TOPIC_PARTITIONS_MAX: usize = 100_000;
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
 /// Partitions of a cluster. The broker's own topics are made beyond.
 pub const PARTITIONS_MAX: usize = 1_000_000;
+/// With another number of cores, partitions keep their places while no shard has more than one in so many above its part.
+pub const UNEVEN_ONE_IN: usize = 8;
 /// Bytes of the value of one setting, as in Kafka's metadata.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 /// Elements of a setting that is a list: as many replicas of partitions as its bytes have room for.

@@ -431,16 +431,10 @@ fn first_image(
     let wanted = options.shards;
     let mut facts = node_facts(&options.config, &image)?;
     if shards_before != wanted {
-        let moves = placement::replace(&image, wanted);
         if shards_before != 0 {
-            warn!(
-                before = shards_before,
-                now = wanted,
-                moved = moves.len() - 1,
-                "partitions are placed anew"
-            );
+            warn!(before = shards_before, now = wanted, "partitions are placed anew");
         }
-        facts.extend(moves);
+        facts.extend(placement::for_shards(&image, wanted));
     }
     if !facts.is_empty() {
         image = image.apply(&facts).map_err(ControlError::Inconsistent)?.image;

@@ -15,7 +15,7 @@ use super::commands::{
 use super::{Control, ControlClient, ControlError, ControlOptions, ControlThread, Loaded};
 use crate::config::{BrokerConfig, Settings};
 use crate::metadata::ids::ShardId;
-use crate::metadata::image::{LogStatus, MetadataImage, TopicChange};
+use crate::metadata::image::{LogStatus, MetadataImage, Owner, TopicChange};
 
 fn wait<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
@@ -120,8 +120,9 @@ fn an_answer_comes_after_every_shard_applied_the_image() {
     second.applied();
     let created = asking.join().unwrap().unwrap().remove(0).unwrap();
     assert_eq!((created.partitions, created.replication_factor), (4, 1));
-    let shards: Vec<_> = image.topic("a").unwrap().partitions.iter().map(|each| each.shard.0).collect();
-    assert_eq!(shards, [0, 1, 0, 1]);
+    let owners: Vec<_> =
+        image.topic("a").unwrap().partitions.iter().map(|each| image.owner_of(each)).collect();
+    assert_eq!(owners, [0, 1, 0, 1].map(|shard| Owner::Shard(ShardId(shard))));
     drop(updates);
     control.stop();
 }
@@ -364,7 +365,7 @@ fn deletion_can_be_switched_off() {
 }
 
 #[test]
-fn another_number_of_shards_moves_no_more_than_it_must() {
+fn another_number_of_shards_is_used_evenly() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 2, &[]);
     create(&control, topic("a", 8, 1)).unwrap();

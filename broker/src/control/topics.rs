@@ -15,11 +15,11 @@ use crate::control::limits::{
     CONFIG_VALUE_BYTES_MAX, LIST_ELEMENTS_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX,
     TOPIC_PARTITIONS_MAX,
 };
-use crate::control::placement;
+use crate::control::placement::Placer;
 use crate::metadata::ids::{NodeId, ShardId};
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::internal_topic::{self, Operation};
-use crate::metadata::records::Record;
+use crate::metadata::records::{PartitionRecord, Record};
 use crate::metadata::topic_config::{self, Overrides};
 use crate::metadata::topic_name;
 
@@ -77,11 +77,10 @@ pub fn create(rules: Rules<'_>, topic: &NewTopic, id: Uuid, partitions_max: usiz
     internal_topic::check_partitions(name, replicas.len(), rules.config.group.offsets_topic_partitions)
         .map_err(|text| Refusal::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(rules, topic)?;
-    let shards = placement::place(rules.image, None, replicas.len());
     let mut records = vec![Record::Topic { topic: id.0, name: name.to_owned() }];
     let (partitions, factor) =
         (replicas.len() as i32, replicas.first().map_or(0, |row| row.nodes.len()) as i16);
-    records.extend(partition_records(rules.image, id, 0, replicas.into_iter().zip(shards)));
+    records.extend(partition_records(rules.image, id, None, replicas));
     records.extend(overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id.0,
         name: name.clone(),
@@ -190,8 +189,7 @@ pub fn more_partitions(rules: Rules<'_>, more: &MorePartitions, partitions_max: 
         }
         None => spread(image, added, factor),
     };
-    let shards = placement::place(image, Some(topic), added);
-    let records = partition_records(image, topic.id, has, replicas.into_iter().zip(shards)).collect();
+    let records = partition_records(image, topic.id, Some(topic), replicas).collect();
     Ok(Decision { records, answer: () })
 }
 
@@ -410,19 +408,22 @@ pub(super) fn check_size(definition: &Definition, value: &str) -> Result<(), Ref
     Err(Refusal::new(ErrorCode::InvalidConfig, text))
 }
 
-fn partition_records(
-    image: &MetadataImage,
+/// The records of new partitions, behind those that `topic` has. The logs of their preferred leaders are numbered without gaps.
+fn partition_records<'a>(
+    image: &'a MetadataImage,
     id: Uuid,
-    first_index: usize,
-    partitions: impl Iterator<Item = (Row, ShardId)>,
+    topic: Option<&'a Topic>,
+    rows: Replicas,
 ) -> impl Iterator<Item = Record> {
-    let first_log = image.next_log().0;
-    partitions.enumerate().map(move |(at, (row, placed))| Record::Partition {
-        topic: id.0,
-        index: (first_index + at) as i32,
-        log: first_log + at as u64,
-        shard: row.shard.unwrap_or(placed).0,
-        replicas: row.nodes.into_iter().map(|node| node.0).collect(),
-        leader_epoch: 0,
+    let (first_index, first_log) = (topic.map_or(0, |topic| topic.partitions.len()), image.next_log().0);
+    let (mut placer, count) = (Placer::new(image, topic), rows.len());
+    rows.into_iter().enumerate().map(move |(at, row)| {
+        let place = placer.next(row.nodes[0], row.shard);
+        let logs = row.nodes.iter().map(|node| node.0).zip((first_log + at as u64..).step_by(count));
+        Record::Partition {
+            topic: id.0,
+            index: (first_index + at) as i32,
+            state: PartitionRecord::new(logs, place.0),
+        }
     })
 }

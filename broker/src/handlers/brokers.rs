@@ -8,7 +8,8 @@ use super::Context;
 use crate::config::listener::{Addresses, Listener, ListenerId};
 use crate::metadata::broker_ids::BrokerIds;
 use crate::metadata::ids::ShardId;
-use crate::metadata::image::{MetadataImage, Partition};
+use crate::metadata::image::MetadataImage;
+use crate::metadata::partition::{Partition, Replica};
 use crate::shard::shard::{AskedPartition, Target};
 
 /// A broker as clients are told of it.
@@ -100,14 +101,21 @@ impl Brokers {
         self.ids.of(image.local_node(), ShardId(0))
     }
 
-    /// The leader of a partition.
-    pub fn leader(&self, partition: &Partition) -> i32 {
-        self.ids.of(partition.leader, partition.shard)
+    /// The leader of a partition; -1 while there is none.
+    pub fn leader(&self, image: &MetadataImage, partition: &Partition) -> i32 {
+        partition.leading().map_or(-1, |leader| self.of_replica(image, leader))
     }
 
-    /// The replicas of a partition, which live on the same shard of each node.
-    pub fn replicas(&self, partition: &Partition) -> Vec<i32> {
-        partition.replicas.iter().map(|node| self.ids.of(*node, partition.shard)).collect()
+    /// The replicas of a partition, and those of them that are in sync.
+    pub fn replicas(&self, image: &MetadataImage, partition: &Partition) -> (Vec<i32>, Vec<i32>) {
+        let (all, id) = (partition.replicas.iter(), |replica| self.of_replica(image, replica));
+        let mut in_sync = Vec::with_capacity(all.len());
+        in_sync.extend(all.clone().filter(|replica| replica.in_sync).map(id));
+        (all.map(id).collect(), in_sync)
+    }
+
+    fn of_replica(&self, image: &MetadataImage, replica: &Replica) -> i32 {
+        self.ids.of(replica.node, image.shard_of(replica))
     }
 }
 

@@ -17,7 +17,8 @@ use super::metadata::TOPIC_OPERATIONS;
 use super::response::{Response, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
 use crate::limits;
-use crate::metadata::image::{MetadataImage, Partition, Topic};
+use crate::metadata::image::{MetadataImage, Topic};
+use crate::metadata::partition::Partition;
 
 /// Partitions in one page at most, as Kafka's `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
@@ -53,7 +54,7 @@ pub async fn handle(
             topics.push(unknown(name));
             continue;
         };
-        let described = describe(context.brokers(request.peer.listener), topic, from, left);
+        let described = describe(context.brokers(request.peer.listener), &image, topic, from, left);
         left -= described.partitions.len();
         let reached = from + described.partitions.len() as i32;
         topics.push(described);
@@ -105,6 +106,7 @@ fn failed(name: Str, code: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
 
 fn describe(
     brokers: &Brokers,
+    image: &MetadataImage,
     topic: &Arc<Topic>,
     from: i32,
     limit: usize,
@@ -115,20 +117,24 @@ fn describe(
         name: Some(topic.name.clone()),
         topic_id: topic.id,
         is_internal: topic.internal,
-        partitions: partitions.map(|each| partition(brokers, each)).collect(),
+        partitions: partitions.map(|each| partition(brokers, image, each)).collect(),
         topic_authorized_operations: TOPIC_OPERATIONS,
     }
 }
 
-fn partition(brokers: &Brokers, partition: &Partition) -> DescribeTopicPartitionsResponsePartition {
-    let replicas = brokers.replicas(partition);
+fn partition(
+    brokers: &Brokers,
+    image: &MetadataImage,
+    partition: &Partition,
+) -> DescribeTopicPartitionsResponsePartition {
+    let (replica_nodes, isr_nodes) = brokers.replicas(image, partition);
     DescribeTopicPartitionsResponsePartition {
         error_code: 0,
         partition_index: partition.index,
-        leader_id: brokers.leader(partition),
+        leader_id: brokers.leader(image, partition),
         leader_epoch: partition.leader_epoch.0,
-        replica_nodes: replicas.clone(),
-        isr_nodes: replicas,
+        replica_nodes,
+        isr_nodes,
         eligible_leader_replicas: Some(Vec::new()),
         last_known_elr: Some(Vec::new()),
         offline_replicas: Vec::new(),

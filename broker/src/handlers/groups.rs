@@ -25,6 +25,7 @@ use crate::coordinator::{
 };
 use crate::limits;
 use crate::metadata::ids::ShardId;
+use crate::metadata::image::Owner;
 use crate::metadata::topic_name::OFFSETS_TOPIC;
 
 /// What an unsecured broker allows on a group: read, describe, delete, describe and alter configs.
@@ -36,7 +37,11 @@ pub fn home(context: &Context, group: &str) -> Result<(ShardId, i32), ErrorCode>
     let topic = image.topic(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
     let index = partition_of(group, topic.partitions.len() as u32) as i32;
     let partition = topic.partition(index).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-    Ok((partition.shard, index))
+    match image.owner_of(partition) {
+        Owner::Shard(shard) => Ok((shard, index)),
+        Owner::Node(_) => Err(ErrorCode::NotCoordinator),
+        Owner::Nobody => Err(ErrorCode::CoordinatorNotAvailable),
+    }
 }
 
 /// Runs `work` with the host of the group's partition, on its owner.

@@ -16,7 +16,8 @@ use super::brokers::{Broker, Brokers};
 use super::response::{Response, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, auto_create, paced};
 use crate::limits;
-use crate::metadata::image::{MetadataImage, Partition, Topic};
+use crate::metadata::image::{MetadataImage, Topic};
+use crate::metadata::partition::Partition;
 use crate::shard::memory::Held;
 
 /// All operations on a topic that an unsecured broker allows: read, write, create, delete, alter, describe,
@@ -137,7 +138,7 @@ async fn each_once(
         let id = found.map_or(asked.topic_id, |topic| topic.id);
         if seen.insert((id, asked.name.clone().filter(|_| id.is_zero()))) {
             topics.push(match found {
-                Some(topic) => describe(brokers, topic).await,
+                Some(topic) => describe(brokers, &image, topic).await,
                 None => absent(asked),
             });
         }
@@ -151,7 +152,7 @@ async fn all_topics(context: &Context, brokers: &Brokers) -> Vec<MetadataRespons
     let image = context.shard.image();
     let mut topics = Vec::with_capacity(image.topic_count());
     for topic in image.topics() {
-        topics.push(describe(brokers, topic).await);
+        topics.push(describe(brokers, &image, topic).await);
         reactor::give_way().await;
     }
     topics
@@ -186,11 +187,11 @@ fn unknown_name(name: &str) -> ErrorCode {
     }
 }
 
-async fn describe(brokers: &Brokers, topic: &Topic) -> MetadataResponseTopic {
+async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> MetadataResponseTopic {
     let mut partitions = Vec::with_capacity(topic.partitions.len());
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
     for each in &topic.partitions {
-        partitions.push(partition(brokers, each));
+        partitions.push(partition(brokers, image, each));
         pace.step().await;
     }
     MetadataResponseTopic {
@@ -203,15 +204,15 @@ async fn describe(brokers: &Brokers, topic: &Topic) -> MetadataResponseTopic {
     }
 }
 
-fn partition(brokers: &Brokers, partition: &Partition) -> MetadataResponsePartition {
-    let replicas = brokers.replicas(partition);
+fn partition(brokers: &Brokers, image: &MetadataImage, partition: &Partition) -> MetadataResponsePartition {
+    let (replica_nodes, isr_nodes) = brokers.replicas(image, partition);
     MetadataResponsePartition {
         error_code: 0,
         partition_index: partition.index,
-        leader_id: brokers.leader(partition),
+        leader_id: brokers.leader(image, partition),
         leader_epoch: partition.leader_epoch.0,
-        replica_nodes: replicas.clone(),
-        isr_nodes: replicas,
+        replica_nodes,
+        isr_nodes,
         offline_replicas: Vec::new(),
     }
 }

@@ -9,14 +9,15 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use storage::types::{LeaderEpoch, LogId};
+use storage::types::LogId;
 use wire::kafka::{Str, Uuid};
 
 use crate::config;
 use crate::config::definition::Definition;
 use crate::metadata::client_quotas::Quota;
-use crate::metadata::ids::{NodeId, ShardId};
-use crate::metadata::image::{Inconsistent, MetadataImage, Node, Partition, Topic, TopicChange};
+use crate::metadata::ids::{NodeId, Place};
+use crate::metadata::image::{Inconsistent, MetadataImage, Node, Topic, TopicChange};
+use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::Record;
 use crate::metadata::topic_config::{self, Overrides, TopicConfig};
 use crate::metadata::{said, topic_name};
@@ -83,21 +84,55 @@ enum Load {
 }
 
 impl MetadataImage {
-    fn count_load(&mut self, leader: NodeId, shard: ShardId, load: &Load) -> Result<(), Inconsistent> {
-        if shard.0 >= SHARDS_MAX {
-            return Err(wrong(&format!("shard {shard} is beyond the {SHARDS_MAX} that a node may have")));
+    /// Counts the replica that this node has of a partition.
+    fn count_load(&mut self, partition: &Partition, load: &Load) {
+        let Some(replica) = partition.replica_on(self.local.node) else { return };
+        let shard = self.shard_of(replica).index();
+        if self.shard_loads.len() <= shard {
+            self.shard_loads.resize(shard + 1, 0);
         }
-        if leader == self.local.node {
-            if self.shard_loads.len() <= shard.index() {
-                self.shard_loads.resize(shard.index() + 1, 0);
+        match load {
+            Load::More => self.shard_loads[shard] += 1,
+            Load::Less => {
+                assert!(self.shard_loads[shard] > 0, "a replica goes that was not counted");
+                self.shard_loads[shard] -= 1;
             }
-            let count = &mut self.shard_loads[shard.index()];
-            *count = match load {
-                Load::More => *count + 1,
-                Load::Less => count.saturating_sub(1),
-            };
         }
+    }
+
+    /// Takes in the logs and the place of a partition.
+    fn add(&mut self, topic: Uuid, partition: &Partition) -> Result<(), Inconsistent> {
+        for (_, log) in partition.logs() {
+            if log.0 == 0 || log.0 == u64::MAX || self.live_logs.contains_key(&log) {
+                return Err(wrong(&format!("log {log} is not free for a new partition")));
+            }
+            self.live_logs.insert_mut(log, (topic, partition.index));
+            self.next_log = self.next_log.max(LogId(log.0 + 1));
+        }
+        let Replica { node, place, .. } = partition.replicas[0];
+        let next = self.next_places.entry(node).or_default();
+        *next = Place(place.0 + 1).max(*next);
+        self.count_load(partition, &Load::More);
+        self.partition_count += 1;
         Ok(())
+    }
+
+    /// Takes them out again.
+    fn remove(&mut self, partition: &Partition) {
+        for (_, log) in partition.logs() {
+            let was_live = self.live_logs.remove_mut(&log);
+            assert!(was_live, "log {log} of a partition is not live");
+        }
+        self.count_load(partition, &Load::Less);
+        self.partition_count -= 1;
+    }
+
+    /// What counts the same thing agrees.
+    fn assert_whole(&self) {
+        assert!(self.by_id.size() == self.by_name.size() && self.by_id.size() == self.ordered.size());
+        let here: usize = self.shard_loads.iter().map(|load| *load as usize).sum();
+        assert!(here <= self.partition_count && self.partition_count <= self.live_logs.size());
+        assert!((self.live_logs.size() as u64) < self.next_log.0, "a log id was given twice");
     }
 }
 
@@ -137,6 +172,8 @@ impl Building {
         if defaults_changed {
             self.renew_defaults()?;
         }
+        assert!(self.touched.is_empty());
+        self.image.assert_whole();
         Ok(Applied { image: self.image, changes: self.changes })
     }
 
@@ -149,25 +186,15 @@ impl Building {
                 let node = Node { id: NodeId(*node), rack, endpoints: endpoints.clone(), shards };
                 self.image.nodes.insert(node.id, node);
             }
-            Record::Shards { node, count } => {
-                let node = self.image.nodes.get_mut(&NodeId(*node));
-                node.ok_or_else(|| wrong("shards of a node that is not known"))?.shards = *count;
-            }
+            Record::Shards { node, count } => self.shards(NodeId(*node), *count)?,
             Record::NextLogId { next } => self.image.next_log = self.image.next_log.max(LogId(*next)),
             Record::Topic { topic, name } => self.topic(Uuid(*topic), name)?,
-            Record::Partition { topic, index, log, shard, replicas, leader_epoch } => {
-                let leader = NodeId(*replicas.first().ok_or_else(|| wrong("a partition without replicas"))?);
-                let partition = Partition {
-                    index: *index,
-                    log: LogId(*log),
-                    shard: ShardId(*shard),
-                    leader,
-                    leader_epoch: LeaderEpoch(*leader_epoch),
-                    replicas: replicas.iter().map(|node| NodeId(*node)).collect(),
-                };
+            Record::Partition { topic, index, state } => {
+                let partition = Partition::of(*index, state)
+                    .map_err(|what| wrong(&format!("a partition with {what}")))?;
                 self.partition(Uuid(*topic), partition)?;
             }
-            Record::Place { topic, index, shard } => self.place(Uuid(*topic), *index, ShardId(*shard))?,
+            Record::Place { topic, index, place } => self.place(Uuid(*topic), *index, Place(*place))?,
             Record::RemoveTopic { topic } => self.remove(Uuid(*topic))?,
             Record::TopicConfig { topic, name, value } => {
                 let topic = self.touch(Uuid(*topic))?;
@@ -215,34 +242,59 @@ impl Building {
         Ok(())
     }
 
-    fn partition(&mut self, id: Uuid, partition: Partition) -> Result<(), Inconsistent> {
-        let (log, index) = (partition.log, partition.index);
-        if log.0 == 0 || log.0 == u64::MAX || self.image.live_logs.contains_key(&log) {
-            return Err(wrong(&format!("log {log} is not free for a new partition")));
+    fn shards(&mut self, node: NodeId, count: u32) -> Result<(), Inconsistent> {
+        if count > SHARDS_MAX {
+            return Err(wrong(&format!("{count} shards are beyond the {SHARDS_MAX} that a node may have")));
         }
-        let topic = self.touch(id)?;
-        if usize::try_from(index).ok() != Some(topic.partitions.len()) {
-            return Err(wrong(&format!(
-                "partition {index} of {} does not follow the last one",
-                topic.name.as_str()
-            )));
+        let known =
+            self.image.nodes.get_mut(&node).ok_or_else(|| wrong("shards of a node that is not known"))?;
+        if std::mem::replace(&mut known.shards, count) == count || node != self.image.local.node {
+            return Ok(());
         }
-        let (leader, shard) = (partition.leader, partition.shard);
-        topic.partitions.push(partition);
-        self.image.count_load(leader, shard, &Load::More)?;
-        self.image.live_logs.insert_mut(log, (id, index));
-        self.image.next_log = self.image.next_log.max(LogId(log.0 + 1));
-        self.image.partition_count += 1;
+        // Its places are other shards now.
+        self.image.shard_loads.clear();
+        let before = self.image.by_id.clone();
+        let untouched =
+            before.values().map(Arc::as_ref).filter(|topic| !self.touched.contains_key(&topic.id));
+        for partition in untouched.chain(self.touched.values()).flat_map(|topic| &topic.partitions) {
+            self.image.count_load(partition, &Load::More);
+        }
         Ok(())
     }
 
-    fn place(&mut self, id: Uuid, index: i32, shard: ShardId) -> Result<(), Inconsistent> {
+    fn partition(&mut self, id: Uuid, partition: Partition) -> Result<(), Inconsistent> {
+        let (index, next_log) = (partition.index, self.image.next_log);
         let topic = self.touch(id)?;
-        let partition = usize::try_from(index).ok().and_then(|index| topic.partitions.get_mut(index));
-        let partition = partition.ok_or_else(|| wrong("a place of a partition that is not known"))?;
-        let (leader, before) = (partition.leader, std::mem::replace(&mut partition.shard, shard));
-        self.image.count_load(leader, before, &Load::Less)?;
-        self.image.count_load(leader, shard, &Load::More)
+        let Some(before) = topic.partition(index) else {
+            if usize::try_from(index).ok() != Some(topic.partitions.len()) {
+                let name = topic.name.as_str();
+                return Err(wrong(&format!("partition {index} of {name} does not follow the last one")));
+            }
+            topic.partitions.push(partition.clone());
+            return self.image.add(id, &partition);
+        };
+        partition.check_follows(before).map_err(|what| wrong(&format!("a partition with {what}")))?;
+        let is_new = |log: &LogId| before.logs().all(|(_, known)| known != *log);
+        if let Some(log) = partition.logs().map(|(_, log)| log).filter(is_new).find(|log| *log < next_log) {
+            return Err(wrong(&format!("log {log} was given before")));
+        }
+        self.replace(id, &partition)
+    }
+
+    fn place(&mut self, id: Uuid, index: i32, place: Place) -> Result<(), Inconsistent> {
+        let before = self.touch(id)?.partition(index).filter(|_| place <= Place::MAX);
+        let before = before.ok_or_else(|| wrong("a place of a partition that is not known"))?;
+        let replicas = before.replicas.iter().map(|replica| Replica { place, ..replica.clone() }).collect();
+        let partition = Partition { replicas, ..before.clone() };
+        self.replace(id, &partition)
+    }
+
+    /// Of a partition that is there.
+    fn replace(&mut self, id: Uuid, partition: &Partition) -> Result<(), Inconsistent> {
+        let known = &mut self.touch(id)?.partitions[partition.index as usize];
+        let before = std::mem::replace(known, partition.clone());
+        self.image.remove(&before);
+        self.image.add(id, partition)
     }
 
     /// The topic as it becomes in this group.
@@ -274,10 +326,8 @@ impl Building {
             self.image.unified.remove_mut(&unified);
         }
         for partition in &topic.partitions {
-            self.image.live_logs.remove_mut(&partition.log);
-            self.image.count_load(partition.leader, partition.shard, &Load::Less)?;
+            self.image.remove(partition);
         }
-        self.image.partition_count -= topic.partitions.len();
         self.image.said_bytes -= said::of_topic(&topic);
         self.note_change(TopicChange::Removed(topic));
         Ok(())
@@ -355,206 +405,4 @@ fn wrong(reason: &str) -> Inconsistent {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Settings;
-    use crate::metadata::image::{Local, LogStatus};
-
-    fn empty() -> MetadataImage {
-        let local = Local { node: NodeId(1), settings: Arc::new(Settings::default()) };
-        MetadataImage::empty(local).unwrap()
-    }
-
-    fn topic(number: u8, name: &str, partitions: i32, log: u64) -> Vec<Record> {
-        let topic = [number; 16];
-        let mut group = vec![Record::Topic { topic, name: name.to_owned() }];
-        group.extend((0..partitions).map(|index| Record::Partition {
-            topic,
-            index,
-            log: log + index as u64,
-            shard: 0,
-            replicas: vec![1],
-            leader_epoch: 0,
-        }));
-        group
-    }
-
-    #[test]
-    fn a_topic_is_found_by_name_by_id_by_log_and_in_order() {
-        let image = empty().apply(&topic(1, "b.x", 2, 1)).unwrap().image;
-        let applied = image.apply(&topic(2, "a", 1, 3)).unwrap();
-        let image = applied.image;
-        assert!(matches!(&applied.changes[..], [TopicChange::Created(topic)] if &*topic.name == "a"));
-        assert_eq!(image.topic("b.x").unwrap().partitions.len(), 2);
-        assert_eq!(&*image.topic_by_id(&Uuid([2; 16])).unwrap().name, "a");
-        assert_eq!(image.partition_of(LogId(2)).unwrap().1.index, 1);
-        let names: Vec<_> = image.topics().map(|topic| topic.name.as_str()).collect();
-        assert_eq!(names, ["a", "b.x"]);
-        assert_eq!(image.topics_from("aa").count(), 1);
-        assert_eq!(image.colliding("b_x").map(Str::as_str), Some("b.x"));
-        assert_eq!(image.colliding("b.x"), None);
-        assert_eq!((image.version(), image.topic_count(), image.partition_count()), (2, 2, 3));
-    }
-
-    /// A topic of so many partitions that gets another setting and one more partition in each round, while others come and go.
-    fn changes(partitions: i32, rounds: i32) -> Vec<Vec<Record>> {
-        let mut groups = vec![topic(1, "wide", partitions + rounds, 1)];
-        let more = groups[0].split_off(1 + partitions as usize);
-        for (round, partition) in more.into_iter().enumerate() {
-            let (name, value) = ("retention.ms".to_owned(), Some(round.to_string()));
-            groups.push(vec![Record::TopicConfig { topic: [1; 16], name, value: value.clone() }]);
-            groups.push(vec![Record::BrokerConfig {
-                node: None,
-                name: "log.retention.bytes".to_owned(),
-                value,
-            }]);
-            groups.extend([topic(2, "other", 1, 1_000_000 + round as u64), vec![partition]]);
-            groups.push(vec![Record::RemoveTopic { topic: [2; 16] }]);
-        }
-        groups.push(topic(3, "other", 1, 2_000_000));
-        groups
-    }
-
-    #[test]
-    fn a_replay_gives_what_its_groups_did_one_by_one() {
-        let groups = changes(3, 5);
-        let one_by_one = groups.iter().fold(empty(), |image, group| image.apply(group).unwrap().image);
-        let [replayed, one_by_one] = [empty().replay(&groups).unwrap(), one_by_one].map(|image| {
-            let image = image.renew_topics(usize::MAX).image;
-            let topics: Vec<Topic> = image.topics().map(|topic| Topic::clone(topic)).collect();
-            (image.version(), image.state(), topics, image.said_bytes, image.partition_count())
-        });
-        assert_eq!(replayed, one_by_one);
-    }
-
-    #[test]
-    fn a_replay_costs_what_is_in_it_however_wide_the_topics_are_that_it_changes() {
-        let time = |partitions, rounds| {
-            let (groups, before) = (changes(partitions, rounds), std::time::Instant::now());
-            empty().replay(&groups).unwrap();
-            before.elapsed()
-        };
-        let (apart, together) = (time(20_000, 1) + time(1, 2_000), time(20_000, 2_000));
-        assert!(together < 10 * apart, "{together:?} against {apart:?}");
-    }
-
-    #[test]
-    fn a_deleted_topics_logs_are_known_to_be_deleted() {
-        let before = empty().apply(&topic(1, "a", 2, 1)).unwrap().image;
-        let applied = before.apply(&[Record::RemoveTopic { topic: [1; 16] }]).unwrap();
-        assert!(matches!(&applied.changes[..], [TopicChange::Removed(_)]));
-        let after = applied.image;
-        assert_eq!(after.log_status(LogId(2)), LogStatus::Deleted);
-        assert_eq!(after.log_status(LogId(3)), LogStatus::NeverGiven);
-        assert_eq!(before.log_status(LogId(2)), LogStatus::Live);
-        assert_eq!((after.topic_count(), after.partition_count()), (0, 0));
-        assert!(before.topic("a").is_some(), "an image never changes");
-        after.apply(&topic(2, "a", 1, 3)).unwrap();
-    }
-
-    #[test]
-    fn a_topics_settings_follow_its_own_and_the_brokers_changes() {
-        let set = |name: &str, value: Option<&str>| Record::TopicConfig {
-            topic: [1; 16],
-            name: name.to_owned(),
-            value: value.map(str::to_owned),
-        };
-        let broker = |node, value: &str| Record::BrokerConfig {
-            node,
-            name: "log.retention.ms".to_owned(),
-            value: Some(value.to_owned()),
-        };
-        let mut group = topic(1, "a", 1, 1);
-        group.push(set("segment.bytes", Some("2097152")));
-        let image = empty().apply(&group).unwrap().image.apply(&topic(2, "b", 1, 2)).unwrap().image;
-        assert_eq!(image.topic("a").unwrap().config.segment_bytes, 2_097_152);
-        assert!(Arc::ptr_eq(&image.topic("b").unwrap().config, image.default_config()));
-        let applied = image.apply(&[broker(None, "5"), broker(Some(2), "6")]).unwrap();
-        assert!(applied.changes.is_empty() && applied.image.has_stale_topics());
-        let applied = applied.image.renew_topics(9);
-        assert!(!applied.image.has_stale_topics());
-        assert_eq!(applied.changes.len(), 2);
-        assert_eq!(applied.image.topic("a").unwrap().config.retention_ms, 5);
-        assert_eq!(applied.image.topic("b").unwrap().config.retention_ms, 5);
-        let applied = applied.image.apply(&[set("retention.ms", Some("9")), broker(Some(1), "7")]).unwrap();
-        let applied = applied.image.renew_topics(9);
-        assert_eq!(applied.image.topic("a").unwrap().config.retention_ms, 9);
-        assert_eq!(applied.image.topic("b").unwrap().config.retention_ms, 7);
-        let applied = applied.image.apply(&[set("retention.ms", None), set("segment.bytes", None)]).unwrap();
-        assert_eq!(applied.image.topic("a").unwrap().config.retention_ms, 7);
-    }
-
-    #[test]
-    fn topics_follow_the_brokers_settings_some_at_a_time() {
-        let (count, step) = (25, 10);
-        let named = |number: u8| topic(number, &format!("t{number:02}"), 1, u64::from(number));
-        let image = (1..=count).fold(empty(), |image, number| image.apply(&named(number)).unwrap().image);
-        let keep = |value: &str| Record::BrokerConfig {
-            node: None,
-            name: "log.retention.ms".to_owned(),
-            value: Some(value.to_owned()),
-        };
-        let mut image = image.apply(&[keep("5")]).unwrap().image.renew_topics(step).image;
-        let of = |image: &MetadataImage, name: &str| image.topic(name).unwrap().config.retention_ms;
-        assert_eq!((of(&image, "t10"), of(&image, "t11") == 5), (5, false));
-        // Another change meanwhile, and a topic that is new.
-        image = image.apply(&[keep("6")]).unwrap().image.apply(&named(99)).unwrap().image;
-        let mut changed = Vec::new();
-        while image.has_stale_topics() {
-            let applied = image.renew_topics(step);
-            changed.push(applied.changes.len());
-            image = applied.image;
-        }
-        assert_eq!(changed, [10, 10, 5]);
-        assert!(image.topics().all(|topic| topic.config.retention_ms == 6));
-    }
-
-    #[test]
-    fn records_that_do_not_fit_are_refused() {
-        let image = empty().apply(&topic(1, "a", 1, 1)).unwrap().image;
-        let bad = [
-            topic(1, "b", 1, 2),
-            topic(2, "a", 1, 2),
-            topic(2, "b", 1, 1),
-            topic(2, "b/", 1, 2),
-            topic(3, "c", 1, 0),
-            vec![Record::RemoveTopic { topic: [9; 16] }],
-            vec![Record::Place { topic: [1; 16], index: 1, shard: 0 }],
-            vec![Record::TopicConfig { topic: [9; 16], name: "x".into(), value: None }],
-            vec![Record::Shards { node: 9, count: 1 }],
-            vec![Record::TopicConfig {
-                topic: [1; 16],
-                name: "retention.ms".into(),
-                value: Some("x".into()),
-            }],
-        ];
-        for group in bad {
-            assert!(image.apply(&group).is_err(), "{group:?}");
-        }
-    }
-
-    #[test]
-    fn one_topic_among_many_costs_one_topic() {
-        let mut image = empty();
-        let started = std::time::Instant::now();
-        for number in 0..20_000_u64 {
-            let mut id = [0; 16];
-            id[..8].copy_from_slice(&number.to_be_bytes());
-            let group = [
-                Record::Topic { topic: id, name: format!("topic-{number}") },
-                Record::Partition {
-                    topic: id,
-                    index: 0,
-                    log: number + 1,
-                    shard: 0,
-                    replicas: vec![1],
-                    leader_epoch: 0,
-                },
-            ];
-            image = image.apply(&group).unwrap().image;
-        }
-        // Copying maps of 20,000 for each of 20,000 topics would take minutes.
-        assert!(started.elapsed().as_secs() < 20, "{:?}", started.elapsed());
-        assert_eq!(image.topic_count(), 20_000);
-    }
-}
+mod tests;

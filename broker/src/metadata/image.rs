@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
-use storage::types::{LeaderEpoch, LogId};
+use storage::types::LogId;
 use wire::kafka::{Str, Uuid};
 
 use crate::config::Settings;
@@ -17,27 +17,11 @@ use crate::config::definition::Setting as _;
 use crate::config::server::ListenMode;
 use crate::metadata::broker_ids::BrokerIds;
 use crate::metadata::client_quotas::ClientQuotas;
-use crate::metadata::ids::{NodeId, ShardId};
+use crate::metadata::ids::{NodeId, Place, ShardId};
+use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
 use crate::metadata::topic_config::{Layers, Overrides, TopicConfig};
 use crate::metadata::topic_name;
-
-/// A partition as the image knows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Partition {
-    /// The index in its topic.
-    pub index: i32,
-    /// The log that holds it.
-    pub log: LogId,
-    /// The shard of the leader.
-    pub shard: ShardId,
-    /// The leader.
-    pub leader: NodeId,
-    /// The leader's epoch.
-    pub leader_epoch: LeaderEpoch,
-    /// The nodes with a replica, the preferred leader first. All are in sync while there is one node.
-    pub replicas: Vec<NodeId>,
-}
 
 /// A topic as the image knows it.
 #[derive(Debug, Clone, PartialEq)]
@@ -76,12 +60,23 @@ pub struct Node {
     pub shards: u32,
 }
 
+/// Where a partition is led, as seen from the node that an image is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// On this node: here, for that shard.
+    Shard(ShardId),
+    /// On another one.
+    Node(NodeId),
+    /// Nowhere, until there has been an election.
+    Nobody,
+}
+
 /// What happened to one topic between two images.
 #[derive(Debug, Clone)]
 pub enum TopicChange {
     /// It is new.
     Created(Arc<Topic>),
-    /// It has more partitions, other settings or another placement.
+    /// It has more partitions or other settings, or a partition has changed.
     Changed {
         /// As it was.
         before: Arc<Topic>,
@@ -137,8 +132,10 @@ pub struct MetadataImage {
     pub(super) next_producer_id: i64,
     pub(super) partition_count: usize,
     pub(super) said_bytes: u64,
-    /// How many partitions each shard of this node leads.
+    /// How many replicas each shard of this node has.
     pub(super) shard_loads: Vec<u32>,
+    /// By preferred leader: above the places of all its partitions.
+    pub(super) next_places: BTreeMap<NodeId, Place>,
 }
 
 /// Records that do not fit what is known: a fault of the program, or of a file.
@@ -182,6 +179,7 @@ impl MetadataImage {
             partition_count: 0,
             said_bytes: 0,
             shard_loads: Vec::new(),
+            next_places: BTreeMap::new(),
         })
     }
 
@@ -233,6 +231,30 @@ impl MetadataImage {
         self.node(self.local.node).map_or(0, |node| node.shards)
     }
 
+    /// The shard of its node that has a replica.
+    pub fn shard_of(&self, replica: &Replica) -> ShardId {
+        replica.place.shard(self.node(replica.node).map_or(0, |node| node.shards))
+    }
+
+    /// Where a partition is led.
+    pub fn owner_of(&self, partition: &Partition) -> Owner {
+        match partition.leading() {
+            Some(leader) if leader.node == self.local.node => Owner::Shard(self.shard_of(leader)),
+            Some(leader) => Owner::Node(leader.node),
+            None => Owner::Nobody,
+        }
+    }
+
+    /// The replica of a partition that a shard of this node has.
+    pub fn replica_at<'a>(&self, partition: &'a Partition, shard: ShardId) -> Option<&'a Replica> {
+        partition.replica_on(self.local.node).filter(|replica| self.shard_of(replica) == shard)
+    }
+
+    /// From where the places of partitions are counted on that a node is to lead.
+    pub fn next_place(&self, leader: NodeId) -> Place {
+        self.next_places.get(&leader).copied().unwrap_or_default()
+    }
+
     /// A topic by its name.
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
         // Whoever asks may name one of 32 KiB once for each of a million partitions.
@@ -269,7 +291,7 @@ impl MetadataImage {
         self.said_bytes
     }
 
-    /// How many partitions each shard of this node leads; shards without any may be left out at the end.
+    /// How many replicas each shard of this node has; shards without any may be left out at the end.
     pub fn shard_loads(&self) -> &[u32] {
         &self.shard_loads
     }

@@ -10,6 +10,7 @@ pub mod describe;
 pub mod ids;
 pub mod image;
 pub mod internal_topic;
+pub mod partition;
 pub mod records;
 mod said;
 pub mod state;

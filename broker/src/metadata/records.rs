@@ -2,10 +2,12 @@
 //!
 //! A group of records is one decision: it is written, synced and applied as a whole or not at all. Its bytes are a
 //! version byte, then the records as rkyv archives them, which are checked (bytecheck) before anything is read from
-//! them. New kinds of records go to the end of the enum under the same version; a change of a kind that exists is
-//! a new version, and this module then reads both.
+//! them. New kinds of records go to the end of the enum under the same version, if they take no more bytes than the largest one, which
+//! decides how all are laid out. Anything else is a new version, and this module then reads both. Kept bytes of each version tell.
 // rkyv's derive declares types of its own, without documentation.
 #![allow(missing_docs)]
+
+mod v1;
 
 use std::fmt;
 
@@ -14,7 +16,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The version of the bytes that are written.
-pub const FORMAT_VERSION: u8 = 1;
+pub const FORMAT_VERSION: u8 = 2;
 
 /// The id of a topic, as 16 bytes of a random UUID; never reused.
 pub type TopicIdBytes = [u8; 16];
@@ -55,29 +57,23 @@ pub enum Record {
         /// Its name.
         name: String,
     },
-    /// A partition of a topic; indexes come in order from 0.
+    /// All of a partition: of the next one of its topic, for indexes come in order from 0, or of one that changes.
     Partition {
         /// The topic.
         topic: TopicIdBytes,
         /// The index in the topic.
         index: i32,
-        /// The log that holds it; never reused.
-        log: u64,
-        /// The shard of the leader.
-        shard: u32,
-        /// The nodes with a replica, the leader first.
-        replicas: Vec<i32>,
-        /// The leader's epoch.
-        leader_epoch: i32,
+        /// Replicas and leadership.
+        state: PartitionRecord,
     },
-    /// A partition is another shard's from now on.
+    /// The replicas of a partition have another place. Only a start writes it, which hands their logs over.
     Place {
         /// The topic.
         topic: TopicIdBytes,
         /// The index in the topic.
         index: i32,
-        /// The new shard.
-        shard: u32,
+        /// The new place.
+        place: u64,
     },
     /// A topic is gone, with its partitions and settings.
     RemoveTopic {
@@ -143,6 +139,78 @@ impl Record {
     }
 }
 
+/// See [`Partition`](super::partition::Partition), whose fields these are.
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PartitionRecord {
+    pub replicas: Vec<ReplicaRecord>,
+    pub given_up: Vec<GivenUpRecord>,
+    pub in_sync_version: u32,
+    pub leader: Option<u64>,
+    pub leader_epoch: i32,
+    pub closed_at: u64,
+    pub producer_id: Option<i64>,
+}
+
+impl PartitionRecord {
+    /// A new partition with a log on each of these nodes, all at one place and in sync, of which the first leads.
+    pub fn new(logs: impl IntoIterator<Item = (i32, u64)>, place: u64) -> Self {
+        let replica = |(node, log)| ReplicaRecord {
+            node,
+            place,
+            log,
+            further: Vec::new(),
+            in_sync: true,
+            growing: false,
+        };
+        let replicas: Vec<ReplicaRecord> = logs.into_iter().map(replica).collect();
+        Self {
+            leader: replicas.first().map(|first| first.log),
+            replicas,
+            given_up: Vec::new(),
+            in_sync_version: 0,
+            leader_epoch: 0,
+            closed_at: 0,
+            producer_id: None,
+        }
+    }
+}
+
+/// See [`Replica`](super::partition::Replica).
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ReplicaRecord {
+    pub node: i32,
+    pub place: u64,
+    pub log: u64,
+    pub further: Vec<FurtherLogRecord>,
+    pub in_sync: bool,
+    pub growing: bool,
+}
+
+/// A log that a replica has beside the partition's own.
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct FurtherLogRecord {
+    pub kind: LogKind,
+    pub log: u64,
+}
+
+/// What a further log is for. Nothing makes such logs yet; their files stay as those of any live one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub enum LogKind {
+    /// Acknowledgements of single records.
+    Cursors,
+    /// Records that are delivered later.
+    Delays,
+    /// When they are.
+    DueTimes,
+}
+
+/// See [`GivenUp`](super::partition::GivenUp).
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct GivenUpRecord {
+    pub log: u64,
+    pub in_sync: bool,
+}
+
 /// What clients of one listener are told.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct EndpointRecord {
@@ -194,12 +262,17 @@ pub fn encode(group: &[Record]) -> Result<Vec<u8>, BadRecords> {
 /// An unknown version, or bytes that do not pass the check.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Record>, BadRecords> {
     let (version, archive) = bytes.split_first().ok_or_else(|| BadRecords::Malformed("empty".to_owned()))?;
-    if *version != FORMAT_VERSION {
-        return Err(BadRecords::Version(*version));
-    }
     let mut aligned = AlignedVec::<16>::with_capacity(archive.len());
     aligned.extend_from_slice(archive);
-    rkyv::from_bytes::<Vec<Record>, rancor::Error>(&aligned).map_err(malformed)
+    match *version {
+        1 => {
+            let old = rkyv::from_bytes::<Vec<v1::RecordV1>, rancor::Error>(&aligned).map_err(malformed)?;
+            let group: Option<Vec<Record>> = old.into_iter().map(v1::RecordV1::into_record).collect();
+            group.ok_or_else(|| BadRecords::Malformed("a partition that has not one replica".to_owned()))
+        }
+        FORMAT_VERSION => rkyv::from_bytes::<Vec<Record>, rancor::Error>(&aligned).map_err(malformed),
+        other => Err(BadRecords::Version(other)),
+    }
 }
 
 #[allow(clippy::needless_pass_by_value)] // The shape that map_err asks for.
@@ -228,13 +301,30 @@ pub(crate) mod tests {
             Record::Shards { node: 1, count: 2 },
             Record::NextLogId { next: 5 },
             Record::Topic { topic, name: "orders".to_owned() },
-            Record::Partition { topic, index: 0, log: 5, shard: 1, replicas: vec![1], leader_epoch: 0 },
-            Record::Place { topic, index: 0, shard: 0 },
+            Record::Partition { topic, index: 0, state: PartitionRecord::new([(1, 5)], 1) },
+            Record::Place { topic, index: 0, place: 0 },
             Record::TopicConfig { topic, name: name.clone(), value: Some("1".to_owned()) },
             Record::BrokerConfig { node: None, name, value: None },
             Record::ProducerIds { next: 1000 },
             Record::RemoveTopic { topic },
         ]
+    }
+
+    /// A partition with something in every field.
+    pub(crate) fn replicated() -> PartitionRecord {
+        let mut record = PartitionRecord::new([(1, 20), (2, 23), (3, 24)], 1 << 40);
+        let further = [(LogKind::Cursors, 21), (LogKind::DueTimes, 22)];
+        record.replicas[0].further = further.map(|(kind, log)| FurtherLogRecord { kind, log }).to_vec();
+        (record.replicas[2].in_sync, record.replicas[2].growing) = (false, true);
+        PartitionRecord {
+            given_up: vec![GivenUpRecord { log: 19, in_sync: true }],
+            in_sync_version: 3,
+            leader: Some(23),
+            leader_epoch: 7,
+            closed_at: 1234,
+            producer_id: Some(1 << 61),
+            ..record
+        }
     }
 
     #[test]
@@ -248,7 +338,7 @@ pub(crate) mod tests {
     fn unknown_versions_and_damaged_bytes_are_errors() {
         let good = encode(&samples()).unwrap();
         assert!(matches!(decode(&[]), Err(BadRecords::Malformed(_))));
-        assert!(matches!(decode(&[2, 0, 0]), Err(BadRecords::Version(2))));
+        assert!(matches!(decode(&[3, 0, 0]), Err(BadRecords::Version(3))));
         for cut in 1..good.len() {
             // The root lies at the end, so a cut group may by chance read as another, but never panics.
             let _ = decode(&good[..cut]);
@@ -278,5 +368,15 @@ pub(crate) mod tests {
     fn the_bytes_of_version_1_stay_readable() {
         let bytes = include_bytes!("fixtures/records.v1");
         assert_eq!(decode(bytes).unwrap(), samples());
+    }
+
+    #[test]
+    fn the_bytes_of_version_2_stay_readable() {
+        let mut group = samples();
+        group.push(Record::Partition { topic: [7; 16], index: 1, state: replicated() });
+        if std::env::var_os("MAKE_FIXTURE").is_some() {
+            std::fs::write("src/metadata/fixtures/records.v2", encode(&group).unwrap()).unwrap();
+        }
+        assert_eq!(decode(include_bytes!("fixtures/records.v2")).unwrap(), group);
     }
 }

@@ -40,10 +40,7 @@ fn topic_records(topic: &Topic, records: &mut Vec<Record>) {
     records.extend(topic.partitions.iter().map(|partition| Record::Partition {
         topic: id,
         index: partition.index,
-        log: partition.log.0,
-        shard: partition.shard.0,
-        replicas: partition.replicas.iter().map(|node| node.0).collect(),
-        leader_epoch: partition.leader_epoch.0,
+        state: partition.record(),
     }));
     records.extend(topic.overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id,

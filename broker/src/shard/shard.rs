@@ -28,7 +28,7 @@ use super::rests::Rests;
 use crate::limits::{self, Budgets};
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::image::{MetadataImage, Owner};
 use crate::metadata::internal_topic::{self, Operation};
 use crate::metadata::topic_config::TopicConfig;
 use crate::metrics::Metrics;
@@ -228,7 +228,7 @@ impl Shard {
     /// Finds a partition in the image for a client that wants to do something with it.
     ///
     /// # Errors
-    /// There is none, or clients may not do that.
+    /// There is none, clients may not do that, or this node does not lead it.
     pub fn resolve(&self, wanted: AskedPartition<'_>) -> Result<Target, ErrorCode> {
         let image = self.image.borrow();
         let AskedPartition { topic, index, operation } = wanted;
@@ -238,9 +238,12 @@ impl Shard {
         };
         let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         internal_topic::check(&topic.name, operation).map_err(|_| ErrorCode::InvalidTopicException)?;
+        let Owner::Shard(shard) = image.owner_of(partition) else {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        };
         Ok(Target {
             id: PartitionId { topic: topic.id, index },
-            shard: partition.shard,
+            shard,
             leader_epoch: partition.leader_epoch,
             config: topic.config.clone(),
         })

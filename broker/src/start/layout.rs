@@ -17,7 +17,9 @@ use crate::control::{ControlOptions, Loaded};
 use crate::error::StartError;
 use crate::limits;
 use crate::metadata::ids::ShardId;
-use crate::metadata::image::{self, MetadataImage, Topic};
+use crate::metadata::image::{MetadataImage, Topic};
+use crate::metadata::partition::Partition;
+use crate::metadata::records::LogKind;
 use crate::metadata::topic_name::OFFSETS_TOPIC;
 
 /// Loads the metadata for so many shards, and gets the data folder ready to be handed over to them. Where the disk does not take
@@ -71,25 +73,33 @@ pub(super) async fn hand_over(
     Ok(())
 }
 
-/// The shard that a partition's log belongs to.
+/// The shard that a log belongs to.
 fn place(image: &MetadataImage, log: LogId) -> u32 {
-    image.partition_of(log).map_or(0, |(_, partition)| partition.shard.0)
+    let replica = image.partition_of(log).and_then(|(_, partition)| partition.replica_on(image.local_node()));
+    replica.map_or(0, |replica| image.shard_of(replica).0)
 }
 
-/// Every partition instance that exists, on any shard: recovery drops what is not among them.
+/// Every log that is live, on any shard: recovery drops what is not among them.
 pub(super) async fn catalog(image: &MetadataImage) -> Catalog {
     let mut live: HashMap<LogId, LogSpec> = HashMap::with_capacity(image.partition_count());
     for topic in image.topics() {
-        live.extend(topic.partitions.iter().map(|partition| (partition.log, spec(topic, partition))));
+        for partition in &topic.partitions {
+            live.extend(partition.logs().map(|(kind, log)| (log, spec(topic, partition, (kind, log)))));
+        }
         reactor::give_way().await;
     }
     Catalog { live, issued_max: LogId(image.next_log().0.saturating_sub(1)) }
 }
 
-/// What storage must know of a partition.
-pub(super) fn spec(topic: &Topic, partition: &image::Partition) -> LogSpec {
-    let name = format!("{}-{}", topic.name, partition.index);
-    LogSpec { id: partition.log, name, config: log_config(topic) }
+/// What storage must know of a log of a partition: of its own, or of a further one of this kind.
+pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<LogKind>, LogId)) -> LogSpec {
+    let kind = match kind {
+        None => "",
+        Some(LogKind::Cursors) => ".cursors",
+        Some(LogKind::Delays) => ".delays",
+        Some(LogKind::DueTimes) => ".due",
+    };
+    LogSpec { id, name: format!("{}-{}{kind}", topic.name, partition.index), config: log_config(topic) }
 }
 
 /// What a shard's storage is told.

@@ -29,7 +29,7 @@ use crate::handlers::origins::Origins;
 use crate::handlers::produce::{self, ProduceCall};
 use crate::limits;
 use crate::metadata::ids::ShardId;
-use crate::metadata::image::{MetadataImage, Topic, TopicChange};
+use crate::metadata::image::{MetadataImage, Owner, Topic, TopicChange};
 use crate::metadata::topic_name::OFFSETS_TOPIC;
 use crate::metrics::Ask;
 use crate::net::admission::Pace;
@@ -151,7 +151,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
     let shard = Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max));
     for topic in image.topics() {
-        take_all(&shard, topic).await;
+        take_all(&shard, image, topic).await;
     }
     let lane = Mesh::new(&setup.lane);
     let slots = config.network.fetch_session_slots as usize / lane.shards() as usize;
@@ -177,7 +177,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
         stopping: Stopping::default(),
     });
     if let Some(topic) = image.topic(OFFSETS_TOPIC) {
-        host_groups(&context, topic, Some(image));
+        host_groups(&context, image, topic, Some(image));
     }
     Ok((context, found))
 }
@@ -186,7 +186,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
 async fn apply_images(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
     while let Ok(update) = updates.recv().await {
         for change in update.changes.iter() {
-            apply(&context, change).await;
+            apply(&context, &update.image, change).await;
         }
         context.shard.set_image(update.image.clone());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
@@ -196,17 +196,17 @@ async fn apply_images(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
     }
 }
 
-async fn apply(context: &Context, change: &TopicChange) {
+async fn apply(context: &Context, image: &MetadataImage, change: &TopicChange) {
     let shard = &context.shard;
     match change {
         TopicChange::Created(topic) => {
-            take_all(shard, topic).await;
-            host_groups(context, topic, None);
+            take_all(shard, image, topic).await;
+            host_groups(context, image, topic, None);
         }
         TopicChange::Changed { after, .. } => {
-            take_all(shard, after).await;
-            host_groups(context, after, None);
-            for id in owned_of(after, shard.index) {
+            take_all(shard, image, after).await;
+            host_groups(context, image, after, None);
+            for id in owned_of(image, after, shard.index) {
                 if let Some(partition) = shard.partition(id) {
                     partition.set_config(after.config.clone());
                     partition.log.set_config(layout::log_config(after));
@@ -219,7 +219,7 @@ async fn apply(context: &Context, change: &TopicChange) {
                 context.groups.stop_all();
             }
             let mut gone = Vec::new();
-            for id in owned_of(topic, shard.index) {
+            for id in owned_of(image, topic, shard.index) {
                 if let Some(partition) = shard.remove(id) {
                     gone.extend(shard.store.retire_log(partition.log.id()));
                 }
@@ -239,14 +239,15 @@ async fn remove_files(gone: Vec<Retired>) {
 }
 
 /// Makes the logs of a topic's partitions that are placed here and are not there yet.
-async fn take_all(shard: &Shard, topic: &Topic) {
-    for partition in topic.partitions.iter().filter(|partition| partition.shard == shard.index) {
+async fn take_all(shard: &Shard, image: &MetadataImage, topic: &Topic) {
+    for partition in &topic.partitions {
+        let Some(replica) = image.replica_at(partition, shard.index) else { continue };
         let id = PartitionId { topic: topic.id, index: partition.index };
         reactor::give_way().await;
         if shard.partition(id).is_some() {
             continue;
         }
-        match shard.store.create_log(layout::spec(topic, partition)) {
+        match shard.store.create_log(layout::spec(topic, partition, (None, replica.log))) {
             Ok(log) => shard.insert(Rc::new(Partition::new(
                 id,
                 shard.store.clone(),
@@ -264,19 +265,22 @@ async fn take_all(shard: &Shard, topic: &Topic) {
 }
 
 /// The partitions of a topic that are placed on a shard.
-fn owned_of(topic: &Topic, shard: ShardId) -> impl Iterator<Item = PartitionId> {
-    let here = topic.partitions.iter().filter(move |partition| partition.shard == shard);
+fn owned_of(image: &MetadataImage, topic: &Topic, shard: ShardId) -> impl Iterator<Item = PartitionId> {
+    let here = topic.partitions.iter().filter(move |partition| image.replica_at(partition, shard).is_some());
     here.map(|partition| PartitionId { topic: topic.id, index: partition.index })
 }
 
 /// Begins to coordinate the groups that `__consumer_offsets` keeps on this shard; with the topics of the start, when it has any from
 /// before.
-fn host_groups(context: &Context, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
+fn host_groups(context: &Context, image: &MetadataImage, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
     if topic.name == OFFSETS_TOPIC {
         let count_of_new = usize::try_from(context.config.group.offsets_topic_partitions).unwrap_or(0);
-        let added = Added::of(topic.partitions.iter().map(|partition| partition.log), count_of_new);
+        let added =
+            Added::of(topic.partitions.iter().map(|partition| partition.replicas[0].log), count_of_new);
         let all = (topic.partitions.len() as u32, added);
-        for partition in owned_of(topic, context.shard.index).filter_map(|id| context.shard.partition(id)) {
+        for partition in
+            owned_of(image, topic, context.shard.index).filter_map(|id| context.shard.partition(id))
+        {
             context.groups.take(&partition, all, topics.cloned());
         }
     }
@@ -295,9 +299,12 @@ async fn settle_groups(context: Rc<Context>) {
         let mut not_reached = BTreeSet::new();
         for (home, strays) in by_home {
             let adopt = move |owner: Rc<Context>| async move { owner.groups.adopt(home, strays).await };
-            let is_home = match topic.partition(home) {
-                Some(at) => matches!(context.on_shard_uncounted(at.shard, adopt).await, Ok(Ok(()))),
-                None => false,
+            let owner = topic.partition(home).map(|home| context.shard.image().owner_of(home));
+            let is_home = match owner {
+                Some(Owner::Shard(shard)) => {
+                    matches!(context.on_shard_uncounted(shard, adopt).await, Ok(Ok(())))
+                }
+                _ => false,
             };
             if !is_home {
                 not_reached.insert(home);
