@@ -374,9 +374,6 @@ pub(crate) mod tests {
     fn the_bytes_of_version_2_stay_readable() {
         let mut group = samples();
         group.push(Record::Partition { topic: [7; 16], index: 1, state: replicated() });
-        if std::env::var_os("MAKE_FIXTURE").is_some() {
-            std::fs::write("src/metadata/fixtures/records.v2", encode(&group).unwrap()).unwrap();
-        }
         assert_eq!(decode(include_bytes!("fixtures/records.v2")).unwrap(), group);
     }
 }
