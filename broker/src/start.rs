@@ -11,6 +11,7 @@ mod layout;
 mod observe;
 mod on_shard;
 mod producer_expiry;
+mod replicas;
 #[cfg(feature = "simulator")]
 pub mod simulated;
 

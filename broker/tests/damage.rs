@@ -442,7 +442,7 @@ fn offsets_of(printed: &[u8]) -> Vec<i64> {
 #[test]
 fn a_folder_of_another_version_is_refused_in_one_sentence() {
     let mut samples = samples();
-    for version in ["corelane 2", "corelane 0", "kafka", ""] {
+    for version in ["corelane 3", "corelane 0", "kafka", ""] {
         let outcome =
             samples.judge(0, version, Path::new("format"), |path| fs::write(path, version).unwrap());
         assert_eq!(outcome, Outcome::StartRefused, "{version:?}");

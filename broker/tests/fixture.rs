@@ -1,8 +1,8 @@
-//! A data folder of each on-disk format must open for ever after. `tests/fixtures/v1.tar.gz` is the folder of a killed
-//! broker of two cores: metadata, rolled and active segments, commits to be replayed, groups.
+//! A data folder of each on-disk format must open for ever after. Those under `tests/fixtures` are folders of a killed broker of two
+//! cores: metadata, rolled and active segments, commits to be replayed, groups. `v1` is of the first program that wrote format 1,
+//! `v1-last` of the last.
 //!
-//! It was made by `cargo test -p broker --test fixture -- --ignored`, which never overwrites one that is there. When the
-//! format changes, raise `VERSION` in a copy of what is below and keep the old test.
+//! `FIXTURE=v3 cargo test -p broker --test fixture -- --ignored` makes another, and never overwrites one that is there.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
 
 mod support;
@@ -18,7 +18,6 @@ use support::Broker;
 use support::admin::{Admin, eventually};
 use support::records::{PATIENCE, Record, assert_same, client_config, poll, reader, send_all};
 
-const VERSION: u32 = 1;
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 2;
 /// Of each codec to each partition.
@@ -39,8 +38,8 @@ const SETTINGS: [&str; 5] = [
     "offsets.topic.num.partitions=4",
 ];
 
-fn archive() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v{VERSION}.tar.gz"))
+fn archive(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.tar.gz"))
 }
 
 /// Everything of a record follows from its place.
@@ -73,7 +72,8 @@ fn one(partition: i32, offset: i64) -> TopicPartitionList {
 #[test]
 #[ignore = "makes the fixture of this version, once"]
 fn generate() {
-    assert!(!archive().exists(), "{} is there and stays as it is", archive().display());
+    let archive = archive(&std::env::var("FIXTURE").expect("FIXTURE is its name"));
+    assert!(!archive.exists(), "{} is there and stays as it is", archive.display());
     let mut broker = Broker::spawn(&SETTINGS);
     let admin = Admin::new(&broker);
     let topic = NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(1))
@@ -103,7 +103,7 @@ fn generate() {
     std::thread::sleep(Duration::from_millis(2500));
     broker.kill();
     let data = broker.data_dir();
-    let (archive, above) = (archive(), data.parent().unwrap());
+    let above = data.parent().unwrap();
     std::fs::create_dir_all(archive.parent().unwrap()).unwrap();
     tar(&[
         "--exclude=reserve",
@@ -120,10 +120,27 @@ fn generate() {
 
 #[test]
 fn a_data_folder_of_version_1_opens_and_holds_everything() {
+    opens("v1");
+    opens("v1-last");
+}
+
+#[test]
+fn a_data_folder_of_version_2_opens_and_holds_everything() {
+    opens("v2");
+}
+
+fn opens(name: &str) {
     let dir = tempfile::Builder::new().prefix("fixture-").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    tar(&["-xzf", archive().to_str().unwrap(), "-C", dir.path().to_str().unwrap()]);
+    tar(&["-xzf", archive(name).to_str().unwrap(), "-C", dir.path().to_str().unwrap()]);
     let mut broker = Broker::spawn_in(Some(&dir.path().join("data")), &[], &SETTINGS);
     check(&broker);
+    assert_eq!(std::fs::read_to_string(dir.path().join("data/format")).unwrap(), "corelane 2\n");
+    // Its ring has commits of two versions now.
+    send_all(broker.bootstrap(), "empty", &[], &mut [Record::new(0, b"newer".to_vec())]);
+    broker.kill();
+    broker.restart_with_cores(2);
+    check(&broker);
+    assert_eq!(poll(&reader(broker.bootstrap(), "empty", 1), 1)[0].value.as_deref(), Some(&b"newer"[..]));
     // Once more as this program leaves it, with another number of cores.
     broker.stop();
     broker.restart_with_cores(3);

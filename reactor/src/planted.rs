@@ -78,11 +78,21 @@ pub enum Planted {
     SyncsBesideOthers,
     /// Takes batches of a producer that is new to a partition although one before them was refused.
     RefusedOvertaken,
+    /// Goes on after a cut in a segment of the same generation.
+    GenerationStays,
+    /// Says of a checkpoint's record that it has a cut which is only staged.
+    RecordPassesCut,
+    /// Takes a segment for finished that was shortened while its length and indexes were written.
+    CutFinishedAsBefore,
+    /// Counts batches of a replicated log among its producers' committed ones at once.
+    NothingAboveWatermark,
+    /// Shows what is flushed of a replicated log.
+    WatermarkIgnored,
 }
 
 impl Planted {
     /// Those of storage, which its simulation finds.
-    pub const ALL: [Planted; 23] = [
+    pub const ALL: [Planted; 28] = [
         Planted::AckBeforeSync,
         Planted::SplitPair,
         Planted::StaleSuffix,
@@ -106,6 +116,11 @@ impl Planted {
         Planted::FailedBlocksKept,
         Planted::LateWrites,
         Planted::RecordBetweenPieces,
+        Planted::GenerationStays,
+        Planted::RecordPassesCut,
+        Planted::CutFinishedAsBefore,
+        Planted::NothingAboveWatermark,
+        Planted::WatermarkIgnored,
     ];
 
     /// Those that clients of a whole broker make with the topics of coordinators.

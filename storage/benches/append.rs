@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use storage::types::{LeaderEpoch, LogId};
-use storage::{Append, Catalog, LogConfig, LogSpec, Origin, Store, StoreOptions, Weight};
+use storage::{Append, Catalog, LogConfig, LogSpec, Source, Store, StoreOptions, Weight};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::BatchHeader;
@@ -43,19 +43,11 @@ async fn measure(partitions: u64, length: usize) {
         let id = LogId(producer % partitions + 1);
         let config = LogConfig { segment_bytes: 256 << 20, ..LogConfig::default() };
         let log = store.create_log(LogSpec { id, name: format!("bench-{id}"), config }).unwrap();
-        let (store, batch, count, stop) = (store.clone(), batch.clone(), count.clone(), stop.clone());
+        let (batch, count, stop) = (batch.clone(), count.clone(), stop.clone());
         tasks.push(reactor::spawn(reactor::Priority::Latency, "producer", async move {
             while !stop.get() {
-                store.admit(batch.len(), Weight::Heavy).await.unwrap();
-                let staged = log
-                    .stage(Append {
-                        bytes: &batch,
-                        header: &header,
-                        epoch: LeaderEpoch(0),
-                        origin: Origin::UNKNOWN,
-                        weight: Weight::Heavy,
-                    })
-                    .unwrap();
+                let append = Append { weight: Weight::Heavy, ..Append::new(&batch, &header) };
+                let staged = log.append(append, Source::Leader { epoch: LeaderEpoch(0) }).await.unwrap();
                 log.durable(staged.ticket).await.unwrap();
                 count.set(count.get() + 1);
             }

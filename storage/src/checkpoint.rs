@@ -14,7 +14,7 @@
 //! checkpoint that was durable, and recovery refuses to go on from a lower one.
 //!
 //! ```text
-//! frame: 0 magic u64 | 8 version u32 (1: `checkpoint_v1`) | 12 crc u32 (over the rest) | 16 generation u64 | 24 sequence u64
+//! frame: 0 magic u64 | 8 version u32 (1, 2: `checkpoint_old`) | 12 crc u32 (over the rest) | 16 generation u64 | 24 sequence u64
 //!        32 flags u32 (1 full, 2 last, 4 the ring has a commit of this life or a later one) | 36 part u32 | 40 length u64 | 48 payload (rkyv, checked before use)
 //! ```
 
@@ -28,7 +28,7 @@ use rkyv::rancor::{Failure, Panic};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::checkpoint_v1::FrameV1;
+use crate::checkpoint_old::{LogRecordV1, LogRecordV2, OldFrame};
 use crate::data_dir::read_long;
 use crate::error::StorageError;
 use crate::limits::{
@@ -38,7 +38,7 @@ use crate::log_record::LogRecord;
 use crate::types::Timestamp;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLcheckp");
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 const HEADER_BYTES: usize = 48;
 const CRC_AT: usize = 12;
 const FLAG_FULL: u32 = 1;
@@ -485,10 +485,10 @@ fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
     }
     let mut aligned = AlignedVec::<16>::with_capacity(header.length);
     aligned.extend_from_slice(&whole[HEADER_BYTES..]);
-    let frame = if version == 1 {
-        rkyv::from_bytes::<FrameV1, Failure>(&aligned).ok()?.into()
-    } else {
-        rkyv::from_bytes::<Frame, Failure>(&aligned).ok()?
+    let frame = match version {
+        1 => rkyv::from_bytes::<OldFrame<LogRecordV1>, Failure>(&aligned).ok()?.into(),
+        2 => rkyv::from_bytes::<OldFrame<LogRecordV2>, Failure>(&aligned).ok()?.into(),
+        _ => rkyv::from_bytes::<Frame, Failure>(&aligned).ok()?,
     };
     Some((header, frame))
 }

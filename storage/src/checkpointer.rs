@@ -21,14 +21,14 @@ use crate::limits::{
     CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, DOOMED_UNLINKED_MAX, LOGS_STEP,
     UNLINKS_BESIDE_APPENDS_MAX,
 };
-use crate::log::core::{Health, Listed, LogCell, LogCore, Salvage};
+use crate::log::core::{Cutting, Health, Listed, LogCell, LogCore, Salvage};
 use crate::log_record::{self, LogRecord, Pieces};
 use crate::maintenance::{for_each, listed, wants_writeback};
 use crate::producer_state::Parts;
 use crate::recovery::replay::SALVAGED_SEQUENCE;
 use crate::space::{Reserve, with_reserves};
 use crate::store::StoreInner;
-use crate::types::{LogId, SegmentBase};
+use crate::types::{LogId, SegmentId};
 use crate::writeback::Extent;
 
 /// What a checkpoint is for.
@@ -396,11 +396,19 @@ fn record(
     {
         *needed_min = needed.min(*needed_min);
     }
+    // A cut that is on its way is the log's last entry, and not in its state yet.
+    let lsn = match core.cutting {
+        Some(Cutting::Staged(cut)) if !planted(Planted::RecordPassesCut) => {
+            *needed_min = cut.sequence.min(*needed_min);
+            cut
+        }
+        _ => inner.commit.lsn(),
+    };
     if kind == Kind::Delta && !core.changed {
         return None;
     }
     core.changed = false;
-    Some(LogRecord::pieces(cell.id, &mut core, inner.commit.lsn(), extent, CHECKPOINT_FRAME_BYTES.count()))
+    Some(LogRecord::pieces(cell.id, &mut core, lsn, extent, CHECKPOINT_FRAME_BYTES.count()))
 }
 
 /// Unlinks segments that the checkpoint just written knows to be out of their log, as many as are left to it. What is doomed since
@@ -420,12 +428,10 @@ async fn unlink_doomed(
     };
     let (mut unlinked, mut were_there, mut result) = (0, false, Ok(()));
     while unlinked < doomed.len() && unlinks.left > 0 && inner.go_on().is_ok() {
-        let base = doomed[unlinked];
-        // A truncated log may have come to the same base again.
-        if cell.core.borrow().segment(base).is_none() {
-            inner.cold.forget(cell.id, base);
-            result = unlink_segment(&dir, base).await.map(|was_there| were_there |= was_there);
-        }
+        let segment_id = doomed[unlinked];
+        assert!(cell.core.borrow().segment(segment_id).is_none(), "a segment's name was given twice");
+        inner.cold.forget(cell.id, segment_id);
+        result = unlink_segment(&dir, segment_id).await.map(|was_there| were_there |= was_there);
         if result.is_err() {
             break;
         }
@@ -455,10 +461,10 @@ async fn unlink_doomed(
 }
 
 /// Says whether there was a file.
-async fn unlink_segment(dir: &std::path::Path, base: SegmentBase) -> Result<bool, StorageError> {
+async fn unlink_segment(dir: &std::path::Path, segment_id: SegmentId) -> Result<bool, StorageError> {
     let mut was_there = false;
     for extension in ["log", "index", "timeindex"] {
-        let path = segment_path(dir, base, extension);
+        let path = segment_path(dir, segment_id, extension);
         match reactor::fs::remove_file(&path).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(StorageError::io("remove", path)(error));
@@ -474,7 +480,7 @@ fn is_drained(core: &LogCore) -> bool {
     let in_segments = core.unsafe_from() == core.end_at()
         && core.first_unfinished() + 1 == core.segments.len()
         && core.unhandled == 0;
-    let is_kept = !core.changed && core.doomed.is_empty();
+    let is_kept = !core.changed && core.doomed.is_empty() && core.cutting.is_none();
     core.health == Health::Gone || (is_kept && (in_segments || core.salvage == Salvage::Written))
 }
 

@@ -21,9 +21,9 @@ use crate::log::Log;
 use crate::offset_index::{IndexBounds, IndexedBatch, OffsetIndex};
 use crate::segment_reader::SegmentReader;
 use crate::time_index::TimeIndex;
-use crate::types::{LogId, Offset, Position, SegmentBase, Timestamp};
+use crate::types::{LogId, Offset, Position, SegmentId, Timestamp};
 
-type Key = (LogId, SegmentBase);
+type Key = (LogId, SegmentId);
 
 /// Both indexes of a finished segment.
 pub(crate) struct ColdIndexes {
@@ -81,8 +81,8 @@ pub(crate) struct ColdSegments {
 }
 
 /// Path of one of a segment's files: `log`, `index`, `timeindex`.
-pub(crate) fn segment_path(dir: &Path, base: SegmentBase, extension: &str) -> PathBuf {
-    dir.join(format!("{}.{extension}", base.file_stem()))
+pub(crate) fn segment_path(dir: &Path, segment_id: SegmentId, extension: &str) -> PathBuf {
+    dir.join(format!("{}.{extension}", segment_id.file_stem()))
 }
 
 impl ColdSegments {
@@ -91,13 +91,18 @@ impl ColdSegments {
     }
 
     /// The file of a segment, opened in one of the ways.
-    pub(crate) async fn file(&self, log: &Log, base: SegmentBase, way: Way) -> Result<File, StorageError> {
-        let key = (log.cell.id, base);
+    pub(crate) async fn file(
+        &self,
+        log: &Log,
+        segment_id: SegmentId,
+        way: Way,
+    ) -> Result<File, StorageError> {
+        let key = (log.cell.id, segment_id);
         let opened = self.state.borrow_mut().touch(key).and_then(|entry| entry.files[way as usize].clone());
         if let Some(file) = opened {
             return Ok(file);
         }
-        let path = segment_path(&log.store.log_dir(key.0, &log.name()), base, "log");
+        let path = segment_path(&log.store.log_dir(key.0, &log.name()), segment_id, "log");
         let options = OpenOptions::new().read(true).direct(way == Way::Direct);
         let file = File::open(&path, &options).await.map_err(StorageError::io("open", &path))?;
         if file.takes_of_the_last() {
@@ -142,60 +147,66 @@ impl ColdSegments {
     }
 
     /// Whether [`indexes`](Self::indexes) has them at hand.
-    pub(crate) fn has_indexes(&self, log: &Log, base: SegmentBase) -> bool {
-        self.state.borrow().entries.get(&(log.cell.id, base)).is_some_and(|entry| entry.indexes.is_some())
+    pub(crate) fn has_indexes(&self, log: &Log, segment_id: SegmentId) -> bool {
+        self.state
+            .borrow()
+            .entries
+            .get(&(log.cell.id, segment_id))
+            .is_some_and(|entry| entry.indexes.is_some())
     }
 
     /// The indexes of a finished segment.
     pub(crate) async fn indexes(
         &self,
         log: &Log,
-        base: SegmentBase,
+        segment_id: SegmentId,
     ) -> Result<Rc<ColdIndexes>, StorageError> {
-        let key = (log.cell.id, base);
+        let key = (log.cell.id, segment_id);
         if let Some(indexes) = self.state.borrow_mut().touch(key).and_then(|entry| entry.indexes.clone()) {
             return Ok(indexes);
         }
         let (bytes, next_offset) = {
             let core = log.cell.core.borrow();
-            let segment = core.segment(base).ok_or(StorageError::Gone)?;
+            let segment = core.segment(segment_id).ok_or(StorageError::Gone)?;
             (segment.bytes, segment.next_offset)
         };
-        let bounds =
-            IndexBounds { segment_bytes: bytes, offset_span: next_offset.since(base.offset()).unwrap_or(0) };
+        let bounds = IndexBounds {
+            segment_bytes: bytes,
+            offset_span: next_offset.since(segment_id.offset()).unwrap_or(0),
+        };
         let dir = log.store.log_dir(key.0, &log.name());
-        match index_file::read(&dir, base, bounds).await {
+        match index_file::read(&dir, segment_id, bounds).await {
             Some(indexes) => Ok(self.keep_indexes(key, indexes)),
-            None => self.rebuild(log, base).await,
+            None => self.rebuild(log, segment_id).await,
         }
     }
 
     /// Makes the indexes of a finished segment again from its batches, because something about them or the segment is
     /// wrong; says whether that was new in this life. If it fails the segment is damaged.
-    pub(crate) async fn repair(&self, log: &Log, base: SegmentBase) -> Result<bool, StorageError> {
-        if self.state.borrow_mut().entry((log.cell.id, base)).rebuilt {
+    pub(crate) async fn repair(&self, log: &Log, segment_id: SegmentId) -> Result<bool, StorageError> {
+        if self.state.borrow_mut().entry((log.cell.id, segment_id)).rebuilt {
             return Ok(false);
         }
-        self.rebuild(log, base).await.map(|_| true)
+        self.rebuild(log, segment_id).await.map(|_| true)
     }
 
-    async fn rebuild(&self, log: &Log, base: SegmentBase) -> Result<Rc<ColdIndexes>, StorageError> {
-        let key = (log.cell.id, base);
+    async fn rebuild(&self, log: &Log, segment_id: SegmentId) -> Result<Rc<ColdIndexes>, StorageError> {
+        let key = (log.cell.id, segment_id);
         self.state.borrow_mut().entry(key).rebuilt = true;
-        let bytes = log.cell.core.borrow().segment(base).ok_or(StorageError::Gone)?.bytes;
-        let indexes = make_indexes(log, base, bytes).await?;
+        let bytes = log.cell.core.borrow().segment(segment_id).ok_or(StorageError::Gone)?.bytes;
+        let indexes = make_indexes(log, segment_id, bytes).await?;
         // If it was unlinked meanwhile, what is made now would stay.
-        if log.cell.core.borrow().segment(base).is_none() {
+        if log.cell.core.borrow().segment(segment_id).is_none() {
             return Err(StorageError::Gone);
         }
         let dir = log.store.log_dir(key.0, &log.name());
         let written = async {
-            let files = index_file::write(&dir, base, &indexes.offsets, &indexes.times).await?;
-            index_file::sync(&dir, base, files).await
+            let files = index_file::write(&dir, segment_id, &indexes.offsets, &indexes.times).await?;
+            index_file::sync(&dir, segment_id, files).await
         };
         let written = written.await;
         let written = written.map_or_else(|error| error.to_string(), |()| "written".to_owned());
-        let path = segment_path(&dir, base, "index");
+        let path = segment_path(&dir, segment_id, "index");
         tracing::warn!(
             file = %path.display(),
             written,
@@ -221,27 +232,27 @@ impl ColdSegments {
     }
 
     /// The range around `position` that was found undamaged, if there is something behind it there.
-    pub(crate) fn checked_from(&self, log: LogId, base: SegmentBase, position: u64) -> Option<Checked> {
+    pub(crate) fn checked_from(&self, log: LogId, segment_id: SegmentId, position: u64) -> Option<Checked> {
         let state = self.state.borrow();
-        let checked = &state.entries.get(&(log, base))?.checked;
+        let checked = &state.entries.get(&(log, segment_id))?.checked;
         let after = checked.partition_point(|range| range.from <= position);
         checked[..after].last().filter(|range| range.to > position).copied()
     }
 
     /// Notes that whole batches were found undamaged.
-    pub(crate) fn note_checked(&self, log: LogId, base: SegmentBase, checked: Checked) {
-        note(&mut self.state.borrow_mut().entry((log, base)).checked, checked);
+    pub(crate) fn note_checked(&self, log: LogId, segment_id: SegmentId, checked: Checked) {
+        note(&mut self.state.borrow_mut().entry((log, segment_id)).checked, checked);
     }
 
     /// A segment's file is going to be unlinked, or its content replaced.
-    pub(crate) fn forget(&self, log: LogId, base: SegmentBase) {
-        self.state.borrow_mut().remove((log, base));
+    pub(crate) fn forget(&self, log: LogId, segment_id: SegmentId) {
+        self.state.borrow_mut().remove((log, segment_id));
     }
 
     /// A log is gone.
     pub(crate) fn forget_log(&self, log: LogId) {
         let mut state = self.state.borrow_mut();
-        let of_log = (log, SegmentBase(i64::MIN))..=(log, SegmentBase(i64::MAX));
+        let of_log = (log, SegmentId::default())..=(log, SegmentId::new(i64::MAX, u32::MAX));
         let keys: Vec<Key> = state.entries.range(of_log).map(|(key, _)| *key).collect();
         for key in keys {
             state.remove(key);
@@ -311,16 +322,17 @@ impl State {
 }
 
 /// The indexes of a segment from its batches.
-async fn make_indexes(log: &Log, base: SegmentBase, bytes: u64) -> Result<ColdIndexes, StorageError> {
+async fn make_indexes(log: &Log, segment_id: SegmentId, bytes: u64) -> Result<ColdIndexes, StorageError> {
     let interval = log.config().index_interval_bytes;
-    let mut reader = SegmentReader::new(log, base, bytes);
+    let mut reader = SegmentReader::new(log, segment_id, bytes);
     let (mut offsets, mut times) = (OffsetIndex::new(), TimeIndex::new());
-    let (mut position, mut expected) = (0, base.0);
+    let (mut position, mut expected) = (0, segment_id.base.0);
     while position < bytes {
         let header = reader.following(position, Some(expected)).await?;
         expected = header.next_offset();
         let last = Offset(header.last_offset());
-        if let Some(batch) = IndexedBatch::new(base, last, Position(position), header.size as u32) {
+        if let Some(batch) = IndexedBatch::new(segment_id.base, last, Position(position), header.size as u32)
+        {
             times.observe(Timestamp(header.max_timestamp), batch.last_relative_offset);
             if offsets.append(batch, interval) {
                 times.append();

@@ -43,23 +43,16 @@ use crate::limits::{
 use crate::log::core::LogCell;
 use crate::notifier::Notifier;
 use crate::tail::{Edges, Place};
-use crate::types::Offset;
+use crate::types::{Lsn, Offset};
 use admission::{Lack, Weight};
 use body_crc::BodyCrc;
 pub(crate) use body_crc::combined;
 pub use body_crc::crc_with;
 use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
-pub(crate) use pieces::DurableWith;
 use pieces::LargeAppends;
+pub(crate) use pieces::{DurableWith, Incoming};
 use ring::{Ring, RingFile};
 use window::Window;
-
-/// Place of an entry in the order of all: the commit's sequence, then the entry's number in it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Lsn {
-    pub(crate) sequence: u64,
-    pub(crate) entry: u32,
-}
 
 /// What a commit log begins with, from recovery.
 pub(crate) struct Beginning {
@@ -581,7 +574,7 @@ mod tests {
 
     fn note(commit: &CommitLog, cell: &Rc<LogCell>) -> u64 {
         let end = cell.core.borrow().end_at();
-        commit.note(cell, &Entry::log_start(cell.id, end, Offset::ZERO), &[])
+        commit.note(cell, &Entry::note(format::EntryKind::LogStart, cell.id, end, Offset::ZERO), &[])
     }
 
     #[test]

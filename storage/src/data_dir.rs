@@ -4,7 +4,7 @@
 //! ([`reactor::fs::DirLock`]): a disk that is mounted over it has somebody else's data.
 //!
 //! ```text
-//! <data>/format               "corelane 1": version of everything below, written first
+//! <data>/format               "corelane 2": version of everything below, written first
 //! <data>/shards               number of shards that the rings and checkpoints below are for
 //! <data>/lock                 held by the running process
 //! <data>/clock                the time that was believed last (`age_clock`)
@@ -16,7 +16,8 @@
 //! <data>/metadata/…           the control plane's
 //! ```
 //!
-//! Crash order: `format` is durable before anything else is made, so a folder with data always says its version. `shards` names
+//! Crash order: `format` is durable before anything else is made, so a folder with data always says its version, and says a newer
+//! one before the first byte of that is written, so that older programs refuse the folder. `shards` names
 //! a number once everything is laid out for it: folders of shards from that number on are left over, and never read.
 
 use std::io;
@@ -34,8 +35,8 @@ use crate::gone::{remove_shards, shard_number};
 use crate::limits::FILE_READ_BYTES;
 use crate::{age_clock, owner};
 
-/// Version of the on-disk formats that this program writes and reads.
-pub(crate) const FORMAT_VERSION: u32 = 1;
+/// Version of the on-disk formats that this program writes. It reads those before too (decision 0018).
+pub(crate) const FORMAT_VERSION: u32 = 2;
 /// Name of the lock in each folder that a broker writes to.
 pub(crate) const LOCK: &str = "lock";
 /// Name of the note that `topics` is on a disk of its own.
@@ -130,6 +131,20 @@ impl DataDir {
         Ok(())
     }
 
+    /// Lets a folder of an earlier version say this one, durably; says whether it was. To be called before anything of logs or metadata
+    /// is written, and as late as that allows: from then on only this version opens it.
+    ///
+    /// # Errors
+    /// The system's.
+    pub async fn upgrade(&self) -> Result<bool, StorageError> {
+        let path = self.path.join("format");
+        let is_older = read_text(&path).await?.is_some_and(|text| text.trim() != format_text(FORMAT_VERSION));
+        if is_older {
+            self.note("format", format!("{}\n", format_text(FORMAT_VERSION))).await?;
+        }
+        Ok(is_older)
+    }
+
     /// The folder.
     pub fn path(&self) -> &Path {
         &self.path
@@ -175,12 +190,15 @@ impl DataDir {
         self.note_shards(&count.to_string()).await
     }
 
-    /// On a full disk over what it says: the text always has the same length, and is in one sector, which a disk writes as a whole. So
-    /// a move that has begun can end there.
     async fn note_shards(&self, numbers: &str) -> Result<(), StorageError> {
-        let text = format!("{numbers:<SHARDS_TEXT_BYTES$}\n");
-        let path = self.path.join("shards");
-        match replace(&self.path, "shards", |_| text.clone()).await {
+        self.note("shards", format!("{numbers:<SHARDS_TEXT_BYTES$}\n")).await
+    }
+
+    /// Replaces a small file. On a full disk over what it says: the text always has the same length, and is in one sector, which a disk
+    /// writes as a whole. So a move that has begun can end there, and a newer version starts.
+    async fn note(&self, name: &str, text: String) -> Result<(), StorageError> {
+        let path = self.path.join(name);
+        match replace(&self.path, name, |_| text.clone()).await {
             Err(error) if error.is_no_space() => {
                 let there = fs::metadata(&path).await.map_err(StorageError::io("look at", &path))?;
                 if there.len != text.len() as u64 {
@@ -213,20 +231,20 @@ impl DataDir {
         let above = self.path.parent().filter(|above| !above.as_os_str().is_empty());
         let above = above.unwrap_or(Path::new("."));
         fs::sync_dir(above).await.map_err(StorageError::io("sync", above))?;
-        replace(&self.path, "format", |_| format!("{}\n", format_text())).await
+        replace(&self.path, "format", |_| format!("{}\n", format_text(FORMAT_VERSION))).await
     }
 }
 
-fn format_text() -> String {
-    format!("corelane {FORMAT_VERSION}")
+fn format_text(version: u32) -> String {
+    format!("corelane {version}")
 }
 
-/// Whether a folder says its version, which is ours; a new one does not.
+/// Whether a folder says its version, which is one of ours; a new one does not.
 pub(crate) async fn has_format(dir: &Path) -> Result<bool, StorageError> {
     let path = dir.join("format");
     if let Some(text) = read_text(&path).await? {
         let found = text.trim().to_owned();
-        return if found == format_text() {
+        return if (1..=FORMAT_VERSION).any(|version| found == format_text(version)) {
             refuse_unmounted_topics(dir).await.map(|()| true)
         } else {
             Err(StorageError::UnknownFormat { path, found })
@@ -423,9 +441,9 @@ mod tests {
     #[test]
     fn an_unknown_version_is_refused_and_named() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("format"), "corelane 2\n").unwrap();
+        std::fs::write(dir.path().join("format"), "corelane 3\n").unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(error.to_string().contains("corelane 2"), "{error}");
+        assert!(error.to_string().contains("corelane 3"), "{error}");
     }
 
     #[test]

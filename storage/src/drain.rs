@@ -405,6 +405,10 @@ enum Carried {
 /// Stages the partial block of a log again, as far as commits up to `freed` hold it.
 fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, freed: u64) -> Carried {
     let mut core = cell.core.borrow_mut();
+    // Behind a cut, bytes that it takes would come back. They keep their ring files until the next checkpoint.
+    if core.cutting.is_some() {
+        return Carried::Done;
+    }
     let from = core.unsafe_from();
     let first = core.tail.index_of(from);
     // Pieces of an append that is not yet complete on disk keep their ring files until it is.

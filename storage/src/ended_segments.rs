@@ -18,7 +18,7 @@ use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT, LOGS_STEP};
 use crate::log::core::{Health, LogCell};
 use crate::space::DiskClaims;
 use crate::store::StoreInner;
-use crate::types::{LogId, SegmentBase};
+use crate::types::{LogId, SegmentId};
 
 /// See the module.
 pub(crate) struct EndedSegments {
@@ -27,7 +27,7 @@ pub(crate) struct EndedSegments {
     /// Since their files were last made.
     unwritten: Cell<u64>,
     /// Segments that are too old, in the order in which they were found so, and their logs: one of each.
-    overdue: RefCell<VecDeque<(LogId, SegmentBase)>>,
+    overdue: RefCell<VecDeque<(LogId, SegmentId)>>,
     overdue_logs: RefCell<BTreeSet<LogId>>,
 }
 
@@ -65,16 +65,16 @@ impl EndedSegments {
     }
 
     /// This one would have, if there had been room.
-    pub(crate) fn add_overdue(&self, log: LogId, base: SegmentBase) {
+    pub(crate) fn add_overdue(&self, log: LogId, segment_id: SegmentId) {
         if self.overdue_logs.borrow_mut().insert(log) {
-            self.overdue.borrow_mut().push_back((log, base));
+            self.overdue.borrow_mut().push_back((log, segment_id));
         }
     }
 
-    fn next_overdue(&self) -> Option<(LogId, SegmentBase)> {
-        let (log, base) = self.overdue.borrow_mut().pop_front()?;
+    fn next_overdue(&self) -> Option<(LogId, SegmentId)> {
+        let (log, segment_id) = self.overdue.borrow_mut().pop_front()?;
         self.overdue_logs.borrow_mut().remove(&log);
-        Some((log, base))
+        Some((log, segment_id))
     }
 }
 
@@ -96,11 +96,11 @@ pub(crate) async fn catch_up(inner: &Rc<StoreInner>) -> Result<(), StorageError>
     while ended.unwritten() < half
         && !inner.no_space()
         && !inner.lacks_inodes(FILES_KEPT)
-        && let Some((log, base)) = ended.next_overdue()
+        && let Some((log, segment_id)) = ended.next_overdue()
     {
         let cell = inner.logs.borrow().get(&log).cloned();
         if let Some(cell) = cell {
-            end(inner, &cell, base);
+            end(inner, &cell, segment_id);
         }
         pace.step().await;
     }
@@ -108,11 +108,11 @@ pub(crate) async fn catch_up(inner: &Rc<StoreInner>) -> Result<(), StorageError>
 }
 
 /// Ends the segment that begins at `base`, unless it has ended, or its log is busy: then the next append finds it too old again.
-pub(crate) fn end(inner: &StoreInner, cell: &Rc<LogCell>, base: SegmentBase) {
+pub(crate) fn end(inner: &StoreInner, cell: &Rc<LogCell>, segment_id: SegmentId) {
     let is_staging = inner.commit.is_staging(cell);
     let mut core = cell.core.borrow_mut();
-    let is_open = core.active().base == base && core.active().bytes > 0;
-    if is_staging || !is_open || core.health != Health::Serving || core.truncating.is_some() {
+    let is_open = core.active().id == segment_id && core.active().bytes > 0;
+    if is_staging || !is_open || core.health != Health::Serving || core.cutting.is_some() {
         return;
     }
     core.roll();

@@ -8,7 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::types::{LogId, Offset};
+use crate::types::{LogId, Offset, ProducerEpoch, Sequence};
 
 /// The process, or the machine, has no descriptor left. These have no [`io::ErrorKind`] of their own.
 const EMFILE: i32 = 24;
@@ -189,7 +189,7 @@ impl std::error::Error for StorageError {
 /// Why a batch was not staged. Nothing of it was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StageError {
-    /// The ring or the budget of bytes not yet written back is full: await `Store::admit`, then stage.
+    /// The ring or the budget of bytes not yet written back is full; only of who does not wait (`Log::try_append`).
     Full,
     /// Free space is below the reserve (Kafka: `KAFKA_STORAGE_ERROR`, retriable).
     NoSpace,
@@ -206,6 +206,29 @@ pub enum StageError {
     },
     /// The header does not fit the bytes, or offsets would overflow (Kafka: `INVALID_RECORD`).
     Invalid,
+    /// The leadership that it is of has ended, or the log is being cut (Kafka: `NOT_LEADER_OR_FOLLOWER`).
+    Fenced,
+    /// A follower's batch does not begin at the log's end.
+    NotAtEnd {
+        /// Where it would have to.
+        end: Offset,
+    },
+    /// So much of its kind is above the high watermark that no more is taken (Kafka: `NOT_ENOUGH_REPLICAS`).
+    Uncommitted,
+    /// It leaves a gap, or is older than its producer's last five (Kafka: `OUT_OF_ORDER_SEQUENCE_NUMBER`).
+    OutOfOrderSequence {
+        /// The sequence that would continue.
+        expected: Sequence,
+    },
+    /// A newer incarnation of its producer has written here (Kafka: `INVALID_PRODUCER_EPOCH`).
+    InvalidProducerEpoch {
+        /// The epoch of that one.
+        current: ProducerEpoch,
+    },
+    /// The log has other records of its producer id under these sequences.
+    OtherRecords,
+    /// Its producer is new to the log, and its client has no memory left by which retries would be known.
+    ProducersFull,
 }
 
 impl fmt::Display for StageError {
@@ -218,6 +241,13 @@ impl fmt::Display for StageError {
             Self::Gone => f.write_str("the partition is gone"),
             Self::TooLarge { max } => write!(f, "the batch is larger than {max} bytes"),
             Self::Invalid => f.write_str("the batch does not hold together"),
+            Self::Fenced => f.write_str("the leadership has ended"),
+            Self::NotAtEnd { end } => write!(f, "the log ends at {end}"),
+            Self::Uncommitted => f.write_str("too many batches wait for other replicas"),
+            Self::OutOfOrderSequence { expected } => write!(f, "the next sequence is {expected}"),
+            Self::InvalidProducerEpoch { current } => write!(f, "the producer has epoch {current}"),
+            Self::OtherRecords => f.write_str("other records have these sequences"),
+            Self::ProducersFull => f.write_str("the client has too many producers"),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::error::StorageError;
 use crate::limits::INDEX_ENTRIES_A_STEP;
 use crate::offset_index::{self, IndexBounds, OffsetIndex};
 use crate::time_index::{self, TimeIndex};
-use crate::types::SegmentBase;
+use crate::types::SegmentId;
 
 const MAGIC: &[u8; 4] = b"CLix";
 const ONES: [u8; 12] = [0xff; 12];
@@ -27,7 +27,7 @@ const EXTENSIONS: [&str; 2] = ["index", "timeindex"];
 /// Writes both files. They and their names are the caller's to make durable.
 pub(crate) async fn write(
     dir: &Path,
-    base: SegmentBase,
+    segment: SegmentId,
     offsets: &OffsetIndex,
     times: &TimeIndex,
 ) -> Result<Vec<File>, StorageError> {
@@ -44,7 +44,7 @@ pub(crate) async fn write(
     }
     for (extension, mut content) in EXTENSIONS.into_iter().zip(content) {
         seal(&mut content);
-        let path = segment_path(dir, base, extension);
+        let path = segment_path(dir, segment, extension);
         let options = OpenOptions::new().write(true).create(true).truncate(true);
         let file = File::open(&path, &options).await.map_err(StorageError::io("open", &path))?;
         file.write_at(content.into(), 0).await.map_err(StorageError::io("write", &path))?;
@@ -54,18 +54,18 @@ pub(crate) async fn write(
 }
 
 /// Makes the content of both files durable.
-pub(crate) async fn sync(dir: &Path, base: SegmentBase, files: Vec<File>) -> Result<(), StorageError> {
+pub(crate) async fn sync(dir: &Path, segment: SegmentId, files: Vec<File>) -> Result<(), StorageError> {
     for (extension, file) in EXTENSIONS.into_iter().zip(files) {
-        let path = segment_path(dir, base, extension);
+        let path = segment_path(dir, segment, extension);
         file.sync_data().await.map_err(StorageError::io("sync", path))?;
     }
     Ok(())
 }
 
 /// The indexes from their files; `None` when one is missing, damaged or not of this segment.
-pub(crate) async fn read(dir: &Path, base: SegmentBase, bounds: IndexBounds) -> Option<ColdIndexes> {
+pub(crate) async fn read(dir: &Path, segment: SegmentId, bounds: IndexBounds) -> Option<ColdIndexes> {
     let entries_max = bounds.segment_bytes as usize / wire::kafka::record_batch::HEADER_LEN + 1;
-    let file = |extension| segment_path(dir, base, extension);
+    let file = |extension| segment_path(dir, segment, extension);
     let offsets = read_all(file("index"), entries_max * offset_index::ENTRY_BYTES).await?;
     let times = read_all(file("timeindex"), entries_max * time_index::ENTRY_BYTES).await?;
     let offsets = OffsetIndex::decode(entries(&offsets)?, bounds).ok()?;
@@ -110,7 +110,8 @@ mod tests {
         let (mut offsets, mut times) = (OffsetIndex::new(), TimeIndex::new());
         for number in 0..20 {
             let position = Position(number as u64 * 5000);
-            let batch = IndexedBatch::new(SegmentBase(0), Offset(number * 50), position, 5000).unwrap();
+            let batch =
+                IndexedBatch::new(crate::types::SegmentBase(0), Offset(number * 50), position, 5000).unwrap();
             times.observe(Timestamp(1000 + number * 10), batch.last_relative_offset);
             if offsets.append(batch, 4096) {
                 times.append();

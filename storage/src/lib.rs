@@ -6,15 +6,16 @@
 //! into each partition's segments, checkpoints say how far that is, and ring files are used again. Recovery believes
 //! the newest checkpoint, the ring and what was salvaged, nothing else.
 //!
-//! The way of a batch: `Log::stage` → `commit_log` (write, sync) → `tail` (readers) → `writeback` → segment files →
+//! The way of a batch: `append` → `commit_log` (write, sync) → `tail` (readers) → `writeback` → segment files →
 //! `reader` (ranges of them). The order of writes that makes a crash harmless is told where it is kept:
 //! `commit_log`, `writeback`, `checkpointer`, `drain`, `recovery`, `truncate`, `deletion`.
 #![forbid(unsafe_code)]
 
 mod age_clock;
+mod append;
 mod beside;
 mod checkpoint;
-mod checkpoint_v1;
+mod checkpoint_old;
 mod checkpointer;
 mod cold_segments;
 mod commit_log;
@@ -76,6 +77,7 @@ mod writeback;
 mod seeded;
 
 pub use age_clock::{AgeClock, Clocks};
+pub use append::{Append, Source, Staged, Ticket};
 pub use commit_log::CommitStats;
 pub use commit_log::admission::{Promise, Weight};
 pub use commit_log::crc_with;
@@ -87,9 +89,11 @@ pub use error::{ReadError, StageError, StorageError};
 pub use folder_check::check_folders;
 pub use hand_over::{begin_move, place_anew};
 pub use leader_epochs::EpochEnd;
-pub use log::{Append, Log, Staged, Ticket, TimestampedRecord};
+pub use log::{Log, TimestampedRecord};
 pub use metrics::StoreStats;
-pub use options::{Catalog, Direct, Known, LogConfig, LogSpec, Retention, Room, StoreOptions, SyncChoice};
+pub use options::{
+    Catalog, Direct, Known, LogConfig, LogSpec, Purpose, Replicas, Retention, StoreOptions, SyncChoice,
+};
 pub use reader::{Read, ReadPart, ReadPlace};
 pub use recovery::{RecoveryReport, append_bytes_max};
 pub use retention::{Dropped, Limit};

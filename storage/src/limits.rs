@@ -152,6 +152,9 @@ pub const PRODUCER_BYTES_MAX: usize = 128 << 20;
 /// Milliseconds that an idle producer is remembered at least, however much memory its client takes: clients give a batch up after
 /// two (Java) or five minutes (librdkafka), if they are not told otherwise.
 pub const PRODUCER_KEPT_MS_MIN: u64 = 15 * 60 * 1000;
+/// Batches of producers that a replicated log has above its high watermark. A leader takes no more, so who has more, behind a leader or
+/// at a start, knows the oldest to be committed: no later version may have fewer.
+pub const BATCHES_ABOVE_MAX: Knob = Knob::new("BATCHES_ABOVE_MAX", 4_096, 8..40);
 /// Producers that are looked at in one go, about.
 pub const PRODUCERS_STEP: usize = 2048;
 /// The log warns when one part in this many of them is left.

@@ -1,73 +1,40 @@
 //! One partition's log, as the broker sees it.
 //!
-//! **Contract.** [`Log::stage`] fixes a batch's offsets and its place in the order of the log, and does not wait;
-//! [`Log::durable`] waits until it is on disk. Batches of one log become durable in the order in which they were
-//! staged, and if one fails none after it is ever acknowledged (the commit log is poisoned). Readers see nothing above
-//! the flushed offset. `log start ≤ flushed ≤ log end`, always.
+//! **Contract.** [`Log::append`] fixes a batch's offsets and its place in the order of the log; [`Log::durable`] waits until it is on
+//! disk ([`append`](crate::append)). Readers see nothing at or above the high watermark: with one replica that is the flushed offset,
+//! else the owner moves it. `log start ≤ high watermark ≤ flushed ≤ log end`, always.
 //!
 //! Truncation, `DeleteRecords` and retention move the ends by entries of the commit log: answered when those are
-//! durable; bytes are overwritten and files unlinked only after a checkpoint that knows of it.
+//! durable; files are unlinked only after a checkpoint that knows of it.
 
 pub(crate) mod core;
 
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use reactor::planted::{Planted, planted};
 
-use wire::kafka::record_batch::BatchHeader;
-
 use crate::age_clock::AgeClock;
-use crate::commit_log::DurableWith;
-use crate::commit_log::admission::Weight;
-use crate::commit_log::format::Entry;
+use crate::commit_log::format::{Entry, EntryKind};
 use crate::ended_segments;
-use crate::error::{ReadError, StageError, StorageError};
+use crate::error::{ReadError, StorageError};
 use crate::leader_epochs::EpochEnd;
 use crate::limits::{FILES_KEPT, SEGMENT_ENDED_FROM_BYTES};
 use crate::options::LogConfig;
-use crate::producer_state::{ProducerBatch, ProducerCheck, ProducerExpiry};
+use crate::producer_state::ProducerExpiry;
 use crate::reader::{Read, ReadPlace};
 use crate::retention::Dropped;
 use crate::shares::Origin;
 use crate::store::StoreInner;
 use crate::types::{LeaderEpoch, LogId, Offset, ProducerId, Timestamp};
 use crate::watch::Watch;
-use core::{Arriving, Health, LogCell, LogCore};
+use core::{Health, LogCell, LogCore};
 
-/// A batch to stage.
-#[derive(Clone, Copy, Debug)]
-pub struct Append<'a> {
-    /// One whole batch whose CRC the caller has checked or made: the commit's is made from it, and a batch whose CRC does not
-    /// hold makes its whole commit unreadable. Base offset and leader epoch are set in the log's copy.
-    pub bytes: &'a Bytes,
-    /// Its header as the log is to have it: with another clock and time than in `bytes` if the topic has others, and the checksum that
-    /// follows ([`crc_with`](crate::crc_with)).
-    pub header: &'a BatchHeader,
-    /// Epoch of the leadership under which it is appended.
-    pub epoch: LeaderEpoch,
-    /// Who sent it.
-    pub origin: Origin,
-    /// Of whom it is.
-    pub weight: Weight,
-}
-
-/// To wait until something staged is durable ([`Log::durable`]).
-#[derive(Clone, Copy, Debug)]
-pub struct Ticket(pub(crate) DurableWith);
-
-/// A batch that has its place in the log.
-#[derive(Clone, Copy, Debug)]
-pub struct Staged {
-    /// Offset of its first record.
-    pub base_offset: Offset,
-    /// Offset of its last record.
-    pub last_offset: Offset,
-    /// Start of the log now.
-    pub log_start: Offset,
-    /// To wait for its durability.
-    pub ticket: Ticket,
+/// How far a handle reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Sight {
+    Committed,
+    Flushed,
 }
 
 /// A partition's log. Cloning gives another handle of the same.
@@ -77,6 +44,7 @@ pub struct Log {
     pub(crate) cell: Rc<LogCell>,
     /// Who reads by this handle.
     pub(crate) reader: Origin,
+    pub(crate) sight: Sight,
 }
 
 impl Log {
@@ -84,6 +52,12 @@ impl Log {
     #[must_use]
     pub fn on_behalf_of(&self, reader: Origin) -> Log {
         Log { reader, ..self.clone() }
+    }
+
+    /// A handle that reads above the high watermark too, all that is flushed: for whoever copies the log, or takes over its state.
+    #[must_use]
+    pub fn with_uncommitted(&self) -> Log {
+        Log { sight: Sight::Flushed, ..self.clone() }
     }
 
     /// Which log.
@@ -101,106 +75,13 @@ impl Log {
         self.store.log_dir(self.cell.id, &self.name())
     }
 
-    /// Appends a batch to the log, in memory; see [`Log::durable`].
-    ///
-    /// # Errors
-    /// Nothing of it is taken then. On [`StageError::Full`] await [`Store::admit_to`](crate::Store::admit_to) with the
-    /// batch's length and weight, and stage again in the same poll.
-    pub fn stage(&self, append: Append<'_>) -> Result<Staged, StageError> {
-        self.stage_as_sent(append, append.header)
-    }
-
-    /// The same with a batch that may have been compressed anew since its client sent it, with the header `sent`: by what is in that
-    /// a retry is known.
-    ///
-    /// # Errors
-    /// As for [`Self::stage`].
-    pub fn stage_as_sent(&self, append: Append<'_>, sent: &BatchHeader) -> Result<Staged, StageError> {
-        let header = append.header;
-        if header.size != append.bytes.len() || header.last_offset_delta < 0 {
-            return Err(StageError::Invalid);
-        }
-        let producer = ProducerBatch::of(header, append.origin).map_err(|_| StageError::Invalid)?;
-        let producer = producer.map(|producer| producer.with_content(sent));
-        match self.cell.core.borrow().health {
-            Health::Serving => {}
-            Health::Offline => return Err(StageError::Offline),
-            Health::Gone => return Err(StageError::Gone),
-        }
-        let room = self.cell.core.borrow().config.room;
-        self.store.commit.enter(&self.cell, append.bytes.len(), room, (append.origin, append.weight))?;
-        let arriving = Arriving {
-            bytes: append.bytes.len() as u64,
-            last_offset_delta: header.last_offset_delta,
-            max_timestamp: Timestamp(header.max_timestamp),
-            epoch: append.epoch,
-            producer,
-            may_age: self.store.ended.has_room(),
-        };
-        let moment = self.store.ages.moment();
-        if self.store.lacks_inodes(FILES_KEPT) {
-            let file = self.cell.core.borrow().wanted_file(&arriving, moment);
-            if file.is_some_and(|file| self.store.refuses_file(file, room)) {
-                return Err(StageError::NoSpace);
-            }
-        }
-        let (slot, log_start, handled) = {
-            let mut core = self.cell.core.borrow_mut();
-            let segments = core.segments.len();
-            let is_overdue = !arriving.may_age
-                && core.wanted_file(&Arriving { may_age: true, ..arriving }, moment).is_some();
-            let slot = core.append(&arriving, moment).ok_or(StageError::Invalid)?;
-            if core.segments.len() > segments {
-                self.store.ended.add();
-            } else if is_overdue && slot.at.position > 0 {
-                self.store.ended.add_overdue(self.cell.id, slot.at.segment);
-            }
-            // The log start may have come to the end of the segment that has ended with this.
-            let handled = if slot.at.position == 0 { core.doom_dead() } else { 0 };
-            core.unhandled += arriving.bytes;
-            (slot, core.start, handled)
-        };
-        let durable_with = self.store.commit.append(&self.cell, &slot, &append);
-        self.store.list(&self.cell);
-        if slot.at.position == 0 {
-            self.store.commit.handled(handled);
-            self.store.note_doomed(&self.cell);
-        }
-        if slot.at.position == 0 && slot.base_offset > Offset::ZERO {
-            self.store.add_segment();
-        }
-        let last_offset = Offset(slot.next_offset.0 - 1);
-        Ok(Staged { base_offset: slot.base_offset, last_offset, log_start, ticket: Ticket(durable_with) })
-    }
-
     /// Whether a batch of many commits is coming in, for which the next one has to wait.
     pub fn is_coming_in(&self) -> bool {
         self.store.commit.is_staging(&self.cell)
     }
 
-    /// Waits until the log has copied all bytes of what `ticket` stands for: at once, but for a batch of many commits. Until then the
-    /// memory that they came in is in use.
-    ///
-    /// # Errors
-    /// As for [`Self::durable`].
-    pub async fn copied(&self, ticket: Ticket) -> Result<(), StorageError> {
-        self.store.commit.staged_with(ticket.0).await.map(|_| ())
-    }
-
-    /// Waits until what `ticket` stands for, and everything staged before it, is on disk.
-    ///
-    /// # Errors
-    /// [`StorageError::Poisoned`]: it may or may not survive a restart; nothing may be acknowledged.
-    pub async fn durable(&self, ticket: Ticket) -> Result<(), StorageError> {
-        let sequence = self.store.commit.staged_with(ticket.0).await?;
-        self.store.commit.durable(sequence).await
-    }
-
-    /// Waits until the flushed offset is above `offset`, which is below the log's end: for the answer to a duplicate.
+    /// Waits until the flushed offset is above `offset`, which is below the log's end.
     pub async fn flushed_above(&self, offset: Offset) -> Result<(), StorageError> {
-        if planted(Planted::EarlyDuplicate) {
-            return Ok(());
-        }
         loop {
             {
                 let core = self.cell.core.borrow();
@@ -219,13 +100,6 @@ impl Log {
                 return Err(StorageError::Gone);
             }
         }
-    }
-
-    /// Judges an idempotent batch, which its client `sent` with this header, against what its producer wrote last; call it right before
-    /// [`Log::stage`].
-    pub fn check_producer(&self, batch: &ProducerBatch, sent: &BatchHeader) -> ProducerCheck {
-        let core = self.cell.core.borrow();
-        core.producers.check_content(batch, sent)
     }
 
     /// Whether it is known what this producer wrote last.
@@ -249,12 +123,47 @@ impl Log {
         self.cell.core.borrow().end
     }
 
-    /// Everything below is on disk; readers see no more.
+    /// Everything below is on disk.
     pub fn flushed_offset(&self) -> Offset {
         self.cell.core.borrow().flushed
     }
 
-    /// Tells `watch` under `token` when the flushed offset or the log start grows, and when the log goes. What came before
+    /// Everything below is committed and on disk here; readers see no more. After a start that of a replicated log may be lower.
+    pub fn high_watermark(&self) -> Offset {
+        self.cell.core.borrow().committed()
+    }
+
+    /// Whether the high watermark waits for its owner's word.
+    pub fn is_replicated(&self) -> bool {
+        self.cell.core.borrow().high_watermark.is_some()
+    }
+
+    /// Enough replicas have everything below `to`, where a batch ends. Nothing goes down by this, and nothing moves where there is one
+    /// replica; what is beyond the log's end does not count.
+    pub fn advance_high_watermark(&self, to: Offset) {
+        if self.cell.core.borrow_mut().advance_high_watermark(to) {
+            self.store.list(&self.cell);
+            self.store.commit.notify([&self.cell]);
+        }
+    }
+
+    /// Leaderships below `epoch` have ended: no batch of one is staged any more, also not one that waits for room now. Watches hear of it.
+    /// It is not durable: whoever opens the log says so again.
+    pub fn fence(&self, epoch: LeaderEpoch) {
+        let before = std::mem::replace(&mut self.cell.core.borrow_mut().fence, epoch);
+        assert!(before <= epoch, "epoch {epoch} after {before}");
+        if before > LeaderEpoch::NONE {
+            self.store.commit.notify([&self.cell]);
+        }
+    }
+
+    /// The lower of what a reader wants and what this handle shows, the flushed offset apart.
+    fn shown(&self, up_to: Offset) -> Offset {
+        let is_bounded = self.sight == Sight::Committed && !planted(Planted::WatermarkIgnored);
+        self.cell.core.borrow().high_watermark.filter(|_| is_bounded).map_or(up_to, |bound| bound.min(up_to))
+    }
+
+    /// Marks `watch` under `token` when the high watermark or the log start grows, and when the log is cut, fenced or goes. What came before
     /// is the caller's to look at, afterwards.
     pub fn watch(&self, watch: &Watch, token: u32) {
         self.cell.watch(watch.watcher(token));
@@ -277,9 +186,9 @@ impl Log {
     }
 
     /// Batches from the one that holds `from` on: at least one whole batch if there is one below `up_to` and the
-    /// flushed offset, then as many as fit `max_bytes`; the last may be cut, as Kafka allows. Empty at the end.
+    /// high watermark, then as many as fit `max_bytes`; the last may be cut, as Kafka allows. Empty at the end.
     pub async fn read(&self, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Read, ReadError> {
-        crate::reader::read(self, from, max_bytes, up_to).await
+        crate::reader::read(self, from, max_bytes, self.shown(up_to)).await
     }
 
     /// Bytes that were read before, from memory or from the file, wherever they are now: `max_bytes` of them, `skipped` behind the
@@ -306,12 +215,12 @@ impl Log {
         timestamp: Timestamp,
         up_to: Offset,
     ) -> Result<Option<TimestampedRecord>, ReadError> {
-        crate::time_search::first_at_or_after(self, timestamp, up_to).await
+        crate::time_search::first_at_or_after(self, timestamp, self.shown(up_to)).await
     }
 
     /// The first record below `up_to` with the largest timestamp (`ListOffsets` with −3, KIP-734).
     pub async fn max_timestamp(&self, up_to: Offset) -> Result<Option<TimestampedRecord>, ReadError> {
-        crate::time_search::newest(self, up_to).await
+        crate::time_search::newest(self, self.shown(up_to)).await
     }
 
     /// Where an epoch ended (`OffsetForLeaderEpoch`).
@@ -329,12 +238,12 @@ impl Log {
     /// where that is little, less than a megabyte, or inodes are short.
     pub async fn end_segment(&self) {
         self.store.commit.whole(&self.cell).await;
-        let (base, bytes) = {
+        let (segment_id, bytes) = {
             let core = self.cell.core.borrow();
-            (core.active().base, core.active().bytes)
+            (core.active().id, core.active().bytes)
         };
         if bytes >= SEGMENT_ENDED_FROM_BYTES.get() && !self.store.lacks_inodes(FILES_KEPT / 2) {
-            ended_segments::end(&self.store, &self.cell, base);
+            ended_segments::end(&self.store, &self.cell, segment_id);
         }
     }
 
@@ -361,6 +270,7 @@ impl Log {
         decide: impl FnOnce(&LogCore) -> Option<Offset>,
     ) -> Result<Moved, StorageError> {
         self.store.commit.whole(&self.cell).await;
+        self.not_being_cut().await;
         let is_noted = self.store.commit.has_room_for_note()?;
         let (entry, before, start) = {
             let core = self.cell.core.borrow();
@@ -368,11 +278,11 @@ impl Log {
             let Some(before) = decide(&core) else {
                 return Ok(Moved { start: core.start, deleted_bytes: 0 });
             };
-            let end = core.truncating.map_or(core.flushed, |end| end.min(core.flushed));
+            let end = core.flushed;
             if before > end || before < Offset::ZERO {
                 return Err(StorageError::OffsetOutOfRange { start: core.start, end });
             }
-            (Entry::log_start(self.cell.id, core.end_at(), before), before, core.start)
+            (Entry::note(EntryKind::LogStart, self.cell.id, core.end_at(), before), before, core.start)
         };
         if before <= start {
             return Ok(Moved { start, deleted_bytes: 0 });
@@ -392,7 +302,9 @@ impl Log {
             let mut core = self.cell.core.borrow_mut();
             Self::check_there(core.health)?;
             let bytes = core.bytes.get();
-            let mut handled = core.advance_start(before);
+            // Else it has begun anew since, lower down.
+            let is_same_log = before <= core.start_staged && before <= core.flushed;
+            let mut handled = if is_same_log { core.advance_start(before) } else { 0 };
             if core.active().may_end(now) || core.health == Health::Offline {
                 handled += core.leave_dead();
             }
@@ -408,20 +320,65 @@ impl Log {
         Ok(moved)
     }
 
-    /// Ends the log at `to`, or at the start of the batch that holds it; answers the new end. For replication.
+    /// Ends the log at `to`, or at the start of the batch that holds it, and answers the new end when that is durable. Epochs that begin
+    /// there or later are forgotten, also when no record goes. Appends are refused meanwhile; a full disk does not keep it.
     ///
     /// # Errors
-    /// [`StorageError::OffsetOutOfRange`] below the log start, or inside the batch that holds it.
-    ///
-    /// The caller stages nothing meanwhile. Returns after a checkpoint: from then on the bytes may be overwritten.
+    /// [`StorageError::OffsetOutOfRange`] below the log start, or inside the batch that holds it: then there is [`Self::begin_at`].
     pub async fn truncate(&self, to: Offset) -> Result<Offset, StorageError> {
         crate::truncate::truncate(self, to).await
+    }
+
+    /// Empties the log and lets it start at any offset, durably: for a replica that has nothing of its leader's log. Producers and epochs
+    /// are forgotten, the newest mark is not.
+    pub async fn begin_at(&self, start: Offset) -> Result<(), StorageError> {
+        crate::truncate::begin_at(self, start).await
+    }
+
+    /// Writes that `epoch` begins at the log's end, without a record, and answers that offset when it is durable. A full disk does not
+    /// keep it. `None`: the log has a newer epoch.
+    pub async fn mark(&self, epoch: LeaderEpoch) -> Result<Option<Offset>, StorageError> {
+        self.store.commit.whole(&self.cell).await;
+        loop {
+            self.not_being_cut().await;
+            crate::truncate::room_for_note(self).await?;
+            if self.cell.core.borrow().cutting.is_none() {
+                break;
+            }
+        }
+        let entry = {
+            let mut core = self.cell.core.borrow_mut();
+            self.check_alive(core.health)?;
+            if epoch <= LeaderEpoch::NONE || !core.takes_epoch(epoch) {
+                return Ok(None);
+            }
+            core.mark(epoch);
+            Entry { epoch, ..Entry::note(EntryKind::Mark, self.cell.id, core.end_at(), core.end) }
+        };
+        let sequence = self.store.commit.note(&self.cell, &entry, &[]);
+        self.store.list(&self.cell);
+        self.store.commit.durable(sequence).await.map(|()| Some(entry.offset))
+    }
+
+    /// The highest epoch that [`Self::mark`] was ever given, whatever was cut since; durable when that call has returned.
+    pub fn newest_mark(&self) -> Option<LeaderEpoch> {
+        Some(self.cell.core.borrow().newest_mark).filter(|mark| *mark > LeaderEpoch::NONE)
+    }
+
+    pub(crate) async fn not_being_cut(&self) {
+        while self.cell.core.borrow().cutting.is_some() {
+            self.store.cut_ended.notified().await;
+        }
     }
 
     /// Changes the settings; they hold from the next batch and the next look of retention on.
     pub fn set_config(&self, config: LogConfig) {
         let config = self.store.shared(config);
-        self.cell.core.borrow_mut().config = config;
+        let before = self.high_watermark();
+        self.cell.core.borrow_mut().set_config(config);
+        if self.high_watermark() > before {
+            self.store.commit.notify([&self.cell]);
+        }
     }
 
     /// The settings.

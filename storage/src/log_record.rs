@@ -5,6 +5,8 @@
 //! as that one has them, and so do index entries of unfinished segments. So a checkpoint costs what changed, and a long record
 //! can be cut into several that follow one another.
 
+mod rare;
+
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::ops::Range;
@@ -12,7 +14,6 @@ use std::rc::Rc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::commit_log::Lsn;
 use crate::corrupt::Corrupt;
 use crate::index_budget::IndexBudget;
 use crate::leader_epochs::LeaderEpochs;
@@ -25,10 +26,12 @@ use crate::producer_state::{self, ProducerBudget};
 use crate::segment::Segment;
 use crate::tail::Place;
 use crate::time_index::{self, TimeEntry, TimeIndex};
-use crate::types::{LogId, Offset, SegmentBase, Timestamp};
+use crate::types::{Generation, LogId, Lsn, Offset, SegmentBase, SegmentId, Timestamp};
+use rare::Rare;
+pub(crate) use rare::SegmentName;
 
 /// What a segment takes in a checkpoint without its indexes, about.
-const SEGMENT_BYTES: usize = 80;
+const SEGMENT_BYTES: usize = 88;
 
 /// State of one log.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -48,13 +51,15 @@ pub(crate) struct LogRecord {
     /// Parts that go on ([`producer_state::goes_on`]) follow those of the record before.
     pub(crate) producers: Option<Vec<u8>>,
     /// Segments whose files are to be unlinked.
-    pub(crate) doomed: Vec<i64>,
+    pub(crate) doomed: Vec<SegmentName>,
+    pub(crate) rare: Option<Box<Rare>>,
 }
 
 /// State of one segment.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub(crate) struct SegmentRecord {
     pub(crate) base: i64,
+    pub(crate) generation: u32,
     pub(crate) bytes: u64,
     pub(crate) next_offset: i64,
     pub(crate) first_timestamp: i64,
@@ -86,7 +91,7 @@ pub(crate) enum Extent {
 impl Extent {
     /// Segments below are as in the record before.
     fn kept_below(self, core: &LogCore) -> SegmentBase {
-        let first = core.segments[0].base;
+        let first = core.segments[0].id.base;
         match self {
             Extent::Whole | Extent::Taken => first,
             Extent::SinceLast => core.recorded_below.max(first),
@@ -116,7 +121,7 @@ impl TakenIndexes {
         let with_indexes = core.segments.range(core.first_unfinished()..).filter_map(|segment| {
             let indexes = segment.indexes.as_ref()?;
             let entries = (indexes.offsets.entries().to_vec(), indexes.times.entries().to_vec());
-            Some((segment.base.0, entries))
+            Some((segment.id.base.0, entries))
         });
         Self { of: with_indexes.collect(), most }
     }
@@ -148,10 +153,10 @@ impl LogRecord {
         core.doomed_recorded = core.doomed.len();
         let mut epochs = Vec::new();
         core.epochs.encode(&mut epochs);
-        let first = core.segments[0].base;
+        let first = core.segments[0].id.base;
         let kept_below = extent.kept_below(core);
-        let since = core.segments.partition_point(|segment| segment.base < kept_below);
-        core.recorded_below = core.segments[core.first_unfinished()].base;
+        let since = core.segments.partition_point(|segment| segment.id.base < kept_below);
+        core.recorded_below = core.segments[core.first_unfinished()].id.base;
         Self {
             id: id.0,
             name: core.name.to_string(),
@@ -170,7 +175,8 @@ impl LogRecord {
                 .collect(),
             epochs,
             producers: None,
-            doomed: core.doomed.iter().map(|base| base.0).collect(),
+            doomed: core.doomed.iter().map(SegmentName::from).collect(),
+            rare: Rare::of(core),
         }
     }
 
@@ -184,7 +190,7 @@ impl LogRecord {
         most: usize,
     ) -> Pieces<producer_state::Parts> {
         let kept_below = extent.kept_below(core);
-        let since = core.segments.partition_point(|segment| segment.base < kept_below);
+        let since = core.segments.partition_point(|segment| segment.id.base < kept_below);
         let bytes = core.segments.range(since..).map(|segment| {
             let indexes = segment.indexes.as_ref();
             SEGMENT_BYTES + indexes.map_or(0, |indexes| IndexRecord::bytes(indexes, extent))
@@ -207,8 +213,9 @@ impl LogRecord {
     /// Bytes in a checkpoint, about.
     pub(crate) fn size_hint(&self) -> usize {
         let segments: usize = self.segments.iter().map(SegmentRecord::size_hint).sum();
-        let others = self.epochs.len() + self.producers.as_ref().map_or(0, Vec::len) + 8 * self.doomed.len();
-        256 + segments + others
+        let others =
+            self.epochs.len() + self.producers.as_ref().map_or(0, Vec::len) + size_of_val(&self.doomed[..]);
+        256 + segments + others + self.rare.as_ref().map_or(0, |rare| rare.size_hint())
     }
 
     /// A record of everything, as it was read, as several of about `most` bytes, each of which goes on where the one before ends.
@@ -233,6 +240,7 @@ impl LogRecord {
             epochs: Vec::new(),
             producers: None,
             doomed: Vec::new(),
+            rare: None,
             segments: Vec::new(),
             kept_below,
             ..self
@@ -253,7 +261,7 @@ impl LogRecord {
             }
         }
         if let Some(last) = pieces.last_mut() {
-            (last.epochs, last.doomed) = (self.epochs, self.doomed);
+            (last.epochs, last.doomed, last.rare) = (self.epochs, self.doomed, self.rare);
         }
         pieces
     }
@@ -325,7 +333,7 @@ impl LogRecord {
         for (entry, record) in self.segments.iter().enumerate() {
             let segment = record.restore(index_memory)?;
             let ascends = core.segments.back().is_none_or(|before: &Segment| {
-                before.base < segment.base && before.next_offset <= segment.base.offset()
+                before.id.base < segment.id.base && before.next_offset <= segment.id.offset()
             });
             if !ascends {
                 return Err(corrupt(entry, "segments do not ascend"));
@@ -339,9 +347,14 @@ impl LogRecord {
         }
         core.end = Offset(self.end);
         core.flushed = core.end;
-        core.flushed_at = Place { segment: active.base, position: active.bytes };
+        core.flushed_at = Place { segment: active.id, position: active.bytes };
         core.epochs = LeaderEpochs::decode(&self.epochs)?;
-        core.doomed = self.doomed.iter().map(|base| SegmentBase(*base)).collect();
+        core.doomed = self.doomed.iter().map(SegmentId::from).collect();
+        core.high_watermark = core.high_watermark.map(|_| core.end);
+        self.rare.iter().try_for_each(|rare| rare.restore(&mut core))?;
+        if let Some(entry) = core.doomed.iter().position(|doomed| core.segment(*doomed).is_some()) {
+            return Err(corrupt(entry, "a segment of the log is to be removed"));
+        }
         core.advance_start(Offset(self.start));
         Ok(core)
     }
@@ -379,6 +392,7 @@ impl<P: Iterator<Item = Vec<u8>>> Iterator for Pieces<P> {
                 epochs: std::mem::take(&mut piece.epochs),
                 producers: None,
                 doomed: std::mem::take(&mut piece.doomed),
+                rare: piece.rare.take(),
                 ..piece
             };
             self.records = vec![rest].into_iter();
@@ -415,7 +429,8 @@ impl SegmentRecord {
     fn of(segment: &mut Segment, extent: Extent) -> Self {
         let (timestamp, offset) = segment.largest.unwrap_or((Timestamp::NONE, Offset::NONE));
         Self {
-            base: segment.base.0,
+            base: segment.id.base.0,
+            generation: segment.id.generation.0,
             bytes: segment.bytes,
             next_offset: segment.next_offset.0,
             first_timestamp: segment.first_timestamp.0,
@@ -429,10 +444,14 @@ impl SegmentRecord {
 
     fn restore(&self, index_memory: &Rc<IndexBudget>) -> Result<Segment, Corrupt> {
         let corrupt = |why| Corrupt { what: "segment record", entry: 0, why };
-        if self.base < 0 || self.next_offset < self.base || self.safe > self.bytes {
+        if self.base < 0
+            || self.generation > Generation::MAX.0
+            || self.next_offset < self.base
+            || self.safe > self.bytes
+        {
             return Err(corrupt("numbers do not fit together"));
         }
-        let mut segment = Segment::new(SegmentBase(self.base));
+        let mut segment = Segment::new(SegmentId::new(self.base, self.generation));
         segment.bytes = self.bytes;
         segment.next_offset = Offset(self.next_offset);
         segment.first_timestamp = Timestamp(self.first_timestamp);
@@ -447,7 +466,7 @@ impl SegmentRecord {
             let bounds = IndexBounds { segment_bytes: self.bytes, offset_span: span };
             let mut times = TimeIndex::decode(&indexes.times, span)?;
             if let Some((timestamp, offset)) = segment.largest
-                && let Some(relative) = offset.relative_to(segment.base)
+                && let Some(relative) = offset.relative_to(segment.id.base)
             {
                 times.observe(timestamp, relative);
             }
@@ -508,167 +527,4 @@ impl IndexRecord {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::age_clock::Moment;
-    use crate::log::core::Arriving;
-    use crate::producer_state::{Content, ProducerBatch, ProducerState};
-    use crate::shares::Origin;
-    use crate::types::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
-
-    const MOST: usize = 4096;
-
-    fn core() -> LogCore {
-        let config = LogConfig { segment_bytes: 5_000, index_interval_bytes: 0, ..LogConfig::default() };
-        LogCore::new("t-0", Rc::new(config), Rc::default(), Rc::default())
-    }
-
-    fn append(core: &mut LogCore, count: usize) {
-        for _ in 0..count {
-            let arriving = Arriving {
-                may_age: false,
-                bytes: 100,
-                last_offset_delta: 0,
-                max_timestamp: Timestamp(core.end.0),
-                epoch: LeaderEpoch(0),
-                producer: None,
-            };
-            core.append(&arriving, Moment { now: Timestamp(0), to_date: Timestamp(0) }).unwrap();
-            (core.flushed, core.flushed_at) = (core.end, core.end_at());
-        }
-    }
-
-    /// One record of each of these producers.
-    fn write_as(core: &mut LogCore, ids: std::ops::Range<i64>) {
-        for id in ids {
-            let batch = ProducerBatch {
-                id: ProducerId(id),
-                epoch: ProducerEpoch(0),
-                base_sequence: Sequence(core.end.0 as i32),
-                last_offset_delta: 0,
-                max_timestamp: Timestamp(core.end.0),
-                origin: Origin::UNKNOWN,
-                content: Content::UNKNOWN,
-            };
-            core.producers.record(&batch, core.end, Timestamp(0));
-            append(core, 1);
-        }
-    }
-
-    /// Writeback has brought all but the active segment into files.
-    fn settle(core: &mut LogCore) {
-        let last = core.segments.len() - 1;
-        for segment in core.segments.range_mut(..last) {
-            segment.advance_safe(segment.bytes);
-            segment.finish();
-        }
-    }
-
-    fn replaced(before: Option<LogRecord>, pieces: impl IntoIterator<Item = LogRecord>) -> LogRecord {
-        pieces
-            .into_iter()
-            .fold(before, |before, mut piece| {
-                assert!(piece.complete_from(before));
-                Some(piece)
-            })
-            .unwrap()
-    }
-
-    fn pieces(core: &mut LogCore, extent: Extent, most: usize) -> Vec<LogRecord> {
-        LogRecord::pieces(LogId(1), core, Lsn::default(), extent, most).collect()
-    }
-
-    fn restored_producers(record: &LogRecord) -> ProducerState {
-        let mut state = ProducerState::new(Rc::default());
-        for part in record.producer_parts() {
-            state.take_in(part, Offset(record.end)).unwrap();
-        }
-        state
-    }
-
-    #[test]
-    fn a_crowd_of_producers_is_cut_and_comes_back_as_it_was() {
-        let mut core = core();
-        append(&mut core, 300);
-        settle(&mut core);
-        let mut before = replaced(None, pieces(&mut core, Extent::Whole, MOST));
-        write_as(&mut core, 0..5_000);
-        let all = core.producers.snapshot(core.end);
-        for extent in [Extent::Whole, Extent::SinceLast] {
-            let mut made = LogRecord::pieces(LogId(1), &mut core, Lsn::default(), extent, MOST);
-            let mut cut = vec![made.next().unwrap()];
-            // The pieces are written one after the other, while producers go on and others come.
-            let ended = core.end;
-            write_as(&mut core, 4_000..6_000);
-            cut.extend(made);
-            assert!(cut.len() > 20 && cut.iter().all(|piece| piece.size_hint() <= 4 * MOST));
-            let record = replaced(Some(before), cut);
-            assert_eq!((record.end, record.segments.len() > 1), (ended.0, true));
-            let once_more = replaced(None, record.clone().split(MOST));
-            assert_eq!(once_more, record);
-            if extent == Extent::Whole {
-                assert_eq!(restored_producers(&record).snapshot(ended), all);
-            }
-            before = record;
-        }
-    }
-
-    #[test]
-    fn a_record_whose_producers_go_on_from_none_is_refused() {
-        let mut core = core();
-        write_as(&mut core, 0..5_000);
-        let mut cut = pieces(&mut core, Extent::Whole, MOST);
-        let mut next = cut.swap_remove(1);
-        assert!(!next.complete_from(None));
-    }
-
-    #[test]
-    fn records_of_what_came_since_make_the_same_log_as_a_whole_one_and_cost_what_came() {
-        let mut core = core();
-        let mut record = None;
-        for round in 0..200 {
-            append(&mut core, 130);
-            if round % 3 == 0 {
-                settle(&mut core);
-            }
-            if round % 50 == 49 {
-                core.advance_start(Offset(core.end.0 / 2));
-            }
-            let most = if round % 7 == 0 { MOST } else { 1 << 20 };
-            let since = pieces(&mut core, Extent::SinceLast, most);
-            assert!(since.len() > 1 || since[0].segments.len() <= 13, "round {round}: {since:?}");
-            record = Some(replaced(record, since));
-        }
-        let whole = replaced(None, vec![LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::Whole)]);
-        let restore = |record: &LogRecord| {
-            record.restore(LogConfig::default(), &Rc::default(), &Rc::default()).unwrap()
-        };
-        let mut record = record.unwrap();
-        record.forget_gone();
-        let (one, other) = (restore(&record), restore(&whole));
-        assert_eq!((one.start, one.end, one.bytes.get()), (core.start, core.end, core.bytes.get()));
-        assert_eq!(format!("{:?}", one.segments), format!("{:?}", other.segments));
-        assert_eq!(one.segments.len(), core.segments.len());
-    }
-
-    #[test]
-    fn a_long_index_is_cut_and_comes_back() {
-        let mut core = core();
-        core.config = Rc::new(LogConfig { index_interval_bytes: 0, ..LogConfig::default() });
-        append(&mut core, 20_000);
-        let whole = LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::Whole);
-        let pieces: Vec<LogRecord> = whole.clone().split(MOST).collect();
-        assert!(pieces.len() > 20 && pieces.iter().all(|piece| piece.size_hint() <= 4 * MOST));
-        assert_eq!(replaced(None, pieces).segments, whole.segments);
-    }
-
-    #[test]
-    fn a_record_whose_forerunner_is_missing_is_refused() {
-        let mut core = core();
-        append(&mut core, 200);
-        settle(&mut core);
-        let _ = LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::Whole);
-        let mut since = LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::SinceLast);
-        assert!(!since.complete_from(None));
-    }
-}
+mod tests;

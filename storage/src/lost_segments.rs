@@ -19,7 +19,7 @@ use crate::maintenance::{pause, turn};
 use crate::options::{Retention, StoreOptions};
 use crate::segment::Segment;
 use crate::store::{StoreInner, log_dir};
-use crate::types::{LogId, SegmentBase};
+use crate::types::{LogId, SegmentId};
 
 type Lost = BTreeMap<LogId, (Rc<LogCell>, StorageError)>;
 
@@ -64,18 +64,18 @@ pub(crate) async fn take_offline(options: &StoreOptions, logs: &[Rc<LogCell>]) -
 async fn first_lost(options: &StoreOptions, cell: &LogCell) -> Option<StorageError> {
     let (dir, segments) = {
         let core = cell.core.borrow();
-        let active = core.active().base;
+        let active = core.active().id;
         // Of a log that is never trimmed by clients, whoever reads it passes over what has ended and is lost: else nobody could
         // write there again.
         let counts = |segment: &&Segment| {
-            segment.safe > 0 && (segment.base == active || core.config.retention == Retention::Delete)
+            segment.safe > 0 && (segment.id == active || core.config.retention == Retention::Delete)
         };
-        let segments: Vec<(SegmentBase, u64)> =
-            core.segments.iter().filter(counts).map(|segment| (segment.base, segment.safe)).collect();
+        let segments: Vec<(SegmentId, u64)> =
+            core.segments.iter().filter(counts).map(|segment| (segment.id, segment.safe)).collect();
         (log_dir(options, cell.id, &core.name), segments)
     };
-    for (base, safe) in segments {
-        let path = segment_path(&dir, base, "log");
+    for (segment_id, safe) in segments {
+        let path = segment_path(&dir, segment_id, "log");
         let what = match reactor::fs::metadata(&path).await {
             Ok(file) if file.len < safe => format!("it has {} bytes, of which {safe} were synced", file.len),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {

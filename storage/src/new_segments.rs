@@ -17,11 +17,11 @@ use crate::error::StorageError;
 use crate::limits::LOGS_STEP;
 use crate::log::core::LogCell;
 use crate::store::StoreInner;
-use crate::types::{LogId, SegmentBase};
+use crate::types::{LogId, SegmentId};
 use crate::writeback::{Extent, Sync, new_segment};
 
 /// A segment's place.
-type Key = (LogId, SegmentBase);
+type Key = (LogId, SegmentId);
 
 /// Files that were made and not yet taken.
 #[derive(Default)]
@@ -31,8 +31,8 @@ pub(crate) struct NewSegments {
 
 impl NewSegments {
     /// The file of a segment, if it was made. It is the caller's from now on.
-    pub(crate) fn take(&self, log: LogId, base: SegmentBase) -> Option<File> {
-        self.files.borrow_mut().remove(&(log, base))
+    pub(crate) fn take(&self, log: LogId, segment_id: SegmentId) -> Option<File> {
+        self.files.borrow_mut().remove(&(log, segment_id))
     }
 
     /// Takes the next logs, as many as need no more than [`FILES_MADE_MAX`] files, and makes these. Of a log that needs several
@@ -48,8 +48,8 @@ impl NewSegments {
         let mut pace = Pace::every(LOGS_STEP);
         while files.len() < FILES_MADE_MAX {
             let Some(cell) = logs.next() else { break };
-            if let Some((base, file)) = new_segment(inner, &cell, extent, sync) {
-                keys.push((cell.id, base));
+            if let Some((segment_id, file)) = new_segment(inner, &cell, extent, sync) {
+                keys.push((cell.id, segment_id));
                 files.push(file);
             }
             taken.push(cell);

@@ -167,7 +167,7 @@ mod tests {
     use crate::options::{Catalog, Direct, LogConfig, LogSpec, StoreOptions};
     use crate::store::Store;
     use crate::tail::Place;
-    use crate::types::{LogId, Offset, SegmentBase};
+    use crate::types::{LogId, Offset, SegmentId};
     use crate::watch::Watch;
 
     fn log(id: u64) -> Rc<LogCell> {
@@ -221,7 +221,7 @@ mod tests {
         let log = log(1);
         let watch = watch(&log);
         for _ in 0..500 {
-            log.flush_to(Offset::ZERO, Place { segment: SegmentBase(0), position: 0 });
+            log.flush_to(Offset::ZERO, Place { segment: SegmentId::new(0, 0), position: 0 });
         }
         assert!(log.has_grown() && !log.has_grown() && !was_told(&watch));
         Rc::<Notifier>::default().grew([&log].into_iter());

@@ -28,6 +28,13 @@ impl OpenIndexes {
         Self::recovered(OffsetIndex::new(), TimeIndex::new(), budget)
     }
 
+    /// As the files of a finished segment have them, of which no checkpoint says anything.
+    pub(crate) fn of_files((offsets, times): (OffsetIndex, TimeIndex), budget: Rc<IndexBudget>) -> Self {
+        let mut indexes = Self::recovered(offsets, times, budget);
+        indexes.recorded = (0, 0);
+        indexes
+    }
+
     /// As a checkpoint has them.
     pub(crate) fn recovered(offsets: OffsetIndex, times: TimeIndex, budget: Rc<IndexBudget>) -> Self {
         let recorded = (offsets.len(), times.len());

@@ -148,17 +148,28 @@ pub struct LogConfig {
     pub retention_bytes: Option<u64>,
     /// Whether these two are looked at.
     pub retention: Retention,
-    /// Which room on the disk appends may take.
-    pub room: Room,
+    /// Whether it is the only copy.
+    pub replicas: Replicas,
 }
 
-/// Room on a disk.
+/// How many copies a log has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
-    /// What is above `free_bytes_min`.
-    Free,
-    /// Half of that, too: for what is small, and what others need to go on while the disk is full.
-    Reserve,
+pub enum Replicas {
+    /// What is flushed is committed.
+    One,
+    /// Its owner says what is committed ([`Log::advance_high_watermark`](crate::Log::advance_high_watermark)); the rest may be cut.
+    Several,
+}
+
+/// What an append is for, which decides whether a full disk takes it. Log starts, marks, cuts and deletions need no such word: they
+/// are taken while the commit log has a block for them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// Records of users: refused below `free_bytes_min`.
+    Data,
+    /// What coordinators write, which is small, and which others need to go on while the disk is full: taken down to half of that.
+    /// Only such a batch may have a producer and no sequence.
+    Coordination,
 }
 
 /// Whether old segments are deleted by time and size, and with it whether each of them is missed.
@@ -180,7 +191,7 @@ impl Default for LogConfig {
             retention_ms: Some(7 * 86_400_000),
             retention_bytes: None,
             retention: Retention::Delete,
-            room: Room::Free,
+            replicas: Replicas::One,
         }
     }
 }

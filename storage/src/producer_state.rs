@@ -13,7 +13,10 @@
 //!   ([`Content`]), or somebody is told that records are stored that are not.
 //! * Staged batches are not rolled back. The only way for a staged batch to fail is a failed commit, which poisons
 //!   the shard's ring: no produce is accepted until restart, and recovery restores a snapshot and replays the batches
-//!   that are on disk. [`ProducerState::truncate`] serves a log that is cut while it lives.
+//!   that are on disk.
+//! * A log with one replica is never cut, and has one state, of its end. That of a replicated one is as of the high watermark, with the
+//!   batches above beside it (`above`): a batch is judged by both, a cut drops the second, a rising watermark folds it into the first.
+//!   Nothing is ever rebuilt from headers.
 //! * [`ProducerState::snapshot`] is the state at exactly one offset, the log's end when it is taken. It must not
 //!   become the truth before everything below that offset is durable: a sequence remembered without its records
 //!   would turn the retry of a lost batch into a false success. [`ProducerState::restore`] demands the same offset,
@@ -25,6 +28,7 @@
 //! may still send something again ([`ProducerExpiry`]). Time here is the broker's clock, not the records' timestamps as in Kafka,
 //! where a producer of old records is expired at once.
 
+mod above;
 mod budget;
 mod content;
 mod expiry;
@@ -48,6 +52,8 @@ pub use expiry::ProducerExpiry;
 pub use producer::BATCHES_KEPT;
 pub(crate) use snapshot::{Parts, goes_on, parts};
 
+use above::Above;
+pub(crate) use above::AboveRecord;
 use producer::{Producer, WrittenBatch};
 use table::Table;
 
@@ -58,7 +64,7 @@ pub struct ProducerBatch {
     pub id: ProducerId,
     /// In which incarnation; not negative.
     pub epoch: ProducerEpoch,
-    /// Sequence of its first record; not negative.
+    /// Sequence of its first record; [`Sequence::NONE`] in a control batch, and in what a coordinator writes for a producer.
     pub base_sequence: Sequence,
     /// Offset of its last record less that of its first; not negative.
     pub last_offset_delta: i32,
@@ -70,7 +76,7 @@ pub struct ProducerBatch {
     pub content: Content,
 }
 
-/// A batch has a producer id but a negative epoch, sequence or length (Kafka: `INVALID_RECORD`; it lets a negative epoch
+/// A batch has a producer id but a negative epoch or length, or a sequence below −1 (Kafka: `INVALID_RECORD`; it lets a negative epoch
 /// pass, which no client sends, for then nothing is checked).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidProducerBatch;
@@ -84,19 +90,22 @@ impl fmt::Display for InvalidProducerBatch {
 impl std::error::Error for InvalidProducerBatch {}
 
 impl ProducerBatch {
-    /// What `header` says about its producer, the content left out; `None` when the batch is not idempotent, or a control batch,
-    /// which has no sequence.
+    /// What `header` says about its producer, the content left out; `None` when it has none.
     pub fn of(header: &BatchHeader, origin: Origin) -> Result<Option<Self>, InvalidProducerBatch> {
-        if !ProducerId(header.producer_id).is_some() || header.attributes.is_control() {
+        if !ProducerId(header.producer_id).is_some() {
             return Ok(None);
         }
-        if header.producer_epoch < 0 || header.base_sequence < 0 || header.last_offset_delta < 0 {
+        if header.producer_epoch < 0 || header.base_sequence < -1 || header.last_offset_delta < 0 {
             return Err(InvalidProducerBatch);
         }
         Ok(Some(Self {
             id: ProducerId(header.producer_id),
             epoch: ProducerEpoch(header.producer_epoch),
-            base_sequence: Sequence(header.base_sequence),
+            base_sequence: if header.attributes.is_control() {
+                Sequence::NONE
+            } else {
+                Sequence(header.base_sequence)
+            },
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),
             origin,
@@ -110,9 +119,18 @@ impl ProducerBatch {
         Self { content: Content::of(sent), ..self }
     }
 
-    /// Sequence of the last record.
+    /// Whether its records are numbered. If not, only its epoch counts.
+    pub fn has_sequence(&self) -> bool {
+        self.base_sequence != Sequence::NONE
+    }
+
+    /// Sequence of the last record, if they have any.
     pub fn last_sequence(&self) -> Sequence {
-        self.base_sequence.wrapping_add(self.last_offset_delta)
+        if self.has_sequence() {
+            self.base_sequence.wrapping_add(self.last_offset_delta)
+        } else {
+            Sequence::NONE
+        }
     }
 }
 
@@ -160,13 +178,15 @@ pub enum ProducerCheck {
 pub struct ProducerState {
     /// In a box: most partitions have none, and 100,000 of them pay 8 bytes each. Never an empty one.
     producers: Option<Box<Table>>,
+    /// The same.
+    above: Option<Box<Above>>,
     budget: Rc<ProducerBudget>,
 }
 
 impl ProducerState {
     /// No producer yet. Allocates nothing.
     pub fn new(budget: Rc<ProducerBudget>) -> Self {
-        Self { producers: None, budget }
+        Self { producers: None, above: None, budget }
     }
 
     /// Judges a batch that a client sent, by the rules of Kafka in this order:
@@ -175,7 +195,7 @@ impl ProducerState {
     ///    made again, or its first batch refused for good, and many clients never number anew;
     /// 2. same epoch and exactly the sequences of one of the last five batches: a duplicate, if the content or the client is the same,
     ///    which the caller looks at ([`ProducerState::check_content`]);
-    /// 3. an older epoch is refused;
+    /// 3. an older epoch is refused, and nothing else of a batch without sequence;
     /// 4. a newer epoch begins at sequence 0, else it is out of order;
     /// 5. the same epoch continues right after its last sequence (0 after `i32::MAX`), else it is out of order.
     ///
@@ -184,7 +204,7 @@ impl ProducerState {
         if let Some(producer) = self.get(batch.id) {
             return producer.check(batch);
         }
-        if self.budget.has_room(batch.origin) || planted(Planted::ProducersForgotten) {
+        if self.budget.has_room(batch.origin) || batch.id.is_own() || planted(Planted::ProducersForgotten) {
             return ProducerCheck::Ok;
         }
         self.budget.refuse();
@@ -236,6 +256,73 @@ impl ProducerState {
         });
     }
 
+    /// As [`Self::record`], of a batch above the high watermark.
+    pub(crate) fn record_above(&mut self, batch: &ProducerBatch, base_offset: Offset, now: Timestamp) {
+        if planted(Planted::NothingAboveWatermark) {
+            return self.record(batch, base_offset, now);
+        }
+        if self.above.as_ref().is_some_and(|above| above.is_full()) {
+            self.commit_oldest(Offset::MAX);
+        }
+        self.budget.shares.take(batch.origin, above::BYTES_EACH);
+        self.above.get_or_insert_default().push((*batch, base_offset, now), self.producers.as_deref());
+    }
+
+    /// Whether a leader may take another batch of this client's producers above the high watermark.
+    pub(crate) fn has_room_above(&self, origin: Origin) -> bool {
+        self.above.as_ref().is_none_or(|above| !above.is_full() && self.budget.has_room(origin))
+    }
+
+    /// The batches below this offset are committed.
+    pub(crate) fn commit_below(&mut self, high_watermark: Offset) {
+        while self.commit_oldest(high_watermark) {}
+    }
+
+    fn commit_oldest(&mut self, below: Offset) -> bool {
+        let Some((batch, base_offset, seen)) = self.above.as_mut().and_then(|above| above.pop_below(below))
+        else {
+            return false;
+        };
+        self.above.take_if(|above| above.is_empty());
+        self.budget.shares.give_back(batch.origin, above::BYTES_EACH);
+        self.record(&batch, base_offset, seen);
+        true
+    }
+
+    /// Takes all batches above the high watermark away, oldest first.
+    fn take_above(&mut self) -> Vec<above::Noted> {
+        let all: Vec<_> = self.above.take().into_iter().flat_map(|above| above.into_batches()).collect();
+        for (batch, ..) in &all {
+            self.budget.shares.give_back(batch.origin, above::BYTES_EACH);
+        }
+        all
+    }
+
+    /// The batches above the high watermark, for a checkpoint. The others are in [`Self::parts`].
+    pub(crate) fn above(&self) -> Vec<AboveRecord> {
+        self.above.as_ref().map_or_else(Vec::new, |above| above.records())
+    }
+
+    /// Takes those in again, after the others, for a log that ends at `end`.
+    pub(crate) fn take_in_above(&mut self, records: &[AboveRecord], end: Offset) -> Result<(), Corrupt> {
+        let mut from = Offset::ZERO;
+        for (entry, record) in records.iter().enumerate() {
+            let follows = |(batch, base_offset, _): &above::Noted| {
+                self.get(batch.id).is_none_or(|known| known.newest.last_offset < *base_offset)
+            };
+            let Some((batch, base_offset, seen)) = record.noted(from..end).filter(follows) else {
+                return Err(Corrupt {
+                    what: "batches above the high watermark",
+                    entry,
+                    why: "out of its place",
+                });
+            };
+            self.record_above(&batch, base_offset, seen);
+            from = Offset(base_offset.0 + i64::from(batch.last_offset_delta) + 1);
+        }
+        Ok(())
+    }
+
     /// Forgets some idle producers, as [`ProducerExpiry`] says. Begins at 0; answers where the next step does, `None` after the
     /// last.
     pub fn expire(&mut self, expiry: &ProducerExpiry, from: usize) -> Option<usize> {
@@ -244,8 +331,8 @@ impl ProducerState {
         }
         let mut early = 0;
         let next = self.change(|producers, budget| {
-            producers.retain_from(from, |producer| {
-                let kept = expiry.keeps(producer);
+            producers.retain_from(from, |id, producer| {
+                let kept = id.is_own() || expiry.keeps(producer);
                 if !kept {
                     early += u64::from(!expiry.is_due(producer));
                     budget.forget(producer.origin);
@@ -259,16 +346,22 @@ impl ProducerState {
 
     /// The log was cut to end at `log_end`: forgets the batches at or above.
     ///
-    /// A producer of which no batch is left is forgotten as a whole, and may begin anew at any sequence; one that
+    /// At or above the high watermark the state is as it was there. Below, where only an unclean election cuts, a producer of which no
+    /// batch is left is forgotten as a whole, and may begin anew at any sequence; one that
     /// keeps some continues after them. What was displaced from the last five, or from an older epoch, by the
     /// batches that are gone does not come back: the state then recognises fewer retries, but refuses no batch that
     /// continues.
     pub fn truncate(&mut self, log_end: Offset) {
-        if self.is_empty() {
+        let above = self.take_above();
+        let is_all_above = above.first().is_some_and(|(_, base_offset, _)| *base_offset <= log_end);
+        for (batch, base_offset, seen) in above.into_iter().take_while(|(_, base, _)| *base < log_end) {
+            self.record_above(&batch, base_offset, seen);
+        }
+        if self.is_empty() || is_all_above {
             return;
         }
         self.change(|producers, budget| {
-            producers.retain(|producer| {
+            producers.retain(|_, producer| {
                 let kept = producer.truncate(log_end);
                 if !kept {
                     budget.forget(producer.origin);
@@ -280,17 +373,18 @@ impl ProducerState {
 
     /// Forgets everything.
     pub fn clear(&mut self) {
+        self.take_above();
         if let Some(producers) = self.producers.take() {
             self.budget.forget_all(*producers);
         }
     }
 
-    /// Number of producers.
+    /// Number of producers, as of the high watermark.
     pub fn len(&self) -> usize {
         self.producers.as_ref().map_or(0, |producers| producers.len())
     }
 
-    /// Whether there is no producer.
+    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.producers.is_none()
     }
@@ -346,7 +440,7 @@ impl ProducerState {
     }
 
     fn get(&self, id: ProducerId) -> Option<&Producer> {
-        self.producers.as_ref()?.get(id)
+        self.above.as_ref().and_then(|above| above.get(id)).or_else(|| self.producers.as_ref()?.get(id))
     }
 
     /// Every change in the number of producers comes by here, so that the budget knows what they take beside their own bytes,

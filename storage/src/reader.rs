@@ -3,8 +3,13 @@
 //! Nothing is copied: a part in memory is a slice of a commit buffer, a part in a file is for the network to send
 //! from the page cache. A read is of whole batches at its start and ends at a batch's end where that is known for
 //! free; a cut last batch is normal in Kafka's protocol. Parts lie wholly below the flushed offset.
+//!
+//! The bytes of a segment never change, they only leave the log. So a read goes on whatever happens meanwhile, and asks once, at its
+//! end, whether they are still there.
 
+use std::cell::Cell;
 use std::ops::Range;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use reactor::{File, SharedFile};
@@ -22,10 +27,7 @@ use crate::options::Direct;
 use crate::segment::Segment;
 use crate::segment_reader::SegmentReader;
 use crate::tail::Place;
-use crate::types::{Offset, SegmentBase};
-
-/// How often a read begins again because the log was truncated meanwhile.
-const ATTEMPTS: usize = 4;
+use crate::types::{Offset, SegmentId};
 
 /// A piece of a read.
 #[derive(Clone, Debug)]
@@ -61,14 +63,14 @@ impl ReadPart {
 /// Where a read begins in its log: in a segment, at the beginning of a batch. What follows it there never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadPlace {
-    segment: SegmentBase,
+    segment: SegmentId,
     position: u64,
     /// Up to where what follows was found undamaged when it was read again.
     checked: u64,
 }
 
 impl ReadPlace {
-    fn new(segment: SegmentBase, position: u64) -> Self {
+    fn new(segment: SegmentId, position: u64) -> Self {
         Self { segment, position, checked: position }
     }
 }
@@ -151,13 +153,25 @@ impl Read {
 /// What a look at memory decided.
 enum Plan {
     Done(Read),
-    Segment { base: SegmentBase, floor: Option<u64>, end: u64, limit: Offset, generation: u32 },
+    Segment(Wanted),
+}
+
+/// What is to be read of a segment.
+#[derive(Clone, Copy)]
+struct Wanted {
+    from: Offset,
+    limit: Offset,
+    max_bytes: usize,
+    /// The segment, and how far it is flushed.
+    end: Place,
+    /// Where to begin the search, if its indexes are in memory.
+    floor: Option<u64>,
 }
 
 /// A batch found in a segment.
 #[derive(Clone, Copy)]
 struct Found {
-    base: SegmentBase,
+    segment_id: SegmentId,
     position: u64,
     size: u64,
     limit: Offset,
@@ -208,88 +222,93 @@ pub(crate) async fn read(
     max_bytes: usize,
     up_to: Offset,
 ) -> Result<Read, ReadError> {
-    match read_there(log, from, max_bytes, up_to).await {
-        // Its files went meanwhile, which says nothing of the disk.
-        Err(ReadError::Storage(_)) if has_left(log, from) => {
-            plan(log, from, max_bytes, up_to)?;
-            Err(ReadError::Gone)
-        }
-        read => read,
+    let wanted = match plan(log, from, max_bytes, up_to)? {
+        Plan::Done(read) => return Ok(read),
+        Plan::Segment(wanted) => wanted,
+    };
+    let read = read_segment(log, wanted).await;
+    let core = log.cell.core.borrow();
+    if from < core.start && core.health != Health::Gone {
+        return Err(ReadError::OffsetOutOfRange { start: core.start, end: core.end });
     }
+    // If not, a failure says nothing of the disk.
+    if core.has_bytes(wanted.end) { Ok(read?) } else { Err(ReadError::Gone) }
 }
 
-async fn read_there(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Read, ReadError> {
-    let mut turn = Turn::new(log);
-    for _ in 0..=ATTEMPTS {
-        let (base, floor, end, limit, generation) = match plan(log, from, max_bytes, up_to)? {
-            Plan::Done(read) => return Ok(read),
-            Plan::Segment { base, floor, end, limit, generation } => (base, floor, end, limit, generation),
-        };
-        if floor.is_none() && !log.store.cold.has_indexes(log, base) {
+async fn read_segment(log: &Log, wanted: Wanted) -> Result<Read, StorageError> {
+    let (segment_id, mut turn) = (wanted.end.segment, Turn::new(log));
+    let mut reader = SegmentReader::new(log, segment_id, wanted.end.position);
+    let mut cold = None;
+    if wanted.floor.is_none() {
+        if !log.store.cold.has_indexes(log, segment_id) {
             turn.take().await;
         }
-        let cold = match floor {
-            Some(_) => None,
-            None => match log.store.cold.indexes(log, base).await {
-                Err(StorageError::Gone) => continue,
-                indexes => Some(indexes?),
-            },
-        };
-        let relative = from.relative_to(base).unwrap_or(0);
-        let floor = floor.or(cold.as_ref().map(|cold| cold.offsets.floor(relative).0)).unwrap_or(0);
-        let mut reader = SegmentReader::new(log, base, end);
-        let anchors = anchors(log, base, floor, cold.as_deref());
-        let (position, header) = match find(&mut reader, from, floor, end, anchors).await {
-            Ok(Some(found)) => found,
-            Ok(None) => return Ok(Read::default()),
-            Err(StorageError::Gone) => continue,
-            Err(error) if log.cell.core.borrow().generation == generation && !has_left(log, from) => {
-                // It may be the index that is wrong.
-                let is_doubted = cold.is_some() && !error.is_shortage();
-                if is_doubted && log.store.cold.repair(log, base).await.is_ok_and(|repaired| repaired) {
-                    continue;
-                }
-                return Err(error.into());
-            }
-            Err(_) => continue,
-        };
-        if header.next_offset() > limit.0 {
-            return not_shown_yet(&mut turn, &mut reader, position, header.base_offset, generation).await;
-        }
-        let found = Found { base, position, size: header.size as u64, limit };
-        let file = match log.store.cold.file(log, base, Way::Send).await {
-            Ok(file) => Some(file),
-            Err(_) if has_left(log, from) => continue,
-            Err(StorageError::Io { cause, .. }) if cause.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error.into()),
-        };
-        let gathered = {
-            let core = log.cell.core.borrow();
-            // A log that went while its file was opened has nothing in memory any more; it is not damaged.
-            if core.generation != generation || core.segment(base).is_none() || core.health == Health::Gone {
-                continue;
-            }
-            let offsets = cold.as_ref().map(|cold| &cold.offsets);
-            match gather(log, &core, found, max_bytes, offsets, file.as_ref()) {
-                Ok(gathered) => gathered,
-                // Since it was looked for, writeback has made the file, and memory has given its bytes up.
-                Err(_) if file.is_none() => continue,
-                Err(error) => return Err(error.into()),
-            }
-        };
-        let more_left = gathered.more;
-        let served = look_at(&mut turn, &mut reader, (position, &header), gathered).await;
-        let stale = log.cell.core.borrow().generation != generation;
-        match served {
-            _ if stale || has_left(log, from) => {}
-            Ok(read) => {
-                let at = Some(ReadPlace::new(base, position));
-                return Ok(Read { at, first_bytes: header.size, more: more_left || read.more, ..read });
-            }
-            Err(error) => return Err(error.into()),
-        }
+        cold = Some(log.store.cold.indexes(log, segment_id).await?);
     }
-    Err(ReadError::Gone)
+    let Some((position, header)) = find_or_repair(log, &mut reader, wanted, &mut cold).await? else {
+        return Ok(Read::default());
+    };
+    if header.next_offset() > wanted.limit.0 {
+        // Nothing of the batch is shown yet, if it is what it says.
+        turn.take().await;
+        return reader.checked(position, Some(header.base_offset)).await.map(|_| Read::default());
+    }
+    let found = Found { segment_id, position, size: header.size as u64, limit: wanted.limit };
+    let offsets = cold.as_ref().map(|cold| &cold.offsets);
+    let gather = |core: &LogCore, segment: &Segment, file: Option<&File>| {
+        gather(core, segment, found, wanted.max_bytes, offsets, file)
+    };
+    let gathered = with_file_if_needed(log, segment_id, gather).await?;
+    let more_left = gathered.more;
+    let read = look_at(&mut turn, &mut reader, (position, &header), gathered).await?;
+    let at = Some(ReadPlace::new(segment_id, position));
+    Ok(Read { at, first_bytes: header.size, more: more_left || read.more, ..read })
+}
+
+/// The batch that a read begins with. When it is not found by indexes from files it may be these that are wrong.
+async fn find_or_repair(
+    log: &Log,
+    reader: &mut SegmentReader<'_>,
+    Wanted { from, end, floor, .. }: Wanted,
+    cold: &mut Option<Rc<ColdIndexes>>,
+) -> Result<Option<(u64, BatchHeader)>, StorageError> {
+    let mut look = async |cold: Option<&ColdIndexes>| {
+        let relative = from.relative_to(end.segment.base).unwrap_or(0);
+        let floor = floor.or(cold.map(|cold| cold.offsets.floor(relative).0)).unwrap_or(0);
+        find(reader, from, floor, end.position, anchors(log, end.segment, floor, cold)).await
+    };
+    let error = match look(cold.as_deref()).await {
+        Err(error) if cold.is_some() && !error.is_shortage() && log.cell.core.borrow().has_bytes(end) => {
+            error
+        }
+        found => return found,
+    };
+    if !log.store.cold.repair(log, end.segment).await.is_ok_and(|repaired| repaired) {
+        return Err(error);
+    }
+    *cold = Some(log.store.cold.indexes(log, end.segment).await?);
+    look(cold.as_deref()).await
+}
+
+/// What `take` makes of a segment. It gets the file only if memory does not have everything, which needs no descriptor; and what memory
+/// has given up is in a file.
+async fn with_file_if_needed(
+    log: &Log,
+    segment_id: SegmentId,
+    take: impl Fn(&LogCore, &Segment, Option<&File>) -> Option<Read>,
+) -> Result<Read, StorageError> {
+    let take = |file: Option<&File>| {
+        let core = log.cell.core.borrow();
+        let segment = core.segment(segment_id).filter(|_| core.health != Health::Gone);
+        segment.map(|segment| take(&core, segment, file)).ok_or(StorageError::Gone)
+    };
+    if let Some(read) = take(None)? {
+        return Ok(read);
+    }
+    let file = log.store.cold.file(log, segment_id, Way::Send).await?;
+    take(Some(&file))?.ok_or_else(|| {
+        StorageError::corrupt(log.folder(), format!("bytes of segment {segment_id} are nowhere"))
+    })
 }
 
 /// See [`Log::read_again`].
@@ -299,67 +318,34 @@ pub(crate) async fn read_again(
     skipped: u64,
     max_bytes: usize,
 ) -> Result<Read, ReadError> {
-    match read_there_again(log, at, skipped, max_bytes).await {
-        Err(ReadError::Storage(_))
-            if log.is_gone() || log.cell.core.borrow().segment(at.segment).is_none() =>
-        {
-            Err(ReadError::Gone)
-        }
-        read => read,
-    }
-}
-
-async fn read_there_again(
-    log: &Log,
-    mut at: ReadPlace,
-    skipped: u64,
-    max_bytes: usize,
-) -> Result<Read, ReadError> {
     let range = at.position + skipped..at.position + skipped + max_bytes as u64;
-    // What memory has needs no file, and no descriptor.
-    let mut file = None;
-    for attempt in 0..=ATTEMPTS + 1 {
-        if attempt > 0 {
-            file = match log.store.cold.file(log, at.segment, Way::Send).await {
-                Ok(file) => Some(file),
-                Err(StorageError::Gone) => return Err(ReadError::Gone),
-                Err(StorageError::Io { cause, .. }) if cause.kind() == std::io::ErrorKind::NotFound => None,
-                Err(error) => return Err(error.into()),
-            };
-        }
-        let (read, end) = {
-            let core = log.cell.core.borrow();
-            let segment = core.segment(at.segment).filter(|_| core.health != Health::Gone);
-            let segment = segment.ok_or(ReadError::Gone)?;
-            match parts(log, &core, segment, (range.clone(), range.end), file.as_ref()) {
-                Ok(parts) => (Read::of(parts), core.flushed_bytes(segment)),
-                // Not looked for yet; or since then writeback has made the file, and memory has given its bytes up.
-                Err(_) if file.is_none() => continue,
-                Err(error) => return Err(error.into()),
-            }
-        };
-        if read.parts.iter().any(|part| matches!(part, ReadPart::File { .. })) {
-            let (mut reader, mut turn) = (SegmentReader::new(log, at.segment, end), Turn::new(log));
-            while at.checked < range.end {
-                at.checked = if let Some(checked) = reader.checked_from(at.checked) {
-                    checked.to
-                } else {
-                    turn.take().await;
-                    let size = reader.checked(at.checked, None).await?.size;
-                    turn.used(size);
-                    at.checked + size as u64
-                };
-                reactor::give_way().await;
-            }
-        }
-        return Ok(Read { at: Some(at), ..read });
-    }
-    Err(ReadError::Gone)
+    let end = Place { segment: at.segment, position: range.end };
+    let read = read_range(log, at, range).await;
+    if log.cell.core.borrow().has_bytes(end) { Ok(read?) } else { Err(ReadError::Gone) }
 }
 
-/// Whether an offset went, with its segment or with the whole log, since it was asked for.
-fn has_left(log: &Log, from: Offset) -> bool {
-    from < log.start_offset() || log.is_gone()
+async fn read_range(log: &Log, mut at: ReadPlace, range: Range<u64>) -> Result<Read, StorageError> {
+    let end = Cell::new(0);
+    let take = |core: &LogCore, segment: &Segment, file: Option<&File>| {
+        end.set(core.flushed_bytes(segment));
+        parts(core, segment, (range.clone(), range.end), file).map(Read::of)
+    };
+    let read = with_file_if_needed(log, at.segment, take).await?;
+    if read.parts.iter().any(|part| matches!(part, ReadPart::File { .. })) {
+        let (mut reader, mut turn) = (SegmentReader::new(log, at.segment, end.get()), Turn::new(log));
+        while at.checked < range.end {
+            at.checked = if let Some(checked) = reader.checked_from(at.checked) {
+                checked.to
+            } else {
+                turn.take().await;
+                let size = reader.checked(at.checked, None).await?.size;
+                turn.used(size);
+                at.checked + size as u64
+            };
+            reactor::give_way().await;
+        }
+    }
+    Ok(Read { at: Some(at), ..read })
 }
 
 fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan, ReadError> {
@@ -379,12 +365,18 @@ fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan
         return Ok(Plan::Done(from_memory(&core, index, max_bytes, limit)));
     }
     let segment = &core.segments[core.segment_index(from)];
-    let relative = from.relative_to(segment.base).unwrap_or(0);
+    let relative = from.relative_to(segment.id.base).unwrap_or(0);
     let floor = segment.indexes.as_ref().map(|indexes| indexes.offsets.floor(relative).0);
     // A segment that is not finished has its indexes in memory; without any it is small or empty.
-    let floor = if segment.base == core.active().base { floor.or(Some(0)) } else { floor };
+    let floor = if segment.id == core.active().id { floor.or(Some(0)) } else { floor };
     let end = core.flushed_bytes(segment);
-    Ok(Plan::Segment { base: segment.base, floor, end, limit, generation: core.generation })
+    Ok(Plan::Segment(Wanted {
+        from,
+        limit,
+        max_bytes,
+        end: Place { segment: segment.id, position: end },
+        floor,
+    }))
 }
 
 /// Whole batches of one segment from memory.
@@ -432,39 +424,21 @@ struct Anchors {
     next: Option<(u64, i64)>,
 }
 
-fn anchors(log: &Log, base: SegmentBase, floor: u64, cold: Option<&ColdIndexes>) -> Anchors {
+fn anchors(log: &Log, segment_id: SegmentId, floor: u64, cold: Option<&ColdIndexes>) -> Anchors {
     let core = log.cell.core.borrow();
-    let own = core.segment(base).and_then(|segment| segment.indexes.as_ref()).map(|own| &own.offsets);
+    let own = core.segment(segment_id).and_then(|segment| segment.indexes.as_ref()).map(|own| &own.offsets);
     let entries = cold.map(|cold| &cold.offsets).or(own).map_or(&[][..], OffsetIndex::entries);
-    let last_offset = |entry: &IndexEntry| base.0 + i64::from(entry.relative_offset);
+    let last_offset = |entry: &IndexEntry| segment_id.base.0 + i64::from(entry.relative_offset);
     let above = entries.partition_point(|entry| u64::from(entry.position) <= floor);
     let at_floor = entries[..above].last().filter(|entry| u64::from(entry.position) == floor);
     let next = entries.get(above).map(|entry| (u64::from(entry.position), last_offset(entry)));
     Anchors {
         floor: match at_floor {
-            _ if floor == 0 => Anchor::First(base.0),
+            _ if floor == 0 => Anchor::First(segment_id.base.0),
             Some(entry) => Anchor::Last(last_offset(entry)),
             None => Anchor::Unknown,
         },
         next: next.filter(|(position, _)| *position > floor + WALK_BYTES as u64),
-    }
-}
-
-/// Nothing of a batch is shown yet, if it is what it says.
-async fn not_shown_yet(
-    turn: &mut Turn<'_>,
-    reader: &mut SegmentReader<'_>,
-    position: u64,
-    base_offset: i64,
-    generation: u32,
-) -> Result<Read, ReadError> {
-    turn.take().await;
-    let checked = reader.checked(position, Some(base_offset)).await;
-    let log = turn.log;
-    let stale = log.cell.core.borrow().generation != generation;
-    match checked {
-        Err(error) if !stale && !has_left(log, Offset(base_offset)) => Err(error.into()),
-        _ => Ok(Read::default()),
     }
 }
 
@@ -613,22 +587,21 @@ async fn find(
     Ok(None)
 }
 
-/// The parts from a found batch on, in its segment.
+/// The parts from a found batch on, in its segment; none as for [`parts`].
 fn gather(
-    log: &Log,
     core: &LogCore,
+    segment: &Segment,
     found: Found,
     max_bytes: usize,
     cold: Option<&OffsetIndex>,
     file: Option<&File>,
-) -> Result<Read, StorageError> {
-    let Some(segment) = core.segment(found.base) else { return Err(StorageError::Gone) };
+) -> Option<Read> {
     let offsets = segment.indexes.as_ref().map(|indexes| &indexes.offsets).or(cold);
     let first_end = found.position + found.size;
     let limit_end = if found.limit >= segment.next_offset || found.limit == core.flushed {
         core.flushed_bytes(segment)
     } else {
-        let relative = found.limit.relative_to(found.base).unwrap_or(u32::MAX);
+        let relative = found.limit.relative_to(found.segment_id.base).unwrap_or(u32::MAX);
         offsets.map_or(0, |offsets| offsets.floor(relative).0).max(first_end)
     };
     let mut end = limit_end.min(found.position.saturating_add(max_bytes as u64)).max(first_end);
@@ -642,19 +615,19 @@ fn gather(
             end = boundary;
         }
     }
-    let read = Read::of(parts(log, core, segment, (found.position..end, first_end), file)?);
+    let read = Read::of(parts(core, segment, (found.position..end, first_end), file)?);
     let more = found.position + (read.bytes as u64) < limit_end || segment.next_offset < found.limit;
-    Ok(Read { more, ..read })
+    Some(Read { more, ..read })
 }
 
-/// A range of a segment, from memory as far as that has it. It may end at `enough` when it has very many parts.
+/// A range of a segment, from memory as far as that has it. It may end at `enough` when it has very many parts. None when there are
+/// bytes that neither memory nor the file has.
 fn parts(
-    log: &Log,
     core: &LogCore,
     segment: &Segment,
     (range, enough): (Range<u64>, u64),
     file: Option<&File>,
-) -> Result<Vec<ReadPart>, StorageError> {
+) -> Option<Vec<ReadPart>> {
     let in_file = segment.written.max(segment.safe);
     let mut parts = Vec::new();
     let Range { start: mut at, end } = range;
@@ -662,25 +635,19 @@ fn parts(
         if at >= enough && parts.len() >= READ_PARTS_MAX.count() {
             break;
         }
-        let memory = core.memory_until(segment.base, at..end, enough);
+        let memory = core.memory_until(segment.id, at..end, enough);
         if !memory.is_empty() {
             at += memory.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
             parts.extend(memory.into_iter().map(ReadPart::Memory));
             continue;
         }
-        let next = core.tail.from(core.tail.index_of(Place { segment: segment.base, position: at })).next();
-        let next = next.filter(|chunk| chunk.at.segment == segment.base);
+        let next = core.tail.from(core.tail.index_of(Place { segment: segment.id, position: at })).next();
+        let next = next.filter(|chunk| chunk.at.segment == segment.id);
         let next = next.map_or(end, |chunk| chunk.at.position);
         let stop = end.min(in_file).min(next);
-        let Some(file) = file.filter(|_| stop > at) else {
-            let dir = log.store.log_dir(log.cell.id, &core.name);
-            return Err(StorageError::corrupt(
-                dir,
-                format!("bytes at {at} of segment {} are nowhere", segment.base),
-            ));
-        };
+        let file = file.filter(|_| stop > at)?;
         parts.push(ReadPart::File { file: file.share(), position: at, len: (stop - at) as usize });
         at = stop;
     }
-    Ok(parts)
+    Some(parts)
 }

@@ -41,7 +41,7 @@ use crate::age_clock::AgeClock;
 use crate::beside::remove_unfinished;
 use crate::checkpoint::{Slots, Snapshot, Summary, load_with_bytes, slot_path, write_again, write_full};
 use crate::commit_log::ring::{self, Ring};
-use crate::commit_log::{Beginning, CommitLimits, CommitLog, Lsn, Retained};
+use crate::commit_log::{Beginning, CommitLimits, CommitLog, Retained};
 use crate::commit_rate::CommitRate;
 use crate::error::StorageError;
 use crate::index_budget::IndexBudget;
@@ -55,7 +55,7 @@ use crate::options::{Catalog, Direct, Known, StoreOptions};
 use crate::producer_state::ProducerBudget;
 use crate::space::{Reserve, new_slot, with_reserves};
 use crate::store::Recovered;
-use crate::types::LogId;
+use crate::types::{LogId, Lsn};
 use crate::{reached, salvage, sweep};
 use replay::{Replay, ReplayError};
 use scan::{Chain, Scan};
@@ -384,6 +384,7 @@ async fn replay_all(
             replay.producers(record, part).map_err(place)?;
             reactor::give_way().await;
         }
+        replay.above(record).map_err(place)?;
         reactor::give_way().await;
     }
     for salvaged in salvage::load_all(options).await? {

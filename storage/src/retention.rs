@@ -1,4 +1,4 @@
-//! Old segments go by time and size, as in Kafka: whole segments, oldest first, never above the flushed offset.
+//! Old segments go by time and size, as in Kafka: whole segments, oldest first, never above the high watermark.
 //! A segment with a batch without timestamps is no older than the last change of its file. (In Kafka only one without any timestamp:
 //! there one record of 1970 takes fresh ones along.)
 
@@ -11,7 +11,7 @@ use crate::log::Log;
 use crate::log::core::LogCore;
 use crate::options::Retention;
 use crate::segment::Segment;
-use crate::types::{Offset, SegmentBase, Timestamp};
+use crate::types::{Offset, SegmentId, Timestamp};
 
 /// The setting by which records went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<Dropped, StorageE
     let (is_due, before) = {
         let core = log.cell.core.borrow();
         log.check_alive(core.health)?;
-        (kept_from(&core, now).is_some(), (core.segments.len(), core.active().base))
+        (kept_from(&core, now).is_some(), (core.segments.len(), core.active().id))
     };
     let (mut by, mut bytes) = (None, 0);
     if is_due {
@@ -68,7 +68,7 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<Dropped, StorageE
         let stored = core.bytes.get();
         let handled = core.leave_dead();
         bytes += stored - core.bytes.get();
-        (handled, (core.segments.len(), core.active().base), core.start)
+        (handled, (core.segments.len(), core.active().id), core.start)
     };
     log.store.commit.handled(handled);
     log.store.note_doomed(&log.cell);
@@ -89,25 +89,26 @@ async fn date_by_files(log: &Log) {
             return;
         }
         let undated = |segment: &&Segment| segment.has_undated() && segment.touched == Timestamp::NONE;
-        let bases: Vec<(SegmentBase, bool)> = core
+        let ids: Vec<(SegmentId, bool)> = core
             .segments
             .iter()
             .filter(undated)
-            .map(|each| (each.base, each.safe >= each.bytes))
+            .map(|each| (each.id, each.safe >= each.bytes))
             .take(SEGMENTS_DATED_MAX.count())
             .collect();
-        if bases.is_empty() {
+        if ids.is_empty() {
             return;
         }
-        (log.store.log_dir(log.cell.id, &core.name), bases)
+        (log.store.log_dir(log.cell.id, &core.name), ids)
     };
     // A file whose date is later, be it by a wrong clock or by what is added for one, gets old from now on.
     let latest = log.store.ages.to_date();
-    for (base, is_in_file) in undated {
-        let file = reactor::fs::metadata(&segment_path(&dir, base, "log")).await.ok().filter(|_| is_in_file);
+    for (segment_id, is_in_file) in undated {
+        let file =
+            reactor::fs::metadata(&segment_path(&dir, segment_id, "log")).await.ok().filter(|_| is_in_file);
         let changed =
             file.map_or(latest, |file| log.store.ages.of_file(Timestamp(file.modified_ms)).min(latest));
-        if let Some(segment) = log.cell.core.borrow_mut().segment_mut(base) {
+        if let Some(segment) = log.cell.core.borrow_mut().segment_mut(segment_id) {
             segment.touched = segment.touched.max(changed);
         }
     }
@@ -126,7 +127,7 @@ fn kept_from(core: &LogCore, now: Timestamp) -> Option<(Offset, Limit)> {
         let aged = core.config.retention_ms.zip(segment.newest()).is_some_and(is_older);
         // A whole segment must be in excess; the active one never goes for its size alone.
         let large = !is_active && excess > 0 && excess >= segment.bytes;
-        if segment.bytes == 0 || segment.next_offset > core.flushed || !(aged || large) {
+        if segment.bytes == 0 || segment.next_offset > core.committed() || !(aged || large) {
             break;
         }
         excess = excess.saturating_sub(segment.bytes);
@@ -145,13 +146,11 @@ mod tests {
     use wire::kafka::record_batch::BatchHeader;
 
     use super::*;
-    use crate::commit_log::admission::Weight;
-    use crate::commit_log::format::Entry;
+    use crate::append::{Append, Source};
+    use crate::commit_log::format::{Entry, EntryKind};
     use crate::commit_log::ring::Ring;
     use crate::limits::{RING_FILE_BYTES_MIN, RING_FILES_MIN, RING_FILL_PAUSE, RING_RESERVE_ONE_IN};
-    use crate::log::Append;
     use crate::options::{Catalog, LogConfig, LogSpec, StoreOptions};
-    use crate::shares::Origin;
     use crate::store::Store;
     use crate::types::{LeaderEpoch, LogId};
 
@@ -165,8 +164,8 @@ mod tests {
             builder.push(&NewRecord { timestamp: 1, value: Some(&[7; 100]), ..NewRecord::default() });
             let bytes = builder.build().unwrap();
             let header = BatchHeader::parse(&bytes).unwrap();
-            let (epoch, origin, weight) = (LeaderEpoch(0), Origin::UNKNOWN, Weight::Light);
-            let staged = log.stage(Append { bytes: &bytes, header: &header, epoch, origin, weight }).unwrap();
+            let leader = Source::Leader { epoch: LeaderEpoch(0) };
+            let staged = log.try_append(Append::new(&bytes, &header), leader).unwrap();
             log.durable(staged.ticket).await.unwrap();
         }
         log
@@ -178,7 +177,8 @@ mod tests {
 
     /// Leaves no room for what retention would note, for as long as nobody writes checkpoints.
     async fn fill_ring(log: &Log) {
-        let entry = Entry::log_start(log.cell.id, log.cell.core.borrow().end_at(), Offset::ZERO);
+        let entry =
+            Entry::note(EntryKind::LogStart, log.cell.id, log.cell.core.borrow().end_at(), Offset::ZERO);
         let commit = &log.store.commit;
         while commit.with_ring(|ring| ring.len() < RING_FILES_MIN as usize || has_room(ring)) {
             if commit.with_ring(has_room) {

@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! 0 magic u64 | 8 version u32 | 12 crc u32 (over the rest) | 16 log id u64 | 24 pieces u32 | 28 length of the name u32
-//! 32 name of the partition, then the pieces: segment base i64 | position in the segment u64 | length u64 | bytes
+//! 32 name of the partition, then the pieces: segment base i64 | its generation u32 (from version 2) | position in it u64
+//!    | length u64 | bytes
 //! ```
 //!
 //! Crash order: everything staged is durable in the ring → the file is written beside, synced, named, its folder
@@ -26,10 +27,10 @@ use crate::log::core::{Health, LogCell, LogCore, Salvage};
 use crate::options::StoreOptions;
 use crate::store::StoreInner;
 use crate::tail::Place;
-use crate::types::{LogId, SegmentBase};
+use crate::types::{LogId, SegmentId};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLsalvag");
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const CRC_AT: usize = 12;
 const HEADER_BYTES: usize = 32;
 
@@ -127,13 +128,13 @@ async fn earlier(inner: &StoreInner, cell: &LogCell) -> Result<Vec<Piece>, Stora
 /// if some of them is safe.
 fn pieces(core: &LogCore) -> Vec<Piece> {
     let first = core.unsafe_from();
-    let behind = core.segments.iter().filter(|segment| segment.base >= first.segment);
+    let behind = core.segments.iter().filter(|segment| segment.id >= first.segment);
     let pieces = behind.flat_map(|segment| {
-        let mut at = if segment.base == first.segment { first.position } else { 0 };
-        let parts = core.memory(segment.base, at, core.flushed_bytes(segment));
-        let base = segment.base;
+        let mut at = if segment.id == first.segment { first.position } else { 0 };
+        let parts = core.memory(segment.id, at, core.flushed_bytes(segment));
+        let segment_id = segment.id;
         parts.into_iter().map(move |bytes| {
-            let place = Place { segment: base, position: at };
+            let place = Place { segment: segment_id, position: at };
             at += bytes.len() as u64;
             Piece { at: place, bytes }
         })
@@ -267,8 +268,11 @@ fn encode_header(log: LogId, name: &str, pieces: usize) -> (BytesMut, u32) {
 
 /// Where a piece belongs and how long it is; its bytes follow.
 fn encode_place(piece: &Piece) -> Bytes {
-    let (base, position) = (piece.at.segment.0.to_le_bytes(), piece.at.position.to_le_bytes());
-    [base, position, (piece.bytes.len() as u64).to_le_bytes()].concat().into()
+    let Place { segment, position } = piece.at;
+    let (base, generation) = (segment.base.0.to_le_bytes(), segment.generation.0.to_le_bytes());
+    [&base[..], &generation, &position.to_le_bytes(), &(piece.bytes.len() as u64).to_le_bytes()]
+        .concat()
+        .into()
 }
 
 /// Whether the checksum is that of the content.
@@ -287,7 +291,7 @@ async fn decode(mut bytes: Bytes) -> Option<(LogId, Vec<Piece>)> {
         return None;
     }
     let (magic, version, _crc) = (bytes.get_u64_le(), bytes.get_u32_le(), bytes.get_u32_le());
-    if (magic, version) != (MAGIC, VERSION) {
+    if magic != MAGIC || !(1..=VERSION).contains(&version) {
         return None;
     }
     let log = LogId(bytes.get_u64_le());
@@ -298,11 +302,11 @@ async fn decode(mut bytes: Bytes) -> Option<(LogId, Vec<Piece>)> {
     bytes.advance(name);
     let mut pieces = Vec::new();
     for _ in 0..count {
-        if bytes.len() < 24 {
-            return None;
-        }
-        let at = Place { segment: SegmentBase(bytes.get_i64_le()), position: bytes.get_u64_le() };
-        let length = usize::try_from(bytes.get_u64_le()).ok().filter(|length| *length <= bytes.len())?;
+        let base = bytes.try_get_i64_le().ok()?;
+        let generation = if version == 1 { 0 } else { bytes.try_get_u32_le().ok()? };
+        let at = Place { segment: SegmentId::new(base, generation), position: bytes.try_get_u64_le().ok()? };
+        let length =
+            usize::try_from(bytes.try_get_u64_le().ok()?).ok().filter(|length| *length <= bytes.len())?;
         pieces.push(Piece { at, bytes: bytes.split_to(length) });
     }
     bytes.is_empty().then_some((log, pieces))
@@ -315,8 +319,8 @@ mod tests {
 
     const LOG: LogId = LogId(7);
 
-    fn piece(base: i64, position: u64, bytes: impl Into<Bytes>) -> Piece {
-        Piece { at: Place { segment: SegmentBase(base), position }, bytes: bytes.into() }
+    fn piece(segment_id: i64, position: u64, bytes: impl Into<Bytes>) -> Piece {
+        Piece { at: Place { segment: SegmentId::new(segment_id, 0), position }, bytes: bytes.into() }
     }
 
     fn sample() -> Vec<Piece> {

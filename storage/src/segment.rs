@@ -5,6 +5,9 @@
 //! below `written` (a multiple of the block) writes have completed, below `safe` they are synced, and `safe` may lie
 //! inside the block at `written` when that block was written padded (at roll, at shutdown, or for a partition that has
 //! gone quiet). Only `safe` goes into the checkpoint.
+//!
+//! A segment only grows until it ends, and only shrinks afterwards, when its log is cut in it. So who looked at it before an await
+//! finds the same bytes afterwards, or fewer.
 
 use std::rc::Rc;
 
@@ -17,12 +20,12 @@ use crate::open_indexes::OpenIndexes;
 use crate::options::LogConfig;
 use crate::tail::Place;
 use crate::time_index;
-use crate::types::{Offset, Position, SegmentBase, Timestamp};
+use crate::types::{Offset, Position, SegmentId, Timestamp};
 
 /// One segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    pub(crate) base: SegmentBase,
+    pub(crate) id: SegmentId,
     /// Bytes staged.
     pub(crate) bytes: u64,
     /// Offset after the last batch.
@@ -60,11 +63,11 @@ pub(crate) struct Arrival {
 }
 
 impl Segment {
-    pub(crate) fn new(base: SegmentBase) -> Self {
+    pub(crate) fn new(id: SegmentId) -> Self {
         Self {
-            base,
+            id,
             bytes: 0,
-            next_offset: base.offset(),
+            next_offset: id.offset(),
             first_timestamp: Timestamp::NONE,
             largest: None,
             opened: Timestamp::NONE,
@@ -93,7 +96,7 @@ impl Segment {
         let aged = age > config.segment_ms && (open || planted(Planted::TimestampsMakeSegments));
         let full = self.bytes + arrival.bytes > config.segment_bytes;
         let unindexable =
-            IndexedBatch::new(self.base, arrival.last_offset, Position(self.bytes), 0).is_none();
+            IndexedBatch::new(self.id.base, arrival.last_offset, Position(self.bytes), 0).is_none();
         let indexes_full = self.bytes >= SEGMENT_ENDED_FROM_BYTES.get()
             && self.indexes.as_ref().is_some_and(|indexes| {
                 indexes.offsets.len() >= offset_index::capacity(config.segment_index_bytes).max(1)
@@ -136,7 +139,7 @@ impl Segment {
     /// Counts and indexes a batch at the end.
     pub(crate) fn append(&mut self, arrival: &Arrival, interval_bytes: u32, memory: &Rc<IndexBudget>) {
         let position = Position(self.bytes);
-        let batch = IndexedBatch::new(self.base, arrival.last_offset, position, arrival.bytes as u32);
+        let batch = IndexedBatch::new(self.id.base, arrival.last_offset, position, arrival.bytes as u32);
         // A batch that opens a segment fits its index, and any other was asked about with `must_roll`.
         assert!(batch.is_some() || self.bytes == 0);
         if let Some(batch) = batch {
@@ -159,7 +162,7 @@ impl Segment {
 
     /// Where the bytes begin that are only in the ring and in memory.
     pub(crate) fn unsafe_from(&self) -> Place {
-        Place { segment: self.base, position: self.safe }
+        Place { segment: self.id, position: self.safe }
     }
 
     /// All bytes are durable in the file.
@@ -172,8 +175,33 @@ impl Segment {
         self.is_safe() && self.indexes.is_none()
     }
 
-    /// Notes that writes up to `written` are complete.
+    /// Ends it below an offset, at a position before its end. It is to be finished anew, with the `indexes` that are in its files if it
+    /// was finished before.
+    pub(crate) fn shorten(&mut self, to: Offset, position: u64, indexes: impl FnOnce() -> OpenIndexes) {
+        assert!(self.id.offset() < to && to < self.next_offset && 0 < position && position < self.bytes);
+        (self.bytes, self.next_offset) = (position, to);
+        self.safe = self.safe.min(position);
+        self.written = self.written.min(position / BLOCK * BLOCK);
+        let base = self.id.base;
+        let indexes = self.indexes.get_or_insert_with(|| Box::new(indexes()));
+        if let Some((timestamp, offset)) = self.largest
+            && let Some(relative) = offset.relative_to(base)
+        {
+            indexes.times.observe(timestamp, relative);
+        }
+        indexes.truncate(to.relative_to(base).unwrap_or(u32::MAX), position);
+        if self.largest.is_some_and(|(_, offset)| offset >= to) {
+            // As the index has it: a bound.
+            let left = indexes.times.largest();
+            self.largest =
+                left.map(|left| (left.timestamp, Offset(base.0 + i64::from(left.relative_offset))));
+        }
+        indexes.end();
+    }
+
+    /// Notes that writes up to `written` are complete. It may have been shortened since they began.
     pub(crate) fn advance_written(&mut self, written: u64) {
+        let written = written.min(self.bytes / BLOCK * BLOCK);
         assert!(written.is_multiple_of(BLOCK) && written >= self.written);
         self.written = written;
     }
@@ -189,6 +217,15 @@ impl Segment {
     /// A sync of what was written has failed: nothing of it is believed, all of it is written again.
     pub(crate) fn write_again(&mut self) {
         self.written = self.safe / BLOCK * BLOCK;
+    }
+
+    /// Notes that a sync has made durable what was written up to `to`; `finishes` if that was with the length and the indexes of a segment
+    /// that ends there. It may have been shortened since.
+    pub(crate) fn note_synced(&mut self, to: u64, finishes: bool) {
+        self.advance_safe(to.min(self.bytes));
+        if finishes && (to == self.bytes || planted(Planted::CutFinishedAsBefore)) {
+            self.finish();
+        }
     }
 
     /// Notes that bytes up to `safe` are durable.
@@ -219,7 +256,7 @@ mod tests {
     #[test]
     fn a_segment_rolls_by_size_time_and_offset_but_never_when_empty() {
         let config = LogConfig { segment_bytes: 1000, segment_ms: 100, ..LogConfig::default() };
-        let mut segment = Segment::new(SegmentBase(0));
+        let mut segment = Segment::new(SegmentId::new(0, 0));
         assert!(!segment.must_roll(&arrival(5000, 0, 0), &config), "one batch always fits");
         segment.append(&Arrival { now: Timestamp(OPENED), ..arrival(900, 0, 50) }, 4096, &Rc::default());
         assert!(!segment.must_roll(&arrival(100, 1, 150), &config));
@@ -234,7 +271,7 @@ mod tests {
     fn a_segment_without_timestamps_rolls_by_the_brokers_clock() {
         let config = LogConfig { segment_ms: 20_000, ..LogConfig::default() };
         let at = |now: i64, last_offset: i64| Arrival { now: Timestamp(now), ..arrival(10, last_offset, -1) };
-        let mut segment = Segment::new(SegmentBase(0));
+        let mut segment = Segment::new(SegmentId::new(0, 0));
         segment.append(&at(5_000, 0), 4096, &Rc::default());
         segment.append(&at(5_050, 1), 4096, &Rc::default());
         assert!(!segment.must_roll(&at(25_000, 2), &config));
@@ -249,7 +286,7 @@ mod tests {
     #[test]
     fn a_tiny_index_ends_a_segment_only_when_it_has_bytes_enough() {
         let config = LogConfig { segment_index_bytes: 4, index_interval_bytes: 0, ..LogConfig::default() };
-        let mut segment = Segment::new(SegmentBase(0));
+        let mut segment = Segment::new(SegmentId::new(0, 0));
         let mut bytes = 0;
         for offset in 0.. {
             let next = arrival(100_000, offset, 50);

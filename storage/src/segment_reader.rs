@@ -8,12 +8,12 @@ use crate::cold_segments::{Checked, Way, segment_path};
 use crate::error::StorageError;
 use crate::limits::{BATCH_BYTES_MAX, CHECK_BYTES, WALK_BYTES};
 use crate::log::Log;
-use crate::types::{Offset, SegmentBase};
+use crate::types::{Offset, SegmentId};
 
 /// Reads one segment up to an end that was looked up by the caller.
 pub(crate) struct SegmentReader<'a> {
     log: &'a Log,
-    base: SegmentBase,
+    segment_id: SegmentId,
     end: u64,
     file: Option<File>,
     /// What was read last, and where it begins.
@@ -23,8 +23,8 @@ pub(crate) struct SegmentReader<'a> {
 }
 
 impl<'a> SegmentReader<'a> {
-    pub(crate) fn new(log: &'a Log, base: SegmentBase, end: u64) -> Self {
-        Self { log, base, end, file: None, window: (0, Bytes::new()), ahead: WALK_BYTES }
+    pub(crate) fn new(log: &'a Log, segment_id: SegmentId, end: u64) -> Self {
+        Self { log, segment_id, end, file: None, window: (0, Bytes::new()), ahead: WALK_BYTES }
     }
 
     /// Reads so many bytes at once from now on.
@@ -79,7 +79,7 @@ impl<'a> SegmentReader<'a> {
         let (id, end) = (self.log.cell.id, position + header.size as u64);
         let cold = &self.log.store.cold;
         if self.is_in_file(position)
-            && cold.checked_from(id, self.base, position).is_none_or(|checked| checked.to < end)
+            && cold.checked_from(id, self.segment_id, position).is_none_or(|checked| checked.to < end)
         {
             self.check(position, &header).await?;
             self.note_checked(Checked { from: position, to: end, next_offset: header.next_offset() });
@@ -90,7 +90,7 @@ impl<'a> SegmentReader<'a> {
     /// What lies in memory has never been on a disk that it came from.
     fn is_in_file(&self, position: u64) -> bool {
         let core = self.log.cell.core.borrow();
-        core.memory(self.base, position, position + 1).is_empty()
+        core.memory(self.segment_id, position, position + 1).is_empty()
     }
 
     /// The header of the batch at `position`.
@@ -150,25 +150,28 @@ impl<'a> SegmentReader<'a> {
 
     /// These batches were found right.
     pub(crate) fn note_checked(&self, checked: Checked) {
-        self.log.store.cold.note_checked(self.log.cell.id, self.base, checked);
+        self.log.store.cold.note_checked(self.log.cell.id, self.segment_id, checked);
     }
 
     /// The segment's file for a first read: past the page cache while commits are frequent.
     pub(crate) async fn file_for_first_read(&self) -> Result<File, StorageError> {
         let frequent = self.log.store.options.commit_marks.are_frequent(reactor::now());
         let way = if frequent { Way::Direct } else { Way::Send };
-        self.log.store.cold.file(self.log, self.base, way).await
+        self.log.store.cold.file(self.log, self.segment_id, way).await
     }
 
     /// Up to where the batches from `position` on were found right in this life.
     pub(crate) fn checked_from(&self, position: u64) -> Option<Checked> {
-        self.log.store.cold.checked_from(self.log.cell.id, self.base, position)
+        self.log.store.cold.checked_from(self.log.cell.id, self.segment_id, position)
     }
 
     /// What is wrong with this segment, and where.
     pub(crate) fn damaged(&self, position: u64, what: &dyn std::fmt::Display) -> StorageError {
         let dir = self.log.store.log_dir(self.log.cell.id, &self.log.name());
-        StorageError::corrupt(segment_path(&dir, self.base, "log"), format!("at position {position}: {what}"))
+        StorageError::corrupt(
+            segment_path(&dir, self.segment_id, "log"),
+            format!("at position {position}: {what}"),
+        )
     }
 
     /// `length` bytes at `position`, reading up to `ahead` of them at once.
@@ -181,7 +184,7 @@ impl<'a> SegmentReader<'a> {
         let wanted = self.end.min(position + ahead.max(length) as u64);
         loop {
             let file_end = self.file_end()?;
-            let in_memory = join(self.log.cell.core.borrow().memory(self.base, position, wanted));
+            let in_memory = join(self.log.cell.core.borrow().memory(self.segment_id, position, wanted));
             let window = if in_memory.len() >= length {
                 in_memory
             } else {
@@ -191,7 +194,7 @@ impl<'a> SegmentReader<'a> {
                 } else {
                     // The batch begins in the file and goes on in memory.
                     let split = position + from_file.len() as u64;
-                    let parts = self.log.cell.core.borrow().memory(self.base, split, wanted);
+                    let parts = self.log.cell.core.borrow().memory(self.segment_id, split, wanted);
                     join([vec![from_file], parts].concat())
                 }
             };
@@ -209,7 +212,7 @@ impl<'a> SegmentReader<'a> {
     /// How far the file has the segment's bytes.
     fn file_end(&self) -> Result<u64, StorageError> {
         let core = self.log.cell.core.borrow();
-        let segment = core.segment(self.base).ok_or(StorageError::Gone)?;
+        let segment = core.segment(self.segment_id).ok_or(StorageError::Gone)?;
         Ok(segment.written.max(segment.safe))
     }
 
@@ -219,7 +222,7 @@ impl<'a> SegmentReader<'a> {
         }
         let file = match &self.file {
             Some(file) => file.clone(),
-            None => self.log.store.cold.file(self.log, self.base, Way::Walk).await?,
+            None => self.log.store.cold.file(self.log, self.segment_id, Way::Walk).await?,
         };
         self.file = Some(file.clone());
         let length = (end - position) as usize;
@@ -231,7 +234,7 @@ impl<'a> SegmentReader<'a> {
     /// A read of the file that failed.
     pub(crate) fn failed(&self, cause: std::io::Error) -> StorageError {
         let dir = self.log.store.log_dir(self.log.cell.id, &self.log.name());
-        StorageError::io("read", segment_path(&dir, self.base, "log"))(cause)
+        StorageError::io("read", segment_path(&dir, self.segment_id, "log"))(cause)
     }
 }
 

@@ -5,7 +5,7 @@
 //! names of new files and folders need no sync of their own then.
 //!
 //! Meanwhile logs go on: what they get is beyond what was written here and waits for the next time. A log that was
-//! deleted, has failed or was truncated, and a segment that is no more, keep what they had: nothing is said of them.
+//! deleted or has failed, and a segment that is no more, keep what they had: nothing is said of them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -20,7 +20,7 @@ use crate::new_segments::NewSegments;
 use crate::options::StoreOptions;
 use crate::segment::Segment;
 use crate::store::StoreInner;
-use crate::types::SegmentBase;
+use crate::types::SegmentId;
 
 /// Opens the folder of segments, to sync its file system. `None`: this file system cannot be synced so, or never shall be.
 pub(crate) async fn open(options: &StoreOptions) -> Result<Option<File>, StorageError> {
@@ -46,9 +46,7 @@ pub(crate) struct SharedSync {
 /// A segment whose file has everything up to a position.
 pub(crate) struct Written {
     pub(crate) cell: Rc<LogCell>,
-    /// Of the log, when that was looked at.
-    pub(crate) generation: u32,
-    pub(crate) base: SegmentBase,
+    pub(crate) segment_id: SegmentId,
     pub(crate) to: u64,
     /// The segment has ended there, and its index files are written.
     pub(crate) finish: bool,
@@ -81,17 +79,14 @@ impl SharedSync {
             return synced;
         }
         let mut pace = Pace::every(LOGS_STEP);
-        for Written { cell, generation, base, to, finish } in written {
+        for Written { cell, segment_id, to, finish } in written {
             pace.step().await;
             let mut core = cell.core.borrow_mut();
-            if core.health != Health::Serving || core.generation != generation {
+            if core.health != Health::Serving {
                 continue;
             }
-            let Some(segment) = core.segment_mut(base) else { continue };
-            segment.advance_safe(to);
-            if finish {
-                segment.finish();
-            }
+            let Some(segment) = core.segment_mut(segment_id) else { continue };
+            segment.note_synced(to, finish);
             core.changed = true;
         }
         synced

@@ -3,7 +3,7 @@
 //! Appends are refused ([`StageError::NoSpace`](crate::StageError::NoSpace), which clients try again) while there is
 //! *little* space, less than `free_bytes_min` beside what writeback has yet to write and what checkpoints are yet to be given; or while the disk is *full*: the
 //! file system has refused a write, for a quota too. Little space ends when there is an eighth more than that; a full
-//! disk when everything could be written. Of little space some appends may take one half ([`Room`](crate::Room)). Reads, deletions and
+//! disk when everything could be written. Of little space some appends may take one half ([`Purpose`](crate::Purpose)). Reads, deletions and
 //! retention go on: what they must write, a checkpoint, goes into space that is its own and never anybody's in between ([`Held`]).
 //! So does the checkpoint that a start writes.
 //!
@@ -27,7 +27,7 @@ use crate::limits::{
     SEGMENT_ENDED_FROM_BYTES, SEGMENTS_ON_DISK_MIN, SPACE_KNOWN_FOR,
 };
 use crate::log::core::WantedFile;
-use crate::options::{Room, StoreOptions};
+use crate::options::{Purpose, StoreOptions};
 use crate::store::StoreInner;
 
 /// What all shards are yet to take of the file system, which they share.
@@ -182,9 +182,12 @@ impl StoreInner {
 
     /// Whether an append that needs a new file is refused for want of inodes. Logs that go on may take half of what is kept, and so
     /// may those that some appends may always go to.
-    pub(crate) fn refuses_file(&self, file: WantedFile, room: Room) -> bool {
-        let kept =
-            if file == WantedFile::Next || room == Room::Reserve { FILES_KEPT / 2 } else { FILES_KEPT };
+    pub(crate) fn refuses_file(&self, file: WantedFile, purpose: Purpose) -> bool {
+        let kept = if file == WantedFile::Next || purpose == Purpose::Coordination {
+            FILES_KEPT / 2
+        } else {
+            FILES_KEPT
+        };
         let refuses = self.lacks_inodes(kept);
         if refuses && !self.space.few_inodes.replace(true) {
             let (folder, free) = (self.options.data_dir.display().to_string(), self.space.free_files.get());

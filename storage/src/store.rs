@@ -29,12 +29,12 @@ use crate::index_budget::IndexBudget;
 use crate::limits::{
     COLD_READS_MAX, DOOMED_KEPT_MS_MAX, FOLDER_NAME_KEPT, LOGS_STEP, TIME_SEARCHES_SHORT_MAX,
 };
-use crate::log::Log;
 use crate::log::core::{Health, Listed, LogCell, LogCore};
+use crate::log::{Log, Sight};
 use crate::lost_segments;
 use crate::metrics::{Counters, StoreStats};
 use crate::notifier::Sweeps;
-use crate::options::{Catalog, LogConfig, LogSpec, Room, StoreOptions};
+use crate::options::{Catalog, LogConfig, LogSpec, Purpose, StoreOptions};
 use crate::producer_state::{ProducerBudget, ProducerExpiry};
 use crate::recorded::Recorded;
 use crate::recovery::RecoveryReport;
@@ -86,9 +86,11 @@ pub(crate) struct StoreInner {
     pub(crate) growth: Notify,
     /// Tells tasks that pause that the store is closed.
     pub(crate) closing: Notify,
+    /// Tells those who wait for a log that is being cut.
+    pub(crate) cut_ended: Notify,
     /// Maintenance, growth, and the sweep after a start.
     pub(crate) tasks: RefCell<Vec<Task<()>>>,
-    /// One at a time: writeback, checkpoint, truncation, deletion.
+    /// One at a time: writeback, checkpoint, deletion.
     pub(crate) maintenance: Semaphore,
     pub(crate) counters: Counters,
     /// What checkpoints say of the ring; `reclaimed` moves.
@@ -301,6 +303,7 @@ impl Store {
             pressure: recovered.pressure,
             growth: Notify::new(),
             closing: Notify::new(),
+            cut_ended: Notify::new(),
             tasks: RefCell::default(),
             maintenance: Semaphore::new(1),
             counters: Counters::default(),
@@ -322,7 +325,7 @@ impl Store {
     }
 
     fn handle_of(&self, cell: Rc<LogCell>) -> Log {
-        Log { store: Rc::clone(self.inner()), cell, reader: Origin::UNKNOWN }
+        Log { store: Rc::clone(self.inner()), cell, reader: Origin::UNKNOWN, sight: Sight::Committed }
     }
 
     /// The log of `spec`: as recovered, or a new and empty one, which has no file. Its id must be durable in the
@@ -351,7 +354,7 @@ impl Store {
             LogCell::new(spec.id, core)
         });
         let cell = Rc::clone(cell);
-        cell.core.borrow_mut().config = config;
+        cell.core.borrow_mut().set_config(config);
         Ok(self.handle_of(cell))
     }
 
@@ -386,33 +389,17 @@ impl Store {
     /// poll.
     ///
     /// # Errors
-    /// What [`Log::stage`] would give, but never [`StageError::Full`].
+    /// What [`Log::try_append`] would give, but never [`StageError::Full`].
     pub async fn admit(&self, bytes: usize, weight: Weight) -> Result<(), StageError> {
-        self.inner().commit.admit(bytes, Room::Free, (Origin::UNKNOWN, weight), None).await
+        self.inner().commit.admit(bytes, Purpose::Data, (Origin::UNKNOWN, weight), None).await
     }
 
-    /// The same for a batch of this log, which may have more room than others, and of a client, who takes turns with others.
+    /// The same for a batch of this log, and of a client, who takes turns with others.
     ///
     /// # Errors
     /// There is no use in waiting.
     pub async fn admit_to(&self, log: &Log, bytes: usize, of: (Origin, Weight)) -> Result<(), StageError> {
-        let room = log.config().room;
-        self.inner().commit.admit(bytes, room, of, Some(&log.cell)).await
-    }
-
-    /// Waits as a heavy append of `bytes` to this log does, and keeps its room: for one that is made afterwards, and that others will
-    /// stand behind.
-    ///
-    /// # Errors
-    /// There is no use in waiting.
-    pub async fn promise(
-        &self,
-        log: &Log,
-        bytes: usize,
-        origin: Origin,
-    ) -> Result<crate::Promise, StageError> {
-        let room = log.config().room;
-        self.inner().commit.promise(bytes, room, origin).await
+        self.inner().commit.admit(bytes, Purpose::Data, of, Some(&log.cell)).await
     }
 
     /// What the next appends of a client count as, who by what he sends has this weight: heavy when his address has had its part of

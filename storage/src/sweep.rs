@@ -81,7 +81,11 @@ fn is_ours(name: &str) -> bool {
         .trim_end_matches(".new")
         .split_once('.')
         .filter(|(_, kind)| matches!(*kind, "log" | "index" | "timeindex"));
-    digits.is_some_and(|(base, _)| base.len() == 20 && base.bytes().all(|byte| byte.is_ascii_digit()))
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    digits.is_some_and(|(stem, _)| {
+        let (base, generation) = stem.split_once('-').unwrap_or((stem, "0"));
+        base.len() == 20 && is_number(base) && is_number(generation)
+    })
 }
 
 #[cfg(test)]
@@ -97,5 +101,9 @@ mod tests {
         {
             assert_eq!(log_of(other), None, "{other}");
         }
+        for generation in [0, 1, 40] {
+            assert!(is_ours(&format!("{}.index", crate::types::SegmentId::new(7, generation).file_stem())));
+        }
+        assert!(!is_ours("00000000000000000007-.log") && !is_ours("00000000000000000007-old.log"));
     }
 }

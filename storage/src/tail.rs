@@ -11,12 +11,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::copies::Copies;
-use crate::types::{Offset, SegmentBase};
+use crate::types::{Offset, SegmentId};
 
 /// A place in a log's bytes: segment, then position in it. Ordered as the log is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
-    pub(crate) segment: SegmentBase,
+    pub(crate) segment: SegmentId,
     pub(crate) position: u64,
 }
 
@@ -186,7 +186,7 @@ impl Tail {
     }
 
     /// Forgets segments below `segment`.
-    pub(crate) fn forget_below(&mut self, segment: SegmentBase) {
+    pub(crate) fn forget_below(&mut self, segment: SegmentId) {
         while self.chunks.front().is_some_and(|chunk| chunk.at.segment < segment) {
             self.chunks.pop_front();
         }
@@ -239,7 +239,7 @@ fn copy_out(chunk: &mut Chunk, safe: Place, copies: &Copies) -> usize {
 mod tests {
     use super::*;
 
-    const SEGMENT: SegmentBase = SegmentBase(0);
+    const SEGMENT: SegmentId = SegmentId::new(0, 0);
 
     fn at(position: u64) -> Place {
         Place { segment: SEGMENT, position }

@@ -34,7 +34,8 @@ use crate::log::core::{Health, LogCore};
 use crate::log::{Log, TimestampedRecord};
 use crate::segment::Segment;
 use crate::segment_reader::SegmentReader;
-use crate::types::{LeaderEpoch, Offset, SegmentBase, Timestamp};
+use crate::tail::Place;
+use crate::types::{LeaderEpoch, Offset, SegmentId, Timestamp};
 
 /// See [`Log::offset_for_timestamp`].
 pub(crate) async fn first_at_or_after(
@@ -45,12 +46,12 @@ pub(crate) async fn first_at_or_after(
     let mut turn = Turn::begin(log).await;
     let mut after = None;
     while let Some(part) = next_candidate(log, after, timestamp, up_to)? {
-        after = Some(part.base);
+        after = Some(part.segment_id);
         match first_in(log, &part, timestamp, &mut turn).await {
             Ok(None) => {}
             Ok(found) => return Ok(found),
-            // Retention took it meanwhile.
-            Err(_) if is_gone(log, part.base) => {}
+            // Retention took it meanwhile, or a cut.
+            Err(_) if is_gone(log, &part) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -64,13 +65,13 @@ pub(crate) async fn newest(log: &Log, up_to: Offset) -> Result<Option<Timestampe
     let mut tried = Vec::new();
     // Mostly one: the others' bounds are not above what it has.
     while let Some(part) = most_promising(log, up_to, newest, &tried)? {
-        tried.push(part.base);
+        tried.push(part.segment_id);
         match newest_in(log, &part, &mut turn).await {
             Ok(found) => {
                 let better = found.filter(|found| is_better(newest, found.timestamp, found.offset));
                 newest = better.or(newest);
             }
-            Err(_) if is_gone(log, part.base) => {}
+            Err(_) if is_gone(log, &part) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -95,14 +96,13 @@ fn is_better(newest: Option<TimestampedRecord>, timestamp: Timestamp, offset: Of
     })
 }
 
-fn is_gone(log: &Log, base: SegmentBase) -> bool {
-    let core = log.cell.core.borrow();
-    core.health == Health::Gone || core.segment(base).is_none()
+fn is_gone(log: &Log, part: &Part) -> bool {
+    !log.cell.core.borrow().has_bytes(Place { segment: part.segment_id, position: part.end })
 }
 
 /// What counts of one segment.
 struct Part {
-    base: SegmentBase,
+    segment_id: SegmentId,
     /// Where its visible bytes end.
     end: u64,
     /// Records from here on,
@@ -115,20 +115,20 @@ impl Part {
     /// `None` when nothing of the segment counts.
     fn of(core: &LogCore, segment: &Segment, up_to: Offset) -> Option<Part> {
         let up_to = up_to.min(core.flushed);
-        let counts = segment.bytes > 0 && segment.base.offset() < up_to && core.start < segment.next_offset;
-        let (base, end) = (segment.base, core.flushed_bytes(segment));
-        counts.then_some(Part { base, end, start: core.start, up_to })
+        let counts = segment.bytes > 0 && segment.id.offset() < up_to && core.start < segment.next_offset;
+        let (segment_id, end) = (segment.id, core.flushed_bytes(segment));
+        counts.then_some(Part { segment_id, end, start: core.start, up_to })
     }
 
     fn start_in_segment(&self) -> u32 {
-        self.start.relative_to(self.base).unwrap_or(0)
+        self.start.relative_to(self.segment_id.base).unwrap_or(0)
     }
 }
 
 /// The first segment after one that may have a record at or after a time.
 fn next_candidate(
     log: &Log,
-    after: Option<SegmentBase>,
+    after: Option<SegmentId>,
     timestamp: Timestamp,
     up_to: Offset,
 ) -> Result<Option<Part>, ReadError> {
@@ -136,7 +136,7 @@ fn next_candidate(
     if core.health == Health::Gone {
         return Err(ReadError::Gone);
     }
-    let from = core.segments.partition_point(|segment| after.is_some_and(|after| segment.base <= after));
+    let from = core.segments.partition_point(|segment| after.is_some_and(|after| segment.id <= after));
     let young = |segment: &&Segment| segment.largest.is_some_and(|(largest, _)| largest >= timestamp);
     Ok(core.segments.range(from..).filter(young).find_map(|segment| Part::of(&core, segment, up_to)))
 }
@@ -146,7 +146,7 @@ fn most_promising(
     log: &Log,
     up_to: Offset,
     newest: Option<TimestampedRecord>,
-    tried: &[SegmentBase],
+    tried: &[SegmentId],
 ) -> Result<Option<Part>, ReadError> {
     let core = log.cell.core.borrow();
     if core.health == Health::Gone {
@@ -155,9 +155,9 @@ fn most_promising(
     let mut best: Option<(Timestamp, Part)> = None;
     for segment in &core.segments {
         let Some((largest, _)) = segment.largest else { continue };
-        let promises = is_better(newest, largest, segment.base.offset().max(core.start))
+        let promises = is_better(newest, largest, segment.id.offset().max(core.start))
             && best.as_ref().is_none_or(|(best, _)| *best < largest)
-            && !tried.contains(&segment.base);
+            && !tried.contains(&segment.id);
         if promises && let Some(part) = Part::of(&core, segment, up_to) {
             best = Some((largest, part));
         }
@@ -180,23 +180,24 @@ struct Floors {
 async fn floors(log: &Log, part: &Part, timestamp: Timestamp) -> Result<Floors, StorageError> {
     let before = Timestamp(timestamp.0.saturating_sub(1));
     let start = part.start_in_segment();
-    let end = part.up_to.relative_to(part.base).unwrap_or(u32::MAX);
+    let end = part.up_to.relative_to(part.segment_id.base).unwrap_or(u32::MAX);
     let look = |offsets: &crate::offset_index::OffsetIndex, times: &crate::time_index::TimeIndex| {
         let by_start = offsets.floor(start).0;
         let by_time = times.floor(before).map_or(0, |entry| offsets.floor(entry.relative_offset).0);
         let largest = times.largest_below(end);
-        let largest = largest.and_then(|at| Some((at.timestamp, part.base.absolute(at.relative_offset)?)));
+        let largest =
+            largest.and_then(|at| Some((at.timestamp, part.segment_id.base.absolute(at.relative_offset)?)));
         let unindexed = offsets.floor(end.saturating_sub(1)).0;
         Floors { by_time: by_time.max(by_start), by_start, unindexed, largest }
     };
     {
         let core = log.cell.core.borrow();
-        let segment = core.segment(part.base).ok_or(StorageError::Gone)?;
+        let segment = core.segment(part.segment_id).ok_or(StorageError::Gone)?;
         if let Some(indexes) = &segment.indexes {
             return Ok(look(&indexes.offsets, &indexes.times));
         }
     }
-    let indexes = log.store.cold.indexes(log, part.base).await?;
+    let indexes = log.store.cold.indexes(log, part.segment_id).await?;
     Ok(look(&indexes.offsets, &indexes.times))
 }
 
@@ -266,7 +267,7 @@ async fn newest_in(
 /// Whether the newest batch of a segment is not visible yet. For a planted bug.
 fn is_newest_staged(log: &Log, part: &Part) -> bool {
     let core = log.cell.core.borrow();
-    let largest = core.segment(part.base).and_then(|segment| segment.largest);
+    let largest = core.segment(part.segment_id).and_then(|segment| segment.largest);
     largest.is_some_and(|(_, offset)| offset >= part.up_to)
 }
 
@@ -310,7 +311,7 @@ struct Batches<'a> {
 
 impl<'a> Batches<'a> {
     fn new(log: &'a Log, part: &Part, position: u64) -> Self {
-        let reader = SegmentReader::new(log, part.base, part.end);
+        let reader = SegmentReader::new(log, part.segment_id, part.end);
         Self { reader, position, end: part.end, up_to: part.up_to, expected: None }
     }
 

@@ -1,112 +1,199 @@
-//! Cutting the end of a log, for replication.
+//! Cuts, for replicas: a log loses its end, or everything and begins elsewhere.
 //!
-//! Crash order: the truncation is an entry of the commit log; when it is durable, memory is cut; a checkpoint follows;
-//! only then may the caller stage again, which is when bytes in the segments are overwritten.
+//! **No byte of a segment is ever another.** The segment in which a log is cut ends there, those behind it go, and the log goes on in
+//! one of the next generation, with files of its own. So a cut waits for no checkpoint and no writeback: those of many logs share a
+//! commit. Who was reading or writing meanwhile has had the right bytes, or finds that they have left the log.
+//!
+//! Crash order: nothing more is staged for the log, and what was is durable → the cut is an entry of the commit log → it is durable →
+//! memory is cut → writeback gives the last file its length, and a checkpoint unlinks the others. A checkpoint that comes between
+//! entry and memory keeps the entry in the ring, and says that its record lacks it.
 
-use reactor::{File, OpenOptions};
+use std::rc::Rc;
+
+use reactor::Priority;
 
 use crate::checkpointer::{Goal, checkpoint};
-use crate::cold_segments::segment_path;
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::error::StorageError;
-use crate::limits::BLOCK;
 use crate::log::Log;
+use crate::log::core::{Cutting, Health, LogCore};
+use crate::offset_index::OffsetIndex;
 use crate::segment_reader::SegmentReader;
 use crate::tail::Place;
-use crate::types::{LeaderEpoch, Offset, Position, SegmentBase};
+use crate::time_index::TimeIndex;
+use crate::types::{Lsn, Offset};
 
 /// See [`Log::truncate`].
 pub(crate) async fn truncate(log: &Log, to: Offset) -> Result<Offset, StorageError> {
-    let inner = &log.store;
-    let _turn = crate::maintenance::turn(inner).await?;
-    inner.commit.all_durable().await?;
-    let (base, end) = {
+    let cut = Cut::begin(log).await?;
+    let (start, end, end_at, has_epochs_there) = {
         let core = log.cell.core.borrow();
-        log.check_alive(core.health)?;
-        if to >= core.end {
-            return Ok(core.end);
-        }
-        // Its segment may be gone.
-        if to < core.start {
-            return Err(StorageError::OffsetOutOfRange { start: core.start, end: core.end });
-        }
-        let segment = &core.segments[core.segment_index(to)];
-        (segment.base, segment.bytes)
+        (
+            core.start_staged,
+            core.end,
+            core.end_at(),
+            core.epochs.latest().is_some_and(|latest| latest.start >= core.end),
+        )
     };
-    let (position, batch) = batch_of(log, base, end, to).await?;
-    let at = Place { segment: base, position };
-    let to = {
-        let mut core = log.cell.core.borrow_mut();
-        log.check_alive(core.health)?;
-        // Also a start that is only staged: its entry comes before this one. And the log cannot end inside the batch that
-        // holds its start: what came next would leave a gap.
-        let start = core.start_staged;
-        if batch < start {
-            return Err(StorageError::OffsetOutOfRange { start, end: core.end });
-        }
-        core.truncating = Some(batch);
-        batch
-    };
-    let entry = Entry {
-        kind: EntryKind::Truncate,
-        log: log.cell.id,
-        segment: base,
-        position: Position(position),
-        offset: to,
-        total: 0,
-        fragment_at: 0,
-        epoch: LeaderEpoch::NONE,
-        length: 0,
-    };
-    let sequence = inner.commit.note(&log.cell, &entry, &[]);
-    inner.commit.durable(sequence).await?;
-    {
-        let mut core = log.cell.core.borrow_mut();
-        log.check_alive(core.health)?;
-        core.truncate(to, at);
+    let outside = Err(StorageError::OffsetOutOfRange { start, end });
+    if to < start {
+        return outside;
     }
-    inner.cold.forget_log(log.cell.id);
-    inner.list(&log.cell);
-    checkpoint(inner, Goal::Everything).await?;
-    inner.commit.notify([&log.cell]);
-    give_space_back(log, base, position).await;
-    Ok(to)
+    if to > end || (to == end && !has_epochs_there) {
+        return Ok(end);
+    }
+    let Found { at, offset, from_files } =
+        if to == end { Found { at: end_at, offset: end, from_files: None } } else { find(log, to).await? };
+    // The log cannot end inside the batch that holds its start: what came next would leave a gap.
+    if offset < start {
+        return outside;
+    }
+    let entry = Entry::note(EntryKind::Truncate, log.cell.id, at, offset);
+    cut.make(entry, move |core| core.truncate(offset, at, from_files)).await?;
+    log.store.cold.forget(log.cell.id, at.segment);
+    Ok(offset)
 }
 
-/// What is behind the end takes space that others may need. It harms nobody, and is overwritten one day.
-async fn give_space_back(log: &Log, base: SegmentBase, end: u64) {
-    let path = segment_path(&log.store.log_dir(log.cell.id, &log.name()), base, "log");
-    let end = end.next_multiple_of(BLOCK);
-    let cut = async {
-        let file = File::open(&path, &OpenOptions::new().write(true)).await?;
-        if file.size().await? > end { file.set_len(end).await } else { Ok(()) }
+/// See [`Log::begin_at`].
+pub(crate) async fn begin_at(log: &Log, start: Offset) -> Result<(), StorageError> {
+    let cut = Cut::begin(log).await?;
+    let (entry, refused) = {
+        let core = log.cell.core.borrow();
+        let entry = Entry::note(EntryKind::Begin, log.cell.id, core.end_at(), start);
+        (entry, StorageError::OffsetOutOfRange { start: core.start, end: core.end })
     };
-    match cut.await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            tracing::warn!(%error, path = %path.display(), "a truncated log keeps its space until it has grown again");
-        }
-        _ => {}
+    if start < Offset::ZERO {
+        return Err(refused);
+    }
+    let empty = move |core: &mut LogCore| {
+        core.begin_at(start);
+        0
+    };
+    cut.make(entry, empty).await
+}
+
+/// Waits until there is room for an entry that needs no admission. Stage it in the same poll.
+///
+/// # Errors
+/// [`StorageError::NoSpace`] when not even a checkpoint makes any: the disk is so full that the commit log cannot be written back.
+pub(crate) async fn room_for_note(log: &Log) -> Result<(), StorageError> {
+    let inner = &log.store;
+    if inner.commit.has_room_for_note()? {
+        return Ok(());
+    }
+    let _turn = crate::maintenance::turn(inner).await?;
+    let mut written = Ok(());
+    if !inner.commit.has_room_for_note()? {
+        // What has failed of other logs may have left room all the same.
+        written = checkpoint(inner, Goal::Everything).await;
+    }
+    if inner.commit.has_room_for_note()? { Ok(()) } else { written.and(Err(StorageError::NoSpace)) }
+}
+
+/// A log that stands still until this is dropped: it takes no entry, ends no segment, and its start does not pass what was staged.
+struct Cut(Log);
+
+impl Cut {
+    /// Afterwards all of the log is durable.
+    async fn begin(log: &Log) -> Result<Cut, StorageError> {
+        log.not_being_cut().await;
+        log.check_alive(log.cell.core.borrow().health)?;
+        log.cell.core.borrow_mut().cutting = Some(Cutting::Begun);
+        let cut = Cut(log.clone());
+        log.flushed_above(Offset(log.end_offset().0 - 1)).await?;
+        Ok(cut)
+    }
+
+    /// Stages the entry, and lets `change` do it in memory when it is durable, also if nobody waits for that any more. It answers how
+    /// many bytes writeback need not go through.
+    async fn make(
+        self,
+        entry: Entry,
+        change: impl FnOnce(&mut LogCore) -> u64 + 'static,
+    ) -> Result<(), StorageError> {
+        let (inner, cell) = (Rc::clone(&self.0.store), Rc::clone(&self.0.cell));
+        room_for_note(&self.0).await?;
+        self.0.check_alive(cell.core.borrow().health)?;
+        let sequence = inner.commit.note(&cell, &entry, &[]);
+        let behind = inner.commit.lsn();
+        assert!(behind.sequence == sequence && behind.entry > 0);
+        cell.core.borrow_mut().cutting = Some(Cutting::Staged(Lsn { sequence, entry: behind.entry - 1 }));
+        inner.list(&cell);
+        let made = async move {
+            inner.commit.durable(sequence).await?;
+            // One that has gone offline meanwhile is cut: its next start will be too.
+            if cell.core.borrow().health == Health::Gone {
+                return Err(StorageError::Gone);
+            }
+            let handled = change(&mut cell.core.borrow_mut());
+            drop(self);
+            inner.commit.handled(handled);
+            inner.ended.add();
+            inner.add_segment();
+            inner.list(&cell);
+            inner.note_doomed(&cell);
+            inner.commit.notify([&cell]);
+            Ok(())
+        };
+        reactor::spawn(Priority::Latency, "cut", made).await
     }
 }
 
-/// Position and base offset of the batch that holds `offset`.
-async fn batch_of(
-    log: &Log,
-    base: crate::types::SegmentBase,
-    end: u64,
+impl Drop for Cut {
+    fn drop(&mut self) {
+        let before = self.0.cell.core.borrow_mut().cutting.take();
+        assert!(before.is_some());
+        self.0.store.cut_ended.notify_all();
+    }
+}
+
+/// The batch at which a log is cut.
+struct Found {
+    at: Place,
     offset: Offset,
-) -> Result<(u64, Offset), StorageError> {
-    let mut reader = SegmentReader::new(log, base, end);
-    let mut position = 0;
+    /// The indexes of its segment, unless that is the active one, which keeps its own.
+    from_files: Option<(OffsetIndex, TimeIndex)>,
+}
+
+/// The batch that holds an offset of the log.
+async fn find(log: &Log, offset: Offset) -> Result<Found, StorageError> {
+    let (segment_id, end, floor, mut from_files) = {
+        let core = log.cell.core.borrow();
+        let segment = &core.segments[core.segment_index(offset)];
+        let open = segment.indexes.as_ref();
+        // One that has ended may be finished before it is cut.
+        let copies = open
+            .filter(|_| segment.id != core.active().id)
+            .map(|open| (open.offsets.clone(), open.times.clone()));
+        let relative = offset.relative_to(segment.id.base).unwrap_or(0);
+        (segment.id, segment.bytes, open.map(|open| open.offsets.floor(relative).0), copies)
+    };
+    let mut position = if let Some(floor) = floor {
+        floor
+    } else {
+        let cold = log.store.cold.indexes(log, segment_id).await?;
+        from_files = Some((cold.offsets.clone(), cold.times.clone()));
+        cold.offsets.floor(offset.relative_to(segment_id.base).unwrap_or(0)).0
+    };
+    let mut reader = SegmentReader::new(log, segment_id, end);
+    let mut expected = (position == 0).then_some(segment_id.base.0);
     while position < end {
-        let header = reader.header(position).await?;
+        let header = reader.following(position, expected).await?;
         if header.last_offset() >= offset.0 {
-            return Ok((position, Offset(header.base_offset)));
+            // What is believed here is believed by every start.
+            reader.checked(position, expected).await?;
+            let is_first = header.base_offset == segment_id.base.0;
+            if !(segment_id.base.0..=offset.0).contains(&header.base_offset) || is_first != (position == 0) {
+                break;
+            }
+            return Ok(Found {
+                at: Place { segment: segment_id, position },
+                offset: Offset(header.base_offset),
+                from_files,
+            });
         }
-        position += header.size as u64;
-        if reactor::should_yield() {
-            reactor::yield_now().await;
-        }
+        (position, expected) = (position + header.size as u64, Some(header.next_offset()));
+        reactor::give_way().await;
     }
-    Ok((end, offset))
+    Err(reader.damaged(position, &format!("offset {offset} is not where it should be")))
 }

@@ -53,8 +53,12 @@ newtype! {
     Position(u64)
 }
 newtype! {
-    /// First offset of a segment: the name of its files and the zero of the relative offsets in its indexes.
+    /// First offset of a segment: the zero of the relative offsets in its indexes.
     SegmentBase(i64)
+}
+newtype! {
+    /// How often a log had been cut, or had begun anew, when a segment began.
+    Generation(u32)
 }
 newtype! {
     /// Number of a partition's leadership; it grows with every change of leader (KIP-101).
@@ -81,8 +85,58 @@ newtype! {
     Timestamp(i64)
 }
 
+/// Names a segment of a log, and its files. No two ever have the same, so a byte at a position of one is never another. Those of one
+/// log are ordered as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct SegmentId {
+    pub(crate) base: SegmentBase,
+    pub(crate) generation: Generation,
+}
+
+/// Place of an entry in the order of all in a commit log: the commit's sequence, then the entry's number in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lsn {
+    pub(crate) sequence: u64,
+    pub(crate) entry: u32,
+}
+
+impl SegmentId {
+    /// From the numbers on disk.
+    pub(crate) const fn new(base: i64, generation: u32) -> Self {
+        Self { base: SegmentBase(base), generation: Generation(generation) }
+    }
+
+    /// Its first offset.
+    #[inline]
+    pub(crate) const fn offset(self) -> Offset {
+        self.base.offset()
+    }
+
+    /// Stem of its file names: Kafka's, and from the second generation on that one behind a dash.
+    pub(crate) fn file_stem(self) -> String {
+        match self.generation {
+            Generation(0) => self.base.file_stem(),
+            generation => format!("{}-{generation}", self.base.file_stem()),
+        }
+    }
+}
+
+impl fmt::Display for SegmentId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.generation {
+            Generation(0) => self.base.fmt(f),
+            generation => write!(f, "{}-{generation}", self.base),
+        }
+    }
+}
+
+impl Generation {
+    /// One on disk that is higher is damage: counting on from here cannot overflow.
+    pub(crate) const MAX: Generation = Generation(u32::MAX / 2);
+}
+
 impl Offset {
-    /// Start of every log.
+    /// Start of a new log.
     pub const ZERO: Offset = Offset(0);
     /// "No offset" in the protocol's answers.
     pub const NONE: Offset = Offset(-1);
@@ -160,7 +214,7 @@ impl SegmentBase {
         self.0.checked_add(i64::from(relative)).map(Offset)
     }
 
-    /// Stem of the segment's file names, as Kafka's: twenty digits.
+    /// As in the names of Kafka's files: twenty digits.
     pub fn file_stem(self) -> String {
         format!("{:020}", self.0)
     }
@@ -180,6 +234,16 @@ impl LeaderEpoch {
 impl ProducerId {
     /// "No producer id": the batch is not idempotent.
     pub const NONE: ProducerId = ProducerId(-1);
+
+    /// Those under which the broker itself appends: right below the ones that are drawn for clients (decision 0016), and far above
+    /// any that were counted. They are never forgotten, and no client may use one.
+    pub const OWN: std::ops::Range<i64> = (1 << 62) - (1 << 40)..1 << 62;
+
+    /// Whether it is one of [`Self::OWN`].
+    #[inline]
+    pub fn is_own(self) -> bool {
+        Self::OWN.contains(&self.0)
+    }
 
     /// Whether a batch with this id takes part in idempotence.
     #[inline]

@@ -10,7 +10,7 @@
 //! length and its index files, before `safe` reaches its end. New names are noted, and synced by the checkpoint.
 
 use std::io::ErrorKind;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -33,7 +33,8 @@ use crate::salvage;
 use crate::segment::Segment;
 use crate::shared_sync::{SharedSync, Written};
 use crate::store::StoreInner;
-use crate::types::SegmentBase;
+use crate::tail::Place;
+use crate::types::SegmentId;
 use crate::write_gather::{Gather, Lying, WriteSource};
 
 /// How far writeback goes.
@@ -73,7 +74,7 @@ impl Sync<'_> {
 /// One segment's work.
 #[derive(Clone, Copy, Debug)]
 struct Job {
-    base: SegmentBase,
+    segment_id: SegmentId,
     /// First byte to write; a block boundary.
     from: u64,
     /// First byte not to write.
@@ -83,8 +84,6 @@ struct Job {
     is_new: bool,
     allocated: u64,
     ahead: bool,
-    /// Of the log.
-    generation: u32,
 }
 
 /// Writes back what one log has. Holds the store's maintenance turn.
@@ -101,7 +100,7 @@ pub(crate) async fn write_back(
     if inner.reserves_are_due() {
         Box::pin(inner.keep_reserves()).await;
     }
-    let mut after: Option<SegmentBase> = None;
+    let mut after: Option<SegmentId> = None;
     let due = {
         let core = cell.core.borrow();
         core.unhandled.saturating_sub(core.unflushed_bytes())
@@ -118,9 +117,12 @@ pub(crate) async fn write_back(
                 None => break,
             }
         };
-        after = Some(job.base);
         if let Err(error) = run(inner, cell, &dir, job, sync).await {
             return failed(inner, cell, error).await;
+        }
+        // One that was shortened meanwhile has other work.
+        if is_there(cell, job.segment_id, job.to) {
+            after = Some(job.segment_id);
         }
     }
     if cell.core.borrow().health != Health::Serving {
@@ -159,7 +161,7 @@ pub(crate) fn files_due(core: &LogCore, extent: Extent, most: usize) -> usize {
     let mut after = None;
     for count in 0..most {
         match next_job(core, after, extent, Sync::Yes) {
-            Some(job) => after = Some(job.base),
+            Some(job) => after = Some(job.segment_id),
             None => return count,
         }
     }
@@ -172,7 +174,7 @@ pub(crate) fn new_segment(
     cell: &LogCell,
     extent: Extent,
     sync: Sync<'_>,
-) -> Option<(SegmentBase, NewFile)> {
+) -> Option<(SegmentId, NewFile)> {
     let core = cell.core.borrow();
     if core.health != Health::Serving {
         return None;
@@ -181,37 +183,36 @@ pub(crate) fn new_segment(
     loop {
         let job = next_job(&core, after, extent, sync)?;
         if job.is_new {
-            let path = segment_path(&inner.log_dir(cell.id, &core.name), job.base, "log");
-            return Some((job.base, NewFile { path, options: open_options(inner, &job) }));
+            let path = segment_path(&inner.log_dir(cell.id, &core.name), job.segment_id, "log");
+            return Some((job.segment_id, NewFile { path, options: open_options(inner, &job) }));
         }
-        after = Some(job.base);
+        after = Some(job.segment_id);
     }
 }
 
 /// The first segment after `after` that has something to write or sync.
-fn next_job(core: &LogCore, after: Option<SegmentBase>, extent: Extent, sync: Sync<'_>) -> Option<Job> {
-    let active = core.active().base;
-    let behind = after.map_or(0, |after| core.segments.partition_point(|segment| segment.base <= after));
+fn next_job(core: &LogCore, after: Option<SegmentId>, extent: Extent, sync: Sync<'_>) -> Option<Job> {
+    let active = core.active().id;
+    let behind = after.map_or(0, |after| core.segments.partition_point(|segment| segment.id <= after));
     for segment in core.segments.range(behind.max(core.first_unfinished())..) {
-        let is_done = if segment.base == active { segment.is_safe() } else { segment.is_finished() };
+        let is_done = if segment.id == active { segment.is_safe() } else { segment.is_finished() };
         if is_done {
             continue;
         }
         let flushed = core.flushed_bytes(segment);
-        let finish = segment.base != active && flushed == segment.bytes && sync.is_wanted();
+        let finish = segment.id != active && flushed == segment.bytes && sync.is_wanted();
         let to = if finish || extent == Extent::Everything { flushed } else { flushed / BLOCK * BLOCK };
         let writes = to > segment.written.max(segment.safe);
         let syncs = sync.is_wanted() && segment.written > segment.safe;
         if writes || syncs || finish {
             return Some(Job {
-                base: segment.base,
+                segment_id: segment.id,
                 from: if segment.is_safe() { to } else { segment.written },
                 to: to.max(segment.written),
                 finish,
                 is_new: segment.written == 0 && segment.safe == 0 && segment.allocated == 0,
                 allocated: segment.allocated,
-                ahead: segment.base == active && core.config.segment_bytes > 2 * SEGMENT_AHEAD_BYTES,
-                generation: core.generation,
+                ahead: segment.id == active && core.config.segment_bytes > 2 * SEGMENT_AHEAD_BYTES,
             });
         }
     }
@@ -225,26 +226,28 @@ async fn run(
     job: Job,
     sync: Sync<'_>,
 ) -> Result<(), StorageError> {
-    let path = segment_path(dir, job.base, "log");
+    let path = segment_path(dir, job.segment_id, "log");
     let file = open(inner, cell, dir, &path, job, sync).await?;
     allocate(inner, cell, &file, &job).await;
-    write_blocks(inner, cell, &file, &path, job).await?;
+    if write_blocks(inner, cell, &file, &path, job).await?.is_break() {
+        return Ok(());
+    }
     if job.finish {
         file.set_len(job.to).await.map_err(StorageError::io("set the length of", &path))?;
-        write_indexes(inner, cell, dir, job.base, sync).await?;
+        write_indexes(inner, cell, dir, job.segment_id, sync).await?;
     }
     match sync {
         Sync::No(_) => return Ok(()),
         Sync::With(shared_sync) => {
-            let Job { base, to, finish, generation, .. } = job;
-            shared_sync.add(Written { cell: Rc::clone(cell), generation, base, to, finish }, file);
+            let Job { segment_id, to, finish, .. } = job;
+            shared_sync.add(Written { cell: Rc::clone(cell), segment_id, to, finish }, file);
             return Ok(());
         }
         Sync::Yes => {}
     }
     let synced = if planted(Planted::CheckpointBeforeData) { Ok(()) } else { file.sync_data().await };
     let mut core = cell.core.borrow_mut();
-    let Some(segment) = core.segment_mut(job.base) else { return Ok(()) };
+    let Some(segment) = core.segment_mut(job.segment_id) else { return Ok(()) };
     if let Err(error) = synced {
         // Its pages count as written now: another sync would say that all is well.
         if !planted(Planted::SyncedAgain) {
@@ -252,10 +255,7 @@ async fn run(
         }
         return Err(StorageError::io("sync", path)(error));
     }
-    segment.advance_safe(job.to);
-    if job.finish {
-        segment.finish();
-    }
+    segment.note_synced(job.to, job.finish);
     core.changed = true;
     Ok(())
 }
@@ -269,7 +269,7 @@ async fn open(
     job: Job,
     sync: Sync<'_>,
 ) -> Result<File, StorageError> {
-    let made = sync.made().filter(|_| job.is_new).and_then(|new| new.take(cell.id, job.base));
+    let made = sync.made().filter(|_| job.is_new).and_then(|new| new.take(cell.id, job.segment_id));
     if job.is_new {
         // A name that is noted is of a folder that is there.
         if made.is_none() && !inner.unsynced_dirs.borrow().contains(dir.as_os_str()) {
@@ -291,7 +291,7 @@ async fn open(
             file.map_err(StorageError::io("open", path))?
         }
     };
-    let safe = cell.core.borrow().segment(job.base).map(|segment| segment.safe);
+    let safe = cell.core.borrow().segment(job.segment_id).map(|segment| segment.safe);
     let Some(safe) = safe else { return Ok(file) };
     let length = length_with(&file, path, safe).await?;
     if inner.options.direct == Direct::Off && job.from <= safe {
@@ -341,36 +341,37 @@ async fn allocate(inner: &StoreInner, cell: &Rc<LogCell>, file: &File, job: &Job
         return;
     }
     if file.allocate(job.from, end - job.from).await.is_ok()
-        && let Some(segment) = cell.core.borrow_mut().segment_mut(job.base)
+        && let Some(segment) = cell.core.borrow_mut().segment_mut(job.segment_id)
     {
         segment.allocated = end;
     }
 }
 
+/// Breaks off when the bytes have left the log.
 async fn write_blocks(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
     file: &File,
     path: &PathBuf,
     job: Job,
-) -> Result<(), StorageError> {
+) -> Result<ControlFlow<()>, StorageError> {
     let mut from = job.from;
     while from < job.to {
         let light = inner.options.commit_marks.are_light(reactor::now());
         let most = if light { SEGMENT_WRITE_BESIDE_LIGHT_BYTES } else { SEGMENT_WRITE_BYTES };
         let to = job.to.min(from + most as u64);
-        let block = match start_in_file(cell, job.base, from) {
+        let block = match start_in_file(cell, job.segment_id, from) {
             Some(length) => read_start(file, path, from, length).await?,
             None => Bytes::new(),
         };
         let (buffer, in_place) = (reactor::fixed_buffer().await, inner.writes_in_place.get());
         let to_fill = Gather::new(buffer, from, in_place);
-        let Some(source) = gather(to_fill, cell, job.base, from..to, &block).await else {
-            // The segment went, or its bytes did: the log was deleted or its start moved.
-            return if still_needed(cell, job.base) {
+        let Some(source) = gather(to_fill, cell, job.segment_id, from..to, &block).await else {
+            // The segment went, or its bytes did: the log was deleted or cut, or its start moved.
+            return if is_there(cell, job.segment_id, to) {
                 Err(StorageError::corrupt(path, format!("bytes at {from} are not in memory")))
             } else {
-                Ok(())
+                Ok(ControlFlow::Break(()))
             };
         };
         let length = (to - from).next_multiple_of(BLOCK);
@@ -391,7 +392,7 @@ async fn write_blocks(
         counters.writeback_bytes.add(length);
         counters.writeback_copied_bytes.add(source.copied);
         inner.look_at_space_again()?;
-        if let Some(segment) = cell.core.borrow_mut().segment_mut(job.base) {
+        if let Some(segment) = cell.core.borrow_mut().segment_mut(job.segment_id) {
             segment.advance_written(to / BLOCK * BLOCK);
         }
         from = to;
@@ -399,18 +400,19 @@ async fn write_blocks(
             reactor::yield_now().await;
         }
     }
-    Ok(())
+    Ok(ControlFlow::Continue(()))
 }
 
-fn still_needed(cell: &LogCell, base: SegmentBase) -> bool {
+/// Whether a log that serves has the bytes of a segment up to `to`.
+fn is_there(cell: &LogCell, segment_id: SegmentId, to: u64) -> bool {
     let core = cell.core.borrow();
-    core.health == Health::Serving && core.segment(base).is_some()
+    core.health == Health::Serving && core.has_bytes(Place { segment: segment_id, position: to })
 }
 
 /// Bytes of the block at `from` that only the file may have: it was written padded before.
-fn start_in_file(cell: &LogCell, base: SegmentBase, from: u64) -> Option<usize> {
+fn start_in_file(cell: &LogCell, segment_id: SegmentId, from: u64) -> Option<usize> {
     let core = cell.core.borrow();
-    let segment: &Segment = core.segment(base)?;
+    let segment: &Segment = core.segment(segment_id)?;
     (segment.written == from && segment.safe > from).then(|| (segment.safe - from) as usize)
 }
 
@@ -428,13 +430,13 @@ async fn read_start(file: &File, path: &Path, from: u64, length: usize) -> Resul
 async fn gather(
     mut gather: Gather,
     cell: &LogCell,
-    base: SegmentBase,
+    segment_id: SegmentId,
     range: Range<u64>,
     start: &Bytes,
 ) -> Option<WriteSource> {
     let length = (range.end - range.start) as usize;
     gather.add(&start.slice(..start.len().min(length)));
-    let parts = cell.core.borrow().memory(base, gather.at(), range.end);
+    let parts = cell.core.borrow().memory(segment_id, gather.at(), range.end);
     let mut step_end = gather.at() + GATHER_STEP_BYTES;
     for part in &parts {
         gather.add(part);
@@ -451,18 +453,18 @@ async fn write_indexes(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
     dir: &Path,
-    base: SegmentBase,
+    segment_id: SegmentId,
     sync: Sync<'_>,
 ) -> Result<(), StorageError> {
     let (offsets, times) = {
         let core = cell.core.borrow();
-        let Some(segment) = core.segment(base) else { return Ok(()) };
+        let Some(segment) = core.segment(segment_id) else { return Ok(()) };
         let indexes = segment.indexes.as_ref();
         indexes.map(|indexes| (indexes.offsets.clone(), indexes.times.clone())).unwrap_or_default()
     };
-    let files = index_file::write(dir, base, &offsets, &times).await?;
+    let files = index_file::write(dir, segment_id, &offsets, &times).await?;
     if !matches!(sync, Sync::With(_)) {
-        index_file::sync(dir, base, files).await?;
+        index_file::sync(dir, segment_id, files).await?;
     }
     inner.unsynced_dirs.borrow_mut().insert(dir.into());
     Ok(())

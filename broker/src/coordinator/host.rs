@@ -23,8 +23,8 @@ use futures_util::future::{Either, select};
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Instant, Priority};
 use storage::fair_turns::FairTurn;
-use storage::types::Offset;
-use storage::{Origin, Promise, Weight};
+use storage::types::{LeaderEpoch, Offset};
+use storage::{Origin, Promise, Purpose, Weight};
 use tracing::{error, info, warn};
 use wire::kafka::offset_commit::OffsetCommitRequest;
 use wire::kafka::record_batch::{BatchError, single_batch};
@@ -41,7 +41,8 @@ use super::{
     partition_of, records,
 };
 use crate::metadata::image::MetadataImage;
-use crate::shard::partition::{Appended, Partition};
+use crate::shard::Acks;
+use crate::shard::partition::{Appended, Appender, Partition};
 use crate::shard::shard::Shard;
 use crate::shard::turn::Turn;
 use crate::shard::validate::Checked;
@@ -90,6 +91,8 @@ struct Room {
 /// The groups of one partition of `__consumer_offsets`.
 pub struct GroupHost {
     partition: Rc<Partition>,
+    /// A host lives as long as one leadership: the next has another, which reads the log anew.
+    epoch: LeaderEpoch,
     place: Place,
     shared: Rc<Shared>,
     /// While the log is read: every position in it is of one of these, or of a topic that is gone.
@@ -116,7 +119,8 @@ pub struct GroupHost {
 }
 
 impl GroupHost {
-    /// Hosts the groups of a partition that this shard owns. Requests are refused until its log is read and strays are home.
+    /// Hosts the groups of a partition that this shard leads. Requests are refused until its log is read to its end, that is
+    /// committed, and strays are home.
     /// Where the log may have something from before the broker started, `topics` are those that there were then.
     pub fn start(
         partition: Rc<Partition>,
@@ -130,6 +134,7 @@ impl GroupHost {
             coordinator = coordinator.for_topics(shard.clone());
         }
         let host = Rc::new(GroupHost {
+            epoch: partition.leadership().epoch,
             partition,
             place,
             shared,
@@ -243,7 +248,7 @@ impl GroupHost {
         self.deadline_changed.notify_all();
     }
 
-    /// The partition is gone: everyone who waits is told to look for another coordinator.
+    /// The leadership has ended: everyone who waits is told to look for another coordinator.
     pub fn stop(self: &Rc<Self>) {
         self.closed.set(Some(ErrorCode::NotCoordinator));
         let outputs = self.coordinator.borrow_mut().unload(ErrorCode::NotCoordinator);
@@ -299,7 +304,17 @@ impl GroupHost {
         }
     }
 
+    /// Waits until all that is staged is on disk, of whoever had the log before.
+    async fn await_end(&self) {
+        let log = &self.partition.log;
+        if let Err(cause) = log.flushed_above(Offset(log.end_offset().0 - 1)).await {
+            // Nothing will be acknowledged any more; what is flushed is what everybody sees.
+            warn!(partition = %log.name(), %cause, "groups are loaded again from a log that lost its end");
+        }
+    }
+
     async fn run(self: Rc<Self>) {
+        self.await_end().await;
         if self.open().await {
             reactor::spawn(Priority::Latency, "group-timers", self.clone().keep_time()).detach();
             self.append_all().await;
@@ -335,7 +350,9 @@ impl GroupHost {
             }
         };
         self.shared.settling.done().await;
-        if self.is_gone() {
+        // What was read may be cut until it is committed, and then nobody must have heard of it.
+        let committed = self.partition.committed(self.partition.bounds().flushed, self.epoch).await;
+        if committed.is_err() || self.is_gone() {
             return false;
         }
         self.topics.take();
@@ -445,14 +462,12 @@ impl GroupHost {
 
     /// Forgets everything and takes it from the log again; everyone who waits is told to come back.
     async fn reopen(self: &Rc<Self>) -> bool {
+        if self.is_gone() {
+            return false;
+        }
         self.closed.set(Some(ErrorCode::CoordinatorLoadInProgress));
         self.forget_all();
-        let log = &self.partition.log;
-        let last = Offset(log.end_offset().0 - 1);
-        if let Err(cause) = log.flushed_above(last).await {
-            // Nothing will be acknowledged any more; what is flushed is what everybody sees.
-            warn!(partition = %log.name(), %cause, "groups are loaded again from a log that lost its end");
-        }
+        self.await_end().await;
         // A topic that a position was taken for is in the image of then, and so in this one if it is not gone.
         self.topics.replace(self.shared.topics());
         self.open().await
@@ -479,7 +494,8 @@ impl GroupHost {
                 self.strays.borrow_mut().replay(record);
             }
         };
-        let contents = load::read(&self.partition.log, unread, take).await?;
+        let log = self.partition.log.with_uncommitted();
+        let contents = load::read(&log, unread, take).await?;
         Ok((contents, here.map(TopicsOfPositions::unsaid).unwrap_or_default()))
     }
 
@@ -571,7 +587,12 @@ impl GroupHost {
             // [`Self::room`]). A heavy one would wait for room that is promised to those behind it.
             let is_large = batch.bytes.len() > 2 * (limits::LARGE_RECORD_KIB.count() << 10);
             let weight = if is_large { large } else { Weight::Light };
-            let appended = self.partition.append(batch, Origin::UNKNOWN, weight).await;
+            if self.partition.leadership().epoch != self.epoch {
+                return Err(NotStaged { code: ErrorCode::NotLeaderOrFollower, batches_before });
+            }
+            let by =
+                Appender { origin: Origin::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Coordination };
+            let appended = self.partition.append(batch, by).await;
             last = Some(appended.map_err(|error| NotStaged { code: error.code(), batches_before })?);
         }
         Ok(last)
@@ -579,7 +600,7 @@ impl GroupHost {
 
     async fn wait(&self, staged: Option<Appended>) -> Result<(), ErrorCode> {
         match staged {
-            Some(appended) => self.partition.durable(appended).await.map_err(|error| error.code()),
+            Some(appended) => self.partition.acknowledged(appended).await.map_err(|error| error.code()),
             None => Ok(()),
         }
     }

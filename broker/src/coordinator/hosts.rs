@@ -1,4 +1,4 @@
-//! The group hosts of one shard: one for each partition of `__consumer_offsets` that the shard owns.
+//! The group hosts of one shard: one for each partition of `__consumer_offsets` that the shard leads.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,7 +135,13 @@ impl GroupHosts {
         }
     }
 
-    /// Gives all of them up: `__consumer_offsets` is deleted, or the shard stops.
+    /// Gives up the groups of one partition, if they are hosted here: its leadership has ended.
+    pub fn stop(&self, index: i32) {
+        let host = self.hosts.borrow_mut().remove(&index);
+        host.inspect(|host| host.stop());
+    }
+
+    /// Gives all of them up: the shard stops.
     pub fn stop_all(&self) {
         for host in self.hosts.take().into_values() {
             host.stop();

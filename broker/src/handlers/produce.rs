@@ -35,8 +35,9 @@ use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
 use crate::metadata::internal_topic::Operation;
 use crate::shard::budget::Charge;
+use crate::shard::error_codes::AppendError;
 use crate::shard::long_checks::{Crowded, Need, RequestChecks};
-use crate::shard::partition::{AppendError, Appended, Partition};
+use crate::shard::partition::{Appended, Partition};
 use crate::shard::recent_bytes::Sender;
 use crate::shard::refused_batches::{Numbered, Stream, TooLarge};
 use crate::shard::shard::{AskedPartition, Target, TopicRef};
@@ -235,9 +236,7 @@ impl<'a> Staging<'a> {
         records: Option<bytes::Bytes>,
         version: i16,
     ) -> Slot {
-        if self.acks.is_none() {
-            return Slot::failed(ErrorCode::InvalidRequiredAcks.into());
-        }
+        let Some(acks) = self.acks else { return Slot::failed(ErrorCode::InvalidRequiredAcks.into()) };
         let numbered = records.as_deref().and_then(Numbered::peek);
         let refused = &self.context.shard.refused_batches;
         let from = (self.context.shard.index, self.connection);
@@ -247,7 +246,7 @@ impl<'a> Staging<'a> {
             return Slot::failed(ErrorCode::OutOfOrderSequenceNumber.into());
         }
         let slot = match target {
-            Ok(target) => self.stage_next(&target, records, version).await,
+            Ok(target) => self.stage_next(&target, records, (version, acks)).await,
             Err(elsewhere) => Slot::failed(elsewhere),
         };
         let Some(numbered) = numbered else { return slot };
@@ -262,7 +261,12 @@ impl<'a> Staging<'a> {
         slot
     }
 
-    async fn stage_next(&mut self, target: &Target, records: Option<bytes::Bytes>, version: i16) -> Slot {
+    async fn stage_next(
+        &mut self,
+        target: &Target,
+        records: Option<bytes::Bytes>,
+        (version, acks): (i16, Acks),
+    ) -> Slot {
         let depth = match self.context.config.store.record_validation {
             RecordValidation::Full => Depth::Records,
             RecordValidation::Header => Depth::Header,
@@ -306,7 +310,7 @@ impl<'a> Staging<'a> {
         };
         let (origin, too_large) = (self.origin, self.too_large);
         let weight = self.context.shard.store.weigh(origin, self.weight);
-        let sent = Sent { stream, forgot: false, too_large, origin, weight };
+        let sent = Sent { stream, forgot: false, too_large, origin, weight, acks };
         match in_order::append(self.context, &partition, &checked, sent).await {
             Ok(appended) => {
                 count_append(self.context, &checked, appended);
@@ -427,7 +431,7 @@ impl Failed {
 
 /// Counts what a client appended; a retry of what the log has already adds nothing.
 fn count_append(context: &Context, batch: &Checked, appended: Appended) {
-    if !appended.is_repeated() {
+    if !appended.is_repeated {
         let metrics = &context.shard.metrics;
         metrics.appended_batches.add(1);
         metrics.appended_records.add(batch.header.record_count.max(0) as u64);
@@ -437,7 +441,7 @@ fn count_append(context: &Context, batch: &Checked, appended: Appended) {
 
 impl Outcome {
     async fn wait(partition: &Partition, appended: Appended) -> AppendOutcome {
-        match partition.durable(appended).await {
+        match partition.acknowledged(appended).await {
             Ok(()) => Ok(Outcome::of(partition, appended)),
             Err(error) => Err(Failed::of(partition, error)),
         }
@@ -475,7 +479,7 @@ impl ProduceReply {
     /// Whether [`Self::finish`] returns without waiting.
     pub fn is_ready(&mut self) -> bool {
         let local = self.topics.iter().flat_map(|topic| &topic.slots).all(|(_, slot)| match slot {
-            Slot::Local { partition, appended } => partition.is_durable(*appended),
+            Slot::Local { partition, appended } => partition.is_acknowledged(*appended),
             Slot::Known(_) | Slot::Remote { .. } => true,
         });
         local && self.between.calls.iter_mut().all(RemoteCall::is_ready)

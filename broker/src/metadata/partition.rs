@@ -71,6 +71,11 @@ impl Partition {
         self.replicas.iter().find(|replica| Some(replica.log) == self.leader)
     }
 
+    /// Whether it has one replica, and no other is waited for.
+    pub fn is_alone(&self) -> bool {
+        self.replicas.len() == 1 && self.given_up.iter().all(|gone| !gone.in_sync)
+    }
+
     /// The replica on a node.
     pub fn replica_on(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)

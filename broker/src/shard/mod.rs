@@ -5,6 +5,7 @@ pub mod budget;
 pub mod bulk;
 pub mod claims;
 pub mod connection_counts;
+pub mod error_codes;
 pub mod large_changes;
 pub mod log_pace;
 pub mod long_checks;

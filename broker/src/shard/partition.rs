@@ -1,20 +1,24 @@
-//! One partition as its owner sees it: leadership, bounds of what may be read, appends and their durability.
+//! One replica of a partition as its shard sees it: a role in an epoch, its bounds, and who waits for them.
+//!
+//! Whoever waits, for an acknowledgement, for records or for a log to be committed, waits here and not in storage: on the high watermark,
+//! which with one replica is the flushed offset, and no longer than the leadership lasts in which he began.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use reactor::Priority;
-use storage::producer_state::{ProducerBatch, ProducerCheck};
+use reactor::sync::Notify;
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    Append, Log, Origin, Read, ReadError, ReadPart, ReadPlace, StageError, StorageError, Store, Ticket,
-    Weight,
+    Append, Log, LogConfig, Origin, Purpose, Read, ReadError, ReadPart, ReadPlace, Source, StageError,
+    Staged, StorageError, Store, Ticket, Watch, Weight,
 };
 use wire::kafka::error_code::ErrorCode;
 
-use super::PartitionId;
+use super::error_codes::{AppendError, storage_code};
 use super::validate::Checked;
+use super::{Acks, PartitionId};
 use crate::limits;
 use crate::metadata::topic_config::TopicConfig;
 
@@ -26,7 +30,9 @@ pub struct Partition {
     pub log: Log,
     store: Store,
     config: RefCell<Arc<TopicConfig>>,
-    leader_epoch: LeaderEpoch,
+    leadership: Cell<Leadership>,
+    /// The high watermark was moved, or the leadership has ended.
+    moved: Notify,
     /// When a failing disk was told of last.
     logged: Cell<Option<reactor::Instant>>,
     /// What could not be read last.
@@ -43,159 +49,68 @@ struct Unreadable {
     offline: bool,
 }
 
+/// What a shard is to a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// It gives offsets, and serves clients.
+    Leader,
+    /// It has a replica; another one leads, or none does.
+    Follower,
+    /// It has none any more.
+    Left,
+}
+
+/// A role, in an epoch. A leader stays one until the epoch rises, or its replica leaves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leadership {
+    /// Of this shard.
+    pub role: Role,
+    /// Of the partition.
+    pub epoch: LeaderEpoch,
+}
+
+/// The offsets of a partition; none is below the one before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    /// The first that is kept.
+    pub log_start: Offset,
+    /// Below it no transaction is open. There are none yet.
+    pub last_stable: Offset,
+    /// Below it everything is committed; consumers see no more.
+    pub high_watermark: Offset,
+    /// Below it everything is on this node's disk.
+    pub flushed: Offset,
+    /// The next that is given.
+    pub end: Offset,
+}
+
+/// For whom a leader appends, and what for.
+#[derive(Debug, Clone, Copy)]
+pub struct Appender {
+    /// Whose turn and memory it takes.
+    pub origin: Origin,
+    /// Whether that is somebody who sends much.
+    pub weight: Weight,
+    /// What he waits for.
+    pub acks: Acks,
+    /// Whether a full disk takes it.
+    pub purpose: Purpose,
+}
+
 /// An append whose place is fixed and which is on its way to the disk.
 #[derive(Debug, Clone, Copy)]
 pub struct Appended {
     /// Offset of the batch's first record.
     pub base_offset: Offset,
-    /// Offset of its last record.
-    pub last_offset: Offset,
     /// The broker's time if the topic stamps with it, or -1; for a retry the largest timestamp of its original.
     pub append_time_ms: i64,
-    /// The commit to wait for; `None` for a retry of a batch that the log has already.
-    commit: Option<Ticket>,
-}
-
-impl Appended {
     /// Whether the log had the batch already.
-    pub fn is_repeated(&self) -> bool {
-        self.commit.is_none()
-    }
-}
-
-/// Why a batch was not appended, or is not known to be durable.
-#[derive(Debug, Clone)]
-pub enum AppendError {
-    /// This shard does not own the partition (any more).
-    NotLeader,
-    /// The sequence is neither the next nor one of the last five.
-    OutOfOrderSequence,
-    /// A newer instance of the producer has appended.
-    InvalidProducerEpoch,
-    /// The log has other records of this producer id under these sequences.
-    OtherRecords,
-    /// The producer is not known, and one of its batches before this may have been refused.
-    UnknownProducer,
-    /// The producer is new to the partition, and its client has no memory left to recognise its retries.
-    ProducersFull,
-    /// The log would need a new file for it, and the file system has few inodes left.
-    FewInodes,
-    /// The log did not take it.
-    Stage(StageError),
-    /// The log took it and could not make it durable.
-    Storage(StorageError),
-}
-
-impl AppendError {
-    /// The code that Kafka answers in this case.
-    pub fn code(&self) -> ErrorCode {
-        match self {
-            AppendError::NotLeader => ErrorCode::NotLeaderOrFollower,
-            AppendError::OutOfOrderSequence => ErrorCode::OutOfOrderSequenceNumber,
-            AppendError::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
-            // The one upon which Java, librdkafka and franz-go all begin anew by themselves, when they know the log's start.
-            AppendError::OtherRecords | AppendError::UnknownProducer => ErrorCode::UnknownProducerId,
-            // Clients give it to their users with its text. They would try again for minutes what passes when this client has
-            // been silent for a while.
-            AppendError::ProducersFull => ErrorCode::PolicyViolation,
-            AppendError::FewInodes => ErrorCode::KafkaStorageError,
-            AppendError::Stage(error) => stage_code(error),
-            AppendError::Storage(error) => storage_code(error),
-        }
-    }
-
-    /// Whether the log judged the batch, so that Kafka's answer names the log's start.
-    pub fn is_verdict_on_the_batch(&self) -> bool {
-        match self {
-            AppendError::OutOfOrderSequence
-            | AppendError::InvalidProducerEpoch
-            | AppendError::OtherRecords
-            | AppendError::UnknownProducer
-            | AppendError::Stage(StageError::Invalid) => true,
-            AppendError::NotLeader
-            | AppendError::ProducersFull
-            | AppendError::FewInodes
-            | AppendError::Stage(_)
-            | AppendError::Storage(_) => false,
-        }
-    }
-
-    /// Whether the code does not say it all.
-    pub fn has_message(&self) -> bool {
-        match self {
-            AppendError::NotLeader
-            | AppendError::OutOfOrderSequence
-            | AppendError::InvalidProducerEpoch
-            | AppendError::UnknownProducer => false,
-            AppendError::OtherRecords
-            | AppendError::ProducersFull
-            | AppendError::FewInodes
-            | AppendError::Stage(_)
-            | AppendError::Storage(_) => true,
-        }
-    }
-
-    /// What the client is told beside the code.
-    pub fn message(&self) -> Option<String> {
-        match self {
-            AppendError::NotLeader
-            | AppendError::OutOfOrderSequence
-            | AppendError::InvalidProducerEpoch
-            | AppendError::UnknownProducer => None,
-            AppendError::OtherRecords => Some(OTHER_RECORDS.to_owned()),
-            AppendError::ProducersFull => Some(PRODUCERS_FULL.to_owned()),
-            AppendError::FewInodes => Some(FEW_INODES.to_owned()),
-            AppendError::Stage(StageError::NoSpace) => Some(NO_SPACE.to_owned()),
-            AppendError::Stage(error) => Some(error.to_string()),
-            AppendError::Storage(error) => Some(error.to_string()),
-        }
-    }
-}
-
-/// What the user of a producer reads that is refused.
-const PRODUCERS_FULL: &str = "This client has had more idempotent producers lately than its share of producer.state.bytes lets the \
-    broker remember. New ones are taken when others have been idle for a quarter of an hour; those that are known go on. Use one \
-    producer for many records.";
-
-/// What the user of a producer reads whose disk is full, also where the file system has a bound of its own.
-const NO_SPACE: &str =
-    "the broker's disk has less free space than its reserve, or its file system refuses writes";
-
-/// What the user of a producer reads whose partition goes on when there are inodes again.
-const FEW_INODES: &str = "they need a new file, and the broker's file system has few inodes left";
-
-/// What the user of a producer reads that does not begin anew by itself.
-const OTHER_RECORDS: &str = "The partition has other records of this producer id under the same sequence numbers: somebody else writes \
-    with the same id. These records are not stored. Take a new producer id.";
-
-fn stage_code(error: &StageError) -> ErrorCode {
-    match error {
-        StageError::Full | StageError::NoSpace | StageError::Poisoned | StageError::Offline => {
-            ErrorCode::KafkaStorageError
-        }
-        StageError::Gone => ErrorCode::NotLeaderOrFollower,
-        StageError::TooLarge { .. } => ErrorCode::MessageTooLarge,
-        StageError::Invalid => ErrorCode::InvalidRecord,
-    }
-}
-
-/// The code that Kafka answers when storage fails.
-pub fn storage_code(error: &StorageError) -> ErrorCode {
-    match error {
-        StorageError::Gone => ErrorCode::NotLeaderOrFollower,
-        StorageError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-        StorageError::Io { .. }
-        | StorageError::Poisoned(_)
-        | StorageError::UnknownFormat { .. }
-        | StorageError::Locked { .. }
-        | StorageError::NotOurs { .. }
-        | StorageError::Volatile { .. }
-        | StorageError::NoDirectIo(_)
-        | StorageError::Corrupt { .. }
-        | StorageError::UnknownLog { .. }
-        | StorageError::NoSpace
-        | StorageError::Offline(_) => ErrorCode::KafkaStorageError,
-    }
+    pub is_repeated: bool,
+    last_offset: Offset,
+    ticket: Ticket,
+    acks: Acks,
+    /// In another one the same offsets may be another's records.
+    epoch: LeaderEpoch,
 }
 
 /// What a fetch asks of one partition.
@@ -280,15 +195,16 @@ impl Partition {
         store: Store,
         log: Log,
         config: Arc<TopicConfig>,
-        leader_epoch: LeaderEpoch,
+        leadership: Leadership,
     ) -> Partition {
-        let config = RefCell::new(config);
+        log.fence(leadership.epoch);
         Partition {
             id,
             log,
             store,
-            config,
-            leader_epoch,
+            config: RefCell::new(config),
+            leadership: Cell::new(leadership),
+            moved: Notify::new(),
             logged: Cell::new(None),
             unreadable: RefCell::new(None),
         }
@@ -299,14 +215,41 @@ impl Partition {
         self.config.borrow().clone()
     }
 
-    /// Takes a new configuration.
-    pub fn set_config(&self, config: Arc<TopicConfig>) {
+    /// Takes a new configuration, and what storage reads of it, which says whether there are other replicas.
+    pub fn set_config(&self, config: Arc<TopicConfig>, of_log: LogConfig) {
         *self.config.borrow_mut() = config;
+        self.log.set_config(of_log);
+        self.moved.notify_all();
     }
 
-    /// The epoch under which this shard leads.
-    pub fn leader_epoch(&self) -> i32 {
-        self.leader_epoch.0
+    /// Role and epoch.
+    pub fn leadership(&self) -> Leadership {
+        self.leadership.get()
+    }
+
+    /// Takes another role or epoch; says whether it is another. Whoever waits in the one before is refused, and none of its batches is
+    /// staged any more: from now on the log may be cut.
+    pub fn set_leadership(&self, now: Leadership) -> bool {
+        let before = self.leadership.replace(now);
+        if before == now {
+            return false;
+        }
+        assert!(before.role != Role::Left && before.epoch <= now.epoch, "{now:?} after {before:?}");
+        assert!(
+            before.role != Role::Leader || before.epoch < now.epoch || now.role == Role::Left,
+            "{now:?} after {before:?}"
+        );
+        self.log.fence(now.epoch);
+        self.moved.notify_all();
+        true
+    }
+
+    /// All its offsets, as they are now.
+    pub fn bounds(&self) -> Bounds {
+        let (log, high_watermark) = (&self.log, self.log.high_watermark());
+        let (log_start, flushed, end) = (log.start_offset(), log.flushed_offset(), log.end_offset());
+        assert!(log_start <= high_watermark && high_watermark <= flushed && flushed <= end);
+        Bounds { log_start, last_stable: high_watermark, high_watermark, flushed, end }
     }
 
     /// First offset that is kept.
@@ -316,46 +259,48 @@ impl Partition {
 
     /// First offset that is not shown to consumers: with one replica, everything that is on disk is committed.
     pub fn high_watermark(&self) -> i64 {
-        self.log.flushed_offset().0
+        self.log.high_watermark().0
     }
 
-    /// Waits for room, then fixes the offsets of a batch that came from `origin` and puts it on its way to the disk.
-    pub async fn append(
-        &self,
-        batch: &Checked,
-        origin: Origin,
-        weight: Weight,
-    ) -> Result<Appended, AppendError> {
-        loop {
-            // Checked anew after each wait: the producer may have been heard in between.
-            if let Some(duplicate) = self.check_producer(batch, origin)? {
-                return Ok(duplicate);
-            }
-            let (bytes, header) = (&batch.bytes, &batch.header);
-            let append = Append { bytes, header, epoch: self.leader_epoch, origin, weight };
-            match self.log.stage_as_sent(append, &batch.sent) {
-                Ok(staged) => {
-                    // What the request holds is charged to it until then.
-                    self.log.copied(staged.ticket).await.map_err(AppendError::Storage)?;
-                    return Ok(Appended {
-                        base_offset: staged.base_offset,
-                        last_offset: staged.last_offset,
-                        append_time_ms: batch.append_time_ms,
-                        commit: Some(staged.ticket),
-                    });
-                }
-                Err(StageError::Full) => {
-                    let admitted = self.store.admit_to(&self.log, batch.bytes.len(), (origin, weight)).await;
-                    admitted.map_err(AppendError::Stage)?;
-                }
-                Err(refused) => return Err(self.refused(refused)),
-            }
-        }
+    /// Enough replicas have everything below `to`. With one replica nobody has to say so.
+    pub fn advance_high_watermark(&self, to: Offset) {
+        self.log.advance_high_watermark(to);
+        self.moved.notify_all();
     }
 
-    /// Waits for room for so many bytes that are yet to be made. None where they will be refused.
+    /// Marks `watch` under `token` when the bounds of what may be read move, and when the leadership ends. What came before is the
+    /// caller's to look at, afterwards.
+    pub fn watch(&self, watch: &Watch, token: u32) {
+        self.log.watch(watch, token);
+    }
+
+    /// As its leader: waits for room, then fixes the offsets of a batch and puts it on its way to the disk.
+    pub async fn append(&self, batch: &Checked, by: Appender) -> Result<Appended, AppendError> {
+        let Leadership { role: Role::Leader, epoch } = self.leadership() else {
+            return Err(AppendError::NotLeader);
+        };
+        let Appender { origin, weight, acks, purpose } = by;
+        let append =
+            Append { bytes: &batch.bytes, header: &batch.header, sent: &batch.sent, purpose, origin, weight };
+        let staged = self.log.append(append, Source::Leader { epoch }).await;
+        let Staged { base_offset, last_offset, repeated, ticket } =
+            staged.map_err(|error| self.refused(error))?;
+        // Kafka 4.3 answers a retry so whatever clock the topic has.
+        let append_time_ms = repeated.map_or(batch.append_time_ms, Timestamp::get);
+        Ok(Appended {
+            base_offset,
+            append_time_ms,
+            is_repeated: repeated.is_some(),
+            last_offset,
+            ticket,
+            acks,
+            epoch,
+        })
+    }
+
+    /// Waits for room for so many bytes of a coordinator that are yet to be made. None where they will be refused.
     pub async fn promise(&self, bytes: usize, origin: Origin) -> Option<storage::Promise> {
-        self.store.promise(&self.log, bytes, origin).await.ok()
+        self.log.promise(bytes, Purpose::Coordination, origin).await.ok()
     }
 
     /// The log has one refusal for want of space and of inodes.
@@ -369,39 +314,36 @@ impl Partition {
         AppendError::Stage(error)
     }
 
-    /// The place of a batch that the log has already, `None` for one that it has not.
-    fn check_producer(&self, batch: &Checked, origin: Origin) -> Result<Option<Appended>, AppendError> {
-        let producer = ProducerBatch::of(&batch.header, origin);
-        let producer = producer.map_err(|_| AppendError::Stage(StageError::Invalid))?;
-        let Some(producer) = producer else { return Ok(None) };
-        match self.log.check_producer(&producer, &batch.sent) {
-            ProducerCheck::Ok => Ok(None),
-            ProducerCheck::Duplicate(original) => Ok(Some(Appended {
-                base_offset: original.base_offset,
-                last_offset: original.last_offset,
-                // Kafka 4.3 answers this whatever clock the topic has.
-                append_time_ms: original.timestamp.0,
-                commit: None,
-            })),
-            ProducerCheck::OtherRecords => Err(AppendError::OtherRecords),
-            ProducerCheck::OutOfOrderSequence { .. } => Err(AppendError::OutOfOrderSequence),
-            ProducerCheck::InvalidProducerEpoch { .. } => Err(AppendError::InvalidProducerEpoch),
-            ProducerCheck::NoRoom => Err(AppendError::ProducersFull),
+    /// Waits for what the append's `acks` ask: this node's disk, or the high watermark too. A retry waits as its original does.
+    pub async fn acknowledged(&self, appended: Appended) -> Result<(), AppendError> {
+        let durable = self.log.durable(appended.ticket).await;
+        if self.leadership().epoch != appended.epoch {
+            return Err(AppendError::NotLeader);
         }
+        durable.map_err(AppendError::Storage)?;
+        if appended.acks == Acks::All && self.log.is_replicated() {
+            // In a box: it would else be part of every connection.
+            return Box::pin(self.committed(Offset(appended.last_offset.0 + 1), appended.epoch)).await;
+        }
+        Ok(())
     }
 
-    /// Waits until the append is on disk; a retry waits for its original.
-    pub async fn durable(&self, appended: Appended) -> Result<(), AppendError> {
-        let durable = match appended.commit {
-            Some(ticket) => self.log.durable(ticket).await,
-            None => self.log.flushed_above(appended.last_offset).await,
-        };
-        durable.map_err(AppendError::Storage)
+    /// Whether [`Self::acknowledged`] is known to return at once.
+    pub fn is_acknowledged(&self, appended: Appended) -> bool {
+        let reached =
+            if appended.acks == Acks::All { self.log.high_watermark() } else { self.log.flushed_offset() };
+        reached > appended.last_offset
     }
 
-    /// Whether [`Self::durable`] returns at once.
-    pub fn is_durable(&self, appended: Appended) -> bool {
-        self.log.flushed_offset() > appended.last_offset
+    /// Waits until the high watermark has come to `end`, which is flushed, while this shard leads in `epoch`.
+    pub async fn committed(&self, end: Offset, epoch: LeaderEpoch) -> Result<(), AppendError> {
+        while self.leadership() == (Leadership { role: Role::Leader, epoch }) {
+            if self.log.high_watermark() >= end {
+                return Ok(());
+            }
+            self.moved.notified().await;
+        }
+        Err(AppendError::NotLeader)
     }
 
     /// Reads from `spec.from` up to the high watermark.
@@ -409,19 +351,18 @@ impl Partition {
         if let Err(code) = self.check_epoch(spec.current_leader_epoch) {
             return ReadOutcome::failed(code);
         }
-        let empty = self.nothing();
-        let high_watermark = empty.high_watermark;
+        let (empty, Bounds { log_start, high_watermark, end, .. }) = (self.nothing(), self.bounds());
         if let Some(diverging) = self.diverging(spec) {
             return ReadOutcome { diverging: Some(diverging), ..empty };
         }
-        if spec.from < self.log_start_offset() || spec.from > self.log.end_offset().0 {
+        if !(log_start..=end).contains(&Offset(spec.from)) {
             return ReadOutcome::failed(ErrorCode::OffsetOutOfRange);
         }
-        if spec.from >= high_watermark || bytes_max == 0 {
+        if spec.from >= high_watermark.0 || bytes_max == 0 {
             return empty;
         }
         let log = self.log.on_behalf_of(spec.reader);
-        match log.read(Offset(spec.from), bytes_max, Offset(high_watermark)).await {
+        match log.read(Offset(spec.from), bytes_max, high_watermark).await {
             Ok(Read { parts, bytes, first_bytes, at, more }) => {
                 ReadOutcome { cut: more && bytes < spec.bytes_max, parts, bytes, first_bytes, at, ..empty }
             }
@@ -445,12 +386,13 @@ impl Partition {
         ReadOutcome { cut: true, ..self.nothing() }
     }
 
-    /// Whether a client that knows `epoch` as the leader's may go on.
+    /// Whether a client that knows `epoch` as the leader's may go on: only with the leader.
     pub fn check_epoch(&self, epoch: i32) -> Result<(), ErrorCode> {
+        let own = self.leadership();
         match epoch {
-            -1 => Ok(()),
-            older if older < self.leader_epoch.0 => Err(ErrorCode::FencedLeaderEpoch),
-            newer if newer > self.leader_epoch.0 => Err(ErrorCode::UnknownLeaderEpoch),
+            older if older != -1 && older < own.epoch.0 => Err(ErrorCode::FencedLeaderEpoch),
+            newer if newer > own.epoch.0 => Err(ErrorCode::UnknownLeaderEpoch),
+            _ if own.role != Role::Leader => Err(ErrorCode::NotLeaderOrFollower),
             _ => Ok(()),
         }
     }
@@ -586,7 +528,7 @@ impl Partition {
 
     /// The epoch of the record there, or of the leader for the end of the log.
     fn epoch_at(&self, offset: i64) -> i32 {
-        self.log.epoch_at(Offset(offset)).map_or(self.leader_epoch.0, |epoch| epoch.0)
+        self.log.epoch_at(Offset(offset)).map_or(self.leadership().epoch.0, |epoch| epoch.0)
     }
 
     fn at(&self, offset: i64) -> Found {
@@ -597,6 +539,7 @@ impl Partition {
 impl Partition {
     /// Moves the log start to `offset` (-1: to the high watermark) and gives the new one once it is durable.
     pub async fn delete_records(&self, offset: i64) -> Result<i64, ErrorCode> {
+        self.check_epoch(-1)?;
         let high_watermark = self.high_watermark();
         let before = if offset == -1 { high_watermark } else { offset };
         if before < 0 || before > high_watermark {
@@ -616,7 +559,7 @@ impl Partition {
     /// The last epoch that is not above the one asked, and the offset at which it ended; -1 for none.
     pub fn epoch_end(&self, epoch: i32) -> (i32, i64) {
         // The log knows of an epoch only from its first record on.
-        if epoch == self.leader_epoch.0 {
+        if epoch == self.leadership().epoch.0 {
             return (epoch, self.high_watermark());
         }
         let end = self.log.epoch_end(LeaderEpoch(epoch));
@@ -625,23 +568,4 @@ impl Partition {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_error_that_has_words_is_kept_until_they_are_told() {
-        for error in [
-            AppendError::NotLeader,
-            AppendError::OutOfOrderSequence,
-            AppendError::InvalidProducerEpoch,
-            AppendError::OtherRecords,
-            AppendError::UnknownProducer,
-            AppendError::ProducersFull,
-            AppendError::FewInodes,
-            AppendError::Stage(StageError::Full),
-            AppendError::Storage(StorageError::Gone),
-        ] {
-            assert_eq!(error.has_message(), error.message().is_some(), "{error:?}");
-        }
-    }
-}
+mod tests;

@@ -310,15 +310,17 @@ impl Shard {
         grown.into_iter().zip(read).collect()
     }
 
-    /// A watch of partitions, told at once of those that have another high watermark than was seen, or are gone.
+    /// A watch of partitions, told at once of those that have another high watermark than was seen, or are led no more.
     async fn watch(&self, seen: impl ExactSizeIterator<Item = (&ReadSpec, i64)>) -> Watch {
         let watch = Watch::new(seen.len());
         let mut pace = Pace::every(limits::PARTITIONS_STEP);
         for (token, (spec, high_watermark)) in (0..).zip(seen) {
             match self.partition(spec.id) {
                 Some(partition) => {
-                    partition.log.watch(&watch, token);
-                    if partition.high_watermark() != high_watermark {
+                    partition.watch(&watch, token);
+                    if partition.high_watermark() != high_watermark
+                        || partition.check_epoch(spec.current_leader_epoch).is_err()
+                    {
                         watch.mark(token);
                     }
                 }

@@ -22,7 +22,7 @@ use super::log_pace::LogPace;
 use super::long_checks::LongChecks;
 use super::made_answers::MadeAnswers;
 use super::memory::Memory;
-use super::partition::Partition;
+use super::partition::{Leadership, Partition, Role};
 use super::refused_batches::RefusedBatches;
 use super::rests::Rests;
 use crate::limits::{self, Budgets};
@@ -156,7 +156,8 @@ impl Shard {
 
     /// Takes the next image.
     pub fn set_image(&self, image: Arc<MetadataImage>) {
-        *self.image.borrow_mut() = image;
+        let before = self.image.replace(image);
+        assert!(before.version() <= self.image.borrow().version(), "images come in order");
         self.image_changed.notify_all();
     }
 
@@ -192,9 +193,12 @@ impl Shard {
         self.partitions.borrow().get_index(place).map(|(_, partition)| partition.clone())
     }
 
-    /// Gives up a partition.
-    pub fn remove(&self, id: PartitionId) -> Option<Rc<Partition>> {
-        self.partitions.borrow_mut().swap_remove(&id)
+    /// Gives up a partition. Whoever waits for its high watermark is refused.
+    pub fn remove(&self, id: PartitionId) {
+        let removed = self.partitions.borrow_mut().swap_remove(&id);
+        if let Some(partition) = removed {
+            partition.set_leadership(Leadership { role: Role::Left, ..partition.leadership() });
+        }
     }
 
     /// Bytes of every partition of this shard.
@@ -222,7 +226,8 @@ impl Shard {
 
     /// Takes ownership of a partition.
     pub fn insert(&self, partition: Rc<Partition>) {
-        self.partitions.borrow_mut().insert(partition.id, partition);
+        let before = self.partitions.borrow_mut().insert(partition.id, partition);
+        assert!(before.is_none(), "a shard has one replica of a partition");
     }
 
     /// Finds a partition in the image for a client that wants to do something with it.

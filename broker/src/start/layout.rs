@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use storage::types::LogId;
 use storage::{
-    Catalog, DataDir, Direct, Known, LogConfig, LogSpec, Retention, Room, StorageError, StoreOptions,
+    Catalog, DataDir, Direct, Known, LogConfig, LogSpec, Replicas, Retention, StorageError, StoreOptions,
     SyncChoice,
 };
 use tracing::{info, warn};
@@ -26,6 +26,9 @@ use crate::metadata::topic_name::OFFSETS_TOPIC;
 /// what that needs, the node keeps the number of shards that it has.
 pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<Loaded, StartError> {
     let loaded = Loaded::open(&options)?;
+    if data_dir.upgrade().await? {
+        warn!(folder = %data_dir.path().display(), "the data folder has a newer format now: earlier versions refuse it");
+    }
     if !loaded.places_anew() {
         return Ok(loaded);
     }
@@ -99,7 +102,11 @@ pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<Log
         Some(LogKind::Delays) => ".delays",
         Some(LogKind::DueTimes) => ".due",
     };
-    LogSpec { id, name: format!("{}-{}{kind}", topic.name, partition.index), config: log_config(topic) }
+    LogSpec {
+        id,
+        name: format!("{}-{}{kind}", topic.name, partition.index),
+        config: log_config(topic, partition),
+    }
 }
 
 /// What a shard's storage is told.
@@ -126,8 +133,8 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
     }
 }
 
-/// What storage reads of a topic's configuration.
-pub(super) fn log_config(topic: &Topic) -> LogConfig {
+/// What storage reads of a topic's configuration, and of one of its partitions.
+pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     let config = &topic.config;
     // Without "delete" in the policy nothing goes for its age or size. -1 is "without bound".
     let deletes = config.cleanup_policy.iter().any(|policy| policy == "delete");
@@ -149,8 +156,7 @@ pub(super) fn log_config(topic: &Topic) -> LogConfig {
         retention_ms: bound(config.retention_ms),
         retention_bytes: bound(config.retention_bytes),
         retention: if keeps { Retention::Keep } else { Retention::Delete },
-        // Who consumes what is there must be able to say how far he is.
-        room: if keeps { Room::Reserve } else { Room::Free },
+        replicas: if partition.is_alone() { Replicas::One } else { Replicas::Several },
     }
 }
 
@@ -178,7 +184,9 @@ mod tests {
             overrides: Arc::new(own),
             config,
         };
-        let config = log_config(&topic);
+        let partition =
+            Partition::of(0, &crate::metadata::records::PartitionRecord::new([(1, 1)], 0)).unwrap();
+        let config = log_config(&topic, &partition);
         assert_eq!(config.retention, Retention::Delete, "a lost segment is missed whatever the policy is");
         (config.retention_ms, config.retention_bytes)
     }

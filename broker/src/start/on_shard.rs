@@ -11,16 +11,16 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use reactor::{Instant, Priority, TcpListener};
 use storage::{
-    CommitMarks, DiskClaims, Dropped, RecoveryReport, Retired, StorageError, Store, StoreOptions, SyncProbe,
+    CommitMarks, DiskClaims, Dropped, RecoveryReport, StorageError, Store, StoreOptions, SyncProbe,
 };
 use tracing::{error, info, warn};
 
-use super::{layout, observe, producer_expiry};
+use super::{layout, observe, producer_expiry, replicas};
 use crate::config::BrokerConfig;
 use crate::config::listener::ListenerId;
 use crate::control::{ControlClient, ImageUpdate};
 use crate::coordinator::hosts::{self, GroupHosts};
-use crate::coordinator::{Added, GroupPolicy, Record, partition_of};
+use crate::coordinator::{GroupPolicy, Record, partition_of};
 use crate::error::StartError;
 use crate::handlers::brokers::Brokers;
 use crate::handlers::context::{self, Call, Context, Stopping};
@@ -29,16 +29,15 @@ use crate::handlers::origins::Origins;
 use crate::handlers::produce::{self, ProduceCall};
 use crate::limits;
 use crate::metadata::ids::ShardId;
-use crate::metadata::image::{MetadataImage, Owner, Topic, TopicChange};
+use crate::metadata::image::{MetadataImage, Owner};
 use crate::metadata::topic_name::OFFSETS_TOPIC;
 use crate::metrics::Ask;
 use crate::net::admission::Pace;
 use crate::net::connections::{self, Connections};
 use crate::net::listener;
 use crate::runtime::mesh::{Mesh, MeshEnd};
-use crate::shard::PartitionId;
 use crate::shard::connection_counts::ConnectionCounts;
-use crate::shard::partition::Partition;
+use crate::shard::partition::Role;
 use crate::shard::quota::QuotaBuckets;
 use crate::shard::shard::Shard;
 
@@ -91,7 +90,8 @@ pub(super) async fn run(setup: ShardSetup) {
             return;
         }
     };
-    reactor::spawn(Priority::Latency, "image", apply_images(context.clone(), updates.clone())).detach();
+    reactor::spawn(Priority::Latency, "image", replicas::follow_images(context.clone(), updates.clone()))
+        .detach();
     serve_lanes(&context);
     reactor::spawn(Priority::Latency, "groups-settle", settle_groups(context.clone())).detach();
     let connections = Rc::new(Connections::default());
@@ -150,9 +150,6 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
     let found = Recovered { report, sync: store.sync_probe(), commit_log_bytes: store.stats().ring_bytes };
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
     let shard = Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max));
-    for topic in image.topics() {
-        take_all(&shard, image, topic).await;
-    }
     let lane = Mesh::new(&setup.lane);
     let slots = config.network.fetch_session_slots as usize / lane.shards() as usize;
     let sessions = FetchSessions::new(slots, shard.memory.sessions.clone());
@@ -176,114 +173,8 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
         origins: setup.origins,
         stopping: Stopping::default(),
     });
-    if let Some(topic) = image.topic(OFFSETS_TOPIC) {
-        host_groups(&context, image, topic, Some(image));
-    }
+    replicas::take_all(&context, image).await;
     Ok((context, found))
-}
-
-/// Applies images in order, one at a time, and says so, so that a topic's creator is answered when it can be used.
-async fn apply_images(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
-    while let Ok(update) = updates.recv().await {
-        for change in update.changes.iter() {
-            apply(&context, &update.image, change).await;
-        }
-        context.shard.set_image(update.image.clone());
-        if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
-            context.groups.topics_deleted();
-        }
-        update.applied();
-    }
-}
-
-async fn apply(context: &Context, image: &MetadataImage, change: &TopicChange) {
-    let shard = &context.shard;
-    match change {
-        TopicChange::Created(topic) => {
-            take_all(shard, image, topic).await;
-            host_groups(context, image, topic, None);
-        }
-        TopicChange::Changed { after, .. } => {
-            take_all(shard, image, after).await;
-            host_groups(context, image, after, None);
-            for id in owned_of(image, after, shard.index) {
-                if let Some(partition) = shard.partition(id) {
-                    partition.set_config(after.config.clone());
-                    partition.log.set_config(layout::log_config(after));
-                }
-                reactor::give_way().await;
-            }
-        }
-        TopicChange::Removed(topic) => {
-            if topic.name == OFFSETS_TOPIC {
-                context.groups.stop_all();
-            }
-            let mut gone = Vec::new();
-            for id in owned_of(image, topic, shard.index) {
-                if let Some(partition) = shard.remove(id) {
-                    gone.extend(shard.store.retire_log(partition.log.id()));
-                }
-                reactor::give_way().await;
-            }
-            // Images do not wait for it; what is left when the broker ends is removed by the next start.
-            reactor::spawn(Priority::Background, "deletion", remove_files(gone)).detach();
-        }
-    }
-}
-
-async fn remove_files(gone: Vec<Retired>) {
-    match Retired::remove_files(gone).await {
-        Ok(()) | Err(StorageError::Gone) => {}
-        Err(error) => error!(%error, "files of deleted partitions stay until the next start"),
-    }
-}
-
-/// Makes the logs of a topic's partitions that are placed here and are not there yet.
-async fn take_all(shard: &Shard, image: &MetadataImage, topic: &Topic) {
-    for partition in &topic.partitions {
-        let Some(replica) = image.replica_at(partition, shard.index) else { continue };
-        let id = PartitionId { topic: topic.id, index: partition.index };
-        reactor::give_way().await;
-        if shard.partition(id).is_some() {
-            continue;
-        }
-        match shard.store.create_log(layout::spec(topic, partition, (None, replica.log))) {
-            Ok(log) => shard.insert(Rc::new(Partition::new(
-                id,
-                shard.store.clone(),
-                log,
-                topic.config.clone(),
-                partition.leader_epoch,
-            ))),
-            Err(error) => {
-                if shard.log_pace.allows() {
-                    error!(topic = %topic.name, partition = id.index, %error, "log not created");
-                }
-            }
-        }
-    }
-}
-
-/// The partitions of a topic that are placed on a shard.
-fn owned_of(image: &MetadataImage, topic: &Topic, shard: ShardId) -> impl Iterator<Item = PartitionId> {
-    let here = topic.partitions.iter().filter(move |partition| image.replica_at(partition, shard).is_some());
-    here.map(|partition| PartitionId { topic: topic.id, index: partition.index })
-}
-
-/// Begins to coordinate the groups that `__consumer_offsets` keeps on this shard; with the topics of the start, when it has any from
-/// before.
-fn host_groups(context: &Context, image: &MetadataImage, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
-    if topic.name == OFFSETS_TOPIC {
-        let count_of_new = usize::try_from(context.config.group.offsets_topic_partitions).unwrap_or(0);
-        let added =
-            Added::of(topic.partitions.iter().map(|partition| partition.replicas[0].log), count_of_new);
-        let all = (topic.partitions.len() as u32, added);
-        for partition in
-            owned_of(image, topic, context.shard.index).filter_map(|id| context.shard.partition(id))
-        {
-            context.groups.take(&partition, all, topics.cloned());
-        }
-    }
 }
 
 /// Brings groups to the partition in which they are looked for, if they lie in another, and lets every shard know.
@@ -336,6 +227,11 @@ async fn retention(context: Rc<Context>) {
         // One that takes the place of a deleted one may be left out until the next time.
         while let Some(partition) = context.shard.partition_at(next) {
             next += 1;
+            // A follower's start is its leader's.
+            if partition.leadership().role != Role::Leader {
+                reactor::give_way().await;
+                continue;
+            }
             let now = context.shard.store.ages().now_for_records();
             match partition.log.apply_retention(now).await {
                 Ok(Dropped { segments, bytes, start, by: Some(by) }) if context.shard.log_pace.allows() => {

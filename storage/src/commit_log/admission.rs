@@ -29,7 +29,7 @@ use crate::limits::{
     KEPT_FOR_LIGHT_ONE_IN, RING_RESERVE_ONE_IN, SECTOR,
 };
 use crate::log::core::LogCell;
-use crate::options::Room;
+use crate::options::Purpose;
 use crate::shares::Origin;
 
 /// Bytes that a piece of an append takes in a commit of its own, beside its own and the last block's.
@@ -121,7 +121,7 @@ impl CommitLog {
         &self,
         cell: &LogCell,
         bytes: usize,
-        room: Room,
+        purpose: Purpose,
         (origin, weight): (Origin, Weight),
     ) -> Result<(), StageError> {
         let granted = self.inner.granted.replace(false);
@@ -129,7 +129,7 @@ impl CommitLog {
         if is_behind || self.is_staging(cell) {
             return Err(StageError::Full);
         }
-        self.check(bytes, room, weight)?;
+        self.check(bytes, purpose, weight)?;
         self.inner.has_passed(bytes, weight);
         self.inner.note_taken(origin, bytes, weight);
         Ok(())
@@ -139,10 +139,10 @@ impl CommitLog {
     pub(crate) async fn promise(
         &self,
         bytes: usize,
-        room: Room,
+        purpose: Purpose,
         origin: Origin,
     ) -> Result<Promise, StageError> {
-        self.admit(bytes, room, (origin, Weight::Heavy), None).await?;
+        self.admit(bytes, purpose, (origin, Weight::Heavy), None).await?;
         self.inner.granted.set(false);
         self.inner.has_passed(bytes, Weight::Heavy);
         self.inner.promised.set(self.inner.promised.get() + bytes as u64);
@@ -159,13 +159,13 @@ impl CommitLog {
     }
 
     /// Whether an append of `bytes` can be staged now; why not, if not.
-    fn check(&self, bytes: usize, room: Room, weight: Weight) -> Result<(), StageError> {
-        let lack = self.lack(bytes, room, weight)?;
+    fn check(&self, bytes: usize, purpose: Purpose, weight: Weight) -> Result<(), StageError> {
+        let lack = self.lack(bytes, purpose, weight)?;
         self.inner.lacks[weight as usize].set(lack);
         if lack == Lack::Nothing { Ok(()) } else { Err(StageError::Full) }
     }
 
-    fn lack(&self, bytes: usize, room: Room, weight: Weight) -> Result<Lack, StageError> {
+    fn lack(&self, bytes: usize, purpose: Purpose, weight: Weight) -> Result<Lack, StageError> {
         let inner = &self.inner;
         let max = self.append_max();
         if bytes > max {
@@ -178,7 +178,7 @@ impl CommitLog {
         if inner.refusing.get() {
             return Err(StageError::Gone);
         }
-        if inner.no_space.get() && !(room == Room::Reserve && inner.reserve_left.get()) {
+        if inner.no_space.get() && !(purpose == Purpose::Coordination && inner.reserve_left.get()) {
             return Err(StageError::NoSpace);
         }
         if inner.held.get() {
@@ -239,7 +239,7 @@ impl CommitLog {
     pub(crate) async fn admit(
         &self,
         bytes: usize,
-        room: Room,
+        purpose: Purpose,
         of: (Origin, Weight),
         log: Option<&LogCell>,
     ) -> Result<(), StageError> {
@@ -252,7 +252,7 @@ impl CommitLog {
                 }
                 _ => None,
             };
-            let decided = self.admit_in_turn(bytes, room, of, log).await;
+            let decided = self.admit_in_turn(bytes, purpose, of, log).await;
             drop(wanted);
             if let Some(decided) = decided {
                 return decided;
@@ -264,13 +264,13 @@ impl CommitLog {
     async fn admit_in_turn(
         &self,
         bytes: usize,
-        room: Room,
+        purpose: Purpose,
         (origin, weight): (Origin, Weight),
         log: Option<&LogCell>,
     ) -> Option<Result<(), StageError>> {
         let queue = &self.inner.queues[weight as usize];
         if queue.borrow().is_empty() {
-            match self.check(bytes, room, weight) {
+            match self.check(bytes, purpose, weight) {
                 Err(StageError::Full) => {}
                 decided => {
                     self.inner.granted.set(decided.is_ok());
@@ -288,7 +288,7 @@ impl CommitLog {
         loop {
             let first = queue.borrow().first().is_some_and(|first| Rc::ptr_eq(first, &notify));
             if first {
-                match self.check(bytes, room, weight) {
+                match self.check(bytes, purpose, weight) {
                     Err(StageError::Full) => {
                         // Maintenance hears once of each that it makes room for.
                         if self.inner.lacks_room(weight) && !std::mem::replace(&mut notified, true) {

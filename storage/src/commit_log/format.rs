@@ -7,10 +7,12 @@
 //!  56 header crc of the commit before u32 | 60 body crc u32 (over the entries)
 //!  64 highest sequence known durable u64 | 72 highest checkpoint known durable u64 | 80 zeros
 //! entry (56 bytes, little endian, then `padding` zeros, then `length` bytes)
-//!   0 kind u8 | 1 zeros | 4 length u32 | 8 log id u64 | 16 segment base i64 | 24 position in the segment u64
+//!   0 kind u8 | 1 generation of the segment, low 24 bits | 4 length u32 | 8 log id u64 | 16 segment base i64 | 24 position in the segment u64
 //!  32 offset i64 | 40 length of the whole append u32 | 44 place of these bytes in it u32 | 48 leader epoch i32
-//!  52 padding u16 | 54 zeros
+//!  52 padding u16 | 54 the generation's high 8 bits | 55 zero
 //! ```
+//!
+//! Version 1 had zeros for the generation and lacked the last two kinds, so it reads as version 2: a ring may hold both in one chain.
 //!
 //! Large payloads are padded so that they lie in the commit as they will lie in the segment's file, modulo a sector: writeback
 //! writes them from where they are, and copies only the sectors in which two of them meet.
@@ -23,7 +25,7 @@ use bytes::Bytes;
 
 use crate::limits::{COMMIT_BYTES_MAX, PAYLOAD_ALIGNED_FROM, SECTOR};
 use crate::tail::Place;
-use crate::types::{LeaderEpoch, LogId, Offset, Position, SegmentBase};
+use crate::types::{LeaderEpoch, LogId, Offset, Position, SegmentId};
 
 /// Bytes of a commit's header.
 pub(crate) const HEADER_BYTES: usize = 128;
@@ -31,7 +33,7 @@ pub(crate) const HEADER_BYTES: usize = 128;
 pub(crate) const ENTRY_BYTES: usize = 56;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLcommit");
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const CRC_AT: usize = 12;
 
 /// Header of a commit.
@@ -98,7 +100,7 @@ impl CommitHeader {
     /// The header at the start of `block` and its CRC; `None` when there is none, which is normal.
     pub(crate) fn decode(block: &[u8]) -> Option<(Self, u32)> {
         let bytes: &[u8; HEADER_BYTES] = block.first_chunk()?;
-        if u64_at(bytes, 0) != MAGIC || u32_at(bytes, 8) != VERSION {
+        if u64_at(bytes, 0) != MAGIC || !(1..=VERSION).contains(&u32_at(bytes, 8)) {
             return None;
         }
         let crc = u32_at(bytes, CRC_AT);
@@ -128,10 +130,14 @@ pub(crate) enum EntryKind {
     Append = 1,
     /// Bytes that earlier entries held already: a partial last block, brought forward.
     Carry = 2,
-    /// The log ends at `offset`, which lies at `position` of the segment.
+    /// The log ends at `offset`, which lies at `position` of the segment, and goes on in one of the next generation.
     Truncate = 3,
     /// The log starts at `offset`.
     LogStart = 4,
+    /// The epoch begins at `offset`, the log's end; it has no records of its own.
+    Mark = 5,
+    /// The log is empty and starts at `offset`, in a segment of the next generation.
+    Begin = 6,
 }
 
 /// An entry without its payload.
@@ -140,30 +146,30 @@ pub(crate) struct Entry {
     pub(crate) kind: EntryKind,
     pub(crate) log: LogId,
     /// Segment of the bytes.
-    pub(crate) segment: SegmentBase,
+    pub(crate) segment: SegmentId,
     /// Where the first of these bytes lies in the segment.
     pub(crate) position: Position,
-    /// Append: base offset of the batch. Truncate, log start: the offset.
+    /// Append: base offset of the batch. The others: see their kinds.
     pub(crate) offset: Offset,
     /// Append: bytes of the whole batch.
     pub(crate) total: u32,
     /// Append: place of these bytes in the batch.
     pub(crate) fragment_at: u32,
-    /// Append: leader epoch of the batch.
+    /// Append: leader epoch of the batch. Mark: the one that begins.
     pub(crate) epoch: LeaderEpoch,
     /// Bytes that follow.
     pub(crate) length: u32,
 }
 
 impl Entry {
-    /// The start of a log that ends at `end` moves up to `start`.
-    pub(crate) fn log_start(log: LogId, end: Place, start: Offset) -> Self {
+    /// One without bytes. But for a truncation `at` is where the log ends now.
+    pub(crate) fn note(kind: EntryKind, log: LogId, at: Place, offset: Offset) -> Self {
         Self {
-            kind: EntryKind::LogStart,
+            kind,
             log,
-            segment: end.segment,
-            position: Position(end.position),
-            offset: start,
+            segment: at.segment,
+            position: Position(at.position),
+            offset,
             total: 0,
             fragment_at: 0,
             epoch: LeaderEpoch::NONE,
@@ -183,9 +189,10 @@ impl Entry {
     pub(crate) fn encode(&self, padding: usize) -> [u8; ENTRY_BYTES] {
         let mut out = [0; ENTRY_BYTES];
         out[0] = self.kind as u8;
+        [out[1], out[2], out[3], out[54]] = self.segment.generation.0.to_le_bytes();
         out[4..8].copy_from_slice(&self.length.to_le_bytes());
         out[8..16].copy_from_slice(&self.log.0.to_le_bytes());
-        out[16..24].copy_from_slice(&self.segment.0.to_le_bytes());
+        out[16..24].copy_from_slice(&self.segment.base.0.to_le_bytes());
         out[24..32].copy_from_slice(&self.position.0.to_le_bytes());
         out[32..40].copy_from_slice(&self.offset.0.to_le_bytes());
         out[40..44].copy_from_slice(&self.total.to_le_bytes());
@@ -202,12 +209,15 @@ impl Entry {
             2 => EntryKind::Carry,
             3 => EntryKind::Truncate,
             4 => EntryKind::LogStart,
+            5 => EntryKind::Mark,
+            6 => EntryKind::Begin,
             _ => return None,
         };
+        let generation = u32::from_le_bytes([bytes[1], bytes[2], bytes[3], bytes[54]]);
         let entry = Self {
             kind,
             log: LogId(u64_at(bytes, 8)),
-            segment: SegmentBase(i64::from_le_bytes(array(bytes, 16))),
+            segment: SegmentId::new(i64::from_le_bytes(array(bytes, 16)), generation),
             position: Position(u64_at(bytes, 24)),
             offset: Offset(i64::from_le_bytes(array(bytes, 32))),
             total: u32_at(bytes, 40),
@@ -215,7 +225,7 @@ impl Entry {
             epoch: LeaderEpoch(u32_at(bytes, 48) as i32),
             length: u32_at(bytes, 4),
         };
-        let sane = entry.segment.0 >= 0
+        let sane = entry.segment.base.0 >= 0
             && entry.position.0 <= 1 << 40
             && entry.offset.0 >= 0
             && (kind != EntryKind::Append
@@ -256,7 +266,10 @@ mod tests {
         Entry {
             kind: EntryKind::Append,
             log: LogId(random.next()),
-            segment: SegmentBase(random.below(1 << 40) as i64),
+            segment: SegmentId {
+                base: crate::types::SegmentBase(random.below(1 << 40) as i64),
+                generation: crate::types::Generation(random.next() as u32),
+            },
             position: Position(random.below(1 << 31)),
             offset: Offset(random.below(1 << 40) as i64),
             total: length + 5,

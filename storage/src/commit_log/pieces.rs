@@ -20,7 +20,6 @@ use super::format::{Entry, EntryKind};
 use super::{CommitLimits, CommitLog, Inner, Placed, PlacedChunk, State};
 use crate::error::StorageError;
 use crate::limits::{BESIDE_LARGE_ONE_IN, BLOCK, HEAVY_AHEAD_BYTES, KEPT_FOR_LIGHT_ONE_IN};
-use crate::log::Append;
 use crate::log::core::{LogCell, Slot};
 use crate::tail::{Edges, Place};
 use crate::types::{LeaderEpoch, Position};
@@ -32,6 +31,16 @@ pub(crate) enum DurableWith {
     Commit(u64),
     /// The commit with the end of the large append of this number.
     Large(u64),
+}
+
+/// A batch for a slot.
+#[derive(Clone, Copy)]
+pub(crate) struct Incoming<'a> {
+    pub(crate) bytes: &'a Bytes,
+    /// It takes the place of the one in them.
+    pub(crate) header: &'a BatchHeader,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) weight: Weight,
 }
 
 /// What of an append its pieces have in common.
@@ -86,9 +95,9 @@ impl CommitLimits {
 
 impl CommitLog {
     /// Stages a batch at its slot, or begins to.
-    pub(crate) fn append(&self, cell: &Rc<LogCell>, slot: &Slot, append: &Append<'_>) -> DurableWith {
+    pub(crate) fn append(&self, cell: &Rc<LogCell>, slot: &Slot, batch: Incoming<'_>) -> DurableWith {
         let inner = &self.inner;
-        let Append { bytes, header, epoch, weight, .. } = *append;
+        let Incoming { bytes, header, epoch, weight } = batch;
         self.complete(cell);
         let with = if inner.limits.is_large(bytes.len(), weight) {
             // There is no other when it is let in.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use reactor::planted::{Planted, planted};
 
 use crate::age_clock::Moment;
 use crate::copies::Copies;
@@ -13,22 +14,24 @@ use crate::index_budget::IndexBudget;
 use crate::leader_epochs::LeaderEpochs;
 use crate::limits::{BLOCK, READ_PARTS_MAX};
 use crate::notifier::Watchers;
+use crate::offset_index::OffsetIndex;
 use crate::open_indexes::OpenIndexes;
-use crate::options::LogConfig;
+use crate::options::{LogConfig, Replicas};
 use crate::producer_state::{ProducerBatch, ProducerBudget, ProducerState};
 use crate::segment::{Arrival, Segment};
 use crate::stored_bytes::StoredBytes;
 use crate::tail::{Chunk, Place, Tail};
-use crate::types::{LeaderEpoch, LogId, Offset, SegmentBase, Timestamp};
+use crate::time_index::TimeIndex;
+use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentBase, SegmentId, Timestamp};
 use crate::watch::Watcher;
 
 /// A log as its shard holds it.
 pub(crate) struct LogCell {
     pub(crate) id: LogId,
     pub(crate) core: RefCell<LogCore>,
-    /// Told when the flushed offset or the log start grows, or the log goes.
+    /// Notified when what readers see or the log start grows, or the log goes.
     watchers: Cell<Watchers>,
-    /// More is flushed than when they were told last.
+    /// Readers see more than when they were notified last.
     grown: Cell<bool>,
     /// The newest commit whose buffer is kept for readers with this log noted for it.
     kept_in: Cell<u64>,
@@ -40,6 +43,15 @@ pub(crate) enum WantedFile {
     /// The only one of its log.
     First,
     Next,
+}
+
+/// How far a cut is ([`Log::truncate`](crate::Log::truncate)).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cutting {
+    /// Its place is looked for.
+    Begun,
+    /// It is this entry of the commit log, and in memory when that is durable.
+    Staged(Lsn),
 }
 
 /// Whether a log serves.
@@ -79,12 +91,16 @@ pub(crate) struct LogCore {
     pub(crate) start: Offset,
     /// Where the log will start when the entries staged so far are durable.
     pub(crate) start_staged: Offset,
-    /// Where it will end, while a truncation is on its way.
-    pub(crate) truncating: Option<Offset>,
+    /// While it is being cut nothing else is staged for it.
+    pub(crate) cutting: Option<Cutting>,
     pub(crate) end: Offset,
     /// Below it everything is durable, at `flushed_at`.
     pub(crate) flushed: Offset,
     pub(crate) flushed_at: Place,
+    /// Of a replicated log: below it everything is committed. Between start and end.
+    pub(crate) high_watermark: Option<Offset>,
+    /// Leaders of epochs below append no more.
+    pub(crate) fence: LeaderEpoch,
     /// Never empty; the last is the active one.
     pub(crate) segments: VecDeque<Segment>,
     /// Segments with a lower base are in the last record that was made of the log as they will stay.
@@ -96,6 +112,8 @@ pub(crate) struct LogCore {
     finished_below: Cell<SegmentBase>,
     pub(crate) tail: Tail,
     pub(crate) epochs: LeaderEpochs,
+    /// The highest epoch that was ever marked here, whatever was cut since.
+    pub(crate) newest_mark: LeaderEpoch,
     pub(crate) producers: ProducerState,
     /// Of the shard, for unfinished segments.
     index_memory: Rc<IndexBudget>,
@@ -109,10 +127,8 @@ pub(crate) struct LogCore {
     pub(crate) carried: bool,
     /// Bytes staged since writeback last went through the log: its part of the dirty budget.
     pub(crate) unhandled: u64,
-    /// Changes with every truncation: who held a position across an await looks again.
-    pub(crate) generation: u32,
     /// Segments out of the log whose files go after the next checkpoint.
-    pub(crate) doomed: Vec<SegmentBase>,
+    pub(crate) doomed: Vec<SegmentId>,
     /// So many of them, the first ones, are named in the last record that was made of the log.
     pub(crate) doomed_recorded: usize,
 }
@@ -181,9 +197,11 @@ impl LogCell {
             return;
         }
         assert!(core.flushed <= flushed && flushed <= core.end && core.flushed_at <= at);
+        if core.high_watermark.is_none_or(|committed| core.flushed < committed) {
+            self.grown.set(true);
+        }
         core.flushed = flushed;
         core.flushed_at = at;
-        self.grown.set(true);
     }
 
     /// Whether the log is not yet noted for the buffer of `sequence`, a commit that is newer than those before; from now on it is.
@@ -207,16 +225,18 @@ impl LogCore {
         index_memory: Rc<IndexBudget>,
     ) -> Self {
         let mut segments = VecDeque::with_capacity(1);
-        segments.push_back(Segment::new(SegmentBase(0)));
+        segments.push_back(Segment::new(SegmentId::default()));
         Self {
             name: name.into(),
+            high_watermark: (config.replicas == Replicas::Several).then_some(Offset::ZERO),
+            fence: LeaderEpoch::NONE,
             config,
             start: Offset::ZERO,
             start_staged: Offset::ZERO,
-            truncating: None,
+            cutting: None,
             end: Offset::ZERO,
             flushed: Offset::ZERO,
-            flushed_at: Place { segment: SegmentBase(0), position: 0 },
+            flushed_at: Place { segment: SegmentId::default(), position: 0 },
             segments,
             recorded_below: SegmentBase(0),
             bytes: StoredBytes::default(),
@@ -224,6 +244,7 @@ impl LogCore {
             finished_below: Cell::new(SegmentBase(0)),
             tail: Tail::default(),
             epochs: LeaderEpochs::new(),
+            newest_mark: LeaderEpoch::NONE,
             producers: ProducerState::new(budget),
             index_memory,
             health: Health::Serving,
@@ -232,10 +253,38 @@ impl LogCore {
             listed: Listed::No,
             carried: false,
             unhandled: 0,
-            generation: 0,
             doomed: Vec::new(),
             doomed_recorded: 0,
         }
+    }
+
+    /// Takes other settings. What the only replica has staged counts as committed, before and after.
+    pub(crate) fn set_config(&mut self, config: Rc<LogConfig>) {
+        match config.replicas {
+            Replicas::One => {
+                self.high_watermark = None;
+                self.producers.commit_below(self.end);
+            }
+            Replicas::Several => self.high_watermark = self.high_watermark.or(Some(self.end)),
+        }
+        self.config = config;
+    }
+
+    /// Below it readers see everything.
+    pub(crate) fn committed(&self) -> Offset {
+        self.high_watermark.map_or(self.flushed, |high_watermark| high_watermark.min(self.flushed))
+    }
+
+    /// Moves the high watermark of a replicated log up, but not above its end; says whether it has moved.
+    pub(crate) fn advance_high_watermark(&mut self, to: Offset) -> bool {
+        let to = to.min(self.end);
+        if self.high_watermark.is_none_or(|before| to <= before) {
+            return false;
+        }
+        self.high_watermark = Some(to);
+        self.producers.commit_below(to);
+        self.changed = true;
+        true
     }
 
     pub(crate) fn active(&self) -> &Segment {
@@ -250,7 +299,7 @@ impl LogCore {
 
     pub(crate) fn end_at(&self) -> Place {
         let active = self.active();
-        Place { segment: active.base, position: active.bytes }
+        Place { segment: active.id, position: active.bytes }
     }
 
     /// Where the bytes begin that are only in the ring and in memory.
@@ -269,9 +318,9 @@ impl LogCore {
         if to <= from {
             return;
         }
-        let first = self.segments.partition_point(|segment| segment.base < from.segment);
-        for segment in self.segments.range_mut(first..).take_while(|segment| segment.base <= to.segment) {
-            segment.advance_safe(if segment.base < to.segment { segment.bytes } else { to.position });
+        let first = self.segments.partition_point(|segment| segment.id < from.segment);
+        for segment in self.segments.range_mut(first..).take_while(|segment| segment.id <= to.segment) {
+            segment.advance_safe(if segment.id < to.segment { segment.bytes } else { to.position });
             segment.written = segment.safe / BLOCK * BLOCK;
         }
     }
@@ -289,15 +338,15 @@ impl LogCore {
     /// Looks at each segment once: one that has ended and is safe, or finished, stays so.
     fn first_not(&self, below: &Cell<SegmentBase>, is_done: fn(&Segment) -> bool) -> usize {
         let last = self.segments.len() - 1;
-        let known = self.segments.partition_point(|segment| segment.base < below.get());
+        let known = self.segments.partition_point(|segment| segment.id.base < below.get());
         let first = (known..last).find(|index| !is_done(&self.segments[*index])).unwrap_or(last);
-        below.set(self.segments[first].base);
+        below.set(self.segments[first].id.base);
         first
     }
 
     /// Bytes that were staged and are not durable yet.
     pub(crate) fn unflushed_bytes(&self) -> u64 {
-        let first = self.segments.partition_point(|segment| segment.base < self.flushed_at.segment);
+        let first = self.segments.partition_point(|segment| segment.id < self.flushed_at.segment);
         self.segments.range(first..).map(|segment| segment.bytes - self.flushed_bytes(segment)).sum()
     }
 
@@ -341,6 +390,11 @@ impl LogCore {
     /// Counts a batch at the end of the active segment.
     pub(crate) fn apply(&mut self, arriving: &Arriving, arrival: Arrival) -> Slot {
         let base_offset = self.end;
+        assert!(
+            self.cutting.is_none()
+                && base_offset == self.active().next_offset
+                && base_offset <= arrival.last_offset
+        );
         let next_offset = Offset(arrival.last_offset.0 + 1);
         let slot = Slot { at: self.end_at(), base_offset, next_offset };
         let (interval, index_memory) = (self.config.index_interval_bytes, Rc::clone(&self.index_memory));
@@ -351,8 +405,10 @@ impl LogCore {
         {
             self.epochs.assign(arriving.epoch, base_offset);
         }
-        if let Some(producer) = &arriving.producer {
-            self.producers.record(producer, base_offset, arrival.now);
+        match (&arriving.producer, self.high_watermark) {
+            (None, _) => {}
+            (Some(producer), None) => self.producers.record(producer, base_offset, arrival.now),
+            (Some(producer), Some(_)) => self.producers.record_above(producer, base_offset, arrival.now),
         }
         self.end = next_offset;
         self.changed = true;
@@ -363,15 +419,16 @@ impl LogCore {
 
     /// Begins another segment at the log's end.
     pub(crate) fn roll(&mut self) {
-        let base = SegmentBase::from(self.end);
+        let next = SegmentId { base: self.end.into(), ..self.active().id };
+        assert!(self.cutting.is_none());
         let active = self.active_mut();
-        assert!(active.bytes > 0 && active.base < base);
+        assert!(active.bytes > 0 && active.id < next);
         if let Some(indexes) = &mut active.indexes {
             indexes.end();
         }
-        self.segments.push_back(Segment::new(base));
+        self.segments.push_back(Segment::new(next));
         if self.flushed == self.end {
-            self.flushed_at = Place { segment: base, position: 0 };
+            self.flushed_at = Place { segment: next, position: 0 };
         }
         self.changed = true;
     }
@@ -386,23 +443,29 @@ impl LogCore {
 
     /// The segment that holds `offset`, or the active one.
     pub(crate) fn segment_index(&self, offset: Offset) -> usize {
-        self.segments.partition_point(|segment| segment.base.offset() <= offset).saturating_sub(1)
+        self.segments.partition_point(|segment| segment.id.offset() <= offset).saturating_sub(1)
     }
 
-    /// The segment with this base.
-    pub(crate) fn segment(&self, base: SegmentBase) -> Option<&Segment> {
-        let index = self.segments.binary_search_by_key(&base, |segment| segment.base).ok()?;
+    /// The segment with this name.
+    pub(crate) fn segment(&self, id: SegmentId) -> Option<&Segment> {
+        let index = self.segments.binary_search_by_key(&id, |segment| segment.id).ok()?;
         self.segments.get(index)
     }
 
-    pub(crate) fn segment_mut(&mut self, base: SegmentBase) -> Option<&mut Segment> {
-        let index = self.segments.binary_search_by_key(&base, |segment| segment.base).ok()?;
+    pub(crate) fn segment_mut(&mut self, id: SegmentId) -> Option<&mut Segment> {
+        let index = self.segments.binary_search_by_key(&id, |segment| segment.id).ok()?;
         self.segments.get_mut(index)
+    }
+
+    /// Whether a segment is in the log, and reaches so far.
+    pub(crate) fn has_bytes(&self, end: Place) -> bool {
+        self.health != Health::Gone
+            && self.segment(end.segment).is_some_and(|segment| segment.bytes >= end.position)
     }
 
     /// How far of a segment is durable, in the ring or in the file.
     pub(crate) fn flushed_bytes(&self, segment: &Segment) -> u64 {
-        match segment.base.cmp(&self.flushed_at.segment) {
+        match segment.id.cmp(&self.flushed_at.segment) {
             std::cmp::Ordering::Less => segment.bytes,
             std::cmp::Ordering::Equal => self.flushed_at.position,
             std::cmp::Ordering::Greater => 0,
@@ -419,6 +482,7 @@ impl LogCore {
         self.start = to;
         self.start_staged = self.start_staged.max(to);
         self.epochs.truncate_start(to);
+        self.advance_high_watermark(to);
         self.changed = true;
         self.doom_dead()
     }
@@ -426,7 +490,7 @@ impl LogCore {
     /// Begins another segment when the active one has records and none of them is live, so that its file can go too. Answers as
     /// [`Self::advance_start`].
     pub(crate) fn leave_dead(&mut self) -> u64 {
-        if self.start < self.end || self.active().bytes == 0 || self.truncating.is_some() {
+        if self.start < self.end || self.active().bytes == 0 || self.cutting.is_some() {
             return 0;
         }
         self.roll();
@@ -440,79 +504,112 @@ impl LogCore {
             if let Some(gone) = self.segments.pop_front() {
                 self.bytes.remove(gone.bytes);
                 unwritten += gone.unwritten();
-                self.doomed.push(gone.base);
+                self.doomed.push(gone.id);
             }
         }
-        let first = self.segments[0].base;
+        let first = self.segments[0].id;
         self.tail.forget_below(first);
         let handled = unwritten.min(self.unhandled);
         self.unhandled -= handled;
         handled
     }
 
-    /// Ends the log at `to`, which begins a batch at `at` (or is the end).
-    pub(crate) fn truncate(&mut self, to: Offset, at: Place) {
-        assert!(self.start <= to && to <= self.end);
-        while self.segments.len() > 1 && self.active().base > at.segment {
-            if let Some(gone) = self.segments.pop_back() {
-                self.bytes.remove(gone.bytes);
-                self.doomed.push(gone.base);
-            }
+    /// Ends the log at `to`, which begins a batch at `at` or is the end. That closes the segment there, and the log goes on in one of the
+    /// next generation. `from_files` are the indexes of that segment if it is finished; without them it gets none, and is slow to read.
+    /// Answers as [`Self::advance_start`].
+    pub(crate) fn truncate(
+        &mut self,
+        to: Offset,
+        at: Place,
+        from_files: Option<(OffsetIndex, TimeIndex)>,
+    ) -> u64 {
+        assert!(self.start_staged <= to && to <= self.end && self.flushed == self.end);
+        self.epochs.truncate_end(to);
+        self.changed = true;
+        if to == self.end {
+            return 0;
         }
-        for below in [&self.safe_below, &self.finished_below] {
-            below.set(below.get().min(at.segment));
-        }
-        self.recorded_below = self.recorded_below.min(at.segment);
-        self.bytes.remove(self.active().bytes - at.position.min(self.active().bytes));
-        let index_memory = Rc::clone(&self.index_memory);
-        let segment = self.active_mut();
-        assert!(segment.base == at.segment && at.position <= segment.bytes);
-        segment.bytes = at.position;
-        segment.next_offset = to;
-        segment.safe = segment.safe.min(at.position);
-        segment.written = segment.written.min(at.position / BLOCK * BLOCK);
-        segment.allocated = 0;
-        if segment.indexes.is_none()
-            && let Some((timestamp, offset)) = segment.largest
-            && let Some(relative) = offset.relative_to(segment.base)
-        {
-            // Its indexes are in files that go: what it knows of time goes on here.
-            let mut indexes = OpenIndexes::new(index_memory);
-            indexes.times.observe(timestamp, relative);
-            segment.indexes = Some(Box::new(indexes));
-        }
-        if let Some(relative) = to.relative_to(segment.base)
-            && let Some(indexes) = &mut segment.indexes
-        {
-            indexes.truncate(relative, at.position);
-        }
-        if segment.largest.is_some_and(|(_, offset)| offset >= to) {
-            // As the index has it: a bound.
-            let left = segment.indexes.as_ref().and_then(|indexes| indexes.times.largest());
-            let base = segment.base.offset();
-            segment.largest =
-                left.map(|left| (left.timestamp, Offset(base.0 + i64::from(left.relative_offset))));
+        let next = self.next_generation(to);
+        self.doom_from(
+            self.segments.partition_point(|segment| Place { segment: segment.id, position: 0 } < at),
+        );
+        if at.position > 0 {
+            let memory = Rc::clone(&self.index_memory);
+            let segment = self.active_mut();
+            assert!(segment.id == at.segment);
+            let cut_bytes = segment.bytes - at.position;
+            segment
+                .shorten(to, at.position, || OpenIndexes::of_files(from_files.unwrap_or_default(), memory));
+            self.bytes.remove(cut_bytes);
         }
         self.tail.truncate(at);
-        self.epochs.truncate_end(to);
         self.producers.truncate(to);
-        self.end = to;
-        self.truncating = None;
-        if self.flushed > to {
-            self.flushed = to;
-            self.flushed_at = at;
-        }
-        self.generation += 1;
+        self.high_watermark = self.high_watermark.map(|before| before.min(to));
+        self.go_on_in(next, at.segment.base);
+        self.doom_dead()
+    }
+
+    /// Empties the log, which starts at `start` from now on, be that above or below its records. The newest mark stays.
+    pub(crate) fn begin_at(&mut self, start: Offset) {
+        assert!(start >= Offset::ZERO && self.flushed == self.end);
+        let next = self.next_generation(start);
+        self.doom_from(0);
+        self.tail.clear();
+        self.epochs = LeaderEpochs::new();
+        self.producers.clear();
+        (self.start, self.start_staged) = (start, start);
+        self.high_watermark = self.high_watermark.map(|_| start);
+        self.go_on_in(next, next.base);
+        assert!(self.bytes.get() == 0);
+    }
+
+    /// An epoch begins at the log's end.
+    pub(crate) fn mark(&mut self, epoch: LeaderEpoch) {
+        assert!(self.takes_epoch(epoch));
+        self.epochs.assign(epoch, self.end);
+        self.newest_mark = self.newest_mark.max(epoch);
         self.changed = true;
     }
 
+    /// Whether what is of this epoch can follow what the log has.
+    pub(crate) fn takes_epoch(&self, epoch: LeaderEpoch) -> bool {
+        self.epochs.latest().is_none_or(|latest| latest.epoch <= epoch)
+    }
+
+    /// The active segment is always of the newest generation.
+    fn next_generation(&self, base: Offset) -> SegmentId {
+        let step = u32::from(!planted(Planted::GenerationStays));
+        SegmentId::new(base.0, self.active().id.generation.0 + step)
+    }
+
+    /// The segments from an index on go.
+    fn doom_from(&mut self, index: usize) {
+        for gone in self.segments.drain(index..) {
+            self.bytes.remove(gone.bytes);
+            self.doomed.push(gone.id);
+        }
+    }
+
+    /// After a cut: the log ends where this new segment begins. Those from `changed` on are not as they were known.
+    fn go_on_in(&mut self, next: SegmentId, changed: SegmentBase) {
+        assert!(self.segments.back().is_none_or(|last| last.id < next && last.next_offset == next.offset()));
+        self.segments.push_back(Segment::new(next));
+        for below in [&self.safe_below, &self.finished_below] {
+            below.set(below.get().min(changed));
+        }
+        self.recorded_below = self.recorded_below.min(changed);
+        (self.end, self.flushed, self.flushed_at) = (next.offset(), next.offset(), self.end_at());
+        self.changed = true;
+        self.carried = false;
+    }
+
     /// Bytes of one segment from `from` to `to`, as far as memory has them from `from` on without a gap.
-    pub(crate) fn memory(&self, segment: SegmentBase, from: u64, to: u64) -> Vec<Bytes> {
+    pub(crate) fn memory(&self, segment: SegmentId, from: u64, to: u64) -> Vec<Bytes> {
         self.memory_until(segment, from..to, to)
     }
 
     /// As [`memory`](Self::memory); it may end at `enough` when it has very many pieces.
-    pub(crate) fn memory_until(&self, segment: SegmentBase, range: Range<u64>, enough: u64) -> Vec<Bytes> {
+    pub(crate) fn memory_until(&self, segment: SegmentId, range: Range<u64>, enough: u64) -> Vec<Bytes> {
         let Range { start: from, end: to } = range;
         let mut at = from;
         let mut parts = Vec::new();

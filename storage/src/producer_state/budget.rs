@@ -127,7 +127,7 @@ impl ProducerBudget {
     pub(crate) fn forget_leaving(&self) -> bool {
         let Some(mut producers) = self.leaving.borrow_mut().pop() else { return false };
         let before = producers.spare_bytes();
-        let more = producers.retain_from(0, |producer| {
+        let more = producers.retain_from(0, |_, producer| {
             self.forget(producer.origin);
             false
         });

@@ -28,6 +28,10 @@ impl WrittenBatch {
         }
     }
 
+    pub(super) fn has_sequence(&self) -> bool {
+        self.last_sequence != Sequence::NONE
+    }
+
     fn base_sequence(&self) -> Sequence {
         self.last_sequence.wrapping_sub(self.last_offset_delta)
     }
@@ -75,6 +79,7 @@ impl Earlier {
 /// State of one producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Producer {
+    /// Of those with a sequence, if this epoch has any.
     pub(super) newest: WrittenBatch,
     /// When it last wrote, by the broker's clock.
     pub(super) seen: Timestamp,
@@ -118,7 +123,10 @@ impl Producer {
         if batch.epoch < self.epoch {
             return ProducerCheck::InvalidProducerEpoch { current: self.epoch };
         }
-        if batch.epoch > self.epoch {
+        if !batch.has_sequence() {
+            return ProducerCheck::Ok;
+        }
+        if batch.epoch > self.epoch || !self.newest.has_sequence() {
             return Self::expect(Sequence::ZERO, batch);
         }
         let last_sequence = batch.last_sequence();
@@ -149,6 +157,10 @@ impl Producer {
     /// life that the replay does not know of, takes their place.
     pub(super) fn record(&mut self, epoch: ProducerEpoch, batch: WrittenBatch, seen: Timestamp) {
         assert!(self.newest.last_offset < batch.base_offset());
+        if epoch == self.epoch && !batch.has_sequence() {
+            self.seen = seen;
+            return;
+        }
         if epoch == self.epoch && self.newest.last_sequence.is_followed_by(batch.base_sequence()) {
             self.earlier.rotate_right(1);
             self.earlier[0] = Earlier::of(&self.newest, &batch);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! at | producers | of each, by id: id less the one before | epoch | when it was last seen, less that of the one before
-//!                  | sequence of the last record | batches
+//!                  | sequence of the last record | batches; both 0 where its only one has no sequence
 //!                  | of each batch, newest first: offsets between it and the one after, or `at` | offsets in it, less 1
 //!                    | timestamp of the one after, or when the producer was seen, less its own | content, four bytes
 //! ```
@@ -114,8 +114,8 @@ fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &Producer, at: Offs
     put(out, (id.0 - before.id) as u64);
     put(out, producer.epoch.0 as u64);
     put_signed(out, producer.seen.0.wrapping_sub(before.seen));
-    put(out, newest.last_sequence.0 as u64);
-    put(out, producer.earlier().len() as u64 + 1);
+    put(out, newest.last_sequence.0.max(0) as u64);
+    put(out, producer.earlier().len() as u64 + u64::from(newest.has_sequence()));
     put(out, (at.0 - 1 - newest.last_offset.0) as u64);
     put(out, newest.last_offset_delta as u64);
     put_signed(out, producer.seen.0.wrapping_sub(newest.timestamp.0));
@@ -168,7 +168,8 @@ fn decode_producer(numbers: &mut Numbers<'_>, at: Offset, seen: &mut i64) -> Opt
     let epoch: i16 = numbers.take()?;
     *seen = seen.wrapping_add(numbers.signed()?);
     let last_sequence = Sequence(numbers.take()?);
-    let batches = numbers.take::<usize>().filter(|batches| (1..=BATCHES_KEPT).contains(batches))?;
+    let batches = numbers.take::<usize>().filter(|batches| *batches <= BATCHES_KEPT)?;
+    let last_sequence = if batches == 0 { Sequence::NONE } else { last_sequence };
     let last_offset = (at.0 - 1).checked_sub(numbers.take()?).filter(|offset| *offset >= 0)?;
     let newest = WrittenBatch {
         last_offset: Offset(last_offset),

@@ -130,7 +130,7 @@ impl Table {
     pub(super) fn retain_from(
         &mut self,
         chunk: usize,
-        mut keep: impl FnMut(&mut Producer) -> bool,
+        mut keep: impl FnMut(ProducerId, &mut Producer) -> bool,
     ) -> Option<usize> {
         let end = (chunk + PRODUCERS_STEP / CHUNK).min(self.chunks.len());
         let first = chunk.min(end);
@@ -138,7 +138,7 @@ impl Table {
         for at in first..end {
             let chunk = own(&mut self.chunks[at]);
             let (len, slots) = (chunk.len(), chunk.capacity());
-            chunk.retain_mut(|(_, producer)| keep(producer));
+            chunk.retain_mut(|(id, producer)| keep(*id, producer));
             if chunk.len() <= chunk.capacity() / 2 {
                 chunk.shrink_to_fit();
             }
@@ -157,7 +157,7 @@ impl Table {
     }
 
     /// The same with all of them.
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut Producer) -> bool) {
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(ProducerId, &mut Producer) -> bool) {
         let mut from = Some(0);
         while let Some(chunk) = from {
             from = self.retain_from(chunk, &mut keep);
@@ -219,7 +219,7 @@ mod tests {
                     *known = producer(-2);
                 }
                 if step == 250 {
-                    table.retain(|producer| producer.seen.0 % 3 != 0);
+                    table.retain(|_, producer| producer.seen.0 % 3 != 0);
                 }
             }
             assert_eq!(seen(&taken), before, "seed {seed}");
@@ -242,7 +242,7 @@ mod tests {
                 }
                 if random.one_in(500) {
                     let kept = random.below(4) as i64;
-                    table.retain(|producer| producer.seen.0 % 4 < kept);
+                    table.retain(|_, producer| producer.seen.0 % 4 < kept);
                     map.retain(|_, step| *step % 4 < kept);
                 }
             }
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(SLOT_BYTES, 120);
         let bytes = table.heap_bytes();
         assert!(bytes < 100_000 * 150, "{bytes}");
-        table.retain(|producer| producer.seen.0 % 50 == 0);
+        table.retain(|_, producer| producer.seen.0 % 50 == 0);
         assert!(table.heap_bytes() < 2000 * 190, "{}", table.heap_bytes());
     }
 }

@@ -52,7 +52,7 @@ fn a_partition_without_producers_owns_no_memory() {
     assert!(state.heap_bytes() > 0);
     state.clear();
     assert_eq!((state.heap_bytes(), state.is_empty()), (0, true));
-    assert!(size_of::<ProducerState>() <= 16);
+    assert!(size_of::<ProducerState>() <= 24);
 }
 
 #[test]
@@ -390,7 +390,7 @@ fn header() -> BatchHeader {
 }
 
 #[test]
-fn a_batch_with_a_producer_but_without_sequence_is_invalid() {
+fn a_header_says_who_wrote_and_whether_records_are_numbered() {
     let good = header();
     let found = ProducerBatch::of(&good, Origin::UNKNOWN).expect("valid").expect("idempotent");
     assert_eq!((found.base_sequence, found.last_sequence()), (Sequence(5), Sequence(7)));
@@ -398,8 +398,10 @@ fn a_batch_with_a_producer_but_without_sequence_is_invalid() {
         ProducerBatch::of(&BatchHeader { producer_id: -1, base_sequence: -1, ..good }, Origin::UNKNOWN),
         Ok(None)
     );
+    let unnumbered = ProducerBatch::of(&BatchHeader { base_sequence: -1, ..good }, Origin::UNKNOWN);
+    assert!(found.has_sequence() && !unnumbered.unwrap().unwrap().has_sequence());
     for bad in [
-        BatchHeader { base_sequence: -1, ..good },
+        BatchHeader { base_sequence: -2, ..good },
         BatchHeader { producer_epoch: -1, ..good },
         BatchHeader { last_offset_delta: -1, ..good },
     ] {
@@ -514,4 +516,39 @@ fn a_snapshot_of_an_unknown_version_is_refused() {
     bytes[7] = 6;
     let refused = ProducerState::restore(&bytes, Offset(1), Rc::new(ProducerBudget::default()));
     assert_eq!(refused.err().map(|e| e.why), Some("unknown magic or version"));
+}
+
+#[test]
+fn a_batch_without_sequence_is_judged_by_its_epoch_and_leaves_the_numbers_alone() {
+    let mut state = state();
+    let marker = |epoch| ProducerBatch { base_sequence: Sequence::NONE, ..batch(epoch, 0, 0) };
+    state.record(&batch(1, 0, 4), Offset(0), NOW);
+    assert_eq!(state.check(&marker(0)), ProducerCheck::InvalidProducerEpoch { current: ProducerEpoch(1) });
+    for offset in [5, 6] {
+        assert_eq!(state.check(&marker(1)), ProducerCheck::Ok, "it is never a retry");
+        state.record(&marker(1), Offset(offset), NOW);
+    }
+    assert_eq!(
+        (state.check(&batch(1, 5, 5)), state.check(&batch(1, 6, 6))),
+        (ProducerCheck::Ok, out_of_order(5))
+    );
+    state.record(&marker(2), Offset(7), NOW);
+    assert_eq!(
+        state.check(&batch(1, 5, 5)),
+        ProducerCheck::InvalidProducerEpoch { current: ProducerEpoch(2) }
+    );
+    assert_eq!(
+        (state.check(&batch(2, 0, 0)), state.check(&batch(2, 5, 5))),
+        (ProducerCheck::Ok, out_of_order(0))
+    );
+}
+
+#[test]
+fn the_brokers_own_producers_never_expire() {
+    let (mut state, own) = (state(), ProducerId::OWN);
+    for (offset, id) in (0..).zip([own.start - 1, own.start, own.end - 1, own.end]) {
+        state.record(&of(id, 0), Offset(offset), Timestamp(100));
+    }
+    assert_eq!(expire(&mut state, Timestamp(i64::MAX / 2), 100), 2);
+    assert!(state.knows(ProducerId(own.start)) && state.knows(ProducerId(own.end - 1)));
 }

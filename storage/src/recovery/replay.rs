@@ -13,7 +13,6 @@ use bytes::Bytes;
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::age_clock::Moment;
-use crate::commit_log::Lsn;
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::corrupt::Corrupt;
 use crate::index_budget::IndexBudget;
@@ -22,9 +21,10 @@ use crate::log_record::LogRecord;
 use crate::options::{Catalog, LogConfig};
 use crate::producer_state::{ProducerBatch, ProducerBudget};
 use crate::salvage::Piece;
+use crate::segment::Segment;
 use crate::shares::Origin;
 use crate::tail::{Chunk, Edges, Place};
-use crate::types::{LogId, Offset, SegmentBase, Timestamp};
+use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentId, Timestamp};
 pub(super) use lacking::{Lacking, Run};
 
 /// Why replay cannot go on; the caller names the place.
@@ -96,6 +96,14 @@ impl<'a> Replay<'a> {
     pub(crate) fn producers(&mut self, record: &LogRecord, part: &[u8]) -> Result<(), ReplayError> {
         let Some(log) = self.logs.get_mut(&LogId(record.id)) else { return Ok(()) };
         log.core.producers.take_in(part, log.core.end).map_err(|error| damaged(record, &error))
+    }
+
+    /// Takes in what it says of those above the high watermark, after the parts.
+    pub(crate) fn above(&mut self, record: &LogRecord) -> Result<(), ReplayError> {
+        let Some((log, rare)) = self.logs.get_mut(&LogId(record.id)).zip(record.rare.as_ref()) else {
+            return Ok(());
+        };
+        log.core.producers.take_in_above(&rare.above, log.core.end).map_err(|error| damaged(record, &error))
     }
 
     /// Keeps indexes within their memory: versions before gave them as much as they liked.
@@ -214,7 +222,8 @@ impl Partial {
             }
             EntryKind::Carry => self.fill(at, &payload, sequence),
             EntryKind::Truncate => self.cut(at),
-            EntryKind::LogStart => {}
+            EntryKind::Begin => self.cut(Place { segment: SegmentId::default(), position: 0 }),
+            EntryKind::LogStart | EntryKind::Mark => {}
         }
     }
 
@@ -273,22 +282,25 @@ impl Partial {
         match entry.kind {
             EntryKind::Append => self.append(entry, payload, moment),
             EntryKind::Carry => Ok(()),
-            EntryKind::Truncate => {
-                let at = Place { segment: entry.segment, position: entry.position.0 };
-                let core = &mut self.core;
-                let fits = core.segment(at.segment).is_some_and(|segment| at.position <= segment.bytes);
-                if !fits || entry.offset < core.start || entry.offset > core.end {
-                    return Err("a truncation outside of the log");
-                }
-                core.truncate(entry.offset, at);
+            EntryKind::Truncate => self.truncate(entry),
+            EntryKind::Begin => {
                 self.flush();
+                self.core.begin_at(entry.offset);
+                Ok(())
+            }
+            EntryKind::Mark => {
+                let is_epoch = entry.epoch > LeaderEpoch::NONE && self.core.takes_epoch(entry.epoch);
+                if !is_epoch || entry.offset != self.core.end {
+                    return Err("a mark that does not follow the log");
+                }
+                self.core.mark(entry.epoch);
                 Ok(())
             }
             EntryKind::LogStart => {
                 if entry.offset > self.core.end {
                     return Err("a log start above the end");
                 }
-                if entry.segment > self.core.active().base {
+                if entry.segment > self.core.active().id {
                     self.roll_to(entry)?;
                 }
                 self.flush();
@@ -298,9 +310,28 @@ impl Partial {
         }
     }
 
+    fn truncate(&mut self, entry: &Entry) -> Result<(), &'static str> {
+        self.flush();
+        let (core, to) = (&mut self.core, entry.offset);
+        let at = Place { segment: entry.segment, position: entry.position.0 };
+        let is_inside = |segment: &Segment| {
+            let is_first = to == segment.id.offset();
+            (segment.id.offset()..segment.next_offset).contains(&to)
+                && at.position < segment.bytes
+                && is_first == (at.position == 0)
+        };
+        if to < core.start || (to != core.end && !core.segment(at.segment).is_some_and(is_inside)) {
+            return Err("a truncation outside of the log");
+        }
+        core.truncate(to, at, None);
+        Ok(())
+    }
+
     fn roll_to(&mut self, entry: &Entry) -> Result<(), &'static str> {
         let core = &mut self.core;
-        let follows = entry.segment.offset() == core.end && entry.position.0 == 0 && core.active().bytes > 0;
+        let follows = entry.segment == SegmentId { base: core.end.into(), ..core.active().id }
+            && entry.position.0 == 0
+            && core.active().bytes > 0;
         if !follows {
             return Err("a segment that does not begin at the log's end");
         }
@@ -335,7 +366,7 @@ impl Partial {
             self.pending = Some((first, header, have));
             return Ok(());
         }
-        if first.segment > self.core.active().base {
+        if first.segment > self.core.active().id {
             self.roll_to(&first)?;
         }
         let place = Place { segment: first.segment, position: first.position.0 };
@@ -366,6 +397,8 @@ impl Partial {
         let mut core = self.core;
         // As it was before, or would have been: no entry says that a segment was left without another append.
         core.leave_dead();
+        // It may have had other replicas when its record was made.
+        core.set_config(Rc::clone(&core.config));
         core.note_safe(self.spilled);
         let (end, safe) = (core.end_at(), core.unsafe_from());
         // An append of which the last piece was not durable was never acknowledged.
@@ -402,11 +435,11 @@ impl Partial {
             unhandled += chunk.bytes.len() as u64;
             chunks.push(chunk);
         }
-        // A truncation to the start of a segment leaves it there, empty.
+        // A cut leaves an empty segment.
         if end.position == 0 && behind_full(&core, at) == Some(end.segment) {
             at = end;
         }
-        if at != end && !(safe == at && core.segments.iter().all(crate::segment::Segment::is_safe)) {
+        if at != end && !(safe == at && core.segments.iter().all(Segment::is_safe)) {
             return Err(format!("bytes from {} of segment {} on are missing", at.position, at.segment));
         }
         set_next_offsets(&mut chunks, core.end);
@@ -419,10 +452,10 @@ impl Partial {
 }
 
 /// The segment that follows a place, if that is the end of its own.
-fn behind_full(core: &LogCore, at: Place) -> Option<SegmentBase> {
-    let index = core.segments.binary_search_by_key(&at.segment, |segment| segment.base).ok()?;
+fn behind_full(core: &LogCore, at: Place) -> Option<SegmentId> {
+    let index = core.segments.binary_search_by_key(&at.segment, |segment| segment.id).ok()?;
     let full = core.segments[index].bytes == at.position;
-    core.segments.get(index + 1).filter(|_| full).map(|segment| segment.base)
+    core.segments.get(index + 1).filter(|_| full).map(|segment| segment.id)
 }
 
 /// A batch ends where the next one begins.
@@ -452,7 +485,7 @@ fn set_next_offsets(chunks: &mut [Chunk], end: Offset) {
 mod tests {
     use super::*;
     use crate::options::LogSpec;
-    use crate::types::{LeaderEpoch, Position, SegmentBase};
+    use crate::types::{LeaderEpoch, Position, SegmentId};
     use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
     use wire::kafka::compression::Codec;
     use wire::kafka::record_batch::set_base_offset;
@@ -479,7 +512,7 @@ mod tests {
         Entry {
             kind: EntryKind::Append,
             log: LogId(1),
-            segment: SegmentBase(0),
+            segment: SegmentId::new(0, 0),
             position: Position(position + fragment.start as u64),
             offset: Offset(offset),
             total: total as u32,
@@ -508,7 +541,7 @@ mod tests {
         replay.entry(lsn(2), &append(at, 1, second.len(), 0..300), second.slice(..300)).unwrap();
         let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
         assert_eq!((core.end, core.flushed, core.unhandled), (Offset(1), Offset(1), at));
-        assert_eq!(core.memory(SegmentBase(0), 0, u64::MAX), [first]);
+        assert_eq!(core.memory(SegmentId::new(0, 0), 0, u64::MAX), [first]);
     }
 
     #[test]
@@ -522,7 +555,7 @@ mod tests {
         }
         let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
         assert_eq!(core.end, Offset(1));
-        assert_eq!(core.memory(SegmentBase(0), 0, u64::MAX).concat(), bytes);
+        assert_eq!(core.memory(SegmentId::new(0, 0), 0, u64::MAX).concat(), bytes);
         assert_eq!(core.tail.batch_of(Offset(0)), Some(0));
     }
 
@@ -535,7 +568,7 @@ mod tests {
         let mut replay = replay(&catalog);
         for (offset, bytes) in (0..).zip(&batches) {
             let entry = append(0, offset, bytes.len(), 0..bytes.len());
-            let entry = Entry { segment: SegmentBase(offset), ..entry };
+            let entry = Entry { segment: SegmentId::new(offset, 0), ..entry };
             replay.entry(lsn(1 + offset as u64), &entry, bytes.clone()).unwrap();
         }
         let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
@@ -549,7 +582,7 @@ mod tests {
         let catalog = catalog();
         let (first, second) = (batch(0, 50), batch(1, 50));
         let deleted = Entry { kind: EntryKind::LogStart, offset: Offset(1), ..append(0, 0, 0, 0..0) };
-        let next = Entry { segment: SegmentBase(1), ..append(0, 1, second.len(), 0..second.len()) };
+        let next = Entry { segment: SegmentId::new(1, 0), ..append(0, 1, second.len(), 0..second.len()) };
         for others in [false, true] {
             let mut replay = replay(&catalog);
             replay.entry(lsn(1), &append(0, 0, first.len(), 0..first.len()), first.clone()).unwrap();
@@ -558,8 +591,8 @@ mod tests {
                 replay.entry(lsn(3), &next, second.clone()).unwrap();
             }
             let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
-            assert_eq!((core.segments.len(), core.active().base), (1, SegmentBase(1)));
-            assert_eq!(core.doomed, [SegmentBase(0)]);
+            assert_eq!((core.segments.len(), core.active().id), (1, SegmentId::new(1, 0)));
+            assert_eq!(core.doomed, [SegmentId::new(0, 0)]);
         }
     }
 

@@ -10,8 +10,7 @@ use reactor::sim::{MachineId, Options, Simulation};
 use reactor::{Priority, sleep, spawn};
 use storage::types::{LeaderEpoch, LogId, Offset};
 use storage::{
-    Append, Catalog, Log, LogConfig, LogSpec, Origin, StageError, Staged, StorageError, Store, StoreOptions,
-    Weight,
+    Append, Catalog, Log, LogConfig, LogSpec, StageError, Staged, StorageError, Store, StoreOptions, Weight,
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -70,8 +69,8 @@ pub(crate) fn batch(length: usize) -> Bytes {
 
 pub(crate) fn stage_now(log: &Log, bytes: &Bytes) -> Result<Staged, StageError> {
     let header = BatchHeader::parse(bytes).expect("a batch");
-    let (epoch, origin) = (LeaderEpoch(0), Origin::UNKNOWN);
-    log.stage(Append { bytes, header: &header, epoch, origin, weight: Weight::Heavy })
+    let source = storage::Source::Leader { epoch: LeaderEpoch(0) };
+    log.try_append(Append { weight: Weight::Heavy, ..Append::new(bytes, &header) }, source)
 }
 
 #[test]

@@ -26,14 +26,16 @@ pub(crate) fn longest() -> Duration {
 
 /// Files of segments that no log has any more. `all_deleted`: every log without records has been asked to leave its last segment.
 pub(crate) fn of_logs(files: &[(String, u64)], model: &Model, all_deleted: bool) -> Vec<String> {
-    let mut logs: BTreeMap<(u64, &str), BTreeSet<i64>> = BTreeMap::new();
+    let mut logs: BTreeMap<(u64, &str), BTreeSet<(i64, u32)>> = BTreeMap::new();
     for (path, _) in files {
         let Some((folder, name)) = path.strip_prefix("/data/topics/").and_then(|rest| rest.split_once('/'))
         else {
             continue;
         };
         let id = folder.rsplit('-').next().and_then(|id| u64::from_str_radix(id, 16).ok());
-        let base = name.split('.').next().and_then(|base| base.parse().ok());
+        let stem = name.split('.').next().expect("a name");
+        let (base, generation) = stem.split_once('-').unwrap_or((stem, "0"));
+        let base = base.parse().ok().zip(generation.parse().ok());
         logs.entry((id.expect("a log's folder"), folder))
             .or_default()
             .insert(base.expect("a segment's file"));
@@ -44,13 +46,15 @@ pub(crate) fn of_logs(files: &[(String, u64)], model: &Model, all_deleted: bool)
         if log.is_some_and(|log| log.offline || log.truncating.is_some()) {
             continue;
         }
-        let next = bases.iter().skip(1).map(|next| Some(*next)).chain([None]);
-        for (base, next) in bases.iter().zip(next) {
+        let next = bases.iter().skip(1).map(|(next, _)| Some(*next)).chain([None]);
+        for ((base, generation), next) in bases.iter().zip(next) {
+            let is_cut = log.is_some_and(|log| *base >= log.end())
+                || bases.iter().any(|(other, newer)| other <= base && newer > generation);
             let is_left = log.is_none_or(|log| match next {
                 Some(next) => next <= log.start,
                 None => all_deleted && *base < log.start && log.start == log.end(),
             });
-            if is_left {
+            if is_left || is_cut {
                 left.push(format!("{folder}/{base}"));
             }
         }

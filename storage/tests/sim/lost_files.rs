@@ -10,8 +10,8 @@ use reactor::sim::{Fault, MachineId, On, Options, Simulation};
 use reactor::{File, OpenOptions, sleep};
 use storage::types::{LeaderEpoch, LogId, Offset};
 use storage::{
-    Append, Catalog, DataDir, Log, LogConfig, LogSpec, Origin, StageError, StorageError, Store, StoreOptions,
-    Weight, place_anew,
+    Append, Catalog, DataDir, Log, LogConfig, LogSpec, StageError, StorageError, Store, StoreOptions, Weight,
+    place_anew,
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -63,9 +63,8 @@ async fn append(log: &Log) -> Result<(), StageError> {
     builder.push(&NewRecord { value: Some(&[7; 1000]), ..NewRecord::default() });
     let bytes = builder.build().expect("a batch");
     let header = BatchHeader::parse(&bytes).expect("a batch");
-    let (epoch, origin) = (LeaderEpoch(0), Origin::UNKNOWN);
-    let staged =
-        log.stage(Append { bytes: &bytes, header: &header, epoch, origin, weight: Weight::Heavy })?;
+    let source = storage::Source::Leader { epoch: LeaderEpoch(0) };
+    let staged = log.try_append(Append { weight: Weight::Heavy, ..Append::new(&bytes, &header) }, source)?;
     log.durable(staged.ticket).await.expect("the commit log is well");
     Ok(())
 }

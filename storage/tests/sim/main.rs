@@ -17,6 +17,7 @@ mod lost_files;
 mod model;
 mod moment;
 mod plan;
+mod replica;
 mod run;
 mod shortage;
 mod stop;
@@ -59,13 +60,14 @@ const KEPT: [u64; 23] = [
 /// Fresh seeds of one run of the tests, unless the environment says otherwise.
 const FRESH_SEEDS: u64 = 20;
 /// What not every few seeds do, and how many do it for certain.
-const RARE: [&str; 8] = [
+const RARE: [&str; 9] = [
     "refused for space",
     "resumed after full",
     "made room by deletion",
     "refused to start",
     "poisoned",
     "truncated",
+    "begun anew",
     "cuts in recovery",
     "ends at a checkpoint",
 ];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use storage::types::LogId;
-use storage::{Catalog, LogConfig, LogSpec};
+use storage::{Catalog, LogConfig, LogSpec, Replicas};
 
 /// A batch that was staged.
 #[derive(Clone, Debug)]
@@ -34,11 +34,28 @@ pub(crate) struct Idempotent {
     pub(crate) busy: bool,
 }
 
+/// What a replicated log has more.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replica {
+    /// No reader may see more, and no cut above may change what is known of the producer below.
+    pub(crate) committed: i64,
+    /// The id of its producer, who sends again what a cut takes; another after a cut below `committed`.
+    pub(crate) producer: i64,
+    /// Under which batches are appended, and the newest whose mark was answered.
+    pub(crate) epoch: i32,
+    pub(crate) marked: Option<i32>,
+    /// What `truncating` says is where the log is to begin anew.
+    pub(crate) begins: bool,
+}
+
 /// One log.
 #[derive(Clone, Debug)]
 pub(crate) struct ModelLog {
     pub(crate) spec: LogSpec,
     pub(crate) batches: Vec<Batch>,
+    /// Where the first of them begins.
+    pub(crate) first: i64,
+    pub(crate) replica: Replica,
     /// Offsets below were dropped, durably; and offsets below this may have been.
     pub(crate) start: i64,
     pub(crate) start_max: i64,
@@ -58,7 +75,7 @@ pub(crate) struct ModelLog {
 impl ModelLog {
     /// The end when everything staged is there.
     pub(crate) fn end(&self) -> i64 {
-        self.batches.last().map_or(0, |batch| batch.next)
+        self.batches.last().map_or(self.first, |batch| batch.next)
     }
 
     /// The end that was promised to producers and readers.
@@ -79,9 +96,32 @@ impl ModelLog {
         }
     }
 
-    /// Whether truncation is tried on it. Such a log has no idempotent producer: what truncation takes may come again.
-    pub(crate) fn may_be_truncated(&self) -> bool {
-        self.spec.id.0.is_multiple_of(5)
+    /// Whether it is one of several replicas: then it is cut, and its producer is [`Replica::producer`].
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.spec.config.replicas == Replicas::Several
+    }
+
+    /// The sequence with which a producer goes on; none when the log has no batch of it.
+    pub(crate) fn next_sequence(&self, producer: i64) -> Option<i32> {
+        let of = |batch: &Batch| {
+            let (_, sequence) = batch.producer.filter(|(id, _)| *id == producer)?;
+            Some(sequence + (batch.next - batch.base) as i32)
+        };
+        self.batches.iter().rev().find_map(of)
+    }
+
+    /// It ends here now.
+    pub(crate) fn cut(&mut self, end: i64) {
+        self.batches.retain(|batch| batch.next <= end);
+        self.shown = self.shown.min(end);
+        self.replica.committed = self.replica.committed.min(end);
+    }
+
+    /// It is empty, and starts here.
+    pub(crate) fn begin_at(&mut self, start: i64) {
+        self.batches.clear();
+        (self.first, self.start, self.start_max, self.shown) = (start, start, start, start);
+        self.replica.committed = start;
     }
 }
 
@@ -98,6 +138,8 @@ impl Model {
     /// A new log of a name, as if the metadata log had it.
     pub(crate) fn create(&mut self, name: &str, config: LogConfig, idempotent: bool) -> LogSpec {
         self.issued += 1;
+        let replicas = if self.issued.is_multiple_of(3) { Replicas::Several } else { Replicas::One };
+        let config = LogConfig { replicas, ..config };
         let spec = LogSpec { id: LogId(self.issued), name: name.to_owned(), config };
         self.next_producer += 1;
         let producer =
@@ -105,6 +147,8 @@ impl Model {
         let mut log = ModelLog {
             spec: spec.clone(),
             batches: Vec::new(),
+            first: 0,
+            replica: Replica { epoch: 1, ..Replica::default() },
             start: 0,
             start_max: 0,
             retaining: 0,
@@ -114,7 +158,7 @@ impl Model {
             idempotent: None,
             offline: false,
         };
-        if idempotent && !log.may_be_truncated() {
+        if idempotent && !log.is_replicated() {
             log.idempotent = Some(producer);
         }
         self.live.insert(self.issued, log);

@@ -23,11 +23,14 @@ use crate::plan::{End, Life, Moment, Plan, Remedy, Trouble, clock_wrong_by, log_
 use crate::work::{self, Orders, Shard};
 
 /// What every batch of runs must have seen, so that it was not idle.
-pub(crate) const COUNTED: [&str; 28] = [
+pub(crate) const COUNTED: [&str; 31] = [
     "acknowledged",
     "duplicates",
     "reads",
     "truncated",
+    "begun anew",
+    "marked",
+    "followed",
     "deleted and created again",
     "rolled",
     "refused for space",
@@ -476,6 +479,10 @@ impl Run {
                 }
                 if !nobody_comes {
                     spawn(Priority::Latency, "disturb", work::disturb(shard.clone())).detach();
+                    for _ in 0..2 {
+                        spawn(Priority::Latency, "replicate", crate::replica::replicate(shard.clone()))
+                            .detach();
+                    }
                     spawn(Priority::Latency, "make-room", work::make_room(shard.clone())).detach();
                 }
                 let mut stats = StoreStats::default();
@@ -541,7 +548,7 @@ async fn compare(shard: &Shard) {
             let mut model = shard.model.borrow_mut();
             let Some(known) = model.live.get_mut(&id) else { continue };
             say(|| format!("log {id} is there from {} to {}", log.start_offset(), log.end_offset()));
-            checks::lost::settle(known, log.end_offset().0);
+            checks::lost::settle(known, log.start_offset().0, log.end_offset().0);
             assert_eq!(log.flushed_offset(), log.end_offset(), "log {id}: recovered and not flushed");
             checks::ends::check(known, &log);
             checks::duplicates::check(known);
@@ -552,7 +559,7 @@ async fn compare(shard: &Shard) {
         }
         let mut from = log.start_offset();
         while from < log.flushed_offset() {
-            let read = log.read(from, 100_000, Offset::MAX).await;
+            let read = log.with_uncommitted().read(from, 100_000, Offset::MAX).await;
             let bytes = match read {
                 Ok(read) => read.into_bytes().await.expect("files have what they promise"),
                 Err(error) => panic!("log {id}: cannot be read at {from}: {error}"),

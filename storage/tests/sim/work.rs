@@ -1,4 +1,4 @@
-//! What happens to a store in one life: producers, readers, and whoever deletes, truncates, checkpoints.
+//! What happens to a store in one life: producers, readers, and whoever deletes and checkpoints.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -7,9 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use reactor::sim::Random;
 use reactor::{Priority, sleep, spawn};
-use storage::producer_state::{ProducerBatch, ProducerCheck};
 use storage::types::{LeaderEpoch, LogId, Offset};
-use storage::{Append, Log, LogConfig, Origin, StageError, StorageError, Store, Weight};
+use storage::{Append, Log, LogConfig, Origin, ReadError, Source, StageError, Store, Weight};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::BatchHeader;
@@ -44,7 +43,7 @@ pub(crate) struct Orders {
 }
 
 impl Shard {
-    fn pick(&self) -> Option<u64> {
+    pub(crate) fn pick(&self) -> Option<u64> {
         let active = self.seen.borrow().active_logs;
         let mut ids = self.model.borrow().on_shard(self.index, self.shards);
         // Mostly the active ones; the idle ones come last in the order of ids and seldom get a turn.
@@ -57,11 +56,11 @@ impl Shard {
         (!ids.is_empty()).then(|| *self.random.pick(&ids))
     }
 
-    fn log(&self, id: u64) -> Option<Log> {
+    pub(crate) fn log(&self, id: u64) -> Option<Log> {
         self.store.log(LogId(id))
     }
 
-    async fn pause(&self, us: std::ops::Range<u64>) {
+    pub(crate) async fn pause(&self, us: std::ops::Range<u64>) {
         sleep(Duration::from_micros(self.random.range(us))).await;
         while self.orders.rest.get() {
             sleep(Duration::from_millis(20)).await;
@@ -74,7 +73,7 @@ fn is_active(id: u64, active: u64) -> bool {
 }
 
 /// A batch of some records, and how many.
-fn batch(shard: &Shard, salt: u64, producer: Option<Producer>) -> Bytes {
+pub(crate) fn batch(shard: &Shard, salt: u64, producer: Option<Producer>) -> Bytes {
     let random = &shard.random;
     let mut builder = BatchBuilder::new(Codec::None);
     if let Some(producer) = producer {
@@ -118,11 +117,11 @@ pub(crate) async fn produce(shard: Shard) {
         match turn {
             None => spawn(Priority::Latency, "idempotent", idempotent(shard.clone(), id)).detach(),
             Some(bytes) => {
-                if let Some((base, crc, log, ticket)) = stage(&shard, id, &bytes, None).await {
+                if let Some((staged, crc, log)) = stage(&shard, id, &bytes, None).await {
                     let shard = shard.clone();
                     spawn(Priority::Latency, "wait", async move {
-                        if log.durable(ticket).await.is_ok() {
-                            acknowledge(&shard, id, base, crc);
+                        if log.durable(staged.ticket).await.is_ok() {
+                            acknowledge(&shard, id, staged.base_offset.0, crc);
                         }
                     })
                     .detach();
@@ -139,7 +138,7 @@ fn acknowledge(shard: &Shard, id: u64, base: i64, crc: u32) {
     }
 }
 
-type Place = (i64, u32, Log, storage::Ticket);
+type Place = (storage::Staged, u32, Log);
 
 /// Stages a batch when it is let in.
 async fn stage(shard: &Shard, id: u64, bytes: &Bytes, producer: Option<(i64, i32)>) -> Option<Place> {
@@ -148,11 +147,11 @@ async fn stage(shard: &Shard, id: u64, bytes: &Bytes, producer: Option<(i64, i32
 }
 
 /// Some of every size are heavy.
-fn weight(bytes: usize) -> Weight {
+pub(crate) fn weight(bytes: usize) -> Weight {
     if bytes.is_multiple_of(3) { Weight::Heavy } else { Weight::Light }
 }
 
-async fn admit(shard: &Shard, id: u64, bytes: usize) -> Option<()> {
+pub(crate) async fn admit(shard: &Shard, id: u64, bytes: usize) -> Option<()> {
     let log = shard.log(id)?;
     let admitted = shard.store.admit_to(&log, bytes, (Origin::UNKNOWN, weight(bytes))).await;
     shard.seen.borrow_mut().add("refused for space", u64::from(admitted == Err(StageError::NoSpace)));
@@ -167,15 +166,16 @@ fn stage_now(shard: &Shard, id: u64, bytes: &Bytes, producer: Option<(i64, i32)>
     if known.truncating.is_some() {
         return None;
     }
-    let (epoch, origin) = (LeaderEpoch(1), Origin::UNKNOWN);
-    match log.stage(Append { bytes, header: &header, epoch, origin, weight: weight(bytes.len()) }) {
+    let source = Source::Leader { epoch: LeaderEpoch(known.replica.epoch) };
+    match log.try_append(Append { weight: weight(bytes.len()), ..Append::new(bytes, &header) }, source) {
+        Ok(staged) if staged.repeated.is_some() => Some((staged, header.crc, log)),
         Ok(staged) => {
             let (base, next) = (staged.base_offset.0, staged.last_offset.0 + 1);
             assert!(base >= known.end(), "log {id}: {base} is given out again");
             known.batches.push(Batch { base, next, crc: header.crc, acknowledged: false, producer });
             drop(model);
             checks::bounds::check(&shard.store, &shard.seen.borrow().options);
-            Some((base, header.crc, log, staged.ticket))
+            Some((staged, header.crc, log))
         }
         Err(StageError::Offline) => {
             assert!(shard.orders.segments_fail.get(), "log {id} is offline, and its disk is well");
@@ -186,7 +186,8 @@ fn stage_now(shard: &Shard, id: u64, bytes: &Bytes, producer: Option<(i64, i32)>
             shard.seen.borrow_mut().add("refused for space", 1);
             None
         }
-        Err(_) => None,
+        Err(StageError::Full | StageError::Poisoned | StageError::Gone | StageError::TooLarge { .. }) => None,
+        Err(refused) => panic!("log {id}: a batch of {producer:?} is refused: {refused}"),
     }
 }
 
@@ -229,36 +230,27 @@ async fn idempotent(shard: Shard, id: u64) {
 /// try finds it staged.
 async fn send_once(shard: &Shard, id: u64, outstanding: &Outstanding) -> Option<bool> {
     admit(shard, id, outstanding.bytes.len()).await?;
-    let log = shard.log(id)?;
     let header = BatchHeader::parse(&outstanding.bytes).expect("a batch");
-    let producer = ProducerBatch::of(&header, Origin::UNKNOWN).expect("a batch").expect("it has a producer");
-    match log.check_producer(&producer, &header) {
-        ProducerCheck::Ok => {
-            let key = (header.producer_id, header.base_sequence);
-            let (base, crc, log, ticket) = stage_now(shard, id, &outstanding.bytes, Some(key))?;
-            if let Some(log) = shard.model.borrow().live.get(&id) {
-                checks::duplicates::check(log);
-            }
-            if shard.random.one_in(3) {
-                return Some(false);
-            }
-            log.durable(ticket).await.ok()?;
-            acknowledge(shard, id, base, crc);
-            Some(true)
+    let key = (header.producer_id, header.base_sequence);
+    let (staged, crc, log) = stage_now(shard, id, &outstanding.bytes, Some(key))?;
+    if staged.repeated.is_none() {
+        if let Some(log) = shard.model.borrow().live.get(&id) {
+            checks::duplicates::check(log);
         }
-        ProducerCheck::Duplicate(original) => {
-            shard.seen.borrow_mut().add("duplicates", 1);
-            log.flushed_above(original.last_offset).await.ok()?;
-            let mut model = shard.model.borrow_mut();
-            let known = model.live.get_mut(&id)?;
-            let there = known.batch_at(original.base_offset.0).is_some_and(|batch| batch.crc == header.crc);
-            let dropped = original.base_offset.0 < known.start_max || known.retaining > 0;
-            assert!(there || dropped, "log {id}: a duplicate of nothing at {}", original.base_offset);
-            known.acknowledge(original.base_offset.0, header.crc);
-            Some(true)
+        if shard.random.one_in(3) {
+            return Some(false);
         }
-        refused => panic!("log {id}: sequence {} is refused: {refused:?}", outstanding.sequence),
     }
+    shard.seen.borrow_mut().add("duplicates", u64::from(staged.repeated.is_some()));
+    log.durable(staged.ticket).await.ok()?;
+    let base = staged.base_offset.0;
+    if let Some(known) = shard.model.borrow().live.get(&id) {
+        let there = known.batch_at(base).is_some_and(|batch| batch.crc == crc);
+        let dropped = base < known.start_max || known.retaining > 0;
+        assert!(there || dropped, "log {id}: a duplicate of nothing at {base}");
+    }
+    acknowledge(shard, id, base, crc);
+    Some(true)
 }
 
 /// Reads from anywhere, and compares.
@@ -288,7 +280,15 @@ async fn read_some(shard: &Shard, id: u64) {
         (flushed - 1 - shard.random.below(8) as i64).max(start)
     };
     let most = shard.random.range(1..200_000) as usize;
-    let Ok(read) = log.read(Offset(from), most, Offset::MAX).await else { return };
+    let copies = shard.random.one_in(2);
+    let log = if copies { log.with_uncommitted() } else { log };
+    let read = match log.read(Offset(from), most, Offset::MAX).await {
+        Ok(read) => read,
+        Err(ReadError::Storage(error)) if !shard.orders.segments_fail.get() => {
+            panic!("log {id}: at {from}: {error}")
+        }
+        Err(_) => return,
+    };
     let Ok(bytes) = read.into_bytes().await else { return };
     let mut model = shard.model.borrow_mut();
     let Some(known) = model.live.get_mut(&id) else { return };
@@ -296,19 +296,21 @@ async fn read_some(shard: &Shard, id: u64) {
         return;
     }
     let next = checks::bytes::check(known, from, bytes);
+    if !copies && next > from {
+        checks::shown::check_committed(known, next);
+    }
     checks::shown::note(known, next, log.flushed_offset().0);
     shard.seen.borrow_mut().add("reads", 1);
 }
 
-/// Deletes, drops, truncates, checkpoints.
+/// Deletes, drops, checkpoints.
 pub(crate) async fn disturb(shard: Shard) {
     loop {
         shard.pause(500..15_000).await;
         let Some(id) = shard.pick().filter(|_| !shard.orders.delete.get()) else { continue };
         match shard.random.below(14) {
             0..4 => delete_records(&shard, id).await,
-            4..8 => retain(&shard, id).await,
-            8 => truncate(&shard, id).await,
+            4..9 => retain(&shard, id).await,
             9 => {
                 let _ = shard.store.checkpoint().await;
             }
@@ -359,8 +361,15 @@ async fn delete_before(shard: &Shard, id: u64, log: &Log, before: i64) {
             return;
         }
         known.start_max = known.start_max.max(before);
+        known.replica.committed = known.replica.committed.max(before);
     }
+    let first = |model: &Model| model.live.get(&id).map(|known| known.first);
+    let first_before = first(&shard.model.borrow());
     let answer = log.delete_records(Offset(before)).await;
+    // It may have begun anew since.
+    if first(&shard.model.borrow()) != first_before {
+        return;
+    }
     say(|| format!("log {id}: records below {before} deleted: {answer:?}"));
     if let (Ok(start), Some(known)) = (answer, shard.model.borrow_mut().live.get_mut(&id)) {
         known.start = known.start.max(start.0);
@@ -370,6 +379,9 @@ async fn delete_before(shard: &Shard, id: u64, log: &Log, before: i64) {
 async fn retain(shard: &Shard, id: u64) {
     let Some(log) = shard.log(id) else { return };
     if let Some(known) = shard.model.borrow_mut().live.get_mut(&id) {
+        if known.replica.begins {
+            return;
+        }
         known.retaining += 1;
     }
     let answer = log.apply_retention(shard.store.ages().now_for_records()).await;
@@ -390,37 +402,6 @@ async fn expire_producers(shard: &Shard, id: u64) {
     let since_the_start_of_time = Duration::MAX;
     log.expire_producers(&shard.store.producer_expiry(shard.store.ages().now(), since_the_start_of_time))
         .await;
-}
-
-async fn truncate(shard: &Shard, id: u64) {
-    let Some(log) = shard.log(id) else { return };
-    let to = {
-        let mut model = shard.model.borrow_mut();
-        let Some(known) = model.live.get_mut(&id) else { return };
-        let (start, end) = (log.start_offset().0, log.end_offset().0);
-        let settled = log.flushed_offset().0 == end && known.start_max <= start && known.retaining == 0;
-        if !known.may_be_truncated() || known.truncating.is_some() || end <= start || !settled {
-            return;
-        }
-        let to = start + shard.random.below((end - start) as u64) as i64;
-        known.truncating = Some(to);
-        known.truncations += 1;
-        to
-    };
-    let answer = log.truncate(Offset(to)).await;
-    say(|| format!("log {id}: truncated to {to}: {answer:?}"));
-    let mut model = shard.model.borrow_mut();
-    let Some(known) = model.live.get_mut(&id) else { return };
-    if let Err(StorageError::OffsetOutOfRange { .. }) = answer {
-        known.truncating = None;
-    }
-    if let Ok(end) = answer {
-        assert!(end.0 <= to, "log {id}: truncated to {end}, asked for {to}");
-        known.truncating = None;
-        known.batches.retain(|batch| batch.next <= end.0);
-        known.shown = known.shown.min(end.0);
-        shard.seen.borrow_mut().add("truncated", 1);
-    }
 }
 
 /// Deletes a log and makes one of the same name.
@@ -447,7 +428,10 @@ async fn create_again(shard: &Shard, id: u64) {
 
 fn count(shard: &Shard, id: u64) {
     let Some(log) = shard.log(id) else { return };
-    checks::bounds::segments(&log);
+    checks::bounds::segments(
+        &log,
+        shard.model.borrow().live.get(&id).map_or(u64::MAX / 4, |known| known.truncations),
+    );
     if log.segment_count() > 1 {
         shard.seen.borrow_mut().add("rolled", 1);
     }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use futures_util::FutureExt as _;
 use reactor::sim::{Options, Simulation};
 use reactor::{File, OpenOptions, Priority};
-use storage::types::{LeaderEpoch, Offset};
+use storage::types::Offset;
 use storage::{Append, Origin, StageError, StorageError, StoreOptions, Weight};
 use wire::kafka::record_batch::BatchHeader;
 
@@ -154,8 +154,7 @@ fn no_address_takes_more_of_the_room_for_light_appends_than_it_leaves() {
         let stage_while_light = |origin: Origin| {
             let mut staged_bytes = 0;
             while store.weigh(origin, Weight::Light) == Weight::Light {
-                let (epoch, weight) = (LeaderEpoch(1), Weight::Light);
-                log.stage(Append { bytes: &bytes, header: &header, epoch, origin, weight }).unwrap();
+                log.try_append(Append { origin, ..Append::new(&bytes, &header) }, LEADER).unwrap();
                 staged_bytes += bytes.len() as u64;
             }
             staged_bytes
@@ -248,8 +247,6 @@ fn a_large_append_that_fails_half_way_tells_all_who_wait() {
             let of = (Origin::UNKNOWN, Weight::Light);
             reactor::spawn(Priority::Latency, "small", async move { store.admit_to(&log, 100, of).await })
         };
-        let copied = log.copied(staged.ticket).await;
-        assert!(matches!(copied, Err(StorageError::Poisoned(_))), "{copied:?}");
         assert_eq!(small.await, Err(StageError::Poisoned));
         assert!(matches!(log.durable(staged.ticket).await, Err(StorageError::Poisoned(_))));
         assert!(store.close().await.is_err());

@@ -1,8 +1,7 @@
 //! What a partition's log does beside appending: rolling, retention, deletion, time, producers, epochs, truncation.
 
-use storage::producer_state::{ProducerBatch, ProducerCheck};
 use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
-use storage::{Append, Limit, LogConfig, Origin, ReadError, Weight};
+use storage::{Append, Limit, LogConfig, ReadError};
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::support::*;
@@ -324,22 +323,20 @@ fn the_longest_names_have_a_folder_too() {
 #[test]
 fn a_retry_is_recognised_after_a_kill_and_after_a_close() {
     let dir = folder();
-    let check = |log: &storage::Log, sequence: i32| {
-        let header = BatchHeader::parse(&producer_batch(77, sequence)).unwrap();
-        log.check_producer(&ProducerBatch::of(&header, Origin::UNKNOWN).unwrap().unwrap(), &header)
-    };
+    let sent = |log: &storage::Log, sequence: i32| crate::support::stage(log, &producer_batch(77, sequence));
     for (round, close) in [(0, false), (1, true), (2, false)] {
         let options = options(dir.path());
         run(move || async move {
             let (store, _) = open(options, &[spec(1)]).await;
             let log = store.create_log(spec(1)).unwrap();
             if round > 0 {
-                assert!(matches!(check(&log, round * 10 - 1), ProducerCheck::Duplicate(_)));
-                assert!(matches!(check(&log, round * 10 + 1), ProducerCheck::OutOfOrderSequence { .. }));
+                let again = sent(&log, round * 10 - 1).unwrap();
+                assert!(again.repeated.is_some() && again.base_offset.0 == i64::from(round) * 10 - 1);
+                let gap = sent(&log, round * 10 + 1);
+                assert!(matches!(gap, Err(storage::StageError::OutOfOrderSequence { .. })));
             }
             for sequence in round * 10..round * 10 + 10 {
-                assert_eq!(check(&log, sequence), ProducerCheck::Ok);
-                append(&store, &log, &producer_batch(77, sequence)).await;
+                assert_eq!(append(&store, &log, &producer_batch(77, sequence)).await.repeated, None);
                 if sequence % 10 == 4 {
                     store.checkpoint().await.unwrap();
                 }
@@ -386,14 +383,8 @@ fn epochs_survive_a_kill_and_end_where_the_next_begins() {
         for epoch in [3, 3, 5, 9] {
             let bytes = batch(b"x");
             let header = BatchHeader::parse(&bytes).unwrap();
-            let append = Append {
-                bytes: &bytes,
-                header: &header,
-                epoch: LeaderEpoch(epoch),
-                origin: Origin::UNKNOWN,
-                weight: Weight::Light,
-            };
-            let staged = log.stage(append).unwrap();
+            let source = storage::Source::Leader { epoch: LeaderEpoch(epoch) };
+            let staged = log.append(Append::new(&bytes, &header), source).await.unwrap();
             log.durable(staged.ticket).await.unwrap();
         }
     });

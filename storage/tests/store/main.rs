@@ -13,6 +13,7 @@ mod leftovers;
 mod logs;
 mod model;
 mod reopen;
+mod replicas;
 mod shared_sync;
 mod support;
 mod times;

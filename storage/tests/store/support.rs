@@ -10,12 +10,14 @@ use bytes::Bytes;
 use reactor::sim::{MachineId, Simulation};
 use storage::types::{LeaderEpoch, LogId, Offset};
 use storage::{
-    Append, Catalog, Log, LogConfig, LogSpec, Origin, RecoveryReport, StageError, Staged, StorageError,
+    Append, Catalog, Log, LogConfig, LogSpec, RecoveryReport, Source, StageError, Staged, StorageError,
     Store, StoreOptions, Weight,
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{BatchHeader, Batches};
+
+pub(crate) const LEADER: Source = Source::Leader { epoch: LeaderEpoch(1) };
 
 /// Runs a future on a reactor of its own; what it spawned is dropped with it, as by a kill.
 pub(crate) fn run<F, Fut, T>(main: F) -> T
@@ -115,7 +117,7 @@ pub(crate) fn stage(log: &Log, bytes: &Bytes) -> Result<Staged, StageError> {
 
 pub(crate) fn stage_as(log: &Log, bytes: &Bytes, weight: Weight) -> Result<Staged, StageError> {
     let header = BatchHeader::parse(bytes).expect("a batch");
-    log.stage(Append { bytes, header: &header, epoch: LeaderEpoch(1), origin: Origin::UNKNOWN, weight })
+    log.try_append(Append { weight, ..Append::new(bytes, &header) }, LEADER)
 }
 
 /// Stages, after admission, and waits until it is on disk.

@@ -8,7 +8,7 @@ use futures_channel::oneshot;
 use futures_util::future::join;
 use reactor::Builder;
 use storage::types::{LeaderEpoch, LogId};
-use storage::{Catalog, Direct, LogConfig, LogSpec, Store, StoreOptions, Weight};
+use storage::{Catalog, Direct, LogConfig, LogSpec, Replicas, Store, StoreOptions, Weight};
 use wire::kafka::consumer_offsets::{GroupMetadataValue, MemberMetadata};
 use wire::kafka::delete_groups::DeletableGroupResult;
 use wire::kafka::offset_commit::{
@@ -29,7 +29,7 @@ use crate::metadata::image::{Local, MetadataImage};
 use crate::metadata::records;
 use crate::metadata::topic_config::{Layers, Overrides};
 use crate::shard::PartitionId;
-use crate::shard::partition::Partition;
+use crate::shard::partition::{Leadership, Partition, Role};
 use crate::shard::shard::Shard;
 
 /// The longest name that a key has room for.
@@ -80,7 +80,13 @@ pub(super) async fn partitions_of(options: StoreOptions, count: i32) -> Vec<Rc<P
     let partition = |(index, spec): (usize, LogSpec)| {
         let id = PartitionId { topic: Uuid([1; 16]), index: index as i32 };
         let log = store.create_log(spec).unwrap();
-        Rc::new(Partition::new(id, store.clone(), log, config.clone(), LeaderEpoch(0)))
+        Rc::new(Partition::new(
+            id,
+            store.clone(),
+            log,
+            config.clone(),
+            Leadership { role: Role::Leader, epoch: LeaderEpoch(0) },
+        ))
     };
     specs.into_iter().enumerate().map(partition).collect()
 }
@@ -526,6 +532,57 @@ fn a_group_that_says_much_is_not_written_anew_at_each_start_and_its_log_is_cut()
         starts().await;
         assert_eq!(partition.log_start_offset(), end + 1, "at the first of two snapshots");
         assert_each_is_there_twice(&partition, 2).await;
+    };
+    Builder::new("test").run(run).unwrap();
+}
+
+#[test]
+fn a_host_ends_with_its_leadership_and_the_next_serves_when_the_log_is_committed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_path_buf();
+    let run = move || async move {
+        let partition = partitions(&path, 1).await.remove(0);
+        let (first, group) = (open(&partition).await, Str::from_static("billing"));
+        commit(&first, &group, "committed".into()).await;
+        partition.set_config(
+            partition.config(),
+            LogConfig { replicas: Replicas::Several, ..LogConfig::default() },
+        );
+        let topic = OffsetCommitRequestTopic {
+            name: "waiting".into(),
+            partitions: vec![OffsetCommitRequestPartition::default()],
+            ..Default::default()
+        };
+        let request = OffsetCommitRequest {
+            group_id: group.clone(),
+            generation_id_or_member_epoch: -1,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let caller = Caller { api_version: 9, ..Caller::default() };
+        let answer =
+            first.begin(|coordinator, token, now| coordinator.commit(&caller, &request, token, now)).unwrap();
+        while partition.bounds().flushed == partition.bounds().high_watermark {
+            reactor::sleep(std::time::Duration::from_millis(1)).await;
+        }
+        assert_eq!(topics(&first, &group), ["committed"]);
+        partition.set_leadership(Leadership { role: Role::Leader, epoch: LeaderEpoch(1) });
+        first.stop();
+        let Ok(Reply::OffsetCommit(refused)) = answer.await else { panic!("no answer") };
+        assert_eq!(refused.topics[0].partitions[0].error_code, ErrorCode::NotCoordinator.code());
+
+        let shared = Shared::new(GroupPolicy::default(), 1 << 30, 0, None);
+        let next = GroupHost::start(
+            partition.clone(),
+            Place { index: 0, count: 1, added: Added::None },
+            shared,
+            None,
+        );
+        let early = reactor::timeout(std::time::Duration::from_millis(200), until_open(&next)).await;
+        assert!(early.is_err(), "it serves what may be cut");
+        partition.advance_high_watermark(partition.bounds().flushed);
+        until_open(&next).await;
+        assert_eq!(topics(&next, &group), ["committed", "waiting"]);
     };
     Builder::new("test").run(run).unwrap();
 }

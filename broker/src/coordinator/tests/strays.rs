@@ -10,7 +10,7 @@ use bytes::Bytes;
 use reactor::sim::{Fault, On, Options, ReactorId, Simulation};
 use reactor::{Builder, Priority};
 use storage::types::LogId;
-use storage::{Origin, Weight};
+use storage::{Origin, Purpose, Weight};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
@@ -24,7 +24,8 @@ use super::world::fetch;
 use crate::coordinator::hosts::{GroupHosts, Shared};
 use crate::coordinator::{Added, GroupCoordinator, GroupPolicy, OffsetKey, Record, partition_of, records};
 use crate::metadata::image::MetadataImage;
-use crate::shard::partition::Partition;
+use crate::shard::Acks;
+use crate::shard::partition::{Appender, Partition};
 use crate::shard::validate::Checked;
 
 /// Hosts of all partitions, open; and how many records had to be brought home.
@@ -225,11 +226,11 @@ async fn an_old_folder(path: PathBuf, mut dice: Dice) {
             let record = Record::Offset(key, Some(value));
             let home = partition_of(&group, count as u32) as usize;
             let batch = checked(records::batch_now(&mut &[record][..], 0).unwrap());
-            last = Some((home, all[home].append(&batch, Origin::UNKNOWN, Weight::Light).await.unwrap()));
+            last = Some((home, all[home].append(&batch, WRITER).await.unwrap()));
             newest.insert(group, at);
         }
         if let Some((home, last)) = last {
-            all[home].durable(last).await.unwrap();
+            all[home].acknowledged(last).await.unwrap();
         }
         let shards = 1 + dice.roll(3) as usize;
         let ends_early = (commits > 0 && dice.roll(2) == 0).then(|| dice.roll(300));
@@ -291,14 +292,17 @@ async fn start_shards(
     all
 }
 
+pub(super) const WRITER: Appender =
+    Appender { origin: Origin::UNKNOWN, weight: Weight::Light, acks: Acks::All, purpose: Purpose::Data };
+
 pub(super) fn checked(bytes: Bytes) -> Checked {
     let header = single_batch(&bytes).unwrap().header;
     Checked { bytes, header, sent: header, append_time_ms: -1 }
 }
 
 pub(super) async fn append(partition: &Partition, bytes: Bytes) {
-    let appended = partition.append(&checked(bytes), Origin::UNKNOWN, Weight::Light).await.unwrap();
-    partition.durable(appended).await.unwrap();
+    let appended = partition.append(&checked(bytes), WRITER).await.unwrap();
+    partition.acknowledged(appended).await.unwrap();
 }
 
 #[test]

@@ -11,9 +11,10 @@ use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 
 use super::host::{commit, commit_many, open, partitions, partitions_of};
-use super::strays::checked;
+use super::strays::{WRITER, checked};
 use super::world::{Join, World};
 use crate::coordinator::{Caller, Reply};
+use crate::shard::partition::Appender;
 
 /// Much in a commit log, and many times what it lets wait with a heavy append.
 const RECORD_BYTES: usize = 300_000;
@@ -42,7 +43,7 @@ fn a_small_commit_passes_heavy_producers_whatever_others_have_committed_to_its_p
         let append = |_| {
             let (partition, batch, staged) = (partitions[1].clone(), batch.clone(), staged.clone());
             reactor::spawn(Priority::Latency, "producer", async move {
-                partition.append(&batch, Origin::UNKNOWN, Weight::Heavy).await.unwrap();
+                partition.append(&batch, Appender { weight: Weight::Heavy, ..WRITER }).await.unwrap();
                 staged.set(staged.get() + 1);
             })
         };

@@ -1,11 +1,13 @@
 //! Appends of idempotent producers, none of which passes one that was refused ([`crate::shard::refused_batches`]).
 
-use storage::types::Sequence;
-use storage::{Origin, Weight};
+use storage::types::{ProducerId, Sequence};
+use storage::{Origin, Purpose, Weight};
 use wire::kafka::error_code::ErrorCode;
 
 use crate::handlers::Context;
-use crate::shard::partition::{AppendError, Appended, Partition};
+use crate::shard::Acks;
+use crate::shard::error_codes::AppendError;
+use crate::shard::partition::{Appended, Appender, Partition};
 use crate::shard::refused_batches::{Numbered, Stream, TooLarge};
 use crate::shard::validate::Checked;
 
@@ -18,6 +20,7 @@ pub(super) struct Sent {
     pub(super) too_large: TooLarge,
     pub(super) origin: Origin,
     pub(super) weight: Weight,
+    pub(super) acks: Acks,
 }
 
 /// Appends a batch, unless one before it was refused.
@@ -27,28 +30,29 @@ pub(super) async fn append(
     batch: &Checked,
     sent: Sent,
 ) -> Result<Appended, AppendError> {
+    if ProducerId(batch.header.producer_id).is_own() {
+        return Err(AppendError::UnknownProducer);
+    }
+    let by = Appender { origin: sent.origin, weight: sent.weight, acks: sent.acks, purpose: Purpose::Data };
     let Some(numbered) = Numbered::of(&batch.sent) else {
-        return partition.append(batch, sent.origin, sent.weight).await;
+        return partition.append(batch, by).await;
     };
     let refused = &context.shard.refused_batches;
     let from = (sent.origin, sent.stream);
     if (sent.forgot || !refused.is_empty()) && !partition.log.knows_producer(numbered.producer) {
         if refused.stops(from, &numbered) {
-            return Err(AppendError::OutOfOrderSequence);
+            return Err(AppendError::BehindRefused);
         }
         let is_first = numbered.sequence == Sequence::ZERO;
         if !is_first && (sent.forgot || refused.has_forgotten(sent.origin)) {
             return Err(AppendError::UnknownProducer);
         }
     }
-    let appended = partition.append(batch, sent.origin, sent.weight).await;
+    let appended = partition.append(batch, by).await;
     match &appended {
         Ok(_) if refused.is_empty() => {}
         Ok(_) => refused.has_passed(from, &numbered),
-        // The log judged it by its number: it is not the first that is missing.
-        Err(
-            AppendError::OutOfOrderSequence | AppendError::InvalidProducerEpoch | AppendError::OtherRecords,
-        ) => {}
+        Err(error) if error.is_verdict_on_the_number() => {}
         Err(error) => refused.note(from, numbered, (error.code(), sent.too_large)),
     }
     appended

@@ -113,7 +113,7 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
     for (id, checked) in appends {
         pace.step().await;
         let stream = Stream::to(id, (from, connection));
-        let sent = Sent { stream, forgot, too_large, origin, weight };
+        let sent = Sent { stream, forgot, too_large, origin, weight, acks };
         let Some(partition) = context.shard.partition(id) else {
             in_order::note_refused(context, sent, &checked);
             staged.push(Err(Failed::NOT_LEADER));

@@ -10,7 +10,7 @@ use wire::kafka::record_validation::RecordRefusal;
 
 use super::{Failed, Outcome};
 use crate::handlers::brokers::{Elsewhere, Leader};
-use crate::shard::partition::AppendError;
+use crate::shard::error_codes::AppendError;
 use crate::shard::validate::{Reason, Rejection, record_rule};
 
 /// Why a partition's batch was not appended.

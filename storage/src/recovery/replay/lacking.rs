@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::{Partial, Replay, behind_full};
 use crate::tail::Place;
-use crate::types::{LogId, SegmentBase};
+use crate::types::{LogId, SegmentId};
 
 /// Bytes that one segment gets.
 pub(crate) struct Run {
-    pub(crate) segment: SegmentBase,
+    pub(crate) segment: SegmentId,
     pub(crate) from: u64,
     /// So many bytes of the segment its file holds safely.
     pub(crate) safe: u64,
@@ -117,18 +117,20 @@ impl Partial {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::super::tests::{append, batch, catalog, lsn, replay};
     use super::*;
     use crate::commit_log::format::{Entry, EntryKind};
     use crate::log_record::{Extent, LogRecord};
     use crate::types::Offset;
 
-    /// Gives a segment's file what it lacks, and takes that from memory.
-    fn spill(replay: &mut Replay<'_>, file: &mut Vec<u8>, since: u64) {
+    /// Gives the files of segments what they lack, and takes that from memory.
+    fn spill(replay: &mut Replay<'_>, files: &mut BTreeMap<SegmentId, Vec<u8>>, since: u64) {
         let lacking = replay.lacking(LogId(1)).unwrap();
         for run in lacking.runs {
-            file.truncate(run.from as usize);
-            assert_eq!((run.segment, run.from, run.safe), (SegmentBase(0), file.len() as u64, 0));
+            let file = files.entry(run.segment).or_default();
+            assert_eq!((run.from, run.safe), (file.len() as u64, 0), "bytes are written over");
             run.parts.iter().for_each(|part| file.extend_from_slice(part));
         }
         replay.written(LogId(1), lacking.to);
@@ -140,15 +142,14 @@ mod tests {
     fn segments_that_get_bytes_on_the_way_have_in_the_end_what_the_log_has() {
         let catalog = catalog();
         let (first, old, new) = (batch(0, 5000), batch(1, 6000), batch(1, 7000));
-        let at = first.len() as u64;
+        let (at, next) = (first.len() as u64, SegmentId::new(1, 1));
         let cut = Entry { kind: EntryKind::Truncate, offset: Offset(1), ..append(at, 1, 0, 0..0) };
         let entries = [
             (append(0, 0, first.len(), 0..first.len()), first.clone()),
             (append(at, 1, old.len(), 0..old.len()), old),
             (cut, Bytes::new()),
-            (append(at, 1, new.len(), 0..new.len()), new.clone()),
+            (Entry { segment: next, ..append(0, 1, new.len(), 0..new.len()) }, new.clone()),
         ];
-        let log = [first, new].concat();
         // Without a record of the log, and with one that was made behind all of this.
         let mut record = None;
         for _ in 0..2 {
@@ -156,16 +157,16 @@ mod tests {
             if let Some(record) = &record {
                 replay.record(record).unwrap();
             }
-            let mut file = Vec::new();
+            let mut files = BTreeMap::new();
             for (sequence, (entry, bytes)) in (1..).zip(&entries) {
                 replay.entry(lsn(sequence), entry, bytes.clone()).unwrap();
-                spill(&mut replay, &mut file, sequence - 1);
+                spill(&mut replay, &mut files, sequence - 1);
             }
-            assert_eq!(file, log);
+            assert!(files[&SegmentId::new(0, 0)].starts_with(&first) && files[&next] == new);
             let mut core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
             assert_eq!((core.unsafe_from(), core.unhandled), (core.end_at(), 0));
-            assert_eq!(core.end_at().position, log.len() as u64);
-            core.segment_mut(SegmentBase(0)).unwrap().safe = 0;
+            assert_eq!((core.end_at().position, core.segments[0].bytes), (new.len() as u64, at));
+            core.segments.iter_mut().for_each(|segment| segment.safe = 0);
             record = Some(LogRecord::of(LogId(1), &mut core, lsn(5), Extent::Whole));
         }
     }

@@ -22,12 +22,13 @@ pub(crate) fn check(store: &Store, options: &StoreOptions) {
     assert!(stats.tail_bytes <= tail_max, "{} bytes in the tail, at most {tail_max}", stats.tail_bytes);
 }
 
-/// A segment is paid for, with bytes or time: two neighbours hold more than one may, or the first was open long enough.
-pub(crate) fn segments(log: &Log) {
+/// A segment is paid for, with bytes or time: two neighbours hold more than one may, or the first was open long enough; or
+/// the log was cut there.
+pub(crate) fn segments(log: &Log, cuts: u64) {
     let (count, bytes) = (log.segment_count() as u64, log.size_bytes());
     let by_bytes = 2 * bytes / log.config().segment_bytes;
     let by_time = reactor::now().as_ns() / 1_000_000 / SEGMENT_OPEN_MS_MIN.get();
-    assert!(count <= 4 + by_bytes + by_time, "{count} segments for {bytes} bytes");
+    assert!(count <= 4 + by_bytes + by_time + 2 * cuts, "{count} segments for {bytes} bytes");
 }
 
 pub(crate) fn recovery(report: &RecoveryReport, options: &StoreOptions) {

@@ -6,4 +6,5 @@ pub(crate) mod duplicates;
 pub(crate) mod ends;
 pub(crate) mod kept;
 pub(crate) mod lost;
+pub(crate) mod sequences;
 pub(crate) mod shown;
