@@ -14,5 +14,6 @@ pub mod metrics;
 pub mod net;
 pub mod runtime;
 pub mod serve;
+pub mod session;
 pub mod shard;
 pub mod start;

@@ -1,4 +1,4 @@
-//! The one place where metadata changes: decide, make durable, publish, answer.
+//! The one place where metadata changes: decide, commit, publish, answer.
 //!
 //! Requests are decided one element after another, each against the image that the one before leads to; `jobs` says whose is
 //! next. The records of one turn are written and synced together; only then the new image goes to every shard, and a client has
@@ -14,28 +14,68 @@ use std::task::Poll;
 
 use async_channel::{Receiver, Sender};
 use futures_util::future::{Either, select};
+use storage::Origin;
 use tokio::sync::watch;
 use tracing::{error, info};
-use wire::kafka::{ErrorCode, Str, Uuid};
+use wire::kafka::ErrorCode;
 
 use crate::config::BrokerConfig;
+use crate::control::ImageUpdate;
 use crate::control::admin::Published;
-use crate::control::commands::{
-    AlterClientQuotas, AlterConfigs, Asked, ConfigChange, ControlRequest, CreatedTopic, Mode, MorePartitions,
-    NewTopic, Refusal, Reply, TopicKey,
-};
-use crate::control::jobs::{Job, Jobs, marking_repeated};
+use crate::control::command::{Command, Decision, Mode, Outcomes, Refusal, Rules};
+use crate::control::jobs::{Job, Jobs, repeated};
 use crate::control::limits::{
     ELEMENTS_GUESSED_MAX, JOBS_MAX, METADATA_BYTES_MAX, PARTITIONS_PER_REQUEST_MAX, REPLACED_IMAGES_MAX,
-    TEXT_BYTES_A_UNIT, TOPIC_RESOLVED_WORK, TOPICS_RENEWED_A_STEP, TURN_WORK_MAX,
+    TOPIC_RESOLVED_WORK, TOPICS_RENEWED_A_STEP, TURN_WORK_MAX,
 };
 use crate::control::metadata_log::{Group, LogError, MetadataLog, Room};
-use crate::control::topics::{Decision, Rules};
-use crate::control::{ImageUpdate, configs, quotas, random, topics};
 use crate::metadata::image::{MetadataImage, TopicChange};
-use crate::metadata::internal_topic::Operation;
 use crate::metadata::records::Record;
 use crate::metadata::topic_name;
+use crate::session::Session;
+
+/// A request on its way to the control thread.
+pub(super) struct Proposal(Box<Admit>);
+
+type Admit = dyn FnOnce(&mut Jobs, &MetadataImage) + Send;
+
+impl Proposal {
+    /// Of commands that are decided in their order, in the turns of `origin`; and where the outcomes will come.
+    pub(super) fn of<C: Command>(
+        all: Vec<C>,
+        mode: Mode,
+        (origin, session): (Origin, Session),
+    ) -> (Self, Receiver<Outcomes<C::Answer>>) {
+        let (reply, answer) = async_channel::bounded(1);
+        let mut partitions_left = PARTITIONS_PER_REQUEST_MAX;
+        let decide = move |working: &mut Working, (command, is_repeated): (C, bool)| {
+            if is_repeated && let Some(refusal) = command.repeated() {
+                return Err(refusal);
+            }
+            let mut rules =
+                Rules { partitions_left, ..Rules::new(&working.image, &working.config, &session, mode) };
+            let decided = command.decide(&mut rules);
+            partitions_left = rules.partitions_left;
+            working.work += rules.work;
+            working.take(decided?, mode)
+        };
+        let admit = move |jobs: &mut Jobs, image: &MetadataImage| {
+            let work = all.iter().take(ELEMENTS_GUESSED_MAX).map(|command| command.work(image, mode)).sum();
+            let begin = move || {
+                let twice = repeated(all.iter().map(Command::key));
+                all.into_iter().zip(twice)
+            };
+            // A client that went away needs no answer.
+            jobs.add((origin, work), begin, decide, move |outcomes| drop(reply.try_send(outcomes)));
+        };
+        (Self(Box::new(admit)), answer)
+    }
+
+    /// Puts it among those that wait.
+    fn admit(self, jobs: &mut Jobs, image: &MetadataImage) {
+        self.0(jobs, image);
+    }
+}
 
 /// The state of the control thread.
 #[derive(Debug)]
@@ -108,7 +148,7 @@ pub(super) struct Working {
 
 impl Controller {
     /// Serves until nobody can send a request any more. Runs on any executor; syncs of the metadata log hold its thread.
-    pub(super) async fn run(mut self, requests: Receiver<Asked>) {
+    pub(super) async fn run(mut self, requests: Receiver<Proposal>) {
         let mut jobs = Jobs::default();
         loop {
             if jobs.is_empty() {
@@ -117,12 +157,12 @@ impl Controller {
                     Either::Right((next, _)) => next,
                 };
                 let Ok(first) = next else { break };
-                self.admit(&mut jobs, first);
+                first.admit(&mut jobs, &self.image);
             }
             while jobs.len() < JOBS_MAX
                 && let Ok(next) = requests.try_recv()
             {
-                self.admit(&mut jobs, next);
+                next.admit(&mut jobs, &self.image);
             }
             self.turn(&mut jobs).await;
             while let Either::Left(_) = select(pin!(self.answers.give_next()), pin!(rest())).await {}
@@ -140,7 +180,7 @@ impl Controller {
         while working.work < TURN_WORK_MAX.get() && !jobs.is_empty() {
             done.extend(jobs.step(&mut working));
         }
-        let durable = self.make_durable(&working.groups).await;
+        let durable = self.commit(&working.groups).await;
         jobs.settle(&durable);
         for job in &mut done {
             job.settle(&durable);
@@ -160,6 +200,11 @@ impl Controller {
             return;
         }
         let replaced = std::mem::replace(&mut self.image, Arc::new(working.image));
+        assert_eq!(
+            self.image.version(),
+            replaced.version() + working.groups.len() as u64,
+            "a version is a group of the log"
+        );
         let image = Arc::clone(&self.image);
         // Only what was written says that the log is well again.
         let log_failed = working.groups.is_empty() && self.published.borrow().log_failed;
@@ -170,8 +215,9 @@ impl Controller {
         self.snapshot_when_due().await;
     }
 
-    /// The sync holds this thread and nothing else: shards never wait for it.
-    async fn make_durable(&mut self, groups: &[Group]) -> Result<(), Refusal> {
+    /// Returns when the records are committed, or refused. With one node that is a sync of its metadata log, which holds this thread and
+    /// nothing else: shards never wait for it.
+    async fn commit(&mut self, groups: &[Group]) -> Result<(), Refusal> {
         if groups.is_empty() {
             return Ok(());
         }
@@ -208,77 +254,6 @@ impl Controller {
             }
         }
     }
-
-    fn work_of_change(&self, change: &AlterConfigs, mode: Mode) -> u64 {
-        let is_of_all = change.resource_type == configs::RESOURCE_BROKER && mode == Mode::Apply;
-        if is_of_all { self.image.topic_count() as u64 * TOPIC_RESOLVED_WORK } else { 0 }
-    }
-
-    /// Puts a request among those that wait.
-    fn admit(&self, jobs: &mut Jobs, Asked { origin, request }: Asked) {
-        match request {
-            ControlRequest::CreateTopics(all, mode, reply) => {
-                let work = all.iter().take(ELEMENTS_GUESSED_MAX).map(partitions_asked).sum();
-                let mut left = PARTITIONS_PER_REQUEST_MAX;
-                let create = move |working: &mut Working, (topic, is_twice): (NewTopic, bool)| {
-                    refuse_twice(is_twice, "Duplicate topic name.")?;
-                    working.work += work_of_texts(topic.configs.iter().map(|(_, value)| value));
-                    working.create_topic(&topic, &mut left, mode)
-                };
-                let all = marking_repeated(all, |topic| topic.name.clone());
-                jobs.add((origin, work), all, create, answer_to(reply));
-            }
-            ControlRequest::EnsureTopics(names, reply) => {
-                let mut left = PARTITIONS_PER_REQUEST_MAX;
-                let ensure = move |working: &mut Working, name: Str| working.ensure_topic(&name, &mut left);
-                jobs.add((origin, 0), || names.into_iter(), ensure, answer_to(reply));
-            }
-            ControlRequest::DeleteTopics(keys, reply) => {
-                let delete = |working: &mut Working, (key, is_twice): (TopicKey, bool)| {
-                    let by_name = matches!(key, TopicKey::Name(_));
-                    let sentence = if by_name { "Duplicate topic name." } else { "Duplicate topic ID." };
-                    refuse_twice(is_twice, sentence)?;
-                    working.take(topics::delete(working.rules(), &key)?, Mode::Apply)
-                };
-                jobs.add((origin, 0), marking_repeated(keys, TopicKey::clone), delete, answer_to(reply));
-            }
-            ControlRequest::CreatePartitions(all, mode, reply) => {
-                let mut left = PARTITIONS_PER_REQUEST_MAX;
-                let guessed = all.iter().take(ELEMENTS_GUESSED_MAX);
-                let work = guessed.map(|more| partitions_bounded(more.count)).sum();
-                let create = move |working: &mut Working, (more, is_twice): (MorePartitions, bool)| {
-                    refuse_twice(is_twice, "Duplicate topic name.")?;
-                    working.create_partitions(&more, &mut left, mode)
-                };
-                let all = marking_repeated(all, |more| more.topic.clone());
-                jobs.add((origin, work), all, create, answer_to(reply));
-            }
-            ControlRequest::AlterConfigs(all, mode, reply) => {
-                let guessed = all.iter().take(ELEMENTS_GUESSED_MAX);
-                let work = guessed.map(|change| self.work_of_change(change, mode)).sum();
-                let alter = move |working: &mut Working, (one, is_twice): (AlterConfigs, bool)| {
-                    refuse_twice(is_twice, "Each resource must appear at most once.")?;
-                    working.work += match &one.change {
-                        ConfigChange::Incremental(all) => work_of_texts(all.iter().map(|each| &each.value)),
-                        ConfigChange::Replace(all) => work_of_texts(all.iter().map(|(_, value)| value)),
-                    };
-                    working.take(configs::alter(working.rules(), &one)?, mode)
-                };
-                let all = marking_repeated(all, |one| (one.resource_type, one.resource_name.clone()));
-                jobs.add((origin, work), all, alter, answer_to(reply));
-            }
-            ControlRequest::AlterClientQuotas(all, mode, reply) => {
-                let alter = move |working: &mut Working, (one, is_twice): (AlterClientQuotas, bool)| {
-                    if is_twice {
-                        return Err(quotas::twice(&one.entity));
-                    }
-                    working.take(quotas::alter(&working.image, &one)?, mode)
-                };
-                let all = marking_repeated(all, |one| one.entity.clone());
-                jobs.add((origin, 0), all, alter, answer_to(reply));
-            }
-        }
-    }
 }
 
 impl Working {
@@ -302,48 +277,6 @@ impl Working {
         let node = crate::metadata::ids::NodeId(config.server.node_id);
         let local = crate::metadata::image::Local { node, settings: Arc::clone(&config.settings) };
         Self::new(&config, &MetadataImage::empty(local).unwrap(), Room::ForAll)
-    }
-
-    fn create_topic(
-        &mut self,
-        topic: &NewTopic,
-        left: &mut usize,
-        mode: Mode,
-    ) -> Result<CreatedTopic, Refusal> {
-        topics::check_internal(&topic.name, Operation::Create)?;
-        let id = fresh_id(&self.image)?;
-        let decision = topics::create(self.rules(), topic, id, *left);
-        // Its partitions may have been laid out before something else of it was refused.
-        let decision = decision.inspect_err(|_| self.work += partitions_asked(topic))?;
-        *left -= decision.answer.partitions as usize;
-        let created = self.take(decision, mode)?;
-        Ok(CreatedTopic { id: if mode == Mode::Apply { created.id } else { Uuid::ZERO }, ..created })
-    }
-
-    fn ensure_topic(&mut self, name: &Str, left: &mut usize) -> Result<CreatedTopic, Refusal> {
-        if let Some(topic) = self.image.topic(name) {
-            return Ok(topics::existing(topic));
-        }
-        let id = fresh_id(&self.image)?;
-        let topic = topics::automatic(&self.config, name);
-        let decision = topics::create(self.rules(), &topic, id, *left)?;
-        *left -= decision.answer.partitions as usize;
-        self.take(decision, Mode::Apply)
-    }
-
-    fn create_partitions(
-        &mut self,
-        more: &MorePartitions,
-        left: &mut usize,
-        mode: Mode,
-    ) -> Result<(), Refusal> {
-        let decision = topics::more_partitions(self.rules(), more, *left)?;
-        *left -= decision.records.len();
-        self.take(decision, mode)
-    }
-
-    fn rules(&self) -> Rules<'_> {
-        Rules { image: &self.image, config: &self.config }
     }
 
     /// Takes a decision over into the working image.
@@ -406,28 +339,6 @@ fn work_of(changes: &[TopicChange]) -> u64 {
     changes.iter().map(partitions).sum()
 }
 
-/// Settings are read before it is known whether they are kept.
-fn work_of_texts<'a>(values: impl Iterator<Item = &'a Option<Str>>) -> u64 {
-    values.map(|value| 1 + value.as_ref().map_or(0, |value| value.len() / TEXT_BYTES_A_UNIT) as u64).sum()
-}
-
-fn partitions_asked(topic: &NewTopic) -> u64 {
-    partitions_bounded(topic.partitions).max(topic.assignments.len() as u64)
-}
-
-fn partitions_bounded(count: i32) -> u64 {
-    count.clamp(0, PARTITIONS_PER_REQUEST_MAX as i32) as u64
-}
-
-fn refuse_twice(is_twice: bool, sentence: &str) -> Result<(), Refusal> {
-    if is_twice { Err(Refusal::new(ErrorCode::InvalidRequest, sentence)) } else { Ok(()) }
-}
-
-/// Gives an answer. A client that went away needs none.
-fn answer_to<T: Send + 'static>(reply: Reply<T>) -> impl FnOnce(T) + Send + 'static {
-    move |answer| drop(reply.try_send(answer))
-}
-
 /// Lets all others on this thread have their turn.
 async fn rest() {
     let mut is_rested = false;
@@ -439,19 +350,6 @@ async fn rest() {
         Poll::Pending
     });
     once.await;
-}
-
-/// A random id that no topic has.
-fn fresh_id(image: &MetadataImage) -> Result<Uuid, Refusal> {
-    let failed = |error: std::io::Error| {
-        Refusal::new(ErrorCode::UnknownServerError, format!("The kernel gives no random bytes: {error}."))
-    };
-    loop {
-        let id = random::uuid().map_err(failed)?;
-        if image.topic_by_id(&id).is_none() {
-            return Ok(id);
-        }
-    }
 }
 
 #[cfg(test)]

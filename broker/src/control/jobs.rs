@@ -9,12 +9,10 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::iter::Zip;
-use std::vec::IntoIter;
 
 use storage::Origin;
 
-use crate::control::commands::{Outcomes, Refusal};
+use crate::control::command::{Outcomes, Refusal};
 use crate::control::controller::Working;
 use crate::control::limits::{ELEMENT_WORK, ELEMENTS_BEGUN_A_UNIT};
 use storage::fair_line::FairLine;
@@ -140,19 +138,8 @@ where
     }
 }
 
-/// The elements, when they are begun, each with whether another one has the same key.
-pub(super) fn marking_repeated<E, K: Hash + Eq>(
-    all: Vec<E>,
-    key: impl Fn(&E) -> K,
-) -> impl FnOnce() -> Zip<IntoIter<E>, IntoIter<bool>> {
-    move || {
-        let twice = repeated(all.iter().map(&key));
-        all.into_iter().zip(twice)
-    }
-}
-
 /// For each key whether it comes more than once. Two passes: a request may hold as many as its frame has room for.
-fn repeated<K: Hash + Eq>(keys: impl Iterator<Item = K> + Clone) -> Vec<bool> {
+pub(super) fn repeated<K: Hash + Eq>(keys: impl Iterator<Item = K> + Clone) -> Vec<bool> {
     let mut counts: HashMap<K, u32> = HashMap::new();
     keys.clone().for_each(|key| *counts.entry(key).or_default() += 1);
     keys.map(|key| counts.get(&key).is_some_and(|count| *count > 1)).collect()

@@ -3,23 +3,21 @@
 //! [`Loaded::open`] opens the metadata log and brings the first image up to date with how the node was started
 //! (cluster id, listeners, number of shards); [`Control::open`] makes that durable. What then serves requests is a future, [`Control::serve`], that any executor
 //! can run; the broker gives it a thread ([`ControlThread`]). Shards ask through a [`ControlClient`] and read
-//! images from the receiver of [`Control::subscribe`]; both use channels that any executor can wait on. Requests,
-//! decisions and answers: [`commands`], [`topics`], [`configs`]; their order and durability: `controller`.
+//! images from the receiver of [`Control::subscribe`]; both use channels that any executor can wait on. What is
+//! asked, decided and answered: [`command`], and one file each in [`commands`]; their order and durability: `controller`.
 
 pub mod admin;
+pub mod command;
 pub mod commands;
-pub mod configs;
 mod controller;
 pub mod frame;
 mod jobs;
 pub mod limits;
 pub mod metadata_log;
 pub mod placement;
-pub mod quotas;
 mod random;
 #[cfg(test)]
 mod tests;
-pub mod topics;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,12 +37,10 @@ use crate::metadata::ids::{NodeId, ShardId};
 use crate::metadata::image::{Inconsistent, Local, MetadataImage, TopicChange};
 use crate::metadata::records::{EndpointRecord, Record};
 use crate::metrics::Ask;
+use crate::session::Session;
 use admin::{AdminPort, PhaseCell, Published};
-use commands::{
-    AlterClientQuotas, AlterConfigs, Asked, ControlRequest, CreatedTopic, DeletedTopic, Mode, MorePartitions,
-    NewTopic, Outcomes, Refusal, Reply, TopicKey,
-};
-use controller::{Answers, Controller};
+use command::{Command, Mode, Outcomes, Refusal};
+use controller::{Answers, Controller, Proposal};
 use limits::{ADMIN_ASKS_MAX, REQUESTS_MAX, UPDATES_MAX};
 use metadata_log::{Found, LogError, MetadataLog};
 
@@ -183,7 +179,7 @@ pub struct Control {
     updates: Vec<Option<Receiver<ImageUpdate>>>,
     asks: Vec<Option<Receiver<Ask>>>,
     controller: Controller,
-    requests: Receiver<Asked>,
+    requests: Receiver<Proposal>,
     /// For the admin port.
     asking: Vec<Sender<Ask>>,
     publications: watch::Receiver<Published>,
@@ -234,7 +230,7 @@ impl Control {
             answers: Answers::default(),
         };
         Ok(Self {
-            client: ControlClient { requests: client, origin: Origin::UNKNOWN },
+            client: ControlClient { requests: client, origin: Origin::UNKNOWN, session: Session::OWN },
             image,
             shards_before,
             updates: updates.into_iter().map(Some).collect(),
@@ -335,80 +331,41 @@ impl ControlThread {
 /// Asks the control plane, from any thread and on any executor.
 #[derive(Debug, Clone)]
 pub struct ControlClient {
-    requests: Sender<Asked>,
+    requests: Sender<Proposal>,
     origin: Origin,
+    session: Session,
 }
 
 impl ControlClient {
     /// Asks for somebody, who takes turns with others; else it is for the broker itself.
     #[must_use]
-    pub fn on_behalf_of(&self, origin: Origin) -> ControlClient {
-        ControlClient { requests: self.requests.clone(), origin }
+    pub fn on_behalf_of(&self, origin: Origin, session: &Session) -> ControlClient {
+        ControlClient { requests: self.requests.clone(), origin, session: session.clone() }
     }
 
-    /// Makes topics; one outcome each.
+    /// Has commands decided, in their order. Gives the outcome of each when what they change is committed and every shard knows it.
     ///
     /// # Errors
-    /// The control plane is stopping. So for all requests.
-    pub async fn create_topics(
+    /// The control plane is stopping.
+    pub async fn propose<C: Command>(
         &self,
-        topics: Vec<NewTopic>,
+        commands: Vec<C>,
         mode: Mode,
-    ) -> Result<Outcomes<CreatedTopic>, Refusal> {
-        self.ask(|reply| ControlRequest::CreateTopics(topics, mode, reply)).await
-    }
-
-    /// Makes topics that are not there yet, with default settings; the broker's own topics with theirs.
-    pub async fn ensure_topics(&self, names: Vec<Str>) -> Result<Outcomes<CreatedTopic>, Refusal> {
-        self.ask(|reply| ControlRequest::EnsureTopics(names, reply)).await
-    }
-
-    /// Deletes topics; one outcome each.
-    pub async fn delete_topics(&self, keys: Vec<TopicKey>) -> Result<Outcomes<DeletedTopic>, Refusal> {
-        self.ask(|reply| ControlRequest::DeleteTopics(keys, reply)).await
-    }
-
-    /// Adds partitions; one outcome each.
-    pub async fn create_partitions(
-        &self,
-        all: Vec<MorePartitions>,
-        mode: Mode,
-    ) -> Result<Outcomes<()>, Refusal> {
-        self.ask(|reply| ControlRequest::CreatePartitions(all, mode, reply)).await
-    }
-
-    /// Changes settings; one outcome for each resource.
-    pub async fn alter_configs(&self, all: Vec<AlterConfigs>, mode: Mode) -> Result<Outcomes<()>, Refusal> {
-        self.ask(|reply| ControlRequest::AlterConfigs(all, mode, reply)).await
-    }
-
-    /// Changes quotas of clients; one outcome for each entity.
-    pub async fn alter_client_quotas(
-        &self,
-        all: Vec<AlterClientQuotas>,
-        mode: Mode,
-    ) -> Result<Outcomes<()>, Refusal> {
-        self.ask(|reply| ControlRequest::AlterClientQuotas(all, mode, reply)).await
-    }
-
-    /// Lets nobody ask any more, with any clone of this client; what was asked is answered.
-    pub fn close(&self) {
-        self.requests.close();
-    }
-
-    async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> ControlRequest) -> Result<T, Refusal> {
+    ) -> Result<Outcomes<C::Answer>, Refusal> {
         let stopping = || {
             Refusal::new(
                 ErrorCode::BrokerNotAvailable,
                 "The broker is stopping and changes nothing any more.",
             )
         };
-        let (reply, answer) = async_channel::bounded(1);
-        self.requests
-            .send(Asked { origin: self.origin, request: request(reply) })
-            .await
-            .map_err(|_| stopping())?;
+        let (proposal, answer) = Proposal::of(commands, mode, (self.origin, self.session.clone()));
+        self.requests.send(proposal).await.map_err(|_| stopping())?;
         answer.recv().await.map_err(|_| stopping())
+    }
+
+    /// Lets nobody ask any more, with any clone of this client; what was asked is answered.
+    pub fn close(&self) {
+        self.requests.close();
     }
 }
 

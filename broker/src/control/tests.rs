@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use wire::kafka::{ErrorCode, Str};
 
-use super::commands::{
-    AlterConfigs, Assignment, ConfigChange, ConfigOperation, CreatedTopic, Mode, MorePartitions, NewTopic,
-    Refusal, TopicKey,
-};
+use super::command::{Mode, Refusal};
+use super::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation};
+use super::commands::create_partitions::CreatePartitions;
+use super::commands::create_topic::{Assignment, CreateTopic, CreatedTopic};
+use super::commands::delete_topic::DeleteTopic;
+use super::commands::ensure_topic::EnsureTopic;
 use super::{Control, ControlClient, ControlError, ControlOptions, ControlThread, Loaded};
 use crate::config::{BrokerConfig, Settings};
 use crate::metadata::ids::ShardId;
@@ -69,17 +71,17 @@ fn start(dir: &Path, shards: u32, settings: &[(&str, &str)]) -> Running {
     Running::of(control)
 }
 
-fn topic(name: &str, partitions: i32, factor: i16) -> NewTopic {
-    NewTopic {
+fn topic(name: &str, partitions: i32, factor: i16) -> CreateTopic {
+    CreateTopic {
         name: Str::from(name.to_owned()),
         partitions,
         replication_factor: factor,
-        ..NewTopic::default()
+        ..CreateTopic::default()
     }
 }
 
-fn create(control: &Running, new: NewTopic) -> Result<CreatedTopic, Refusal> {
-    wait(control.client().create_topics(vec![new], Mode::Apply)).unwrap().remove(0)
+fn create(control: &Running, new: CreateTopic) -> Result<CreatedTopic, Refusal> {
+    wait(control.client().propose(vec![new], Mode::Apply)).unwrap().remove(0)
 }
 
 fn alter(
@@ -98,7 +100,7 @@ fn alter(
         resource_name: Str::from(name.to_owned()),
         change: ConfigChange::Incremental(operations.collect()),
     };
-    wait(control.client().alter_configs(vec![alter], Mode::Apply)).unwrap().remove(0)
+    wait(control.client().propose(vec![alter], Mode::Apply)).unwrap().remove(0)
 }
 
 #[test]
@@ -109,7 +111,7 @@ fn an_answer_comes_after_every_shard_applied_the_image() {
     assert!(control.subscribe(ShardId(0)).is_none() && control.subscribe(ShardId(2)).is_none());
     let control = Running::of(control);
     let client = control.client();
-    let asking = std::thread::spawn(move || wait(client.create_topics(vec![topic("a", 4, 1)], Mode::Apply)));
+    let asking = std::thread::spawn(move || wait(client.propose(vec![topic("a", 4, 1)], Mode::Apply)));
     let first = updates[0].recv_blocking().unwrap();
     let second = updates[1].recv_blocking().unwrap();
     first.applied();
@@ -137,7 +139,7 @@ fn what_was_answered_is_there_after_a_restart() {
     let gone = create(&control, topic("gone", 1, 1)).unwrap();
     alter(&control, 2, "kept", &[("retention.ms", 0, Some("5"))]).unwrap();
     alter(&control, 4, "", &[("log.segment.bytes", 0, Some("1048576"))]).unwrap();
-    let deleted = wait(control.client().delete_topics(vec![TopicKey::Id(gone.id)])).unwrap();
+    let deleted = wait(control.client().propose(vec![DeleteTopic::Id(gone.id)], Mode::Apply)).unwrap();
     assert_eq!(&*deleted[0].as_ref().unwrap().name, "gone");
     control.stop();
 
@@ -160,7 +162,7 @@ fn topics_are_refused_with_the_codes_and_words_of_kafka() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
     create(&control, topic("a.b", -1, -1)).unwrap();
-    let refused = |new: NewTopic| create(&control, new).unwrap_err();
+    let refused = |new: CreateTopic| create(&control, new).unwrap_err();
     let cases = [
         (topic("a.b", 1, 1), ErrorCode::TopicAlreadyExists, "Topic 'a.b' already exists."),
         (
@@ -199,7 +201,7 @@ fn topics_are_refused_with_the_codes_and_words_of_kafka() {
     for (new, code, message) in cases {
         assert_eq!(refused(new), Refusal::new(code, message));
     }
-    let config = |name: &'static str, value: Option<&'static str>| NewTopic {
+    let config = |name: &'static str, value: Option<&'static str>| CreateTopic {
         configs: vec![(Str::from(name), value.map(Str::from))],
         ..topic("c", 1, 1)
     };
@@ -212,9 +214,9 @@ fn topics_are_refused_with_the_codes_and_words_of_kafka() {
         refused(config("cleanup.policy", Some("compact"))).message.contains("compact is not supported yet")
     );
     let twice =
-        wait(control.client().create_topics(vec![topic("d", 1, 1), topic("d", 1, 1)], Mode::Apply)).unwrap();
+        wait(control.client().propose(vec![topic("d", 1, 1), topic("d", 1, 1)], Mode::Apply)).unwrap();
     assert!(twice.iter().all(|each| each.as_ref().unwrap_err().message == "Duplicate topic name."));
-    let dry = wait(control.client().create_topics(vec![topic("d", 2, 1)], Mode::ValidateOnly)).unwrap();
+    let dry = wait(control.client().propose(vec![topic("d", 2, 1)], Mode::ValidateOnly)).unwrap();
     assert_eq!(dry[0].as_ref().unwrap().partitions, 2);
     create(&control, topic("d", 1, 1)).unwrap();
     control.stop();
@@ -225,11 +227,11 @@ fn one_request_cannot_create_partitions_without_bound_in_small_parts() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[("num.partitions", "4000")]);
     let all = vec![topic("a", -1, 1), topic("b", -1, 1), topic("c", -1, 1)];
-    let outcomes = wait(control.client().create_topics(all, Mode::Apply)).unwrap();
+    let outcomes = wait(control.client().propose(all, Mode::Apply)).unwrap();
     assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 2);
     assert_eq!(outcomes[2].as_ref().unwrap_err().code, ErrorCode::PolicyViolation);
     let names = ["d", "e", "f"].map(Str::from).to_vec();
-    let outcomes = wait(control.client().ensure_topics(names)).unwrap();
+    let outcomes = wait(control.client().propose(ensure(names), Mode::Apply)).unwrap();
     assert_eq!(outcomes[2].as_ref().unwrap_err().code, ErrorCode::PolicyViolation);
     control.stop();
 }
@@ -238,8 +240,8 @@ fn one_request_cannot_create_partitions_without_bound_in_small_parts() {
 fn a_request_full_of_names_is_answered_in_one_pass() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
-    let keys = (0..200_000).map(|n| TopicKey::Name(Str::from(format!("t{}", n / 2)))).collect();
-    let outcomes = wait(control.client().delete_topics(keys)).unwrap();
+    let keys = (0..200_000).map(|n| DeleteTopic::Name(Str::from(format!("t{}", n / 2)))).collect();
+    let outcomes = wait(control.client().propose(keys, Mode::Apply)).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome.as_ref().unwrap_err().message == "Duplicate topic name."));
     control.stop();
 }
@@ -248,20 +250,20 @@ fn a_request_full_of_names_is_answered_in_one_pass() {
 fn manual_assignments_are_checked() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
-    let with = |rows: &[(i32, &[i32])]| NewTopic {
+    let with = |rows: &[(i32, &[i32])]| CreateTopic {
         assignments: rows
             .iter()
             .map(|(partition, nodes)| Assignment { partition: *partition, brokers: nodes.to_vec() })
             .collect(),
         ..topic("m", -1, -1)
     };
-    let code = |new: NewTopic| create(&control, new).unwrap_err().code;
+    let code = |new: CreateTopic| create(&control, new).unwrap_err().code;
     assert_eq!(code(with(&[(0, &[2])])), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(code(with(&[(0, &[1, 1])])), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(code(with(&[(0, &[])])), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(code(with(&[(1, &[1])])), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(code(with(&[(0, &[1]), (0, &[1])])), ErrorCode::InvalidReplicaAssignment);
-    assert_eq!(code(NewTopic { partitions: 1, ..with(&[(0, &[1])]) }), ErrorCode::InvalidRequest);
+    assert_eq!(code(CreateTopic { partitions: 1, ..with(&[(0, &[1])]) }), ErrorCode::InvalidRequest);
     assert_eq!(create(&control, with(&[(1, &[1]), (0, &[1])])).unwrap().partitions, 2);
     control.stop();
 }
@@ -272,8 +274,8 @@ fn partitions_only_grow() {
     let control = start(dir.path(), 2, &[]);
     create(&control, topic("p", 2, 1)).unwrap();
     let grow = |name: &'static str, count, assignments: Option<Vec<Vec<i32>>>| {
-        let more = MorePartitions { topic: Str::from(name), count, assignments };
-        wait(control.client().create_partitions(vec![more], Mode::Apply)).unwrap().remove(0)
+        let more = CreatePartitions { topic: Str::from(name), count, assignments };
+        wait(control.client().propose(vec![more], Mode::Apply)).unwrap().remove(0)
     };
     let text = |outcome: Result<(), Refusal>| outcome.unwrap_err().message;
     assert_eq!(text(grow("p", 2, None)), "Topic already has 2 partition(s).");
@@ -325,12 +327,12 @@ fn settings_change_one_by_one_or_all_at_once() {
         resource_name: Str::from("t"),
         change: ConfigChange::Replace(vec![(Str::from("segment.ms"), Some(Str::from("7")))]),
     };
-    let before = wait(control.client().alter_configs(vec![all.clone()], Mode::ValidateOnly)).unwrap();
+    let before = wait(control.client().propose(vec![all.clone()], Mode::ValidateOnly)).unwrap();
     assert!(before[0].is_ok());
     control.stop();
     let control = start(dir.path(), 1, &[]);
     assert_eq!(control.image().topic("t").unwrap().overrides.get(name).unwrap(), "0:2");
-    wait(control.client().alter_configs(vec![all], Mode::Apply)).unwrap().remove(0).unwrap();
+    wait(control.client().propose(vec![all], Mode::Apply)).unwrap().remove(0).unwrap();
     control.stop();
     let image = Arc::clone(start(dir.path(), 1, &[]).image());
     let overrides: Vec<_> = image.topic("t").unwrap().overrides.iter().collect();
@@ -342,13 +344,13 @@ fn the_brokers_own_topics_fit_one_node_and_are_kept_for_ever() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 2, &[("offsets.topic.num.partitions", "7")]);
     let names = vec![Str::from("__consumer_offsets"), Str::from("x"), Str::from("a/b")];
-    let first = wait(control.client().ensure_topics(names.clone())).unwrap();
+    let first = wait(control.client().propose(ensure(names.clone()), Mode::Apply)).unwrap();
     let offsets = first[0].as_ref().unwrap();
     assert_eq!((offsets.partitions, offsets.replication_factor), (7, 1));
     assert_eq!(offsets.overrides.get("retention.ms").unwrap(), "-1");
     assert_eq!(first[1].as_ref().unwrap().partitions, 1);
     assert_eq!(first[2].as_ref().unwrap_err().code, ErrorCode::InvalidTopicException);
-    let second = wait(control.client().ensure_topics(names)).unwrap();
+    let second = wait(control.client().propose(ensure(names), Mode::Apply)).unwrap();
     assert_eq!(second[0], first[0]);
     control.stop();
 }
@@ -358,8 +360,9 @@ fn deletion_can_be_switched_off() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[("delete.topic.enable", "false")]);
     create(&control, topic("a", 1, 1)).unwrap();
-    let outcome =
-        wait(control.client().delete_topics(vec![TopicKey::Name(Str::from("a"))])).unwrap().remove(0);
+    let outcome = wait(control.client().propose(vec![DeleteTopic::Name(Str::from("a"))], Mode::Apply))
+        .unwrap()
+        .remove(0);
     assert_eq!(outcome.unwrap_err().code, ErrorCode::TopicDeletionDisabled);
     control.stop();
 }
@@ -394,6 +397,10 @@ fn a_stopped_control_plane_says_so() {
     let control = start(dir.path(), 1, &[]);
     let client = control.client();
     control.stop();
-    let refusal = wait(client.ensure_topics(Vec::new())).unwrap_err();
+    let refusal = wait(client.propose(ensure([]), Mode::Apply)).unwrap_err();
     assert_eq!(refusal.code, ErrorCode::BrokerNotAvailable);
+}
+
+fn ensure(names: impl IntoIterator<Item = Str>) -> Vec<EnsureTopic> {
+    names.into_iter().map(EnsureTopic).collect()
 }

@@ -10,7 +10,8 @@ use wire::kafka::incremental_alter_configs::{
 
 use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
-use crate::control::commands::{AlterConfigs, ConfigChange, ConfigOperation, Mode};
+use crate::control::command::Mode;
+use crate::control::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation};
 
 /// Answers an `IncrementalAlterConfigs` request.
 pub async fn handle_incremental(
@@ -85,7 +86,7 @@ async fn alter(
     let resources: Vec<(i8, Str)> =
         paced::collect(changes.iter().map(|change| (change.resource_type, change.resource_name.clone())))
             .await;
-    let outcomes = request.control(context).alter_configs(changes, mode).await;
+    let outcomes = request.control(context).propose(changes, mode).await;
     let outcomes = outcomes.map_err(|_| Refusal::Stopping)?;
     let altered = resources.into_iter().zip(outcomes).map(|((resource_type, resource_name), outcome)| {
         let (error_code, error_message) = match outcome {

@@ -12,7 +12,7 @@ use wire::kafka::types::Str;
 use super::response::{Response, answer};
 use super::table;
 use super::{Context, Incoming, Refusal};
-use crate::shard::refused_batches::TooLarge;
+use crate::session::Software;
 
 /// The metadata version whose request versions are spoken (Kafka 4.3), and the oldest that could be.
 const METADATA_VERSION: i16 = 30;
@@ -28,7 +28,7 @@ pub async fn handle(
         let error_code = ErrorCode::InvalidRequest.code();
         return answer(request, &ApiVersionsResponse { error_code, ..Default::default() });
     }
-    request.peer.presence.too_large.set(TooLarge::by(&body.client_software_name));
+    request.peer.session.borrow_mut().software = Software::named(&body.client_software_name);
     let metadata_version = Str::from("metadata.version");
     let body = ApiVersionsResponse {
         api_keys: api_keys(),

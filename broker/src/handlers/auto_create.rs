@@ -8,20 +8,25 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::Context;
 use crate::control::ControlClient;
+use crate::control::command::Mode;
+use crate::control::commands::ensure_topic::EnsureTopic;
 use crate::limits;
-use crate::metadata::internal_topic::{self, Operation};
 use crate::metadata::topic_name;
+use crate::metadata::view::Operation;
+use crate::session::Session;
 
 /// The topics among `names` that do not exist and may be created, where `auto.create.topics.enable` allows it.
-pub async fn missing<'a>(context: &Context, names: impl Iterator<Item = &'a Str>) -> Vec<Str> {
+pub async fn missing<'a>(
+    context: &Context,
+    session: &Session,
+    names: impl Iterator<Item = &'a Str>,
+) -> Vec<Str> {
     if !context.config.log.auto_create_topics {
         return Vec::new();
     }
     let image = context.shard.image();
     let may_be_made = |name: &Str| {
-        image.topic(name).is_none()
-            && topic_name::check(name).is_ok()
-            && internal_topic::check(name, Operation::CreateOnUse).is_ok()
+        image.seen_by(session).may_make(name, Operation::CreateOnUse) && topic_name::check(name).is_ok()
     };
     let mut absent = BTreeSet::new();
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
@@ -36,7 +41,8 @@ pub async fn missing<'a>(context: &Context, names: impl Iterator<Item = &'a Str>
 
 /// Creates topics, if nobody else has. What cannot be created is left to the caller to find missing.
 pub async fn ensure(context: &Context, control: &ControlClient, names: Vec<Str>) {
-    let Ok(outcomes) = control.ensure_topics(names.clone()).await else { return };
+    let commands = names.iter().cloned().map(EnsureTopic).collect();
+    let Ok(outcomes) = control.propose(commands, Mode::Apply).await else { return };
     let lines = &context.shard.log_pace;
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
     for (name, outcome) in names.iter().zip(outcomes) {

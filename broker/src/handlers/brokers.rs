@@ -10,7 +10,9 @@ use crate::metadata::broker_ids::BrokerIds;
 use crate::metadata::ids::ShardId;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::partition::{Partition, Replica};
-use crate::shard::shard::{AskedPartition, Target};
+use crate::metadata::view::AskedPartition;
+use crate::session::Session;
+use crate::shard::shard::Target;
 
 /// A broker as clients are told of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,16 +143,16 @@ impl Context {
         (0..self.lane.shards()).map(ShardId).filter(move |shard| !direct || *shard == own)
     }
 
-    /// Finds a partition for a client of a listener that wants to do something with it.
+    /// Finds a partition for a client that wants to do something with it.
     ///
     /// # Errors
     /// There is none, clients may not do that, or the client has to ask another broker.
-    pub fn resolve(&self, via: ListenerId, wanted: AskedPartition<'_>) -> Result<Target, Elsewhere> {
-        let target = self.shard.resolve(wanted)?;
+    pub fn resolve(&self, session: &Session, wanted: AskedPartition<'_>) -> Result<Target, Elsewhere> {
+        let target = self.shard.resolve(session, wanted)?;
         if self.answers_for(target.shard) {
             return Ok(target);
         }
-        let broker = self.brokers(via).of_shard(&self.shard.image(), target.shard);
+        let broker = self.brokers(session.listener).of_shard(&self.shard.image(), target.shard);
         let leader = Some(Box::new(Leader { broker, epoch: target.leader_epoch.0 }));
         Err(Elsewhere { code: ErrorCode::NotLeaderOrFollower, leader })
     }

@@ -15,8 +15,8 @@ use wire::kafka::{Float64, Str};
 
 use super::response::{Response, answer, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
-use crate::control::commands::{AlterClientQuotas, Mode};
-use crate::control::quotas::CLIENT_ID;
+use crate::control::command::Mode;
+use crate::control::commands::alter_client_quotas::{AlterClientQuotas, CLIENT_ID};
 use crate::limits;
 use crate::metadata::client_quotas::{Quota, Quotas};
 use crate::shard::quota::QuotaBuckets;
@@ -59,7 +59,7 @@ pub async fn alter(
         entity: entry.entity.into_iter().map(|part| (part.entity_type, part.entity_name)).collect(),
         operations: entry.ops.into_iter().map(|op| (op.key, (!op.remove).then_some(op.value.0))).collect(),
     });
-    let outcomes = request.control(context).alter_client_quotas(paced::collect(changes).await, mode).await;
+    let outcomes = request.control(context).propose(paced::collect(changes).await, mode).await;
     let outcomes = outcomes.map_err(|_| Refusal::Stopping)?;
     let entries = entities.into_iter().zip(outcomes).map(|(entity, outcome)| {
         let (error_code, error_message) = match outcome {

@@ -16,7 +16,6 @@ use reactor::sync::Notify;
 use reactor::{Pace, Priority, Standing};
 
 use crate::config::BrokerConfig;
-use crate::config::listener::ListenerId;
 use crate::control::ControlClient;
 use crate::coordinator::hosts::GroupHosts;
 use crate::handlers::brokers::Brokers;
@@ -26,9 +25,9 @@ use crate::handlers::produce::ProduceCall;
 use crate::limits;
 use crate::metadata::ids::ShardId;
 use crate::runtime::mesh::{Mesh, ShardGone};
+use crate::session::Session;
 use crate::shard::connection_counts::ConnectionCounts;
 use crate::shard::quota::QuotaBuckets;
-use crate::shard::refused_batches::TooLarge;
 use crate::shard::shard::Shard;
 
 /// Closes connections for others to have their descriptors, and gives how many.
@@ -125,8 +124,6 @@ pub struct Presence {
     /// When the last request was taken before it had left.
     seen: Cell<Option<Instant>>,
     wake: Notify,
-    /// What its software does with a batch that is too large.
-    pub too_large: Cell<TooLarge>,
 }
 
 impl Presence {
@@ -211,17 +208,21 @@ impl Presence {
     }
 }
 
-/// Who sent a request.
-#[derive(Clone)]
+/// The client of one connection, which its requests share.
 pub struct Peer {
-    /// The client's end of the connection.
-    pub address: SocketAddr,
     /// Which connection of the shard.
     pub connection: u64,
     /// For how long it may be let wait.
-    pub presence: Rc<Presence>,
-    /// Where it connected, which decides what addresses it is told.
-    pub listener: ListenerId,
+    pub presence: Presence,
+    /// What is known of it by now; a request has that of the time when it came.
+    pub session: RefCell<Session>,
+}
+
+impl Peer {
+    /// The client's end of the connection.
+    pub fn address(&self) -> SocketAddr {
+        self.session.borrow().address
+    }
 }
 
 /// Work for another shard, which makes a task of it there.

@@ -9,7 +9,8 @@ use wire::kafka::create_partitions::{
 
 use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
-use crate::control::commands::{Mode, MorePartitions};
+use crate::control::command::Mode;
+use crate::control::commands::create_partitions::CreatePartitions;
 
 /// Answers a `CreatePartitions` request.
 pub async fn handle(
@@ -19,12 +20,12 @@ pub async fn handle(
 ) -> Result<Response, Refusal> {
     let mode = if body.validate_only { Mode::ValidateOnly } else { Mode::Apply };
     let names: Vec<Str> = paced::collect(body.topics.iter().map(|topic| topic.name.clone())).await;
-    let wanted = body.topics.into_iter().map(|topic| MorePartitions {
+    let wanted = body.topics.into_iter().map(|topic| CreatePartitions {
         topic: topic.name,
         count: topic.count,
         assignments: topic.assignments.map(|all| all.into_iter().map(|each| each.broker_ids).collect()),
     });
-    let outcomes = request.control(context).create_partitions(paced::collect(wanted).await, mode).await;
+    let outcomes = request.control(context).propose(paced::collect(wanted).await, mode).await;
     let outcomes = outcomes.map_err(|_| Refusal::Stopping)?;
     let results = names.into_iter().zip(outcomes).map(|(name, outcome)| {
         let (error_code, error_message) = match outcome {

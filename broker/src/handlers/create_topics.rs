@@ -9,7 +9,8 @@ use wire::kafka::create_topics::{
 
 use super::response::{Response, answer, answer_long};
 use super::{Context, Incoming, Refusal, paced};
-use crate::control::commands::{self, Assignment, CreatedTopic, Mode, NewTopic};
+use crate::control::command::{self, Mode};
+use crate::control::commands::create_topic::{Assignment, CreateTopic, CreatedTopic};
 use crate::limits;
 use crate::metadata::describe;
 
@@ -26,8 +27,7 @@ pub async fn handle(
         wanted.push(new_topic(topic));
         reactor::give_way().await;
     }
-    let outcomes =
-        request.control(context).create_topics(wanted, mode).await.map_err(|_| Refusal::Stopping)?;
+    let outcomes = request.control(context).propose(wanted, mode).await.map_err(|_| Refusal::Stopping)?;
     // Each is told with all of its settings.
     let is_long = names.len() > limits::TOPICS_MADE_SHORT;
     let _long = if is_long { request.long_turn(context, names.len()).await? } else { None };
@@ -46,12 +46,12 @@ pub async fn handle(
     if is_long { answer_long(context, request, answered).await } else { answer(request, &answered) }
 }
 
-fn new_topic(topic: CreatableTopic) -> NewTopic {
+fn new_topic(topic: CreatableTopic) -> CreateTopic {
     let assignment = |assigned: wire::kafka::create_topics::CreatableReplicaAssignment| Assignment {
         partition: assigned.partition_index,
         brokers: assigned.broker_ids,
     };
-    NewTopic {
+    CreateTopic {
         name: topic.name.detached(),
         partitions: topic.num_partitions,
         replication_factor: topic.replication_factor,
@@ -80,7 +80,7 @@ fn made(context: &Context, created: CreatedTopic) -> CreatableTopicResult {
     }
 }
 
-fn refused(name: Str, refusal: commands::Refusal) -> CreatableTopicResult {
+fn refused(name: Str, refusal: command::Refusal) -> CreatableTopicResult {
     CreatableTopicResult {
         name,
         error_code: refusal.code.code(),

@@ -16,8 +16,7 @@ use tracing::info;
 use super::partitions::on_partition;
 use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, fan_out, paced};
-use crate::metadata::internal_topic::Operation;
-use crate::shard::shard::{AskedPartition, TopicRef};
+use crate::metadata::view::{AskedPartition, Operation, TopicRef};
 
 /// Answers a `DeleteRecords` request.
 pub async fn handle(
@@ -64,12 +63,12 @@ async fn delete(
 ) -> Result<i64, ErrorCode> {
     let (offset, index) = (asked.offset, asked.partition_index);
     let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Trim };
-    let moved = on_partition(context, request.peer.listener, wanted, move |partition| async move {
+    let moved = on_partition(context, &request.session, wanted, move |partition| async move {
         partition.delete_records(offset).await
     });
     let log_start = moved.await?;
     if context.shard.log_pace.allows() {
-        let client = request.peer.address;
+        let client = request.session.address;
         info!(%client, %topic, partition = index, log_start, "a client has deleted records");
     }
     Ok(log_start)

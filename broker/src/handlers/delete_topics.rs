@@ -7,7 +7,8 @@ use wire::kafka::{ErrorCode, Uuid};
 
 use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
-use crate::control::commands::TopicKey;
+use crate::control::command::Mode;
+use crate::control::commands::delete_topic::DeleteTopic;
 
 /// Answers a `DeleteTopics` request.
 pub async fn handle(
@@ -21,8 +22,8 @@ pub async fn handle(
     let count = asked.size_hint().0;
     let (mut responses, mut keys) = (Vec::with_capacity(count), Vec::with_capacity(count));
     paced::each(asked, |asked| match asked {
-        (Some(name), Uuid::ZERO) => keys.push(TopicKey::Name(name)),
-        (None, id) if !id.is_zero() => keys.push(TopicKey::Id(id)),
+        (Some(name), Uuid::ZERO) => keys.push(DeleteTopic::Name(name)),
+        (None, id) if !id.is_zero() => keys.push(DeleteTopic::Id(id)),
         (name, topic_id) => responses.push(DeletableTopicResult {
             name,
             topic_id,
@@ -31,7 +32,8 @@ pub async fn handle(
         }),
     })
     .await;
-    let outcomes = request.control(context).delete_topics(paced::collect(keys.iter().cloned()).await).await;
+    let outcomes =
+        request.control(context).propose(paced::collect(keys.iter().cloned()).await, Mode::Apply).await;
     let outcomes = outcomes.map_err(|_| Refusal::Stopping)?;
     let answered = keys.into_iter().zip(outcomes).map(|(key, outcome)| match outcome {
         Ok(deleted) => {
@@ -39,8 +41,8 @@ pub async fn handle(
         }
         Err(refusal) => {
             let (name, topic_id) = match key {
-                TopicKey::Name(name) => (Some(name), Uuid::ZERO),
-                TopicKey::Id(id) => (None, id),
+                DeleteTopic::Name(name) => (Some(name), Uuid::ZERO),
+                DeleteTopic::Id(id) => (None, id),
             };
             let error_message = Some(refusal.message.into());
             DeletableTopicResult { name, topic_id, error_code: refusal.code.code(), error_message }

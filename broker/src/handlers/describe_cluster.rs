@@ -30,7 +30,7 @@ pub async fn handle(
         return answer(request, &refused);
     }
     let image = context.shard.image();
-    let advertised = context.brokers(request.peer.listener);
+    let advertised = context.brokers(request.session.listener);
     let brokers = advertised.all(&image).into_iter().map(|broker| DescribeClusterBroker {
         broker_id: broker.id,
         host: broker.host,

@@ -25,6 +25,8 @@ use crate::metadata::describe::{self, Described};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic_config::Overrides;
 use crate::metadata::topic_name;
+use crate::metadata::view::{Operation, TopicRef, View};
+use crate::session::Session;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -40,6 +42,7 @@ pub async fn handle(
     // Numbers are the same whichever listener is asked.
     let brokers = context.brokers(ListenerId::FIRST);
     let describer = Describer {
+        session: request.session.clone(),
         version: request.header.api_version,
         synonyms: body.include_synonyms,
         documentation: body.include_documentation,
@@ -88,6 +91,7 @@ async fn each_once(resources: Vec<DescribeConfigsResource>) -> Vec<DescribeConfi
 /// Tells of one resource after the other, twice the same if nothing has changed.
 #[derive(Clone)]
 pub struct Describer {
+    session: Session,
     version: i16,
     synonyms: bool,
     documentation: bool,
@@ -181,11 +185,11 @@ impl Describer {
         let keys = resource.configuration_keys.as_deref().unwrap_or_default();
         let entries = match resource.resource_type {
             TOPIC => {
-                let overrides = topic(image, &resource.resource_name)?;
+                let overrides = topic(image.seen_by(&self.session), &resource.resource_name)?.clone();
                 if keys.is_empty() {
-                    return Ok(self.all_of_topic(image, overrides));
+                    return Ok(self.all_of_topic(image, &overrides));
                 }
-                describe::topic(image, overrides)
+                describe::topic(image, &overrides)
             }
             BROKER => self.broker(image, &resource.resource_name)?,
             other => return Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {other}"))),
@@ -243,9 +247,11 @@ impl Describer {
     }
 }
 
-fn topic<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a Arc<Overrides>, Refused> {
+fn topic<'a>(view: View<'a>, name: &str) -> Result<&'a Arc<Overrides>, Refused> {
     topic_name::check(name).map_err(|message| (ErrorCode::InvalidTopicException, message))?;
-    let topic = image.topic(name).ok_or((ErrorCode::UnknownTopicOrPartition, String::new()))?;
+    let topic = view
+        .find(TopicRef::Name(name), Operation::DescribeConfigs)
+        .map_err(|denied| (denied.code, String::new()))?;
     Ok(&topic.overrides)
 }
 
@@ -301,7 +307,16 @@ pub(super) mod tests {
     /// Tells everything, in so many bytes.
     pub(in super::super) fn describer(left_bytes: usize) -> Describer {
         let (synonyms, documentation, own, brokers) = (true, true, 1, vec![1]);
-        Describer { version: 4, synonyms, documentation, own, brokers, left_bytes, last: None }
+        Describer {
+            session: Session::OWN,
+            version: 4,
+            synonyms,
+            documentation,
+            own,
+            brokers,
+            left_bytes,
+            last: None,
+        }
     }
 
     /// So many of them.

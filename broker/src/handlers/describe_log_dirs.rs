@@ -19,6 +19,7 @@ use super::response::{Response, answer_long};
 use super::{Context, Incoming, Refusal};
 use crate::config::whole_path;
 use crate::limits;
+use crate::metadata::view::{Operation, TopicRef};
 use crate::shard::PartitionId;
 
 /// Answers a `DescribeLogDirs` request.
@@ -27,7 +28,7 @@ pub async fn handle(
     request: &Incoming,
     body: DescribeLogDirsRequest,
 ) -> Result<Response, Refusal> {
-    let wanted = wanted(context, &body).await;
+    let wanted = wanted(context, request, &body).await;
     let things = context.shard.image().partition_count();
     let _long = request.long_turn(context, things).await?;
     let folders = context.shards_of_broker().map(|shard| {
@@ -44,11 +45,14 @@ pub async fn handle(
     let (sizes, failed): (Vec<_>, Vec<_>) = partitions.into_iter().unzip();
     let mut topics: BTreeMap<Str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     let image = context.shard.image();
+    let find = |id: PartitionId| {
+        image.seen_by(&request.session).find(TopicRef::Id(id.topic), Operation::Describe).ok()
+    };
     let is_wanted = |id: &PartitionId| wanted.as_ref().is_none_or(|wanted| wanted.contains(id));
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
     for (id, bytes) in sizes.into_iter().flatten() {
         pace.step().await;
-        let Some(topic) = image.topic_by_id(&id.topic) else { continue };
+        let Some(topic) = find(id) else { continue };
         if is_wanted(&id) {
             topics.entry(topic.name.clone()).or_default().push(partition_of(id.index, bytes));
         }
@@ -70,7 +74,7 @@ pub async fn handle(
         is_cordoned: false,
     };
     let failed = failed.into_iter().flatten().filter(|(id, _)| is_wanted(id)).filter_map(|(id, file)| {
-        let name = image.topic_by_id(&id.topic)?.name.clone();
+        let name = find(id)?.name.clone();
         let topic = DescribeLogDirsTopic { name, partitions: vec![partition_of(id.index, 0)] };
         Some(failed_folder(&file, vec![topic]))
     });
@@ -101,15 +105,20 @@ fn failed_folder(file: &Path, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogD
 }
 
 /// The partitions asked for, of topics that there are; `None` for all.
-async fn wanted(context: &Context, body: &DescribeLogDirsRequest) -> Option<HashSet<PartitionId>> {
+async fn wanted(
+    context: &Context,
+    request: &Incoming,
+    body: &DescribeLogDirsRequest,
+) -> Option<HashSet<PartitionId>> {
     let topics = body.topics.as_ref()?;
     let image = context.shard.image();
+    let view = image.seen_by(&request.session);
     // A table that grows goes through all that it has.
     let mut wanted = HashSet::with_capacity(topics.iter().map(|topic| topic.partitions.len()).sum());
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
     for asked in topics {
         pace.step().await;
-        let Some(topic) = image.topic(&asked.topic) else { continue };
+        let Ok(topic) = view.find(TopicRef::Name(&asked.topic), Operation::Describe) else { continue };
         for index in &asked.partitions {
             wanted.insert(PartitionId { topic: topic.id, index: *index });
             pace.step().await;

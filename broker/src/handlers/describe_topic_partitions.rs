@@ -19,6 +19,7 @@ use super::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
+use crate::metadata::view::{Operation, TopicRef, View};
 
 /// Partitions in one page at most, as Kafka's `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
@@ -36,7 +37,8 @@ pub async fn handle(
     }
     let _long = request.long_turn(context, body.topics.len().max(PAGE_MAX as usize)).await?;
     let image = context.shard.image();
-    let names = names(&image, &body).await;
+    let view = image.seen_by(&request.session);
+    let names = names(view, &body).await;
     let mut left = body.response_partition_limit.clamp(1, PAGE_MAX) as usize;
     let mut topics = Vec::new();
     let mut next_cursor = None;
@@ -50,11 +52,11 @@ pub async fn handle(
             next_cursor = Some(Cursor { topic_name: name, partition_index: from });
             break;
         }
-        let Some(topic) = image.topic(&name) else {
+        let Ok(topic) = view.find(TopicRef::Name(&name), Operation::Describe) else {
             topics.push(unknown(name));
             continue;
         };
-        let described = describe(context.brokers(request.peer.listener), &image, topic, from, left);
+        let described = describe(context.brokers(request.session.listener), &image, topic, from, left);
         left -= described.partitions.len();
         let reached = from + described.partitions.len() as i32;
         topics.push(described);
@@ -72,11 +74,11 @@ pub async fn handle(
 }
 
 /// What is asked for, in order, from the cursor on.
-async fn names(image: &MetadataImage, body: &DescribeTopicPartitionsRequest) -> Vec<Str> {
+async fn names(view: View<'_>, body: &DescribeTopicPartitionsRequest) -> Vec<Str> {
     let from = body.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
     if body.topics.is_empty() {
         // No page holds more topics than partitions.
-        return image.topics_from(from).take(PAGE_MAX as usize + 1).map(|topic| topic.name.clone()).collect();
+        return view.all_from(from).take(PAGE_MAX as usize + 1).map(|topic| topic.name.clone()).collect();
     }
     let mut names = BTreeSet::new();
     let mut pace = Pace::every(limits::PARTITIONS_STEP);

@@ -45,7 +45,7 @@ pub struct Serial {
 /// The part of a request that runs in order of arrival.
 pub async fn begin(
     context: &Rc<Context>,
-    peer: Peer,
+    peer: Rc<Peer>,
     frame: Bytes,
     charge: Charge,
 ) -> Result<Begun, Refusal> {

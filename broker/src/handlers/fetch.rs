@@ -34,10 +34,9 @@ use super::{Context, Incoming, Refusal, client_quotas};
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
-use crate::metadata::internal_topic::Operation;
+use crate::metadata::view::{AskedPartition, Operation, TopicRef};
 use crate::shard::partition::{ReadOutcome, ReadSpec};
 use crate::shard::reading::{Gathered, MayRead, Wanted};
-use crate::shard::shard::{AskedPartition, TopicRef};
 
 /// The first versions whose answer names the leader of a partition, and where it listens.
 const LEADERS_FROM: i16 = 12;
@@ -167,7 +166,7 @@ fn resolve(
     let by_id = request.header.api_version >= 13;
     let topic = if by_id { TopicRef::Id(key.topic_id) } else { TopicRef::Name(&key.name) };
     let asked = AskedPartition { topic, index: key.partition, operation: Operation::Read };
-    let target = context.resolve(request.peer.listener, asked);
+    let target = context.resolve(&request.session, asked);
     let target = target.map(|target| {
         let read = ReadSpec {
             id: target.id,

@@ -25,7 +25,7 @@ pub async fn handle(
     request: &mut Incoming,
     mut body: FindCoordinatorRequest,
 ) -> Result<Response, Refusal> {
-    let is_first = body.key_type == GROUP && context.shard.image().topic(OFFSETS_TOPIC).is_none();
+    let is_first = body.key_type == GROUP && context.shard.image().offsets_topic().is_none();
     let _parked = if is_first { make_topic(context, request, &mut body).await } else { None };
     let request = &*request;
     let ready = check(context, request, body.key_type);
@@ -77,7 +77,7 @@ async fn make_topic(
 /// Whether there are coordinators of this type.
 fn check(context: &Context, request: &Incoming, key_type: i8) -> Result<(), Failure> {
     let missing = match key_type {
-        GROUP if context.shard.image().topic(OFFSETS_TOPIC).is_some() => return Ok(()),
+        GROUP if context.shard.image().offsets_topic().is_some() => return Ok(()),
         GROUP => return Err(NOT_AVAILABLE),
         TRANSACTION => Missing::Transactions,
         SHARE => Missing::ShareGroups,
@@ -88,7 +88,7 @@ fn check(context: &Context, request: &Incoming, key_type: i8) -> Result<(), Fail
 
 fn find(context: &Context, request: &Incoming, group: &str) -> Result<Broker, Failure> {
     let (shard, _) = home(context, group).map_err(|_| NOT_AVAILABLE)?;
-    Ok(context.brokers(request.peer.listener).of_shard(&context.shard.image(), shard))
+    Ok(context.brokers(request.session.listener).of_shard(&context.shard.image(), shard))
 }
 
 fn coordinator(key: Str, found: Result<Broker, Failure>) -> Coordinator {

@@ -26,7 +26,6 @@ use crate::coordinator::{
 use crate::limits;
 use crate::metadata::ids::ShardId;
 use crate::metadata::image::Owner;
-use crate::metadata::topic_name::OFFSETS_TOPIC;
 
 /// What an unsecured broker allows on a group: read, describe, delete, describe and alter configs.
 const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
@@ -34,7 +33,7 @@ const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
 /// Which partition of `__consumer_offsets` keeps a group, and its owner.
 pub fn home(context: &Context, group: &str) -> Result<(ShardId, i32), ErrorCode> {
     let image = context.shard.image();
-    let topic = image.topic(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
+    let topic = image.offsets_topic().ok_or(ErrorCode::CoordinatorNotAvailable)?;
     let index = partition_of(group, topic.partitions.len() as u32) as i32;
     let partition = topic.partition(index).ok_or(ErrorCode::CoordinatorNotAvailable)?;
     match image.owner_of(partition) {
@@ -85,7 +84,7 @@ pub async fn at_homes<A, T, F, Fut>(
 where
     A: Send + 'static,
     T: Send + 'static,
-    F: Fn(Rc<Context>, A) -> Fut + Copy + Send + 'static,
+    F: Fn(Rc<Context>, A) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = T> + 'static,
 {
     let (mut by_shard, mut order) = (BTreeMap::<ShardId, Vec<A>>::new(), Vec::with_capacity(asked.len()));
@@ -97,7 +96,8 @@ where
         order.push(shard);
     })
     .await;
-    let calls = by_shard.into_iter().map(|(shard, asked)| async move {
+    let calls = by_shard.into_iter().map(|(shard, asked)| {
+        let ask = ask.clone();
         let work = move |owner: Rc<Context>| async move {
             let mut answers = Vec::with_capacity(asked.len());
             for one in asked {
@@ -106,7 +106,7 @@ where
             }
             answers
         };
-        context.on_shard(shard, work).await.map(|answers| (shard, answers.into_iter()))
+        async move { context.on_shard(shard, work).await.map(|answers| (shard, answers.into_iter())) }
     });
     let answers: Result<BTreeMap<_, _>, _> = join_all(calls).await.into_iter().collect();
     let mut answers = answers.map_err(|_| Refusal::Stopping)?;
@@ -160,7 +160,7 @@ pub fn caller(context: &Context, request: &Incoming) -> Caller {
     Caller {
         api_version: request.header.api_version,
         client_id: request.header.client_id.as_ref().map(Str::detached).unwrap_or_default(),
-        client_host: Str::from(format!("/{}", request.peer.address.ip())),
+        client_host: Str::from(format!("/{}", request.session.address.ip())),
         origin: request.origin(context),
     }
 }
@@ -429,7 +429,7 @@ pub async fn delete(
 }
 
 fn no_offsets_topic(context: &Context) -> bool {
-    context.shard.image().topic(OFFSETS_TOPIC).is_none()
+    context.shard.image().offsets_topic().is_none()
 }
 
 #[cfg(test)]

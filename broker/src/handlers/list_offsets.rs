@@ -20,9 +20,8 @@ use super::partitions::{Named, known, on_partition};
 use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Parked, Refusal, fan_out, paced};
 use crate::limits;
-use crate::metadata::internal_topic::Operation;
+use crate::metadata::view::{AskedPartition, Operation, TopicRef};
 use crate::shard::partition::{Edge, Found, OffsetQuery, Partition};
-use crate::shard::shard::{AskedPartition, TopicRef};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -113,7 +112,7 @@ async fn edges(
             return Err(ErrorCode::UnknownServerError);
         };
         let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Read };
-        let target = context.resolve(request.peer.listener, wanted).map_err(|elsewhere| elsewhere.code)?;
+        let target = context.resolve(&request.session, wanted).map_err(|elsewhere| elsewhere.code)?;
         Ok((target, (asked.current_leader_epoch, edge)))
     };
     let asked = topics.iter().flat_map(|(number, topic)| {
@@ -157,8 +156,8 @@ impl Asked<'_> {
         let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Read };
         // When this is given up, the owner of the partition ends its search.
         let (_waits, has_left) = oneshot::channel::<()>();
-        let listener = self.request.peer.listener;
-        let found = pin!(on_partition(self.context, listener, wanted, move |partition| async move {
+        let session = &self.request.session;
+        let found = pin!(on_partition(self.context, session, wanted, move |partition| async move {
             partition.check_epoch(epoch)?;
             match select(pin!(partition.find(query, reader)), has_left).await {
                 Either::Left((found, _)) => found,

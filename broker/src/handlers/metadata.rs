@@ -18,6 +18,8 @@ use super::{Context, Incoming, Refusal, auto_create, paced};
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
+use crate::metadata::view::{Operation, TopicRef, View};
+use crate::session::Session;
 use crate::shard::memory::Held;
 
 /// All operations on a topic that an unsecured broker allows: read, write, create, delete, alter, describe,
@@ -39,14 +41,14 @@ pub async fn handle(
     {
         return answer_paced(request, refused(asked.into_iter().flatten()).await).await;
     }
-    let brokers = context.brokers(request.peer.listener);
+    let brokers = context.brokers(request.session.listener);
     // Held until the answer is encoded.
     let mut long = None;
     let (topics, _parked) = match &mut asked {
         None => {
             let partitions = context.shard.image().partition_count();
             long = request.long_turn(context, partitions).await?;
-            (all_topics(context, brokers).await, None)
+            (all_topics(context, &request.session).await, None)
         }
         Some(asked) => {
             let parked = if body.allow_auto_topic_creation {
@@ -58,7 +60,8 @@ pub async fn handle(
             let image = context.shard.image();
             let mut partitions = 0;
             paced::each(asked, |asked| {
-                partitions += find(&image, asked).map_or(0, |topic| topic.partitions.len());
+                partitions +=
+                    find(image.seen_by(&request.session), asked).map_or(0, |topic| topic.partitions.len());
             })
             .await;
             // Who waits must not keep an image that has had its time.
@@ -66,7 +69,7 @@ pub async fn handle(
             if partitions > limits::ANSWER_PARTITIONS_SHORT {
                 long = request.long_turn(context, partitions).await?;
             }
-            (each_once(context, brokers, asked).await, parked)
+            (each_once(context, &request.session, asked).await, parked)
         }
     };
     let image = context.shard.image();
@@ -100,7 +103,7 @@ async fn make_missing(
     asked: &mut [MetadataRequestTopic],
 ) -> Option<Held> {
     let names = asked.iter().filter_map(|topic| topic.name.as_ref().filter(|_| topic.topic_id.is_zero()));
-    let missing = auto_create::missing(context, names).await;
+    let missing = auto_create::missing(context, &request.session, names).await;
     if missing.is_empty() {
         return None;
     }
@@ -127,14 +130,14 @@ async fn refused(asked: impl Iterator<Item = MetadataRequestTopic>) -> MetadataR
 /// Repeats are known by what is told, not by what was asked: beside an id any name may stand.
 async fn each_once(
     context: &Context,
-    brokers: &Brokers,
+    session: &Session,
     asked: &[MetadataRequestTopic],
 ) -> Vec<MetadataResponseTopic> {
-    let image = context.shard.image();
+    let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
     let mut seen = HashSet::with_capacity(asked.len());
     let mut topics = Vec::with_capacity(asked.len());
     for asked in asked {
-        let found = find(&image, asked);
+        let found = find(image.seen_by(session), asked);
         let id = found.map_or(asked.topic_id, |topic| topic.id);
         if seen.insert((id, asked.name.clone().filter(|_| id.is_zero()))) {
             topics.push(match found {
@@ -148,10 +151,10 @@ async fn each_once(
 }
 
 /// However many there are, with rests.
-async fn all_topics(context: &Context, brokers: &Brokers) -> Vec<MetadataResponseTopic> {
-    let image = context.shard.image();
+async fn all_topics(context: &Context, session: &Session) -> Vec<MetadataResponseTopic> {
+    let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
     let mut topics = Vec::with_capacity(image.topic_count());
-    for topic in image.topics() {
+    for topic in image.seen_by(session).all_from("") {
         topics.push(describe(brokers, &image, topic).await);
         reactor::give_way().await;
     }
@@ -163,12 +166,13 @@ fn advertised(Broker { id, host, port, rack }: Broker) -> MetadataResponseBroker
 }
 
 /// An id wins over a name: Java's client sends an empty name beside it.
-fn find<'a>(image: &'a MetadataImage, asked: &MetadataRequestTopic) -> Option<&'a Arc<Topic>> {
-    if asked.topic_id.is_zero() {
-        image.topic(asked.name.as_ref()?)
+fn find<'a>(view: View<'a>, asked: &MetadataRequestTopic) -> Option<&'a Arc<Topic>> {
+    let topic = if asked.topic_id.is_zero() {
+        TopicRef::Name(asked.name.as_ref()?)
     } else {
-        image.topic_by_id(&asked.topic_id)
-    }
+        TopicRef::Id(asked.topic_id)
+    };
+    view.find(topic, Operation::Describe).ok()
 }
 
 fn absent(asked: &MetadataRequestTopic) -> MetadataResponseTopic {

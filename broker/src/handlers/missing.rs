@@ -68,7 +68,7 @@ pub fn refuse(context: &Context, request: &Incoming, missing: Missing) -> ErrorC
     if context.shard.log_pace.allows() {
         let client = request.header.client_id.as_deref().unwrap_or_default();
         let client: String = client.chars().take(CLIENT_CHARS_SHOWN).collect();
-        let (peer, what) = (request.peer.address, missing.name());
+        let (peer, what) = (request.session.address, missing.name());
         info!(%client, %peer, "client asked for {what}, not supported yet");
     }
     missing.code()

@@ -19,6 +19,8 @@ use super::{Context, Incoming, Refusal};
 use crate::coordinator::host::Positions;
 use crate::coordinator::{Reply, log_bytes};
 use crate::limits;
+use crate::metadata::view::{Operation, TopicRef};
+use crate::session::Session;
 
 /// The version from which topics are named by id.
 const IDS_FROM: i16 = 10;
@@ -38,7 +40,7 @@ pub async fn handle(
     let mut named = HashSet::new();
     let mut known = Vec::with_capacity(asked.len());
     for topic in body.topics.drain(..).rev() {
-        known.extend(known_part(context, topic, by_id, &mut named).await);
+        known.extend(known_part(context, &request.session, topic, by_id, &mut named).await);
         reactor::give_way().await;
     }
     known.reverse();
@@ -49,7 +51,7 @@ pub async fn handle(
     }
     let mut topics = Vec::with_capacity(asked.len());
     for topic in asked {
-        topics.push(outcome(context, topic, by_id, &codes).await);
+        topics.push(outcome(context, &request.session, topic, by_id, &codes).await);
         reactor::give_way().await;
     }
     answer_paced(request, OffsetCommitResponse { topics, ..Default::default() }).await
@@ -129,6 +131,10 @@ async fn commit(
     Ok(())
 }
 
+fn named_as(topic: &OffsetCommitRequestTopic, by_id: bool) -> TopicRef<'_> {
+    if by_id { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) }
+}
+
 fn key(name: &Str, id: Uuid, by_id: bool) -> (Str, Uuid) {
     if by_id { (Str::default(), id) } else { (name.clone(), Uuid::ZERO) }
 }
@@ -137,12 +143,13 @@ fn key(name: &Str, id: Uuid, by_id: bool) -> (Str, Uuid) {
 /// `None` if there are none.
 async fn known_part(
     context: &Context,
+    session: &Session,
     mut topic: OffsetCommitRequestTopic,
     by_id: bool,
     named: &mut HashSet<(Uuid, i32)>,
 ) -> Option<OffsetCommitRequestTopic> {
     let image = context.shard.image();
-    let known = if by_id { image.topic_by_id(&topic.topic_id) } else { image.topic(&topic.name) }?;
+    let known = image.seen_by(session).find(named_as(&topic, by_id), Operation::Read).ok()?;
     topic.name = known.name.clone();
     topic.topic_id = known.id;
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
@@ -159,12 +166,13 @@ async fn known_part(
 
 async fn outcome(
     context: &Context,
+    session: &Session,
     topic: OffsetCommitRequestTopic,
     by_id: bool,
     codes: &Codes,
 ) -> OffsetCommitResponseTopic {
-    let unknown_id = by_id && context.shard.image().topic_by_id(&topic.topic_id).is_none();
-    let absent = if unknown_id { ErrorCode::UnknownTopicId } else { ErrorCode::UnknownTopicOrPartition };
+    let denied = context.shard.image().seen_by(session).find(named_as(&topic, by_id), Operation::Read).err();
+    let absent = denied.map_or(ErrorCode::UnknownTopicOrPartition, |denied| denied.code);
     let codes = codes.get(&key(&topic.name, topic.topic_id, by_id));
     let mut partitions = Vec::with_capacity(topic.partitions.len());
     let mut pace = Pace::every(limits::PARTITIONS_STEP);

@@ -4,11 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use reactor::Pace;
-use wire::kafka::ErrorCode;
 use wire::kafka::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponseGroup,
     OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
 };
+use wire::kafka::{ErrorCode, Uuid};
 
 use super::groups::{at_home, at_homes};
 use super::response::{Response, answer_long, answer_paced};
@@ -16,7 +16,8 @@ use super::{Context, Incoming, Refusal, paced};
 use crate::coordinator::host::GroupHost;
 use crate::coordinator::{fetch_groups, fetch_response};
 use crate::limits;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::view::{Operation, TopicRef, View};
+use crate::session::Session;
 use crate::shard::shard::Shard;
 
 /// The version from which topics are named by id.
@@ -72,8 +73,11 @@ pub async fn handle(
     let things = asked.unwrap_or(limits::ANSWER_THINGS_MIDDLE);
     let _long = if is_long { request.long_turn(context, things).await? } else { None };
     let known_at = context.shard.image().version();
-    let fetch =
-        move |context: Rc<Context>, group| async move { fetch(&context, (group, known_at), version).await };
+    let session = request.session.clone();
+    let fetch = move |context: Rc<Context>, group| {
+        let session = session.clone();
+        async move { fetch(&context, session, (group, known_at), version).await }
+    };
     let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
     // Until they are encoded the texts are the group's own.
     let has_long_texts = !is_long && texts_bytes(&fetched) > limits::POSITION_TEXTS_SHORT_BYTES;
@@ -93,6 +97,7 @@ fn texts_bytes(groups: &[OffsetFetchResponseGroup]) -> usize {
 
 async fn fetch(
     context: &Rc<Context>,
+    session: Session,
     (asked, known_at): (OffsetFetchRequestGroup, u64),
     version: i16,
 ) -> OffsetFetchResponseGroup {
@@ -100,7 +105,7 @@ async fn fetch(
     let asked_then =
         if version < GROUP_ERRORS_FROM { asked.topics.clone().unwrap_or_default() } else { Vec::new() };
     let fetched = at_home(context, &group_id, move |owner, host| async move {
-        at_owner(&owner.shard, &host, (asked, known_at), version).await
+        at_owner(&owner.shard, &host, &session, (asked, known_at), version).await
     });
     match fetched.await {
         Ok(response) => response,
@@ -119,20 +124,21 @@ async fn fetch(
 async fn at_owner(
     shard: &Shard,
     host: &Rc<GroupHost>,
+    session: &Session,
     (mut asked, known_at): (OffsetFetchRequestGroup, u64),
     version: i16,
 ) -> Result<OffsetFetchResponseGroup, ErrorCode> {
     shard.image_since(known_at).await;
     let (by_id, image) = (version >= IDS_FROM, shard.image());
-    let mut unknown = Vec::new();
+    let (view, mut unknown) = (image.seen_by(session), Vec::new());
     if let Some(topics) = asked.topics.take() {
         let mut known = Vec::with_capacity(topics.len());
         paced::each(topics, |mut topic| {
             if !by_id {
                 // Of a topic that was deleted and made again the positions before mean nothing.
-                topic.topic_id = image.topic(&topic.name).map(|known| known.id).unwrap_or_default();
+                topic.topic_id = id_of(view, &topic.name);
                 known.push(topic);
-            } else if let Some(found) = image.topic_by_id(&topic.topic_id) {
+            } else if let Ok(found) = view.find(TopicRef::Id(topic.topic_id), Operation::Describe) {
                 topic.name = found.name.clone();
                 known.push(topic);
             } else {
@@ -142,7 +148,7 @@ async fn at_owner(
         .await;
         asked.topics = Some(known);
     }
-    let mut response = in_steps(host, asked, &image).await?;
+    let mut response = in_steps(host, asked, view).await?;
     if by_id {
         // A topic that was deleted since has no id by which it could be named.
         let topics = std::mem::take(&mut response.topics).into_iter();
@@ -150,6 +156,11 @@ async fn at_owner(
     }
     response.topics.extend(refused(unknown, ErrorCode::UnknownTopicId).await);
     Ok(response)
+}
+
+/// Zero of a topic that is not there.
+fn id_of(view: View<'_>, name: &str) -> Uuid {
+    view.find(TopicRef::Name(name), Operation::Describe).map_or(Uuid::ZERO, |topic| topic.id)
 }
 
 /// An error for each partition.
@@ -172,7 +183,7 @@ async fn refused(topics: Vec<OffsetFetchRequestTopics>, code: ErrorCode) -> Vec<
 async fn in_steps(
     host: &Rc<GroupHost>,
     asked: OffsetFetchRequestGroup,
-    image: &MetadataImage,
+    view: View<'_>,
 ) -> Result<OffsetFetchResponseGroup, ErrorCode> {
     let OffsetFetchRequestGroup { group_id, topics, .. } = asked;
     let wants_all = topics.is_none();
@@ -185,7 +196,7 @@ async fn in_steps(
     for topic in topics {
         let OffsetFetchRequestTopics { name, partition_indexes, mut topic_id, .. } = topic;
         if wants_all {
-            topic_id = image.topic(&name).map(|known| known.id).unwrap_or_default();
+            topic_id = id_of(view, &name);
         }
         let partitions = Vec::with_capacity(partition_indexes.len());
         let mut answered = OffsetFetchResponseTopics { name, topic_id, partitions };
@@ -230,6 +241,7 @@ mod tests {
     use super::*;
     use crate::coordinator::Caller;
     use crate::coordinator::tests::host::{image, open, partitions, position_of, shard_with};
+    use crate::metadata::image::MetadataImage;
 
     #[test]
     fn a_position_is_told_of_the_topic_that_its_owner_knows_and_not_before_it_knows_what_others_do() {
@@ -248,7 +260,7 @@ mod tests {
             let told = async |topics: Option<OffsetFetchRequestTopics>, known_at| {
                 let topics = topics.map(|topic| vec![topic]);
                 let asked = OffsetFetchRequestGroup { group_id: "g".into(), topics, ..Default::default() };
-                let told = at_owner(&shard, &host, (asked, known_at), 9).await.unwrap();
+                let told = at_owner(&shard, &host, &Session::OWN, (asked, known_at), 9).await.unwrap();
                 told.topics.iter().map(|topic| topic.partitions[0].committed_offset).collect::<Vec<_>>()
             };
             let named = || {

@@ -12,9 +12,8 @@ use wire::kafka::offset_for_leader_epoch::{
 use super::partitions::known;
 use super::response::{Response, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
-use crate::metadata::internal_topic::Operation;
+use crate::metadata::view::{AskedPartition, Operation, TopicRef};
 use crate::shard::partition::Partition;
-use crate::shard::shard::{AskedPartition, TopicRef};
 
 /// Answers an `OffsetForLeaderEpoch` request.
 pub async fn handle(
@@ -25,7 +24,7 @@ pub async fn handle(
     let place = |topic: &Str, asked: &OffsetForLeaderPartition| {
         let (topic, index) = (TopicRef::Name(topic), asked.partition);
         let wanted = AskedPartition { topic, index, operation: Operation::Read };
-        let target = context.resolve(request.peer.listener, wanted).map_err(|elsewhere| elsewhere.code)?;
+        let target = context.resolve(&request.session, wanted).map_err(|elsewhere| elsewhere.code)?;
         Ok((target, (asked.current_leader_epoch, asked.leader_epoch)))
     };
     let asked = body

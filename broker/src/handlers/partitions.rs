@@ -11,17 +11,18 @@ use wire::kafka::Uuid;
 use wire::kafka::error_code::ErrorCode;
 
 use super::Context;
-use crate::config::listener::ListenerId;
 use crate::limits;
 use crate::metadata::ids::ShardId;
+use crate::metadata::view::AskedPartition;
+use crate::session::Session;
 use crate::shard::PartitionId;
 use crate::shard::partition::Partition;
-use crate::shard::shard::{AskedPartition, Target};
+use crate::shard::shard::Target;
 
 /// Runs `work` on the owner of one partition, if clients may do what it does.
 pub async fn on_partition<T, F, Fut>(
     context: &Rc<Context>,
-    via: ListenerId,
+    session: &Session,
     wanted: AskedPartition<'_>,
     work: F,
 ) -> Result<T, ErrorCode>
@@ -30,7 +31,7 @@ where
     F: FnOnce(Rc<Partition>) -> Fut + Send + 'static,
     Fut: Future<Output = Result<T, ErrorCode>> + 'static,
 {
-    let target = context.resolve(via, wanted).map_err(|elsewhere| elsewhere.code)?;
+    let target = context.resolve(session, wanted).map_err(|elsewhere| elsewhere.code)?;
     context
         .on_shard(target.shard, move |owner| async move {
             let partition = owner.shard.partition(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;

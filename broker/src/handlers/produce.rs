@@ -33,14 +33,14 @@ use crate::config::store::RecordValidation;
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
-use crate::metadata::internal_topic::Operation;
+use crate::metadata::view::{AskedPartition, Operation, TopicRef};
 use crate::shard::budget::Charge;
 use crate::shard::error_codes::AppendError;
 use crate::shard::long_checks::{Crowded, Need, RequestChecks};
 use crate::shard::partition::{Appended, Partition};
 use crate::shard::recent_bytes::Sender;
 use crate::shard::refused_batches::{Numbered, Stream, TooLarge};
-use crate::shard::shard::{AskedPartition, Target, TopicRef};
+use crate::shard::shard::Target;
 use crate::shard::validate::{self, Checked, Depth, FoundIn, Rejection};
 use crate::shard::{Acks, PartitionId};
 use in_order::Sent;
@@ -155,7 +155,7 @@ pub async fn begin(
             let named =
                 if version >= 13 { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) };
             let asked = AskedPartition { topic: named, index: data.index, operation: Operation::Write };
-            let target = context.resolve(request.peer.listener, asked);
+            let target = context.resolve(&request.session, asked);
             let slot = staging.stage((asked, target), data.records, version).await;
             kept_bytes += size_of::<(i32, Slot)>() + slot.kept_bytes();
             slots.push((data.index, slot));
@@ -219,7 +219,7 @@ impl<'a> Staging<'a> {
             acks,
             origin,
             connection: request.peer.connection,
-            too_large: request.peer.presence.too_large.get(),
+            too_large: TooLarge::by(request.session.software),
             weight: request.charge.weight,
             sender: request.charge.sender.clone(),
             remote: Vec::new(),

@@ -1,6 +1,7 @@
 //! A request from its frame to its body: what it is charged with, what it waits for, and why it may be refused.
 
 use std::cell::OnceCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use wire::kafka::{DecodeError, Message, Reader, Str};
 use super::context::{Context, Peer};
 use crate::control::ControlClient;
 use crate::limits;
+use crate::session::Session;
 use crate::shard::budget::{Charge, Of};
 use crate::shard::memory::Held;
 use crate::shard::turn::Turn;
@@ -31,8 +33,10 @@ pub struct Incoming {
     pub body: Reader,
     /// Of header and body.
     pub frame_bytes: usize,
+    /// Its connection.
+    pub peer: Rc<Peer>,
     /// Who sent it.
-    pub peer: Peer,
+    pub session: Session,
     /// When its last byte had come.
     pub arrived: Instant,
     /// What its frame is charged with.
@@ -48,20 +52,34 @@ pub struct Incoming {
 
 impl Incoming {
     /// Reads the header of a frame whose last byte has just come.
-    pub fn read(key: ApiKey, peer: Peer, frame: Bytes, charge: Charge) -> Result<Incoming, Refusal> {
+    pub fn read(key: ApiKey, peer: Rc<Peer>, frame: Bytes, charge: Charge) -> Result<Incoming, Refusal> {
         let frame_bytes = frame.len();
         let mut body = Reader::with_heap(frame, heap_bytes_max(key, frame_bytes));
         let header = RequestHeader::decode(&mut body).map_err(Refusal::Header)?;
         let arrived = reactor::now();
         peer.presence.note_request(arrived);
         let (work, change, long, origin) = (None, None, None, OnceCell::new());
-        Ok(Incoming { header, key, body, frame_bytes, peer, arrived, charge, work, change, long, origin })
+        let session = peer.session.borrow().clone();
+        Ok(Incoming {
+            header,
+            key,
+            body,
+            frame_bytes,
+            peer,
+            session,
+            arrived,
+            charge,
+            work,
+            change,
+            long,
+            origin,
+        })
     }
 
     /// Whose share is used for what the broker remembers by this request.
     pub fn origin(&self, context: &Context) -> Origin {
         let client_id = || self.header.client_id.as_deref().unwrap_or("");
-        *self.origin.get_or_init(|| context.origins.of(self.peer.address, client_id()))
+        *self.origin.get_or_init(|| context.origins.of(self.session.address, client_id()))
     }
 
     /// The turn to make an answer that tells of about so many things; none if the request has it.
@@ -93,7 +111,7 @@ impl Incoming {
 
     /// The control thread, which does what it is asked in the turns of this client.
     pub fn control(&self, context: &Context) -> ControlClient {
-        context.control.on_behalf_of(self.origin(context))
+        context.control.on_behalf_of(self.origin(context), &self.session)
     }
 
     /// The request only waits from now on, and keeps `keeps` bytes and little else: its frame and its work are given back. `None`

@@ -266,6 +266,21 @@ impl MetadataImage {
         self.by_id.get(id)
     }
 
+    /// Whether this name is taken, whoever may see by what.
+    pub fn has_topic(&self, name: &str) -> bool {
+        self.topic(name).is_some()
+    }
+
+    /// The same of an id.
+    pub fn has_topic_id(&self, id: &Uuid) -> bool {
+        self.by_id.contains_key(id)
+    }
+
+    /// `__consumer_offsets`, for the broker's own use.
+    pub fn offsets_topic(&self) -> Option<&Arc<Topic>> {
+        self.by_name.get(topic_name::OFFSETS_TOPIC)
+    }
+
     /// All topics, by name.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.ordered.values()

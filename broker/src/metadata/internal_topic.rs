@@ -1,5 +1,5 @@
-//! What clients may do with the topics in which coordinators keep their state. This is the one place that says so: every
-//! request that writes, trims, grows, configures, makes or deletes a topic asks here.
+//! What clients may do with the topics in which coordinators keep their state. This is the one place that says so, and every
+//! look-up for a client ([`view`](super::view)) asks here.
 //!
 //! Such a topic is the memory of its coordinator. Who writes to it moves the positions of others, and who trims, grows or
 //! deletes it loses them, so nobody may, whoever it is. What the broker itself does with these topics does not ask here.
@@ -10,39 +10,19 @@
 use reactor::planted::{Planted, planted};
 
 use super::topic_name::{self, OFFSETS_TOPIC};
-
-/// What a client wants to do with a topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
-    /// Look at records or offsets.
-    Read,
-    /// Append records.
-    Write,
-    /// Delete records.
-    Trim,
-    /// Make the topic by a request.
-    Create,
-    /// Make the topic by naming it.
-    CreateOnUse,
-    /// Add partitions.
-    Grow,
-    /// Change settings.
-    Configure,
-    /// Delete the topic.
-    Delete,
-}
+use super::view::Operation;
 
 /// Whether clients may do this with a topic of this name. All refusals have the code `INVALID_TOPIC_EXCEPTION`.
 ///
 /// # Errors
 /// A sentence for the client.
-pub fn check(topic: &str, operation: Operation) -> Result<(), &'static str> {
+pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static str> {
     if !topic_name::is_internal(topic) {
         return Ok(());
     }
     match operation {
         // Its coordinator keeps what it needs whatever the settings are, and takes the number of partitions as it is.
-        Operation::Read | Operation::Configure => Ok(()),
+        Operation::Describe | Operation::DescribeConfigs | Operation::Read | Operation::Configure => Ok(()),
         Operation::Create | Operation::CreateOnUse if topic == OFFSETS_TOPIC => Ok(()),
         Operation::Create | Operation::CreateOnUse => {
             Err("The coordinator of this internal topic is not built yet.")

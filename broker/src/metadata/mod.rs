@@ -16,3 +16,4 @@ mod said;
 pub mod state;
 pub mod topic_config;
 pub mod topic_name;
+pub mod view;

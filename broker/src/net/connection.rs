@@ -89,7 +89,7 @@ struct Reading<'a> {
 async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
     let Reading { context, queue, activity, all } = reading;
     let peer = activity.peer();
-    let share = context.shard.request_budget.share(stream.clone(), peer.address);
+    let share = context.shard.request_budget.share(stream.clone(), peer.address());
     let frame_bytes_max = context.config.network.socket_request_max_bytes as usize;
     let mut reader = FrameReader::new(stream.clone(), share, frame_bytes_max, context.shard.clone());
     // Very many small requests may have come with one receive, and none of them may have to wait.
@@ -138,7 +138,7 @@ async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
                 }
             }
             Err(refusal) => {
-                refused(context, peer.address, &refusal);
+                refused(context, peer.address(), &refusal);
                 return;
             }
         }
@@ -148,12 +148,12 @@ async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
 fn unreadable(context: &Context, peer: &Peer, error: &FrameError) {
     match error {
         FrameError::Closed => {}
-        FrameError::Io(error) => debug!(peer = %peer.address, %error, "connection broke"),
+        FrameError::Io(error) => debug!(peer = %peer.address(), %error, "connection broke"),
         FrameError::Length(length) => {
             context.shard.metrics.closed(Closed::Malformed);
             if context.shard.log_pace.allows() {
                 let spoken = Stranger::of(*length);
-                info!(peer = %peer.address, length, %spoken, "frame length refused, connection closed");
+                info!(peer = %peer.address(), length, %spoken, "frame length refused, connection closed");
             }
         }
     }
@@ -171,7 +171,7 @@ fn refused(context: &Context, peer: SocketAddr, refusal: &Refusal) {
 
 async fn write(context: Rc<Context>, stream: Rc<TcpStream>, queue: Rc<Queue>, activity: Rc<Activity>) {
     let metrics = &context.shard.metrics;
-    let (peer, presence) = (activity.peer().address, &activity.peer().presence);
+    let (peer, presence) = (activity.peer().address(), &activity.peer().presence);
     let mut answers: Vec<Response> = Vec::new();
     let mut open = true;
     while open {

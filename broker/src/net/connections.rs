@@ -10,9 +10,11 @@ use reactor::{Instant, Pace, Shutdown, TcpStream};
 use tracing::info;
 
 use crate::config::listener::ListenerId;
+use crate::handlers::context::Presence;
 use crate::handlers::{Context, Peer};
 use crate::limits;
 use crate::metrics::Closed;
+use crate::session::Session;
 use crate::shard::network::network;
 
 /// What there is of the next frame of a connection.
@@ -29,7 +31,7 @@ enum NextFrame {
 /// What the sweep needs to know of a connection.
 pub struct Activity {
     stream: Rc<TcpStream>,
-    peer: Peer,
+    peer: Rc<Peer>,
     last: Cell<Instant>,
     /// Bytes that had been received and sent when the sweep looked last: a connection on which they move is not idle.
     moved_bytes: Cell<u64>,
@@ -55,7 +57,7 @@ impl Activity {
     }
 
     /// Who is connected.
-    pub fn peer(&self) -> &Peer {
+    pub fn peer(&self) -> &Rc<Peer> {
         &self.peer
     }
 
@@ -146,7 +148,7 @@ pub struct Registered {
 impl Drop for Registered {
     fn drop(&mut self) {
         self.all.open.borrow_mut().remove(&self.id);
-        let network = network(self.activity.peer.address.ip());
+        let network = network(self.activity.peer.address().ip());
         let mut of_networks = self.all.of_networks.borrow_mut();
         if let Some(count) = of_networks.get_mut(&network) {
             *count -= 1;
@@ -168,7 +170,11 @@ impl Connections {
         self.next.set(id + 1);
         let activity = Rc::new(Activity {
             stream,
-            peer: Peer { address, listener, connection: id, presence: Rc::default() },
+            peer: Rc::new(Peer {
+                connection: id,
+                presence: Presence::default(),
+                session: RefCell::new(Session::new(listener, address)),
+            }),
             last: Cell::new(reactor::now()),
             moved_bytes: Cell::new(0),
             sending: Cell::new(false),
@@ -317,7 +323,7 @@ impl Connections {
         let (mut found, mut next, mut pace) = (Vec::new(), 0, Pace::every(limits::CONNECTIONS_STEP));
         while let Some((id, activity)) = self.from(next) {
             next = id + 1;
-            if most == network(activity.peer.address.ip()) && !activity.closing.get() {
+            if most == network(activity.peer.address().ip()) && !activity.closing.get() {
                 let is_at_work = activity.in_flight() > 0 || activity.sending.get();
                 found.push((is_at_work, activity.last.get(), id));
             }
@@ -350,7 +356,7 @@ pub async fn sweep(context: Rc<Context>, connections: Rc<Connections>, idle_max:
             shard.metrics.closed(why);
             if shard.log_pace.allows() {
                 let stuck = matches!(why, Closed::Stuck);
-                info!(peer = %activity.peer.address, silent_s = silent.as_secs(), stuck, "idle connection closed");
+                info!(peer = %activity.peer.address(), silent_s = silent.as_secs(), stuck, "idle connection closed");
             }
         };
         connections.close_idle(idle_max, closed).await;

@@ -131,7 +131,7 @@ fn crowd(context: &Context) -> usize {
 fn closed_for_others(context: &Context, activity: &Activity) {
     context.shard.metrics.closed(Closed::Crowd);
     if context.shard.log_pace.allows() {
-        let peer = activity.peer().address;
+        let peer = activity.peer().address();
         info!(%peer, "connection closed: few descriptors are left, and its address has the most connections");
     }
 }

@@ -21,9 +21,10 @@ use wire::kafka::error_code::ErrorCode;
 use wire::kafka::record_batch::BatchHeader;
 
 use super::PartitionId;
-use super::shard::AskedPartition;
 use crate::limits::{REFUSED_BATCHES_KEPT, REFUSED_BATCHES_KEPT_FOR};
 use crate::metadata::ids::ShardId;
+use crate::metadata::view::AskedPartition;
+use crate::session::Software;
 
 /// What one connection sends to one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,9 +66,9 @@ pub enum TooLarge {
 }
 
 impl TooLarge {
-    /// By the name that the client's software has in `ApiVersions`.
-    pub fn by(software: &str) -> TooLarge {
-        if software == "apache-kafka-java" { TooLarge::Split } else { TooLarge::GivenUp }
+    /// By the client's software.
+    pub fn by(software: Software) -> TooLarge {
+        if software == Software::Java { TooLarge::Split } else { TooLarge::GivenUp }
     }
 }
 
@@ -297,7 +298,7 @@ mod tests {
     #[test]
     fn one_that_is_given_up_stops_nobody() {
         let refused = RefusedBatches::default();
-        let too_large = (ErrorCode::MessageTooLarge, TooLarge::by("librdkafka"));
+        let too_large = (ErrorCode::MessageTooLarge, TooLarge::by(Software::named("librdkafka")));
         refused.note(stream(1), batch(7, 0, 0), too_large);
         assert!(!refused.stops(stream(1), &batch(7, 0, 1)));
         assert!(refused.is_empty());
@@ -323,7 +324,7 @@ mod tests {
     #[test]
     fn what_java_splits_comes_again_unless_it_is_one_record() {
         let refused = RefusedBatches::default();
-        let too_large = (ErrorCode::MessageTooLarge, TooLarge::by("apache-kafka-java"));
+        let too_large = (ErrorCode::MessageTooLarge, TooLarge::by(Software::named("apache-kafka-java")));
         refused.note(stream(1), batch(7, 0, 0), too_large);
         assert!(refused.stops(stream(1), &batch(7, 0, 1)));
         refused.note(stream(1), Numbered { has_several: false, ..batch(7, 0, 0) }, too_large);

@@ -29,9 +29,10 @@ use crate::limits::{self, Budgets};
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
 use crate::metadata::image::{MetadataImage, Owner};
-use crate::metadata::internal_topic::{self, Operation};
 use crate::metadata::topic_config::TopicConfig;
+use crate::metadata::view::AskedPartition;
 use crate::metrics::Metrics;
+use crate::session::Session;
 
 /// Data plane of one core.
 pub struct Shard {
@@ -70,26 +71,6 @@ pub struct Shard {
     image: RefCell<Arc<MetadataImage>>,
     image_changed: Notify,
     partitions: RefCell<IndexMap<PartitionId, Rc<Partition>>>,
-}
-
-/// A topic as a client names it.
-#[derive(Debug, Clone, Copy, Hash)]
-pub enum TopicRef<'a> {
-    /// By name.
-    Name(&'a str),
-    /// By id.
-    Id(Uuid),
-}
-
-/// A partition as a client names it, and what it wants to do there.
-#[derive(Debug, Clone, Copy)]
-pub struct AskedPartition<'a> {
-    /// The topic.
-    pub topic: TopicRef<'a>,
-    /// The index in the topic.
-    pub index: i32,
-    /// What for.
-    pub operation: Operation,
 }
 
 /// Where a partition is and how its topic is configured.
@@ -234,20 +215,15 @@ impl Shard {
     ///
     /// # Errors
     /// There is none, clients may not do that, or this node does not lead it.
-    pub fn resolve(&self, wanted: AskedPartition<'_>) -> Result<Target, ErrorCode> {
+    pub fn resolve(&self, session: &Session, wanted: AskedPartition<'_>) -> Result<Target, ErrorCode> {
         let image = self.image.borrow();
-        let AskedPartition { topic, index, operation } = wanted;
-        let topic = match topic {
-            TopicRef::Id(id) => image.topic_by_id(&id).ok_or(ErrorCode::UnknownTopicId)?,
-            TopicRef::Name(name) => image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition)?,
-        };
-        let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        internal_topic::check(&topic.name, operation).map_err(|_| ErrorCode::InvalidTopicException)?;
+        let (topic, partition) =
+            image.seen_by(session).find_partition(wanted).map_err(|denied| denied.code)?;
         let Owner::Shard(shard) = image.owner_of(partition) else {
             return Err(ErrorCode::NotLeaderOrFollower);
         };
         Ok(Target {
-            id: PartitionId { topic: topic.id, index },
+            id: PartitionId { topic: topic.id, index: wanted.index },
             shard,
             leader_epoch: partition.leader_epoch,
             config: topic.config.clone(),

@@ -116,7 +116,7 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
 const FLOORS: [&[&str]; 9] = [
     &["lib", "metrics"],
     // Settings name brokers and topics' settings, which `metadata` has; no file of them is in a circle.
-    &["config", "limits", "metadata"],
+    &["config", "limits", "metadata", "session"],
     &["args", "control", "runtime"],
     &["cli", "error", "shard"],
     &["coordinator"],
@@ -142,6 +142,21 @@ fn lower_floors_do_not_look_up() {
         for other in used {
             assert!(height(other) <= own, "broker/src/{file} looks up to {other}");
         }
+    }
+}
+
+#[test]
+fn clients_get_at_topics_by_one_look_up() {
+    let others = ["image.topic(", "image().topic(", "topic_by_id(", ".topics()", ".topics_from("];
+    let serves = |path: &str| {
+        ["broker/src/handlers/", "broker/src/control/commands/"].iter().any(|of| path.starts_with(of))
+    };
+    let all: Vec<_> = crate_sources().into_iter().filter(|(path, _)| serves(path)).collect();
+    assert!(all.len() > 30);
+    for (path, text) in all {
+        let code: String = code_lines(&text).map(str::trim).collect();
+        let found = others.iter().find(|other| code.contains(**other));
+        assert!(found.is_none(), "{path} has {found:?}: use `image.seen_by(session)`");
     }
 }
 

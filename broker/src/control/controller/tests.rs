@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use reactor::sim::{Fault, MachineId, On, Options, Simulation};
-use storage::Origin;
+use wire::kafka::Str;
 
 use super::*;
 use crate::config::Settings;
-use crate::control::commands::{ConfigOperation, Outcomes};
+use crate::control::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_BROKER};
+use crate::control::commands::create_topic::CreateTopic;
 use crate::control::{Control, ControlOptions, Loaded};
 
 /// Lets something come to its end. Its machine goes on, with the files that are open.
@@ -37,13 +38,9 @@ fn open() -> Controller {
 }
 
 /// Puts a request among those that wait; the place of its answer.
-fn ask<T>(
-    controller: &Controller,
-    jobs: &mut Jobs,
-    request: impl FnOnce(Reply<T>) -> ControlRequest,
-) -> Receiver<T> {
-    let (reply, answer) = async_channel::bounded(1);
-    controller.admit(jobs, Asked { origin: Origin::UNKNOWN, request: request(reply) });
+fn ask<C: Command>(controller: &Controller, jobs: &mut Jobs, all: Vec<C>) -> Receiver<Outcomes<C::Answer>> {
+    let (proposal, answer) = Proposal::of(all, Mode::Apply, (Origin::UNKNOWN, Session::OWN));
+    proposal.admit(jobs, &controller.image);
     answer
 }
 
@@ -54,32 +51,29 @@ async fn turn(controller: &mut Controller, jobs: &mut Jobs) {
     }
 }
 
-fn create(
-    names: impl Iterator<Item = String>,
-) -> impl FnOnce(Reply<Outcomes<CreatedTopic>>) -> ControlRequest {
-    let topic = |name| NewTopic {
+fn create(names: impl Iterator<Item = String>) -> Vec<CreateTopic> {
+    let topic = |name| CreateTopic {
         name: Str::from(name),
         partitions: 1,
         replication_factor: 1,
-        ..NewTopic::default()
+        ..CreateTopic::default()
     };
-    let topics = names.map(topic).collect();
-    |reply| ControlRequest::CreateTopics(topics, Mode::Apply, reply)
+    names.map(topic).collect()
 }
 
 /// A setting of all brokers, which all topics follow.
-fn alter_the_broker(reply: Reply<Outcomes<()>>) -> ControlRequest {
+fn alter_the_broker() -> Vec<AlterConfigs> {
     let operation = ConfigOperation {
         name: Str::from_static("log.segment.delete.delay.ms"),
         operation: 0,
         value: Some(Str::from_static("777")),
     };
     let alter = AlterConfigs {
-        resource_type: configs::RESOURCE_BROKER,
+        resource_type: RESOURCE_BROKER,
         resource_name: Str::default(),
         change: ConfigChange::Incremental(vec![operation]),
     };
-    ControlRequest::AlterConfigs(vec![alter], Mode::Apply, reply)
+    vec![alter]
 }
 
 /// Topics follow a setting of the broker over many turns, and in each of these somebody else's change is refused. That takes back
@@ -99,7 +93,7 @@ fn topics_follow_the_broker_while_the_metadata_log_refuses_other_changes() {
                 turn(&mut controller, &mut jobs).await;
             }
             assert!(made.try_recv().unwrap().iter().all(Result::is_ok));
-            let altered = ask(&controller, &mut jobs, alter_the_broker);
+            let altered = ask(&controller, &mut jobs, alter_the_broker());
             turn(&mut controller, &mut jobs).await;
             assert!(controller.image.has_stale_topics(), "one turn is enough");
             (controller, jobs, altered)

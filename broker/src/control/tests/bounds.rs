@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, join, join_all, select};
 use storage::Origin;
-use wire::kafka::Uuid;
 
 use super::*;
-use crate::control::commands::AlterClientQuotas;
+use crate::control::command::{Command, Rules};
+use crate::control::commands::alter_client_quotas::AlterClientQuotas;
 use crate::control::limits::{METADATA_BYTES_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX};
-use crate::control::topics::{self, Rules};
 use crate::metadata::records::Record;
+use crate::session::Session;
 
 const THROTTLED: &str = "leader.replication.throttled.replicas";
 
-fn with_setting(name: &str, setting: &'static str, value: &str) -> NewTopic {
+fn with_setting(name: &str, setting: &'static str, value: &str) -> CreateTopic {
     let configs = vec![(Str::from_static(setting), Some(Str::from(value.to_owned())))];
-    NewTopic { configs, ..topic(name, 1, 1) }
+    CreateTopic { configs, ..topic(name, 1, 1) }
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn partitions_are_counted_before_they_are_made() {
     let many = PARTITIONS_PER_REQUEST_MAX as i32;
     let all = (0..20_000).map(|number| topic(&format!("t{number}"), many, 1)).collect();
     let begun = Instant::now();
-    let outcomes = wait(control.client().create_topics(all, Mode::ValidateOnly)).unwrap();
+    let outcomes = wait(control.client().propose(all, Mode::ValidateOnly)).unwrap();
     // On a busy machine, too; to make them takes minutes.
     assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
     let refused = outcomes.iter().filter(|outcome| outcome.is_err()).count();
@@ -43,8 +43,8 @@ fn a_long_request_lets_others_go_before_it_ends() {
     let client = control.client();
     let all = (0..5_000).map(|number| topic(&format!("t{number}"), 1, 1)).collect();
     let first = wait(async {
-        let long = pin!(client.create_topics(all, Mode::Apply));
-        let short = pin!(client.ensure_topics(vec![Str::from_static("short")]));
+        let long = pin!(client.propose(all, Mode::Apply));
+        let short = pin!(client.propose(ensure(vec![Str::from_static("short")]), Mode::Apply));
         match select(long, short).await {
             Either::Left(_) => "long",
             Either::Right((made, long)) => {
@@ -63,16 +63,17 @@ fn a_client_that_asks_for_much_again_and_again_keeps_no_other_waiting() {
     let dir = tempfile::tempdir().unwrap();
     let control = Control::open(Loaded::open(&options(dir.path(), 1, &[])).unwrap()).unwrap();
     let client = control.client();
-    let [heavy, light] = [1, 2].map(|number| client.on_behalf_of(Origin::new([number, number, 1])));
+    let [heavy, light] =
+        [1, 2].map(|number| client.on_behalf_of(Origin::new([number, number, 1]), &Session::OWN));
     let answered = Cell::new(0);
     let asking = async {
         let again_and_again = join_all((0..50).map(|_| async {
             // Nothing comes of it.
-            heavy.create_topics(vec![topic("tried", 5_000, 1)], Mode::ValidateOnly).await.unwrap();
+            heavy.propose(vec![topic("tried", 5_000, 1)], Mode::ValidateOnly).await.unwrap();
             answered.set(answered.get() + 1);
         }));
         let once = async {
-            light.create_topics(vec![topic("small", 1, 1)], Mode::Apply).await.unwrap();
+            light.propose(vec![topic("small", 1, 1)], Mode::Apply).await.unwrap();
             answered.get()
         };
         let before = join(again_and_again, once).await.1;
@@ -99,7 +100,8 @@ fn a_change_of_the_brokers_settings_lets_others_go_before_all_topics_follow() {
         (most, last.unwrap())
     });
     let client = control.client();
-    let [heavy, light] = [1, 2].map(|number| client.on_behalf_of(Origin::new([number, number, 1])));
+    let [heavy, light] =
+        [1, 2].map(|number| client.on_behalf_of(Origin::new([number, number, 1]), &Session::OWN));
     let keep = |value: &str| AlterConfigs {
         resource_type: 4,
         resource_name: Str::default(),
@@ -108,13 +110,13 @@ fn a_change_of_the_brokers_settings_lets_others_go_before_all_topics_follow() {
     let asking = async {
         for some in 0..10 {
             let all = (0..1_000).map(|number| topic(&format!("t{some}-{number}"), 1, 1)).collect();
-            heavy.create_topics(all, Mode::Apply).await.unwrap();
+            heavy.propose(all, Mode::Apply).await.unwrap();
         }
-        let changing = pin!(heavy.alter_configs(vec![keep("5")], Mode::Apply));
+        let changing = pin!(heavy.propose(vec![keep("5")], Mode::Apply));
         let small = pin!(async {
             // Each waits for a turn of the other.
             for number in 0..2 {
-                light.create_topics(vec![topic(&format!("small{number}"), 1, 1)], Mode::Apply).await.unwrap();
+                light.propose(vec![topic(&format!("small{number}"), 1, 1)], Mode::Apply).await.unwrap();
             }
         });
         let first = match select(changing, small).await {
@@ -166,19 +168,20 @@ fn metadata_that_is_full_stays_usable_also_after_a_restart() {
     while refusal.is_none() {
         assert!(made < 4_000, "{METADATA_BYTES_MAX} bytes are never reached");
         let some = (made..made + 100).map(|number| with_setting(&format!("t{number}"), THROTTLED, &list));
-        let outcomes = wait(control.client().create_topics(some.collect(), Mode::Apply)).unwrap();
+        let outcomes = wait(control.client().propose(some.collect(), Mode::Apply)).unwrap();
         made += outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         refusal = outcomes.into_iter().find_map(Result::err);
     }
     assert_eq!(refusal.unwrap().code, ErrorCode::PolicyViolation);
-    let ensured = wait(control.client().ensure_topics(vec![Str::from("__consumer_offsets")])).unwrap();
+    let ensured =
+        wait(control.client().propose(ensure(vec![Str::from("__consumer_offsets")]), Mode::Apply)).unwrap();
     ensured[0].as_ref().unwrap();
     control.stop();
 
     let control = start(dir.path(), 1, &[]);
     assert_eq!(control.image().topic_count(), made + 1);
-    let gone = vec![TopicKey::Name(Str::from("t0"))];
-    wait(control.client().delete_topics(gone)).unwrap().remove(0).unwrap();
+    let gone = vec![DeleteTopic::Name(Str::from("t0"))];
+    wait(control.client().propose(gone, Mode::Apply)).unwrap().remove(0).unwrap();
     create(&control, topic("t0", 1, 1)).unwrap();
     control.stop();
 }
@@ -203,8 +206,9 @@ fn no_topic_has_more_partitions_than_clients_take() {
     let control = start(dir.path(), 2, &[]);
     let config = options(dir.path(), 2, &[]).config;
     let image = MetadataImage::clone(control.image());
-    let rules = Rules { image: &image, config: &config };
-    let made = |partitions| topics::create(rules, &topic("wide", partitions, 1), Uuid([1; 16]), usize::MAX);
+    let rules =
+        || Rules { partitions_left: usize::MAX, ..Rules::new(&image, &config, &Session::OWN, Mode::Apply) };
+    let made = |partitions| topic("wide", partitions, 1).decide(&mut rules());
     assert!(made(100_000).is_ok());
     assert!(made(100_001).unwrap_err().message.contains("no more than 100000 partitions"));
     control.stop();
@@ -216,10 +220,13 @@ fn the_brokers_own_topics_are_made_when_clients_have_used_up_all_partitions() {
     let control = start(dir.path(), 1, &[]);
     let config = options(dir.path(), 1, &[]).config;
     let image = MetadataImage::clone(control.image()).with_partition_count(PARTITIONS_MAX);
-    let rules = Rules { image: &image, config: &config };
-    let ensure = |name: &'static str| {
-        let topic = topics::automatic(&config, &Str::from_static(name));
-        topics::create(rules, &topic, Uuid([1; 16]), PARTITIONS_PER_REQUEST_MAX)
+    let ensure = |name| {
+        EnsureTopic(Str::from_static(name)).decide(&mut Rules::new(
+            &image,
+            &config,
+            &Session::OWN,
+            Mode::Apply,
+        ))
     };
     let refusal = ensure("orders").unwrap_err();
     assert_eq!(refusal.code, ErrorCode::PolicyViolation);
@@ -242,8 +249,9 @@ fn no_topic_takes_the_name_of_the_brokers_own() {
     let records = [Record::Topic { topic: [1; 16], name: "__consumer.offsets".to_owned() }];
     let image = control.image().apply(&records).unwrap().image;
     let config = options(dir.path(), 1, &[]).config;
-    let own = topics::automatic(&config, &Str::from_static("__consumer_offsets"));
-    topics::create(Rules { image: &image, config: &config }, &own, Uuid([2; 16]), 10_000).unwrap();
+    EnsureTopic(Str::from_static("__consumer_offsets"))
+        .decide(&mut Rules::new(&image, &config, &Session::OWN, Mode::Apply))
+        .unwrap();
     control.stop();
 }
 
@@ -256,8 +264,7 @@ fn quotas_on_thousands_of_clients_take_no_longer_each() {
         operations: vec![(Str::from_static("producer_byte_rate"), Some(1e6))],
     };
     let begun = Instant::now();
-    let outcomes =
-        wait(control.client().alter_client_quotas((0..10_000).map(quota).collect(), Mode::Apply)).unwrap();
+    let outcomes = wait(control.client().propose((0..10_000).map(quota).collect(), Mode::Apply)).unwrap();
     assert!(outcomes.iter().all(Result::is_ok));
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
     control.stop();

@@ -1,24 +1,96 @@
-//! Decisions about settings: changes in, records or a refusal out. Codes and sentences are those of Kafka's
-//! `ConfigurationControlManager`.
+//! Changes the settings of a topic or of brokers (`IncrementalAlterConfigs`, `AlterConfigs`).
 
 use std::collections::HashSet;
+use std::hash::Hash;
 
 use wire::kafka::{ErrorCode, Str};
 
 use crate::config::definition::{Definition, Kind, Scope};
 use crate::config::{self, definition};
-use crate::control::commands::{AlterConfigs, ConfigChange, ConfigOperation, Refusal};
-use crate::control::topics::{self, Decision, Rules};
+use crate::control::command::{Command, Decided, Decision, Mode, Refusal, Rules};
+use crate::control::limits::{CONFIG_VALUE_BYTES_MAX, LIST_ELEMENTS_MAX, TOPIC_RESOLVED_WORK};
 use crate::metadata::ids::NodeId;
 use crate::metadata::image::{MetadataImage, Topic};
-use crate::metadata::internal_topic::Operation;
 use crate::metadata::records::Record;
 use crate::metadata::topic_config::{self, Overrides};
+use crate::metadata::view::{Denied, Operation, TopicRef};
 
 /// The number of topics among resource types.
 pub const RESOURCE_TOPIC: i8 = 2;
 /// The number of brokers among resource types.
 pub const RESOURCE_BROKER: i8 = 4;
+
+/// Changes to the settings of one resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlterConfigs {
+    /// The number of the resource's type: 2 topic, 4 broker.
+    pub resource_type: i8,
+    /// The topic's name; the broker's number, or nothing for all brokers.
+    pub resource_name: Str,
+    /// What to change.
+    pub change: ConfigChange,
+}
+
+/// How settings change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ConfigChange {
+    /// One operation a setting (`IncrementalAlterConfigs`, KIP-339).
+    Incremental(Vec<ConfigOperation>),
+    /// These are all settings from now on (`AlterConfigs`).
+    Replace(Vec<(Str, Option<Str>)>),
+}
+
+/// One operation on one setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigOperation {
+    /// The setting.
+    pub name: Str,
+    /// 0 set, 1 delete, 2 append to a list, 3 subtract from a list.
+    pub operation: i8,
+    /// The value; null for delete.
+    pub value: Option<Str>,
+}
+
+impl Command for AlterConfigs {
+    type Answer = ();
+
+    fn key(&self) -> impl Hash + Eq {
+        (self.resource_type, &self.resource_name)
+    }
+
+    fn repeated(&self) -> Option<Refusal> {
+        Some(Refusal::new(ErrorCode::InvalidRequest, "Each resource must appear at most once."))
+    }
+
+    /// All topics follow what brokers have.
+    fn work(&self, image: &MetadataImage, mode: Mode) -> u64 {
+        let is_of_all = self.resource_type == RESOURCE_BROKER && mode == Mode::Apply;
+        if is_of_all { image.topic_count() as u64 * TOPIC_RESOLVED_WORK } else { 0 }
+    }
+
+    fn decide(&self, rules: &mut Rules<'_>) -> Decided<()> {
+        match &self.change {
+            ConfigChange::Incremental(all) => rules.count_texts(all.iter().map(|each| &each.value)),
+            ConfigChange::Replace(all) => rules.count_texts(all.iter().map(|(_, value)| value)),
+        }
+        let resource = find(rules, self)?;
+        let now = resource.overrides(rules.image);
+        let then = match &self.change {
+            ConfigChange::Incremental(operations) => incremental(&resource, rules.image, &now, operations)?,
+            ConfigChange::Replace(all) => replaced(&resource, all)?,
+        };
+        for (name, value) in &then {
+            if now.get(name) != Some(value) {
+                resource.check(name, value)?;
+            }
+        }
+        let gone =
+            now.keys().filter(|name| !then.contains_key(*name)).map(|name| resource.record(name, None));
+        let set = then.iter().filter(|(name, value)| now.get(*name) != Some(*value));
+        let records = gone.chain(set.map(|(name, value)| resource.record(name, Some(value)))).collect();
+        Ok(Decision { records, answer: () })
+    }
+}
 
 /// The resource whose settings change.
 enum Resource<'a> {
@@ -26,41 +98,19 @@ enum Resource<'a> {
     Broker(Option<NodeId>),
 }
 
-/// Changes the settings of one resource.
-///
-/// # Errors
-/// What Kafka answers to `IncrementalAlterConfigs` and `AlterConfigs`.
-pub fn alter(rules: Rules<'_>, alter: &AlterConfigs) -> Result<Decision<()>, Refusal> {
-    let resource = find(rules.image, alter)?;
-    if let Resource::Topic(topic) = &resource {
-        topics::check_internal(&topic.name, Operation::Configure)?;
-    }
-    let now = resource.overrides(rules.image);
-    let then = match &alter.change {
-        ConfigChange::Incremental(operations) => incremental(&resource, rules.image, &now, operations)?,
-        ConfigChange::Replace(all) => replaced(&resource, all)?,
-    };
-    for (name, value) in &then {
-        if now.get(name) != Some(value) {
-            resource.check(name, value)?;
-        }
-    }
-    let gone = now.keys().filter(|name| !then.contains_key(*name)).map(|name| resource.record(name, None));
-    let set = then.iter().filter(|(name, value)| now.get(*name) != Some(*value));
-    let records = gone.chain(set.map(|(name, value)| resource.record(name, Some(value)))).collect();
-    Ok(Decision { records, answer: () })
-}
-
-fn find<'a>(image: &'a MetadataImage, alter: &AlterConfigs) -> Result<Resource<'a>, Refusal> {
+fn find<'a>(rules: &Rules<'a>, alter: &AlterConfigs) -> Result<Resource<'a>, Refusal> {
     let name = alter.resource_name.as_str();
     let invalid = |text: String| Err(Refusal::new(ErrorCode::InvalidRequest, text));
     match alter.resource_type {
-        RESOURCE_TOPIC => image.topic(name).map(|topic| Resource::Topic(topic)).ok_or_else(|| {
-            let text = format!("The topic '{name}' does not exist.");
-            Refusal::new(ErrorCode::UnknownTopicOrPartition, text)
-        }),
+        RESOURCE_TOPIC => match rules.view().find(TopicRef::Name(name), Operation::Configure) {
+            Ok(topic) => Ok(Resource::Topic(topic)),
+            Err(Denied { code: code @ ErrorCode::UnknownTopicOrPartition, .. }) => {
+                Err(Refusal::new(code, format!("The topic '{name}' does not exist.")))
+            }
+            Err(denied) => Err(denied.into()),
+        },
         RESOURCE_BROKER if name.is_empty() => Ok(Resource::Broker(None)),
-        RESOURCE_BROKER => match name.parse().map(|id| image.place_of_broker(id)) {
+        RESOURCE_BROKER => match name.parse().map(|id| rules.image.place_of_broker(id)) {
             // Only one way to write each number, so that none is named twice.
             Ok(_) if !name.starts_with(|first: char| matches!(first, '-' | '1'..='9')) && name != "0" => {
                 invalid(format!("Node id must be an integer, but it is: {name}"))
@@ -101,7 +151,7 @@ impl Resource<'_> {
             let text = format!("Cannot update these configs dynamically: Set({name})");
             return Err(Refusal::new(ErrorCode::InvalidRequest, text));
         }
-        topics::check_size(definition, value)?;
+        check_size(definition, value)?;
         definition.check(value).map_err(|invalid| Refusal::new(ErrorCode::InvalidConfig, invalid.to_string()))
     }
 
@@ -151,7 +201,7 @@ fn incremental(
                 format!("Null value not supported for : {}", operation_name(operation.operation, name));
             return Err(Refusal::new(ErrorCode::InvalidRequest, text));
         };
-        topics::check_size(definition, value)?;
+        check_size(definition, value)?;
         let value = match operation.operation {
             0 => definition.canonical(value),
             2 | 3 if definition.kind != Kind::List => {
@@ -198,11 +248,26 @@ fn replaced(resource: &Resource<'_>, all: &[(Str, Option<Str>)]) -> Result<Overr
             let text = format!("Null value not supported for : {}", name.as_str());
             return Err(Refusal::new(ErrorCode::InvalidRequest, text));
         };
-        topics::check_size(definition, value)?;
+        check_size(definition, value)?;
         if then.insert(name.as_str().to_owned(), definition.canonical(value)).is_some() {
             let text = format!("Error due to duplicate config keys : {}", name.as_str());
             return Err(Refusal::new(ErrorCode::InvalidRequest, text));
         }
     }
     Ok(then)
+}
+
+/// Refuses a value that is longer than what is kept, before anything is made of it.
+pub(super) fn check_size(definition: &Definition, value: &str) -> Result<(), Refusal> {
+    let text = if value.len() > CONFIG_VALUE_BYTES_MAX {
+        format!(
+            "The configuration value cannot be added because it exceeds the maximum value size of \
+             {CONFIG_VALUE_BYTES_MAX} bytes."
+        )
+    } else if definition.kind == Kind::List && definition::elements(value).nth(LIST_ELEMENTS_MAX).is_some() {
+        format!("The list of {} may have no more than {LIST_ELEMENTS_MAX} elements.", definition.name)
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::new(ErrorCode::InvalidConfig, text))
 }

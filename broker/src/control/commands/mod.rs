@@ -1,0 +1,9 @@
+//! One file a [command](super::command). Codes and sentences are those of Kafka's controller.
+
+pub mod alter_client_quotas;
+pub mod alter_configs;
+pub mod create_partitions;
+pub mod create_topic;
+pub mod delete_topic;
+pub mod ensure_topic;
+mod new_partitions;

@@ -1,0 +1,136 @@
+//! What making a topic and growing one share: how many partitions there may be, on which nodes they go, and their records.
+
+use std::collections::BTreeSet;
+
+use wire::kafka::{ErrorCode, Uuid};
+
+use crate::control::command::{Refusal, Rules};
+use crate::control::limits::{PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, TOPIC_PARTITIONS_MAX};
+use crate::control::placement::Placer;
+use crate::metadata::ids::{NodeId, ShardId};
+use crate::metadata::image::{MetadataImage, Topic};
+use crate::metadata::records::{PartitionRecord, Record};
+use crate::metadata::topic_name;
+
+/// Where one partition shall be.
+#[derive(Debug, Clone)]
+pub(super) struct Row {
+    pub(super) nodes: Vec<NodeId>,
+    /// Named by who asked; else the placement chooses.
+    shard: Option<ShardId>,
+}
+
+/// Where each partition shall be, by index.
+pub(super) type Replicas = Vec<Row>;
+
+/// Leaders one after another over the nodes, followers on those that come next.
+pub(super) fn spread(image: &MetadataImage, partitions: usize, factor: usize) -> Replicas {
+    let nodes: Vec<_> = image.nodes().map(|node| node.id).collect();
+    let from = image.next_log().0 as usize;
+    let row = |at: usize| {
+        let steps = 0..factor.min(nodes.len());
+        Row { nodes: steps.map(|step| nodes[(from + at + step) % nodes.len()]).collect(), shard: None }
+    };
+    (0..partitions).map(row).collect()
+}
+
+pub(super) fn manual(image: &MetadataImage, brokers: &[i32], factor: Option<usize>) -> Result<Row, Refusal> {
+    let invalid = |text: String| Err(Refusal::new(ErrorCode::InvalidReplicaAssignment, text));
+    if brokers.is_empty() {
+        return invalid("The manual partition assignment includes an empty replica list.".to_owned());
+    }
+    let mut seen = BTreeSet::new();
+    let mut row = Row { nodes: Vec::new(), shard: None };
+    for &broker in brokers {
+        let Some((node, shard)) = image.place_of_broker(broker) else {
+            return invalid(format!(
+                "The manual partition assignment includes broker {broker}, but no such broker is registered."
+            ));
+        };
+        if !seen.insert(broker) {
+            return invalid(format!(
+                "The manual partition assignment includes the broker {broker} more than once."
+            ));
+        }
+        if row.nodes.contains(&node) {
+            return invalid(format!(
+                "The manual partition assignment includes the broker {broker} and another shard of its node, which \
+                 fail together."
+            ));
+        }
+        row.nodes.push(node);
+        row.shard = row.shard.or(shard);
+    }
+    match factor {
+        Some(factor) if factor != brokers.len() => invalid(format!(
+            "The manual partition assignment includes a partition with {} replica(s), but this is not consistent \
+             with previous partitions, which have {factor} replica(s).",
+            brokers.len()
+        )),
+        _ => Ok(row),
+    }
+}
+
+/// Before anything is made for them. Consumers need the broker's own topics, whoever has used up what there is.
+pub(super) fn check_limits(
+    rules: &Rules<'_>,
+    topic: &str,
+    (topic_has, added): (usize, usize),
+) -> Result<(), Refusal> {
+    let Rules { image, config, .. } = *rules;
+    let refuse = |text: String| Err(Refusal::new(ErrorCode::PolicyViolation, text));
+    if added > rules.partitions_left {
+        return refuse(format!(
+            "Excessively large number of partitions per request: it may create {PARTITIONS_PER_REQUEST_MAX} in all."
+        ));
+    }
+    if topic_has + added > TOPIC_PARTITIONS_MAX {
+        return refuse(format!(
+            "A topic may have no more than {TOPIC_PARTITIONS_MAX} partitions: clients refuse more."
+        ));
+    }
+    let has = image.partition_count();
+    if topic_name::is_internal(topic) {
+        return Ok(());
+    }
+    if has + added > PARTITIONS_MAX {
+        return refuse(format!(
+            "The cluster may have no more than {PARTITIONS_MAX} partitions, whatever the settings are, and has {has}: \
+             topics must be deleted first."
+        ));
+    }
+    let shards: u64 = image.nodes().map(|node| u64::from(node.shards)).sum();
+    let most = config.store.shard_partitions_max.saturating_mul(shards.max(1));
+    if (has + added) as u64 > most {
+        return refuse(format!(
+            "With its number of cores the cluster may have no more than {most} partitions, and has {has}: topics must be \
+             deleted first, or shard.partitions.max raised."
+        ));
+    }
+    Ok(())
+}
+
+/// The records of new partitions, behind those that `topic` has. The logs of their preferred leaders are numbered without gaps.
+pub(super) fn partition_records<'a>(
+    image: &'a MetadataImage,
+    id: Uuid,
+    topic: Option<&'a Topic>,
+    rows: Replicas,
+) -> impl Iterator<Item = Record> {
+    let (first_index, first_log) = (topic.map_or(0, |topic| topic.partitions.len()), image.next_log().0);
+    let (mut placer, count) = (Placer::new(image, topic), rows.len());
+    rows.into_iter().enumerate().map(move |(at, row)| {
+        let place = placer.next(row.nodes[0], row.shard);
+        let logs = row.nodes.iter().map(|node| node.0).zip((first_log + at as u64..).step_by(count));
+        Record::Partition {
+            topic: id.0,
+            index: (first_index + at) as i32,
+            state: PartitionRecord::new(logs, place.0),
+        }
+    })
+}
+
+/// What laying out so many costs at most.
+pub(super) fn partitions_bounded(count: i32) -> u64 {
+    count.clamp(0, PARTITIONS_PER_REQUEST_MAX as i32) as u64
+}

@@ -1,0 +1,60 @@
+//! Who asks: what is known of the client of a connection. A small value that travels with a call, to other shards and to the
+//! control thread.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use crate::config::listener::ListenerId;
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Session {
+    /// Where it connected, which decides what addresses it is told.
+    pub listener: ListenerId,
+    /// Its end of the connection.
+    pub address: SocketAddr,
+    /// Whose rights it has.
+    pub principal: Principal,
+    /// What it has said that it is.
+    pub software: Software,
+}
+
+/// Whose rights a client has. There is no login yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Principal {
+    /// Kafka's `User:ANONYMOUS`.
+    Anonymous,
+    /// No client: the broker asks for itself.
+    Broker,
+}
+
+/// The client's software, as far as the broker answers differently for it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Software {
+    /// Apache Kafka's own client.
+    Java,
+    /// Any other, and one that has not said.
+    #[default]
+    Other,
+}
+
+impl Session {
+    /// That of the broker itself.
+    pub const OWN: Session = Session {
+        listener: ListenerId::FIRST,
+        address: SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+        principal: Principal::Broker,
+        software: Software::Other,
+    };
+
+    /// Of a client that has just connected.
+    pub fn new(listener: ListenerId, address: SocketAddr) -> Self {
+        Self { listener, address, principal: Principal::Anonymous, software: Software::Other }
+    }
+}
+
+impl Software {
+    /// By its name in `ApiVersions` (KIP-511).
+    pub fn named(name: &str) -> Self {
+        if name == "apache-kafka-java" { Self::Java } else { Self::Other }
+    }
+}
