@@ -32,10 +32,10 @@ use std::time::Duration;
 
 use reactor::planted::{Planted, planted};
 
-use crate::checkpoint;
 use crate::data_dir::{read_text, replace};
 use crate::gone::shard_number;
 use crate::limits::{CLOCK_AHEAD_BELIEVED_AFTER, CLOCK_AHEAD_MAX, CLOCK_EVEN_WITHIN, CLOCK_KEPT_EVERY};
+use crate::slot_files;
 use crate::types::Timestamp;
 
 const FILE: &str = "clock";
@@ -273,7 +273,7 @@ async fn first(data_dir: &Path) -> Belief {
     let mut last = None;
     for entry in reactor::fs::read_dir(data_dir).unwrap_or_default() {
         if entry.name.to_str().and_then(shard_number).is_some() {
-            last = last.max(checkpoint::last_written(&data_dir.join(&entry.name)).await);
+            last = last.max(slot_files::last_written(&data_dir.join(&entry.name)).await);
         }
     }
     Belief::both(last.map_or_else(reactor::wall_clock_ms, |last| last.0))

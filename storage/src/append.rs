@@ -8,15 +8,16 @@ use bytes::Bytes;
 use reactor::planted::{Planted, planted};
 use wire::kafka::record_batch::BatchHeader;
 
-use crate::commit_log::admission::{Promise, Weight};
+use crate::commit_log::admission::Promise;
 use crate::commit_log::{DurableWith, Incoming};
 use crate::error::{StageError, StorageError};
+use crate::handle::Log;
 use crate::limits::FILES_KEPT;
-use crate::log::Log;
 use crate::log::core::{Arriving, Health, LogCore};
 use crate::options::Purpose;
 use crate::producer_state::{DuplicateBatch, ProducerBatch, ProducerCheck};
 use crate::shares::Origin;
+use crate::shares::Weight;
 use crate::types::{LeaderEpoch, Offset, Timestamp};
 
 /// A batch to append.

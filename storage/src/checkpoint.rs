@@ -35,7 +35,7 @@ use crate::limits::{
     CHECKPOINT_AGAIN_BYTES, CHECKPOINT_DELTA_BYTES_MIN, CHECKPOINT_FRAME_BYTES, CHECKPOINT_FRAME_BYTES_MAX,
 };
 use crate::log_record::LogRecord;
-use crate::types::Timestamp;
+use crate::slot_files::slot_path;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLcheckp");
 const VERSION: u32 = 3;
@@ -117,11 +117,6 @@ pub(crate) struct Writing {
     begun: bool,
     /// The reserve that it lies in, and the slot that this is to be.
     renamed: Option<(PathBuf, PathBuf)>,
-}
-
-/// The file of a slot.
-pub(crate) fn slot_path(dir: &Path, slot: usize) -> PathBuf {
-    dir.join(format!("checkpoint-{slot}"))
 }
 
 impl Slots {
@@ -326,16 +321,6 @@ struct FrameHeader {
     flags: u32,
     part: u32,
     length: usize,
-}
-
-/// When a shard has last written a checkpoint, by the wall clock of then; `None` for a new one.
-pub(crate) async fn last_written(dir: &Path) -> Option<Timestamp> {
-    let mut last = None;
-    for slot in 0..2 {
-        let file = reactor::fs::metadata(&slot_path(dir, slot)).await;
-        last = last.max(file.ok().map(|file| Timestamp(file.modified_ms)));
-    }
-    last
 }
 
 /// The newest whole checkpoint of a shard; `None` when there is none.

@@ -23,27 +23,14 @@ use crate::limits::{
 };
 use crate::log::core::{Cutting, Health, Listed, LogCell, LogCore, Salvage};
 use crate::log_record::{self, LogRecord, Pieces};
-use crate::maintenance::{for_each, listed, wants_writeback};
 use crate::producer_state::Parts;
-use crate::recovery::replay::SALVAGED_SEQUENCE;
+use crate::salvage::SALVAGED_SEQUENCE;
+use crate::shard_state::StoreInner;
 use crate::space::{Reserve, with_reserves};
-use crate::store::StoreInner;
+use crate::turns::Goal;
+use crate::turns::{for_each, listed, wants_writeback};
 use crate::types::{LogId, SegmentId};
 use crate::writeback::Extent;
-
-/// What a checkpoint is for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Goal {
-    /// Free ring files.
-    Reclaim,
-    /// Everything durable into segments; nothing is left to replay.
-    Everything,
-    /// The same, but of so many logs that a stop does not take long: writing the few bytes of a quiet log costs a file and a folder
-    /// of its own. The others stay in the ring, where the next start finds them.
-    Stop,
-    /// Unlink what segments have left behind. Nothing is written back for it.
-    Unlink,
-}
 
 impl Goal {
     pub(crate) fn extent(self) -> Extent {
@@ -506,4 +493,24 @@ async fn unlist(inner: &StoreInner) {
         }
         pace.step().await;
     }
+}
+
+/// Waits until every start of a log that the commit log had no room to note is durable. Whoever comes to his turn first writes the checkpoint for all.
+///
+/// # Errors
+/// It could not be written, or the store was closed: the log may have its old start after a crash.
+pub(crate) async fn record_starts(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let wanted = inner.recorded.wanted();
+    while inner.recorded.durable() < wanted {
+        let _turn = crate::turns::turn(inner).await?;
+        if inner.recorded.durable() >= wanted {
+            break;
+        }
+        let written = checkpoint(inner, Goal::Unlink).await;
+        // It may be durable, and something else have failed.
+        if inner.recorded.durable() < wanted {
+            written?;
+        }
+    }
+    Ok(())
 }

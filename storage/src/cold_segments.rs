@@ -1,8 +1,8 @@
 //! Descriptors and indexes of segments that somebody reads, the most recently used ones.
 //!
 //! Readers use the page cache, so these descriptors are separate from those of writeback. A segment that is unlinked
-//! stays readable for who got its file before. The indexes of a finished segment are read from their files once and
-//! kept within a budget, of large ones not every entry; if they are missing or damaged, they are made again from the segment.
+//! stays readable for who got its file before. The indexes of a finished segment are kept within a
+//! budget, of large ones not every entry.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,16 +12,14 @@ use std::rc::Rc;
 use reactor::{File, Instant, OpenOptions, Pace};
 
 use crate::error::StorageError;
-use crate::index_file;
+use crate::handle::Log;
 use crate::limits::{
     CHECKED_RANGES_MAX, COLD_INDEX_BYTES_EACH, COLD_INDEX_BYTES_MAX, COLD_SEGMENTS_MAX, LOGS_STEP,
     SHARD_INTERVAL_BYTES_MIN, SHORTAGE_LOGGED_EVERY,
 };
-use crate::log::Log;
-use crate::offset_index::{IndexBounds, IndexedBatch, OffsetIndex};
-use crate::segment_reader::SegmentReader;
+use crate::offset_index::OffsetIndex;
 use crate::time_index::TimeIndex;
-use crate::types::{LogId, Offset, Position, SegmentId, Timestamp};
+use crate::types::{LogId, SegmentId};
 
 type Key = (LogId, SegmentId);
 
@@ -146,7 +144,7 @@ impl ColdSegments {
         }
     }
 
-    /// Whether [`indexes`](Self::indexes) has them at hand.
+    /// Whether its indexes are at hand.
     pub(crate) fn has_indexes(&self, log: &Log, segment_id: SegmentId) -> bool {
         self.state
             .borrow()
@@ -155,67 +153,17 @@ impl ColdSegments {
             .is_some_and(|entry| entry.indexes.is_some())
     }
 
-    /// The indexes of a finished segment.
-    pub(crate) async fn indexes(
-        &self,
-        log: &Log,
-        segment_id: SegmentId,
-    ) -> Result<Rc<ColdIndexes>, StorageError> {
-        let key = (log.cell.id, segment_id);
-        if let Some(indexes) = self.state.borrow_mut().touch(key).and_then(|entry| entry.indexes.clone()) {
-            return Ok(indexes);
-        }
-        let (bytes, next_offset) = {
-            let core = log.cell.core.borrow();
-            let segment = core.segment(segment_id).ok_or(StorageError::Gone)?;
-            (segment.bytes, segment.next_offset)
-        };
-        let bounds = IndexBounds {
-            segment_bytes: bytes,
-            offset_span: next_offset.since(segment_id.offset()).unwrap_or(0),
-        };
-        let dir = log.store.log_dir(key.0, &log.name());
-        match index_file::read(&dir, segment_id, bounds).await {
-            Some(indexes) => Ok(self.keep_indexes(key, indexes)),
-            None => self.rebuild(log, segment_id).await,
-        }
+    /// The indexes of a segment, if they are at hand.
+    pub(crate) fn kept_indexes(&self, key: Key) -> Option<Rc<ColdIndexes>> {
+        self.state.borrow_mut().touch(key).and_then(|entry| entry.indexes.clone())
     }
 
-    /// Makes the indexes of a finished segment again from its batches, because something about them or the segment is
-    /// wrong; says whether that was new in this life. If it fails the segment is damaged.
-    pub(crate) async fn repair(&self, log: &Log, segment_id: SegmentId) -> Result<bool, StorageError> {
-        if self.state.borrow_mut().entry((log.cell.id, segment_id)).rebuilt {
-            return Ok(false);
-        }
-        self.rebuild(log, segment_id).await.map(|_| true)
+    /// Its indexes are made from its batches now; says whether they were before in this life.
+    pub(crate) fn note_rebuilt(&self, key: Key) -> bool {
+        std::mem::replace(&mut self.state.borrow_mut().entry(key).rebuilt, true)
     }
 
-    async fn rebuild(&self, log: &Log, segment_id: SegmentId) -> Result<Rc<ColdIndexes>, StorageError> {
-        let key = (log.cell.id, segment_id);
-        self.state.borrow_mut().entry(key).rebuilt = true;
-        let bytes = log.cell.core.borrow().segment(segment_id).ok_or(StorageError::Gone)?.bytes;
-        let indexes = make_indexes(log, segment_id, bytes).await?;
-        // If it was unlinked meanwhile, what is made now would stay.
-        if log.cell.core.borrow().segment(segment_id).is_none() {
-            return Err(StorageError::Gone);
-        }
-        let dir = log.store.log_dir(key.0, &log.name());
-        let written = async {
-            let files = index_file::write(&dir, segment_id, &indexes.offsets, &indexes.times).await?;
-            index_file::sync(&dir, segment_id, files).await
-        };
-        let written = written.await;
-        let written = written.map_or_else(|error| error.to_string(), |()| "written".to_owned());
-        let path = segment_path(&dir, segment_id, "index");
-        tracing::warn!(
-            file = %path.display(),
-            written,
-            "indexes were missing or damaged and are made again from the segment"
-        );
-        Ok(self.keep_indexes(key, indexes))
-    }
-
-    fn keep_indexes(&self, key: Key, indexes: ColdIndexes) -> Rc<ColdIndexes> {
+    pub(crate) fn keep_indexes(&self, key: Key, indexes: ColdIndexes) -> Rc<ColdIndexes> {
         let indexes = Rc::new(indexes.within(COLD_INDEX_BYTES_EACH));
         let mut state = self.state.borrow_mut();
         state.index_bytes += indexes.heap_bytes();
@@ -321,32 +269,6 @@ impl State {
     }
 }
 
-/// The indexes of a segment from its batches.
-async fn make_indexes(log: &Log, segment_id: SegmentId, bytes: u64) -> Result<ColdIndexes, StorageError> {
-    let interval = log.config().index_interval_bytes;
-    let mut reader = SegmentReader::new(log, segment_id, bytes);
-    let (mut offsets, mut times) = (OffsetIndex::new(), TimeIndex::new());
-    let (mut position, mut expected) = (0, segment_id.base.0);
-    while position < bytes {
-        let header = reader.following(position, Some(expected)).await?;
-        expected = header.next_offset();
-        let last = Offset(header.last_offset());
-        if let Some(batch) = IndexedBatch::new(segment_id.base, last, Position(position), header.size as u32)
-        {
-            times.observe(Timestamp(header.max_timestamp), batch.last_relative_offset);
-            if offsets.append(batch, interval) {
-                times.append();
-            }
-        }
-        position += header.size as u64;
-        if reactor::should_yield() {
-            reactor::yield_now().await;
-        }
-    }
-    times.append();
-    Ok(ColdIndexes { offsets, times })
-}
-
 /// Adds a range to ascending ranges that lie apart. There are few, for readers read on; the shortest is forgotten when
 /// there are many.
 fn note(ranges: &mut Vec<Checked>, new: Checked) {
@@ -368,6 +290,8 @@ fn note(ranges: &mut Vec<Checked>, new: Checked) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::offset_index::IndexedBatch;
+    use crate::types::Timestamp;
 
     /// Offsets are as positions here.
     fn range(from: u64, to: u64) -> Checked {

@@ -42,12 +42,11 @@ use crate::limits::{
 };
 use crate::log::core::LogCell;
 use crate::notifier::Notifier;
+use crate::shares::Weight;
 use crate::tail::{Edges, Place};
 use crate::types::{Lsn, Offset};
-use admission::{Lack, Weight};
+use admission::Lack;
 use body_crc::BodyCrc;
-pub(crate) use body_crc::combined;
-pub use body_crc::crc_with;
 use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
 use pieces::LargeAppends;
 pub(crate) use pieces::{DurableWith, Incoming};

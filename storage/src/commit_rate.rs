@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use reactor::Instant;
 
-use crate::commit_log::admission::Weight;
 use crate::limits::{
     FREQUENT_COMMITS, FREQUENT_COMMITS_WINDOW, LIGHT_COMMITS_APART, LIGHT_COMMITS_FROM, LIGHT_COMMITS_KEPT,
 };
+use crate::shares::Weight;
 
 /// The marks that the shards of one broker share. Those made by default are a shard's own.
 #[derive(Debug, Default)]

@@ -1,11 +1,11 @@
 //! How far damage of a log reaches, for whoever wants to go on behind it.
 
 use crate::error::{ReadError, StorageError};
-use crate::log::Log;
+use crate::handle::Log;
 use crate::types::Offset;
 
 /// See [`Log::next_readable`].
-pub(crate) async fn next_readable(log: &Log, damaged: Offset) -> Result<Offset, StorageError> {
+async fn next_readable(log: &Log, damaged: Offset) -> Result<Offset, StorageError> {
     let end = log.flushed_offset();
     let is_readable = async |at| match log.read(at, 1, end).await {
         Err(ReadError::Storage(cause)) if cause.is_shortage() => Err(cause),
@@ -43,4 +43,14 @@ pub async fn first_readable<E>(
         }
     }
     Ok(Offset(good))
+}
+
+impl Log {
+    /// The first offset behind `damaged`, which cannot be read, that can; or the end of what is flushed.
+    ///
+    /// # Errors
+    /// A [shortage](StorageError::is_shortage), which says nothing of the files.
+    pub async fn next_readable(&self, damaged: Offset) -> Result<Offset, StorageError> {
+        next_readable(self, damaged).await
+    }
 }

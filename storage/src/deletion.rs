@@ -14,7 +14,7 @@ use reactor::limits::SMALL_DIRS_MAX;
 use crate::error::StorageError;
 use crate::limits::{NAMES_A_TIME, RENAMED_A_TURN, UNLINKS_A_TURN};
 use crate::log::core::{Health, Listed};
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
 use crate::types::LogId;
 
 /// A log that serves nobody any more and whose files are still there. Dropped, they stay until the next start.
@@ -88,7 +88,7 @@ impl Retired {
             let mut again = Vec::new();
             {
                 // Writeback had some of them at hand, and may have made their folders again.
-                let _turn = crate::maintenance::turn(&inner).await?;
+                let _turn = crate::turns::turn(&inner).await?;
                 for retired in &some {
                     if inner.remade.borrow_mut().remove(&retired.id) {
                         result = result.and(retired.set_aside().await);

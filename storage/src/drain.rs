@@ -11,7 +11,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use reactor::{Pace, Task};
 
-use crate::checkpointer::Goal;
 use crate::commit_log::format::{ENTRY_BYTES, Entry, EntryKind};
 use crate::commit_log::ring;
 use crate::error::StorageError;
@@ -20,10 +19,11 @@ use crate::limits::{
     QUIET_WRITTEN_MAX, RELIEVE_TO_ONE_IN,
 };
 use crate::log::core::{Health, LogCell, LogCore};
-use crate::maintenance::{for_each, listed};
+use crate::shard_state::StoreInner;
 use crate::shared_sync::SharedSync;
-use crate::store::StoreInner;
 use crate::tail::Chunk;
+use crate::turns::Goal;
+use crate::turns::{for_each, listed};
 use crate::types::{LeaderEpoch, Offset, Position};
 use crate::writeback::{Extent, Sync, files_due, write_back};
 

@@ -10,14 +10,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use reactor::Pace;
-
-use crate::drain::write_ended;
-use crate::error::StorageError;
-use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT, LOGS_STEP};
+use crate::disk_claims::DiskClaims;
+use crate::limits::ENDED_UNWRITTEN_MAX;
 use crate::log::core::{Health, LogCell};
-use crate::space::DiskClaims;
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
 use crate::types::{LogId, SegmentId};
 
 /// See the module.
@@ -48,7 +44,7 @@ impl EndedSegments {
         self.unwritten.get() < ENDED_UNWRITTEN_MAX.get()
     }
 
-    fn unwritten(&self) -> u64 {
+    pub(crate) fn unwritten(&self) -> u64 {
         self.unwritten.get()
     }
 
@@ -59,7 +55,7 @@ impl EndedSegments {
     }
 
     /// So many have their files.
-    fn remove(&self, count: u64) {
+    pub(crate) fn remove(&self, count: u64) {
         self.unwritten.set(self.unwritten.get() - count);
         self.claims.ended_segments.fetch_sub(count, Ordering::Relaxed);
     }
@@ -71,40 +67,11 @@ impl EndedSegments {
         }
     }
 
-    fn next_overdue(&self) -> Option<(LogId, SegmentId)> {
+    pub(crate) fn next_overdue(&self) -> Option<(LogId, SegmentId)> {
         let (log, segment_id) = self.overdue.borrow_mut().pop_front()?;
         self.overdue_logs.borrow_mut().remove(&log);
         Some((log, segment_id))
     }
-}
-
-/// Makes the files when there are enough to make, and gives half of the room to those that are overdue. Holds the store's maintenance
-/// turn.
-///
-/// # Errors
-/// As [`write_ended`].
-pub(crate) async fn catch_up(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let (ended, half) = (&inner.ended, ENDED_UNWRITTEN_MAX.get().div_ceil(2));
-    let unwritten = ended.unwritten();
-    // Inodes are set aside for them, also for those that a checkpoint has written since.
-    let is_due = unwritten >= half || (unwritten > 0 && inner.lacks_inodes(2 * FILES_KEPT));
-    if is_due && !inner.no_space() {
-        write_ended(inner).await?;
-        ended.remove(unwritten);
-    }
-    let mut pace = Pace::every(LOGS_STEP);
-    while ended.unwritten() < half
-        && !inner.no_space()
-        && !inner.lacks_inodes(FILES_KEPT)
-        && let Some((log, segment_id)) = ended.next_overdue()
-    {
-        let cell = inner.logs.borrow().get(&log).cloned();
-        if let Some(cell) = cell {
-            end(inner, &cell, segment_id);
-        }
-        pace.step().await;
-    }
-    Ok(())
 }
 
 /// Ends the segment that begins at `base`, unless it has ended, or its log is busy: then the next append finds it too old again.

@@ -17,7 +17,7 @@ use std::path::Path;
 
 use reactor::planted::{Planted, planted};
 
-use crate::checkpoint::{Slots, Snapshot, load, slot_path, write_full};
+use crate::checkpoint::{Slots, Snapshot, load, write_full};
 use crate::commit_log::ring;
 use crate::data_dir::{DataDir, Layout};
 use crate::error::StorageError;
@@ -25,6 +25,7 @@ use crate::gone::{remove, shard_number};
 use crate::limits::{CHECKPOINT_FRAME_BYTES, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES};
 use crate::log_record::LogRecord;
 use crate::options::{Catalog, Known, StoreOptions};
+use crate::slot_files::slot_path;
 use crate::space::{self, Reserve, with_reserves};
 use crate::store::Store;
 use crate::types::LogId;

@@ -15,10 +15,10 @@ use crate::cold_segments::segment_path;
 use crate::error::StorageError;
 use crate::limits::{LOST_LOGGED_MAX, LOST_LOOKED_FOR_EVERY, SEGMENTS_LOOKED_FOR_AT_ONCE};
 use crate::log::core::{Health, LogCell, Salvage};
-use crate::maintenance::{pause, turn};
 use crate::options::{Retention, StoreOptions};
 use crate::segment::Segment;
-use crate::store::{StoreInner, log_dir};
+use crate::shard_state::{StoreInner, log_dir};
+use crate::turns::{pause, turn};
 use crate::types::{LogId, SegmentId};
 
 type Lost = BTreeMap<LogId, (Rc<LogCell>, StorageError)>;

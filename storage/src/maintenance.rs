@@ -1,27 +1,26 @@
 //! What runs behind a store: writeback under pressure, checkpoints, the ring's growth, the watch on free space.
 
-use std::cell::RefCell;
 use std::collections::BinaryHeap;
 use std::ops::{Bound, ControlFlow};
 use std::rc::Rc;
-use std::time::Duration;
 
 use reactor::planted::{Planted, planted};
-use reactor::sync::Permit;
 use reactor::{Instant, Pace};
 
-use crate::checkpointer::{Goal, checkpoint};
+use crate::checkpointer::checkpoint;
 use crate::commit_log::ring;
-use crate::drain::sync_written;
-use crate::ended_segments::catch_up;
+use crate::drain::{sync_written, write_ended};
+use crate::ended_segments;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL, LOGS_STEP,
-    PRODUCERS_LOGGED_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL, WRITEBACKS_MAX,
+    PRODUCERS_LOGGED_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL,
 };
-use crate::log::core::LogCell;
+use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT};
 use crate::new_segments::NewSegments;
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
+use crate::turns::Goal;
+use crate::turns::{for_each, pause, turn, wants_writeback};
 use crate::writeback::{Extent, Sync, write_back};
 
 /// Starts the tasks of a store.
@@ -107,11 +106,6 @@ async fn run(inner: Rc<StoreInner>) {
         let after = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
         freed = after.0 > before.0 || after.1 < before.1;
     }
-}
-
-/// Half of the dirty budget is used, or an append waits for room.
-pub(crate) fn wants_writeback(inner: &StoreInner) -> bool {
-    inner.commit.dirty() > inner.options.dirty_bytes / 2 || inner.commit.wants_room()
 }
 
 /// Frees a ring that cannot grow and has no full file: the one being filled can be begun again when nothing in it is needed. So nobody is
@@ -245,18 +239,6 @@ async fn relieve(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// The logs that a checkpoint looks at. Holds the store's maintenance turn: none leaves the list meanwhile.
-pub(crate) async fn listed(inner: &StoreInner) -> Vec<Rc<LogCell>> {
-    let mut cells = Vec::new();
-    let mut pace = Pace::every(LOGS_STEP);
-    loop {
-        let next = inner.listed.borrow().get(cells.len()).cloned();
-        let Some(cell) = next else { return cells };
-        cells.push(cell);
-        pace.step().await;
-    }
-}
-
 /// A part of the ring is in use, or an append waits for room or was refused for want of it: a shard that is idle keeps
 /// its small ring.
 fn wants_growth(inner: &StoreInner) -> bool {
@@ -335,27 +317,10 @@ async fn thin_indexes(inner: Rc<StoreInner>) {
     }
 }
 
-/// Waits, but no longer than until the store is closed.
-pub(crate) async fn pause(inner: &StoreInner, duration: Duration) {
-    if !inner.is_closed() {
-        let _ = reactor::timeout(duration, inner.closing.notified()).await;
-    }
-}
-
 /// Everything into segments and a checkpoint, now.
 pub(crate) async fn checkpoint_now(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     let _turn = turn(inner).await?;
     checkpoint(inner, Goal::Everything).await
-}
-
-/// Waits for the turn of those that write files.
-///
-/// # Errors
-/// [`StorageError::Gone`] when the store was closed meanwhile: its last checkpoint is written, and no other may follow,
-/// which would lack the logs that are gone.
-pub(crate) async fn turn(inner: &StoreInner) -> Result<Permit, StorageError> {
-    let turn = inner.maintenance.acquire(1).await;
-    if inner.is_closed() { Err(StorageError::Gone) } else { Ok(turn) }
 }
 
 /// Takes nothing any more, waits for what is staged, and writes the last checkpoint.
@@ -368,39 +333,31 @@ pub(crate) async fn finish(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), Sto
     checkpoint(inner, goal).await
 }
 
-/// Calls `f` for every item, a bounded number at a time, until it breaks off; the first error is returned when all that
-/// were begun have ended.
-pub(crate) async fn for_each<T, F, Fut>(
-    items: impl Iterator<Item = T> + 'static,
-    f: F,
-) -> Result<(), StorageError>
-where
-    T: 'static,
-    F: Fn(T) -> Fut + 'static,
-    Fut: Future<Output = Result<ControlFlow<()>, StorageError>> + 'static,
-{
-    let (items, f) = (Rc::new(RefCell::new(items)), Rc::new(f));
-    let tasks: Vec<_> = (0..WRITEBACKS_MAX)
-        .map(|_| {
-            let (items, f) = (Rc::clone(&items), Rc::clone(&f));
-            reactor::spawn(reactor::Priority::Background, "writeback", async move {
-                let mut result = Ok(());
-                loop {
-                    let item = items.borrow_mut().next();
-                    let Some(item) = item else { return result };
-                    match f(item).await {
-                        Ok(ControlFlow::Continue(())) => {}
-                        Ok(ControlFlow::Break(())) => return result,
-                        Err(error) => result = result.and(Err(error)),
-                    }
-                    reactor::give_way().await;
-                }
-            })
-        })
-        .collect();
-    let mut result = Ok(());
-    for task in tasks {
-        result = result.and(task.await);
+/// Makes the files of [segments that have ended](crate::ended_segments) when there are enough to make, and gives half of the room to those that are overdue. Holds the store's maintenance
+/// turn.
+///
+/// # Errors
+/// As [`write_ended`].
+async fn catch_up(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let (ended, half) = (&inner.ended, ENDED_UNWRITTEN_MAX.get().div_ceil(2));
+    let unwritten = ended.unwritten();
+    // Inodes are set aside for them, also for those that a checkpoint has written since.
+    let is_due = unwritten >= half || (unwritten > 0 && inner.lacks_inodes(2 * FILES_KEPT));
+    if is_due && !inner.no_space() {
+        write_ended(inner).await?;
+        ended.remove(unwritten);
     }
-    result
+    let mut pace = Pace::every(LOGS_STEP);
+    while ended.unwritten() < half
+        && !inner.no_space()
+        && !inner.lacks_inodes(FILES_KEPT)
+        && let Some((log, segment_id)) = ended.next_overdue()
+    {
+        let cell = inner.logs.borrow().get(&log).cloned();
+        if let Some(cell) = cell {
+            ended_segments::end(inner, &cell, segment_id);
+        }
+        pace.step().await;
+    }
+    Ok(())
 }

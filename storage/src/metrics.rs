@@ -8,7 +8,7 @@ use reactor::metrics::Count;
 use crate::commit_log::CommitStats;
 use crate::commit_log::ring::Ring;
 use crate::limits::COLD_INDEX_BYTES_MAX;
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
 
 reactor::metrics! {
     #[derive(Default)]

@@ -16,7 +16,7 @@ use reactor::{File, Pace};
 use crate::error::StorageError;
 use crate::limits::LOGS_STEP;
 use crate::log::core::LogCell;
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
 use crate::types::{LogId, SegmentId};
 use crate::writeback::{Extent, Sync, new_segment};
 

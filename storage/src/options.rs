@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::commit_rate::CommitMarks;
+use crate::disk_claims::DiskClaims;
 use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SHARED_SYNC_FROM};
-use crate::space::DiskClaims;
 use crate::types::LogId;
 
 /// Whether files are written past the page cache.

@@ -18,9 +18,9 @@ use reactor::{File, OpenOptions};
 use crate::checkpoint::Summary;
 use crate::error::StorageError;
 use crate::limits::REACHED_NOTED_EVERY;
-use crate::maintenance::pause;
 use crate::options::StoreOptions;
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
+use crate::turns::pause;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLreachd");
 const VERSION: u32 = 1;

@@ -15,12 +15,13 @@ use bytes::Bytes;
 use reactor::{File, SharedFile};
 use wire::kafka::record_batch::BatchHeader;
 
+use crate::cold_indexes;
 use crate::cold_segments::{ColdIndexes, Way};
 use crate::error::{ReadError, StorageError};
 use crate::fair_turns::FairTurn;
 use crate::first_read;
+use crate::handle::Log;
 use crate::limits::{CHECK_BYTES, CHECKED_A_TURN_BYTES, READ_PARTS_MAX, WALK_BYTES};
-use crate::log::Log;
 use crate::log::core::{Health, LogCore};
 use crate::offset_index::{IndexEntry, OffsetIndex};
 use crate::options::Direct;
@@ -243,7 +244,7 @@ async fn read_segment(log: &Log, wanted: Wanted) -> Result<Read, StorageError> {
         if !log.store.cold.has_indexes(log, segment_id) {
             turn.take().await;
         }
-        cold = Some(log.store.cold.indexes(log, segment_id).await?);
+        cold = Some(cold_indexes::indexes(log, segment_id).await?);
     }
     let Some((position, header)) = find_or_repair(log, &mut reader, wanted, &mut cold).await? else {
         return Ok(Read::default());
@@ -283,10 +284,10 @@ async fn find_or_repair(
         }
         found => return found,
     };
-    if !log.store.cold.repair(log, end.segment).await.is_ok_and(|repaired| repaired) {
+    if !cold_indexes::repair(log, end.segment).await.is_ok_and(|repaired| repaired) {
         return Err(error);
     }
-    *cold = Some(log.store.cold.indexes(log, end.segment).await?);
+    *cold = Some(cold_indexes::indexes(log, end.segment).await?);
     look(cold.as_deref()).await
 }
 

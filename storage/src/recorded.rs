@@ -1,11 +1,6 @@
 //! What only a checkpoint says: starts of logs that the commit log had no room to note.
 
 use std::cell::Cell;
-use std::rc::Rc;
-
-use crate::checkpointer::{Goal, checkpoint};
-use crate::error::StorageError;
-use crate::store::StoreInner;
 
 /// Which checkpoints were written, counted since the store was opened.
 #[derive(Default)]
@@ -29,28 +24,18 @@ impl Recorded {
         self.durable.set(checkpoint);
     }
 
+    /// The last one that is durable.
+    pub(crate) fn durable(&self) -> u64 {
+        self.durable.get()
+    }
+
+    /// The first that says every start that was not noted.
+    pub(crate) fn wanted(&self) -> u64 {
+        self.with_starts.get()
+    }
+
     /// The start of a log has moved in memory only.
     pub(crate) fn note_start(&self) {
         self.with_starts.set(self.begun.get() + 1);
-    }
-
-    /// Waits until every such start is durable. Whoever comes to his turn first writes the checkpoint for all.
-    ///
-    /// # Errors
-    /// It could not be written, or the store was closed: the log may have its old start after a crash.
-    pub(crate) async fn starts(&self, inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-        let wanted = self.with_starts.get();
-        while self.durable.get() < wanted {
-            let _turn = crate::maintenance::turn(inner).await?;
-            if self.durable.get() >= wanted {
-                break;
-            }
-            let written = checkpoint(inner, Goal::Unlink).await;
-            // It may be durable, and something else have failed.
-            if self.durable.get() < wanted {
-                written?;
-            }
-        }
-        Ok(())
     }
 }

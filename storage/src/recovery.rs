@@ -39,7 +39,7 @@ use reactor::sync::Notify;
 
 use crate::age_clock::AgeClock;
 use crate::beside::remove_unfinished;
-use crate::checkpoint::{Slots, Snapshot, Summary, load_with_bytes, slot_path, write_again, write_full};
+use crate::checkpoint::{Slots, Snapshot, Summary, load_with_bytes, write_again, write_full};
 use crate::commit_log::ring::{self, Ring};
 use crate::commit_log::{Beginning, CommitLimits, CommitLog, Retained};
 use crate::commit_rate::CommitRate;
@@ -53,13 +53,31 @@ use crate::log::core::LogCell;
 use crate::log_record::{Extent, LogRecord};
 use crate::options::{Catalog, Direct, Known, StoreOptions};
 use crate::producer_state::ProducerBudget;
+use crate::shard_state::SyncProbe;
+use crate::slot_files::slot_path;
 use crate::space::{Reserve, new_slot, with_reserves};
-use crate::store::Recovered;
 use crate::types::{LogId, Lsn};
 use crate::{reached, salvage, sweep};
 use replay::{Replay, ReplayError};
 use scan::{Chain, Scan};
 use spill::Spill;
+
+/// What recovery hands over.
+pub(crate) struct Recovered {
+    pub(crate) options: StoreOptions,
+    pub(crate) commit: CommitLog,
+    pub(crate) pressure: Rc<Notify>,
+    pub(crate) probe: SyncProbe,
+    pub(crate) logs: BTreeMap<LogId, Rc<LogCell>>,
+    pub(crate) orphans: BTreeSet<LogId>,
+    /// Folders of deleted logs.
+    pub(crate) leftovers: Vec<String>,
+    pub(crate) budget: Rc<ProducerBudget>,
+    pub(crate) index_memory: Rc<IndexBudget>,
+    pub(crate) slots: Slots,
+    pub(crate) summary: Summary,
+    pub(crate) ages: AgeClock,
+}
 
 /// What a recovery did, for the start line.
 #[derive(Clone, Debug, Default)]

@@ -6,8 +6,8 @@ use std::fmt;
 
 use crate::cold_segments::segment_path;
 use crate::error::StorageError;
+use crate::handle::Log;
 use crate::limits::SEGMENTS_DATED_MAX;
-use crate::log::Log;
 use crate::log::core::LogCore;
 use crate::options::Retention;
 use crate::segment::Segment;

@@ -25,9 +25,12 @@ use crate::error::StorageError;
 use crate::limits::{CHECKSUM_BYTES, SEGMENT_WRITE_BYTES};
 use crate::log::core::{Health, LogCell, LogCore, Salvage};
 use crate::options::StoreOptions;
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
 use crate::tail::Place;
 use crate::types::{LogId, SegmentId};
+
+/// Of bytes that come from a file of salvaged records: older than any commit.
+pub(crate) const SALVAGED_SEQUENCE: u64 = 0;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLsalvag");
 const VERSION: u32 = 2;

@@ -6,8 +6,8 @@ use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, CrcSteps, HEADER_L
 
 use crate::cold_segments::{Checked, Way, segment_path};
 use crate::error::StorageError;
+use crate::handle::Log;
 use crate::limits::{BATCH_BYTES_MAX, CHECK_BYTES, WALK_BYTES};
-use crate::log::Log;
 use crate::types::{Offset, SegmentId};
 
 /// Reads one segment up to an end that was looked up by the caller.

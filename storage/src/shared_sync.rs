@@ -19,7 +19,7 @@ use crate::log::core::{Health, LogCell};
 use crate::new_segments::NewSegments;
 use crate::options::StoreOptions;
 use crate::segment::Segment;
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
 use crate::types::SegmentId;
 
 /// Opens the folder of segments, to sync its file system. `None`: this file system cannot be synced so, or never shall be.
@@ -96,7 +96,7 @@ impl SharedSync {
 /// What failed is told once, and may be anything that was written since the last sync: also files that were not added here, because only
 /// whole blocks of them were written to relieve memory.
 async fn write_again(inner: &StoreInner) {
-    for cell in crate::maintenance::listed(inner).await {
+    for cell in crate::turns::listed(inner).await {
         {
             let mut core = cell.core.borrow_mut();
             let unfinished = core.first_unfinished();

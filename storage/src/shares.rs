@@ -66,6 +66,18 @@ impl Origin {
     }
 }
 
+/// Whose append it is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Weight {
+    /// Of somebody who sends little.
+    #[default]
+    Light,
+    /// Of somebody who sends much.
+    Heavy,
+    /// Of such a one who has a [`Promise`] for it.
+    Promised,
+}
+
 /// Who holds how much of a memory.
 #[derive(Clone, Debug)]
 pub struct Shares {

@@ -13,13 +13,13 @@
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use reactor::{File, Instant, OpenOptions};
 
 use crate::beside::{beside, remove_unfinished};
-use crate::checkpoint::slot_path;
 use crate::commit_log::ring::Ring;
+use crate::disk_claims::DiskClaims;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_BYTES_A_LOG, CHECKPOINT_BYTES_A_SEGMENT, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES,
@@ -28,28 +28,8 @@ use crate::limits::{
 };
 use crate::log::core::WantedFile;
 use crate::options::{Purpose, StoreOptions};
-use crate::store::StoreInner;
-
-/// What all shards are yet to take of the file system, which they share.
-#[derive(Debug, Default)]
-pub struct DiskClaims {
-    /// Logs that have something for the next checkpoint, and may need files for it.
-    undrained_logs: AtomicU64,
-    /// Segments that have ended and may lack their files.
-    pub(crate) ended_segments: AtomicU64,
-    /// Bytes that files for checkpoints should have more.
-    lacking_bytes: AtomicU64,
-}
-
-impl DiskClaims {
-    pub(crate) fn add_undrained(&self) {
-        self.undrained_logs.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn remove_undrained(&self) {
-        self.undrained_logs.fetch_sub(1, Ordering::Relaxed);
-    }
-}
+use crate::shard_state::StoreInner;
+use crate::slot_files::slot_path;
 
 /// One store's part of [`DiskClaims::lacking_bytes`], until it is dropped.
 #[derive(Default)]

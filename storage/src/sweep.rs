@@ -13,7 +13,7 @@ use reactor::planted::{Planted, planted};
 use crate::deletion::remove_dir;
 use crate::error::StorageError;
 use crate::options::{Catalog, StoreOptions};
-use crate::store::StoreInner;
+use crate::shard_state::StoreInner;
 use crate::types::LogId;
 
 /// The shard that does it, for all.

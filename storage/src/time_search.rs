@@ -24,18 +24,30 @@ use reactor::planted::{Planted, planted};
 use wire::kafka::record_batch::{BatchError, BatchHeader};
 use wire::kafka::record_walk::{Search, TimestampedOffset};
 
+use crate::cold_indexes;
 use crate::error::{ReadError, StorageError};
 use crate::fair_turns::{FairTurn, FairTurns};
+use crate::handle::Log;
 use crate::limits::{
     TIME_SEARCH_ALONE_FROM_BYTES, TIME_SEARCH_BYTES_MAX, TIME_SEARCH_STEP_BYTES, TIME_SEARCH_TURN,
     TIME_SEARCH_UNDISTURBED_BYTES, TIME_SEARCH_WIDE_FROM_BYTES,
 };
 use crate::log::core::{Health, LogCore};
-use crate::log::{Log, TimestampedRecord};
 use crate::segment::Segment;
 use crate::segment_reader::SegmentReader;
 use crate::tail::Place;
 use crate::types::{LeaderEpoch, Offset, SegmentId, Timestamp};
+
+/// A record found by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimestampedRecord {
+    /// Its timestamp.
+    pub timestamp: Timestamp,
+    /// Its offset.
+    pub offset: Offset,
+    /// Leader epoch of its batch.
+    pub epoch: LeaderEpoch,
+}
 
 /// See [`Log::offset_for_timestamp`].
 pub(crate) async fn first_at_or_after(
@@ -197,7 +209,7 @@ async fn floors(log: &Log, part: &Part, timestamp: Timestamp) -> Result<Floors, 
             return Ok(look(&indexes.offsets, &indexes.times));
         }
     }
-    let indexes = log.store.cold.indexes(log, part.segment_id).await?;
+    let indexes = cold_indexes::indexes(log, part.segment_id).await?;
     Ok(look(&indexes.offsets, &indexes.times))
 }
 

@@ -12,15 +12,17 @@ use std::rc::Rc;
 
 use reactor::Priority;
 
-use crate::checkpointer::{Goal, checkpoint};
+use crate::checkpointer::checkpoint;
+use crate::cold_indexes;
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::error::StorageError;
-use crate::log::Log;
+use crate::handle::Log;
 use crate::log::core::{Cutting, Health, LogCore};
 use crate::offset_index::OffsetIndex;
 use crate::segment_reader::SegmentReader;
 use crate::tail::Place;
 use crate::time_index::TimeIndex;
+use crate::turns::Goal;
 use crate::types::{Lsn, Offset};
 
 /// See [`Log::truncate`].
@@ -81,7 +83,7 @@ pub(crate) async fn room_for_note(log: &Log) -> Result<(), StorageError> {
     if inner.commit.has_room_for_note()? {
         return Ok(());
     }
-    let _turn = crate::maintenance::turn(inner).await?;
+    let _turn = crate::turns::turn(inner).await?;
     let mut written = Ok(());
     if !inner.commit.has_room_for_note()? {
         // What has failed of other logs may have left room all the same.
@@ -171,7 +173,7 @@ async fn find(log: &Log, offset: Offset) -> Result<Found, StorageError> {
     let mut position = if let Some(floor) = floor {
         floor
     } else {
-        let cold = log.store.cold.indexes(log, segment_id).await?;
+        let cold = cold_indexes::indexes(log, segment_id).await?;
         from_files = Some((cold.offsets.clone(), cold.times.clone()));
         cold.offsets.floor(offset.relative_to(segment_id.base).unwrap_or(0)).0
     };

@@ -1,8 +1,7 @@
-//! Quotas of clients: `DescribeClientQuotas`, `AlterClientQuotas` (KIP-546), and what a request is charged with.
+//! Quotas of clients: `DescribeClientQuotas`, `AlterClientQuotas` (KIP-546).
 
 use std::collections::HashSet;
 use std::rc::Rc;
-use std::time::Duration;
 
 use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse, EntryOutcome};
 use wire::kafka::describe_client_quotas::{
@@ -10,7 +9,6 @@ use wire::kafka::describe_client_quotas::{
     ValueData,
 };
 use wire::kafka::error_code::ErrorCode;
-use wire::kafka::header::RequestHeader;
 use wire::kafka::{Float64, Str};
 
 use super::response::{Response, answer, answer_long, answer_paced};
@@ -19,33 +17,6 @@ use crate::control::command::Mode;
 use crate::control::commands::alter_client_quotas::{AlterClientQuotas, CLIENT_ID};
 use crate::limits;
 use crate::metadata::client_quotas::{Quota, Quotas};
-use crate::shard::quota::QuotaBuckets;
-
-/// Counts bytes of a request or an answer; for how long its client is to be held back.
-pub async fn charge(context: &Rc<Context>, quota: Quota, header: &RequestHeader, bytes: usize) -> Duration {
-    let client_id = header.client_id.as_deref().unwrap_or_default();
-    let Some(rate) = context.shard.client_quota(client_id, quota) else { return Duration::ZERO };
-    let shard = QuotaBuckets::shard_of(client_id, context.lane.shards());
-    let client_id = client_id.to_owned();
-    let charge = move |owner: Rc<Context>| async move {
-        owner.quota_buckets.charge(quota, &client_id, rate, bytes, reactor::now())
-    };
-    // A shard that is gone counts nothing any more.
-    let throttle = context.on_shard(shard, charge).await.unwrap_or_default();
-    context.shard.metrics.client_throttle_us.add(throttle.as_micros() as u64);
-    throttle
-}
-
-/// For how long a client is to be held back for what it has had before, over whatever connection.
-pub async fn owed(context: &Rc<Context>, quota: Quota, header: &RequestHeader) -> Duration {
-    charge(context, quota, header, 0).await
-}
-
-/// As an answer tells it.
-pub fn throttle_ms(throttle: Duration) -> i32 {
-    // Rounded up: a client that waits so long is not held back again.
-    throttle.as_micros().div_ceil(1000) as i32
-}
 
 /// Answers an `AlterClientQuotas` request.
 pub async fn alter(

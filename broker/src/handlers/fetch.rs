@@ -30,7 +30,7 @@ use super::brokers::{Broker, Elsewhere, Leader};
 use super::context::Presence;
 use super::fetch_sessions::{FetchKey, FetchSessions, FetchSpec, Mode, Plan, same};
 use super::response::{Home, Kept, Records, Response};
-use super::{Context, Incoming, Refusal, client_quotas};
+use super::{Context, Incoming, Refusal, throttle};
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::ids::ShardId;
@@ -64,7 +64,7 @@ pub async fn handle(
     };
     let FetchRequest { max_wait_ms, min_bytes, max_bytes, isolation_level, .. } = body;
     drop(body);
-    let owed = client_quotas::owed(context, Quota::ConsumerByteRate, &request.header).await;
+    let owed = throttle::owed(context, Quota::ConsumerByteRate, &request.header).await;
     if !owed.is_zero() {
         return Ok(held_back(context, request, plan, owed));
     }
@@ -102,7 +102,7 @@ pub async fn handle(
     };
     let outcomes = read.unwrap_or_else(|| unread(&items));
     let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
-    let throttle = client_quotas::charge(context, Quota::ConsumerByteRate, &request.header, bytes).await;
+    let throttle = throttle::charge(context, Quota::ConsumerByteRate, &request.header, bytes).await;
     let throttle = if refused && bytes == 0 { throttle.max(limits::NOT_PARKED_PAUSE) } else { throttle };
     let isolation = Isolation::from_wire(isolation_level);
     let mut answer = answer(context, request, plan, (isolation, throttle), (&items, outcomes)).await;
@@ -116,7 +116,7 @@ fn held_back(context: &Context, request: &Incoming, mut plan: Plan, throttle: Du
     if let Some(session) = plan.session.take() {
         context.fetch_sessions.borrow_mut().take_back(session_id, session);
     }
-    let throttle_time_ms = client_quotas::throttle_ms(throttle);
+    let throttle_time_ms = throttle::throttle_ms(throttle);
     let body = FetchResponse { throttle_time_ms, session_id, ..Default::default() };
     let mut answer = Response::encode(request.key, &request.header, &body, &mut []);
     answer.throttle = throttle;
@@ -416,7 +416,7 @@ async fn answer(
         }
     }
     let node_endpoints = if version >= ENDPOINTS_FROM { endpoints(items) } else { Vec::new() };
-    let throttle_time_ms = client_quotas::throttle_ms(throttle);
+    let throttle_time_ms = throttle::throttle_ms(throttle);
     let body =
         FetchResponse { throttle_time_ms, session_id, responses, node_endpoints, ..Default::default() };
     let response = Response::encode_paced(request.key, &request.header, body, &mut external).await;

@@ -37,6 +37,7 @@ pub mod request;
 pub mod response;
 pub mod settings_left;
 pub mod table;
+pub mod throttle;
 
 pub use context::{Context, Peer};
 pub use dispatch::{Begun, Reply, begin};

@@ -28,7 +28,7 @@ use wire::kafka::{Str, Uuid};
 use super::brokers::{Broker, Elsewhere, Leader};
 use super::request::decode;
 use super::response::Response;
-use super::{Context, Incoming, Refusal, client_quotas};
+use super::{Context, Incoming, Refusal, throttle};
 use crate::config::store::RecordValidation;
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
@@ -169,7 +169,7 @@ pub async fn begin(
     }
     staging.send().await;
     let calls = staging.calls;
-    let throttle = client_quotas::charge(context, Quota::ProducerByteRate, &request.header, bytes).await;
+    let throttle = throttle::charge(context, Quota::ProducerByteRate, &request.header, bytes).await;
     if acks == Some(Acks::None) && calls.is_empty() {
         return answer_nothing(&topics).map(|()| (None, throttle));
     }
@@ -525,7 +525,7 @@ impl ProduceReply {
             }
             responses.push(TopicProduceResponse { name, topic_id, partition_responses });
         }
-        let throttle_time_ms = client_quotas::throttle_ms(self.throttle);
+        let throttle_time_ms = throttle::throttle_ms(self.throttle);
         let node_endpoints = leaders.endpoints;
         let body = ProduceResponse { responses, throttle_time_ms, node_endpoints };
         if named > limits::PARTITIONS_ASKED_AT_ONCE {

@@ -31,21 +31,10 @@ use crate::limits::{
 use crate::log::core::LogCell;
 use crate::options::Purpose;
 use crate::shares::Origin;
+use crate::shares::Weight;
 
 /// Bytes that a piece of an append takes in a commit of its own, beside its own and the last block's.
 pub(super) const AROUND_PIECE: usize = HEADER_BYTES + ENTRY_BYTES + SECTOR;
-
-/// Whose append it is.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Weight {
-    /// Of somebody who sends little.
-    #[default]
-    Light,
-    /// Of somebody who sends much.
-    Heavy,
-    /// Of such a one who has a [`Promise`] for it.
-    Promised,
-}
 
 impl Weight {
     const ALL: [Weight; 3] = [Weight::Light, Weight::Heavy, Weight::Promised];

@@ -7,7 +7,6 @@ use std::task::Poll;
 
 use reactor::PoolBuffer;
 
-use super::admission::Weight;
 use super::body_crc::BodyCrc;
 use super::format::{CommitHeader, ENTRY_BYTES, Entry, HEADER_BYTES};
 use super::{CommitLimits, InFlight, Inner, Retained, Sealed, State};
@@ -15,6 +14,7 @@ use crate::limits::{
     BLOCK, BODY_LOOKED_AT_ONE_IN, CHECKPOINT_AT_ONE_IN, COMMIT_BUFFER_BYTES, COMMIT_BYTES_MAX,
     COMMIT_EAGER_BYTES, EVICTED_A_TURN, EVICTED_A_TURN_BYTES, TAIL_KEPT_BYTES_MIN,
 };
+use crate::shares::Weight;
 use crate::tail::Chunk;
 
 impl Inner {

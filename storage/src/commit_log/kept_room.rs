@@ -6,10 +6,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use super::admission::Weight;
 use super::{CommitLog, Inner};
 use crate::limits::{BLOCK, KEPT_FOR_LIGHT_ONE_IN, RING_RESERVE_ONE_IN};
 use crate::shares::Origin;
+use crate::shares::Weight;
 
 /// What light appends have taken since there last was room for heavy ones.
 #[derive(Default)]

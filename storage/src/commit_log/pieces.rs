@@ -15,12 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wire::kafka::record_batch::{BatchHeader, HEADER_LEN, set_base_offset, set_leader_epoch};
 
-use super::admission::{AROUND_PIECE, Weight};
+use super::admission::AROUND_PIECE;
 use super::format::{Entry, EntryKind};
 use super::{CommitLimits, CommitLog, Inner, Placed, PlacedChunk, State};
 use crate::error::StorageError;
 use crate::limits::{BESIDE_LARGE_ONE_IN, BLOCK, HEAVY_AHEAD_BYTES, KEPT_FOR_LIGHT_ONE_IN};
 use crate::log::core::{LogCell, Slot};
+use crate::shares::Weight;
 use crate::tail::{Edges, Place};
 use crate::types::{LeaderEpoch, Position};
 

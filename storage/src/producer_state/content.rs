@@ -2,7 +2,7 @@
 
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN};
 
-use crate::commit_log::combined;
+use crate::crc::combined;
 
 /// The CRC-32C of a batch's records, compressed as their client sent them: the topic may have them compressed otherwise, and next
 /// time otherwise again. Of a batch that a start has found in the commit log that is not known.

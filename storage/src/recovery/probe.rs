@@ -8,7 +8,7 @@ use crate::commit_log::ring::Ring;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, PROBE_COMMITS};
 use crate::options::{StoreOptions, SyncChoice};
-use crate::store::SyncProbe;
+use crate::shard_state::SyncProbe;
 
 /// Times a few commits of one block of zeros where no commit is, and chooses. `RWF_DSYNC` is tried only where the
 /// device says that it can make one write durable by itself; elsewhere it is many times slower beside a busy core.

@@ -21,6 +21,7 @@ use crate::log_record::LogRecord;
 use crate::options::{Catalog, LogConfig};
 use crate::producer_state::{ProducerBatch, ProducerBudget};
 use crate::salvage::Piece;
+use crate::salvage::SALVAGED_SEQUENCE;
 use crate::segment::Segment;
 use crate::shares::Origin;
 use crate::tail::{Chunk, Edges, Place};
@@ -33,9 +34,6 @@ pub(crate) enum ReplayError {
     Damage(String),
     Unknown { id: LogId, name: String },
 }
-
-/// Of bytes that come from a file of salvaged records: older than any commit.
-pub(crate) const SALVAGED_SEQUENCE: u64 = 0;
 
 /// A log that is being put together.
 struct Partial {

@@ -19,7 +19,7 @@ use crate::cold_segments::segment_path;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, SEGMENT_WRITE_BYTES};
 use crate::options::StoreOptions;
-use crate::store::log_dir;
+use crate::shard_state::log_dir;
 use crate::types::LogId;
 use crate::writeback::{cut_unsynced, length_with};
 
