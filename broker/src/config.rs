@@ -8,6 +8,7 @@
 //! [`Settings`] keeps the texts and where each came from, for `DescribeConfigs` and for the defaults of topics.
 //! [`BrokerConfig`] holds the typed values that code reads.
 
+pub mod broker_ids;
 pub mod definition;
 pub mod document;
 pub mod group;
@@ -19,6 +20,7 @@ pub mod operation;
 pub mod properties;
 pub mod server;
 pub mod store;
+pub mod topic_config;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -36,7 +38,7 @@ use operation::OperationSettings;
 use server::{ListenMode, ServerSettings};
 use store::StoreSettings;
 
-use crate::metadata::broker_ids::DIRECT_NODE_MAX;
+use broker_ids::DIRECT_NODE_MAX;
 
 pub use load::{Loaded, Sources};
 

@@ -38,7 +38,7 @@ const PART_LISTS_BYTES_MAX: Knob = Knob::new("PART_LISTS_BYTES_MAX", 2 * MIB, 0.
 const UNREAD_BYTES_MAX: Knob = Knob::new("UNREAD_BYTES_MAX", 8 * MIB, 16 * KIB..256 * KIB);
 const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
 
-/// Bytes that clients may make one shard hold, by what for ([`crate::shard::memory`]).
+/// Bytes that clients may make one shard hold, by what for ([`crate::shard::budgets::memory`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Budgets {
     /// Requests that append, up to [`FRAME_SMALL_BYTES`], of those who send little ([`LIGHT_BYTES_MAX`]).
@@ -72,7 +72,7 @@ pub struct Budgets {
     pub admin_work_bytes: [u64; 2],
     /// The same of those that change it, and wait for the control plane.
     pub change_work_bytes: [u64; 2],
-    /// [Lists of the parts](crate::shard::part_lists) that reads have given.
+    /// [Lists of the parts](crate::shard::budgets::part_lists) that reads have given.
     pub read_bytes: u64,
     /// Answers that are not read, without the records in them.
     pub answer_bytes: u64,
@@ -155,7 +155,7 @@ pub const FRAME_TINY_BYTES: usize = 1 << 10;
 pub const FRAME_LARGE_BYTES: usize = 1 << 20;
 /// Frames that bring no records, whatever `socket.request.max.bytes` says: their texts are copied and told back, several times over.
 pub const FRAME_WITHOUT_RECORDS_BYTES_MAX: usize = 16 << 20;
-/// Memory for those up to [`FRAME_LARGE_BYTES`] that do not append and would have to wait, for each kind, [apart](crate::shard::claims): one of each
+/// Memory for those up to [`FRAME_LARGE_BYTES`] that do not append and would have to wait, for each kind, [apart](crate::shard::budgets::claims): one of each
 /// address at a time, so none has more than half.
 pub const MIDDLE_APART_BYTES: u64 = 2 * FRAME_LARGE_BYTES as u64;
 /// Memory for those up to it that append and would have to wait, one of each address at a time, whoever holds or fills the rest.

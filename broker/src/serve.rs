@@ -21,9 +21,9 @@ use tracing::{Level, error, info, warn};
 use crate::args::ServeArgs;
 use crate::config::listener::{Addresses, Listener};
 use crate::config::{BrokerConfig, ConfigError, Loaded};
-use crate::error::StartError;
 use crate::limits;
 use crate::start::Broker;
+use crate::start::error::StartError;
 use log_lines::Manner;
 
 /// As a shell has it for a process that an interrupt ended.

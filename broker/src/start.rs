@@ -7,6 +7,7 @@
 
 mod bring_up;
 mod check;
+pub mod error;
 mod layout;
 mod observe;
 mod on_shard;
@@ -22,15 +23,15 @@ use std::time::Duration;
 use reactor::{Builder, JoinHandle};
 
 use crate::config::BrokerConfig;
+use crate::config::broker_ids::IDS_PER_NODE;
 use crate::config::listener::{Addresses, Listener, ListenerId, overlap};
 use crate::config::server::ListenMode;
 use crate::control::admin::{AdminPort, Phase};
 use crate::control::{Control, ControlThread};
-use crate::error::StartError;
 use crate::limits;
-use crate::metadata::broker_ids::IDS_PER_NODE;
 use crate::net::listener;
 use bring_up::{Threads, Up, bring_up};
+use error::StartError;
 pub use on_shard::Recovered;
 use on_shard::ShardSetup;
 

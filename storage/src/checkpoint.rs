@@ -5,7 +5,7 @@
 //! that changed. When the deltas outgrow the snapshot, a full checkpoint goes to the other slot; so the older one is whole until the
 //! newer one is durable. The higher sequence wins.
 //!
-//! A slot is written over and never emptied, so that its space stays its own on a full disk ([`space`](crate::space)); while there is
+//! A slot is written over and never emptied, so that its space stays its own on a full disk ([`space`](crate::shard_state::space)); while there is
 //! space, a start makes both anew, and so does a shard one whose sync has failed. What lies
 //! behind a checkpoint, of an earlier one or of one that was cut short, has another generation, and ends the slot: each attempt at a
 //! full checkpoint draws its own. One that its slot has no room for goes into a reserve, which takes the slot's name when it is durable.
@@ -18,6 +18,9 @@
 //!        32 flags u32 (1 full, 2 last, 4 the ring has a commit of this life or a later one) | 36 part u32 | 40 length u64 | 48 payload (rkyv, checked before use)
 //! ```
 
+pub(crate) mod log_record;
+pub(crate) mod old;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -28,14 +31,14 @@ use rkyv::rancor::{Failure, Panic};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::checkpoint_old::{LogRecordV1, LogRecordV2, OldFrame};
 use crate::data_dir::read_long;
+use crate::data_dir::slot_files::slot_path;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_AGAIN_BYTES, CHECKPOINT_DELTA_BYTES_MIN, CHECKPOINT_FRAME_BYTES, CHECKPOINT_FRAME_BYTES_MAX,
 };
-use crate::log_record::LogRecord;
-use crate::slot_files::slot_path;
+use log_record::LogRecord;
+use old::{LogRecordV1, LogRecordV2, OldFrame};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLcheckp");
 const VERSION: u32 = 3;
@@ -481,7 +484,7 @@ fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::beside::beside;
+    use crate::data_dir::beside::beside;
 
     #[test]
     fn what_a_start_writes_again_is_what_it_has_believed_whatever_the_disk_has_by_then() {

@@ -3,7 +3,7 @@
 //! **Crash order of a checkpoint**: data → sync of each file, or of all together → sync of folders with new names → (carried blocks and
 //! everything the records speak of are durable in the ring) → checkpoint → its sync → ring files reused → unlink.
 //!
-//! What is done for each log before its record is written is in [`drain`](crate::drain).
+//! What is done for each log before its record is written is in [`drain`](crate::writeback::drain).
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
@@ -12,25 +12,25 @@ use std::rc::Rc;
 use reactor::planted::{Planted, planted};
 use reactor::{Instant, Pace};
 
+use crate::checkpoint::log_record::{self, LogRecord, Pieces};
 use crate::checkpoint::{Frame, Kind, Summary, open_full};
-use crate::cold_segments::segment_path;
 use crate::commit_log::ring;
-use crate::drain::{Again, are_many, drain_log, drain_with_shared_sync};
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, DOOMED_UNLINKED_MAX, LOGS_STEP,
     UNLINKS_BESIDE_APPENDS_MAX,
 };
-use crate::log::core::{Cutting, Health, Listed, LogCell, LogCore, Salvage};
-use crate::log_record::{self, LogRecord, Pieces};
+use crate::log_state::{Cutting, Health, Listed, LogCell, LogCore, Salvage};
 use crate::producer_state::Parts;
-use crate::salvage::SALVAGED_SEQUENCE;
 use crate::shard_state::StoreInner;
-use crate::space::{Reserve, with_reserves};
-use crate::turns::Goal;
-use crate::turns::{for_each, listed, wants_writeback};
+use crate::shard_state::cold_segments::segment_path;
+use crate::shard_state::space::{Reserve, with_reserves};
 use crate::types::{LogId, SegmentId};
 use crate::writeback::Extent;
+use crate::writeback::drain::{Again, are_many, drain_log, drain_with_shared_sync};
+use crate::writeback::salvage::SALVAGED_SEQUENCE;
+use crate::writeback::turns::Goal;
+use crate::writeback::turns::{for_each, listed, wants_writeback};
 
 impl Goal {
     pub(crate) fn extent(self) -> Extent {
@@ -242,7 +242,7 @@ async fn forget_salvage(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result<()
         core.salvage == Salvage::Restored && core.health == Health::Serving && !core.changed && !in_file
     };
     if done {
-        crate::salvage::remove(&inner.options, cell.id).await?;
+        crate::writeback::salvage::remove(&inner.options, cell.id).await?;
         cell.core.borrow_mut().salvage = Salvage::No;
         tracing::info!(log = &*cell.core.borrow().name, "salvaged records are in segments again");
     }
@@ -502,7 +502,7 @@ async fn unlist(inner: &StoreInner) {
 pub(crate) async fn record_starts(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     let wanted = inner.recorded.wanted();
     while inner.recorded.durable() < wanted {
-        let _turn = crate::turns::turn(inner).await?;
+        let _turn = crate::writeback::turns::turn(inner).await?;
         if inner.recorded.durable() >= wanted {
             break;
         }

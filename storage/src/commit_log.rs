@@ -34,16 +34,16 @@ use reactor::sync::Notify;
 use reactor::{BufferPool, Commit, Instant, PoolBuffer, SyncMethod};
 
 use crate::commit_rate::CommitRate;
-use crate::copies::Copies;
 use crate::error::StorageError;
 use crate::fair_line::FairLine;
 use crate::limits::{
     BLOCK, COMMIT_BUFFER_BYTES, COMMIT_BUFFERS_AHEAD_BYTES, COMMIT_BUFFERS_READY, RING_RESERVE_ONE_IN, SECTOR,
 };
-use crate::log::core::LogCell;
-use crate::notifier::Notifier;
+use crate::log_state::LogCell;
+use crate::log_state::copies::Copies;
+use crate::log_state::notifier::Notifier;
+use crate::log_state::tail::{Edges, Place};
 use crate::shares::Weight;
-use crate::tail::{Edges, Place};
 use crate::types::{Lsn, Offset};
 use admission::Lack;
 use body_crc::BodyCrc;

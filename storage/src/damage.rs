@@ -1,7 +1,7 @@
 //! How far damage of a log reaches, for whoever wants to go on behind it.
 
 use crate::error::{ReadError, StorageError};
-use crate::handle::Log;
+use crate::shard_state::handle::Log;
 use crate::types::Offset;
 
 /// See [`Log::next_readable`].

@@ -20,6 +20,12 @@
 //! one before the first byte of that is written, so that older programs refuse the folder. `shards` names
 //! a number once everything is laid out for it: folders of shards from that number on are left over, and never read.
 
+pub(crate) mod age_clock;
+pub(crate) mod beside;
+pub(crate) mod gone;
+pub(crate) mod owner;
+pub(crate) mod slot_files;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,13 +35,12 @@ use reactor::fs::{Disks, Identity};
 use reactor::planted::{Planted, planted};
 use reactor::{File, OpenOptions, fs};
 
-use crate::beside::{beside, remove_unfinished};
 use crate::error::StorageError;
-use crate::gone::{remove_shards, shard_number};
 use crate::limits::FILE_READ_BYTES;
-use crate::{age_clock, owner};
+use beside::{beside, remove_unfinished};
+use gone::{remove_shards, shard_number};
 
-/// Version of the on-disk formats that this program writes. It reads those before too (decision 0018).
+/// Version of the on-disk formats that this program writes. It reads those before too (decision 0020).
 pub(crate) const FORMAT_VERSION: u32 = 2;
 /// Name of the lock in each folder that a broker writes to.
 pub(crate) const LOCK: &str = "lock";

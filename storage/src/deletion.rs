@@ -13,7 +13,7 @@ use reactor::limits::SMALL_DIRS_MAX;
 
 use crate::error::StorageError;
 use crate::limits::{NAMES_A_TIME, RENAMED_A_TURN, UNLINKS_A_TURN};
-use crate::log::core::{Health, Listed};
+use crate::log_state::{Health, Listed};
 use crate::shard_state::StoreInner;
 use crate::types::LogId;
 
@@ -88,7 +88,7 @@ impl Retired {
             let mut again = Vec::new();
             {
                 // Writeback had some of them at hand, and may have made their folders again.
-                let _turn = crate::turns::turn(&inner).await?;
+                let _turn = crate::writeback::turns::turn(&inner).await?;
                 for retired in &some {
                     if inner.remade.borrow_mut().remove(&retired.id) {
                         result = result.and(retired.set_aside().await);
@@ -101,7 +101,7 @@ impl Retired {
                 if again.contains(&retired.id) {
                     result = result.and(retired.remove_folder().await);
                 }
-                result = result.and(crate::salvage::remove(&inner.options, retired.id).await);
+                result = result.and(crate::writeback::salvage::remove(&inner.options, retired.id).await);
                 reactor::give_way().await;
             }
         }

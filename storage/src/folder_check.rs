@@ -7,9 +7,9 @@ use reactor::fs;
 
 use crate::checkpoint::load;
 use crate::commit_log::ring;
+use crate::data_dir::owner;
 use crate::data_dir::{LOCK, has_format, refuse_data_folder, refuse_shard_folder};
 use crate::error::StorageError;
-use crate::owner;
 use crate::recovery::no_commit_log;
 
 /// Looks at folders as they are, there or not, while another process may write to them. Answers who has the data folder now. Runs

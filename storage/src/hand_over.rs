@@ -17,19 +17,20 @@ use std::path::Path;
 
 use reactor::planted::{Planted, planted};
 
+use crate::checkpoint::log_record::LogRecord;
 use crate::checkpoint::{Slots, Snapshot, load, write_full};
 use crate::commit_log::ring;
+use crate::data_dir::gone::{remove, shard_number};
+use crate::data_dir::slot_files::slot_path;
 use crate::data_dir::{DataDir, Layout};
 use crate::error::StorageError;
-use crate::gone::{remove, shard_number};
 use crate::limits::{CHECKPOINT_FRAME_BYTES, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES};
-use crate::log_record::LogRecord;
 use crate::options::{Catalog, Known, StoreOptions};
-use crate::slot_files::slot_path;
-use crate::space::{self, Reserve, with_reserves};
+use crate::recovery;
+use crate::shard_state::space::{self, Reserve, with_reserves};
 use crate::store::Store;
 use crate::types::LogId;
-use crate::{recovery, salvage};
+use crate::writeback::salvage;
 
 /// Gets a data folder ready to be laid out for `shards` shards: those that it has bring everything into segments, those that are
 /// new are made, and then it says that logs move. On an error it is laid out as before; a move that was cut short can still end at

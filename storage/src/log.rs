@@ -1,4 +1,4 @@
-//! One partition's log, as the broker sees it. Its offsets are told by its [handle](crate::handle); `append`, `truncate` and
+//! One partition's log, as the broker sees it. Its offsets are told by its [handle](crate::shard_state::handle); `append`, `truncate` and
 //! `log_start` change it.
 //!
 //! **Contract.** [`Log::append`] fixes a batch's offsets and its place in the order of the log; [`Log::durable`] waits until it is on
@@ -8,23 +8,21 @@
 //! Truncation, `DeleteRecords` and retention move the ends by entries of the commit log: answered when those are
 //! durable; files are unlinked only after a checkpoint that knows of it.
 
-pub(crate) mod core;
-
-use crate::age_clock::AgeClock;
 use crate::commit_log::format::{Entry, EntryKind};
-use crate::ended_segments;
+use crate::data_dir::age_clock::AgeClock;
 use crate::error::{ReadError, StorageError};
-use crate::handle::Log;
-use crate::leader_epochs::EpochEnd;
 use crate::limits::{FILES_KEPT, SEGMENT_ENDED_FROM_BYTES};
+use crate::log_state::Health;
+use crate::log_state::leader_epochs::EpochEnd;
+use crate::log_state::watch::Watch;
 use crate::options::LogConfig;
 use crate::producer_state::ProducerExpiry;
-use crate::reader::{Read, ReadPlace};
+use crate::read::reader::{Read, ReadPlace};
+use crate::read::time_search::TimestampedRecord;
 use crate::retention::Dropped;
-use crate::time_search::TimestampedRecord;
+use crate::shard_state::ended_segments;
+use crate::shard_state::handle::Log;
 use crate::types::{LeaderEpoch, Offset, ProducerId, Timestamp};
-use crate::watch::Watch;
-use core::Health;
 
 impl Log {
     /// Whether a batch of many commits is coming in, for which the next one has to wait.
@@ -71,12 +69,12 @@ impl Log {
     /// is the caller's to look at, afterwards.
     pub fn watch(&self, watch: &Watch, token: u32) {
         self.cell.watch(watch.watcher(token));
-        crate::ended_watches::note_watcher(&self.store);
+        crate::shard_state::ended_watches::note_watcher(&self.store);
     }
 
     /// Forgets watches that have ended, in steps: a log that does not grow keeps as many as there ever were at a time.
     pub async fn forget_ended_watches(&self) {
-        crate::notifier::forget_ended(&self.cell).await;
+        crate::log_state::notifier::forget_ended(&self.cell).await;
     }
 
     /// Whether the log was deleted or its store closed.
@@ -92,7 +90,7 @@ impl Log {
     /// Batches from the one that holds `from` on: at least one whole batch if there is one below `up_to` and the
     /// high watermark, then as many as fit `max_bytes`; the last may be cut, as Kafka allows. Empty at the end.
     pub async fn read(&self, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Read, ReadError> {
-        crate::reader::read(self, from, max_bytes, self.shown(up_to)).await
+        crate::read::reader::read(self, from, max_bytes, self.shown(up_to)).await
     }
 
     /// Bytes that were read before, from memory or from the file, wherever they are now: `max_bytes` of them, `skipped` behind the
@@ -102,7 +100,7 @@ impl Log {
     /// # Errors
     /// [`ReadError::Gone`] when the log or the segment has been deleted since.
     pub async fn read_again(&self, at: ReadPlace, skipped: u64, max_bytes: usize) -> Result<Read, ReadError> {
-        crate::reader::read_again(self, at, skipped, max_bytes).await
+        crate::read::reader::read_again(self, at, skipped, max_bytes).await
     }
 
     /// The first record below `up_to` with a timestamp of at least `timestamp` (`ListOffsets`).
@@ -111,12 +109,12 @@ impl Log {
         timestamp: Timestamp,
         up_to: Offset,
     ) -> Result<Option<TimestampedRecord>, ReadError> {
-        crate::time_search::first_at_or_after(self, timestamp, self.shown(up_to)).await
+        crate::read::time_search::first_at_or_after(self, timestamp, self.shown(up_to)).await
     }
 
     /// The first record below `up_to` with the largest timestamp (`ListOffsets` with −3, KIP-734).
     pub async fn max_timestamp(&self, up_to: Offset) -> Result<Option<TimestampedRecord>, ReadError> {
-        crate::time_search::newest(self, self.shown(up_to)).await
+        crate::read::time_search::newest(self, self.shown(up_to)).await
     }
 
     /// Where an epoch ended (`OffsetForLeaderEpoch`).

@@ -2,8 +2,8 @@
 
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::error::StorageError;
-use crate::handle::Log;
-use crate::log::core::{Health, LogCore};
+use crate::log_state::{Health, LogCore};
+use crate::shard_state::handle::Log;
 use crate::types::Offset;
 
 impl Log {

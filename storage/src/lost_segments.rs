@@ -11,15 +11,15 @@ use std::rc::Rc;
 
 use reactor::Priority;
 
-use crate::cold_segments::segment_path;
 use crate::error::StorageError;
 use crate::limits::{LOST_LOGGED_MAX, LOST_LOOKED_FOR_EVERY, SEGMENTS_LOOKED_FOR_AT_ONCE};
-use crate::log::core::{Health, LogCell, Salvage};
+use crate::log_state::segment::Segment;
+use crate::log_state::{Health, LogCell, Salvage};
 use crate::options::{Retention, StoreOptions};
-use crate::segment::Segment;
+use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::{StoreInner, log_dir};
-use crate::turns::{pause, turn};
 use crate::types::{LogId, SegmentId};
+use crate::writeback::turns::{pause, turn};
 
 type Lost = BTreeMap<LogId, (Rc<LogCell>, StorageError)>;
 

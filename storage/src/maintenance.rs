@@ -9,18 +9,18 @@ use reactor::{Instant, Pace};
 
 use crate::checkpointer::checkpoint;
 use crate::commit_log::ring;
-use crate::drain::{sync_written, write_ended};
-use crate::ended_segments;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL, LOGS_STEP,
     PRODUCERS_LOGGED_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL,
 };
 use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT};
-use crate::new_segments::NewSegments;
 use crate::shard_state::StoreInner;
-use crate::turns::Goal;
-use crate::turns::{for_each, pause, turn, wants_writeback};
+use crate::shard_state::ended_segments;
+use crate::writeback::drain::{sync_written, write_ended};
+use crate::writeback::new_segments::NewSegments;
+use crate::writeback::turns::Goal;
+use crate::writeback::turns::{for_each, pause, turn, wants_writeback};
 use crate::writeback::{Extent, Sync, write_back};
 
 /// Starts the tasks of a store.
@@ -333,7 +333,7 @@ pub(crate) async fn finish(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), Sto
     checkpoint(inner, goal).await
 }
 
-/// Makes the files of [segments that have ended](crate::ended_segments) when there are enough to make, and gives half of the room to those that are overdue. Holds the store's maintenance
+/// Makes the files of [segments that have ended](crate::shard_state::ended_segments) when there are enough to make, and gives half of the room to those that are overdue. Holds the store's maintenance
 /// turn.
 ///
 /// # Errors

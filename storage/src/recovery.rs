@@ -20,6 +20,7 @@
 
 mod first_commit;
 mod probe;
+pub(crate) mod reached;
 pub(crate) mod replay;
 mod scan;
 mod spill;
@@ -37,27 +38,28 @@ use reactor::SyncMethod;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 
-use crate::age_clock::AgeClock;
-use crate::beside::remove_unfinished;
+use crate::checkpoint::log_record::{Extent, LogRecord};
 use crate::checkpoint::{Slots, Snapshot, Summary, load_with_bytes, write_again, write_full};
 use crate::commit_log::ring::{self, Ring};
 use crate::commit_log::{Beginning, CommitLimits, CommitLog, Retained};
 use crate::commit_rate::CommitRate;
+use crate::data_dir::age_clock::AgeClock;
+use crate::data_dir::beside::remove_unfinished;
+use crate::data_dir::slot_files::slot_path;
 use crate::error::StorageError;
-use crate::index_budget::IndexBudget;
 use crate::limits::{
     BLOCK, CHECKPOINT_FRAME_BYTES, COMMIT_BYTES_MAX, COMMITS_IN_FLIGHT_MAX, RING_FILE_BYTES_MIN,
     RING_FILES_MAX, RING_FILES_MIN,
 };
-use crate::log::core::LogCell;
-use crate::log_record::{Extent, LogRecord};
+use crate::log_state::LogCell;
+use crate::log_state::index_budget::IndexBudget;
 use crate::options::{Catalog, Direct, Known, StoreOptions};
 use crate::producer_state::ProducerBudget;
 use crate::shard_state::SyncProbe;
-use crate::slot_files::slot_path;
-use crate::space::{Reserve, new_slot, with_reserves};
+use crate::shard_state::space::{Reserve, new_slot, with_reserves};
+use crate::sweep;
 use crate::types::{LogId, Lsn};
-use crate::{reached, salvage, sweep};
+use crate::writeback::salvage;
 use replay::{Replay, ReplayError};
 use scan::{Chain, Scan};
 use spill::Spill;

@@ -4,13 +4,13 @@
 
 use std::fmt;
 
-use crate::cold_segments::segment_path;
 use crate::error::StorageError;
-use crate::handle::Log;
 use crate::limits::SEGMENTS_DATED_MAX;
-use crate::log::core::LogCore;
+use crate::log_state::LogCore;
+use crate::log_state::segment::Segment;
 use crate::options::Retention;
-use crate::segment::Segment;
+use crate::shard_state::cold_segments::segment_path;
+use crate::shard_state::handle::Log;
 use crate::types::{Offset, SegmentId, Timestamp};
 
 /// The setting by which records went.

@@ -3,25 +3,33 @@
 //! Writeback, checkpoints, readers and recovery are given this, or a [handle](handle) of one log, and know nothing of the public faces
 //! above them, [`Store`](crate::Store) and the operations of a [`Log`](crate::Log).
 
-use crate::age_clock::AgeClock;
+pub(crate) mod cold_segments;
+pub(crate) mod ended_segments;
+pub(crate) mod ended_watches;
+pub(crate) mod handle;
+pub(crate) mod metrics;
+pub(crate) mod recorded;
+pub(crate) mod space;
+
 use crate::checkpoint::{Slots, Summary};
-use crate::cold_segments::ColdSegments;
 use crate::commit_log::CommitLog;
-use crate::ended_segments::EndedSegments;
-use crate::ended_watches::Sweeps;
+use crate::data_dir::age_clock::AgeClock;
 use crate::error::StorageError;
 use crate::fair_turns::FairTurns;
-use crate::index_budget::IndexBudget;
 use crate::limits::{DOOMED_KEPT_MS_MAX, FOLDER_NAME_KEPT};
-use crate::log::core::{Health, Listed, LogCell};
-use crate::metrics::Counters;
+use crate::log_state::index_budget::IndexBudget;
+use crate::log_state::{Health, Listed, LogCell};
 use crate::options::{LogConfig, StoreOptions};
 use crate::producer_state::ProducerBudget;
-use crate::recorded::Recorded;
-use crate::space::Space;
 use crate::types::LogId;
+use cold_segments::ColdSegments;
+use ended_segments::EndedSegments;
+use ended_watches::Sweeps;
+use metrics::Counters;
 use reactor::sync::{Notify, Semaphore};
 use reactor::{File, Instant, SyncMethod, Task};
+use recorded::Recorded;
+use space::Space;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;

@@ -12,29 +12,29 @@ use reactor::File;
 use reactor::planted::{Planted, planted};
 use reactor::sync::{Notify, Semaphore};
 
-use crate::age_clock::AgeClock;
-use crate::cold_segments::ColdSegments;
+use crate::data_dir::age_clock::AgeClock;
 use crate::deletion::Retired;
-use crate::ended_segments::EndedSegments;
-use crate::ended_watches::Sweeps;
 use crate::error::{StageError, StorageError};
 use crate::fair_turns::FairTurns;
-use crate::handle::{Log, Sight};
 use crate::limits::{COLD_READS_MAX, LOGS_STEP, TIME_SEARCHES_SHORT_MAX};
-use crate::log::core::{Health, Listed, LogCell, LogCore};
+use crate::log_state::{Health, Listed, LogCell, LogCore};
 use crate::lost_segments;
-use crate::metrics::{Counters, StoreStats};
 use crate::options::{Catalog, LogSpec, Purpose, StoreOptions};
 use crate::producer_state::ProducerExpiry;
-use crate::recorded::Recorded;
 use crate::recovery::Recovered;
 use crate::recovery::RecoveryReport;
+use crate::shard_state::cold_segments::ColdSegments;
+use crate::shard_state::ended_segments::EndedSegments;
+use crate::shard_state::ended_watches::Sweeps;
+use crate::shard_state::handle::{Log, Sight};
+use crate::shard_state::metrics::{Counters, StoreStats};
+use crate::shard_state::recorded::Recorded;
+use crate::shard_state::space::Space;
 use crate::shard_state::{StoreInner, SyncProbe};
 use crate::shares::Origin;
 use crate::shares::Weight;
-use crate::space::Space;
-use crate::turns::Goal;
 use crate::types::{LogId, Timestamp};
+use crate::writeback::turns::Goal;
 
 /// One shard's storage. Cloning gives another handle of the same; the last one dropped ends it as a crash would.
 #[derive(Clone)]
@@ -71,12 +71,12 @@ impl Store {
         if let Some(elsewhere) =
             recovered.options.commit_log_dir.as_ref().filter(|_| recovered.options.shard == 0)
         {
-            crate::owner::keep(&recovered.options.data_dir, elsewhere).await?;
+            crate::data_dir::owner::keep(&recovered.options.data_dir, elsewhere).await?;
         }
         let logs: Vec<Rc<LogCell>> = recovered.logs.values().cloned().collect();
         let lost = lost_segments::take_offline(&recovered.options, &logs).await;
         let leftovers = recovered.leftovers.clone();
-        let file_system = crate::shared_sync::open(&recovered.options).await?;
+        let file_system = crate::writeback::shared_sync::open(&recovered.options).await?;
         let inner = Self::assemble(recovered, file_system);
         let mut pace = reactor::Pace::every(LOGS_STEP);
         for cell in logs {
@@ -97,7 +97,7 @@ impl Store {
         crate::maintenance::start(&inner, leftovers).await?;
         let watch = lost_segments::watch(Rc::clone(&inner), lost);
         let watch = reactor::spawn(reactor::Priority::Background, "lost-segments", watch);
-        let reached = crate::reached::keep(Rc::clone(&inner));
+        let reached = crate::recovery::reached::keep(Rc::clone(&inner));
         let reached = reactor::spawn(reactor::Priority::Background, "commit-log-reached", reached);
         inner.tasks.borrow_mut().extend([watch, reached]);
         Ok((Store { handle: Rc::new(Handle { inner }) }, report))

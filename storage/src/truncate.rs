@@ -13,17 +13,17 @@ use std::rc::Rc;
 use reactor::Priority;
 
 use crate::checkpointer::checkpoint;
-use crate::cold_indexes;
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::error::StorageError;
-use crate::handle::Log;
-use crate::log::core::{Cutting, Health, LogCore};
-use crate::offset_index::OffsetIndex;
-use crate::segment_reader::SegmentReader;
-use crate::tail::Place;
-use crate::time_index::TimeIndex;
-use crate::turns::Goal;
+use crate::log_state::offset_index::OffsetIndex;
+use crate::log_state::tail::Place;
+use crate::log_state::time_index::TimeIndex;
+use crate::log_state::{Cutting, Health, LogCore};
+use crate::segments::cold_indexes;
+use crate::segments::segment_reader::SegmentReader;
+use crate::shard_state::handle::Log;
 use crate::types::{Lsn, Offset};
+use crate::writeback::turns::Goal;
 
 /// See [`Log::truncate`].
 pub(crate) async fn truncate(log: &Log, to: Offset) -> Result<Offset, StorageError> {
@@ -83,7 +83,7 @@ pub(crate) async fn room_for_note(log: &Log) -> Result<(), StorageError> {
     if inner.commit.has_room_for_note()? {
         return Ok(());
     }
-    let _turn = crate::turns::turn(inner).await?;
+    let _turn = crate::writeback::turns::turn(inner).await?;
     let mut written = Ok(());
     if !inner.commit.has_room_for_note()? {
         // What has failed of other logs may have left room all the same.

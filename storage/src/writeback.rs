@@ -9,6 +9,13 @@
 //! Crash order: data → sync of the file, or of all files at once (`shared_sync`) → `safe` moves → a checkpoint says so. A finished segment also gets its exact
 //! length and its index files, before `safe` reaches its end. New names are noted, and synced by the checkpoint.
 
+pub(crate) mod drain;
+pub(crate) mod new_segments;
+pub(crate) mod salvage;
+pub(crate) mod shared_sync;
+pub(crate) mod turns;
+pub(crate) mod write_gather;
+
 use std::io::ErrorKind;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
@@ -19,23 +26,22 @@ use reactor::fs::NewFile;
 use reactor::planted::{Planted, planted};
 use reactor::{File, OpenOptions};
 
-use crate::cold_segments::segment_path;
 use crate::error::StorageError;
-use crate::index_file;
 use crate::limits::{
     BLOCK, GATHER_STEP_BYTES, SEGMENT_AHEAD_BYTES, SEGMENT_AHEAD_FROM_BYTES, SEGMENT_AHEAD_ONE_IN,
     SEGMENT_WRITE_BESIDE_LIGHT_BYTES, SEGMENT_WRITE_BYTES,
 };
-use crate::log::core::{Health, LogCell, LogCore};
-use crate::new_segments::NewSegments;
+use crate::log_state::segment::Segment;
+use crate::log_state::tail::Place;
+use crate::log_state::{Health, LogCell, LogCore};
 use crate::options::Direct;
-use crate::salvage;
-use crate::segment::Segment;
+use crate::segments::index_file;
 use crate::shard_state::StoreInner;
-use crate::shared_sync::{SharedSync, Written};
-use crate::tail::Place;
+use crate::shard_state::cold_segments::segment_path;
 use crate::types::SegmentId;
-use crate::write_gather::{Gather, Lying, WriteSource};
+use new_segments::NewSegments;
+use shared_sync::{SharedSync, Written};
+use write_gather::{Gather, Lying, WriteSource};
 
 /// How far writeback goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::definition::Definition;
 use super::load::variable_of;
 use super::sections;
-use crate::metadata::topic_config::TOPIC;
+use super::topic_config::TOPIC;
 
 const HEAD: &str = "\
 # Configuration

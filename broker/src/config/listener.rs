@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use crate::config::server::{ListenMode, ServerSettings};
-use crate::metadata::ids::ShardId;
+use crate::ids::ShardId;
 
 /// Kafka's protocols; only the first is built.
 const PROTOCOLS: &[&str] = &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"];

@@ -274,7 +274,7 @@ impl Working {
     #[cfg(test)]
     pub(super) fn empty() -> Self {
         let config = Arc::new(BrokerConfig::new(crate::config::Settings::default()).unwrap());
-        let node = crate::metadata::ids::NodeId(config.server.node_id);
+        let node = crate::ids::NodeId(config.server.node_id);
         let local = crate::metadata::image::Local { node, settings: Arc::clone(&config.settings) };
         Self::new(&config, &MetadataImage::empty(local).unwrap(), Room::ForAll)
     }

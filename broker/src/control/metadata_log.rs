@@ -16,6 +16,7 @@
 //! base, or without one when the crash came between the two; the highest base holds.
 
 mod anew;
+pub mod frame;
 mod look;
 
 use std::fmt;
@@ -27,12 +28,12 @@ use reactor::blocking::{self, File};
 use reactor::planted::{Planted, planted};
 use tracing::warn;
 
-use crate::control::frame::{FRAME_HEADER_BYTES, FileHeader, FileKind, HEADER_BYTES};
 use crate::control::limits::{
     FRAME_BYTES_MAX, LOG_BYTES_BEFORE_SNAPSHOT, RESERVE_BYTES, SNAPSHOT_FRAME_RECORDS,
     SNAPSHOT_FRAME_TEXT_BYTES,
 };
 use crate::metadata::records::{self, Record};
+use frame::{FRAME_HEADER_BYTES, FileHeader, FileKind, HEADER_BYTES};
 
 /// A group of records: one decision.
 pub type Group = Vec<Record>;

@@ -10,7 +10,6 @@ pub mod admin;
 pub mod command;
 pub mod commands;
 mod controller;
-pub mod frame;
 mod jobs;
 pub mod limits;
 pub mod metadata_log;
@@ -33,7 +32,7 @@ use tracing::{info, warn};
 use wire::kafka::{ErrorCode, Str};
 
 use crate::config::BrokerConfig;
-use crate::metadata::ids::{NodeId, ShardId};
+use crate::ids::{NodeId, ShardId};
 use crate::metadata::image::{Inconsistent, Local, MetadataImage, TopicChange};
 use crate::metadata::records::{EndpointRecord, Record};
 use crate::metrics::Ask;

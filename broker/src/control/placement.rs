@@ -1,12 +1,12 @@
 //! The place of a partition on its nodes, from which its shard follows ([`Place::shard`]).
 //!
 //! Places are counted up for each leading node, so they are even over any number of cores. Numbers are left out where that keeps the
-//! shards of today even: first over a topic, then over their whole load, which deletions change. Decision 0018.
+//! shards of today even: first over a topic, then over their whole load, which deletions change. Decision 0020.
 
 use std::collections::BTreeMap;
 
 use crate::control::limits::UNEVEN_ONE_IN;
-use crate::metadata::ids::{NodeId, Place, ShardId};
+use crate::ids::{NodeId, Place, ShardId};
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::records::Record;
 

@@ -16,7 +16,7 @@ use super::commands::delete_topic::DeleteTopic;
 use super::commands::ensure_topic::EnsureTopic;
 use super::{Control, ControlClient, ControlError, ControlOptions, ControlThread, Loaded};
 use crate::config::{BrokerConfig, Settings};
-use crate::metadata::ids::ShardId;
+use crate::ids::ShardId;
 use crate::metadata::image::{LogStatus, MetadataImage, Owner, TopicChange};
 
 fn wait<T>(future: impl Future<Output = T>) -> T {

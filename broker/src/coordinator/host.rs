@@ -7,7 +7,7 @@
 //! An append of several batches may be refused in the middle. Then the log says neither what was before nor what was
 //! asked, and the coordinator is loaded again from what the log has.
 //!
-//! What the log has of groups whose home is another partition is set apart until it is brought there ([`super::strays`]).
+//! What the log has of groups whose home is another partition is set apart until it is brought there ([`crate::coordinator::group::strays`]).
 
 mod shortening;
 
@@ -31,14 +31,15 @@ use wire::kafka::record_batch::{BatchError, single_batch};
 use wire::kafka::{ErrorCode, Message as _};
 
 use self::shortening::{Part, Snapshot};
+use super::group::records;
+use super::group::strays::{Place, Strays};
+use super::group::topics_of_positions::TopicsOfPositions;
 use super::hosts::Shared;
 use super::limits;
 use super::load::{self, Contents, Unread};
-use super::strays::{Place, Strays};
-use super::topics_of_positions::TopicsOfPositions;
 use super::{
     Append, AppendId, Caller, GroupCoordinator, Now, Outputs, Record, Reply, RoomWanted, Walked, log_bytes,
-    partition_of, records,
+    partition_of,
 };
 use crate::metadata::image::MetadataImage;
 use crate::shard::Acks;

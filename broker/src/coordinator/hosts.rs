@@ -8,8 +8,8 @@ use std::sync::Arc;
 use storage::fair_turns::FairTurns;
 use wire::kafka::{ErrorCode, Uuid};
 
+use super::group::strays::{Added, Place, Settling};
 use super::host::GroupHost;
-use super::strays::{Added, Place, Settling};
 use super::{GroupMemory, GroupPolicy, Record, TopicsNow, limits};
 use crate::metadata::image::MetadataImage;
 use crate::shard::partition::Partition;
@@ -138,7 +138,9 @@ impl GroupHosts {
     /// Gives up the groups of one partition, if they are hosted here: its leadership has ended.
     pub fn stop(&self, index: i32) {
         let host = self.hosts.borrow_mut().remove(&index);
-        host.inspect(|host| host.stop());
+        if let Some(host) = host {
+            host.stop();
+        }
     }
 
     /// Gives all of them up: the shard stops.

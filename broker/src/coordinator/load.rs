@@ -14,7 +14,7 @@ use storage::{Log, ReadError, StorageError, first_readable};
 use tracing::error;
 use wire::kafka::record_batch::Batches;
 
-use super::records::{self, PassedOver, Record};
+use super::group::records::{self, PassedOver, Record};
 
 /// Bytes read of the log at a time.
 const LOAD_BYTES: usize = 1 << 20;

@@ -23,43 +23,25 @@
 //! Promises: every token is answered exactly once; positions are answered and seen only when durable; what is in memory
 //! after the result of an append is what a replay of the log up to there gives.
 
-mod admin;
-mod appends;
-mod deletion;
-mod effects;
-mod group;
-mod group_coordinator;
-mod groups;
+pub mod group;
 pub mod host;
 pub mod hosts;
 pub mod limits;
 mod load;
-mod member_ids;
-mod memory;
-mod offset_requests;
-mod offsets;
-mod policy;
-mod record_pace;
-pub mod records;
-mod snapshot;
-mod strays;
-mod sweep;
 mod timers;
-mod topics_of_positions;
-mod walk;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use appends::{Append, AppendId, AppendResult};
-pub use effects::{Caller, Now, Outputs, Reply, RoomWanted};
-pub use group::{GroupState, join_refusal};
-pub use group_coordinator::{GroupCoordinator, partition_of};
-pub use memory::GroupMemory;
-pub use offset_requests::{fetch_groups, fetch_response, log_bytes};
-pub use policy::GroupPolicy;
-pub use records::{OffsetKey, Record};
-pub use snapshot::{SnapshotMark, SnapshotPart};
-pub use strays::{Added, Place};
-pub use sweep::TopicsNow;
-pub use walk::Walked;
+pub use group::appends::{Append, AppendId, AppendResult};
+pub use group::classic::{GroupState, join_refusal};
+pub use group::effects::{Caller, Now, Outputs, Reply, RoomWanted};
+pub use group::group_coordinator::{GroupCoordinator, partition_of};
+pub use group::memory::GroupMemory;
+pub use group::offset_requests::{fetch_groups, fetch_response, log_bytes};
+pub use group::policy::GroupPolicy;
+pub use group::records::{OffsetKey, Record};
+pub use group::snapshot::{SnapshotMark, SnapshotPart};
+pub use group::strays::{Added, Place};
+pub use group::sweep::TopicsNow;
+pub use group::walk::Walked;

@@ -5,9 +5,9 @@ use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 
 use super::Context;
+use crate::config::broker_ids::BrokerIds;
 use crate::config::listener::{Addresses, Listener, ListenerId};
-use crate::metadata::broker_ids::BrokerIds;
-use crate::metadata::ids::ShardId;
+use crate::ids::ShardId;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::view::AskedPartition;

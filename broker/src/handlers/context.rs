@@ -15,18 +15,18 @@ use reactor::Instant;
 use reactor::sync::Notify;
 use reactor::{Pace, Priority, Standing};
 
+use super::records::fetch_sessions::FetchSessions;
+use super::records::produce::ProduceCall;
 use crate::config::BrokerConfig;
 use crate::control::ControlClient;
 use crate::coordinator::hosts::GroupHosts;
 use crate::handlers::brokers::Brokers;
-use crate::handlers::fetch_sessions::FetchSessions;
 use crate::handlers::origins::Origins;
-use crate::handlers::produce::ProduceCall;
+use crate::ids::ShardId;
 use crate::limits;
-use crate::metadata::ids::ShardId;
-use crate::runtime::mesh::{Mesh, ShardGone};
 use crate::session::Session;
-use crate::shard::connection_counts::ConnectionCounts;
+use crate::shard::budgets::connection_counts::ConnectionCounts;
+use crate::shard::mesh::{Mesh, ShardGone};
 use crate::shard::quota::QuotaBuckets;
 use crate::shard::shard::Shard;
 

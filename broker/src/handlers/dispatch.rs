@@ -12,11 +12,11 @@ use wire::kafka::DecodeError;
 use wire::kafka::api_key::ApiKey;
 
 use super::origins::share_of;
-use super::produce::{self, ProduceReply};
+use super::records::produce::{self, ProduceReply};
 use super::response::Response;
 use super::{Context, Incoming, Peer, Refusal, table};
 use crate::metrics::Metrics;
-use crate::shard::budget::Charge;
+use crate::shard::budgets::requests::Charge;
 
 /// What is left of a request when its part that fixes order is done.
 pub enum Reply {

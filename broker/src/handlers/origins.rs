@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use reactor::Share;
 use storage::Origin;
 
-use crate::shard::network::network;
+use crate::shard::budgets::network::network;
 
 /// Tells clients apart, alike on all shards of a node, and by a secret, so that nobody can choose to be taken for another.
 #[derive(Clone, Copy)]

@@ -19,8 +19,8 @@ use super::context::{Context, Peer};
 use crate::control::ControlClient;
 use crate::limits;
 use crate::session::Session;
-use crate::shard::budget::{Charge, Of};
-use crate::shard::memory::Held;
+use crate::shard::budgets::memory::Held;
+use crate::shard::budgets::requests::{Charge, Of};
 use crate::shard::turn::Turn;
 
 /// A request as it lies in its frame, header read.
@@ -216,7 +216,7 @@ pub fn heap_bytes_max(key: ApiKey, frame_bytes: usize) -> usize {
     own.min(limits::REQUEST_HEAP_BYTES_MAX)
 }
 
-/// The body of a request, when there is room for what it is taken apart into ([`crate::shard::memory::Work`]). A long one is
+/// The body of a request, when there is room for what it is taken apart into ([`crate::shard::budgets::memory::Work`]). A long one is
 /// read with rests, in which others of the shard run.
 pub async fn decode<M: Message>(context: &Context, request: &mut Incoming) -> Result<M, Refusal> {
     let work = context.shard.memory.work_of(request.key.into());

@@ -11,12 +11,12 @@ use storage::{Origin, ReadPlace};
 use wire::kafka::header::RequestHeader;
 use wire::kafka::{ApiKey, Encoded, Message, frame};
 
-use super::settings_left::SettingsLeft;
+use super::cluster::settings_left::SettingsLeft;
 use super::{Context, Incoming, Refusal};
+use crate::ids::ShardId;
 use crate::limits;
-use crate::metadata::ids::ShardId;
 use crate::shard::PartitionId;
-use crate::shard::memory::Held;
+use crate::shard::budgets::memory::Held;
 use crate::shard::turn::Turn;
 
 /// Records of one partition in an answer.
@@ -162,7 +162,7 @@ pub fn answer<M: Message>(request: &Incoming, body: &M) -> Result<Response, Refu
 
 /// [`answer_paced`] for what may be much longer than its request. Who calls it has the turn of long answers
 /// ([`Shard::long_answers`](crate::shard::shard::Shard::long_answers)), and so nobody makes another one before there is
-/// [room](crate::shard::made_answers) for this one among those that are being sent.
+/// [room](crate::shard::budgets::made_answers) for this one among those that are being sent.
 pub async fn answer_long<M: Message>(
     context: &Context,
     request: &Incoming,

@@ -6,15 +6,14 @@ use std::rc::Rc;
 use wire::kafka::api_key::ApiKey;
 use wire::kafka::message::Request;
 
+use super::cluster::{alter_configs, client_quotas, describe_cluster, describe_configs, describe_log_dirs};
+use super::groups::{self, find_coordinator, offset_commit, offset_fetch};
+use super::records::{delete_records, fetch, init_producer_id, list_offsets, offset_for_leader_epoch};
 use super::request::decode;
 use super::response::Response;
+use super::topics::{create_partitions, create_topics, delete_topics, describe_topic_partitions, metadata};
 use super::{Context, Incoming, Refusal};
-use super::{
-    alter_configs, api_versions, client_quotas, create_partitions, create_topics, delete_records,
-    delete_topics, describe_cluster, describe_configs, describe_log_dirs, describe_topic_partitions, fetch,
-    find_coordinator, groups, init_producer_id, list_offsets, metadata, missing, offset_commit, offset_fetch,
-    offset_for_leader_epoch,
-};
+use super::{api_versions, missing};
 
 /// One row: an API, the versions that are spoken, and whether `ApiVersions` names it.
 pub struct Row {

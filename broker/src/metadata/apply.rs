@@ -14,12 +14,12 @@ use wire::kafka::{Str, Uuid};
 
 use crate::config;
 use crate::config::definition::Definition;
+use crate::config::topic_config::{self, Overrides, TopicConfig};
+use crate::ids::{NodeId, Place};
 use crate::metadata::client_quotas::Quota;
-use crate::metadata::ids::{NodeId, Place};
 use crate::metadata::image::{Inconsistent, MetadataImage, Node, Topic, TopicChange};
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::Record;
-use crate::metadata::topic_config::{self, Overrides, TopicConfig};
 use crate::metadata::{said, topic_name};
 
 /// The most shards of one node, as the setting `cores` allows.

@@ -2,9 +2,9 @@
 
 use crate::config;
 use crate::config::definition::{Definition, Scope};
-use crate::metadata::ids::NodeId;
+use crate::config::topic_config::{self, Candidate, ConfigSource, Overrides, TOPIC};
+use crate::ids::NodeId;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::topic_config::{self, Candidate, ConfigSource, Overrides, TOPIC};
 
 /// One setting of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,14 +13,14 @@ use storage::types::LogId;
 use wire::kafka::{Str, Uuid};
 
 use crate::config::Settings;
+use crate::config::broker_ids::BrokerIds;
 use crate::config::definition::Setting as _;
 use crate::config::server::ListenMode;
-use crate::metadata::broker_ids::BrokerIds;
+use crate::config::topic_config::{Layers, Overrides, TopicConfig};
+use crate::ids::{NodeId, Place, ShardId};
 use crate::metadata::client_quotas::ClientQuotas;
-use crate::metadata::ids::{NodeId, Place, ShardId};
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
-use crate::metadata::topic_config::{Layers, Overrides, TopicConfig};
 use crate::metadata::topic_name;
 
 /// A topic as the image knows it.

@@ -4,16 +4,13 @@
 //! Shards read images and nothing else. Decisions about new records are the control plane's.
 
 pub mod apply;
-pub mod broker_ids;
 pub mod client_quotas;
 pub mod describe;
-pub mod ids;
 pub mod image;
 pub mod internal_topic;
 pub mod partition;
 pub mod records;
 mod said;
 pub mod state;
-pub mod topic_config;
 pub mod topic_name;
 pub mod view;

@@ -2,13 +2,13 @@
 //!
 //! A replica is a node, a place on it, and its logs. **The id of the partition's own log names the replica**: it is never given twice,
 //! not to another replica and not on a new disk. The shard follows from the place ([`Place::shard`]), so a node may start with any
-//! number of cores. Decision 0018.
+//! number of cores. Decision 0020.
 
 use std::sync::Arc;
 
 use storage::types::{LeaderEpoch, LogId, ProducerId};
 
-use crate::metadata::ids::{NodeId, Place};
+use crate::ids::{NodeId, Place};
 use crate::metadata::records::{FurtherLogRecord, GivenUpRecord, LogKind, PartitionRecord, ReplicaRecord};
 
 /// A partition as the image knows it.

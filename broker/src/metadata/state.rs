@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
     use crate::config::Settings;
-    use crate::metadata::ids::NodeId;
+    use crate::ids::NodeId;
     use crate::metadata::image::Local;
     use crate::metadata::records::tests::samples;
 

@@ -93,7 +93,6 @@ impl MetadataImage {
 
 impl<'a> View<'a> {
     /// Whether the client may do this with a topic of this name, be there one or not.
-    #[expect(clippy::unused_self, reason = "as for the session")]
     pub fn may(self, name: &str, operation: Operation) -> Result<(), Denied> {
         internal_topic::check(name, operation)
             .map_err(|message| Denied { code: ErrorCode::InvalidTopicException, message })

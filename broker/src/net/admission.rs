@@ -13,7 +13,7 @@ use std::time::Duration;
 use reactor::{Instant, Priority};
 
 use crate::handlers::Context;
-use crate::shard::connection_counts::ConnectionCounts;
+use crate::shard::budgets::connection_counts::ConnectionCounts;
 
 /// How often a connection that waits for the total looks again.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);

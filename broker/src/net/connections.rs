@@ -15,7 +15,7 @@ use crate::handlers::{Context, Peer};
 use crate::limits;
 use crate::metrics::Closed;
 use crate::session::Session;
-use crate::shard::network::network;
+use crate::shard::budgets::network::network;
 
 /// What there is of the next frame of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

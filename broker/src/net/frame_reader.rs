@@ -1,6 +1,6 @@
 //! Frames from a connection: a four-byte length, then so many bytes.
 //!
-//! What is read is charged to the shard's request budget before ([`crate::shard::budget`]), step by step. Small frames are copied out of the reactor's provided buffers, so an idle connection
+//! What is read is charged to the shard's request budget before ([`crate::shard::budgets::requests`]), step by step. Small frames are copied out of the reactor's provided buffers, so an idle connection
 //! owns no buffer; one is charged when it is whole, for a few bytes that begin it must not hold what others need. The rest of
 //! a larger frame is received straight into a block of the shard's pool, from which its records are later staged, and so is
 //! what has arrived behind it: a client that sends large frames one behind the other has them received and laid down one behind
@@ -15,7 +15,7 @@ use wire::kafka::ApiKey;
 use crate::limits;
 use crate::net::connections::Activity;
 use crate::net::pending::Pending;
-use crate::shard::budget::{Charge, Of, Share};
+use crate::shard::budgets::requests::{Charge, Of, Share};
 use crate::shard::shard::Shard;
 
 /// A frame without its length prefix, and the memory it is charged with until it is dropped.

@@ -1,6 +1,6 @@
 //! Sends response frames: memory by vectored send, segment ranges from the file.
 //!
-//! Large answers go in steps, of which a shard begins only a few in a turn ([`crate::shard::bulk`]). Records are sent from where they lie
+//! Large answers go in steps, of which a shard begins only a few in a turn ([`crate::shard::budgets::bulk`]). Records are sent from where they lie
 //! in memory, in buffers that are shared and large: a client that has not taken all within [`limits::UNREAD_AFTER`] gets the rest of
 //! its answer from [`unread`], which keeps none of them. So does one who comes while others are sent very much
 //! ([`limits::HELD_RECORDS_BYTES_MAX`]).
@@ -18,12 +18,12 @@ use reactor::sync::{Permit, Semaphore};
 use reactor::{Elapsed, TcpStream};
 
 use crate::handlers::Context;
+use crate::handlers::cluster::settings_left::SettingsLeft;
 use crate::handlers::response::{Kept, Part, Response, Span};
-use crate::handlers::settings_left::SettingsLeft;
 use crate::limits;
 use crate::net::unread;
-use crate::shard::bulk;
-use crate::shard::memory::UnreadAnswer;
+use crate::shard::budgets::bulk;
+use crate::shard::budgets::memory::UnreadAnswer;
 
 /// What is still to be sent.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Sends answers to clients that take them slowly, or not at all.
 //!
-//! Such an answer keeps what was encoded for it, which is charged ([`Unread`](crate::shard::memory::Unread)), and the places of
+//! Such an answer keeps what was encoded for it, which is charged ([`Unread`](crate::shard::budgets::memory::Unread)), and the places of
 //! its records. They are read again, a step at a time, when the client takes more: from memory or from the file, wherever they
 //! are by then. While it waits it holds no buffer that others want, however much it asked for.
 
@@ -17,8 +17,8 @@ use super::send::Rest;
 use crate::handlers::Context;
 use crate::handlers::response::{Home, Part};
 use crate::limits;
-use crate::shard::bulk;
-use crate::shard::part_lists::AtLeast;
+use crate::shard::budgets::bulk;
+use crate::shard::budgets::part_lists::AtLeast;
 
 /// A piece of an answer that holds nothing that is shared.
 enum Piece {

@@ -1,24 +1,12 @@
 //! The data plane: one shard per core, which owns partitions and everything that touches them.
 
-pub mod answer_turns;
-pub mod budget;
-pub mod bulk;
-pub mod claims;
-pub mod connection_counts;
+pub mod budgets;
 pub mod error_codes;
-pub mod large_changes;
-pub mod log_pace;
-pub mod long_checks;
-pub mod made_answers;
-pub mod memory;
-pub mod network;
-pub mod part_lists;
+pub mod mesh;
 pub mod partition;
 pub mod quota;
 pub mod reading;
-pub mod recent_bytes;
 pub mod refused_batches;
-pub mod rests;
 #[expect(clippy::module_inception, reason = "the file that holds the struct Shard")]
 pub mod shard;
 pub mod turn;

@@ -19,8 +19,8 @@ use wire::kafka::error_code::ErrorCode;
 use super::error_codes::{AppendError, storage_code};
 use super::validate::Checked;
 use super::{Acks, PartitionId};
+use crate::config::topic_config::TopicConfig;
 use crate::limits;
-use crate::metadata::topic_config::TopicConfig;
 
 /// A partition owned by this shard.
 pub struct Partition {

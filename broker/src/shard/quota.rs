@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use reactor::Instant;
 
+use crate::ids::ShardId;
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
-use crate::metadata::ids::ShardId;
 
 /// What this shard counts for the node.
 #[derive(Debug, Default)]

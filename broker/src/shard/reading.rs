@@ -2,7 +2,7 @@
 //!
 //! A wait costs what grows. The partitions tell a watch; those that have grown are read again. Who waits keeps no records: how
 //! many there are is known, and they are read once more when there are enough. Each look reads all since the beginning, so the
-//! next one comes after a rest that is longer than the look was, and than those of all others who look together ([`super::rests`]).
+//! next one comes after a rest that is longer than the look was, and than those of all others who look together ([`crate::shard::budgets::rests`]).
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,11 +17,11 @@ use storage::types::Offset;
 use storage::{Origin, ReadPart, Watch};
 use wire::kafka::error_code::ErrorCode;
 
-use super::part_lists::AtLeast;
+use super::budgets::part_lists::AtLeast;
 use super::partition::{ReadOutcome, ReadSpec};
 use super::shard::Shard;
+use crate::ids::ShardId;
 use crate::limits;
-use crate::metadata::ids::ShardId;
 
 /// What a reader waits for, and how long.
 #[derive(Debug, Clone, Copy)]

@@ -21,8 +21,8 @@ use wire::kafka::error_code::ErrorCode;
 use wire::kafka::record_batch::BatchHeader;
 
 use super::PartitionId;
+use crate::ids::ShardId;
 use crate::limits::{REFUSED_BATCHES_KEPT, REFUSED_BATCHES_KEPT_FOR};
-use crate::metadata::ids::ShardId;
 use crate::metadata::view::AskedPartition;
 use crate::session::Software;
 

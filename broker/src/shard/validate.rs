@@ -17,10 +17,10 @@ use wire::kafka::record_validation::{
     self, Accepted, BatchRule, Keys, RecordRefusal, RecordRule, Refusal, Rules, Validation,
 };
 
+use super::budgets::long_checks::{Crowded, Need, RequestChecks};
 use crate::config::log::{self, CompressionType};
+use crate::config::topic_config::TopicConfig;
 use crate::limits;
-use crate::metadata::topic_config::TopicConfig;
-use crate::shard::long_checks::{Crowded, Need, RequestChecks};
 
 /// How far records are looked into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -501,7 +501,7 @@ mod tests {
 
     use super::*;
     use crate::config::Settings;
-    use crate::metadata::topic_config::{Layers, Overrides};
+    use crate::config::topic_config::{Layers, Overrides};
 
     const DAY_MS: i64 = 86_400_000;
     const TODAY: i64 = 20_000 * DAY_MS;

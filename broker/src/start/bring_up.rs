@@ -7,20 +7,20 @@ use std::sync::Arc;
 use async_channel::{Receiver, Sender, bounded};
 use storage::DataDir;
 
+use super::error::StartError;
 use super::on_shard::{Recovered, ShardSetup};
 use super::{check, layout};
 use crate::config::BrokerConfig;
+use crate::config::broker_ids::BrokerIds;
 use crate::config::listener::{Addresses, ListenerId};
 use crate::control::{Control, ControlClient, ControlOptions};
-use crate::error::StartError;
 use crate::handlers::brokers::Brokers;
 use crate::handlers::context::Call;
 use crate::handlers::origins::Origins;
-use crate::handlers::produce::ProduceCall;
+use crate::handlers::records::produce::ProduceCall;
+use crate::ids::ShardId;
 use crate::limits;
-use crate::metadata::broker_ids::BrokerIds;
-use crate::metadata::ids::ShardId;
-use crate::runtime::mesh::mesh;
+use crate::shard::mesh::mesh;
 
 /// Who gives the planes what runs them.
 pub(super) trait Threads {

@@ -13,13 +13,13 @@ use reactor::fs;
 use storage::StorageError;
 
 use super::available_cores;
+use super::error::{StartError, never_passes};
 use crate::config::BrokerConfig;
 use crate::config::listener::Addresses;
 use crate::control::ControlError;
 use crate::control::admin::AdminPort;
 use crate::control::metadata_log::MetadataLog;
-use crate::error::{StartError, never_passes};
-use crate::metadata::ids::NodeId;
+use crate::ids::NodeId;
 use crate::metadata::records::Record;
 use crate::net::listener;
 

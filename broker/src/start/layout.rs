@@ -10,13 +10,13 @@ use storage::{
 };
 use tracing::{info, warn};
 
+use super::error::StartError;
 use crate::config::BrokerConfig;
 use crate::config::server::ListenMode;
 use crate::config::store::SyncMethodSetting;
 use crate::control::{ControlOptions, Loaded};
-use crate::error::StartError;
+use crate::ids::ShardId;
 use crate::limits;
-use crate::metadata::ids::ShardId;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
 use crate::metadata::records::LogKind;
@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::config::Settings;
-    use crate::metadata::topic_config::{self, Layers, Overrides};
+    use crate::config::topic_config::{self, Layers, Overrides};
 
     /// What storage is told to keep of a topic with these settings: milliseconds and bytes.
     fn kept(settings: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {

@@ -8,10 +8,10 @@ use std::rc::{Rc, Weak};
 use reactor::sync::Notify;
 
 use super::bring_up::{Threads, Up, bring_up};
+use super::error::StartError;
 use super::on_shard::{self, Recovered, ShardSetup};
 use crate::config::BrokerConfig;
 use crate::control::Control;
-use crate::error::StartError;
 use crate::handlers::Context;
 use crate::shard::shard::Shard;
 

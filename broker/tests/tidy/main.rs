@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use broker::config;
 use broker::config::definition::Definition;
-use broker::metadata::topic_config::TOPIC;
+use broker::config::topic_config::TOPIC;
 use imports::{Imports, floor_of};
 
 const CRATES: [&str; 6] = ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports"];
@@ -113,12 +113,13 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
 }
 
 /// The broker's folders and files from the lowest floor up. None uses what is on a higher one.
-const FLOORS: [&[&str]; 9] = [
-    &["lib", "metrics"],
-    // Settings name brokers and topics' settings, which `metadata` has; no file of them is in a circle.
-    &["config", "limits", "metadata", "session"],
-    &["args", "control", "runtime"],
-    &["cli", "error", "shard"],
+const FLOORS: [&[&str]; 11] = [
+    &["lib", "ids", "metrics"],
+    &["config", "limits"],
+    &["session"],
+    &["metadata"],
+    &["args", "control"],
+    &["cli", "shard"],
     &["coordinator"],
     &["handlers"],
     &["net"],
@@ -126,23 +127,58 @@ const FLOORS: [&[&str]; 9] = [
     &["serve"],
 ];
 
+/// The same of storage.
+const STORAGE_FLOORS: [&[&str]; 12] = [
+    &[
+        "lib",
+        "types",
+        "limits",
+        "error",
+        "corrupt",
+        "crc",
+        "seeded",
+        "shares",
+        "fair_line",
+        "fair_turns",
+        "commit_rate",
+        "disk_claims",
+        "options",
+    ],
+    &["data_dir", "producer_state"],
+    &["log_state"],
+    &["commit_log", "checkpoint"],
+    &["shard_state"],
+    &["segments"],
+    &["read", "writeback"],
+    &["checkpointer", "deletion", "sweep", "lost_segments"],
+    &["maintenance", "recovery", "folder_check"],
+    &["append", "truncate", "log_start", "retention", "log", "damage"],
+    &["store"],
+    &["hand_over"],
+];
+
+fn check_floors(crate_name: &str, floors: &[&[&str]], all: &[(String, String)]) {
+    let height = |file: &str| {
+        let found = floors.iter().position(|floor| floor.contains(&floor_of(file)));
+        found.unwrap_or_else(|| panic!("{crate_name}/src/{file} is on no floor"))
+    };
+    let imports = imports_of(crate_name, all);
+    let uses = imports.0.iter().flat_map(|(file, used)| used.iter().map(move |other| (file, other)));
+    let upward: Vec<_> = uses.filter(|(file, other)| height(other) > height(file)).collect();
+    assert!(upward.is_empty(), "files of {crate_name} look up: {upward:#?}");
+}
+
 #[test]
 fn lower_floors_do_not_look_up() {
-    let height = |file: &str| {
-        let found = FLOORS.iter().position(|floor| floor.contains(&floor_of(file)));
-        found.unwrap_or_else(|| panic!("broker/src/{file} is on no floor"))
-    };
-    // Tests keep to it too, but for the one that adds up the memory of all floors.
+    let mut all = crate_sources();
+    all.retain(|(path, _)| !path.contains("/tests"));
+    check_floors("storage", &STORAGE_FLOORS, &all);
+    // The broker's tests keep to it too, but for the one that adds up the memory of all floors.
     let mut all = crate_sources();
     for (_, text) in all.iter_mut().filter(|(path, _)| path != "broker/src/limits.rs") {
         *text = text.replace("#[cfg(test)]", "");
     }
-    for (file, used) in &imports_of("broker", &all).0 {
-        let own = height(file);
-        for other in used {
-            assert!(height(other) <= own, "broker/src/{file} looks up to {other}");
-        }
-    }
+    check_floors("broker", &FLOORS, &all);
 }
 
 #[test]
@@ -161,11 +197,9 @@ fn clients_get_at_topics_by_one_look_up() {
 }
 
 /// Circles that there are, by one of their files, and how many they have at most.
-const CIRCLES_KNOWN: [(&str, &str, usize); 2] = [
+const CIRCLES_KNOWN: [(&str, &str, usize); 1] = [
     // Everything reaches its thread's reactor, which owns the drivers of everything: that is its design.
     ("reactor", "executor.rs", usize::MAX),
-    // The state that all share lies in `store.rs`, which calls them all. It may only shrink.
-    ("storage", "store.rs", 50),
 ];
 
 #[test]

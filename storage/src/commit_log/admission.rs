@@ -28,7 +28,7 @@ use crate::limits::{
     BATCH_BYTES_MAX, BESIDE_LARGE_ONE_IN, BLOCK, COMMIT_EAGER_BYTES, HEAVY_AHEAD_BYTES,
     KEPT_FOR_LIGHT_ONE_IN, RING_RESERVE_ONE_IN, SECTOR,
 };
-use crate::log::core::LogCell;
+use crate::log_state::LogCell;
 use crate::options::Purpose;
 use crate::shares::Origin;
 use crate::shares::Weight;

@@ -14,8 +14,8 @@ use crate::limits::{
     BLOCK, BODY_LOOKED_AT_ONE_IN, CHECKPOINT_AT_ONE_IN, COMMIT_BUFFER_BYTES, COMMIT_BYTES_MAX,
     COMMIT_EAGER_BYTES, EVICTED_A_TURN, EVICTED_A_TURN_BYTES, TAIL_KEPT_BYTES_MIN,
 };
+use crate::log_state::tail::Chunk;
 use crate::shares::Weight;
-use crate::tail::Chunk;
 
 impl Inner {
     /// Writes an entry into the commit being filled, after sealing it if there is no room; returns where its payload

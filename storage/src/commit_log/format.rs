@@ -24,7 +24,7 @@
 use bytes::Bytes;
 
 use crate::limits::{COMMIT_BYTES_MAX, PAYLOAD_ALIGNED_FROM, SECTOR};
-use crate::tail::Place;
+use crate::log_state::tail::Place;
 use crate::types::{LeaderEpoch, LogId, Offset, Position, SegmentId};
 
 /// Bytes of a commit's header.

@@ -20,9 +20,9 @@ use super::format::{Entry, EntryKind};
 use super::{CommitLimits, CommitLog, Inner, Placed, PlacedChunk, State};
 use crate::error::StorageError;
 use crate::limits::{BESIDE_LARGE_ONE_IN, BLOCK, HEAVY_AHEAD_BYTES, KEPT_FOR_LIGHT_ONE_IN};
-use crate::log::core::{LogCell, Slot};
+use crate::log_state::tail::{Edges, Place};
+use crate::log_state::{LogCell, Slot};
 use crate::shares::Weight;
-use crate::tail::{Edges, Place};
 use crate::types::{LeaderEpoch, Position};
 
 /// What an append is durable with.

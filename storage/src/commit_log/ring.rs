@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use reactor::{File, OpenOptions};
 
-use crate::beside::beside;
+use crate::data_dir::beside::beside;
 use crate::error::StorageError;
 use crate::limits::{
     BLOCK, RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILL_BYTES, RING_FILL_PAUSE, RING_FILL_STEP_BYTES,

@@ -12,20 +12,20 @@ use std::rc::Rc;
 use bytes::Bytes;
 use wire::kafka::record_batch::BatchHeader;
 
-use crate::age_clock::Moment;
+use crate::checkpoint::log_record::LogRecord;
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::corrupt::Corrupt;
-use crate::index_budget::IndexBudget;
-use crate::log::core::{Arriving, LogCore, Salvage};
-use crate::log_record::LogRecord;
+use crate::data_dir::age_clock::Moment;
+use crate::log_state::index_budget::IndexBudget;
+use crate::log_state::segment::Segment;
+use crate::log_state::tail::{Chunk, Edges, Place};
+use crate::log_state::{Arriving, LogCore, Salvage};
 use crate::options::{Catalog, LogConfig};
 use crate::producer_state::{ProducerBatch, ProducerBudget};
-use crate::salvage::Piece;
-use crate::salvage::SALVAGED_SEQUENCE;
-use crate::segment::Segment;
 use crate::shares::Origin;
-use crate::tail::{Chunk, Edges, Place};
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentId, Timestamp};
+use crate::writeback::salvage::Piece;
+use crate::writeback::salvage::SALVAGED_SEQUENCE;
 pub(super) use lacking::{Lacking, Run};
 
 /// Why replay cannot go on; the caller names the place.

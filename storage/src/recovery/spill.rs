@@ -15,10 +15,10 @@ use bytes::{Bytes, BytesMut};
 use reactor::{File, OpenOptions, fs};
 
 use super::replay::{Lacking, Replay, Run};
-use crate::cold_segments::segment_path;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, SEGMENT_WRITE_BYTES};
 use crate::options::StoreOptions;
+use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::log_dir;
 use crate::types::LogId;
 use crate::writeback::{cut_unsynced, length_with};
@@ -97,7 +97,7 @@ impl<'a> Spill<'a> {
     async fn write(&mut self, replay: &mut Replay<'_>, logs: &[LogId]) -> Result<(), StorageError> {
         let topics = self.options.topics_dir();
         if !std::mem::replace(&mut self.begun, true) {
-            self.file_system = crate::shared_sync::open(self.options).await?;
+            self.file_system = crate::writeback::shared_sync::open(self.options).await?;
         }
         // The reserve is for those who must go on.
         let free = fs::free_space(&topics).map_err(StorageError::io("look at", &topics))?;

@@ -6,13 +6,13 @@ use std::hash::Hash;
 use wire::kafka::{ErrorCode, Str};
 
 use crate::config::definition::{Definition, Kind, Scope};
+use crate::config::topic_config::{self, Overrides};
 use crate::config::{self, definition};
 use crate::control::command::{Command, Decided, Decision, Mode, Refusal, Rules};
 use crate::control::limits::{CONFIG_VALUE_BYTES_MAX, LIST_ELEMENTS_MAX, TOPIC_RESOLVED_WORK};
-use crate::metadata::ids::NodeId;
+use crate::ids::NodeId;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::records::Record;
-use crate::metadata::topic_config::{self, Overrides};
 use crate::metadata::view::{Denied, Operation, TopicRef};
 
 /// The number of topics among resource types.

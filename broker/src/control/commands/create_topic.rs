@@ -8,11 +8,11 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::alter_configs::check_size;
 use super::new_partitions::{Replicas, check_limits, manual, partition_records, partitions_bounded, spread};
+use crate::config::topic_config::{self, Overrides};
 use crate::control::command::{Command, Decided, Decision, Mode, Refusal, Rules};
 use crate::control::random;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::records::Record;
-use crate::metadata::topic_config::{self, Overrides};
 use crate::metadata::view::Operation;
 use crate::metadata::{internal_topic, topic_name};
 

@@ -7,7 +7,7 @@ use wire::kafka::{ErrorCode, Uuid};
 use crate::control::command::{Refusal, Rules};
 use crate::control::limits::{PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, TOPIC_PARTITIONS_MAX};
 use crate::control::placement::Placer;
-use crate::metadata::ids::{NodeId, ShardId};
+use crate::ids::{NodeId, ShardId};
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::records::{PartitionRecord, Record};
 use crate::metadata::topic_name;

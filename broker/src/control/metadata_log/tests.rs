@@ -12,7 +12,7 @@ fn group(number: i64) -> Group {
 }
 
 /// Bytes of a seal.
-const SEAL: usize = crate::control::frame::FRAME_HEADER_BYTES;
+const SEAL: usize = crate::control::metadata_log::frame::FRAME_HEADER_BYTES;
 
 fn append(dir: &Path, groups: &[Group]) {
     let (mut log, _) = MetadataLog::open(dir).unwrap();

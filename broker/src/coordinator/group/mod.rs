@@ -1,33 +1,21 @@
-//! Classic consumer groups: the protocol of `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`.
-//!
-//! ```text
-//!            join                 all joined, or time is up           leader syncs, record durable
-//!  Empty ──────────▶ PreparingRebalance ──────────▶ CompletingRebalance ──────────▶ Stable
-//!    ▲                  │  ▲      ▲                        │ join, leave, expiry      │ join, leave, expiry
-//!    └── nobody left ───┘  │      └────────────────────────┘                          │
-//!                          └──────────────────────────────────────────────────────────┘
-//! ```
-//! [`classic`] holds the state and its small steps; [`join`], [`rebalance`], [`sync`] and [`leave`] are the protocol; [`writing`] has it
-//! written down, [`static_ids`] before a static member is told a new id; [`charges`] says what memory it holds.
-//! All of it acts through [`super::effects::Effects`] and reads no clock.
-//!
-//! Sources: Kafka's `ClassicGroup` and `GroupMetadataManager` for behaviour; KIP-62 (rebalance timeout), KIP-134 (initial
-//! delay), KIP-345 (static members), KIP-394 (member id required), KIP-559 (protocol in answers), KIP-814 (static leader
-//! skips the assignment).
+//! Groups and their positions: the pure [`GroupCoordinator`](super::GroupCoordinator), and in [`classic`] the protocol of their members.
 
-mod charges;
-mod classic;
-mod join;
-mod leave;
-mod member;
-mod rebalance;
-mod static_ids;
-mod subscription;
-mod sync;
-mod writing;
-
-pub use classic::{GroupState, join_refusal};
-
-pub(super) use classic::{ClassicGroup, sync_error};
-pub(super) use join::Joiner;
-pub(super) use writing::Written;
+pub(super) mod admin;
+pub(super) mod appends;
+pub(super) mod classic;
+pub(super) mod deletion;
+pub(super) mod effects;
+pub(super) mod group_coordinator;
+pub(super) mod groups;
+pub(super) mod member_ids;
+pub(super) mod memory;
+pub(super) mod offset_requests;
+pub(super) mod offsets;
+pub(super) mod policy;
+pub(super) mod record_pace;
+pub mod records;
+pub(super) mod snapshot;
+pub(super) mod strays;
+pub(super) mod sweep;
+pub(super) mod topics_of_positions;
+pub(super) mod walk;

@@ -1,4 +1,4 @@
-//! Keeps the log of a host short: writes snapshots ([`crate::coordinator::snapshot`]), and moves the log start behind them.
+//! Keeps the log of a host short: writes snapshots ([`crate::coordinator::group::snapshot`]), and moves the log start behind them.
 //!
 //! Only whole segments leave the disk, so each snapshot begins one: what the log takes does not depend on `segment.bytes`.
 

@@ -4,7 +4,7 @@ use storage::Origin;
 use wire::kafka::{ErrorCode, Str};
 
 use super::world::{Join, LogMode, World};
-use crate::coordinator::memory::Held;
+use crate::coordinator::group::memory::Held;
 use crate::coordinator::{Caller, GroupPolicy, limits};
 
 #[test]

@@ -8,7 +8,7 @@ use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::{Batch, single_batch};
 
 use super::world::{World, fetch};
-use crate::coordinator::records::{batches, decode_batch};
+use crate::coordinator::group::records::{batches, decode_batch};
 use crate::coordinator::{AppendId, Caller, GroupCoordinator, GroupMemory, GroupPolicy, Now, Outputs, Reply};
 
 /// A log of batches by base offset: what is staged is durable when the shell flushes.

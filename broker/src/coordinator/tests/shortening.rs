@@ -11,8 +11,8 @@ use wire::kafka::offset_commit::{
 
 use super::host::{open, partitions_of};
 use super::strays::append;
+use crate::coordinator::group::records::batch_now;
 use crate::coordinator::host::GroupHost;
-use crate::coordinator::records::batch_now;
 use crate::coordinator::{Caller, OffsetKey, Record, Reply};
 use crate::shard::partition::Partition;
 

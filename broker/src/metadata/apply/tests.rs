@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::config::Settings;
-use crate::metadata::ids::ShardId;
+use crate::ids::ShardId;
 use crate::metadata::image::{Local, LogStatus, Owner};
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::records::tests::replicated;

@@ -12,7 +12,7 @@ use wire::kafka::record_batch::BatchHeader;
 
 use super::*;
 use crate::config::Settings;
-use crate::metadata::topic_config::{Layers, Overrides};
+use crate::config::topic_config::{Layers, Overrides};
 
 fn leader(epoch: i32) -> Leadership {
     Leadership { role: Role::Leader, epoch: LeaderEpoch(epoch) }

@@ -2,7 +2,7 @@
 //! adds partitions, deletes records and the topic itself. What it is answered does not matter: the positions of the other
 //! clients' groups must stay what they are.
 
-use broker::coordinator::{OffsetKey, Record, records};
+use broker::coordinator::{OffsetKey, Record, group::records};
 use broker::shard::turn::Turn;
 use bytes::Bytes;
 use reactor::sim::Random;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::{Partial, Replay, behind_full};
-use crate::tail::Place;
+use crate::log_state::tail::Place;
 use crate::types::{LogId, SegmentId};
 
 /// Bytes that one segment gets.
@@ -121,8 +121,8 @@ mod tests {
 
     use super::super::tests::{append, batch, catalog, lsn, replay};
     use super::*;
+    use crate::checkpoint::log_record::{Extent, LogRecord};
     use crate::commit_log::format::{Entry, EntryKind};
-    use crate::log_record::{Extent, LogRecord};
     use crate::types::Offset;
 
     /// Gives the files of segments what they lack, and takes that from memory.

@@ -17,7 +17,7 @@ pub(crate) fn check(
             assert_eq!(original, Some(key), "log {id}: a duplicate of nothing at {base_offset}");
         }
         Ok(_) => {
-            assert!(next.is_none_or(|next| next == sequence), "log {id}: {sequence} is taken for {next:?}")
+            assert!(next.is_none_or(|next| next == sequence), "log {id}: {sequence} is taken for {next:?}");
         }
         Err(StageError::OutOfOrderSequence { expected }) => {
             assert!(

@@ -1,0 +1,56 @@
+//! What operators ask: `DescribeGroups`, `ListGroups`.
+
+use wire::kafka::describe_groups::DescribedGroup;
+use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
+use wire::kafka::{ErrorCode, Str};
+
+use super::classic::GroupState;
+use super::group_coordinator::GroupCoordinator;
+
+/// The first version of `DescribeGroups` that says when there is no such group (KIP-1043).
+const DESCRIBE_NOT_FOUND_FROM: i16 = 6;
+const CLASSIC: &str = "classic";
+
+impl<T> GroupCoordinator<T> {
+    /// One group as `DescribeGroups` shows it. Authorised operations are the caller's to fill in.
+    pub fn describe(&self, api_version: i16, group_id: &Str) -> DescribedGroup {
+        match self.groups.get(group_id) {
+            Some(group) if group.state() != GroupState::Dead => group.describe(),
+            _ => {
+                let absent = DescribedGroup {
+                    group_id: group_id.clone(),
+                    group_state: GroupState::Dead.name().into(),
+                    ..DescribedGroup::default()
+                };
+                if api_version < DESCRIBE_NOT_FOUND_FROM {
+                    return absent;
+                }
+                DescribedGroup {
+                    error_code: ErrorCode::GroupIdNotFound.code(),
+                    error_message: Some(format!("Group {group_id} not found.").into()),
+                    ..absent
+                }
+            }
+        }
+    }
+
+    /// The groups here that the request's filters let through; letter case does not matter.
+    pub fn list(&self, request: &ListGroupsRequest) -> Vec<ListedGroup> {
+        let allows = |filter: &[Str], name: &str| {
+            filter.is_empty() || filter.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(name))
+        };
+        if !allows(&request.types_filter, CLASSIC) {
+            return Vec::new();
+        }
+        let groups = self.groups.values().filter(|group| group.state() != GroupState::Dead);
+        groups
+            .filter(|group| allows(&request.states_filter, group.state().name()))
+            .map(|group| ListedGroup {
+                group_id: group.id().clone(),
+                protocol_type: group.protocol_type().cloned().unwrap_or_default(),
+                group_state: group.state().name().into(),
+                group_type: CLASSIC.into(),
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,109 @@
+//! `FindCoordinator`: the broker that answers for the shard of a group. Makes `__consumer_offsets` on first use.
+
+use std::rc::Rc;
+
+use wire::kafka::Str;
+use wire::kafka::error_code::ErrorCode;
+use wire::kafka::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+
+use super::home;
+use crate::handlers::brokers::Broker;
+use crate::handlers::missing::{self, Missing};
+use crate::handlers::response::{Response, answer, answer_paced};
+use crate::handlers::topics::auto_create;
+use crate::handlers::{Context, Incoming, Refusal, paced};
+use crate::limits;
+use crate::metadata::topic_name::OFFSETS_TOPIC;
+use crate::shard::budgets::memory::Held;
+
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
+const SHARE: i8 = 2;
+
+/// Answers for groups.
+pub async fn handle(
+    context: &Rc<Context>,
+    request: &mut Incoming,
+    mut body: FindCoordinatorRequest,
+) -> Result<Response, Refusal> {
+    let is_first = body.key_type == GROUP && context.shard.image().offsets_topic().is_none();
+    let _parked = if is_first { make_topic(context, request, &mut body).await } else { None };
+    let request = &*request;
+    let ready = check(context, request, body.key_type);
+    let coordinator = |key: Str| {
+        let found = ready.and_then(|()| find(context, request, &key));
+        coordinator(key, found)
+    };
+    if request.header.api_version >= 4 {
+        let mut coordinators = Vec::with_capacity(body.coordinator_keys.len());
+        for key in body.coordinator_keys {
+            coordinators.push(coordinator(key));
+            reactor::give_way().await;
+        }
+        return answer_paced(request, FindCoordinatorResponse { coordinators, ..Default::default() }).await;
+    }
+    let found = coordinator(body.key);
+    let body = FindCoordinatorResponse {
+        error_code: found.error_code,
+        error_message: if found.error_code == 0 { Some(Str::from("NONE")) } else { found.error_message },
+        node_id: found.node_id,
+        host: found.host,
+        port: found.port,
+        ..Default::default()
+    };
+    answer(request, &body)
+}
+
+type Failure = (ErrorCode, &'static str);
+
+const NOT_AVAILABLE: Failure = (ErrorCode::CoordinatorNotAvailable, "The coordinator is not available.");
+
+/// Makes `__consumer_offsets`. Who waits for that keeps nobody waiting who only asks: the request gives back all but the keys. Where
+/// there is no room for these nothing is made, and the client asks again.
+async fn make_topic(
+    context: &Context,
+    request: &mut Incoming,
+    body: &mut FindCoordinatorRequest,
+) -> Option<Held> {
+    let keeps = 2 * request.frame_bytes + body.coordinator_keys.len() * limits::PARKED_TOPIC_BYTES;
+    if request.is_large() {
+        body.key = body.key.detached();
+        paced::each(&mut body.coordinator_keys, |key| *key = key.detached()).await;
+    }
+    let parked = request.park(context, keeps)?;
+    auto_create::ensure(context, &context.control, vec![Str::from_static(OFFSETS_TOPIC)]).await;
+    Some(parked)
+}
+
+/// Whether there are coordinators of this type.
+fn check(context: &Context, request: &Incoming, key_type: i8) -> Result<(), Failure> {
+    let missing = match key_type {
+        GROUP if context.shard.image().offsets_topic().is_some() => return Ok(()),
+        GROUP => return Err(NOT_AVAILABLE),
+        TRANSACTION => Missing::Transactions,
+        SHARE => Missing::ShareGroups,
+        _ => return Err((ErrorCode::InvalidRequest, "Unknown coordinator key type.")),
+    };
+    Err((missing::refuse(context, request, missing), missing.sentence()))
+}
+
+fn find(context: &Context, request: &Incoming, group: &str) -> Result<Broker, Failure> {
+    let (shard, _) = home(context, group).map_err(|_| NOT_AVAILABLE)?;
+    Ok(context.brokers(request.session.listener).of_shard(&context.shard.image(), shard))
+}
+
+fn coordinator(key: Str, found: Result<Broker, Failure>) -> Coordinator {
+    match found {
+        Ok(Broker { id, host, port, .. }) => {
+            Coordinator { key, node_id: id, host, port, error_code: 0, error_message: Some(Str::default()) }
+        }
+        Err((code, message)) => Coordinator {
+            key,
+            node_id: -1,
+            host: Str::default(),
+            port: -1,
+            error_code: code.code(),
+            error_message: Some(Str::from(message)),
+        },
+    }
+}

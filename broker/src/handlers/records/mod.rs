@@ -1,0 +1,11 @@
+//! Requests that write, read and delete records.
+
+pub mod delete_records;
+pub mod fan_out;
+pub mod fetch;
+pub mod fetch_sessions;
+pub mod init_producer_id;
+pub mod list_offsets;
+pub mod offset_for_leader_epoch;
+pub mod partitions;
+pub mod produce;

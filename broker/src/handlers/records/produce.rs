@@ -1,0 +1,613 @@
+//! Produce: checks batches on the connection's shard, stages them on their owners, answers when they are durable.
+//!
+//! The check (CRC, records, timestamps) runs where the connection is, so that it spreads over the cores. Batches
+//! of partitions of this shard are staged at once; the others go out as one call per owner, on a lane that keeps
+//! their order. What is left is a [`ProduceReply`] that waits for commits. It holds few request bytes, but for what lies between
+//! the shards: so long as another shard has not answered, the request stays charged here. What a producer with `acks=0` sends
+//! to another shard leaves such a reply too, until it is staged; nothing is sent for it.
+
+mod in_order;
+mod lane;
+mod refused;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_channel::oneshot;
+use reactor::{Instant, Pace, Priority};
+use storage::{Origin, Weight};
+use wire::kafka::ApiKey;
+use wire::kafka::error_code::ErrorCode;
+use wire::kafka::header::RequestHeader;
+use wire::kafka::produce::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceRequest, ProduceResponse,
+    TopicProduceResponse,
+};
+use wire::kafka::{Str, Uuid};
+
+use crate::config::store::RecordValidation;
+use crate::handlers::brokers::{Broker, Elsewhere, Leader};
+use crate::handlers::request::decode;
+use crate::handlers::response::Response;
+use crate::handlers::{Context, Incoming, Refusal, throttle};
+use crate::ids::ShardId;
+use crate::limits;
+use crate::metadata::client_quotas::Quota;
+use crate::metadata::view::{AskedPartition, Operation, TopicRef};
+use crate::shard::budgets::long_checks::{Crowded, Need, RequestChecks};
+use crate::shard::budgets::recent_bytes::Sender;
+use crate::shard::budgets::requests::Charge;
+use crate::shard::error_codes::AppendError;
+use crate::shard::partition::{Appended, Partition};
+use crate::shard::refused_batches::{Numbered, Stream, TooLarge};
+use crate::shard::shard::Target;
+use crate::shard::validate::{self, Checked, Depth, FoundIn, Rejection};
+use crate::shard::{Acks, PartitionId};
+use in_order::Sent;
+pub use lane::{ProduceCall, serve_lane};
+use refused::{PartitionError, partition_response};
+use storage::fair_turns::FairTurn;
+
+/// The first version whose answer names the leader.
+const LEADERS_FROM: i16 = 10;
+
+/// What one other shard is to append, and the room that it takes here for batches that have grown.
+#[derive(Default)]
+struct Deferred {
+    appends: Vec<(PartitionId, Checked)>,
+    grown: Vec<FairTurn>,
+}
+
+/// What became of one batch, when it is known for good.
+type AppendOutcome = Result<Outcome, Failed>;
+
+/// An append that failed, and what its answer says of the log.
+#[derive(Debug, Clone)]
+struct Failed {
+    error: AppendError,
+    log_start_offset: i64,
+}
+
+/// An append that is durable.
+#[derive(Debug, Clone, Copy)]
+struct Outcome {
+    base_offset: i64,
+    append_time_ms: i64,
+    log_start_offset: i64,
+}
+
+/// Where the result of one partition of the request comes from.
+enum Slot {
+    Known(Result<Outcome, PartitionError>),
+    Local { partition: Rc<Partition>, appended: Appended },
+    Remote { call: usize, index: usize },
+}
+
+struct RemoteCall {
+    answer: oneshot::Receiver<Vec<AppendOutcome>>,
+    outcomes: Option<Vec<AppendOutcome>>,
+}
+
+/// The partitions of one topic of the request, by index, in order.
+struct TopicSlots {
+    name: Str,
+    topic_id: Uuid,
+    slots: Vec<(i32, Slot)>,
+}
+
+/// A produce request whose batches are staged.
+pub struct ProduceReply {
+    acks: Option<Acks>,
+    header: RequestHeader,
+    arrived: Instant,
+    throttle: Duration,
+    topics: Vec<TopicSlots>,
+    /// Their names are slices of the frame, which may lie in memory with many others.
+    has_slices: bool,
+    /// What the topics take.
+    kept_bytes: usize,
+    between: Between,
+}
+
+/// What a request has between the shards. The frame stays charged until the owners have answered, also when the client is gone
+/// before.
+struct Between {
+    calls: Vec<RemoteCall>,
+    /// Of the frame, and of what it was taken apart into.
+    charged: Option<(Charge, Option<FairTurn>)>,
+}
+
+impl Drop for Between {
+    fn drop(&mut self) {
+        let Some(charged) = self.charged.take() else { return };
+        if self.calls.iter_mut().all(RemoteCall::is_ready) {
+            return;
+        }
+        let mut calls = std::mem::take(&mut self.calls);
+        let wait = async move {
+            for call in &mut calls {
+                call.wait().await;
+            }
+            drop(charged);
+        };
+        reactor::spawn(Priority::Latency, "produce-wait", wait).detach();
+    }
+}
+
+/// Checks and stages every batch of the request. Also for how long its client is held back. Without a reply, the client wants
+/// no answer.
+pub async fn begin(
+    context: &Rc<Context>,
+    request: &mut Incoming,
+) -> Result<(Option<ProduceReply>, Duration), Refusal> {
+    let version = request.header.api_version;
+    let bytes = request.body.left();
+    let body: ProduceRequest = decode(context, request).await?;
+    let acks = Acks::from_wire(body.acks);
+    let mut staging = Staging::new(context, acks, request);
+    let mut topics = Vec::with_capacity(body.topic_data.len());
+    let is_large = request.is_large();
+    let mut kept_bytes = body.topic_data.len() * size_of::<TopicSlots>();
+    let mut pace = Pace::every(limits::PARTITIONS_STEP);
+    for topic in body.topic_data {
+        let mut slots = Vec::with_capacity(topic.partition_data.len());
+        for data in topic.partition_data {
+            let named =
+                if version >= 13 { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) };
+            let asked = AskedPartition { topic: named, index: data.index, operation: Operation::Write };
+            let target = context.resolve(&request.session, asked);
+            let slot = staging.stage((asked, target), data.records, version).await;
+            kept_bytes += size_of::<(i32, Slot)>() + slot.kept_bytes();
+            slots.push((data.index, slot));
+            staging.long.give_way(|| request.keeps_others_waiting());
+            pace.step().await;
+        }
+        kept_bytes += topic.name.len();
+        // A slice of it would keep all of the frame.
+        let name = if is_large { topic.name.detached() } else { topic.name };
+        topics.push(TopicSlots { name, topic_id: topic.topic_id, slots });
+    }
+    staging.send().await;
+    let calls = staging.calls;
+    let throttle = throttle::charge(context, Quota::ProducerByteRate, &request.header, bytes).await;
+    if acks == Some(Acks::None) && calls.is_empty() {
+        return answer_nothing(&topics).map(|()| (None, throttle));
+    }
+    let arrived = request.arrived;
+    let (header, charge) = (std::mem::take(&mut request.header), std::mem::take(&mut request.charge));
+    let work = request.work.take();
+    let header = RequestHeader { client_id: None, ..header };
+    let charged = (!calls.is_empty() || work.is_some()).then_some((charge, work));
+    let between = Between { calls, charged };
+    let has_slices = !is_large;
+    let reply = ProduceReply { acks, header, arrived, throttle, topics, has_slices, kept_bytes, between };
+    Ok((Some(reply), throttle))
+}
+
+fn answer_nothing(topics: &[TopicSlots]) -> Result<(), Refusal> {
+    let failed =
+        topics.iter().flat_map(|topic| &topic.slots).any(|(_, slot)| matches!(slot, Slot::Known(Err(_))));
+    // Closing is how Kafka tells a client that waits for no answer to look at its metadata again.
+    if failed { Err(Refusal::UnacknowledgedAppendFailed) } else { Ok(()) }
+}
+
+/// One request's appends, by owner.
+struct Staging<'a> {
+    context: &'a Rc<Context>,
+    acks: Option<Acks>,
+    origin: Origin,
+    connection: u64,
+    too_large: TooLarge,
+    weight: Weight,
+    sender: Option<Rc<Sender>>,
+    remote: Vec<(ShardId, Deferred)>,
+    /// Their bytes.
+    remote_bytes: usize,
+    /// What was sent already.
+    calls: Vec<RemoteCall>,
+    /// Refused records that may still be named.
+    records_named_left: usize,
+    long: RequestChecks<'a>,
+}
+
+impl<'a> Staging<'a> {
+    fn new(context: &'a Rc<Context>, acks: Option<Acks>, request: &Incoming) -> Self {
+        let origin = request.origin(context);
+        let long = context.shard.long_checks.of(origin, request.frame_bytes, request.arrived);
+        Staging {
+            context,
+            acks,
+            origin,
+            connection: request.peer.connection,
+            too_large: TooLarge::by(request.session.software),
+            weight: request.charge.weight,
+            sender: request.charge.sender.clone(),
+            remote: Vec::new(),
+            remote_bytes: 0,
+            calls: Vec::new(),
+            records_named_left: limits::ERRORS_EXPLAINED_MAX,
+            long,
+        }
+    }
+
+    async fn stage(
+        &mut self,
+        (asked, target): (AskedPartition<'_>, Result<Target, Elsewhere>),
+        records: Option<bytes::Bytes>,
+        version: i16,
+    ) -> Slot {
+        let Some(acks) = self.acks else { return Slot::failed(ErrorCode::InvalidRequiredAcks.into()) };
+        let numbered = records.as_deref().and_then(Numbered::peek);
+        let refused = &self.context.shard.refused_batches;
+        let from = (self.context.shard.index, self.connection);
+        let origin = self.origin;
+        let named = || (origin, Stream::named(asked, from));
+        if !refused.is_empty() && numbered.is_some_and(|numbered| refused.stops(named(), &numbered)) {
+            return Slot::failed(ErrorCode::OutOfOrderSequenceNumber.into());
+        }
+        let slot = match target {
+            Ok(target) => self.stage_next(&target, records, (version, acks)).await,
+            Err(elsewhere) => Slot::failed(elsewhere),
+        };
+        let Some(numbered) = numbered else { return slot };
+        match &slot {
+            // What a log has refused is noted there.
+            Slot::Known(Err(error)) if !error.is_of_the_log() => {
+                refused.note(named(), numbered, (error.code, self.too_large));
+            }
+            _ if !refused.is_empty() => refused.has_passed(named(), &numbered),
+            _ => {}
+        }
+        slot
+    }
+
+    async fn stage_next(
+        &mut self,
+        target: &Target,
+        records: Option<bytes::Bytes>,
+        (version, acks): (i16, Acks),
+    ) -> Slot {
+        let depth = match self.context.config.store.record_validation {
+            RecordValidation::Full => Depth::Records,
+            RecordValidation::Header => Depth::Header,
+        };
+        let clocks = self.context.shard.store.ages().clocks();
+        let has_codec = validate::has_codec(records.as_deref(), &target.config);
+        let begun = has_codec.then(reactor::now);
+        let checked = validate::check(records, &target.config, clocks, (version, depth), &self.long).await;
+        self.long.spend(begun);
+        let vetted = match checked {
+            Ok(vetted) => vetted,
+            Err(rejection) => return self.rejected(target, rejection).await,
+        };
+        let grows_by = vetted.grows_by();
+        if let Some(sender) = self.sender.as_ref().filter(|_| grows_by > 0) {
+            // Little that is sent may be much that others wait for.
+            self.weight = self.weight.max(sender.weigh(grows_by));
+        }
+        // Until the batch is staged.
+        let grown = match self.room_to_grow(grows_by, vetted.need()).await {
+            Ok(grown) => grown,
+            Err(crowded) => return self.rejected(target, validate::crowded(crowded)).await,
+        };
+        let begun = has_codec.then(reactor::now);
+        let stored = vetted.stored(&self.long).await;
+        self.long.spend(begun);
+        let checked = match stored {
+            Ok(checked) => checked,
+            Err(rejection) => return self.rejected(target, rejection).await,
+        };
+        if target.shard != self.context.shard.index {
+            let slot = self.defer(target.shard, (target.id, checked), grown);
+            if self.remote_bytes >= limits::PRODUCE_CALL_BYTES {
+                self.send().await;
+            }
+            return slot;
+        }
+        let stream = Stream::to(target.id, (self.context.shard.index, self.connection));
+        let Some(partition) = self.context.shard.partition(target.id) else {
+            return Slot::failed(ErrorCode::NotLeaderOrFollower.into());
+        };
+        let (origin, too_large) = (self.origin, self.too_large);
+        let weight = self.context.shard.store.weigh(origin, self.weight);
+        let sent = Sent { stream, forgot: false, too_large, origin, weight, acks };
+        match in_order::append(self.context, &partition, &checked, sent).await {
+            Ok(appended) => {
+                count_append(self.context, &checked, appended);
+                Slot::Local { partition, appended }
+            }
+            Err(error) => Slot::append_failed(&Failed::of(&partition, error)),
+        }
+    }
+
+    /// Room for a batch that its topic compresses anew. What the request has for others, it gives to their owners before it waits.
+    async fn room_to_grow(&mut self, bytes: usize, need: Need) -> Result<Option<FairTurn>, Crowded> {
+        if bytes == 0 {
+            return Ok(None);
+        }
+        if let Some(room) = self.long.room_to_grow_now(bytes, need) {
+            return Ok(Some(room));
+        }
+        self.send().await;
+        self.long.room_to_grow(bytes, need).await.map(Some)
+    }
+
+    /// A batch that is not sent to its owner. What Kafka finds in the records is answered with the owner's log start.
+    async fn rejected(&mut self, target: &Target, mut rejection: Rejection) -> Slot {
+        rejection.reason.name_records(self.records_named_left);
+        self.records_named_left -= rejection.reason.records().len();
+        let id = target.id;
+        let log_start_offset = match rejection.found_in {
+            FoundIn::Request => -1,
+            FoundIn::Records => {
+                let start = move |owner: Rc<Context>| async move {
+                    owner.shard.partition(id).map_or(-1, |partition| partition.log_start_offset())
+                };
+                self.context.on_shard(target.shard, start).await.unwrap_or(-1)
+            }
+        };
+        Slot::Known(Err(PartitionError::rejected(rejection, log_start_offset)))
+    }
+
+    fn defer(&mut self, shard: ShardId, append: (PartitionId, Checked), grown: Option<FairTurn>) -> Slot {
+        let known = self.remote.iter().position(|(owner, _)| *owner == shard);
+        let call = known.unwrap_or_else(|| {
+            self.remote.push((shard, Deferred::default()));
+            self.remote.len() - 1
+        });
+        self.remote_bytes += append.1.bytes.len();
+        let deferred = &mut self.remote[call].1;
+        deferred.appends.push(append);
+        deferred.grown.extend(grown);
+        Slot::Remote { call: self.calls.len() + call, index: deferred.appends.len() - 1 }
+    }
+
+    async fn send(&mut self) {
+        let Some(acks) = self.acks else { return };
+        self.remote_bytes = 0;
+        for (shard, Deferred { appends, grown }) in std::mem::take(&mut self.remote) {
+            let (answer, answered) = oneshot::channel();
+            let grown = (!grown.is_empty()).then(|| kept_until_staged(grown));
+            let (connection, too_large) = (self.connection, self.too_large);
+            let (origin, weight) = (self.origin, self.weight);
+            let (from, forgot) =
+                (self.context.shard.index, self.context.shard.refused_batches.has_forgotten(self.origin));
+            let call = ProduceCall {
+                from,
+                connection,
+                forgot,
+                too_large,
+                origin,
+                weight,
+                appends,
+                acks,
+                answer,
+                grown,
+            };
+            // A shard that is gone drops the sender, which the receiver shows.
+            self.context.shard.metrics.hops.add(1);
+            let _ = self.context.produce_lane.send(shard, call).await;
+            self.calls.push(RemoteCall { answer: answered, outcomes: None });
+        }
+    }
+}
+
+/// Gives room back when what this returns is dropped, on whatever shard.
+fn kept_until_staged(grown: Vec<FairTurn>) -> oneshot::Sender<()> {
+    let (staged, told) = oneshot::channel();
+    let wait = async move {
+        let _ = told.await;
+        drop(grown);
+    };
+    reactor::spawn(Priority::Latency, "produce-grown", wait).detach();
+    staged
+}
+
+impl Slot {
+    fn failed(elsewhere: Elsewhere) -> Slot {
+        Slot::Known(Err(elsewhere.into()))
+    }
+
+    fn append_failed(failed: &Failed) -> Slot {
+        Slot::Known(Err(failed.into()))
+    }
+
+    /// Bytes that it keeps elsewhere.
+    fn kept_bytes(&self) -> usize {
+        if let Slot::Known(Err(error)) = self { error.kept_bytes() } else { 0 }
+    }
+}
+
+impl Failed {
+    /// The owner is not here (any more).
+    const NOT_LEADER: Failed = Failed { error: AppendError::NotLeader, log_start_offset: -1 };
+
+    fn of(partition: &Partition, error: AppendError) -> Failed {
+        let log_start_offset =
+            if error.is_verdict_on_the_batch() { partition.log_start_offset() } else { -1 };
+        Failed { error, log_start_offset }
+    }
+}
+
+/// Counts what a client appended; a retry of what the log has already adds nothing.
+fn count_append(context: &Context, batch: &Checked, appended: Appended) {
+    if !appended.is_repeated {
+        let metrics = &context.shard.metrics;
+        metrics.appended_batches.add(1);
+        metrics.appended_records.add(batch.header.record_count.max(0) as u64);
+        metrics.appended_bytes.add(batch.bytes.len() as u64);
+    }
+}
+
+impl Outcome {
+    async fn wait(partition: &Partition, appended: Appended) -> AppendOutcome {
+        match partition.acknowledged(appended).await {
+            Ok(()) => Ok(Outcome::of(partition, appended)),
+            Err(error) => Err(Failed::of(partition, error)),
+        }
+    }
+
+    fn of(partition: &Partition, appended: Appended) -> Outcome {
+        Outcome {
+            base_offset: appended.base_offset.0,
+            append_time_ms: appended.append_time_ms,
+            log_start_offset: partition.log_start_offset(),
+        }
+    }
+}
+
+impl ProduceReply {
+    /// When the request had come.
+    pub fn arrived(&self) -> Instant {
+        self.arrived
+    }
+
+    /// Gives back the memory of the frame, and what the request is charged with if the owners have all of it. How many bytes it keeps
+    /// uncharged.
+    pub fn let_go(&mut self) -> usize {
+        if std::mem::take(&mut self.has_slices) {
+            for topic in &mut self.topics {
+                topic.name = topic.name.detached();
+            }
+        }
+        if self.between.calls.iter_mut().all(RemoteCall::is_ready) {
+            self.between.charged = None;
+        }
+        if self.between.charged.is_some() { 0 } else { self.kept_bytes }
+    }
+
+    /// Whether [`Self::finish`] returns without waiting.
+    pub fn is_ready(&mut self) -> bool {
+        let local = self.topics.iter().flat_map(|topic| &topic.slots).all(|(_, slot)| match slot {
+            Slot::Local { partition, appended } => partition.is_acknowledged(*appended),
+            Slot::Known(_) | Slot::Remote { .. } => true,
+        });
+        local && self.between.calls.iter_mut().all(RemoteCall::is_ready)
+    }
+
+    /// Waits until every append is durable or has failed, and encodes the answer. With `acks=0` there is none: an append that
+    /// failed closes the connection.
+    pub async fn finish(&mut self) -> Result<Option<Response>, Refusal> {
+        let Between { calls, charged } = &mut self.between;
+        for call in &mut *calls {
+            call.wait().await;
+        }
+        if self.acks == Some(Acks::None) {
+            answer_nothing(&self.topics)?;
+            let failed = calls.iter().any(RemoteCall::has_failed);
+            return if failed { Err(Refusal::UnacknowledgedAppendFailed) } else { Ok(None) };
+        }
+        // Work is charged until the answer is made.
+        let _work = charged.take().map(|(_frame, work)| work);
+        let mut responses = Vec::with_capacity(self.topics.len());
+        let named: usize = self.topics.iter().map(|topic| topic.slots.len()).sum();
+        let (mut leaders, mut explanations_left) = (Leaders::default(), limits::ERRORS_EXPLAINED_MAX);
+        let mut pace = Pace::every(limits::PARTITIONS_STEP);
+        for TopicSlots { name, topic_id, slots } in std::mem::take(&mut self.topics) {
+            let mut partition_responses = Vec::with_capacity(slots.len());
+            for (index, slot) in slots {
+                pace.step().await;
+                let result = match slot {
+                    Slot::Known(result) => result,
+                    Slot::Local { partition, appended } => Outcome::wait(&partition, appended)
+                        .await
+                        .map_err(|failed| PartitionError::from(&failed)),
+                    Slot::Remote { call, index } => self.between.calls[call].outcome(index),
+                };
+                let leader = match &result {
+                    Err(error) if self.header.api_version >= LEADERS_FROM => {
+                        leaders.note(error.leader.as_deref())
+                    }
+                    _ => LeaderIdAndEpoch::default(),
+                };
+                let response = partition_response(index, result, &mut explanations_left);
+                partition_responses.push(PartitionProduceResponse { current_leader: leader, ..response });
+            }
+            responses.push(TopicProduceResponse { name, topic_id, partition_responses });
+        }
+        let throttle_time_ms = throttle::throttle_ms(self.throttle);
+        let node_endpoints = leaders.endpoints;
+        let body = ProduceResponse { responses, throttle_time_ms, node_endpoints };
+        if named > limits::PARTITIONS_ASKED_AT_ONCE {
+            return Ok(Some(Response::encode_paced(ApiKey::Produce, &self.header, body, &mut []).await));
+        }
+        Ok(Some(Response::encode(ApiKey::Produce, &self.header, &body, &mut [])))
+    }
+}
+
+/// Leaders that an answer names, each once (KIP-951).
+#[derive(Default)]
+struct Leaders {
+    endpoints: Vec<NodeEndpoint>,
+}
+
+impl Leaders {
+    fn note(&mut self, leader: Option<&Leader>) -> LeaderIdAndEpoch {
+        let Some(Leader { broker, epoch }) = leader else { return LeaderIdAndEpoch::default() };
+        if self.endpoints.iter().all(|known| known.node_id != broker.id) {
+            let Broker { id, host, port, rack } = broker.clone();
+            self.endpoints.push(NodeEndpoint { node_id: id, host, port, rack });
+        }
+        LeaderIdAndEpoch { leader_id: broker.id, leader_epoch: *epoch }
+    }
+}
+
+impl RemoteCall {
+    fn is_ready(&mut self) -> bool {
+        if self.outcomes.is_none() {
+            self.outcomes = match self.answer.try_recv() {
+                Ok(outcomes) => outcomes,
+                Err(oneshot::Canceled) => Some(Vec::new()),
+            };
+        }
+        self.outcomes.is_some()
+    }
+
+    async fn wait(&mut self) {
+        if self.outcomes.is_none() {
+            self.outcomes = Some((&mut self.answer).await.unwrap_or_default());
+        }
+    }
+
+    /// Whether an append failed, or nobody answers for it.
+    fn has_failed(&self) -> bool {
+        self.outcomes.as_ref().is_none_or(|all| all.is_empty() || all.iter().any(Result::is_err))
+    }
+
+    /// An owner that went away answers for nothing: its clients look up the leader again.
+    fn outcome(&self, index: usize) -> Result<Outcome, PartitionError> {
+        match self.outcomes.as_ref().and_then(|outcomes| outcomes.get(index)) {
+            Some(Ok(outcome)) => Ok(*outcome),
+            Some(Err(failed)) => Err(failed.into()),
+            None => Err((&Failed::NOT_LEADER).into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn a_reply_that_waits_for_its_client_keeps_nothing_of_what_was_received() {
+        let received = Bytes::from(vec![b'x'; 16_000]);
+        let name = Str::try_from(received.slice(8_000..8_010)).unwrap();
+        let topics = vec![TopicSlots { name, topic_id: Uuid::ZERO, slots: Vec::new() }];
+        let mut reply = ProduceReply {
+            acks: Some(Acks::All),
+            header: RequestHeader::default(),
+            arrived: Instant::from_ns(0),
+            throttle: Duration::ZERO,
+            topics,
+            has_slices: true,
+            kept_bytes: 100,
+            between: Between { calls: Vec::new(), charged: None },
+        };
+        assert!(!received.is_unique());
+        assert_eq!(reply.let_go(), 100);
+        assert!(received.is_unique());
+        assert_eq!(&*reply.topics[0].name, "xxxxxxxxxx");
+    }
+}

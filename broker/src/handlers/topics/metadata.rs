@@ -1,0 +1,223 @@
+//! `Metadata`: the brokers, and topics with their partitions; creates topics on first use where that is allowed.
+
+use std::collections::HashSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use reactor::Pace;
+use wire::kafka::Str;
+use wire::kafka::error_code::ErrorCode;
+use wire::kafka::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic,
+};
+
+use super::auto_create;
+use crate::handlers::brokers::{Broker, Brokers};
+use crate::handlers::response::{Response, answer_long, answer_paced};
+use crate::handlers::{Context, Incoming, Refusal, paced};
+use crate::limits;
+use crate::metadata::image::{MetadataImage, Topic};
+use crate::metadata::partition::Partition;
+use crate::metadata::view::{Operation, TopicRef, View};
+use crate::session::Session;
+use crate::shard::budgets::memory::Held;
+
+/// All operations on a topic that an unsecured broker allows: read, write, create, delete, alter, describe,
+/// describe and alter configs, as bits by the number of the operation (KIP-430).
+pub const TOPIC_OPERATIONS: i32 = 1 << 3 | 1 << 4 | 1 << 5 | 1 << 6 | 1 << 7 | 1 << 8 | 1 << 10 | 1 << 11;
+/// All operations on the cluster.
+pub const CLUSTER_OPERATIONS: i32 = 1 << 5 | 1 << 7 | 1 << 8 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 12;
+
+/// Answers from the shard's image.
+pub async fn handle(
+    context: &Rc<Context>,
+    request: &mut Incoming,
+    body: MetadataRequest,
+) -> Result<Response, Refusal> {
+    let version = request.header.api_version;
+    let mut asked = body.topics.filter(|topics| version > 0 || !topics.is_empty());
+    if (10..12).contains(&version)
+        && asked.iter().flatten().any(|topic| topic.name.is_none() || !topic.topic_id.is_zero())
+    {
+        return answer_paced(request, refused(asked.into_iter().flatten()).await).await;
+    }
+    let brokers = context.brokers(request.session.listener);
+    // Held until the answer is encoded.
+    let mut long = None;
+    let (topics, _parked) = match &mut asked {
+        None => {
+            let partitions = context.shard.image().partition_count();
+            long = request.long_turn(context, partitions).await?;
+            (all_topics(context, &request.session).await, None)
+        }
+        Some(asked) => {
+            let parked = if body.allow_auto_topic_creation {
+                make_missing(context, request, asked).await
+            } else {
+                None
+            };
+            let asked = &*asked;
+            let image = context.shard.image();
+            let mut partitions = 0;
+            paced::each(asked, |asked| {
+                partitions +=
+                    find(image.seen_by(&request.session), asked).map_or(0, |topic| topic.partitions.len());
+            })
+            .await;
+            // Who waits must not keep an image that has had its time.
+            drop(image);
+            if partitions > limits::ANSWER_PARTITIONS_SHORT {
+                long = request.long_turn(context, partitions).await?;
+            }
+            (each_once(context, &request.session, asked).await, parked)
+        }
+    };
+    let image = context.shard.image();
+    let mut answered = MetadataResponse {
+        brokers: brokers.all(&image).into_iter().map(advertised).collect(),
+        cluster_id: Some(image.cluster_id().clone()),
+        controller_id: brokers.controller(&image),
+        topics,
+        ..Default::default()
+    };
+    if body.include_topic_authorized_operations {
+        for topic in answered.topics.iter_mut().filter(|topic| topic.error_code == 0) {
+            topic.topic_authorized_operations = TOPIC_OPERATIONS;
+        }
+    }
+    if body.include_cluster_authorized_operations {
+        answered.cluster_authorized_operations = CLUSTER_OPERATIONS;
+    }
+    if long.is_some() {
+        answer_long(context, request, answered).await
+    } else {
+        answer_paced(request, answered).await
+    }
+}
+
+/// Creates the topics on first use. Who waits for that keeps nobody waiting who only asks: the request gives back all but the names
+/// that it still needs. Where there is no room for these nothing is made; the client finds topics missing, and asks again.
+async fn make_missing(
+    context: &Context,
+    request: &mut Incoming,
+    asked: &mut [MetadataRequestTopic],
+) -> Option<Held> {
+    let names = asked.iter().filter_map(|topic| topic.name.as_ref().filter(|_| topic.topic_id.is_zero()));
+    let missing = auto_create::missing(context, &request.session, names).await;
+    if missing.is_empty() {
+        return None;
+    }
+    let keeps = 2 * request.frame_bytes + (asked.len() + missing.len()) * limits::PARKED_TOPIC_BYTES;
+    if request.is_large() {
+        paced::each(asked, |topic| topic.name = topic.name.as_ref().map(Str::detached)).await;
+    }
+    let parked = request.park(context, keeps)?;
+    auto_create::ensure(context, &request.control(context), missing).await;
+    Some(parked)
+}
+
+/// Versions 10 and 11 have a place for ids and for null names, but no meaning: Kafka refuses the whole request.
+async fn refused(asked: impl Iterator<Item = MetadataRequestTopic>) -> MetadataResponse {
+    let refuse = |topic: MetadataRequestTopic| MetadataResponseTopic {
+        error_code: ErrorCode::InvalidRequest.code(),
+        name: Some(topic.name.unwrap_or_default()),
+        topic_id: topic.topic_id,
+        ..Default::default()
+    };
+    MetadataResponse { topics: paced::collect(asked.map(refuse)).await, ..Default::default() }
+}
+
+/// Repeats are known by what is told, not by what was asked: beside an id any name may stand.
+async fn each_once(
+    context: &Context,
+    session: &Session,
+    asked: &[MetadataRequestTopic],
+) -> Vec<MetadataResponseTopic> {
+    let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
+    let mut seen = HashSet::with_capacity(asked.len());
+    let mut topics = Vec::with_capacity(asked.len());
+    for asked in asked {
+        let found = find(image.seen_by(session), asked);
+        let id = found.map_or(asked.topic_id, |topic| topic.id);
+        if seen.insert((id, asked.name.clone().filter(|_| id.is_zero()))) {
+            topics.push(match found {
+                Some(topic) => describe(brokers, &image, topic).await,
+                None => absent(asked),
+            });
+        }
+        reactor::give_way().await;
+    }
+    topics
+}
+
+/// However many there are, with rests.
+async fn all_topics(context: &Context, session: &Session) -> Vec<MetadataResponseTopic> {
+    let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
+    let mut topics = Vec::with_capacity(image.topic_count());
+    for topic in image.seen_by(session).all_from("") {
+        topics.push(describe(brokers, &image, topic).await);
+        reactor::give_way().await;
+    }
+    topics
+}
+
+fn advertised(Broker { id, host, port, rack }: Broker) -> MetadataResponseBroker {
+    MetadataResponseBroker { node_id: id, host, port, rack }
+}
+
+/// An id wins over a name: Java's client sends an empty name beside it.
+fn find<'a>(view: View<'a>, asked: &MetadataRequestTopic) -> Option<&'a Arc<Topic>> {
+    let topic = if asked.topic_id.is_zero() {
+        TopicRef::Name(asked.name.as_ref()?)
+    } else {
+        TopicRef::Id(asked.topic_id)
+    };
+    view.find(topic, Operation::Describe).ok()
+}
+
+fn absent(asked: &MetadataRequestTopic) -> MetadataResponseTopic {
+    let (code, name) = match &asked.name {
+        _ if !asked.topic_id.is_zero() => (ErrorCode::UnknownTopicId, None),
+        Some(name) => (unknown_name(name), Some(name.clone())),
+        None => (ErrorCode::UnknownServerError, None),
+    };
+    MetadataResponseTopic { error_code: code.code(), name, topic_id: asked.topic_id, ..Default::default() }
+}
+
+fn unknown_name(name: &str) -> ErrorCode {
+    match crate::metadata::topic_name::check(name) {
+        Ok(()) => ErrorCode::UnknownTopicOrPartition,
+        Err(_) => ErrorCode::InvalidTopicException,
+    }
+}
+
+async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> MetadataResponseTopic {
+    let mut partitions = Vec::with_capacity(topic.partitions.len());
+    let mut pace = Pace::every(limits::PARTITIONS_STEP);
+    for each in &topic.partitions {
+        partitions.push(partition(brokers, image, each));
+        pace.step().await;
+    }
+    MetadataResponseTopic {
+        error_code: 0,
+        name: Some(topic.name.clone()),
+        topic_id: topic.id,
+        is_internal: topic.internal,
+        partitions,
+        ..Default::default()
+    }
+}
+
+fn partition(brokers: &Brokers, image: &MetadataImage, partition: &Partition) -> MetadataResponsePartition {
+    let (replica_nodes, isr_nodes) = brokers.replicas(image, partition);
+    MetadataResponsePartition {
+        error_code: 0,
+        partition_index: partition.index,
+        leader_id: brokers.leader(image, partition),
+        leader_epoch: partition.leader_epoch.0,
+        replica_nodes,
+        isr_nodes,
+        offline_replicas: Vec::new(),
+    }
+}

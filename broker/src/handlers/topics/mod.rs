@@ -1,0 +1,8 @@
+//! Requests that make, delete and tell of topics.
+
+pub mod auto_create;
+pub mod create_partitions;
+pub mod create_topics;
+pub mod delete_topics;
+pub mod describe_topic_partitions;
+pub mod metadata;
