@@ -191,6 +191,10 @@ impl Log {
             let is_overdue = !arriving.may_age
                 && core.wanted_file(&Arriving { may_age: true, ..*arriving }, moment).is_some();
             let slot = core.append(arriving, moment).ok_or(StageError::Invalid)?;
+            assert!(
+                core.flushed <= slot.base_offset && slot.next_offset == core.end,
+                "offsets follow each other"
+            );
             if core.segments.len() > segments {
                 self.store.ended.add();
             } else if is_overdue && slot.at.position > 0 {

@@ -26,20 +26,9 @@ use crate::shard_state::StoreInner;
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::space::{Reserve, with_reserves};
 use crate::types::{LogId, SegmentId};
-use crate::writeback::Extent;
 use crate::writeback::drain::{Again, are_many, drain_log, drain_with_shared_sync};
 use crate::writeback::salvage::SALVAGED_SEQUENCE;
-use crate::writeback::turns::Goal;
-use crate::writeback::turns::{for_each, listed, wants_writeback};
-
-impl Goal {
-    pub(crate) fn extent(self) -> Extent {
-        match self {
-            Goal::Everything | Goal::Stop => Extent::Everything,
-            Goal::Reclaim | Goal::Unlink => Extent::Blocks,
-        }
-    }
-}
+use crate::writeback::turns::{Goal, for_each, listed, wants_writeback};
 
 /// Writes a checkpoint. Holds the store's maintenance turn.
 ///
@@ -340,6 +329,7 @@ async fn write(
     let_go(all).await;
     let sequence = inner.slots.borrow_mut().finished(writing);
     new_segments.set(new_segments.get() - known_segments);
+    assert!(freed <= inner.commit.durable_sequence(), "the ring is freed of what is not durable");
     inner.summary.set(summary);
     inner.commit.reclaim(sequence, reclaimed);
     Ok(())
@@ -495,7 +485,8 @@ async fn unlist(inner: &StoreInner) {
     }
 }
 
-/// Waits until every start of a log that the commit log had no room to note is durable. Whoever comes to his turn first writes the checkpoint for all.
+/// Waits until every start of a log that the commit log had no room to note is durable. Whoever comes to his turn first writes the
+/// checkpoint for all.
 ///
 /// # Errors
 /// It could not be written, or the store was closed: the log may have its old start after a crash.

@@ -68,6 +68,7 @@ impl Log {
             if core.active().may_end(now) || core.health == Health::Offline {
                 handled += core.leave_dead();
             }
+            assert!(core.bytes.get() <= bytes && core.start <= core.flushed);
             (Moved { start: core.start, deleted_bytes: bytes - core.bytes.get() }, handled)
         };
         self.store.commit.handled(handled);

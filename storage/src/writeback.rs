@@ -206,6 +206,10 @@ fn next_job(core: &LogCore, after: Option<SegmentId>, extent: Extent, sync: Sync
             continue;
         }
         let flushed = core.flushed_bytes(segment);
+        assert!(
+            segment.written.max(segment.safe) <= flushed,
+            "a file has what the ring has not made durable"
+        );
         let finish = segment.id != active && flushed == segment.bytes && sync.is_wanted();
         let to = if finish || extent == Extent::Everything { flushed } else { flushed / BLOCK * BLOCK };
         let writes = to > segment.written.max(segment.safe);
@@ -363,6 +367,7 @@ async fn write_blocks(
 ) -> Result<ControlFlow<()>, StorageError> {
     let mut from = job.from;
     while from < job.to {
+        assert!(from.is_multiple_of(BLOCK), "a write begins inside a block, at {from}");
         let light = inner.options.commit_marks.are_light(reactor::now());
         let most = if light { SEGMENT_WRITE_BESIDE_LIGHT_BYTES } else { SEGMENT_WRITE_BYTES };
         let to = job.to.min(from + most as u64);

@@ -133,7 +133,8 @@ where
     }
 
     fn answer(self: Box<Self>) {
-        let Self { answer, outcomes, .. } = *self;
+        let Self { answer, outcomes, settled, .. } = *self;
+        assert!(settled == outcomes.len(), "an answer before its records are committed");
         answer(outcomes);
     }
 }
@@ -179,7 +180,10 @@ mod tests {
             if steps.is_multiple_of(10) && steps < 1_000 {
                 add(&mut jobs, "little", 0, vec![1]);
             }
-            jobs.step(&mut working).into_iter().for_each(Job::answer);
+            if let Some(mut job) = jobs.step(&mut working) {
+                job.settle(&Ok(()));
+                job.answer();
+            }
             steps += 1;
         }
         let order = ORDER.take();

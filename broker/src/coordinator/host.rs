@@ -43,7 +43,7 @@ use super::{
 };
 use crate::metadata::image::MetadataImage;
 use crate::shard::Acks;
-use crate::shard::partition::{Appended, Appender, Partition};
+use crate::shard::partition::{Appended, Appender, Partition, Role};
 use crate::shard::shard::Shard;
 use crate::shard::turn::Turn;
 use crate::shard::validate::Checked;
@@ -129,6 +129,7 @@ impl GroupHost {
         shared: Rc<Shared>,
         topics: Option<Arc<MetadataImage>>,
     ) -> Rc<GroupHost> {
+        assert!(partition.leadership().role == Role::Leader);
         let seed = [reactor::random_u64(), reactor::random_u64()];
         let mut coordinator = GroupCoordinator::new(shared.policy.clone(), seed, &shared.memory);
         if let Some(shard) = &shared.shard {
@@ -371,7 +372,8 @@ impl GroupHost {
         }
         self.keeps_log.set(strays > 0 || contents.is_unsure);
         let outputs = self.coordinator.borrow_mut().loaded(self.now());
-        self.closed.set(None);
+        let before = self.closed.replace(None);
+        assert!(before.is_some(), "the log was read beside requests");
         self.carry_out(outputs);
         if self.coordinator.borrow().has_outgrown_log() {
             self.shorten_when_due();

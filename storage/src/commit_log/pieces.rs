@@ -99,11 +99,13 @@ impl CommitLog {
     pub(crate) fn append(&self, cell: &Rc<LogCell>, slot: &Slot, batch: Incoming<'_>) -> DurableWith {
         let inner = &self.inner;
         let Incoming { bytes, header, epoch, weight } = batch;
+        assert!(slot.next_offset.0 - slot.base_offset.0 == i64::from(header.last_offset_delta) + 1);
         self.complete(cell);
         let with = if inner.limits.is_large(bytes.len(), weight) {
             // There is no other when it is let in.
             while inner.stage_piece() {}
             let large = &mut inner.state.borrow_mut().large;
+            assert!(large.current.is_none());
             large.begun += 1;
             let (number, cell, bytes) = (large.begun, Rc::clone(cell), bytes.clone());
             large.current =
@@ -218,6 +220,7 @@ impl Inner {
             state.large.current = Some(large);
         } else {
             state.weight = state.weight.min(large.weight);
+            assert!(large.at == large.bytes.len() && state.large.staged.0 < large.number);
             state.large.staged = (large.number, state.next);
             self.large_staged.notify_all();
             self.admit_next();

@@ -250,6 +250,7 @@ impl State {
         if let Some(entry) = self.entries.remove(&key) {
             self.index_bytes -= entry.indexes.map_or(0, |indexes| indexes.heap_bytes());
         }
+        assert!(self.index_bytes == 0 || !self.entries.is_empty(), "charges return to zero");
     }
 
     fn close_files(&mut self) {

@@ -56,6 +56,7 @@ impl EndedSegments {
 
     /// So many have their files.
     pub(crate) fn remove(&self, count: u64) {
+        assert!(count <= self.unwritten.get());
         self.unwritten.set(self.unwritten.get() - count);
         self.claims.ended_segments.fetch_sub(count, Ordering::Relaxed);
     }

@@ -21,6 +21,10 @@ impl Recorded {
 
     /// It is durable.
     pub(crate) fn end(&self, checkpoint: u64) {
+        assert!(
+            self.durable.get() < checkpoint && checkpoint == self.begun.get(),
+            "one is written at a time"
+        );
         self.durable.set(checkpoint);
     }
 

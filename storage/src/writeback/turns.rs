@@ -8,6 +8,7 @@ use std::time::Duration;
 use reactor::Pace;
 use reactor::sync::Permit;
 
+use super::Extent;
 use crate::error::StorageError;
 use crate::limits::{LOGS_STEP, WRITEBACKS_MAX};
 use crate::log_state::LogCell;
@@ -25,6 +26,15 @@ pub(crate) enum Goal {
     Stop,
     /// Unlink what segments have left behind. Nothing is written back for it.
     Unlink,
+}
+
+impl Goal {
+    pub(crate) fn extent(self) -> Extent {
+        match self {
+            Goal::Everything | Goal::Stop => Extent::Everything,
+            Goal::Reclaim | Goal::Unlink => Extent::Blocks,
+        }
+    }
 }
 
 /// Waits for the turn of those that write files.
