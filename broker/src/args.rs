@@ -1,10 +1,14 @@
 //! The command line of `corelane`. Without a command it serves.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 
 use crate::config::Sources;
+
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (data format {})", env!("CARGO_PKG_VERSION"), storage::FORMAT_VERSION));
 
 const EXAMPLES: &str = "\
 Examples:
@@ -19,7 +23,7 @@ Every Kafka client works too. All settings: docs/configuration.md, or `corelane 
 
 /// A message broker for Kafka clients: every acknowledged record is on disk.
 #[derive(Debug, Parser)]
-#[command(name = "corelane", version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+#[command(name = "corelane", version, long_version = VERSION.as_str(), after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct Args {
     /// What to do; serving when nothing is given.
     #[command(subcommand)]

@@ -78,8 +78,17 @@ impl Broker {
         check::folders(config)?;
         let mut remarks = Self::doubts(config);
         let copy = config.clone();
-        let looked = Builder::new("check").run(move || async move { check::contents(&copy).await });
-        let holder = looked.map_err(StartError::Reactor)??;
+        let look = move || async move {
+            Ok::<_, StartError>((
+                check::contents(&copy).await?,
+                storage::has_older_format(copy.data_dir()).await?,
+            ))
+        };
+        let (holder, is_older) = Builder::new("check").run(look).map_err(StartError::Reactor)??;
+        if is_older {
+            let (folder, format) = (config.data_dir().display(), storage::FORMAT_VERSION);
+            remarks.push(format!("a start gives {folder} data format {format}, which the version before refuses: make a backup first"));
+        }
         let taken = check::addresses(&addresses, config.admin_address)?;
         let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
         match holder {

@@ -132,9 +132,15 @@ fn a_data_folder_of_version_2_opens_and_holds_everything() {
 fn opens(name: &str) {
     let dir = tempfile::Builder::new().prefix("fixture-").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     tar(&["-xzf", archive(name).to_str().unwrap(), "-C", dir.path().to_str().unwrap()]);
+    let format = || std::fs::read_to_string(dir.path().join("data/format")).unwrap();
+    let before = format();
+    let mut checked = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let checked = checked.args(["serve", "--check", "--data"]).arg(dir.path().join("data")).output().unwrap();
+    let said = String::from_utf8([checked.stdout, checked.stderr].concat()).unwrap();
+    assert_eq!((said.contains("make a backup first"), format()), (name.starts_with("v1"), before), "{said}");
     let mut broker = Broker::spawn_in(Some(&dir.path().join("data")), &[], &SETTINGS);
     check(&broker);
-    assert_eq!(std::fs::read_to_string(dir.path().join("data/format")).unwrap(), "corelane 2\n");
+    assert_eq!(format(), "corelane 2\n");
     // Its ring has commits of two versions now.
     send_all(broker.bootstrap(), "empty", &[], &mut [Record::new(0, b"newer".to_vec())]);
     broker.kill();

@@ -65,6 +65,8 @@ pub enum Source {
     Follower {
         /// Its offset there, which must be the end of this log.
         base: Offset,
+        /// Of the leadership under which it was fetched.
+        epoch: LeaderEpoch,
     },
 }
 
@@ -141,10 +143,12 @@ impl Log {
         let mut producer = ProducerBatch::of(header, append.origin).map_err(|_| StageError::Invalid)?;
         let core = self.cell.core.borrow();
         let epoch = match source {
-            Source::Leader { epoch } if epoch < core.fence => return Err(StageError::Fenced),
+            Source::Leader { epoch } | Source::Follower { epoch, .. } if epoch < core.fence => {
+                return Err(StageError::Fenced);
+            }
             Source::Leader { epoch } => epoch,
             Source::Follower { .. } if core.high_watermark.is_none() => return Err(StageError::Invalid),
-            Source::Follower { base } if base != core.end => {
+            Source::Follower { base, .. } if base != core.end => {
                 return Err(StageError::NotAtEnd { end: core.end });
             }
             Source::Follower { .. } => LeaderEpoch(header.partition_leader_epoch),
@@ -265,7 +269,7 @@ fn judge(
         return Err(StageError::Invalid);
     }
     match core.producers.check_content(batch, append.sent) {
-        ProducerCheck::Ok if core.producers.has_room_above(append.origin) => Ok(None),
+        ProducerCheck::Ok if core.producers.has_room_above(batch, append.purpose) => Ok(None),
         ProducerCheck::Ok => Err(StageError::Uncommitted),
         ProducerCheck::Duplicate(original) => Ok(Some(original)),
         ProducerCheck::OtherRecords => Err(StageError::OtherRecords),

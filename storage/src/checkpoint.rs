@@ -14,7 +14,7 @@
 //! checkpoint that was durable, and recovery refuses to go on from a lower one.
 //!
 //! ```text
-//! frame: 0 magic u64 | 8 version u32 (1, 2: `checkpoint_old`) | 12 crc u32 (over the rest) | 16 generation u64 | 24 sequence u64
+//! frame: 0 magic u64 | 8 version u32 (1, 2: `old`) | 12 crc u32 (over the rest) | 16 generation u64 | 24 sequence u64
 //!        32 flags u32 (1 full, 2 last, 4 the ring has a commit of this life or a later one) | 36 part u32 | 40 length u64 | 48 payload (rkyv, checked before use)
 //! ```
 

@@ -41,7 +41,7 @@ use beside::{beside, remove_unfinished};
 use gone::{remove_shards, shard_number};
 
 /// Version of the on-disk formats that this program writes. It reads those before too (decision 0020).
-pub(crate) const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 2;
 /// Name of the lock in each folder that a broker writes to.
 pub(crate) const LOCK: &str = "lock";
 /// Name of the note that `topics` is on a disk of its own.
@@ -143,11 +143,21 @@ impl DataDir {
     /// The system's.
     pub async fn upgrade(&self) -> Result<bool, StorageError> {
         let path = self.path.join("format");
-        let is_older = read_text(&path).await?.is_some_and(|text| text.trim() != format_text(FORMAT_VERSION));
-        if is_older {
-            self.note("format", format!("{}\n", format_text(FORMAT_VERSION))).await?;
+        if !has_older_format(&self.path).await? {
+            // The start before may have been killed between writing and syncing it.
+            let synced = async { File::open(&path, &OpenOptions::new().read(true)).await?.sync_data().await };
+            return synced.await.map(|()| false).map_err(StorageError::io("sync", &path));
         }
-        Ok(is_older)
+        let text = format!("{}\n", format_text(FORMAT_VERSION));
+        match self.note("format", text.clone()).await {
+            // A file system that copies on write has no room even for that. This reserve is for starts, and is made again.
+            Err(error) if error.is_no_space() => {
+                fs::remove_file(&self.path.join("shard-0/reserve-start")).await.map_err(|_| error)?;
+                self.note("format", text).await?;
+            }
+            noted => noted?,
+        }
+        Ok(true)
     }
 
     /// The folder.
@@ -242,6 +252,15 @@ impl DataDir {
 
 fn format_text(version: u32) -> String {
     format!("corelane {version}")
+}
+
+/// Whether a start would give this folder a newer format than it has.
+///
+/// # Errors
+/// The system's.
+pub async fn has_older_format(dir: &Path) -> Result<bool, StorageError> {
+    let found = read_text(&dir.join("format")).await?.unwrap_or_default();
+    Ok((1..FORMAT_VERSION).any(|version| found.trim() == format_text(version)))
 }
 
 /// Whether a folder says its version, which is one of ours; a new one does not.

@@ -76,6 +76,8 @@ pub enum StorageError {
     NoSpace,
     /// The partition was deleted, or the store was closed.
     Gone,
+    /// The leadership under which it was asked has ended.
+    Fenced,
     /// The partition's files have failed; its shard goes on without it.
     Offline(LogId),
     /// An offset outside of the log was asked for.
@@ -147,7 +149,7 @@ impl fmt::Display for StorageError {
             }
             Self::UnknownFormat { path, found } => write!(
                 f,
-                "{} says {found:?}: the data was written by another version of corelane, and this one cannot read it",
+                "{} says {found:?}: the data was written by another version of corelane, and this one cannot read it: start that version, or restore a backup from before it ran",
                 path.display()
             ),
             Self::Locked { path, cause } => write!(f, "{} cannot be locked: {cause}", path.display()),
@@ -168,6 +170,7 @@ impl fmt::Display for StorageError {
                 "partition {name} (log {id}) is on disk, but the metadata log has never issued it: is this the folder of another broker?"
             ),
             Self::NoSpace => f.write_str("free disk space is below the reserve"),
+            Self::Fenced => f.write_str("the partition has a newer leader epoch"),
             Self::Gone => f.write_str("the partition is gone"),
             Self::Offline(id) => write!(f, "the files of log {id} have failed"),
             Self::OffsetOutOfRange { start, end } => {

@@ -6,9 +6,9 @@
 //! into each partition's segments, checkpoints say how far that is, and ring files are used again. Recovery believes
 //! the newest checkpoint, the ring and what was salvaged, nothing else.
 //!
-//! The way of a batch: `append` → `commit_log` (write, sync) → `tail` (readers) → `writeback` → segment files →
-//! `reader` (ranges of them). The order of writes that makes a crash harmless is told where it is kept:
-//! `commit_log`, `writeback`, `checkpointer`, `drain`, `recovery`, `truncate`, `deletion`.
+//! The way of a batch: `append` → `commit_log` (write, sync) → `log_state/tail` (readers) → `writeback` → segment files →
+//! `read/reader` (ranges of them). The order of writes that makes a crash harmless is told where it is kept:
+//! `commit_log`, `writeback`, `writeback/drain`, `checkpointer`, `recovery`, `truncate`, `deletion`.
 #![forbid(unsafe_code)]
 
 mod append;
@@ -57,7 +57,7 @@ pub use commit_rate::CommitMarks;
 pub use crc::crc_with;
 pub use damage::first_readable;
 pub use data_dir::age_clock::{AgeClock, Clocks};
-pub use data_dir::{DataDir, refuse_volatile};
+pub use data_dir::{DataDir, FORMAT_VERSION, has_older_format, refuse_volatile};
 pub use deletion::Retired;
 pub use disk_claims::DiskClaims;
 pub use error::{ReadError, StageError, StorageError};

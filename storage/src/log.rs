@@ -2,7 +2,7 @@
 //! `log_start` change it.
 //!
 //! **Contract.** [`Log::append`] fixes a batch's offsets and its place in the order of the log; [`Log::durable`] waits until it is on
-//! disk ([`append`](crate::append)). Readers see nothing at or above the high watermark: with one replica that is the flushed offset,
+//! disk ([`append`](crate::append)). Clients see nothing at or above the high watermark: with one replica that is the flushed offset,
 //! else the owner moves it. `log start ≤ high watermark ≤ flushed ≤ log end`, always.
 //!
 //! Truncation, `DeleteRecords` and retention move the ends by entries of the commit log: answered when those are
@@ -55,7 +55,8 @@ impl Log {
         }
     }
 
-    /// Leaderships below `epoch` have ended: no batch of one is staged any more, also not one that waits for room now. Watches hear of it.
+    /// Leaderships below `epoch` have ended: nothing of one is staged any more, no batch, cut or mark, also not what waits now.
+    /// Watches hear of it.
     /// It is not durable: whoever opens the log says so again.
     pub fn fence(&self, epoch: LeaderEpoch) {
         let before = std::mem::replace(&mut self.cell.core.borrow_mut().fence, epoch);
@@ -143,17 +144,19 @@ impl Log {
 
     /// Ends the log at `to`, or at the start of the batch that holds it, and answers the new end when that is durable. Epochs that begin
     /// there or later are forgotten, also when no record goes. Appends are refused meanwhile; a full disk does not keep it.
+    /// Below the high watermark it takes that along, and producers that wrote there may be forgotten: for an unclean election.
     ///
     /// # Errors
+    /// [`StorageError::Fenced`] when the leadership of `epoch`, under which it is asked, has ended; so for the next two.
     /// [`StorageError::OffsetOutOfRange`] below the log start, or inside the batch that holds it: then there is [`Self::begin_at`].
-    pub async fn truncate(&self, to: Offset) -> Result<Offset, StorageError> {
-        crate::truncate::truncate(self, to).await
+    pub async fn truncate(&self, to: Offset, epoch: LeaderEpoch) -> Result<Offset, StorageError> {
+        crate::truncate::truncate(self, to, epoch).await
     }
 
     /// Empties the log and lets it start at any offset, durably: for a replica that has nothing of its leader's log. Producers and epochs
     /// are forgotten, the newest mark is not.
-    pub async fn begin_at(&self, start: Offset) -> Result<(), StorageError> {
-        crate::truncate::begin_at(self, start).await
+    pub async fn begin_at(&self, start: Offset, epoch: LeaderEpoch) -> Result<(), StorageError> {
+        crate::truncate::begin_at(self, start, epoch).await
     }
 
     /// Writes that `epoch` begins at the log's end, without a record, and answers that offset when it is durable. A full disk does not
@@ -167,9 +170,9 @@ impl Log {
                 break;
             }
         }
+        self.check_serves(epoch)?;
         let entry = {
             let mut core = self.cell.core.borrow_mut();
-            self.check_alive(core.health)?;
             if epoch <= LeaderEpoch::NONE || !core.takes_epoch(epoch) {
                 return Ok(None);
             }

@@ -527,7 +527,7 @@ impl LogCore {
     }
 
     /// Ends the log at `to`, which begins a batch at `at` or is the end. That closes the segment there, and the log goes on in one of the
-    /// next generation. `from_files` are the indexes of that segment if it is finished; without them it gets none, and is slow to read.
+    /// next generation. `from_files` are the indexes of that segment if it is finished; without them it is walked through until it is finished again.
     /// Answers as [`Self::advance_start`].
     pub(crate) fn truncate(
         &mut self,

@@ -43,6 +43,7 @@ use reactor::planted::{Planted, planted};
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::corrupt::Corrupt;
+use crate::options::Purpose;
 use crate::shares::Origin;
 use crate::types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
@@ -268,9 +269,13 @@ impl ProducerState {
         self.above.get_or_insert_default().push((*batch, base_offset, now), self.producers.as_deref());
     }
 
-    /// Whether a leader may take another batch of this client's producers above the high watermark.
-    pub(crate) fn has_room_above(&self, origin: Origin) -> bool {
-        self.above.as_ref().is_none_or(|above| !above.is_full() && self.budget.has_room(origin))
+    /// Whether a leader may take another batch above the high watermark. Who has no memory left goes on with as many as a producer has
+    /// on their way.
+    pub(crate) fn has_room_above(&self, batch: &ProducerBatch, purpose: Purpose) -> bool {
+        self.above.as_ref().is_none_or(|above| {
+            let is_usual = purpose != Purpose::Data || above.count_of(batch.id) < BATCHES_KEPT;
+            !above.is_full() && (is_usual || self.budget.has_room(batch.origin))
+        })
     }
 
     /// The batches below this offset are committed.

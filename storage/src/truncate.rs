@@ -1,8 +1,9 @@
 //! Cuts, for replicas: a log loses its end, or everything and begins elsewhere.
 //!
-//! **No byte of a segment is ever another.** The segment in which a log is cut ends there, those behind it go, and the log goes on in
+//! **No batch in a segment ever takes the place of another.** The segment in which a log is cut ends there, those behind it go, and the log goes on in
 //! one of the next generation, with files of its own. So a cut waits for no checkpoint and no writeback: those of many logs share a
-//! commit. Who was reading or writing meanwhile has had the right bytes, or finds that they have left the log.
+//! commit. Who was reading or writing meanwhile has had the right bytes, or finds that they have left the log. Only a range
+//! of a file that was handed out before, of bytes that are cut, may come short or end in zeros: who copies checks what he gets.
 //!
 //! Crash order: nothing more is staged for the log, and what was is durable → the cut is an entry of the commit log → it is durable →
 //! memory is cut → writeback gives the last file its length, and a checkpoint unlinks the others. A checkpoint that comes between
@@ -22,12 +23,12 @@ use crate::log_state::{Cutting, Health, LogCore};
 use crate::segments::cold_indexes;
 use crate::segments::segment_reader::SegmentReader;
 use crate::shard_state::handle::Log;
-use crate::types::{Lsn, Offset};
+use crate::types::{LeaderEpoch, Lsn, Offset};
 use crate::writeback::turns::Goal;
 
 /// See [`Log::truncate`].
-pub(crate) async fn truncate(log: &Log, to: Offset) -> Result<Offset, StorageError> {
-    let cut = Cut::begin(log).await?;
+pub(crate) async fn truncate(log: &Log, to: Offset, epoch: LeaderEpoch) -> Result<Offset, StorageError> {
+    let cut = Cut::begin(log, epoch).await?;
     let (start, end, end_at, has_epochs_there) = {
         let core = log.cell.core.borrow();
         (
@@ -57,8 +58,8 @@ pub(crate) async fn truncate(log: &Log, to: Offset) -> Result<Offset, StorageErr
 }
 
 /// See [`Log::begin_at`].
-pub(crate) async fn begin_at(log: &Log, start: Offset) -> Result<(), StorageError> {
-    let cut = Cut::begin(log).await?;
+pub(crate) async fn begin_at(log: &Log, start: Offset, epoch: LeaderEpoch) -> Result<(), StorageError> {
+    let cut = Cut::begin(log, epoch).await?;
     let (entry, refused) = {
         let core = log.cell.core.borrow();
         let entry = Entry::note(EntryKind::Begin, log.cell.id, core.end_at(), start);
@@ -93,15 +94,19 @@ pub(crate) async fn room_for_note(log: &Log) -> Result<(), StorageError> {
 }
 
 /// A log that stands still until this is dropped: it takes no entry, ends no segment, and its start does not pass what was staged.
-struct Cut(Log);
+struct Cut {
+    log: Log,
+    /// Of the leadership under which it was asked for.
+    epoch: LeaderEpoch,
+}
 
 impl Cut {
     /// Afterwards all of the log is durable.
-    async fn begin(log: &Log) -> Result<Cut, StorageError> {
+    async fn begin(log: &Log, epoch: LeaderEpoch) -> Result<Cut, StorageError> {
         log.not_being_cut().await;
-        log.check_alive(log.cell.core.borrow().health)?;
+        log.check_serves(epoch)?;
         log.cell.core.borrow_mut().cutting = Some(Cutting::Begun);
-        let cut = Cut(log.clone());
+        let cut = Cut { log: log.clone(), epoch };
         log.flushed_above(Offset(log.end_offset().0 - 1)).await?;
         Ok(cut)
     }
@@ -113,9 +118,9 @@ impl Cut {
         entry: Entry,
         change: impl FnOnce(&mut LogCore) -> u64 + 'static,
     ) -> Result<(), StorageError> {
-        let (inner, cell) = (Rc::clone(&self.0.store), Rc::clone(&self.0.cell));
-        room_for_note(&self.0).await?;
-        self.0.check_alive(cell.core.borrow().health)?;
+        let (inner, cell) = (Rc::clone(&self.log.store), Rc::clone(&self.log.cell));
+        room_for_note(&self.log).await?;
+        self.log.check_serves(self.epoch)?;
         let sequence = inner.commit.note(&cell, &entry, &[]);
         let behind = inner.commit.lsn();
         assert!(behind.sequence == sequence && behind.entry > 0);
@@ -143,9 +148,9 @@ impl Cut {
 
 impl Drop for Cut {
     fn drop(&mut self) {
-        let before = self.0.cell.core.borrow_mut().cutting.take();
+        let before = self.log.cell.core.borrow_mut().cutting.take();
         assert!(before.is_some());
-        self.0.store.cut_ended.notify_all();
+        self.log.store.cut_ended.notify_all();
     }
 }
 

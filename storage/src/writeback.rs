@@ -29,7 +29,7 @@ use reactor::{File, OpenOptions};
 use crate::error::StorageError;
 use crate::limits::{
     BLOCK, GATHER_STEP_BYTES, SEGMENT_AHEAD_BYTES, SEGMENT_AHEAD_FROM_BYTES, SEGMENT_AHEAD_ONE_IN,
-    SEGMENT_WRITE_BESIDE_LIGHT_BYTES, SEGMENT_WRITE_BYTES,
+    SEGMENT_WRITE_BESIDE_LIGHT_BYTES, SEGMENT_WRITE_BYTES, WALK_BYTES,
 };
 use crate::log_state::segment::Segment;
 use crate::log_state::tail::Place;
@@ -467,13 +467,23 @@ async fn write_indexes(
     segment_id: SegmentId,
     sync: Sync<'_>,
 ) -> Result<(), StorageError> {
-    let (offsets, times) = {
+    let (offsets, times, are_lost) = {
         let core = cell.core.borrow();
         let Some(segment) = core.segment(segment_id) else { return Ok(()) };
         let indexes = segment.indexes.as_ref();
-        indexes.map(|indexes| (indexes.offsets.clone(), indexes.times.clone())).unwrap_or_default()
+        let (offsets, times) =
+            indexes.map(|indexes| (indexes.offsets.clone(), indexes.times.clone())).unwrap_or_default();
+        let next = core.segments.get(core.segments.partition_point(|other| other.id <= segment_id));
+        let was_cut = next.is_some_and(|next| next.id.generation > segment_id.generation);
+        let are_lost = was_cut && offsets.entries().is_empty() && segment.bytes > WALK_BYTES as u64;
+        (offsets, times, are_lost)
     };
-    let files = index_file::write(dir, segment_id, &offsets, &times).await?;
+    // The cut was replayed, and replay reads no indexes. Without files its first reader makes them again.
+    let files = if are_lost {
+        index_file::remove(dir, segment_id).await.map(|()| Vec::new())?
+    } else {
+        index_file::write(dir, segment_id, &offsets, &times).await?
+    };
     if !matches!(sync, Sync::With(_)) {
         index_file::sync(dir, segment_id, files).await?;
     }

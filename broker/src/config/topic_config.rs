@@ -5,8 +5,9 @@
 //! go by the broker's name of the setting, such as `log.retention.hours` for `retention.ms`.
 //!
 //! **To add one**: a line in the table below, from which come its check, what `DescribeConfigs` tells and its page. If brokers are to
-//! have a default of their own for it, a line in `config/log.rs` too, which `synonyms` names. Read it where it acts: `Partition::config`
-//! has it on the shard, and what storage needs goes by `log_config` in `start/layout.rs` into its `LogConfig`. Then
+//! have a default of their own for it, a line in `config/log.rs` too (`Scope::ClusterWide`), which `synonyms` names. Read it where it acts:
+//! `Partition::config` has it on the shard; a rule for records goes by `shard/validate.rs` into the `Rules` of `wire`;
+//! what storage needs goes by `log_config` in `start/layout.rs` into its `LogConfig`. Then
 //! `corelane config-docs > docs/configuration.md`. Tests say when the page is old, or nobody reads the setting.
 
 use std::borrow::Cow;

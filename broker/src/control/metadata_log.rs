@@ -349,7 +349,11 @@ impl Room {
     pub fn needed_by(records: &[Record]) -> Room {
         let need = |record: &Record| match record {
             Record::RemoveTopic { .. } => Room::ForDeletions,
-            Record::Topic { .. } | Record::Partition { .. } => Room::ForAll,
+            Record::Topic { .. } => Room::ForAll,
+            // A new one. Who leads and who is in sync must be said on a full disk too.
+            Record::Partition { state, .. } if state.leader_epoch == 0 && state.in_sync_version == 0 => {
+                Room::ForAll
+            }
             _ => Room::ForChanges,
         };
         records.iter().map(need).max().unwrap_or(Room::ForDeletions)

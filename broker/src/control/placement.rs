@@ -3,7 +3,7 @@
 //! Places are counted up for each leading node, so they are even over any number of cores. Numbers are left out where that keeps the
 //! shards of today even: first over a topic, then over their whole load, which deletions change. Decision 0020.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::control::limits::UNEVEN_ONE_IN;
 use crate::ids::{NodeId, Place, ShardId};
@@ -61,25 +61,28 @@ fn loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Vec<Load
     loads
 }
 
-/// The records with which this node gets another number of shards. That is one, unless its places would be uneven: those of version 1
-/// were shards, and deletions may leave any pattern. Then they are counted up anew.
+/// The records with which this node gets another number of shards. That is one, unless its places are shared, as those of version 1,
+/// which were shards, or would be uneven: deletions may leave any pattern. Then they are counted up anew.
 pub fn for_shards(image: &MetadataImage, shards: u32) -> Vec<Record> {
     let local = image.local_node();
     let own = || {
         let all = image.topics().flat_map(|topic| topic.partitions.iter().map(move |each| (topic, each)));
-        all.filter(|(_, partition)| partition.replicas[0].node == local)
+        all.filter_map(|(topic, each)| Some((topic, each.index, each.replica_on(local)?.place)))
     };
-    let mut loads = vec![0_usize; shards.max(1) as usize];
-    for (_, partition) in own() {
-        loads[partition.replicas[0].place.shard(shards).index()] += 1;
+    let (mut loads, mut places) = (vec![0_usize; shards.max(1) as usize], BTreeSet::new());
+    for (_, _, place) in own() {
+        loads[place.shard(shards).index()] += 1;
+        places.insert(place);
     }
-    let even = loads.iter().sum::<usize>().div_ceil(loads.len());
+    let total: usize = loads.iter().sum();
+    let even = total.div_ceil(loads.len());
     let mut records = vec![Record::Shards { node: local.0, count: shards }];
-    if loads.iter().any(|load| *load > even + even / UNEVEN_ONE_IN) {
-        let moved = own().zip(0..).filter(|((_, partition), place)| partition.replicas[0].place.0 != *place);
-        records.extend(moved.map(|((topic, each), place)| Record::Place {
+    if places.len() < total || loads.iter().any(|load| *load > even + even / UNEVEN_ONE_IN) {
+        let moved = own().zip(0..).filter(|((_, _, was), place)| was.0 != *place);
+        records.extend(moved.map(|((topic, index, _), place)| Record::Place {
             topic: topic.id.0,
-            index: each.index,
+            index,
+            node: Some(local.0),
             place,
         }));
     }
@@ -151,5 +154,8 @@ mod tests {
         let image = old.apply(&for_shards(&old, 4)).unwrap().image;
         assert_eq!(image.shard_loads(), [6; 4]);
         assert!((1..25).all(|shards| for_shards(&image, shards).len() == 1));
+        // No shard would have much more than its part, and one would have nothing.
+        let old = with_topic(&node_of(8), 1, &[0, 1, 2, 3, 4, 5, 6, 7].repeat(90));
+        assert_eq!(old.apply(&for_shards(&old, 9)).unwrap().image.shard_loads(), [80; 9]);
     }
 }

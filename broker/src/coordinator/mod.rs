@@ -10,7 +10,7 @@
 //!           coordinator.loaded(now)                      until then answer COORDINATOR_LOAD_IN_PROGRESS (14)
 //! request   token = oneshot; outputs = coordinator.join(&caller, &request, token, now); carry_out(outputs)
 //! carry_out for each reply: wake its token
-//!           for each append, in order: records::next_batch until all are packed → log.stage each batch, then spawn:
+//!           for each append, in order: records::next_batch until all are packed → partition.append each batch, then spawn:
 //!           wait until the last is durable → carry_out(coordinator.append_finished(append.id, result, now))
 //!           a stage that fails is a result too, reported before anything else is staged
 //! timer     sleep until coordinator.next_deadline(), then carry_out(coordinator.tick(now)); look at the deadline again

@@ -194,7 +194,9 @@ impl Building {
                     .map_err(|what| wrong(&format!("a partition with {what}")))?;
                 self.partition(Uuid(*topic), partition)?;
             }
-            Record::Place { topic, index, place } => self.place(Uuid(*topic), *index, Place(*place))?,
+            Record::Place { topic, index, node, place } => {
+                self.place(Uuid(*topic), (*index, node.map(NodeId)), Place(*place))?;
+            }
             Record::RemoveTopic { topic } => self.remove(Uuid(*topic))?,
             Record::TopicConfig { topic, name, value } => {
                 let topic = self.touch(Uuid(*topic))?;
@@ -281,10 +283,21 @@ impl Building {
         self.replace(id, &partition)
     }
 
-    fn place(&mut self, id: Uuid, index: i32, place: Place) -> Result<(), Inconsistent> {
+    fn place(
+        &mut self,
+        id: Uuid,
+        (index, node): (i32, Option<NodeId>),
+        place: Place,
+    ) -> Result<(), Inconsistent> {
         let before = self.touch(id)?.partition(index).filter(|_| place <= Place::MAX);
         let before = before.ok_or_else(|| wrong("a place of a partition that is not known"))?;
-        let replicas = before.replicas.iter().map(|replica| Replica { place, ..replica.clone() }).collect();
+        let node = node.unwrap_or(before.replicas[0].node);
+        before.replica_on(node).ok_or_else(|| wrong("a place of a replica that is not known"))?;
+        let placed = |was: &Replica| Replica {
+            place: if was.node == node { place } else { was.place },
+            ..was.clone()
+        };
+        let replicas = before.replicas.iter().map(placed).collect();
         let partition = Partition { replicas, ..before.clone() };
         self.replace(id, &partition)
     }

@@ -66,12 +66,14 @@ pub enum Record {
         /// Replicas and leadership.
         state: PartitionRecord,
     },
-    /// The replicas of a partition have another place. Only a start writes it, which hands their logs over.
+    /// A replica has another place. Only a start of its node writes it, which hands its logs over.
     Place {
         /// The topic.
         topic: TopicIdBytes,
         /// The index in the topic.
         index: i32,
+        /// Of the replica; none in version 1, where there was one.
+        node: Option<i32>,
         /// The new place.
         place: u64,
     },
@@ -302,7 +304,7 @@ pub(crate) mod tests {
             Record::NextLogId { next: 5 },
             Record::Topic { topic, name: "orders".to_owned() },
             Record::Partition { topic, index: 0, state: PartitionRecord::new([(1, 5)], 1) },
-            Record::Place { topic, index: 0, place: 0 },
+            Record::Place { topic, index: 0, node: None, place: 0 },
             Record::TopicConfig { topic, name: name.clone(), value: Some("1".to_owned()) },
             Record::BrokerConfig { node: None, name, value: None },
             Record::ProducerIds { next: 1000 },
@@ -374,6 +376,11 @@ pub(crate) mod tests {
     fn the_bytes_of_version_2_stay_readable() {
         let mut group = samples();
         group.push(Record::Partition { topic: [7; 16], index: 1, state: replicated() });
+        group.push(Record::Place { topic: [7; 16], index: 1, node: Some(2), place: 9 });
+        if std::env::var_os("MAKE_FIXTURE").is_some() {
+            std::fs::write("/work/main/broker/src/metadata/fixtures/records.v2", encode(&group).unwrap())
+                .unwrap();
+        }
         assert_eq!(decode(include_bytes!("fixtures/records.v2")).unwrap(), group);
     }
 }

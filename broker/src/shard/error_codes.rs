@@ -118,7 +118,7 @@ fn stage_code(error: &StageError) -> ErrorCode {
 /// The code that Kafka answers when storage fails.
 pub fn storage_code(error: &StorageError) -> ErrorCode {
     match error {
-        StorageError::Gone => ErrorCode::NotLeaderOrFollower,
+        StorageError::Gone | StorageError::Fenced => ErrorCode::NotLeaderOrFollower,
         StorageError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
         StorageError::Io { .. }
         | StorageError::Poisoned(_)

@@ -239,7 +239,7 @@ impl Partition {
             before.role != Role::Leader || before.epoch < now.epoch || now.role == Role::Left,
             "{now:?} after {before:?}"
         );
-        self.log.fence(now.epoch);
+        self.log.fence(LeaderEpoch(now.epoch.0.saturating_add(i32::from(now.role == Role::Left))));
         self.moved.notify_all();
         true
     }
@@ -317,7 +317,7 @@ impl Partition {
     /// Waits for what the append's `acks` ask: this node's disk, or the high watermark too. A retry waits as its original does.
     pub async fn acknowledged(&self, appended: Appended) -> Result<(), AppendError> {
         let durable = self.log.durable(appended.ticket).await;
-        if self.leadership().epoch != appended.epoch {
+        if self.leadership() != (Leadership { role: Role::Leader, epoch: appended.epoch }) {
             return Err(AppendError::NotLeader);
         }
         durable.map_err(AppendError::Storage)?;
@@ -558,12 +558,14 @@ impl Partition {
 
     /// The last epoch that is not above the one asked, and the offset at which it ended; -1 for none.
     pub fn epoch_end(&self, epoch: i32) -> (i32, i64) {
+        // Not the high watermark: that of a new leader may be behind what was read of the one before.
+        let flushed = self.log.flushed_offset().0;
         // The log knows of an epoch only from its first record on.
         if epoch == self.leadership().epoch.0 {
-            return (epoch, self.high_watermark());
+            return (epoch, flushed);
         }
         let end = self.log.epoch_end(LeaderEpoch(epoch));
-        (end.epoch.0, end.end.0.min(self.high_watermark()))
+        (end.epoch.0, end.end.0.min(flushed))
     }
 }
 

@@ -438,7 +438,10 @@ fn refused(refusal: Refusal) -> Rejection {
         Refusal::Malformed(error) => return malformed(&error),
         Refusal::Batch(rule) => (batch_rule_code(rule), Reason::Batch(rule)),
         Refusal::Records(records) => {
-            let by_time = records.iter().any(|record| !matches!(record.rule, RecordRule::KeyMissing));
+            let by_time = records.iter().any(|record| match record.rule {
+                RecordRule::TimestampRange(_) | RecordRule::AppendTimeFromClient => true,
+                RecordRule::KeyMissing => false,
+            });
             let code = if by_time { ErrorCode::InvalidTimestamp } else { ErrorCode::InvalidRecord };
             (code, Reason::Records(records.into()))
         }

@@ -12,6 +12,7 @@ use tracing::error;
 use super::layout;
 use crate::control::ImageUpdate;
 use crate::coordinator::Added;
+use crate::coordinator::hosts::GroupHosts;
 use crate::handlers::context::Context;
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Topic, TopicChange};
@@ -21,14 +22,31 @@ use crate::shard::PartitionId;
 use crate::shard::partition::{Leadership, Partition, Role};
 use crate::shard::shard::Shard;
 
+/// What of a shard follows the image.
+#[derive(Clone, Copy)]
+struct Here<'a> {
+    shard: &'a Shard,
+    groups: &'a GroupHosts,
+    /// `offsets.topic.num.partitions`.
+    offsets_partitions: i32,
+}
+
+impl<'a> Here<'a> {
+    fn of(context: &'a Context) -> Self {
+        let offsets_partitions = context.config.group.offsets_topic_partitions;
+        Self { shard: &context.shard, groups: &context.groups, offsets_partitions }
+    }
+}
+
 /// Takes the replicas of the first image.
 pub(super) async fn take_all(context: &Context, image: &Arc<MetadataImage>) {
+    let here = Here::of(context);
     for topic in image.topics() {
-        take(context, image, topic).await;
+        take(here, image, topic).await;
     }
     // They read their logs when nothing else is left to do of the start.
     if let Some(topic) = image.topic(OFFSETS_TOPIC) {
-        host_groups(context, image, topic, Some(image));
+        host_groups(here, image, topic, Some(image));
     }
 }
 
@@ -36,7 +54,7 @@ pub(super) async fn take_all(context: &Context, image: &Arc<MetadataImage>) {
 pub(super) async fn follow_images(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
     while let Ok(update) = updates.recv().await {
         for change in update.changes.iter() {
-            apply(&context, &update.image, change).await;
+            apply(Here::of(&context), &update.image, change).await;
         }
         context.shard.set_image(update.image.clone());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
@@ -46,24 +64,24 @@ pub(super) async fn follow_images(context: Rc<Context>, updates: Receiver<ImageU
     }
 }
 
-async fn apply(context: &Context, image: &Arc<MetadataImage>, change: &TopicChange) {
+async fn apply(here: Here<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {
     match change {
         TopicChange::Created(topic) => {
-            take(context, image, topic).await;
-            host_groups(context, image, topic, None);
+            take(here, image, topic).await;
+            host_groups(here, image, topic, None);
         }
         TopicChange::Changed { before, after } => {
-            drop_left(context, image, before, Some(after)).await;
-            take(context, image, after).await;
-            host_groups(context, image, after, Some(image));
+            drop_left(here, image, before, Some(after)).await;
+            take(here, image, after).await;
+            host_groups(here, image, after, Some(image));
         }
-        TopicChange::Removed(topic) => drop_left(context, image, topic, None).await,
+        TopicChange::Removed(topic) => drop_left(here, image, topic, None).await,
     }
 }
 
 /// Makes the replicas of a topic that are placed here what the image says.
-async fn take(context: &Context, image: &MetadataImage, topic: &Topic) {
-    let shard = &context.shard;
+async fn take(here: Here<'_>, image: &MetadataImage, topic: &Topic) {
+    let shard = here.shard;
     for partition in &topic.partitions {
         reactor::give_way().await;
         let Some(replica) = image.replica_at(partition, shard.index) else { continue };
@@ -76,7 +94,7 @@ async fn take(context: &Context, image: &MetadataImage, topic: &Topic) {
         assert!(known.log.id() == replica.log, "the replica before is still there");
         // First, so that nobody who waits in the leadership before is answered because there are fewer replicas now.
         if known.set_leadership(leadership) && topic.name == OFFSETS_TOPIC {
-            context.groups.stop(partition.index);
+            here.groups.stop(partition.index);
         }
         known.set_config(topic.config.clone(), layout::log_config(topic, partition));
     }
@@ -106,20 +124,22 @@ fn open(
 }
 
 /// Drops the replicas that were here and are no more, and the logs that the topic names no more.
-async fn drop_left(context: &Context, image: &MetadataImage, before: &Topic, after: Option<&Topic>) {
-    let (shard, mut gone) = (&context.shard, Vec::new());
+async fn drop_left(here: Here<'_>, image: &MetadataImage, before: &Topic, after: Option<&Topic>) {
+    let (shard, mut gone) = (here.shard, Vec::new());
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
     for partition in &before.partitions {
         pace.step().await;
-        let Some(replica) = image.replica_at(partition, shard.index) else { continue };
         let now = after.and_then(|after| after.partition(partition.index));
-        if now.and_then(|now| image.replica_at(now, shard.index)).is_none_or(|now| now.log != replica.log) {
+        let log_here = |partition| Some(image.replica_at(partition, shard.index)?.log);
+        if log_here(partition).is_some_and(|log| now.and_then(log_here) != Some(log)) {
             if before.name == OFFSETS_TOPIC {
-                context.groups.stop(partition.index);
+                here.groups.stop(partition.index);
             }
             shard.remove(PartitionId { topic: before.id, index: partition.index });
         }
-        let left = replica.logs().filter(|log| now.is_none_or(|now| now.logs().all(|live| live.1 != log.1)));
+        // Nobody says where one that was given up lies: the store knows which it has.
+        let left =
+            partition.logs().filter(|log| now.is_none_or(|now| now.logs().all(|live| live.1 != log.1)));
         gone.extend(left.filter_map(|(_, log)| shard.store.retire_log(log)));
         reactor::give_way().await;
     }
@@ -138,21 +158,83 @@ async fn remove_files(gone: Vec<Retired>) {
 
 /// Begins to coordinate the groups of the partitions that this shard leads, if the topic is `__consumer_offsets`; with the `topics`
 /// that there are, when their logs may have something from before.
-fn host_groups(context: &Context, image: &MetadataImage, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
+fn host_groups(here: Here<'_>, image: &MetadataImage, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
     if topic.name != OFFSETS_TOPIC {
         return;
     }
-    let count_of_new = usize::try_from(context.config.group.offsets_topic_partitions).unwrap_or(0);
+    let count_of_new = usize::try_from(here.offsets_partitions).unwrap_or(0);
     let added = Added::of(topic.partitions.iter().map(|partition| partition.replicas[0].log), count_of_new);
     let all = (topic.partitions.len() as u32, added);
-    let here = topic
-        .partitions
-        .iter()
-        .filter(|partition| image.replica_at(partition, context.shard.index).is_some());
-    let here = here.filter_map(|partition| {
-        context.shard.partition(PartitionId { topic: topic.id, index: partition.index })
+    let placed =
+        topic.partitions.iter().filter(|partition| image.replica_at(partition, here.shard.index).is_some());
+    let placed = placed.filter_map(|partition| {
+        here.shard.partition(PartitionId { topic: topic.id, index: partition.index })
     });
-    for partition in here.filter(|partition| partition.leadership().role == Role::Leader) {
-        context.groups.take(&partition, all, topics.cloned());
+    for partition in placed.filter(|partition| partition.leadership().role == Role::Leader) {
+        here.groups.take(&partition, all, topics.cloned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::types::{LeaderEpoch, LogId};
+    use wire::kafka::{ErrorCode, Uuid};
+
+    use super::*;
+    use crate::coordinator::GroupPolicy;
+    use crate::coordinator::hosts::Shared;
+    use crate::coordinator::tests::host::{image, shard_with};
+    use crate::metadata::records::{PartitionRecord, Record};
+
+    const ID: PartitionId = PartitionId { topic: Uuid([1; 16]), index: 0 };
+
+    /// The partition has these logs, by node, and the first of them leads.
+    async fn follow(here: Here<'_>, logs: &[(i32, u64)], leader_epoch: i32) {
+        let state = PartitionRecord { leader_epoch, ..PartitionRecord::new(logs.iter().copied(), 0) };
+        let applied =
+            here.shard.image().apply(&[Record::Partition { topic: ID.topic.0, index: 0, state }]).unwrap();
+        let image = Arc::new(applied.image);
+        for change in &applied.changes {
+            apply(here, &image, change).await;
+        }
+        here.shard.set_image(image);
+    }
+
+    #[test]
+    fn a_replica_leads_follows_leads_again_and_leaves_with_its_groups() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_path_buf();
+        let run = move || async move {
+            let shard = shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await;
+            let groups = GroupHosts::new(Shared::new(GroupPolicy::default(), 1 << 20, 0, None));
+            let here = Here { shard: &shard, groups: &groups, offsets_partitions: 1 };
+            let is = |role, epoch| Leadership { role, epoch: LeaderEpoch(epoch) };
+
+            follow(here, &[(1, 1)], 0).await;
+            let (partition, first) = (shard.partition(ID).unwrap(), groups.get(0).unwrap());
+            follow(here, &[(1, 1), (2, 2)], 0).await;
+            assert!(partition.log.is_replicated() && Rc::ptr_eq(&first, &groups.get(0).unwrap()));
+
+            follow(here, &[(2, 2), (1, 1)], 1).await;
+            assert_eq!(partition.leadership(), is(Role::Follower, 1));
+            assert!(groups.get(0).is_none() && first.look(|_, _| ()) == Err(ErrorCode::NotCoordinator));
+
+            follow(here, &[(1, 1), (2, 2)], 2).await;
+            assert_eq!(partition.leadership(), is(Role::Leader, 2));
+            assert!(!Rc::ptr_eq(&first, &groups.get(0).unwrap()));
+
+            // Its node has another log for the partition, an empty one.
+            follow(here, &[(2, 2), (1, 3)], 3).await;
+            assert!(
+                partition.leadership().role == Role::Left
+                    && partition.log.is_gone()
+                    && groups.get(0).is_none()
+            );
+            assert_eq!(shard.partition(ID).unwrap().log.id(), LogId(3));
+
+            follow(here, &[(2, 2)], 3).await;
+            assert!(shard.partition(ID).is_none() && shard.store.log_ids().is_empty());
+        };
+        reactor::Builder::new("test").run(run).unwrap();
     }
 }

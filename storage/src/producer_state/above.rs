@@ -87,6 +87,11 @@ impl Above {
         self.at_end.get(&id).map(|(producer, _)| producer)
     }
 
+    /// How many of them a producer has.
+    pub(super) fn count_of(&self, id: ProducerId) -> usize {
+        self.at_end.get(&id).map_or(0, |(_, count)| *count)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }

@@ -552,3 +552,19 @@ fn the_brokers_own_producers_never_expire() {
     assert_eq!(expire(&mut state, Timestamp(i64::MAX / 2), 100), 2);
     assert!(state.knows(ProducerId(own.start)) && state.knows(ProducerId(own.end - 1)));
 }
+
+#[test]
+fn a_client_without_memory_goes_on_above_the_watermark_with_the_producers_that_it_has() {
+    let (mut state, origin) =
+        (ProducerState::new(Rc::new(ProducerBudget::new(100_000))), Origin::new([1, 1, 1]));
+    let end = crowd(&mut state, 0, origin, NOW) + 1_000_000;
+    let next = |sequence| ProducerBatch { origin, ..of(0, sequence) };
+    for sequence in 1..=BATCHES_KEPT as i32 {
+        assert!(state.has_room_above(&next(sequence), Purpose::Data));
+        state.record_above(&next(sequence), Offset(end + i64::from(sequence)), NOW);
+    }
+    assert!(
+        !state.has_room_above(&next(6), Purpose::Data)
+            && state.has_room_above(&next(6), Purpose::Coordination)
+    );
+}

@@ -53,6 +53,19 @@ pub(crate) async fn write(
     Ok(files)
 }
 
+/// Removes both files, if they are there.
+pub(crate) async fn remove(dir: &Path, segment: SegmentId) -> Result<(), StorageError> {
+    for path in EXTENSIONS.map(|extension| segment_path(dir, segment, extension)) {
+        match reactor::fs::remove_file(&path).await {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(StorageError::io("remove", path)(error));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// Makes the content of both files durable.
 pub(crate) async fn sync(dir: &Path, segment: SegmentId, files: Vec<File>) -> Result<(), StorageError> {
     for (extension, file) in EXTENSIONS.into_iter().zip(files) {

@@ -11,7 +11,7 @@ use crate::log_state::{Health, LogCell};
 use crate::options::LogConfig;
 use crate::shard_state::StoreInner;
 use crate::shares::Origin;
-use crate::types::{LogId, Offset};
+use crate::types::{LeaderEpoch, LogId, Offset};
 
 /// A partition's log. Cloning gives another handle of the same.
 #[derive(Clone)]
@@ -120,6 +120,12 @@ impl Log {
     /// As [`Self::check_alive`], but a log may be offline.
     pub(crate) fn check_there(health: Health) -> Result<(), StorageError> {
         if health == Health::Gone { Err(StorageError::Gone) } else { Ok(()) }
+    }
+
+    /// Whether what was asked under the leadership of `epoch` may change the log. To be asked after the last wait.
+    pub(crate) fn check_serves(&self, epoch: LeaderEpoch) -> Result<(), StorageError> {
+        let core = self.cell.core.borrow();
+        if epoch < core.fence { Err(StorageError::Fenced) } else { self.check_alive(core.health) }
     }
 
     pub(crate) fn check_alive(&self, health: Health) -> Result<(), StorageError> {

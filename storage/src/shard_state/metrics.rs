@@ -67,7 +67,7 @@ reactor::metrics! {
             "what is left of the commit log before something must be freed"
             "near 0: writeback is slower than produce";
         poisoned: bool = store.commit.poisoned().is_some() => CommitLog ByShard "corelane_commit_log_poisoned"
-            "1: a write or sync of the commit log has failed"
+            "1: a write or sync of the commit log has failed, or checkpoints cannot be made durable"
             "1: [A disk that fails](#a-disk-that-fails)";
         appends_waiting: usize = store.commit.waiting() => CommitLog ByShard "corelane_appends_waiting"
             "appends that wait for room in the commit log or for writeback"

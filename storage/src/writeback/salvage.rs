@@ -345,6 +345,20 @@ mod tests {
     }
 
     #[test]
+    fn a_file_of_version_1_is_read() {
+        let mut bytes = encode_header(LOG, "orders-3", 2).0.to_vec();
+        bytes[8..12].copy_from_slice(&1_u32.to_le_bytes());
+        for Piece { at, bytes: content } in sample() {
+            let place = [at.segment.base.0 as u64, at.position, content.len() as u64];
+            bytes.extend(place.into_iter().flat_map(u64::to_le_bytes).chain(content));
+        }
+        let crc = crc32c::crc32c(&bytes[CRC_AT + 4..]);
+        bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+        let decoded = reactor::Builder::new("test").run(|| decode(bytes.into())).unwrap();
+        assert_eq!(decoded, Some((LOG, sample())));
+    }
+
+    #[test]
     fn a_flipped_bit_or_a_cut_anywhere_is_seen() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();

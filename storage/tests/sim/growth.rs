@@ -401,7 +401,10 @@ fn a_log_is_not_truncated_to_where_its_segments_are_gone() {
         log.end_segment().await;
         append(&store, &log, 10).await;
         log.delete_records(Offset(1)).await.expect("there is room for that");
-        let is_refused = matches!(log.truncate(Offset(0)).await, Err(StorageError::OffsetOutOfRange { .. }));
+        let is_refused = matches!(
+            log.truncate(Offset(0), LeaderEpoch(1)).await,
+            Err(StorageError::OffsetOutOfRange { .. })
+        );
         tell.set(Some((is_refused, log.segment_count(), log.end_offset())));
     });
     assert!(simulation.run_until(reactor::now() + Duration::from_secs(60), || seen.get().is_some()));

@@ -51,7 +51,7 @@ async fn append(shard: &Shard, log: &Log) -> Option<()> {
             BatchHeader { partition_leader_epoch: epoch, ..BatchHeader::parse(&bytes).expect("a batch") };
         let follows = key == in_order && key == next(known) && shard.random.one_in(2);
         let source = if follows {
-            Source::Follower { base: Offset(known.end()) }
+            Source::Follower { base: Offset(known.end()), epoch: LeaderEpoch(epoch) }
         } else {
             Source::Leader { epoch: LeaderEpoch(epoch) }
         };
@@ -111,7 +111,7 @@ async fn truncate(shard: &Shard, log: &Log) -> Option<()> {
         (known.truncating, known.truncations) = (Some(end), known.truncations + 1);
         (to, end)
     })?;
-    let answer = log.truncate(Offset(to)).await;
+    let answer = log.truncate(Offset(to), LeaderEpoch(1)).await;
     say(|| format!("log {}: truncated to {to}: {answer:?}", log.id()));
     answered(shard, log, answer, |known, now| {
         assert_eq!(now.0, end, "log {}: truncated to {to}", log.id());
@@ -130,7 +130,7 @@ async fn begin_at(shard: &Shard, log: &Log) -> Option<()> {
             (Some(start), known.truncations + 1, true);
         Some(start)
     })??;
-    let answer = log.begin_at(Offset(start)).await;
+    let answer = log.begin_at(Offset(start), LeaderEpoch(1)).await;
     say(|| format!("log {}: begins at {start}: {answer:?}", log.id()));
     answered(shard, log, answer, |known, ()| {
         known.begin_at(start);

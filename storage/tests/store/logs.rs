@@ -411,7 +411,7 @@ fn a_truncated_log_goes_on_from_there_also_after_a_kill() {
                 store.checkpoint().await.unwrap();
             }
         }
-        assert_eq!(log.truncate(Offset(20)).await.unwrap(), Offset(20));
+        assert_eq!(log.truncate(Offset(20), LeaderEpoch(1)).await.unwrap(), Offset(20));
         assert_eq!((log.end_offset(), log.flushed_offset()), (Offset(20), Offset(20)));
         for number in 100..130 {
             append(&store, &log, &batch(&value(number, 1400))).await;

@@ -139,7 +139,7 @@ async fn step(store: &Store, model: &mut Model, random: &mut Random) {
         34..36 => {
             let to = expected.start
                 + random.below((expected.values.len() as i64 - expected.start + 1) as u64) as i64;
-            assert_eq!(log.truncate(Offset(to)).await.unwrap(), Offset(to));
+            assert_eq!(log.truncate(Offset(to), storage::types::LeaderEpoch(1)).await.unwrap(), Offset(to));
             expected.values.truncate(to as usize);
         }
         36 if model.live.len() > 2 => {

@@ -94,7 +94,12 @@ fn logs_go_on_are_deleted_and_lose_their_start_while_their_file_system_is_synced
             if round == 2 {
                 let _ = store.retire_log(LogId(1));
                 store.log(LogId(2)).unwrap().delete_records(Offset(1)).await.unwrap();
-                store.log(LogId(3)).unwrap().truncate(Offset(1)).await.unwrap();
+                store
+                    .log(LogId(3))
+                    .unwrap()
+                    .truncate(Offset(1), storage::types::LeaderEpoch(1))
+                    .await
+                    .unwrap();
                 append_all(&store, &specs[3..], 3).await;
             }
             checkpoint.await;

@@ -26,7 +26,7 @@ pub(super) type Replicas = Vec<Row>;
 /// Leaders one after another over the nodes, followers on those that come next.
 pub(super) fn spread(image: &MetadataImage, partitions: usize, factor: usize) -> Replicas {
     let nodes: Vec<_> = image.nodes().map(|node| node.id).collect();
-    let from = image.next_log().0 as usize;
+    let from = image.partition_count();
     let row = |at: usize| {
         let steps = 0..factor.min(nodes.len());
         Row { nodes: steps.map(|step| nodes[(from + at + step) % nodes.len()]).collect(), shard: None }

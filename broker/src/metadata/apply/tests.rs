@@ -159,7 +159,7 @@ fn records_that_do_not_fit_are_refused() {
         topic(2, "b/", 1, 2),
         topic(3, "c", 1, 0),
         vec![Record::RemoveTopic { topic: [9; 16] }],
-        vec![Record::Place { topic: [1; 16], index: 1, place: 0 }],
+        vec![Record::Place { topic: [1; 16], index: 1, node: None, place: 0 }],
         vec![Record::TopicConfig { topic: [9; 16], name: "x".into(), value: None }],
         vec![Record::Shards { node: 9, count: 1 }],
         vec![Record::TopicConfig { topic: [1; 16], name: "retention.ms".into(), value: Some("x".into()) }],

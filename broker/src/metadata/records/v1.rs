@@ -36,7 +36,9 @@ impl RecordV1 {
                     PartitionRecord { leader_epoch, ..PartitionRecord::new([(node, log)], shard.into()) };
                 Record::Partition { topic, index, state }
             }
-            Self::Place { topic, index, shard } => Record::Place { topic, index, place: shard.into() },
+            Self::Place { topic, index, shard } => {
+                Record::Place { topic, index, node: None, place: shard.into() }
+            }
             Self::RemoveTopic { topic } => Record::RemoveTopic { topic },
             Self::TopicConfig { topic, name, value } => Record::TopicConfig { topic, name, value },
             Self::BrokerConfig { node, name, value } => Record::BrokerConfig { node, name, value },

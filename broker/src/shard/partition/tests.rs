@@ -78,7 +78,7 @@ fn who_waits_in_one_epoch_is_not_acknowledged_by_the_watermark_of_another() {
         let mut waiting = pin!(partition.acknowledged(cut));
         assert!((&mut waiting).now_or_never().is_none());
         partition.set_leadership(Leadership { role: Role::Follower, epoch: LeaderEpoch(2) });
-        partition.log.truncate(Offset::ZERO).await.unwrap();
+        partition.log.truncate(Offset::ZERO, LeaderEpoch(2)).await.unwrap();
         partition.set_leadership(leader(3));
         assert_eq!(append(&partition, Acks::All).await.unwrap().base_offset, cut.base_offset);
         partition.advance_high_watermark(Offset(1));
@@ -95,5 +95,18 @@ fn a_follower_serves_no_client() {
         assert_eq!(read(&partition, -1).await.error, ErrorCode::NotLeaderOrFollower);
         assert_eq!(read(&partition, 1).await.error, ErrorCode::FencedLeaderEpoch);
         assert_eq!(read(&partition, 3).await.error, ErrorCode::UnknownLeaderEpoch);
+    });
+}
+
+#[test]
+fn a_new_leader_whose_watermark_is_behind_tells_no_consumer_that_its_log_was_cut() {
+    with_partition(|partition| async move {
+        append(&partition, Acks::Leader).await.unwrap();
+        partition.set_leadership(leader(2));
+        append(&partition, Acks::Leader).await.unwrap();
+        assert_eq!(
+            (partition.high_watermark(), partition.epoch_end(1), partition.epoch_end(2)),
+            (0, (1, 1), (2, 2))
+        );
     });
 }
