@@ -135,7 +135,6 @@ mod tests {
         }
         replay.written(LogId(1), lacking.to);
         replay.let_go(LogId(1), since);
-        assert_eq!(replay.kept_bytes(), 0);
     }
 
     #[test]
@@ -162,6 +161,7 @@ mod tests {
                 replay.entry(lsn(sequence), entry, bytes.clone()).unwrap();
                 spill(&mut replay, &mut files, sequence - 1);
             }
+            assert_eq!(replay.kept_bytes(), 0);
             assert!(files[&SegmentId::new(0, 0)].starts_with(&first) && files[&next] == new);
             let mut core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
             assert_eq!((core.unsafe_from(), core.unhandled), (core.end_at(), 0));
