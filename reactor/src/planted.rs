@@ -82,8 +82,6 @@ pub enum Planted {
     GenerationStays,
     /// Says of a checkpoint's record that it has a cut which is only staged.
     RecordPassesCut,
-    /// Takes a segment for finished that was shortened while its length and indexes were written.
-    CutFinishedAsBefore,
     /// Counts batches of a replicated log among its producers' committed ones at once.
     NothingAboveWatermark,
     /// Shows what is flushed of a replicated log.
@@ -92,7 +90,7 @@ pub enum Planted {
 
 impl Planted {
     /// Those of storage, which its simulation finds.
-    pub const ALL: [Planted; 28] = [
+    pub const ALL: [Planted; 27] = [
         Planted::AckBeforeSync,
         Planted::SplitPair,
         Planted::StaleSuffix,
@@ -118,7 +116,6 @@ impl Planted {
         Planted::RecordBetweenPieces,
         Planted::GenerationStays,
         Planted::RecordPassesCut,
-        Planted::CutFinishedAsBefore,
         Planted::NothingAboveWatermark,
         Planted::WatermarkIgnored,
     ];

@@ -377,10 +377,6 @@ pub(crate) mod tests {
         let mut group = samples();
         group.push(Record::Partition { topic: [7; 16], index: 1, state: replicated() });
         group.push(Record::Place { topic: [7; 16], index: 1, node: Some(2), place: 9 });
-        if std::env::var_os("MAKE_FIXTURE").is_some() {
-            std::fs::write("/work/main/broker/src/metadata/fixtures/records.v2", encode(&group).unwrap())
-                .unwrap();
-        }
         assert_eq!(decode(include_bytes!("fixtures/records.v2")).unwrap(), group);
     }
 }

@@ -223,7 +223,7 @@ impl Segment {
     /// that ends there. It may have been shortened since.
     pub(crate) fn note_synced(&mut self, to: u64, finishes: bool) {
         self.advance_safe(to.min(self.bytes));
-        if finishes && (to == self.bytes || planted(Planted::CutFinishedAsBefore)) {
+        if finishes && to == self.bytes {
             self.finish();
         }
     }
@@ -251,6 +251,19 @@ mod tests {
             now: Timestamp(LATER),
             to_date: Timestamp(LATER),
         }
+    }
+
+    #[test]
+    fn a_segment_that_is_cut_while_it_is_being_finished_is_finished_once_more() {
+        let mut segment = Segment::new(SegmentId::new(0, 0));
+        for offset in 0..3 {
+            segment.append(&arrival(100, offset, 0), 0, &Rc::default());
+        }
+        segment.shorten(Offset(1), 100, || unreachable!("it has its indexes"));
+        segment.note_synced(300, true);
+        assert!(segment.is_safe() && !segment.is_finished(), "its file has the length of before");
+        segment.note_synced(100, true);
+        assert!(segment.is_finished());
     }
 
     #[test]
