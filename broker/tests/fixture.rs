@@ -137,7 +137,33 @@ fn opens(name: &str) {
     let mut checked = Command::new(env!("CARGO_BIN_EXE_corelane"));
     let checked = checked.args(["serve", "--check", "--data"]).arg(dir.path().join("data")).output().unwrap();
     let said = String::from_utf8([checked.stdout, checked.stderr].concat()).unwrap();
-    assert_eq!((said.contains("make a backup first"), format()), (name.starts_with("v1"), before), "{said}");
+    assert_eq!(said.contains("make a backup first"), name.starts_with("v1"), "{said}");
+    let mut mistyped = Command::new("timeout");
+    mistyped
+        .args([
+            "60",
+            env!("CARGO_BIN_EXE_corelane"),
+            "--cores",
+            "2",
+            "--listen",
+            "127.0.0.1:0",
+            "--set",
+            "admin.listener=none",
+            "--data",
+        ])
+        .arg(dir.path().join("data"));
+    let said = mistyped
+        .arg("--set")
+        .arg(format!("commit.log.dir={}/mistyped", dir.path().display()))
+        .output()
+        .unwrap()
+        .stderr;
+    assert!(
+        String::from_utf8_lossy(&said).contains("the commit log is missing"),
+        "{}",
+        String::from_utf8_lossy(&said)
+    );
+    assert_eq!(format(), before, "neither has served");
     let mut broker = Broker::spawn_in(Some(&dir.path().join("data")), &[], &SETTINGS);
     check(&broker);
     assert_eq!(format(), "corelane 2\n");

@@ -110,7 +110,7 @@ mod tests {
         let mut records = vec![Record::Topic { topic, name: format!("t{number}") }];
         records.extend(places.iter().zip(0..).map(|(place, index)| {
             let state = PartitionRecord::new([(1, first + index as u64)], *place);
-            Record::Partition { topic, index, state }
+            Record::Partition { topic, index, state: Box::new(state) }
         }));
         image.apply(&records).unwrap().image
     }

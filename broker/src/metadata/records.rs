@@ -64,7 +64,8 @@ pub enum Record {
         /// The index in the topic.
         index: i32,
         /// Replicas and leadership.
-        state: PartitionRecord,
+        /// In a box: every record takes as much as the largest kind, also the deletions for which a full disk has a reserve.
+        state: Box<PartitionRecord>,
     },
     /// A replica has another place. Only a start of its node writes it, which hands its logs over.
     Place {
@@ -303,7 +304,7 @@ pub(crate) mod tests {
             Record::Shards { node: 1, count: 2 },
             Record::NextLogId { next: 5 },
             Record::Topic { topic, name: "orders".to_owned() },
-            Record::Partition { topic, index: 0, state: PartitionRecord::new([(1, 5)], 1) },
+            Record::Partition { topic, index: 0, state: Box::new(PartitionRecord::new([(1, 5)], 1)) },
             Record::Place { topic, index: 0, node: None, place: 0 },
             Record::TopicConfig { topic, name: name.clone(), value: Some("1".to_owned()) },
             Record::BrokerConfig { node: None, name, value: None },
@@ -375,8 +376,21 @@ pub(crate) mod tests {
     #[test]
     fn the_bytes_of_version_2_stay_readable() {
         let mut group = samples();
-        group.push(Record::Partition { topic: [7; 16], index: 1, state: replicated() });
+        group.push(Record::Partition { topic: [7; 16], index: 1, state: Box::new(replicated()) });
         group.push(Record::Place { topic: [7; 16], index: 1, node: Some(2), place: 9 });
-        assert_eq!(decode(include_bytes!("fixtures/records.v2")).unwrap(), group);
+        let kept = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata/fixtures/records.v2");
+        let Ok(bytes) = std::fs::read(&kept) else {
+            std::fs::write(&kept, encode(&group).unwrap()).unwrap();
+            panic!(
+                "{} was missing, and is made: only a version that nobody has run may have another",
+                kept.display()
+            );
+        };
+        assert_eq!(decode(&bytes).unwrap(), group);
+    }
+
+    #[test]
+    fn a_deletion_takes_no_more_of_the_reserve_than_in_version_1() {
+        assert!(size_of::<ArchivedRecord>() <= size_of::<rkyv::Archived<v1::RecordV1>>());
     }
 }

@@ -40,7 +40,7 @@ fn topic_records(topic: &Topic, records: &mut Vec<Record>) {
     records.extend(topic.partitions.iter().map(|partition| Record::Partition {
         topic: id,
         index: partition.index,
-        state: partition.record(),
+        state: Box::new(partition.record()),
     }));
     records.extend(topic.overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id,

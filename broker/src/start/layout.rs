@@ -26,6 +26,10 @@ use crate::metadata::topic_name::OFFSETS_TOPIC;
 /// what that needs, the node keeps the number of shards that it has.
 pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<Loaded, StartError> {
     let loaded = Loaded::open(&options)?;
+    if storage::has_older_format(data_dir.path()).await? {
+        // A start that is refused for its settings leaves the way back open.
+        storage::check_folders(data_dir.path(), options.config.commit_log_dir()).await?;
+    }
     if data_dir.upgrade().await? {
         warn!(folder = %data_dir.path().display(), "the data folder has a newer format now: earlier versions refuse it");
     }

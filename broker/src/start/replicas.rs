@@ -191,8 +191,11 @@ mod tests {
     /// The partition has these logs, by node, and the first of them leads.
     async fn follow(here: Here<'_>, logs: &[(i32, u64)], leader_epoch: i32) {
         let state = PartitionRecord { leader_epoch, ..PartitionRecord::new(logs.iter().copied(), 0) };
-        let applied =
-            here.shard.image().apply(&[Record::Partition { topic: ID.topic.0, index: 0, state }]).unwrap();
+        let applied = here
+            .shard
+            .image()
+            .apply(&[Record::Partition { topic: ID.topic.0, index: 0, state: Box::new(state) }])
+            .unwrap();
         let image = Arc::new(applied.image);
         for change in &applied.changes {
             apply(here, &image, change).await;

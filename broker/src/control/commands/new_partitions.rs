@@ -125,7 +125,7 @@ pub(super) fn partition_records<'a>(
         Record::Partition {
             topic: id.0,
             index: (first_index + at) as i32,
-            state: PartitionRecord::new(logs, place.0),
+            state: Box::new(PartitionRecord::new(logs, place.0)),
         }
     })
 }

@@ -18,7 +18,7 @@ fn topic(number: u8, name: &str, partitions: i32, log: u64) -> Vec<Record> {
     group.extend((0..partitions).map(|index| Record::Partition {
         topic,
         index,
-        state: PartitionRecord::new([(1, log + index as u64)], 0),
+        state: Box::new(PartitionRecord::new([(1, log + index as u64)], 0)),
     }));
     group
 }
@@ -178,7 +178,11 @@ fn one_topic_among_many_costs_one_topic() {
         id[..8].copy_from_slice(&number.to_be_bytes());
         let group = [
             Record::Topic { topic: id, name: format!("topic-{number}") },
-            Record::Partition { topic: id, index: 0, state: PartitionRecord::new([(1, number + 1)], 0) },
+            Record::Partition {
+                topic: id,
+                index: 0,
+                state: Box::new(PartitionRecord::new([(1, number + 1)], 0)),
+            },
         ];
         image = image.apply(&group).unwrap().image;
     }
@@ -194,7 +198,7 @@ fn of_three_shards() -> MetadataImage {
 }
 
 fn with(image: &MetadataImage, state: PartitionRecord) -> Result<MetadataImage, Inconsistent> {
-    Ok(image.apply(&[Record::Partition { topic: [1; 16], index: 0, state }])?.image)
+    Ok(image.apply(&[Record::Partition { topic: [1; 16], index: 0, state: Box::new(state) }])?.image)
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl RecordV1 {
                 let [node] = replicas[..] else { return None };
                 let state =
                     PartitionRecord { leader_epoch, ..PartitionRecord::new([(node, log)], shard.into()) };
-                Record::Partition { topic, index, state }
+                Record::Partition { topic, index, state: Box::new(state) }
             }
             Self::Place { topic, index, shard } => {
                 Record::Place { topic, index, node: None, place: shard.into() }
