@@ -332,6 +332,12 @@ pub const CLOSED_FOR_OTHERS_MAX: usize = 128;
 pub const ROOM_ASKED_EVERY: Duration = Duration::from_millis(100);
 /// How often retention looks at all partitions while the disk is full; else `log.retention.check.interval.ms` says.
 pub const RETENTION_WHEN_FULL: Duration = Duration::from_secs(2);
+/// Bytes for the keys of compaction that each shard has at least, unless the whole broker has fewer.
+pub const CLEANER_BUFFER_BYTES_MIN: usize = 16 << 20;
+/// How long a shard rests between two looks for partitions to compact, at least
+pub const CLEANER_BACKOFF_MIN: Duration = Duration::from_millis(10);
+/// and at most.
+pub const CLEANER_BACKOFF_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// Seconds that a stopping shard waits for requests in flight, and for clients that take their answers, before it closes their
 /// connections.
 pub const STOP_GRACE_SECONDS: u64 = 10;
@@ -407,6 +413,8 @@ pub const PARTITIONS_ASKED_AT_ONCE: usize = 128;
 pub const RESTS_A_LOOK: u32 = 10;
 /// Batches in memory that a shard gives to one fetch; the rest comes with the next one.
 pub const FETCH_PARTS_MAX: usize = 4096;
+/// Partitions of a fetch whose entries in one of its lists are made, or dropped, in one go.
+pub const FETCH_LISTED_A_STEP: usize = 512;
 /// So many of them are within what a connection may cost, and one more for each partition.
 pub const FETCH_PARTS_UNCHARGED: Knob = Knob::new("FETCH_PARTS_UNCHARGED", 32, 1..3);
 /// Files that a shard gives to one fetch when half of the descriptors are in use: each is open until it is sent.

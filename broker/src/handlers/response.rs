@@ -105,37 +105,60 @@ impl Response {
         let encoded = frame::response_paced(key, *api_version, *correlation_id, &body, &mut turn).await;
         let mut errors = Vec::new();
         let mut found = |code| note(&mut errors, code);
-        if encoded.head.len() > limits::ENCODE_STEP_BYTES {
+        let response = if encoded.head.len() > limits::ENCODE_STEP_BYTES {
             // In a box: it would else be part of every connection.
             Box::pin(body.dissolve(&mut found, &mut turn)).await;
+            Box::pin(Response::of_paced(encoded, external)).await
         } else {
             body.error_codes(&mut found);
-        }
-        Response { errors, ..Response::of(encoded, external) }
+            Response::of(encoded, external)
+        };
+        Response { errors, ..response }
     }
 
     fn of(encoded: Encoded, external: &mut [Records]) -> Response {
-        let count = 1 + external.iter().map(|records| records.parts.len() + 1).sum::<usize>();
-        let (mut parts, mut records, mut bytes) = (Vec::with_capacity(count), Vec::new(), 0);
+        let mut response = Response::with_room_for(external);
         for part in encoded.parts() {
-            match part {
-                Ok(own) => {
-                    bytes += own.len();
-                    parts.push(Part::Memory(own));
+            response.add(part, external);
+        }
+        response
+    }
+
+    /// The same of thousands of partitions: their lists are megabytes that the kernel has yet to give.
+    async fn of_paced(encoded: Encoded, external: &mut [Records]) -> Response {
+        let mut response = Response::with_room_for(external);
+        response.records.reserve_exact(external.iter().filter(|records| records.home.is_some()).count());
+        let mut pace = reactor::Pace::every(limits::PARTITIONS_STEP);
+        for part in encoded.parts() {
+            response.add(part, external);
+            pace.step().await;
+        }
+        response
+    }
+
+    fn with_room_for(external: &[Records]) -> Response {
+        let count = 1 + external.iter().map(|records| records.parts.len() + 1).sum::<usize>();
+        Response { parts: Vec::with_capacity(count), ..Response::default() }
+    }
+
+    /// Bytes of the frame's own, or the length and the number of records that lie outside.
+    fn add(&mut self, part: Result<Bytes, (usize, usize)>, external: &mut [Records]) {
+        match part {
+            Ok(own) => {
+                self.bytes += own.len();
+                self.parts.push(Part::Memory(own));
+            }
+            Err((len, id)) => {
+                let own = std::mem::take(&mut external[id]);
+                let promised = own.parts.iter().map(Part::len).sum::<usize>();
+                assert_eq!(len, promised, "the promised length is what is sent");
+                if let Some(home) = own.home {
+                    self.records.push(Span { range: self.bytes as u64..(self.bytes + len) as u64, home });
                 }
-                Err((len, id)) => {
-                    let own = std::mem::take(&mut external[id]);
-                    let promised = own.parts.iter().map(Part::len).sum::<usize>();
-                    assert_eq!(len, promised, "the promised length is what is sent");
-                    if let Some(home) = own.home {
-                        records.push(Span { range: bytes as u64..(bytes + len) as u64, home });
-                    }
-                    bytes += len;
-                    parts.extend(own.parts);
-                }
+                self.bytes += len;
+                self.parts.extend(own.parts);
             }
         }
-        Response { parts, records, bytes, ..Response::default() }
     }
 
     /// A frame of `bytes`, of which `parts` are made and `later` makes the others.

@@ -114,12 +114,13 @@ impl Rest {
         for response in responses.drain(..) {
             let bytes = response.bytes() as u64;
             rest.made.extend(response.made);
-            rest.records.extend(
-                response
-                    .records
-                    .into_iter()
-                    .map(|Span { range, home }| Span { range: begin + range.start..begin + range.end, home }),
-            );
+            if begin == 0 {
+                rest.records = response.records;
+            } else {
+                let moved =
+                    |Span { range, home }| Span { range: begin + range.start..begin + range.end, home };
+                rest.records.extend(response.records.into_iter().map(moved));
+            }
             begin += bytes;
             // Nothing is answered behind one of these before it is sent.
             (rest.later, rest.kept) = (response.later, response.kept);

@@ -106,6 +106,7 @@ pub async fn handle(
     let throttle = if refused && bytes == 0 { throttle.max(limits::NOT_PARKED_PAUSE) } else { throttle };
     let isolation = Isolation::from_wire(isolation_level);
     let mut answer = answer(context, request, plan, (isolation, throttle), (&items, outcomes)).await;
+    drop_in_steps(items).await;
     (answer.throttle, answer.kept) = (throttle, Some(kept));
     Ok(answer)
 }
@@ -252,16 +253,19 @@ fn sole_owner(items: &[Item], shares: &mut Shares) -> Option<(ShardId, Vec<ReadS
 
 /// What is said of items that were not read.
 fn unread(items: &[Item]) -> Vec<ReadOutcome> {
-    let unread = |item: &Item| match &item.target {
-        Ok(_) => ReadOutcome::failed(ErrorCode::NotLeaderOrFollower),
-        Err(elsewhere) => ReadOutcome::failed(elsewhere.code),
-    };
-    items.iter().map(unread).collect()
+    items.iter().map(Item::unread).collect()
 }
 
 /// Reads every item on its owner. What one owner cannot know of another's reads is trimmed here, in request order.
 async fn read_all(context: &Rc<Context>, items: &[Item], shares: &Shares, wanted: Wanted) -> Gathered {
-    let outcomes = RefCell::new(unread(items));
+    let mut outcomes = Vec::with_capacity(items.len());
+    for some in items.chunks(limits::FETCH_LISTED_A_STEP) {
+        if !outcomes.is_empty() {
+            reactor::give_way().await;
+        }
+        outcomes.extend(some.iter().map(Item::unread));
+    }
+    let outcomes = RefCell::new(outcomes);
     let may = wanted.may();
     let reads = shares.iter().map(|(shard, share)| {
         let outcomes = &outcomes;
@@ -423,10 +427,26 @@ async fn answer(
     if let Some(session) = session {
         sessions.borrow_mut().take_back(session_id, session);
     }
+    drop_in_steps(external).await;
+    drop_in_steps(plan.partitions).await;
     response
 }
 
+/// Of thousands of partitions nothing is in a cache any more, and all lists together took milliseconds to drop.
+async fn drop_in_steps<T>(mut list: Vec<T>) {
+    while list.len() > limits::FETCH_LISTED_A_STEP {
+        list.truncate(list.len() - limits::FETCH_LISTED_A_STEP);
+        reactor::give_way().await;
+    }
+}
+
 impl Item {
+    fn unread(&self) -> ReadOutcome {
+        ReadOutcome::failed(
+            self.target.as_ref().map_or_else(|elsewhere| elsewhere.code, |_| ErrorCode::NotLeaderOrFollower),
+        )
+    }
+
     /// The partition's leader, if it is another broker.
     fn leader(&self) -> Option<&Leader> {
         self.target.as_ref().err()?.leader.as_deref()
