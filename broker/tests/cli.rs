@@ -306,9 +306,9 @@ fn failures_are_one_sentence_and_a_code() {
     broker.ok(&["topic", "create", "x.y"], "");
     let (code, sentence) = broker.fails(&["produce", "x_y"]);
     assert!(code == 1 && sentence.contains("topic x_y is not created: Topic 'x_y' collides"), "{sentence}");
-    let (code, sentence) = broker.fails(&["topic", "create", "b", "--config", "cleanup.policy=compact"]);
+    let (code, sentence) = broker.fails(&["topic", "create", "b", "--config", "durability=memory"]);
     assert_eq!(code, 1);
-    assert!(sentence.contains("compact is not supported yet"), "{sentence}");
+    assert!(sentence.contains("memory is not supported yet"), "{sentence}");
     let (code, sentence) = broker.fails(&["status", "--server", "127.0.0.1:1"]);
     assert_eq!(code, 3);
     assert!(sentence.starts_with("corelane: no broker answers at 127.0.0.1:1"), "{sentence}");

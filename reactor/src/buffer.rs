@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::executor;
 use crate::limits::{BUFFER_ALIGNMENT, FIXED_BUFFER_BYTES};
-use crate::ring::fixed::{Chunk, Taken, Use};
+use crate::ring::fixed::{Chunk, HUGE_PAGE_BYTES, Taken, Use};
 
 /// An empty buffer whose memory starts at a multiple of [`BUFFER_ALIGNMENT`], as `O_DIRECT` needs it. Pieces split off at
 /// multiples of the alignment are aligned too.
@@ -21,6 +21,19 @@ pub fn aligned(capacity: usize) -> BytesMut {
     buffer.advance(padding);
     drop(buffer.split_off(capacity));
     buffer
+}
+
+/// Asks for huge pages for the spare capacity of a table that will be used at random: else each look waits for the page tables too. Nothing
+/// happens where it is smaller than one, or there are none.
+pub fn prefer_huge_pages<T>(table: &mut Vec<T>) {
+    let spare = table.spare_capacity_mut();
+    let (begin, bytes) = (spare.as_mut_ptr().cast::<u8>(), size_of_val(spare));
+    let ahead = begin.align_offset(HUGE_PAGE_BYTES);
+    let whole = bytes.saturating_sub(ahead) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
+    if whole > 0 {
+        // SAFETY: advice about memory of this vector, which changes no byte.
+        unsafe { libc::madvise(begin.wrapping_add(ahead).cast(), whole, libc::MADV_HUGEPAGE) };
+    }
 }
 
 /// True if the slice may be handed to direct I/O as it is.

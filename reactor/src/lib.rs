@@ -81,7 +81,7 @@ use std::task::{Context, Poll};
 
 #[cfg(feature = "simulator")]
 pub(crate) use buffer::alignment_of;
-pub use buffer::{FixedBuffer, aligned, fixed_buffer, is_aligned, read_buffer};
+pub use buffer::{FixedBuffer, aligned, fixed_buffer, is_aligned, prefer_huge_pages, read_buffer};
 pub use builder::{Builder, JoinHandle, allowed_cpus};
 pub use file::{Commit, File, OpenOptions, SharedFile, SyncMethod};
 pub use free_memory::give_back_free_memory;

@@ -86,6 +86,18 @@ pub enum Planted {
     NothingAboveWatermark,
     /// Shows what is flushed of a replicated log.
     WatermarkIgnored,
+    /// Lets a compacted segment take the place of others without a sync.
+    SwapBeforeSync,
+    /// Unlinks one of these before a checkpoint knows of it.
+    UnlinkBeforeCheckpoint,
+    /// Leaves the oldest segments out of a pass, and removes tombstones all the same.
+    SegmentLeftOut,
+    /// Writes nothing for batches that are removed.
+    GapForHole,
+    /// Gives a reader a hole and nothing else, although records follow.
+    ReaderStandsAtHole,
+    /// Removes tombstones of a replicated log by its own clock alone.
+    ReplicaForgetsAlone,
 }
 
 impl Planted {
@@ -118,6 +130,16 @@ impl Planted {
         Planted::RecordPassesCut,
         Planted::NothingAboveWatermark,
         Planted::WatermarkIgnored,
+    ];
+
+    /// Those that only runs with compacted logs can meet.
+    pub const OF_COMPACTION: [Planted; 6] = [
+        Planted::SwapBeforeSync,
+        Planted::UnlinkBeforeCheckpoint,
+        Planted::SegmentLeftOut,
+        Planted::GapForHole,
+        Planted::ReaderStandsAtHole,
+        Planted::ReplicaForgetsAlone,
     ];
 
     /// Those that clients of a whole broker make with the topics of coordinators.

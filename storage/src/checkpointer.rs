@@ -485,12 +485,12 @@ async fn unlist(inner: &StoreInner) {
     }
 }
 
-/// Waits until every start of a log that the commit log had no room to note is durable. Whoever comes to his turn first writes the
+/// Waits until every change of a log that [only a checkpoint says](crate::shard_state::recorded) is durable. Whoever comes to his turn first writes the
 /// checkpoint for all.
 ///
 /// # Errors
-/// It could not be written, or the store was closed: the log may have its old start after a crash.
-pub(crate) async fn record_starts(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+/// It could not be written, or the store was closed: the log may be as before after a crash.
+pub(crate) async fn record_changes(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     let wanted = inner.recorded.wanted();
     while inner.recorded.durable() < wanted {
         let _turn = crate::writeback::turns::turn(inner).await?;

@@ -8,7 +8,7 @@
 //!
 //! The way of a batch: `append` → `commit_log` (write, sync) → `log_state/tail` (readers) → `writeback` → segment files →
 //! `read/reader` (ranges of them). The order of writes that makes a crash harmless is told where it is kept:
-//! `commit_log`, `writeback`, `writeback/drain`, `checkpointer`, `recovery`, `truncate`, `deletion`.
+//! `commit_log`, `writeback`, `writeback/drain`, `checkpointer`, `recovery`, `truncate`, `compaction`, `deletion`.
 #![forbid(unsafe_code)]
 
 mod append;
@@ -16,6 +16,7 @@ mod checkpoint;
 mod checkpointer;
 mod commit_log;
 mod commit_rate;
+mod compaction;
 mod corrupt;
 mod crc;
 mod damage;
@@ -66,7 +67,8 @@ pub use hand_over::{begin_move, place_anew};
 pub use log_state::leader_epochs::EpochEnd;
 pub use log_state::watch::Watch;
 pub use options::{
-    Catalog, Direct, Known, LogConfig, LogSpec, Purpose, Replicas, Retention, StoreOptions, SyncChoice,
+    Catalog, CleanerConfig, Compaction, Direct, Known, LogConfig, LogSpec, Purpose, Replicas, Retention,
+    StoreOptions, SyncChoice,
 };
 pub use read::reader::{Read, ReadPart, ReadPlace};
 pub use read::time_search::TimestampedRecord;

@@ -289,6 +289,45 @@ pub const LOGS_STEP: u32 = 32;
 pub const QUIET_WRITTEN_MAX: Knob = Knob::new("QUIET_WRITTEN_MAX", 2048, 0..6);
 /// within this part of the ring.
 pub const CARRIED_AGAIN_ONE_IN: u64 = 16;
+/// Bytes of records that compaction goes through before it looks whether others should have their turn: some tens of microseconds.
+pub const COMPACTION_STEP_BYTES: Knob = Knob::new("COMPACTION_STEP_BYTES", 16 << 10, 20..3_000);
+/// Blocks that it reads or writes at a time,
+pub const COMPACTION_IO_BLOCKS: Knob = Knob::new("COMPACTION_IO_BLOCKS", 256, 1..6);
+/// and one part in this many of them while commits are frequent.
+pub const COMPACTION_IO_BESIDE_COMMITS_ONE_IN: usize = 4;
+/// Segments that become one, at most.
+pub const COMPACTION_JOINS_MAX: Knob = Knob::new("COMPACTION_JOINS_MAX", 1024, 1..4);
+/// Logs for whose passes one checkpoint is written, unless they have so many bytes together.
+pub const COMPACTION_LOGS_A_ROUND: Knob = Knob::new("COMPACTION_LOGS_A_ROUND", 256, 1..3);
+/// See [`COMPACTION_LOGS_A_ROUND`].
+pub const COMPACTION_BYTES_A_ROUND: u64 = 64 << 20;
+/// Entries of each index of a compacted segment, at most: they are in memory while it is made.
+pub const COMPACTION_INDEX_ENTRIES_MAX: u64 = 32 << 10;
+/// Where there is no other space it may take one part in this many of the reserve.
+pub const COMPACTION_OF_RESERVE_ONE_IN: u64 = 4;
+/// After a pass that lacked room the next waits so many times as long as that one took,
+pub const COMPACTION_WAITS_TIMES: u32 = 10;
+/// and after one that failed otherwise, so long.
+pub const UNCLEANABLE_TRIED_AFTER: Duration = Duration::from_secs(3600);
+/// A batch that is written anew may be so many times as large as it was,
+pub const COMPACTION_GROWS_TIMES: usize = 8;
+/// and so many bytes more.
+pub const COMPACTION_GROWS_BYTES: usize = 64 << 10;
+/// Where records also go for their age, segments that become one span `segment.ms` at most, or one part in this many of that age.
+pub const COMPACTION_SPAN_OF_RETENTION_ONE_IN: u64 = 8;
+/// Milliseconds of `delete.retention.ms` from which on tombstones get no horizon and stay: a hundred years. Some clients count a record's
+/// distance from it in nanoseconds.
+pub const HORIZON_AHEAD_MS_MAX: u64 = 100 * 365 * 86_400_000;
+/// Of so many slots of the map of keys one stays empty: a key is 4 slots from its own on average then.
+pub const KEY_MAP_EMPTY_ONE_IN: usize = 8;
+/// Slots behind the last that is a key's own, for those that are pushed there; no more than there are others.
+pub const KEY_MAP_SPARE_SLOTS: usize = 512;
+/// One part in this many of its memory may be for a bit for each offset.
+pub const KEY_MAP_BITS_ONE_IN: usize = 32;
+/// Bytes of it that are cleared in one go: the kernel gives each page.
+pub const KEY_MAP_CLEARED_BYTES: usize = 64 << 10;
+/// Batches in memory that are forgotten in one go.
+pub const CHUNKS_FORGOTTEN_A_TURN: usize = 2048;
 
 // What the code takes for granted of these.
 const _: () = {

@@ -89,7 +89,8 @@ impl Log {
     }
 
     /// Batches from the one that holds `from` on: at least one whole batch if there is one below `up_to` and the
-    /// high watermark, then as many as fit `max_bytes`; the last may be cut, as Kafka allows. Empty at the end.
+    /// high watermark, then as many as fit `max_bytes`; the last may be cut, as Kafka allows. Empty at the end. Holes that
+    /// compaction has left there are passed over, but for one with which all ends: some clients do not go on behind an answer without records.
     pub async fn read(&self, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Read, ReadError> {
         crate::read::reader::read(self, from, max_bytes, self.shown(up_to)).await
     }
@@ -193,10 +194,22 @@ impl Log {
     pub fn set_config(&self, config: LogConfig) {
         let config = self.store.shared(config);
         let before = self.high_watermark();
+        self.store.cleaner.note(self.cell.id, &config);
         self.cell.core.borrow_mut().set_config(config);
         if self.high_watermark() > before {
             self.store.commit.notify([&self.cell]);
         }
+    }
+
+    /// Below it compaction has left no key twice. After a crash it may be lower, unless a checkpoint was written since.
+    pub fn cleaned_up_to(&self) -> Offset {
+        self.cell.core.borrow().cleaned_up_to()
+    }
+
+    /// Every replica, a dead one too, has durably [cleaned](Self::cleaned_up_to) below this offset. A replicated log removes tombstones only
+    /// there: else a replica that gets its records from another one could keep an old value for ever. Whoever opens the log says so again.
+    pub fn set_cleaned_everywhere(&self, below: Offset) {
+        self.cell.core.borrow_mut().cleaning_mut().everywhere = below;
     }
 
     /// Bytes of the log's segments.

@@ -16,7 +16,7 @@ impl Log {
         let moved = self.move_start(|_| Some(before)).await?;
         let deleted = &self.store.counters.delete_records_deleted_bytes;
         deleted.add(moved.deleted_bytes);
-        crate::checkpointer::record_starts(&self.store).await?;
+        crate::checkpointer::record_changes(&self.store).await?;
         Ok(moved.start)
     }
 
@@ -24,7 +24,7 @@ impl Log {
     ///
     /// It is noted in the commit log, durably. When that has no room for it, the next checkpoint says so instead, which is what makes room:
     /// on a full disk, where logs cannot be written back, perhaps the only one that does. Who must know waits for it
-    /// ([`record_starts`](crate::checkpointer::record_starts)).
+    /// ([`record_changes`](crate::checkpointer::record_changes)).
     pub(crate) async fn move_start(
         &self,
         decide: impl FnOnce(&LogCore) -> Option<Offset>,
@@ -76,7 +76,7 @@ impl Log {
         self.store.note_doomed(&self.cell);
         self.store.commit.notify([&self.cell]);
         if !is_noted {
-            self.store.recorded.note_start();
+            self.store.recorded.note_change();
         }
         Ok(moved)
     }

@@ -1,5 +1,6 @@
 //! State of one log. No I/O and no waiting: what the other modules borrow between their awaits.
 
+pub(crate) mod cleaning;
 pub(crate) mod copies;
 pub(crate) mod index_budget;
 pub(crate) mod leader_epochs;
@@ -25,6 +26,7 @@ use crate::limits::{BLOCK, READ_PARTS_MAX};
 use crate::options::{LogConfig, Replicas};
 use crate::producer_state::{ProducerBatch, ProducerBudget, ProducerState};
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentBase, SegmentId, Timestamp};
+use cleaning::Cleaning;
 use copies::Copies;
 use index_budget::IndexBudget;
 use leader_epochs::LeaderEpochs;
@@ -143,6 +145,7 @@ pub(crate) struct LogCore {
     pub(crate) doomed: Vec<SegmentId>,
     /// So many of them, the first ones, are named in the last record that was made of the log.
     pub(crate) doomed_recorded: usize,
+    pub(crate) cleaning: Option<Box<Cleaning>>,
 }
 
 /// Where and as what a batch is staged.
@@ -267,6 +270,7 @@ impl LogCore {
             unhandled: 0,
             doomed: Vec::new(),
             doomed_recorded: 0,
+            cleaning: None,
         }
     }
 
@@ -556,6 +560,7 @@ impl LogCore {
         }
         self.tail.truncate(at);
         self.producers.truncate(to);
+        self.forget_cleaned(to);
         self.high_watermark = self.high_watermark.map(|before| before.min(to));
         self.go_on_in(next, at.segment.base);
         self.doom_dead()
@@ -569,6 +574,7 @@ impl LogCore {
         self.tail.clear();
         self.epochs = LeaderEpochs::new();
         self.producers.clear();
+        self.forget_cleaned(Offset::ZERO);
         (self.start, self.start_staged) = (start, start);
         self.high_watermark = self.high_watermark.map(|_| start);
         self.go_on_in(next, next.base);
@@ -588,7 +594,7 @@ impl LogCore {
         self.epochs.latest().is_none_or(|latest| latest.epoch <= epoch)
     }
 
-    /// The active segment is always of the newest generation.
+    /// The active segment is always of the newest cut: compaction makes none.
     fn next_generation(&self, base: Offset) -> SegmentId {
         let step = u32::from(!planted(Planted::GenerationStays));
         SegmentId::new(base.0, self.active().id.generation.0 + step)

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::commit_rate::CommitMarks;
 use crate::disk_claims::DiskClaims;
@@ -148,8 +149,45 @@ pub struct LogConfig {
     pub retention_bytes: Option<u64>,
     /// Whether these two are looked at.
     pub retention: Retention,
+    /// With `compact` in `cleanup.policy`.
+    pub compaction: Option<Compaction>,
     /// Whether it is the only copy.
     pub replicas: Replicas,
+}
+
+/// When a log is compacted; Kafka's names and meanings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Compaction {
+    /// `min.cleanable.dirty.ratio`, in millionths.
+    pub dirty_millionths: u32,
+    /// `min.compaction.lag.ms`.
+    pub lag_ms_min: u64,
+    /// `max.compaction.lag.ms`.
+    pub lag_ms_max: u64,
+    /// `delete.retention.ms`.
+    pub delete_retention_ms: u64,
+}
+
+impl Default for Compaction {
+    fn default() -> Self {
+        Self {
+            dirty_millionths: 500_000,
+            lag_ms_min: 0,
+            lag_ms_max: u64::MAX,
+            delete_retention_ms: 86_400_000,
+        }
+    }
+}
+
+/// What one shard may spend on compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CleanerConfig {
+    /// Bytes for the keys of one pass.
+    pub buffer_bytes: usize,
+    /// Bytes that it reads and writes in a second; `None` is without bound.
+    pub bytes_per_second: Option<u64>,
+    /// How long it rests when no log is due.
+    pub backoff: Duration,
 }
 
 /// How many copies a log has.
@@ -191,6 +229,7 @@ impl Default for LogConfig {
             retention_ms: Some(7 * 86_400_000),
             retention_bytes: None,
             retention: Retention::Delete,
+            compaction: None,
             replicas: Replicas::One,
         }
     }

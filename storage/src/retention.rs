@@ -46,7 +46,10 @@ pub struct Dropped {
 
 /// See [`Log::apply_retention`].
 pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<Dropped, StorageError> {
-    date_by_files(log).await;
+    let config = log.config();
+    if config.retention_ms.is_some() && config.retention == Retention::Delete {
+        date_by_files(log).await;
+    }
     let (is_due, before) = {
         let core = log.cell.core.borrow();
         log.check_alive(core.health)?;
@@ -82,12 +85,9 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<Dropped, StorageE
 
 /// Finds out when segments without timestamps that were recovered have last changed. One with bytes that are in the
 /// commit log only is new: its file knows nothing of them. The oldest ones first; the rest waits for the next time, as what is not dated stays.
-async fn date_by_files(log: &Log) {
+pub(crate) async fn date_by_files(log: &Log) {
     let (dir, undated) = {
         let core = log.cell.core.borrow();
-        if core.config.retention_ms.is_none() || core.config.retention == Retention::Keep {
-            return;
-        }
         let undated = |segment: &&Segment| segment.has_undated() && segment.touched == Timestamp::NONE;
         let ids: Vec<(SegmentId, bool)> = core
             .segments

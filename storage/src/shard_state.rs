@@ -3,6 +3,7 @@
 //! Writeback, checkpoints, readers and recovery are given this, or a [handle](handle) of one log, and know nothing of the public faces
 //! above them, [`Store`](crate::Store) and the operations of a [`Log`](crate::Log).
 
+pub(crate) mod cleaner;
 pub(crate) mod cold_segments;
 pub(crate) mod ended_segments;
 pub(crate) mod ended_watches;
@@ -22,6 +23,7 @@ use crate::log_state::{Health, Listed, LogCell};
 use crate::options::{LogConfig, StoreOptions};
 use crate::producer_state::ProducerBudget;
 use crate::types::LogId;
+use cleaner::Cleaner;
 use cold_segments::ColdSegments;
 use ended_segments::EndedSegments;
 use ended_watches::Sweeps;
@@ -58,6 +60,7 @@ pub(crate) struct StoreInner {
     pub(crate) slots: RefCell<Slots>,
     pub(crate) recorded: Recorded,
     pub(crate) cold: ColdSegments,
+    pub(crate) cleaner: Cleaner,
     pub(crate) sweeps: Sweeps,
     /// Turns of reads that look into segments.
     pub(crate) cold_reads: Rc<FairTurns>,
@@ -74,7 +77,7 @@ pub(crate) struct StoreInner {
     pub(crate) closing: Notify,
     /// Tells those who wait for a log that is being cut.
     pub(crate) cut_ended: Notify,
-    /// Maintenance, growth, and the sweep after a start.
+    /// Maintenance, growth, compaction, and the sweep after a start.
     pub(crate) tasks: RefCell<Vec<Task<()>>>,
     /// One at a time: writeback, checkpoint, deletion.
     pub(crate) maintenance: Semaphore,

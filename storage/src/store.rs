@@ -19,14 +19,15 @@ use crate::fair_turns::FairTurns;
 use crate::limits::{COLD_READS_MAX, LOGS_STEP, TIME_SEARCHES_SHORT_MAX};
 use crate::log_state::{Health, Listed, LogCell, LogCore};
 use crate::lost_segments;
-use crate::options::{Catalog, LogSpec, Purpose, StoreOptions};
+use crate::options::{Catalog, CleanerConfig, LogSpec, Purpose, StoreOptions};
 use crate::producer_state::ProducerExpiry;
 use crate::recovery::Recovered;
 use crate::recovery::RecoveryReport;
+use crate::shard_state::cleaner::Cleaner;
 use crate::shard_state::cold_segments::ColdSegments;
 use crate::shard_state::ended_segments::EndedSegments;
 use crate::shard_state::ended_watches::Sweeps;
-use crate::shard_state::handle::{Log, Sight};
+use crate::shard_state::handle::Log;
 use crate::shard_state::metrics::{Counters, StoreStats};
 use crate::shard_state::recorded::Recorded;
 use crate::shard_state::space::Space;
@@ -52,6 +53,7 @@ impl Drop for Handle {
         self.inner.commit.stop();
         self.inner.pressure.notify_one();
         self.inner.growth.notify_one();
+        self.inner.cleaner.news.notify_one();
         self.inner.index_memory.wake();
         self.inner.closing.notify_all();
     }
@@ -99,7 +101,9 @@ impl Store {
         let watch = reactor::spawn(reactor::Priority::Background, "lost-segments", watch);
         let reached = crate::recovery::reached::keep(Rc::clone(&inner));
         let reached = reactor::spawn(reactor::Priority::Background, "commit-log-reached", reached);
-        inner.tasks.borrow_mut().extend([watch, reached]);
+        let compaction = crate::compaction::run(Rc::clone(&inner));
+        let compaction = reactor::spawn(reactor::Priority::Background, "compaction", compaction);
+        inner.tasks.borrow_mut().extend([watch, reached, compaction]);
         Ok((Store { handle: Rc::new(Handle { inner }) }, report))
     }
 
@@ -122,6 +126,7 @@ impl Store {
             recorded: Recorded::default(),
             heard_of_file_system: Cell::new(false),
             cold: ColdSegments::new(),
+            cleaner: Cleaner::default(),
             sweeps: Sweeps::default(),
             cold_reads: FairTurns::new(COLD_READS_MAX),
             short_searches: FairTurns::new(TIME_SEARCHES_SHORT_MAX.count()),
@@ -152,7 +157,7 @@ impl Store {
     }
 
     fn handle_of(&self, cell: Rc<LogCell>) -> Log {
-        Log { store: Rc::clone(self.inner()), cell, reader: Origin::UNKNOWN, sight: Sight::Committed }
+        Log::of(self.inner(), cell)
     }
 
     /// The log of `spec`: as recovered, or a new and empty one, which has no file. Its id must be durable in the
@@ -181,8 +186,17 @@ impl Store {
             LogCell::new(spec.id, core)
         });
         let cell = Rc::clone(cell);
+        inner.cleaner.note(spec.id, &config);
         cell.core.borrow_mut().set_config(config);
         Ok(self.handle_of(cell))
+    }
+
+    /// Lets logs be compacted within these bounds; or none, as at first. A pass that is under way ends when there are none.
+    pub fn set_cleaner(&self, config: Option<CleanerConfig>) {
+        let cleaner = &self.inner().cleaner;
+        if cleaner.config.replace(config) != config {
+            cleaner.news.notify_one();
+        }
     }
 
     /// The log with this id.
@@ -304,6 +318,7 @@ impl Store {
         inner.commit.stop();
         inner.pressure.notify_one();
         inner.growth.notify_one();
+        inner.cleaner.news.notify_one();
         inner.index_memory.wake();
         inner.closing.notify_all();
         let cells: Vec<Rc<LogCell>> = inner.logs.borrow().values().cloned().collect();

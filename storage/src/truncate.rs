@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use reactor::Priority;
 
-use crate::checkpointer::checkpoint;
+use crate::checkpointer::{checkpoint, record_changes};
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::error::StorageError;
 use crate::log_state::offset_index::OffsetIndex;
@@ -108,6 +108,10 @@ impl Cut {
         log.cell.core.borrow_mut().cutting = Some(Cutting::Begun);
         let cut = Cut { log: log.clone(), epoch };
         log.flushed_above(Offset(log.end_offset().0 - 1)).await?;
+        // A start must find the segment that the cut names.
+        if log.cell.core.borrow().swaps() > 0 {
+            record_changes(&log.store).await?;
+        }
         Ok(cut)
     }
 

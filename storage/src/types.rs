@@ -57,7 +57,7 @@ newtype! {
     SegmentBase(i64)
 }
 newtype! {
-    /// How often a log had been cut, or had begun anew, when a segment began.
+    /// How often a log had been cut, or had begun anew, when a segment began; or which pass of compaction has made it.
     Generation(u32)
 }
 newtype! {
@@ -131,6 +131,8 @@ impl fmt::Display for SegmentId {
 }
 
 impl Generation {
+    /// Passes of compaction count from here, and cuts stay below: a start repeats cuts, and knows nothing of passes that it has lost.
+    pub(crate) const COMPACTED: Generation = Generation(1_000_000_000);
     /// One on disk that is higher is damage: counting on from here cannot overflow.
     pub(crate) const MAX: Generation = Generation(u32::MAX / 2);
 }

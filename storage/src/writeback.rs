@@ -474,7 +474,7 @@ async fn write_indexes(
         let (offsets, times) =
             indexes.map(|indexes| (indexes.offsets.clone(), indexes.times.clone())).unwrap_or_default();
         let next = core.segments.get(core.segments.partition_point(|other| other.id <= segment_id));
-        let was_cut = next.is_some_and(|next| next.id.generation > segment_id.generation);
+        let was_cut = next.is_some_and(|next| next.id.generation != segment_id.generation);
         let are_lost = was_cut && offsets.entries().is_empty() && segment.bytes > WALK_BYTES as u64;
         (offsets, times, are_lost)
     };

@@ -82,3 +82,9 @@ pub const RECORD_WORK_BYTES: usize = 64;
 
 /// Headers of a record that are gone through in one go.
 pub const HEADERS_AT_ONCE: u32 = 1024;
+
+/// Bytes of records that a batch which is written anew gives its codec in one step: gzip takes up to 0.2 ms for them.
+pub const REWRITE_COMPRESSED_STEP_BYTES: usize = 4 << 10;
+
+/// Bytes of its records that are gathered before the codec gets any: of a batch that has no more, it is told the length.
+pub const REWRITE_HELD_BYTES: usize = 256 << 10;

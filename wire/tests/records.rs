@@ -216,6 +216,8 @@ fn what_a_broker_refuses_is_told_apart() {
         assert!(matches!(check(|h| h.record_count = 5), Refusal::Batch(BatchRule::OffsetRange { .. })));
         assert!(matches!(check(|h| h.last_offset_delta = -1), Refusal::Batch(BatchRule::OffsetRange { .. })));
         assert_eq!(check(|h| h.attributes = h.attributes.control()), Refusal::Batch(BatchRule::Control));
+        let horizon = check(|h| h.attributes = h.attributes.with_delete_horizon());
+        assert_eq!(horizon, Refusal::Batch(BatchRule::DeleteHorizon));
         assert_eq!(check(|h| h.base_sequence = -1), Refusal::Batch(BatchRule::Sequence(-1)));
         assert_eq!(
             check(|h| (h.record_count, h.last_offset_delta) = (3, 2)),

@@ -15,9 +15,12 @@ use apis::Repeat;
 use bytes::Bytes;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::batch_rewriter::Rewriter;
 use wire::kafka::compression::{Codec, decompress};
 use wire::kafka::record::Records;
-use wire::kafka::record_batch::{Batch, BatchHeader, Batches, HEADER_LEN, TimestampType, single_batch};
+use wire::kafka::record_batch::{
+    Batch, BatchError, BatchHeader, Batches, HEADER_LEN, TimestampType, single_batch,
+};
 use wire::kafka::record_validation::{Keys, Rules, validate};
 use wire::kafka::record_walk::{Gaps, RecordShape, Step, find_timestamp, walk};
 use wire::kafka::sample::Dice;
@@ -30,6 +33,7 @@ const HEAP_SPARE: usize = 192 * 1024;
 /// The densest codec is LZ4: a byte may stand for 255.
 const HEAP_PER_BYTE: usize = 256;
 const OUTPUT_MAX: usize = 1 << 20;
+const HORIZON: i64 = 1_800_000_000_000;
 const SAMPLES: usize = 6;
 const MUTATIONS: usize = 200;
 
@@ -55,14 +59,34 @@ fn check(bytes: &Bytes) -> bool {
     for batch in Batches::new(bytes.clone()).flatten() {
         let _ = find_timestamp(&batch.bytes, &batch.header, 5, OUTPUT_MAX);
         read(&batch, false);
+        let _ = rewritten(&batch, None);
     }
     if let Ok(batch) = batch {
         as_if_uncompressed(&batch);
         if accepted {
             read(&batch, true);
+            keeps_what_stays(&batch);
         }
     }
     accepted
+}
+
+/// The batch with every second record, in small steps.
+fn rewritten(batch: &Batch, horizon: Option<i64>) -> Result<Batch, BatchError> {
+    let mut rewriter = Rewriter::new(&batch.bytes, &batch.header, OUTPUT_MAX, horizon)?;
+    loop {
+        if let Some((header, bytes)) = rewriter.go_on(100, |delta| delta % 2 == 0)? {
+            return Ok(Batch { header, bytes: bytes.into() });
+        }
+    }
+}
+
+fn keeps_what_stays(batch: &Batch) {
+    let records = |batch| Records::new(batch, OUTPUT_MAX).unwrap().map(Result::unwrap).collect::<Vec<_>>();
+    let staying: Vec<_> = records(batch).into_iter().step_by(2).collect();
+    let is_near = staying.iter().all(|record| record.timestamp.checked_sub(HORIZON).is_some());
+    let new = rewritten(batch, is_near.then_some(HORIZON)).unwrap();
+    assert_eq!((records(&new), new.header.next_offset()), (staying, batch.header.next_offset()));
 }
 
 /// Walking a stream piece by piece sees what walking the same records in memory sees.

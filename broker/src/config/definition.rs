@@ -242,6 +242,7 @@ impl Definition {
             (Kind::Int, Check::AtLeast(min)) => format!("a whole number from {min} to {}", i32::MAX),
             (_, Check::AtLeast(min)) => format!("a whole number from {min}"),
             (_, Check::Between(min, max)) => format!("a whole number from {min} to {max}"),
+            (_, Check::Fraction(min, f64::MAX)) => format!("a number from {min}"),
             (_, Check::Fraction(min, max)) => format!("a number from {min} to {max}"),
             (Kind::Int | Kind::Short | Kind::Long, _) => "a whole number".to_owned(),
             (Kind::Double, _) => "a number".to_owned(),

@@ -25,7 +25,7 @@ A value that is not allowed ends the start with a sentence that names the key, t
 is allowed. Unknown keys are warnings; `retention.ms`, `retention.bytes` and `cleanup.policy`, which here begin with
 `log.`, are refused. Settings of Kafka that mean nothing here, such as `num.io.threads`, are
 accepted and named in one warning. What is not built yet is refused by its name: encrypted listeners, access control,
-`cleanup.policy=compact`, `durability=replicated` and `memory`, tiered storage.
+`durability=replicated` and `memory`, tiered storage.
 
 Changes marked *while running* are made with `IncrementalAlterConfigs`, for example by
 `kafka-configs.sh --alter --entity-type brokers --entity-default`; *per topic* with `--entity-type topics` or at

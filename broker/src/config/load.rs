@@ -39,7 +39,8 @@ pub static IGNORED: &[&str] = &[
     "inter.broker.protocol.version",
     "kafka.*",
     "leader.imbalance.*",
-    "log.cleaner.*",
+    "log.cleaner.io.buffer.*",
+    "log.cleaner.threads",
     "log.dir.failure.timeout.ms",
     "log.flush.offset.checkpoint.interval.ms",
     "log.flush.scheduler.interval.ms",
@@ -413,7 +414,7 @@ mod tests {
             )
         );
         let set = |value: &str| text(Sources { set: vec![value.into()], ..Sources::default() });
-        assert!(set("log.cleanup.policy=compact").contains("compact is not supported yet"));
+        assert!(set("durability=memory").contains("memory is not supported yet"));
         assert!(set("durability=memory").ends_with("it comes with queues, use fsync; allowed: one of fsync"));
         assert!(set("record.validation=none").ends_with("allowed: one of full, header"));
         assert!(set("cores").starts_with("--set cores: write it as key=value"));

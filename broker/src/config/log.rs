@@ -2,10 +2,6 @@
 
 use crate::config::definition::{Check, NotBuilt, Scope, choice, settings};
 
-/// Why `cleanup.policy=compact` is refused.
-pub(crate) const COMPACT_NOT_BUILT: &[NotBuilt] =
-    &[NotBuilt { value: "compact", reason: "compaction is missing, the policy can only be delete" }];
-
 /// Why the weaker levels of durability are refused.
 pub(crate) const DURABILITY_NOT_BUILT: &[NotBuilt] = &[
     NotBuilt { value: "replicated", reason: "it comes with replication, use fsync" },
@@ -84,10 +80,10 @@ settings! {
         /// How often logs are looked at for what may be deleted.
         "log.retention.check.interval.ms" => retention_check_interval_ms: i64 = Some("300000"),
             check: Check::AtLeast(1);
-        /// What happens to old records: delete, by time and size, or with an empty list nothing: they are kept for ever. compact
-        /// is not built.
+        /// What happens to old records. delete: they go by time and size. compact: of each key the last one stays. Both; or with an
+        /// empty list nothing: they are kept for ever.
         "log.cleanup.policy" => cleanup_policy: Vec<String> = Some("delete"), check: Check::EachOf(CLEANUP_POLICIES),
-            scope: Scope::ClusterWide, not_built: COMPACT_NOT_BUILT;
+            scope: Scope::ClusterWide;
         /// The size in bytes at which a segment is closed.
         "log.segment.bytes" => segment_bytes: i32 = Some("1073741824"), check: Check::AtLeast(1_048_576),
             scope: Scope::ClusterWide;
@@ -131,18 +127,31 @@ settings! {
         /// Whether a replica that is behind may become leader. No effect before replication.
         "unclean.leader.election.enable" => unclean_leader_election: bool = Some("false"),
             scope: Scope::ClusterWide;
-        /// How long the mark of a deleted key stays. No effect before compaction.
+        /// How long a tombstone, the mark of a deleted key, stays after compaction has removed the key's older records, in ms. Who
+        /// reads a partition from its start must be through within this time, or may miss a deletion.
         "log.cleaner.delete.retention.ms" => cleaner_delete_retention_ms: i64 = Some("86400000"),
             check: Check::AtLeast(0), scope: Scope::ClusterWide;
-        /// The share of a log that may be uncompacted. No effect before compaction.
+        /// A partition is compacted when more than this share of its closed segments is new since the last time.
         "log.cleaner.min.cleanable.ratio" => cleaner_min_cleanable_ratio: f64 = Some("0.5"),
             check: Check::Fraction(0.0, 1.0), scope: Scope::ClusterWide;
-        /// How long a record stays uncompacted at least. No effect before compaction.
+        /// How long a record stays uncompacted at least, in ms, by its timestamp.
         "log.cleaner.min.compaction.lag.ms" => cleaner_min_compaction_lag_ms: i64 = Some("0"),
             check: Check::AtLeast(0), scope: Scope::ClusterWide;
-        /// How long a record stays uncompacted at most. No effect before compaction.
+        /// After how many ms a record makes its partition due for compaction, whatever the share of new records is. Its segment is
+        /// closed for that.
         "log.cleaner.max.compaction.lag.ms" => cleaner_max_compaction_lag_ms: i64 = Some("9223372036854775807"),
             check: Check::AtLeast(1), scope: Scope::ClusterWide;
+        /// Whether topics with cleanup.policy=compact are compacted. With false they grow for ever.
+        "log.cleaner.enable" => cleaner_enable: bool = Some("true");
+        /// Bytes for the keys of compaction, shared out among the shards, each of which has 16 MiB at least; taken only during a pass, and
+        /// no more than that needs. A key takes 19. With more new keys than that a partition needs several passes.
+        "log.cleaner.dedupe.buffer.size" => cleaner_buffer_bytes: i64 = Some("134217728"), check: Check::AtLeast(1_048_576);
+        /// Bytes that compaction reads and writes in a second, shared out among the shards. Beside producers it leaves the disk alone for half
+        /// of the time whatever this says.
+        "log.cleaner.io.max.bytes.per.second" => cleaner_bytes_per_second: f64 = Some("1.7976931348623157E308"),
+            check: Check::Fraction(1.0, f64::MAX);
+        /// How long a shard rests when no partition is due for compaction, in ms.
+        "log.cleaner.backoff.ms" => cleaner_backoff_ms: i64 = Some("15000"), check: Check::AtLeast(0);
         /// What an acknowledgement promises: fsync, the record is on disk.
         "durability" => durability: Durability = Some("fsync"), check: Check::OneOf(Durability::WORDS),
             scope: Scope::ClusterWide, not_built: DURABILITY_NOT_BUILT;

@@ -57,14 +57,14 @@ settings! {
         /// Whether log.dirs may be empty at a start, and becomes a new data folder then. A disk that is not mounted looks the same:
         /// where there is data already, false refuses a start without it.
         "storage.new" => new_folder: bool = Some("true");
-        /// Whether records are deleted for their age and size. false keeps them whatever topics say, also on a full disk: for a broker on
+        /// Whether records are deleted for their age and size, and by compaction. false keeps them whatever topics say, also on a full disk: for a broker on
         /// a backup.
         "storage.retention" => retention: bool = Some("true");
         /// Whether log.dirs and commit.log.dir may be on a file system that lies in memory (tmpfs, ramfs), where a restart
         /// of the machine loses all records. true is for trying out.
         "storage.volatile" => volatile: bool = Some("false");
         /// full: every record of a batch is checked, as Kafka does. header: the header and the checksum only, for
-        /// those who accept what a lying client can do.
+        /// those who accept what a lying client can do. Compacted topics are always checked in full.
         "record.validation" => record_validation: RecordValidation = Some("full"),
             check: Check::OneOf(RecordValidation::WORDS);
     }

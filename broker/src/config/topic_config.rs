@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use crate::config::Settings;
 use crate::config::definition::{Check, Definition, Invalid, NotBuilt, Scope, Synonym, UnreadList, settings};
 use crate::config::log::{
-    CLEANUP_POLICIES, COMPACT_NOT_BUILT, CompressionType, DURABILITY_NOT_BUILT, Durability, TimestampType,
+    CLEANUP_POLICIES, CompressionType, DURABILITY_NOT_BUILT, Durability, TimestampType,
 };
 
 /// Settings by name, as texts that passed their checks.
@@ -28,10 +28,10 @@ const HOUR_MS: i64 = 3_600_000;
 settings! {
     /// The settings of one topic, resolved.
     pub struct TopicConfig in TOPIC {
-        /// What happens to old records: delete, by time and size, or with an empty list nothing: they are kept for ever. compact
-        /// is not built.
+        /// What happens to old records. delete: they go by time and size. compact: of each key the last one stays. Both; or with an
+        /// empty list nothing: they are kept for ever.
         "cleanup.policy" => cleanup_policy: Vec<String> = Some("delete"), scope: Scope::Topic,
-            check: Check::EachOf(CLEANUP_POLICIES), not_built: COMPACT_NOT_BUILT,
+            check: Check::EachOf(CLEANUP_POLICIES),
             synonyms: &[Synonym::same("log.cleanup.policy")];
         /// How long records are kept, in ms; -1 for ever.
         "retention.ms" => retention_ms: i64 = Some("604800000"), scope: Scope::Topic, check: Check::AtLeast(-1),
@@ -103,16 +103,18 @@ settings! {
         /// Kept for tools. A segment takes space as it grows whatever this says.
         "preallocate" => preallocate: bool = Some("false"), scope: Scope::Topic,
             synonyms: &[Synonym::same("log.preallocate")];
-        /// How long the mark of a deleted key stays. No effect before compaction.
+        /// How long a tombstone, the mark of a deleted key, stays after compaction has removed the key's older records, in ms. Who
+        /// reads a partition from its start must be through within this time, or may miss a deletion.
         "delete.retention.ms" => delete_retention_ms: i64 = Some("86400000"), scope: Scope::Topic,
             check: Check::AtLeast(0), synonyms: &[Synonym::same("log.cleaner.delete.retention.ms")];
-        /// The share of a log that may be uncompacted. No effect before compaction.
+        /// A partition is compacted when more than this share of its closed segments is new since the last time.
         "min.cleanable.dirty.ratio" => min_cleanable_dirty_ratio: f64 = Some("0.5"), scope: Scope::Topic,
             check: Check::Fraction(0.0, 1.0), synonyms: &[Synonym::same("log.cleaner.min.cleanable.ratio")];
-        /// How long a record stays uncompacted at least. No effect before compaction.
+        /// How long a record stays uncompacted at least, in ms, by its timestamp.
         "min.compaction.lag.ms" => min_compaction_lag_ms: i64 = Some("0"), scope: Scope::Topic,
             check: Check::AtLeast(0), synonyms: &[Synonym::same("log.cleaner.min.compaction.lag.ms")];
-        /// How long a record stays uncompacted at most. No effect before compaction.
+        /// After how many ms a record makes its partition due for compaction, whatever the share of new records is. Its segment is
+        /// closed for that.
         "max.compaction.lag.ms" => max_compaction_lag_ms: i64 = Some("9223372036854775807"), scope: Scope::Topic,
             check: Check::AtLeast(1), synonyms: &[Synonym::same("log.cleaner.max.compaction.lag.ms")];
         /// Replicas whose traffic as leader is slowed. No effect before replication.
@@ -139,6 +141,18 @@ settings! {
     }
 }
 
+impl TopicConfig {
+    /// Whether `cleanup.policy` has `compact`.
+    pub fn is_compacted(&self) -> bool {
+        self.cleanup_policy.iter().any(|policy| policy == "compact")
+    }
+
+    /// Whether it has `delete`.
+    pub fn deletes(&self) -> bool {
+        self.cleanup_policy.iter().any(|policy| policy == "delete")
+    }
+}
+
 /// The definition of a topic setting.
 pub fn find(name: &str) -> Option<&'static Definition> {
     TOPIC.iter().find(|each| each.name == name)
@@ -154,6 +168,20 @@ pub fn check<'a>(overrides: impl IntoIterator<Item = (&'a str, &'a str)>) -> Res
         definition.check(value).map_err(|invalid| invalid.to_string())?;
     }
     Ok(())
+}
+
+/// Checks that the settings of a topic, each of which is allowed, go together.
+///
+/// # Errors
+/// Kafka's sentence.
+pub fn check_together(overrides: &Overrides) -> Result<(), String> {
+    let number = |name: &str| overrides.get(name)?.parse::<i64>().ok();
+    match number("min.compaction.lag.ms").zip(number("max.compaction.lag.ms")) {
+        Some((min, max)) if min > max => Err(format!(
+            "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Where a value comes from, with the numbers of a `DescribeConfigs` answer (KIP-226).
@@ -316,7 +344,7 @@ mod tests {
             text("retention.ms", "x"),
             "Invalid value x for configuration retention.ms: Not a number of type LONG"
         );
-        assert!(text("cleanup.policy", "compact").contains("compact is not supported yet"));
+        assert!(text("remote.storage.enable", "true").contains("true is not supported yet"));
         assert!(text("durability", "replicated").contains("it comes with replication"));
         assert!(text("remote.storage.enable", "TRUE").contains("tiered storage"));
         check([("cleanup.policy", "delete"), ("retention.ms", "-1")]).unwrap();

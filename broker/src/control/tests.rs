@@ -210,9 +210,7 @@ fn topics_are_refused_with_the_codes_and_words_of_kafka() {
         refused(config("retention.ms", None)).message,
         "Null value not supported for topic configs: retention.ms"
     );
-    assert!(
-        refused(config("cleanup.policy", Some("compact"))).message.contains("compact is not supported yet")
-    );
+    assert!(refused(config("durability", Some("memory"))).message.contains("memory is not supported yet"));
     let twice =
         wait(control.client().propose(vec![topic("d", 1, 1), topic("d", 1, 1)], Mode::Apply)).unwrap();
     assert!(twice.iter().all(|each| each.as_ref().unwrap_err().message == "Duplicate topic name."));
@@ -315,7 +313,7 @@ fn settings_change_one_by_one_or_all_at_once() {
     );
     assert_eq!(refused(2, "u", "retention.ms", 0, Some("1")).0, ErrorCode::UnknownTopicOrPartition);
     assert_eq!(refused(2, "t", "nope", 0, Some("1")).1, "Unknown topic config name: nope");
-    assert_eq!(refused(2, "t", "cleanup.policy", 2, Some("compact")).0, ErrorCode::InvalidConfig);
+    assert_eq!(refused(2, "t", "cleanup.policy", 2, Some("shred")).0, ErrorCode::InvalidConfig);
     assert_eq!(
         refused(4, "1", "node.id", 0, Some("2")).1,
         "Cannot update these configs dynamically: Set(node.id)"

@@ -540,6 +540,10 @@ impl Partition {
     /// Moves the log start to `offset` (-1: to the high watermark) and gives the new one once it is durable.
     pub async fn delete_records(&self, offset: i64) -> Result<i64, ErrorCode> {
         self.check_epoch(-1)?;
+        // As in Kafka: it would take the last records of keys.
+        if self.config().is_compacted() && !self.config().deletes() {
+            return Err(ErrorCode::PolicyViolation);
+        }
         let high_watermark = self.high_watermark();
         let before = if offset == -1 { high_watermark } else { offset };
         if before < 0 || before > high_watermark {

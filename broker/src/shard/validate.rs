@@ -185,6 +185,8 @@ pub async fn check<'a>(
     if batch.header.attributes.is_transactional() {
         return Err(Rejection::new(ErrorCode::TransactionalIdAuthorizationFailed, Reason::Transactional));
     }
+    // One batch that nobody can read would stop the compaction of its partition.
+    let depth = if depth == Depth::Header && config.is_compacted() { Depth::Records } else { depth };
     let accepted = match depth {
         Depth::Records => check_records(&batch, codec, &rules(config, clocks), long).await?,
         Depth::Header => {
@@ -270,7 +272,7 @@ fn rules(config: &TopicConfig, Clocks { machine, earliest, latest }: Clocks) -> 
         timestamp_type: clock(config),
         timestamp_before_max_ms: config.timestamp_before_max_ms.saturating_add(machine.0 - earliest.0),
         timestamp_after_max_ms: config.timestamp_after_max_ms.saturating_add(latest.0 - machine.0),
-        keys: Keys::Optional,
+        keys: if config.is_compacted() { Keys::Required } else { Keys::Optional },
         decompressed_bytes_max: limits::DECOMPRESSED_BATCH_BYTES_MAX,
     }
 }
@@ -457,6 +459,7 @@ fn batch_rule_code(rule: BatchRule) -> ErrorCode {
         | BatchRule::Empty
         | BatchRule::Crowded { .. }
         | BatchRule::Control
+        | BatchRule::DeleteHorizon
         | BatchRule::Sequence(_) => ErrorCode::InvalidRecord,
     }
 }
@@ -478,6 +481,7 @@ fn batch_rule(rule: BatchRule, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "The largest timestamp {timestamp} of the record batch is out of range")
         }
         BatchRule::Control => f.write_str("Clients are not allowed to write control records"),
+        BatchRule::DeleteHorizon => f.write_str("Clients are not allowed to set a delete horizon"),
         BatchRule::Sequence(sequence) => {
             write!(f, "Invalid sequence number {sequence} in record batch of a producer with an id")
         }

@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use storage::types::LogId;
 use storage::{
-    Catalog, DataDir, Direct, Known, LogConfig, LogSpec, Replicas, Retention, StorageError, StoreOptions,
-    SyncChoice,
+    Catalog, CleanerConfig, Compaction, DataDir, Direct, Known, LogConfig, LogSpec, Replicas, Retention,
+    StorageError, StoreOptions, SyncChoice,
 };
 use tracing::{info, warn};
 
@@ -137,12 +138,24 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
     }
 }
 
+/// What each of so many shards may spend on compaction; nothing where records are to stay as they are.
+pub(super) fn cleaner_config(config: &BrokerConfig, shards: u32) -> Option<CleanerConfig> {
+    let log = &config.log;
+    let (buffer, rate) =
+        (log.cleaner_buffer_bytes as usize, log.cleaner_bytes_per_second / f64::from(shards));
+    (log.cleaner_enable && config.store.retention).then(|| CleanerConfig {
+        buffer_bytes: (buffer / shards as usize).max(buffer.min(limits::CLEANER_BUFFER_BYTES_MIN)),
+        bytes_per_second: Some(rate as u64).filter(|rate| *rate < u64::MAX),
+        backoff: Duration::from_millis(log.cleaner_backoff_ms as u64)
+            .clamp(limits::CLEANER_BACKOFF_MIN, limits::CLEANER_BACKOFF_MAX),
+    })
+}
+
 /// What storage reads of a topic's configuration, and of one of its partitions.
 pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     let config = &topic.config;
     // Without "delete" in the policy nothing goes for its age or size. -1 is "without bound".
-    let deletes = config.cleanup_policy.iter().any(|policy| policy == "delete");
-    let bound = |most: i64| u64::try_from(most).ok().filter(|_| deletes);
+    let bound = |most: i64| u64::try_from(most).ok().filter(|_| config.deletes());
     // The coordinator deletes what a snapshot replaces; positions of a quiet group are old and hold all the same.
     let keeps = topic.name == OFFSETS_TOPIC;
     // Of positions each batch is found by itself, also behind one that is damaged.
@@ -160,6 +173,12 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
         retention_ms: bound(config.retention_ms),
         retention_bytes: bound(config.retention_bytes),
         retention: if keeps { Retention::Keep } else { Retention::Delete },
+        compaction: (config.is_compacted() && !keeps).then(|| Compaction {
+            dirty_millionths: (config.min_cleanable_dirty_ratio * 1e6).round() as u32,
+            lag_ms_min: config.min_compaction_lag_ms as u64,
+            lag_ms_max: config.max_compaction_lag_ms as u64,
+            delete_retention_ms: config.delete_retention_ms as u64,
+        }),
         replicas: if partition.is_alone() { Replicas::One } else { Replicas::Several },
     }
 }

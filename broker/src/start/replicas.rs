@@ -41,6 +41,7 @@ impl<'a> Here<'a> {
 /// Takes the replicas of the first image.
 pub(super) async fn take_all(context: &Context, image: &Arc<MetadataImage>) {
     let here = Here::of(context);
+    here.shard.store.set_cleaner(layout::cleaner_config(&context.config, context.lane.shards()));
     for topic in image.topics() {
         take(here, image, topic).await;
     }

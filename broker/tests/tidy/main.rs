@@ -128,7 +128,7 @@ const FLOORS: [&[&str]; 11] = [
 ];
 
 /// The same of storage.
-const STORAGE_FLOORS: [&[&str]; 12] = [
+const STORAGE_FLOORS: [&[&str]; 13] = [
     &[
         "lib",
         "types",
@@ -153,6 +153,7 @@ const STORAGE_FLOORS: [&[&str]; 12] = [
     &["checkpointer", "deletion", "sweep", "lost_segments"],
     &["maintenance", "recovery", "folder_check"],
     &["append", "truncate", "log_start", "retention", "log", "damage"],
+    &["compaction"],
     &["store"],
     &["hand_over"],
 ];

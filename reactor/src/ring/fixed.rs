@@ -25,7 +25,7 @@ use crate::buffer::Memory;
 use crate::limits::{FIXED_BUFFER_BYTES, FIXED_BUFFERS, READ_BUFFER_BYTES, READ_BUFFERS};
 
 /// Of x86-64 and of aarch64 with pages of 4 KiB.
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
 const _: () = assert!(FIXED_BUFFERS <= 64 && FIXED_BUFFER_BYTES.is_multiple_of(4096));
 const _: () = assert!(READ_BUFFERS <= 64 && READ_BUFFER_BYTES.is_multiple_of(4096));
 

@@ -192,6 +192,13 @@ impl Tail {
         }
     }
 
+    /// The same of so many chunks at most; whether there may be more.
+    pub(crate) fn forget_some_below(&mut self, segment: SegmentId, most: usize) -> bool {
+        let count = self.chunks.partition_point(|chunk| chunk.at.segment < segment).min(most);
+        self.chunks.drain(..count);
+        count == most
+    }
+
     /// Forgets bytes at or after `place`, which is the start of a batch.
     pub(crate) fn truncate(&mut self, place: Place) {
         while let Some(chunk) = self.chunks.back_mut() {

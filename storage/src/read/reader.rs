@@ -5,13 +5,14 @@
 //! free; a cut last batch is normal in Kafka's protocol. Parts lie wholly below the flushed offset.
 //!
 //! The bytes of a segment never change, they only leave the log. So a read goes on whatever happens meanwhile, and asks once, at its
-//! end, whether they are still there.
+//! end, whether they are still there; when compaction has replaced them it begins again.
 
 use std::cell::Cell;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use reactor::planted::{Planted, planted};
 use reactor::{File, SharedFile};
 use wire::kafka::record_batch::BatchHeader;
 
@@ -27,7 +28,7 @@ use crate::segments::cold_indexes;
 use crate::segments::first_read;
 use crate::segments::segment_reader::SegmentReader;
 use crate::shard_state::cold_segments::{ColdIndexes, Way};
-use crate::shard_state::handle::Log;
+use crate::shard_state::handle::{Log, Sight};
 use crate::types::{Offset, SegmentId};
 
 /// A piece of a read.
@@ -223,20 +224,32 @@ pub(crate) async fn read(
     max_bytes: usize,
     up_to: Offset,
 ) -> Result<Read, ReadError> {
-    let wanted = match plan(log, from, max_bytes, up_to)? {
-        Plan::Done(read) => return Ok(read),
-        Plan::Segment(wanted) => wanted,
-    };
-    let read = read_segment(log, wanted).await;
-    let core = log.cell.core.borrow();
-    if from < core.start && core.health != Health::Gone {
-        return Err(ReadError::OffsetOutOfRange { start: core.start, end: core.end });
+    let mut at = from;
+    loop {
+        let wanted = match plan(log, at, max_bytes, up_to)? {
+            Plan::Done(read) => return Ok(read),
+            Plan::Segment(wanted) => wanted,
+        };
+        let swaps = log.cell.core.borrow().swaps();
+        let read = read_segment(log, wanted).await;
+        let core = log.cell.core.borrow();
+        if from < core.start && core.health != Health::Gone {
+            return Err(ReadError::OffsetOutOfRange { start: core.start, end: core.end });
+        }
+        // If not, a failure says nothing of the disk.
+        if core.has_bytes(wanted.end) {
+            match read? {
+                ControlFlow::Break(read) => return Ok(read),
+                ControlFlow::Continue(behind_hole) => at = behind_hole,
+            }
+        } else if core.swaps() == swaps {
+            return Err(ReadError::Gone);
+        }
     }
-    // If not, a failure says nothing of the disk.
-    if core.has_bytes(wanted.end) { Ok(read?) } else { Err(ReadError::Gone) }
 }
 
-async fn read_segment(log: &Log, wanted: Wanted) -> Result<Read, StorageError> {
+/// What was read, or where to go on behind a hole.
+async fn read_segment(log: &Log, wanted: Wanted) -> Result<ControlFlow<Read, Offset>, StorageError> {
     let (segment_id, mut turn) = (wanted.end.segment, Turn::new(log));
     let mut reader = SegmentReader::new(log, segment_id, wanted.end.position);
     let mut cold = None;
@@ -247,12 +260,22 @@ async fn read_segment(log: &Log, wanted: Wanted) -> Result<Read, StorageError> {
         cold = Some(cold_indexes::indexes(log, segment_id).await?);
     }
     let Some((position, header)) = find_or_repair(log, &mut reader, wanted, &mut cold).await? else {
-        return Ok(Read::default());
+        return Ok(ControlFlow::Break(Read::default()));
     };
     if header.next_offset() > wanted.limit.0 {
         // Nothing of the batch is shown yet, if it is what it says.
         turn.take().await;
-        return reader.checked(position, Some(header.base_offset)).await.map(|_| Read::default());
+        return reader
+            .checked(position, Some(header.base_offset))
+            .await
+            .map(|_| ControlFlow::Break(Read::default()));
+    }
+    let is_passed_over = header.next_offset() < wanted.limit.0 && log.sight == Sight::Committed;
+    if header.is_hole() && is_passed_over && !planted(Planted::ReaderStandsAtHole) {
+        // Who believed a damaged one would pass over records.
+        reader.checked(position, Some(header.base_offset)).await?;
+        reactor::give_way().await;
+        return Ok(ControlFlow::Continue(Offset(header.next_offset())));
     }
     let found = Found { segment_id, position, size: header.size as u64, limit: wanted.limit };
     let offsets = cold.as_ref().map(|cold| &cold.offsets);
@@ -263,7 +286,7 @@ async fn read_segment(log: &Log, wanted: Wanted) -> Result<Read, StorageError> {
     let more_left = gathered.more;
     let read = look_at(&mut turn, &mut reader, (position, &header), gathered).await?;
     let at = Some(ReadPlace::new(segment_id, position));
-    Ok(Read { at, first_bytes: header.size, more: more_left || read.more, ..read })
+    Ok(ControlFlow::Break(Read { at, first_bytes: header.size, more: more_left || read.more, ..read }))
 }
 
 /// The batch that a read begins with. When it is not found by indexes from files it may be these that are wrong.

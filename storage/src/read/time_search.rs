@@ -56,13 +56,12 @@ pub(crate) async fn first_at_or_after(
     up_to: Offset,
 ) -> Result<Option<TimestampedRecord>, ReadError> {
     let mut turn = Turn::begin(log).await;
-    let mut after = None;
-    while let Some(part) = next_candidate(log, after, timestamp, up_to)? {
-        after = Some(part.segment_id);
+    let mut behind = Offset::ZERO;
+    while let Some(part) = next_candidate(log, behind, timestamp, up_to)? {
         match first_in(log, &part, timestamp, &mut turn).await {
-            Ok(None) => {}
+            Ok(None) => behind = part.next_offset,
             Ok(found) => return Ok(found),
-            // Retention took it meanwhile, or a cut.
+            // Retention took it meanwhile, or a cut; or compaction, and another has its place.
             Err(_) if is_gone(log, &part) => {}
             Err(error) => return Err(error.into()),
         }
@@ -115,6 +114,8 @@ fn is_gone(log: &Log, part: &Part) -> bool {
 /// What counts of one segment.
 struct Part {
     segment_id: SegmentId,
+    /// The offset behind it.
+    next_offset: Offset,
     /// Where its visible bytes end.
     end: u64,
     /// Records from here on,
@@ -129,7 +130,7 @@ impl Part {
         let up_to = up_to.min(core.flushed);
         let counts = segment.bytes > 0 && segment.id.offset() < up_to && core.start < segment.next_offset;
         let (segment_id, end) = (segment.id, core.flushed_bytes(segment));
-        counts.then_some(Part { segment_id, end, start: core.start, up_to })
+        counts.then_some(Part { segment_id, next_offset: segment.next_offset, end, start: core.start, up_to })
     }
 
     fn start_in_segment(&self) -> u32 {
@@ -137,10 +138,10 @@ impl Part {
     }
 }
 
-/// The first segment after one that may have a record at or after a time.
+/// The first segment with offsets from `behind` on that may have a record at or after a time.
 fn next_candidate(
     log: &Log,
-    after: Option<SegmentId>,
+    behind: Offset,
     timestamp: Timestamp,
     up_to: Offset,
 ) -> Result<Option<Part>, ReadError> {
@@ -148,7 +149,7 @@ fn next_candidate(
     if core.health == Health::Gone {
         return Err(ReadError::Gone);
     }
-    let from = core.segments.partition_point(|segment| after.is_some_and(|after| segment.id <= after));
+    let from = core.segments.partition_point(|segment| segment.next_offset <= behind);
     let young = |segment: &&Segment| segment.largest.is_some_and(|(largest, _)| largest >= timestamp);
     Ok(core.segments.range(from..).filter(young).find_map(|segment| Part::of(&core, segment, up_to)))
 }

@@ -31,13 +31,18 @@ pub(crate) enum Sight {
 }
 
 impl Log {
+    /// The broker's own handle.
+    pub(crate) fn of(store: &Rc<StoreInner>, cell: Rc<LogCell>) -> Log {
+        Log { store: Rc::clone(store), cell, reader: Origin::UNKNOWN, sight: Sight::Committed }
+    }
+
     /// A handle by which a client reads: what takes long is done in its turns.
     #[must_use]
     pub fn on_behalf_of(&self, reader: Origin) -> Log {
         Log { reader, ..self.clone() }
     }
 
-    /// A handle that reads above the high watermark too, all that is flushed: for whoever copies the log, or takes over its state.
+    /// A handle that reads above the high watermark too, all that is flushed, and passes over no hole: for whoever copies the log, or takes over its state.
     #[must_use]
     pub fn with_uncommitted(&self) -> Log {
         Log { sight: Sight::Flushed, ..self.clone() }

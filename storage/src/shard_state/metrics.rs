@@ -48,6 +48,27 @@ reactor::metrics! {
         delete_records_deleted_bytes: Count => Storage ByShard "corelane_delete_records_deleted_bytes_total"
             "bytes of segments that went because a client deleted their records (DeleteRecords), or as changes of groups that are written down anew"
             "grows when nobody should: `a client has deleted records` in the log says who";
+        compaction_passes: Count => Storage ByShard "corelane_compaction_passes_total"
+            "passes of compaction over one partition that came to their end"
+            "";
+        compaction_read_bytes: Count => Storage ByShard "corelane_compaction_read_bytes_total"
+            "bytes of segments that compaction has read"
+            "many times what is produced: more keys than `log.cleaner.dedupe.buffer.size` holds, or a low `min.cleanable.dirty.ratio`";
+        compaction_written_bytes: Count => Storage ByShard "corelane_compaction_written_bytes_total"
+            "bytes of segments that compaction has written"
+            "";
+        compaction_removed_records: Count => Storage ByShard "corelane_compaction_removed_records_total"
+            "records that compaction has removed: older ones of their key, and tombstones"
+            "";
+        compaction_due_bytes: Cell<u64> => Storage ByShard "corelane_compaction_due_bytes"
+            "bytes not yet compacted of the partitions that were due at the last look"
+            "grows: compaction is slower than produce";
+        compaction_waits: Count => Storage ByShard "corelane_compaction_waits_total"
+            "passes that were given up for want of space, inodes or descriptors"
+            "grows: a pass needs room for what stays of one segment";
+        uncleanable_logs: Cell<u64> => Storage ByShard "corelane_logs_uncleanable"
+            "partitions whose compaction has failed; they serve as before"
+            "above 0: `a partition cannot be compacted` in the log says why";
     }
     also {
         /// Salvaged bytes that are kept in memory for readers.

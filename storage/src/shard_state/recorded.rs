@@ -1,4 +1,4 @@
-//! What only a checkpoint says: starts of logs that the commit log had no room to note.
+//! What only a checkpoint says: starts of logs that the commit log had no room to note, and what compaction does.
 
 use std::cell::Cell;
 
@@ -8,8 +8,8 @@ pub(crate) struct Recorded {
     /// The last one that was begun, and the last that is durable.
     begun: Cell<u64>,
     durable: Cell<u64>,
-    /// The first that says every start that was not noted.
-    with_starts: Cell<u64>,
+    /// The first that says every such change.
+    with_changes: Cell<u64>,
 }
 
 impl Recorded {
@@ -33,13 +33,13 @@ impl Recorded {
         self.durable.get()
     }
 
-    /// The first that says every start that was not noted.
+    /// The first that says every such change.
     pub(crate) fn wanted(&self) -> u64 {
-        self.with_starts.get()
+        self.with_changes.get()
     }
 
-    /// The start of a log has moved in memory only.
-    pub(crate) fn note_start(&self) {
-        self.with_starts.set(self.begun.get() + 1);
+    /// A log has changed in memory only.
+    pub(crate) fn note_change(&self) {
+        self.with_changes.set(self.begun.get() + 1);
     }
 }

@@ -24,8 +24,8 @@ use crate::disk_claims::DiskClaims;
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_BYTES_A_LOG, CHECKPOINT_BYTES_A_SEGMENT, CHECKPOINT_GROWS_ONE_IN, CHECKPOINT_RESERVE_BYTES,
-    CHECKPOINT_SHRINKS_FROM_TIMES, FILES_A_LOG, FILES_A_SEGMENT, FILES_KEPT, HYSTERESIS_ONE_IN,
-    SEGMENT_ENDED_FROM_BYTES, SEGMENTS_ON_DISK_MIN, SPACE_KNOWN_FOR,
+    CHECKPOINT_SHRINKS_FROM_TIMES, COMPACTION_OF_RESERVE_ONE_IN, FILES_A_LOG, FILES_A_SEGMENT, FILES_KEPT,
+    HYSTERESIS_ONE_IN, SEGMENT_ENDED_FROM_BYTES, SEGMENTS_ON_DISK_MIN, SPACE_KNOWN_FOR,
 };
 use crate::log_state::WantedFile;
 use crate::options::{Purpose, StoreOptions};
@@ -216,6 +216,17 @@ impl StoreInner {
     pub(crate) fn has_space_for(&self, dir: &Path, bytes: u64) -> bool {
         let free = reactor::fs::free_space(dir).unwrap_or(0);
         !self.no_space() && free >= self.options.free_bytes_min.saturating_add(bytes)
+    }
+
+    /// Whether compaction may write so many bytes more into a file. It leaves appends some room above the reserve; but where there is none it
+    /// is what makes room, and may have a file of a part of the reserve for that.
+    pub(crate) fn has_space_to_compact(&self, written: u64, bytes: u64) -> Result<bool, StorageError> {
+        self.look_at_space_again()?;
+        let reserve = self.options.free_bytes_min;
+        let part = reserve / COMPACTION_OF_RESERVE_ONE_IN;
+        let kept = if written + bytes <= part { part / 2 } else { reserve.saturating_add(part) };
+        let wanted = kept.saturating_add(self.commit.dirty() + self.space.lacking.of_all() + bytes);
+        Ok(!self.disk_is_full() && self.space.free_bytes() >= wanted)
     }
 
     /// Whether the ring may have another file. It never gives one back, so on their disk it leaves to records as much as it has: else it would take,

@@ -19,6 +19,9 @@ const TOO_LITTLE: u64 = 60 << 20;
 /// Beside the time for which such files may be kept: until the store looks, and for checkpoints on a disk that is slow at times.
 const TO_REMOVE: Duration = Duration::from_secs(5);
 
+/// Generations of compacted segments begin here.
+const COMPACTED: u32 = 1_000_000_000;
+
 /// How long such files may stay.
 pub(crate) fn longest() -> Duration {
     Duration::from_millis(DOOMED_KEPT_MS_MAX.get()) + TO_REMOVE
@@ -49,7 +52,10 @@ pub(crate) fn of_logs(files: &[(String, u64)], model: &Model, all_deleted: bool)
         let next = bases.iter().skip(1).map(|(next, _)| Some(*next)).chain([None]);
         for ((base, generation), next) in bases.iter().zip(next) {
             let is_cut = log.is_some_and(|log| *base >= log.end())
-                || bases.iter().any(|(other, newer)| other <= base && newer > generation);
+                || bases.iter().any(|(other, newer)| {
+                    // A compacted segment takes the place of those from its base on, a cut of all behind it.
+                    newer > generation && (other == base || (other < base && *newer < COMPACTED))
+                });
             let is_left = log.is_none_or(|log| match next {
                 Some(next) => next <= log.start,
                 None => all_deleted && *base < log.start && log.start == log.end(),

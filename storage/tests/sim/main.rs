@@ -21,6 +21,7 @@ mod replica;
 mod run;
 mod shortage;
 mod stop;
+mod tables;
 mod unsynced;
 mod work;
 
@@ -60,7 +61,9 @@ const KEPT: [u64; 23] = [
 /// Fresh seeds of one run of the tests, unless the environment says otherwise.
 const FRESH_SEEDS: u64 = 20;
 /// What not every few seeds do, and how many do it for certain.
-const RARE: [&str; 9] = [
+const RARE: [&str; 11] = [
+    "records compacted away",
+    "compactions without room",
     "refused for space",
     "resumed after full",
     "made room by deletion",
@@ -152,8 +155,9 @@ fn every_planted_bug_is_found() {
     let mut found = Vec::new();
     let wanted = std::env::var("PLANTED").ok();
     let is_wanted = |bug: &Planted| wanted.as_ref().is_none_or(|wanted| *wanted == format!("{bug:?}"));
-    for bug in Planted::ALL.into_iter().filter(is_wanted) {
+    for bug in Planted::ALL.into_iter().chain(Planted::OF_COMPACTION).filter(is_wanted) {
         let seed = (1..=PLANTED_SEEDS)
+            .filter(|seed| !Planted::OF_COMPACTION.contains(&bug) || tables::Tables::draw(*seed).is_some())
             .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(bug)))).is_err());
         found.push((bug, seed));
     }

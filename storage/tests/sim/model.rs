@@ -1,10 +1,13 @@
 //! What the store should have: every batch in the order in which it was staged, and what was promised of it.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use storage::types::LogId;
 use storage::{Catalog, LogConfig, LogSpec, Replicas};
+use wire::kafka::record::Record;
+use wire::kafka::record_batch::BatchHeader;
 
 /// A batch that was staged.
 #[derive(Clone, Debug)]
@@ -15,6 +18,8 @@ pub(crate) struct Batch {
     pub(crate) crc: u32,
     pub(crate) acknowledged: bool,
     pub(crate) producer: Option<(i64, i32)>,
+    /// Where the log is compacted.
+    pub(crate) records: Rc<[Record]>,
 }
 
 /// The one batch that an idempotent producer has not been answered for.
@@ -46,6 +51,8 @@ pub(crate) struct Replica {
     pub(crate) marked: Option<i32>,
     /// What `truncating` says is where the log is to begin anew.
     pub(crate) begins: bool,
+    /// It was told that all replicas have cleaned below.
+    pub(crate) cleaned: i64,
 }
 
 /// One log.
@@ -76,6 +83,19 @@ impl ModelLog {
     /// The end when everything staged is there.
     pub(crate) fn end(&self) -> i64 {
         self.batches.last().map_or(self.first, |batch| batch.next)
+    }
+
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.spec.config.compaction.is_some()
+    }
+
+    /// A batch was staged at this offset.
+    pub(crate) fn push(&mut self, base: i64, bytes: &Bytes, producer: Option<(i64, i32)>) {
+        let header = BatchHeader { base_offset: base, ..BatchHeader::parse(bytes).expect("a batch") };
+        let records =
+            if self.is_compacted() { crate::checks::tables::records(bytes, base) } else { Vec::new() };
+        let (next, records) = (header.next_offset(), records.into());
+        self.batches.push(Batch { base, next, crc: header.crc, acknowledged: false, producer, records });
     }
 
     /// The end that was promised to producers and readers.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use reactor::sim::Random;
 use storage::{Direct, LogConfig, StoreOptions, SyncChoice};
 
+use crate::tables::Tables;
+
 /// How a life ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum End {
@@ -102,6 +104,7 @@ pub(crate) struct Plan {
     pub(crate) times: Times,
     pub(crate) segment_ms: u64,
     pub(crate) remedy: Remedy,
+    pub(crate) tables: Option<Tables>,
 }
 
 impl Plan {
@@ -170,6 +173,7 @@ impl Plan {
             times,
             segment_ms,
             remedy,
+            tables: Tables::draw(seed),
         }
     }
 }
@@ -234,11 +238,12 @@ fn retried_life(random: &Random, shards: u32) -> Life {
 }
 
 /// Settings of a log.
-pub(crate) fn log_config(random: &Random) -> LogConfig {
-    LogConfig {
+pub(crate) fn log_config(random: &Random, tables: Option<Tables>) -> LogConfig {
+    let config = LogConfig {
         segment_bytes: random.range(15_000..250_000),
         index_interval_bytes: random.range(500..5_000) as u32,
         retention_bytes: random.one_in(3).then(|| random.range(50_000..400_000)),
         ..LogConfig::default()
-    }
+    };
+    if tables.is_some() { Tables::config(random, config) } else { config }
 }

@@ -62,9 +62,9 @@ async fn append(shard: &Shard, log: &Log) -> Option<()> {
             log.try_append(Append { weight: weight(bytes.len()), ..Append::new(&bytes, &header) }, source);
         checks::sequences::check(known, key, &answer);
         let Some(staged) = answer.ok().filter(|staged| staged.repeated.is_none()) else { return };
-        let (base, next) = (staged.base_offset.0, staged.last_offset.0 + 1);
+        let base = staged.base_offset.0;
         assert_eq!(base, known.end(), "log {}: a gap, or offsets that are given out again", log.id());
-        known.batches.push(Batch { base, next, crc: header.crc, acknowledged: false, producer: Some(key) });
+        known.push(base, &bytes, Some(key));
         // No leader has more above its high watermark.
         let behind = known
             .batches
@@ -87,6 +87,9 @@ fn commit(shard: &Shard, log: &Log, known: &mut ModelLog) {
         known.replica.committed = known.replica.committed.max(batch.next);
         log.advance_high_watermark(Offset(batch.next));
     }
+    if known.is_compacted() && shard.random.one_in(3) {
+        crate::tables::hear_of_replicas(shard, log, known);
+    }
 }
 
 async fn mark(shard: &Shard, log: &Log) -> Option<()> {
@@ -107,10 +110,14 @@ async fn truncate(shard: &Shard, log: &Log) -> Option<()> {
         let (to, end) = batch.map_or((known.end(), known.end()), |batch| {
             (batch.base + shard.random.below((batch.next - batch.base) as u64) as i64, batch.base)
         });
+        // What was removed for a record that is cut is gone.
+        if known.is_compacted() && end < known.replica.committed {
+            return None;
+        }
         known.replica.producer += i64::from(end < known.replica.committed);
         (known.truncating, known.truncations) = (Some(end), known.truncations + 1);
-        (to, end)
-    })?;
+        Some((to, end))
+    })??;
     let answer = log.truncate(Offset(to), LeaderEpoch(1)).await;
     say(|| format!("log {}: truncated to {to}: {answer:?}", log.id()));
     answered(shard, log, answer, |known, now| {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use reactor::planted::Planted;
 use reactor::sim::{Fault, MachineId, On, Options, Random, Simulation};
 use reactor::{Priority, spawn};
-use storage::limits::BLOCK;
+use storage::limits::{BLOCK, SEGMENT_OPEN_MS_MIN};
 use storage::types::{LogId, Offset};
 use storage::{Direct, LogConfig, StorageError, Store, StoreOptions, StoreStats, place_anew};
 
@@ -23,7 +23,7 @@ use crate::plan::{End, Life, Moment, Plan, Remedy, Trouble, clock_wrong_by, log_
 use crate::work::{self, Orders, Shard};
 
 /// What every batch of runs must have seen, so that it was not idle.
-pub(crate) const COUNTED: [&str; 31] = [
+pub(crate) const COUNTED: [&str; 33] = [
     "acknowledged",
     "duplicates",
     "reads",
@@ -33,6 +33,8 @@ pub(crate) const COUNTED: [&str; 31] = [
     "followed",
     "deleted and created again",
     "rolled",
+    "records compacted away",
+    "compactions without room",
     "refused for space",
     "resumed after full",
     "made room by deletion",
@@ -190,7 +192,8 @@ impl Run {
         let mut model = self.model.borrow_mut();
         for number in 0..self.plan.active_logs + self.plan.idle_logs {
             let idempotent = self.random.one_in(2);
-            let config = LogConfig { segment_ms: self.plan.segment_ms, ..log_config(&self.random) };
+            let config =
+                LogConfig { segment_ms: self.plan.segment_ms, ..log_config(&self.random, self.plan.tables) };
             model.create(&format!("topic-{number}"), config, idempotent);
         }
     }
@@ -369,7 +372,9 @@ impl Run {
         let deletes = self.rests.one_in(2);
         self.orders.rest.set(true);
         self.orders.delete.set(deletes);
-        let (begun, most) = (reactor::now(), left_behind::longest());
+        // The last segment of a compacted log ends, and is replaced, while nobody does anything.
+        let last_pass = Duration::from_millis(self.plan.tables.map_or(0, |_| SEGMENT_OPEN_MS_MIN.get()));
+        let (begun, most) = (reactor::now(), last_pass + left_behind::longest());
         loop {
             a_while(300);
             let files = self.simulation.files(self.machine);
@@ -450,7 +455,7 @@ impl Run {
             let (model, seen, random) = (self.model.clone(), self.seen.clone(), self.random.clone());
             let options = StoreOptions { shard: index, ..self.plan.options.clone() };
             let (shards, producers, times) = (life.shards, self.plan.producers, self.plan.times);
-            let length_us = life.length_us;
+            let (length_us, tables) = (life.length_us, self.plan.tables);
             let orders = self.orders.clone();
             let (may_refuse, refused) = (self.may_refuse(life), self.refused.clone());
             self.simulation.start(self.machine, move || async move {
@@ -464,8 +469,9 @@ impl Run {
                 checks::bounds::recovery(&report, &options);
                 seen.borrow_mut().add("commits replayed", report.commits);
                 seen.borrow_mut().add("replays relieved", report.relieved);
-                let shard = Shard { index, shards, store, model, random, seen, times, orders };
+                let shard = Shard { index, shards, store, model, random, seen, times, tables, orders };
                 compare(&shard).await;
+                shard.store.set_cleaner(tables.map(|tables| tables.cleaner));
                 let nobody_comes = length_us == 0;
                 while nobody_comes && shard.store.stats().leftovers > 0 {
                     reactor::sleep(Duration::from_millis(1)).await;
@@ -557,7 +563,7 @@ async fn compare(shard: &Shard) {
             known.start_max = known.start;
             known.retaining = 0;
         }
-        let mut from = log.start_offset();
+        let (mut from, mut records) = (log.start_offset(), Vec::new());
         while from < log.flushed_offset() {
             let read = log.with_uncommitted().read(from, 100_000, Offset::MAX).await;
             let bytes = match read {
@@ -566,7 +572,16 @@ async fn compare(shard: &Shard) {
             };
             let mut model = shard.model.borrow_mut();
             let Some(known) = model.live.get_mut(&id) else { break };
-            let next = checks::bytes::check(known, from.0, bytes);
+            let next = if known.is_compacted() {
+                let (next, read) = checks::tables::check(known, from.0, bytes, None);
+                records.extend(read);
+                if next == known.end() {
+                    checks::tables::check_whole(known, known.start, &records);
+                }
+                next
+            } else {
+                checks::bytes::check(known, from.0, bytes)
+            };
             assert!(next > from.0, "log {id}: nothing at {from} of {}", log.flushed_offset());
             checks::shown::note(known, next, log.flushed_offset().0);
             from = Offset(next);
@@ -580,6 +595,10 @@ fn take_counters(shard: &Shard, before: &mut StoreStats) {
     let laps = |stats: &StoreStats| stats.commits.bytes / stats.ring_bytes.max(1);
     seen.add("ring wrapped", laps(&stats).saturating_sub(laps(before)));
     seen.add("checkpoints", stats.checkpoints - before.checkpoints);
+    seen.add("records compacted away", stats.compaction_removed_records - before.compaction_removed_records);
+    seen.add("compactions without room", stats.compaction_waits - before.compaction_waits);
+    let may_fail = shard.orders.segments_fail.get();
+    assert!(stats.uncleanable_logs == 0 || may_fail, "a log cannot be compacted, and its disk is well");
     seen.add("carried", stats.carried - before.carried);
     seen.add("synced together", stats.shared_syncs - before.shared_syncs);
     let in_place = |stats: &StoreStats| (stats.writeback_bytes - stats.writeback_copied_bytes) / BLOCK;

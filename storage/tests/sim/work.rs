@@ -14,9 +14,10 @@ use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::checks;
-use crate::model::{Batch, Model, Outstanding};
+use crate::model::{Model, Outstanding};
 use crate::plan::{Times, log_config};
 use crate::run::{Seen, say};
+use crate::tables::Tables;
 
 /// What the tasks of one shard share.
 #[derive(Clone)]
@@ -28,6 +29,7 @@ pub(crate) struct Shard {
     pub(crate) random: Rc<Random>,
     pub(crate) seen: Rc<RefCell<Seen>>,
     pub(crate) times: Times,
+    pub(crate) tables: Option<Tables>,
     pub(crate) orders: Rc<Orders>,
 }
 
@@ -84,6 +86,9 @@ pub(crate) fn batch(shard: &Shard, salt: u64, producer: Option<Producer>) -> Byt
         1..6 => random.range(3_000..12_000),
         _ => random.range(20..1_500),
     };
+    if let Some(tables) = shard.tables {
+        return tables.batch(shard, salt, bytes.min(100_000), producer);
+    }
     let records = random.range(1..6);
     let value: Vec<u8> = salt.to_le_bytes().into_iter().cycle().take((bytes / records) as usize).collect();
     for _ in 0..records {
@@ -170,9 +175,9 @@ fn stage_now(shard: &Shard, id: u64, bytes: &Bytes, producer: Option<(i64, i32)>
     match log.try_append(Append { weight: weight(bytes.len()), ..Append::new(bytes, &header) }, source) {
         Ok(staged) if staged.repeated.is_some() => Some((staged, header.crc, log)),
         Ok(staged) => {
-            let (base, next) = (staged.base_offset.0, staged.last_offset.0 + 1);
+            let base = staged.base_offset.0;
             assert!(base >= known.end(), "log {id}: {base} is given out again");
-            known.batches.push(Batch { base, next, crc: header.crc, acknowledged: false, producer });
+            known.push(base, bytes, producer);
             drop(model);
             checks::bounds::check(&shard.store, &shard.seen.borrow().options);
             Some((staged, header.crc, log))
@@ -282,6 +287,7 @@ async fn read_some(shard: &Shard, id: u64) {
     let most = shard.random.range(1..200_000) as usize;
     let copies = shard.random.one_in(2);
     let log = if copies { log.with_uncommitted() } else { log };
+    let committed = log.high_watermark().0;
     let read = match log.read(Offset(from), most, Offset::MAX).await {
         Ok(read) => read,
         Err(ReadError::Storage(error)) if !shard.orders.segments_fail.get() => {
@@ -295,7 +301,11 @@ async fn read_some(shard: &Shard, id: u64) {
     if known.truncations != truncations || log.is_gone() {
         return;
     }
-    let next = checks::bytes::check(known, from, bytes);
+    let next = if known.is_compacted() {
+        checks::tables::check(known, from, bytes, (!copies).then_some(committed)).0
+    } else {
+        checks::bytes::check(known, from, bytes)
+    };
     if !copies && next > from {
         checks::shown::check_committed(known, next);
     }
@@ -309,6 +319,8 @@ pub(crate) async fn disturb(shard: Shard) {
         shard.pause(500..15_000).await;
         let Some(id) = shard.pick().filter(|_| !shard.orders.delete.get()) else { continue };
         match shard.random.below(14) {
+            // Else little would be left to compact.
+            0..4 if shard.tables.is_some() && !shard.random.one_in(6) => {}
             0..4 => delete_records(&shard, id).await,
             4..9 => retain(&shard, id).await,
             9 => {
@@ -417,7 +429,8 @@ async fn create_again(shard: &Shard, id: u64) {
         while crate::model::shard_of(model.issued + 1, shard.shards) != shard.index {
             model.issued += 1;
         }
-        let config = LogConfig { segment_ms: old.spec.config.segment_ms, ..log_config(&shard.random) };
+        let config =
+            LogConfig { segment_ms: old.spec.config.segment_ms, ..log_config(&shard.random, shard.tables) };
         model.create(&old.spec.name, config, shard.random.one_in(2))
     };
     let _ = shard.store.delete_log(LogId(id)).await;
@@ -427,7 +440,8 @@ async fn create_again(shard: &Shard, id: u64) {
 }
 
 fn count(shard: &Shard, id: u64) {
-    let Some(log) = shard.log(id) else { return };
+    // A compacted one has fewer bytes than it has paid with.
+    let Some(log) = shard.log(id).filter(|log| log.config().compaction.is_none()) else { return };
     checks::bounds::segments(
         &log,
         shard.model.borrow().live.get(&id).map_or(u64::MAX / 4, |known| known.truncations),

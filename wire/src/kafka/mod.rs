@@ -19,9 +19,11 @@ pub mod types;
 pub mod writer;
 
 pub mod batch_builder;
+pub mod batch_rewriter;
 pub mod compression;
 pub mod record;
 pub mod record_batch;
+pub mod record_parts;
 mod record_source;
 pub mod record_validation;
 pub mod record_walk;

@@ -170,6 +170,7 @@ impl Attributes {
     const APPEND_TIME: i16 = 0x08;
     const TRANSACTIONAL: i16 = 0x10;
     const CONTROL: i16 = 0x20;
+    const DELETE_HORIZON: i16 = 0x40;
 
     /// The attributes of a batch with this codec and this clock.
     #[must_use]
@@ -205,6 +206,18 @@ impl Attributes {
     #[must_use]
     pub fn is_control(self) -> bool {
         self.0 & Self::CONTROL != 0
+    }
+
+    /// Whether the base timestamp is the time from which compaction may remove the batch's tombstones (KIP-534).
+    #[must_use]
+    pub fn has_delete_horizon(self) -> bool {
+        self.0 & Self::DELETE_HORIZON != 0
+    }
+
+    /// The same with such a time.
+    #[must_use]
+    pub fn with_delete_horizon(self) -> Self {
+        Self(self.0 | Self::DELETE_HORIZON)
     }
 
     /// The same with another clock.
@@ -371,6 +384,12 @@ impl BatchHeader {
         }
         let last = i64::from(self.base_sequence) + i64::from(self.last_offset_delta);
         (last & i64::from(i32::MAX)) as i32
+    }
+
+    /// Whether it has no records and only stands for its offsets.
+    #[must_use]
+    pub fn is_hole(&self) -> bool {
+        self.record_count == 0 && self.size == HEADER_LEN
     }
 
     /// Whether the batch comes from an idempotent or transactional producer.

@@ -2,7 +2,7 @@
 //!
 //! The checks are those of Kafka 4.x (`UnifiedLog`, `LogValidator`), in its order: one batch, CRC, base offset 0, a count that fits
 //! the offsets, no control records, a sequence where there is a producer id; then for each record its key where the topic is
-//! compacted and its timestamp. Two are stricter: the size of every compressed record must be right, and offset deltas must be
+//! compacted and its timestamp. Three are stricter: no delete horizon is taken, the size of every compressed record must be right, and offset deltas must be
 //! 0, 1, 2, … where Kafka would rewrite (compressed) or believe (uncompressed) others.
 //!
 //! Which code each answers is for the broker to say, in its one table; the variants name Kafka's.
@@ -85,6 +85,8 @@ pub enum BatchRule {
     MaxTimestamp(i64),
     /// Only brokers write control records.
     Control,
+    /// Only compaction sets a delete horizon: by one of its own a client would have tombstones go before anybody has read them.
+    DeleteHorizon,
     /// A producer id without a sequence.
     Sequence(i32),
 }
@@ -278,6 +280,9 @@ pub fn check_header(header: &BatchHeader) -> Result<(), BatchRule> {
     }
     if header.attributes.is_control() {
         return Err(BatchRule::Control);
+    }
+    if header.attributes.has_delete_horizon() {
+        return Err(BatchRule::DeleteHorizon);
     }
     if header.has_producer_id() && header.base_sequence < 0 {
         return Err(BatchRule::Sequence(header.base_sequence));

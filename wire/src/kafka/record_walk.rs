@@ -97,7 +97,8 @@ pub struct Walk<'b> {
     bytes: usize,
 }
 
-enum Records<'b> {
+/// The bytes of a batch's records, where they lie or as its codec gives them.
+pub(super) enum Records<'b> {
     Slice(&'b [u8]),
     Stream(Decompressor<'b>),
 }
@@ -105,7 +106,7 @@ enum Records<'b> {
 impl Records<'_> {
     /// The next bytes, as far as they are here.
     #[inline]
-    fn ready(&self) -> &[u8] {
+    pub(super) fn ready(&self) -> &[u8] {
         match self {
             Self::Slice(rest) => rest,
             Self::Stream(stream) => stream.ready(),
@@ -114,7 +115,7 @@ impl Records<'_> {
 
     /// Passes over `count` bytes of them.
     #[inline]
-    fn consume(&mut self, count: usize) {
+    pub(super) fn consume(&mut self, count: usize) {
         match self {
             Self::Slice(rest) => *rest = &rest[count..],
             Self::Stream(stream) => stream.consume(count),
@@ -122,7 +123,7 @@ impl Records<'_> {
     }
 
     /// Goes on by a step, which may bring more of them; false when there are no more. What it takes beyond them is taken from `left`.
-    fn advance(&mut self, left: &mut usize) -> Result<bool, BatchError> {
+    pub(super) fn advance(&mut self, left: &mut usize) -> Result<bool, BatchError> {
         let Self::Stream(stream) = self else { return Ok(false) };
         let goes_on = stream.advance()?;
         stream.count_effort(left);

@@ -84,6 +84,10 @@ impl Command for AlterConfigs {
                 resource.check(name, value)?;
             }
         }
+        if matches!(resource, Resource::Topic(_)) {
+            topic_config::check_together(&then)
+                .map_err(|text| Refusal::new(ErrorCode::InvalidConfig, text))?;
+        }
         let gone =
             now.keys().filter(|name| !then.contains_key(*name)).map(|name| resource.record(name, None));
         let set = then.iter().filter(|(name, value)| now.get(*name) != Some(*value));

@@ -199,9 +199,9 @@ fn manual_replicas(image: &MetadataImage, topic: &CreateTopic) -> Result<Replica
 fn new_overrides(rules: &Rules<'_>, topic: &CreateTopic) -> Result<Overrides, Refusal> {
     let mut overrides = Overrides::new();
     if topic_name::is_internal(&topic.name) {
-        // Nothing but their coordinator deletes from the broker's own topics.
-        for name in ["retention.ms", "retention.bytes"] {
-            overrides.insert(name.to_owned(), "-1".to_owned());
+        // As tools expect. Nothing but their coordinator deletes from the broker's own topics, whatever these say.
+        for (name, value) in [("cleanup.policy", "compact"), ("compression.type", "producer")] {
+            overrides.insert(name.to_owned(), value.to_owned());
         }
         let bytes = rules.config.group.offsets_topic_segment_bytes;
         overrides.insert("segment.bytes".to_owned(), bytes.to_string());
@@ -213,6 +213,7 @@ fn new_overrides(rules: &Rules<'_>, topic: &CreateTopic) -> Result<Overrides, Re
         };
         overrides.insert(name.as_str().to_owned(), checked_override(name, value)?);
     }
+    topic_config::check_together(&overrides).map_err(|text| Refusal::new(ErrorCode::InvalidConfig, text))?;
     Ok(overrides)
 }
 

@@ -8,7 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::corrupt::Corrupt;
 use crate::log_state::LogCore;
 use crate::producer_state::AboveRecord;
-use crate::types::{LeaderEpoch, Offset, SegmentId};
+use crate::types::{LeaderEpoch, Offset, SegmentId, Timestamp};
 
 /// See the module.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
@@ -44,7 +44,10 @@ pub(crate) struct Aborted {
     last_stable_offset: i64,
 }
 
-/// One numbered part. No number is given yet.
+/// The part that has the time from which the tombstones of a compacted log may go: milliseconds, 8 bytes, little endian.
+const HORIZON: u32 = 1;
+
+/// One numbered part.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub(crate) struct Part {
     pub(crate) number: u32,
@@ -67,12 +70,22 @@ impl From<&SegmentName> for SegmentId {
 impl Rare {
     /// Of a log as it is now; none when there is nothing to say.
     pub(crate) fn of(core: &LogCore) -> Option<Box<Self>> {
-        let rare = Self {
+        let mut rare = Self {
             newest_mark: (core.newest_mark > LeaderEpoch::NONE).then_some(core.newest_mark.0),
             high_watermark: core.high_watermark.map(Offset::get),
             above: core.producers.above(),
             ..Self::default()
         };
+        if let Some(cleaning) = &core.cleaning {
+            rare.being_made = cleaning.being_made.iter().map(SegmentName::from).collect();
+            rare.cleaned_up_to = (cleaning.up_to > Offset::ZERO).then_some(cleaning.up_to.0);
+            let part = |at: Timestamp| Part {
+                number: HORIZON,
+                may_be_skipped: true,
+                bytes: at.0.to_le_bytes().into(),
+            };
+            rare.parts.extend(cleaning.horizon.map(part));
+        }
         (rare != Self::default()).then(|| Box::new(rare))
     }
 
@@ -107,6 +120,15 @@ impl Rare {
         }
         core.newest_mark = self.newest_mark.map_or(LeaderEpoch::NONE, LeaderEpoch);
         core.doomed.extend(self.being_made.iter().map(SegmentId::from));
+        if let Some(up_to) = self.cleaned_up_to.map(Offset) {
+            if !(Offset::ZERO..=core.end).contains(&up_to) {
+                return corrupt(0, "compaction has been outside of the log");
+            }
+            let horizon = self.parts.iter().find(|part| part.number == HORIZON);
+            let horizon = horizon.and_then(|part| part.bytes.as_slice().try_into().ok());
+            let cleaning = core.cleaning_mut();
+            (cleaning.up_to, cleaning.horizon) = (up_to, horizon.map(i64::from_le_bytes).map(Timestamp));
+        }
         Ok(())
     }
 }

@@ -8,3 +8,4 @@ pub(crate) mod kept;
 pub(crate) mod lost;
 pub(crate) mod sequences;
 pub(crate) mod shown;
+pub(crate) mod tables;

@@ -1,0 +1,284 @@
+//! Compaction, where chance does not lead: exact results, times, damage, a disk that is full, cuts into what was compacted.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use reactor::sim::{MachineId, Options, Simulation};
+use reactor::{File, OpenOptions, sleep};
+use storage::limits::{SEGMENT_ENDED_FROM_BYTES, SEGMENT_OPEN_MS_MIN};
+use storage::types::{LeaderEpoch, Offset, Timestamp};
+use storage::{CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, Weight};
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::compression::Codec;
+use wire::kafka::record::{Record, Records};
+use wire::kafka::record_batch::single_batch;
+
+use crate::support::*;
+
+const CLEANER: CleanerConfig =
+    CleanerConfig { buffer_bytes: 1 << 20, bytes_per_second: None, backoff: Duration::from_millis(20) };
+const EAGER: Compaction =
+    Compaction { dirty_millionths: 0, lag_ms_min: 0, lag_ms_max: 50, delete_retention_ms: 86_400_000 };
+
+fn table(id: u64, compaction: Compaction) -> LogSpec {
+    let config = LogConfig {
+        segment_bytes: 20_000,
+        retention_ms: None,
+        compaction: Some(compaction),
+        ..LogConfig::default()
+    };
+    spec_with(id, config)
+}
+
+fn here() -> StoreOptions {
+    options(Path::new("/data"))
+}
+
+/// Runs a test on machines of a few seeds, which draw the limits.
+fn on_machines(test: impl Fn(&Simulation, MachineId)) {
+    for seed in 0..4 {
+        let simulation = Simulation::new(Options::new(seed));
+        simulation.set_knob(&SEGMENT_OPEN_MS_MIN, 20);
+        simulation.set_knob(&SEGMENT_ENDED_FROM_BYTES, 100_000);
+        test(&simulation, simulation.machine(u64::MAX, None));
+    }
+}
+
+/// Values of so many bytes, or tombstones.
+fn keyed(keys: impl IntoIterator<Item = u64>, bytes: Option<usize>, codec: Codec) -> Bytes {
+    let mut builder = BatchBuilder::new(codec);
+    for key in keys {
+        let (timestamp, value) = (reactor::wall_clock_ms(), bytes.map(|bytes| value(key, bytes)));
+        builder.push(&NewRecord {
+            timestamp,
+            key: Some(&key.to_le_bytes()),
+            value: value.as_deref(),
+            headers: &[],
+        });
+    }
+    builder.build().unwrap()
+}
+
+/// Keys 0 to 99, so many times, in batches of ten.
+async fn fill(store: &Store, log: &Log, times: u64) {
+    for number in 0..10 * times {
+        append(store, log, &keyed((0..10).map(|key| number % 10 * 10 + key), Some(100), Codec::None)).await;
+    }
+}
+
+async fn records(log: &Log) -> Vec<Record> {
+    let batches = read_all(log, 10_000).await.into_iter().map(|(_, bytes)| single_batch(&bytes).unwrap());
+    batches.flat_map(|batch| Records::new(&batch, usize::MAX).unwrap().map(Result::unwrap)).collect()
+}
+
+async fn offsets(log: &Log) -> Vec<i64> {
+    records(log).await.iter().map(|record| record.offset).collect()
+}
+
+/// The test's patience is that of [`on`].
+async fn until(holds: impl Fn() -> bool) {
+    while !holds() {
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn cleaned(log: &Log) {
+    until(|| log.cleaned_up_to() == log.end_offset()).await;
+}
+
+#[test]
+fn exactly_the_last_record_of_each_key_stays_also_with_more_keys_than_memory() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            for (id, buffer_bytes) in [(1, 1 << 20), (2, 700)] {
+                let log = store.create_log(table(id, EAGER)).unwrap();
+                for number in 0..60 {
+                    let keys = (0..number % 50 + 1).map(|index| (number * 7 + index * index) % 90);
+                    append(&store, &log, &keyed(keys, Some(40), Codec::ALL[number as usize % 5])).await;
+                }
+                let last: BTreeMap<_, _> =
+                    records(&log).await.into_iter().map(|record| (record.key.clone(), record)).collect();
+                let mut last: Vec<Record> = last.into_values().collect();
+                last.sort_by_key(|record| record.offset);
+                let passes = store.stats().compaction_passes;
+                store.set_cleaner(Some(CleanerConfig { buffer_bytes, ..CLEANER }));
+                cleaned(&log).await;
+                store.set_cleaner(None);
+                assert_eq!(records(&log).await, last);
+                assert_eq!(store.stats().compaction_passes - passes > 5, id == 2);
+                let first = log.offset_for_timestamp(Timestamp(0), Offset::MAX).await.unwrap().unwrap();
+                let newest = log.max_timestamp(Offset::MAX).await.unwrap().unwrap();
+                assert_eq!(
+                    (first.offset.0, newest.timestamp.0),
+                    (last[0].offset, last[last.len() - 1].timestamp)
+                );
+            }
+        });
+    });
+}
+
+#[test]
+fn tombstones_stay_for_their_time_and_go_without_another_record_also_after_a_restart() {
+    let spec = || table(1, Compaction { delete_retention_ms: 3_000, ..EAGER });
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async move {
+            let (store, _) = open(here(), &[]).await;
+            let log = store.create_log(spec()).unwrap();
+            fill(&store, &log, 2).await;
+            append(&store, &log, &keyed(1..100, None, Codec::Lz4)).await;
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&log).await;
+            sleep(Duration::from_secs(2)).await;
+            assert_eq!(offsets(&log).await, [100].into_iter().chain(200..299).collect::<Vec<_>>());
+            store.checkpoint().await.unwrap();
+        });
+        simulation.power_cut(machine);
+        on(simulation, machine, || async move {
+            let (store, _) = open(here(), &[spec()]).await;
+            let log = store.create_log(spec()).unwrap();
+            store.set_cleaner(Some(CLEANER));
+            until(|| store.stats().compaction_passes > 0).await;
+            // But for the log's last record.
+            assert_eq!((offsets(&log).await, log.end_offset()), (vec![100, 298], Offset(299)));
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(store.stats().compaction_passes, 1, "nothing is left to do");
+        });
+    });
+}
+
+#[test]
+fn young_records_and_logs_with_little_that_is_new_are_left_alone_and_so_are_segments_that_lose_nothing() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            let young = store
+                .create_log(table(1, Compaction { lag_ms_min: 5_000, lag_ms_max: 5_000, ..EAGER }))
+                .unwrap();
+            fill(&store, &young, 4).await;
+            store.set_cleaner(Some(CLEANER));
+            sleep(Duration::from_secs(3)).await;
+            assert_eq!(offsets(&young).await.len(), 400);
+            cleaned(&young).await;
+            assert_eq!(offsets(&young).await.len(), 100);
+
+            store.set_cleaner(None);
+            let log = store.create_log(table(2, Compaction::default())).unwrap();
+            let add = async |batches: std::ops::Range<u64>| {
+                for number in batches {
+                    append(&store, &log, &keyed([number], Some(15_000), Codec::None)).await;
+                }
+            };
+            add(0..10).await;
+            let before = store.stats();
+            store.set_cleaner(Some(CLEANER));
+            until(|| log.cleaned_up_to() == Offset(9)).await;
+            add(10..19).await;
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(log.cleaned_up_to(), Offset(9), "half of it is new, and not more");
+            add(19..20).await;
+            until(|| log.cleaned_up_to() == Offset(19)).await;
+            assert_eq!(store.stats().compaction_written_bytes, before.compaction_written_bytes);
+        });
+    });
+}
+
+#[test]
+fn a_damaged_log_stops_no_other_and_goes_on_when_it_starts_behind_the_damage() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            let [bad, good] = [1, 2].map(|id| store.create_log(table(id, EAGER)).unwrap());
+            fill(&store, &bad, 5).await;
+            fill(&store, &good, 3).await;
+            store.checkpoint().await.unwrap();
+            let path = bad.folder().join(format!("{:020}.log", 0));
+            let file = File::open(&path, &OpenOptions::new().write(true)).await.unwrap();
+            file.write_at(Bytes::from_static(b"!"), 1_500).await.unwrap();
+            file.sync_data().await.unwrap();
+            let bytes = bad.size_bytes();
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&good).await;
+            until(|| store.stats().uncleanable_logs == 1).await;
+            assert_eq!((bad.size_bytes(), bad.cleaned_up_to()), (bytes, Offset::ZERO));
+            bad.delete_records(Offset(20)).await.unwrap();
+            cleaned(&bad).await;
+            assert_eq!(offsets(&bad).await, (400..500).collect::<Vec<_>>());
+            until(|| store.stats().uncleanable_logs == 0).await;
+        });
+    });
+}
+
+#[test]
+fn compaction_makes_room_on_a_disk_that_its_log_has_filled() {
+    on_machines(|simulation, machine| {
+        simulation.set_capacity(machine, 10 << 20);
+        on(simulation, machine, || async {
+            let (store, _) = open(StoreOptions { free_bytes_min: 1 << 20, ..here() }, &[]).await;
+            let log = store.create_log(table(1, Compaction::default())).unwrap();
+            let mut last = 0;
+            while store.admit(10_000, Weight::Light).await.is_ok() {
+                last = append(&store, &log, &keyed(0..4, Some(2_000), Codec::None)).await.last_offset.0;
+            }
+            assert!(store.stats().no_space && last > 100);
+            store.set_cleaner(Some(CLEANER));
+            until(|| !store.stats().no_space && log.size_bytes() < 200_000).await;
+            assert!(offsets(&log).await.ends_with(&[last - 3, last - 2, last - 1, last]));
+        });
+    });
+}
+
+#[test]
+fn a_cut_into_a_segment_that_was_just_compacted_is_found_by_the_next_start() {
+    let spec = || LogSpec {
+        config: LogConfig { replicas: Replicas::Several, ..table(1, EAGER).config },
+        ..table(1, EAGER)
+    };
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async move {
+            let (store, _) = open(here(), &[]).await;
+            let log = store.create_log(spec()).unwrap();
+            fill(&store, &log, 3).await;
+            log.advance_high_watermark(Offset(300));
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&log).await;
+            store.set_cleaner(None);
+            assert_eq!(log.truncate(Offset(255), LeaderEpoch(1)).await.unwrap(), Offset(250));
+            append(&store, &log, &keyed([0], Some(1), Codec::None)).await;
+        });
+        simulation.power_cut(machine);
+        on(simulation, machine, || async move {
+            let (store, _) = open(here(), &[spec()]).await;
+            let log = store.create_log(spec()).unwrap();
+            log.advance_high_watermark(Offset(251));
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&log).await;
+            assert_eq!(offsets(&log).await, (201..251).collect::<Vec<_>>());
+        });
+    });
+}
+
+#[test]
+fn old_timestamps_end_no_segment_at_each_look_and_joined_segments_do_not_keep_retention_away() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            store.set_cleaner(Some(CLEANER));
+            let brought_in = store
+                .create_log(table(1, Compaction { dirty_millionths: 1_000_000, ..Compaction::default() }))
+                .unwrap();
+            let config = LogConfig { retention_ms: Some(800), segment_ms: 50, ..table(2, EAGER).config };
+            let expires = store.create_log(spec_with(2, config)).unwrap();
+            for key in 0..40 {
+                append(&store, &brought_in, &batch_at(b"of 2001", 1_000_000_000_000)).await;
+                append(&store, &expires, &keyed([key], Some(10), Codec::None)).await;
+                sleep(Duration::from_millis(50)).await;
+            }
+            assert_eq!(brought_in.segment_count(), 1);
+            expires.apply_retention(store.ages().now_for_records()).await.unwrap();
+            assert!(expires.start_offset() >= Offset(15), "{}", expires.start_offset());
+        });
+    });
+}
