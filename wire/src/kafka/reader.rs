@@ -129,6 +129,12 @@ impl Reader {
         Ok(i16::from_be_bytes(self.array()?))
     }
 
+    /// The same without a sign.
+    #[inline]
+    pub fn u16(&mut self) -> Result<u16> {
+        Ok(u16::from_be_bytes(self.array()?))
+    }
+
     /// A big-endian 32-bit integer.
     #[inline]
     pub fn i32(&mut self) -> Result<i32> {

@@ -119,6 +119,12 @@ macro_rules! integer_samples {
 
 integer_samples! { i8 i16 i32 i64 }
 
+impl Sample for u16 {
+    fn sample(dice: &mut Dice, form: Form) -> Self {
+        i16::sample(dice, form) as u16
+    }
+}
+
 impl Sample for Float64 {
     fn sample(dice: &mut Dice, form: Form) -> Self {
         // Never a NaN, which another codec could not compare.

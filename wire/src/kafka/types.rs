@@ -185,6 +185,7 @@ macro_rules! integer_fields {
 integer_fields! {
     i8, 1, i8, put_i8;
     i16, 2, i16, put_i16;
+    u16, 2, u16, put_u16;
     i32, 4, i32, put_i32;
     i64, 8, i64, put_i64;
 }

@@ -147,6 +147,12 @@ impl Writer {
         self.bytes.put_i16(value);
     }
 
+    /// The same without a sign.
+    #[inline]
+    pub fn put_u16(&mut self, value: u16) {
+        self.bytes.put_u16(value);
+    }
+
     /// A big-endian 32-bit integer.
     #[inline]
     pub fn put_i32(&mut self, value: i32) {

@@ -11,19 +11,29 @@ macro_rules! for_each_api {
         $each!(add_partitions_to_txn AddPartitionsToTxnRequest AddPartitionsToTxnResponse);
         $each!(alter_client_quotas AlterClientQuotasRequest AlterClientQuotasResponse);
         $each!(alter_configs AlterConfigsRequest AlterConfigsResponse);
+        $each!(alter_partition_reassignments AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse);
+        $each!(alter_replica_log_dirs AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse);
         $each!(api_versions ApiVersionsRequest ApiVersionsResponse);
         $each!(consumer_group_heartbeat ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse);
+        $each!(create_acls CreateAclsRequest CreateAclsResponse);
         $each!(create_partitions CreatePartitionsRequest CreatePartitionsResponse);
         $each!(create_topics CreateTopicsRequest CreateTopicsResponse);
+        $each!(delete_acls DeleteAclsRequest DeleteAclsResponse);
         $each!(delete_groups DeleteGroupsRequest DeleteGroupsResponse);
         $each!(delete_records DeleteRecordsRequest DeleteRecordsResponse);
         $each!(delete_topics DeleteTopicsRequest DeleteTopicsResponse);
+        $each!(describe_acls DescribeAclsRequest DescribeAclsResponse);
         $each!(describe_client_quotas DescribeClientQuotasRequest DescribeClientQuotasResponse);
         $each!(describe_cluster DescribeClusterRequest DescribeClusterResponse);
         $each!(describe_configs DescribeConfigsRequest DescribeConfigsResponse);
         $each!(describe_groups DescribeGroupsRequest DescribeGroupsResponse);
         $each!(describe_log_dirs DescribeLogDirsRequest DescribeLogDirsResponse);
+        $each!(describe_producers DescribeProducersRequest DescribeProducersResponse);
+        $each!(describe_quorum DescribeQuorumRequest DescribeQuorumResponse);
         $each!(describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse);
+        $each!(describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse);
+        $each!(describe_user_scram_credentials DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse);
+        $each!(elect_leaders ElectLeadersRequest ElectLeadersResponse);
         $each!(end_txn EndTxnRequest EndTxnResponse);
         $each!(fetch FetchRequest FetchResponse);
         $each!(find_coordinator FindCoordinatorRequest FindCoordinatorResponse);
@@ -32,10 +42,14 @@ macro_rules! for_each_api {
         $each!(init_producer_id InitProducerIdRequest InitProducerIdResponse);
         $each!(join_group JoinGroupRequest JoinGroupResponse);
         $each!(leave_group LeaveGroupRequest LeaveGroupResponse);
+        $each!(list_config_resources ListConfigResourcesRequest ListConfigResourcesResponse);
         $each!(list_groups ListGroupsRequest ListGroupsResponse);
         $each!(list_offsets ListOffsetsRequest ListOffsetsResponse);
+        $each!(list_partition_reassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse);
+        $each!(list_transactions ListTransactionsRequest ListTransactionsResponse);
         $each!(metadata MetadataRequest MetadataResponse);
         $each!(offset_commit OffsetCommitRequest OffsetCommitResponse);
+        $each!(offset_delete OffsetDeleteRequest OffsetDeleteResponse);
         $each!(offset_fetch OffsetFetchRequest OffsetFetchResponse);
         $each!(offset_for_leader_epoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse);
         $each!(produce ProduceRequest ProduceResponse);
@@ -43,6 +57,8 @@ macro_rules! for_each_api {
         $each!(sasl_handshake SaslHandshakeRequest SaslHandshakeResponse);
         $each!(share_group_heartbeat ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse);
         $each!(sync_group SyncGroupRequest SyncGroupResponse);
+        $each!(unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse);
+        $each!(update_features UpdateFeaturesRequest UpdateFeaturesResponse);
     };
 }
 

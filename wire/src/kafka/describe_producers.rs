@@ -1,0 +1,51 @@
+//! `DescribeProducers` (key 61): the idempotent producers that partitions remember (KIP-664).
+
+use super::types::Str;
+
+messages! {
+    api DescribeProducers: DescribeProducersRequest -> DescribeProducersResponse, versions 0-0;
+    flexible 0+;
+
+    /// Partitions to look at.
+    struct DescribeProducersRequest {
+        topics: Vec<TopicRequest> [0+],
+    }
+
+    /// Partitions of one topic.
+    struct TopicRequest {
+        name: Str [0+],
+        partition_indexes: Vec<i32> [0+],
+    }
+
+    /// Their producers.
+    struct DescribeProducersResponse {
+        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        throttle_time_ms: i32 [0+],
+        topics: Vec<TopicResponse> [0+],
+    }
+
+    /// Partitions of one topic.
+    struct TopicResponse {
+        name: Str [0+],
+        partitions: Vec<PartitionResponse> [0+],
+    }
+
+    /// The producers of one partition.
+    struct PartitionResponse {
+        partition_index: i32 [0+],
+        error_code: i16 [0+],
+        error_message: Option<Str> [0+],
+        active_producers: Vec<ProducerState> [0+],
+    }
+
+    /// What one producer wrote last.
+    struct ProducerState {
+        producer_id: i64 [0+],
+        producer_epoch: i32 [0+],
+        last_sequence: i32 [0+] = -1,
+        last_timestamp: i64 [0+] = -1,
+        coordinator_epoch: i32 [0+],
+        /// -1 outside of a transaction.
+        current_txn_start_offset: i64 [0+] = -1,
+    }
+}

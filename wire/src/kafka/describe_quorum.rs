@@ -1,0 +1,72 @@
+//! `DescribeQuorum` (key 55): who keeps the metadata, and how far each is (KIP-595, KIP-836, KIP-853).
+
+use super::types::{Str, Uuid};
+
+messages! {
+    api DescribeQuorum: DescribeQuorumRequest -> DescribeQuorumResponse, versions 0-2;
+    flexible 0+;
+
+    /// The log of metadata, named as a partition.
+    struct DescribeQuorumRequest {
+        topics: Vec<QuorumTopic> [0+],
+    }
+
+    /// Partitions of one topic.
+    struct QuorumTopic {
+        topic_name: Str [0+],
+        partitions: Vec<QuorumPartition> [0+],
+    }
+
+    /// One partition.
+    struct QuorumPartition {
+        partition_index: i32 [0+],
+    }
+
+    /// The quorum.
+    struct DescribeQuorumResponse {
+        error_code: i16 [0+],
+        error_message: Option<Str> [2+ ignorable],
+        topics: Vec<QuorumTopicResult> [0+],
+        nodes: Vec<Node> [2+ ignorable],
+    }
+
+    /// Partitions of one topic.
+    struct QuorumTopicResult {
+        topic_name: Str [0+],
+        partitions: Vec<QuorumPartitionResult> [0+],
+    }
+
+    /// The quorum of one log.
+    struct QuorumPartitionResult {
+        partition_index: i32 [0+],
+        error_code: i16 [0+],
+        error_message: Option<Str> [2+ ignorable],
+        leader_id: i32 [0+],
+        leader_epoch: i32 [0+],
+        high_watermark: i64 [0+],
+        current_voters: Vec<ReplicaState> [0+],
+        observers: Vec<ReplicaState> [0+],
+    }
+
+    /// How far one node is.
+    struct ReplicaState {
+        replica_id: i32 [0+],
+        replica_directory_id: Uuid [2+],
+        log_end_offset: i64 [0+],
+        last_fetch_timestamp: i64 [1+ ignorable] = -1,
+        last_caught_up_timestamp: i64 [1+ ignorable] = -1,
+    }
+
+    /// Where one node is reached.
+    struct Node {
+        node_id: i32 [2+],
+        listeners: Vec<Listener> [2+],
+    }
+
+    /// One of its addresses.
+    struct Listener {
+        name: Str [2+],
+        host: Str [2+],
+        port: u16 [2+],
+    }
+}
