@@ -6,18 +6,21 @@
 //! name, so that nobody believes in a guarantee that is not there.
 //!
 //! [`Settings`] keeps the texts and where each came from, for `DescribeConfigs` and for the defaults of topics.
-//! [`BrokerConfig`] holds the typed values that code reads.
+//! [`BrokerConfig`] holds the typed values that code reads; [`running`] those that may have changed since the start.
 
 pub mod broker_ids;
 pub mod definition;
 pub mod document;
 pub mod group;
+pub mod group_config;
 pub mod listener;
 pub mod load;
 pub mod log;
 pub mod network;
 pub mod operation;
 pub mod properties;
+pub mod resource;
+pub mod running;
 pub mod server;
 pub mod store;
 pub mod topic_config;

@@ -355,6 +355,12 @@ pub const THING_NAMED_BYTES: usize = 4;
 pub const ANSWER_MEMBER_BYTES: usize = 1 << 10;
 /// Bytes that quotas of a client take in an answer while it is made, the client's id not counted; as much is one thing.
 pub const ANSWER_ENTITY_BYTES: usize = 256;
+/// Bytes of the sentences beside the codes of one answer, where each partition may have its own,
+pub const ANSWER_SENTENCES_BYTES: usize = 16 << 10;
+/// and of one of them.
+pub const SENTENCE_BYTES_MAX: usize = 1 << 10;
+/// Bytes of a shard's memory for producers that count as one thing that is told.
+pub const ANSWER_PRODUCER_BYTES: usize = 128;
 /// Bytes of an answer that is made while it is sent, at a time.
 pub const ANSWER_PIECE_BYTES: usize = 64 << 10;
 /// Bytes of an answer that tells of settings: what would go beyond is refused, for no frame may have 2 GiB.

@@ -52,6 +52,16 @@ impl Session {
     }
 }
 
+impl Principal {
+    /// The name of the user, by which it has quotas; the broker has none.
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Self::Anonymous => Some("ANONYMOUS"),
+            Self::Broker => None,
+        }
+    }
+}
+
 impl Software {
     /// By its name in `ApiVersions` (KIP-511).
     pub fn named(name: &str) -> Self {

@@ -1,6 +1,10 @@
 //! The protocol through a socket, frame by frame: what Kafka 4.3 answers to odd and hostile requests.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
 
+#[path = "protocol/admin.rs"]
+mod admin;
+#[path = "protocol/settings.rs"]
+mod settings;
 mod support;
 
 use std::io::{Read, Write};
@@ -46,7 +50,7 @@ fn broker() -> Arc<Broker> {
 }
 
 struct Client {
-    _broker: Arc<Broker>,
+    broker: Arc<Broker>,
     stream: TcpStream,
     next: i32,
     name: &'static str,
@@ -58,10 +62,26 @@ impl Client {
     }
 
     fn named(name: &'static str) -> Client {
-        let broker = broker();
+        Self::at(broker(), name)
+    }
+
+    /// Of a broker of its own, with these settings.
+    fn alone(settings: &[&str]) -> Client {
+        Self::at(Arc::new(Broker::spawn(settings)), "protocol-test")
+    }
+
+    /// The same after a kill and a start.
+    fn restarted(self) -> Client {
+        let mut broker = Arc::into_inner(self.broker).expect("it is alone");
+        broker.kill();
+        broker.restart();
+        Self::at(Arc::new(broker), self.name)
+    }
+
+    fn at(broker: Arc<Broker>, name: &'static str) -> Client {
         let stream = TcpStream::connect(broker.bootstrap()).expect("the broker listens");
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
-        Client { _broker: broker, stream, next: 1, name }
+        Client { broker, stream, next: 1, name }
     }
 
     fn send<R: Request>(&mut self, version: i16, body: &R) -> i32 {

@@ -147,8 +147,10 @@ fn quotas_that_cannot_hold_are_refused() {
         (&[], &one),
         (&[("client-id", Some(""))], &one),
         (&[("planet", Some("mars"))], &one),
-        (&[("user", Some("u"))], &one),
-        (&[("client-id", Some("a")), ("user", None)], &one),
+        (&[("user", Some(""))], &one),
+        (&[("user", Some(long.as_str()))], &one),
+        (&[("user", Some("a")), ("user", Some("b"))], &one),
+        (&[("ip", None)], &[("connection_creation_rate", Some(1.0))]),
         (&of_client, &[(PRODUCER, Some(0.0))]),
         (&of_client, &[(PRODUCER, Some(-1.0))]),
         (&of_client, &[(PRODUCER, Some(1.5))]),
@@ -238,6 +240,38 @@ fn a_producer_above_its_quota_is_told_to_wait_and_held_back_and_others_are_not()
     // Nothing is left of it when the quota is gone.
     Client::new(&broker, "admin").set(Some("limited"), &[(PRODUCER, None)]);
     assert_eq!(limited[1].produce(&topic, 500_000), Duration::ZERO);
+}
+
+#[test]
+fn the_quota_of_a_user_is_shared_by_its_clients_but_for_those_with_their_own() {
+    let mut broker = Broker::spawn(&[]);
+    let topic = Admin::new(&broker).create("quota", 1);
+    let mut admin = Client::new(&broker, "admin");
+    let (little, much) = ([(PRODUCER, Some(1000.0))], [(PRODUCER, Some(1e9))]);
+    assert_eq!(admin.alter(&[("user", Some("somebody"))], &little), 0);
+    assert_eq!(Client::new(&broker, "a").produce(&topic, 100_000), Duration::ZERO, "that is another user");
+    assert_eq!(admin.alter(&[("user", None)], &little), 0);
+    assert_eq!(admin.alter(&[("client-id", Some("own")), ("user", Some("ANONYMOUS"))], &much), 0);
+    admin.set(Some("b"), &much);
+    broker.kill();
+    broker.restart();
+    assert!(Client::new(&broker, "a").produce(&topic, 100_000) > Duration::from_secs(90));
+    assert!(
+        Client::new(&broker, "b").produce(&topic, 1) > Duration::from_secs(60),
+        "it owes what the other took"
+    );
+    assert_eq!(Client::new(&broker, "own").produce(&topic, 100_000), Duration::ZERO);
+
+    let mut admin = Client::new(&broker, "admin");
+    let mut count = |kind: &str, match_type, name: Option<&str>, strict| {
+        let components =
+            vec![ComponentData { entity_type: kind.into(), match_type, r#match: name.map(Str::from) }];
+        admin.ask(1, &DescribeClientQuotasRequest { components, strict }).entries.unwrap().len()
+    };
+    assert_eq!([false, true].map(|strict| count("user", 2, None, strict)), [3, 2]);
+    assert_eq!([false, true].map(|strict| count("user", 0, Some("ANONYMOUS"), strict)), [1, 0]);
+    assert_eq!([false, true].map(|strict| count("client-id", 2, None, strict)), [2, 1]);
+    assert_eq!([count("user", 1, None, false), count("ip", 2, None, false)], [1, 0]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::log_state::Health;
 use crate::log_state::leader_epochs::EpochEnd;
 use crate::log_state::watch::Watch;
 use crate::options::LogConfig;
-use crate::producer_state::ProducerExpiry;
+use crate::producer_state::{ActiveProducer, ProducerExpiry};
 use crate::read::reader::{Read, ReadPlace};
 use crate::read::time_search::TimestampedRecord;
 use crate::retention::Dropped;
@@ -212,6 +212,11 @@ impl Log {
     /// Number of producers remembered.
     pub fn producer_count(&self) -> usize {
         self.cell.core.borrow().producers.len()
+    }
+
+    /// Some of them, ascending by id, behind the last that was told; none after the last.
+    pub fn producers_behind(&self, id: Option<ProducerId>) -> Vec<ActiveProducer> {
+        self.cell.core.borrow().producers.behind(id)
     }
 
     /// The clock by which this log and what is noted in it get old.

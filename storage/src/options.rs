@@ -66,8 +66,6 @@ pub struct StoreOptions {
     pub direct: Direct,
     /// How commits are made durable.
     pub sync: SyncChoice,
-    /// Milliseconds after which an idle producer is forgotten (`producer.id.expiration.ms`).
-    pub producer_expiration_ms: u64,
     /// Bytes that remember idempotent producers (`producer.state.bytes`); beyond them new ones are refused.
     pub producer_bytes_max: usize,
     /// For tests: bytes that the indexes of unfinished segments may take.
@@ -104,7 +102,6 @@ impl StoreOptions {
             known: Known::Perhaps,
             direct: Direct::Required,
             sync: SyncChoice::Auto,
-            producer_expiration_ms: 86_400_000,
             producer_bytes_max: PRODUCER_BYTES_MAX,
             index_bytes_max: None,
             commit_marks: Arc::default(),

@@ -29,6 +29,7 @@
 //! where a producer of old records is expired at once.
 
 mod above;
+mod active;
 mod budget;
 mod content;
 mod expiry;
@@ -47,6 +48,7 @@ use crate::options::Purpose;
 use crate::shares::Origin;
 use crate::types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
+pub use active::ActiveProducer;
 pub use budget::ProducerBudget;
 pub use content::Content;
 pub use expiry::ProducerExpiry;

@@ -267,11 +267,11 @@ impl Store {
     }
 
     /// Begins a look for producers that may be forgotten ([`Log::expire_producers`](crate::Log::expire_producers)), by a clock that
-    /// has not jumped for `steady`, in which this broker ran.
-    pub fn producer_expiry(&self, now: Timestamp, steady: Duration) -> ProducerExpiry {
+    /// has not jumped for `steady`, in which this broker ran. Who was idle for `expiration_ms` goes.
+    pub fn producer_expiry(&self, now: Timestamp, steady: Duration, expiration_ms: u64) -> ProducerExpiry {
         let inner = self.inner();
         let steady_ms = u64::try_from(steady.as_millis()).unwrap_or(u64::MAX);
-        ProducerExpiry::new(&inner.budget, now, steady_ms, inner.options.producer_expiration_ms)
+        ProducerExpiry::new(&inner.budget, now, steady_ms, expiration_ms)
     }
 
     /// Why the commit log has failed, if it has.

@@ -78,10 +78,12 @@ pub enum Check {
 pub enum Scope {
     /// Read at start.
     ReadOnly,
-    /// Changed while running, for the whole cluster or one broker.
+    /// Changed while running, for the whole cluster or one broker ([`running`](super::running)).
     ClusterWide,
     /// Of a topic.
     Topic,
+    /// Of a group.
+    Group,
 }
 
 impl Scope {
@@ -91,6 +93,7 @@ impl Scope {
             Self::ReadOnly => "at start",
             Self::ClusterWide => "while running",
             Self::Topic => "per topic",
+            Self::Group => "per group",
         }
     }
 }

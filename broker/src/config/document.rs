@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::definition::Definition;
+use super::definition::{Definition, Scope};
+use super::group_config::GROUP_CONFIG;
 use super::load::variable_of;
 use super::sections;
 use super::topic_config::TOPIC;
@@ -28,8 +29,9 @@ accepted and named in one warning. What is not built yet is refused by its name:
 `cleanup.policy=compact`, `durability=replicated` and `memory`, tiered storage.
 
 Changes marked *while running* are made with `IncrementalAlterConfigs`, for example by
-`kafka-configs.sh --alter --entity-type brokers --entity-default`; *per topic* with `--entity-type topics` or at
-creation. They are durable and stronger than what the broker was started with.
+`kafka-configs.sh --alter --entity-type brokers --entity-default`, or with `--entity-name` and a broker's number,
+which is stronger; *per topic* with `--entity-type topics` or at creation; *per group* with `--entity-type groups`. They
+are durable, in force when they are answered, and stronger than what the broker was started with.
 
 ## Several listeners
 
@@ -64,6 +66,11 @@ container they are mapped in the same order after the port of `advertised.listen
 what to look at when changing: [operations.md](operations.md#two-ways-to-listen).
 ";
 
+const GROUPS_FOOT: &str = "
+These are of the newer group protocols, which are not built. They are checked, kept and told; on a classic group they have no
+effect, as in Kafka.
+";
+
 /// The page.
 pub fn markdown() -> String {
     let mut page = HEAD.to_owned();
@@ -71,7 +78,8 @@ pub fn markdown() -> String {
         section(&mut page, title, table);
     }
     section(&mut page, "Topics", TOPIC);
-    page
+    section(&mut page, "Groups", GROUP_CONFIG);
+    page + GROUPS_FOOT
 }
 
 fn section(page: &mut String, title: &str, table: &[Definition]) {
@@ -107,7 +115,7 @@ fn changed(definition: &Definition) -> String {
     if let Some(synonym) = definition.synonyms.first() {
         // For a topic the broker's name says where its default comes from.
         let _ = write!(text, "; default from `{}`", synonym.name);
-    } else if definition.scope != super::definition::Scope::Topic {
+    } else if !matches!(definition.scope, Scope::Topic | Scope::Group) {
         let _ = write!(text, "<br>`{}`", variable_of(definition.name));
     }
     text

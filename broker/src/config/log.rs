@@ -124,6 +124,15 @@ settings! {
         /// How batches are compressed in the log: producer keeps them as they came, unless some consumers could not read them so; a codec compresses them anew.
         "compression.type" => compression_type: CompressionType = Some("producer"),
             check: Check::OneOf(CompressionType::WORDS), scope: Scope::ClusterWide;
+        /// The gzip level when the broker compresses.
+        "compression.gzip.level" => compression_gzip_level: i32 = Some("-1"), check: Check::Between(-1, 9),
+            scope: Scope::ClusterWide;
+        /// The LZ4 level when the broker compresses. No effect: there is one speed.
+        "compression.lz4.level" => compression_lz4_level: i32 = Some("9"), check: Check::Between(1, 17),
+            scope: Scope::ClusterWide;
+        /// The Zstandard level when the broker compresses.
+        "compression.zstd.level" => compression_zstd_level: i32 = Some("3"), check: Check::Between(-131_072, 22),
+            scope: Scope::ClusterWide;
         /// How many replicas must have a record before acks=all is answered; not more than a topic has. No effect before
         /// replication.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), check: Check::AtLeast(1),
@@ -147,7 +156,8 @@ settings! {
         "durability" => durability: Durability = Some("fsync"), check: Check::OneOf(Durability::WORDS),
             scope: Scope::ClusterWide, not_built: DURABILITY_NOT_BUILT;
         /// How long an idempotent producer that went silent is remembered.
-        "producer.id.expiration.ms" => producer_id_expiration_ms: i32 = Some("86400000"), check: Check::AtLeast(1);
+        "producer.id.expiration.ms" => producer_id_expiration_ms: i32 = Some("86400000"), check: Check::AtLeast(1),
+            scope: Scope::ClusterWide;
         /// How often producers are looked at for who may be forgotten.
         "producer.id.expiration.check.interval.ms" => producer_id_expiration_check_interval_ms: i32 =
             Some("600000"), check: Check::AtLeast(1);

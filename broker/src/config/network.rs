@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs as _};
 
-use crate::config::definition::{Check, settings};
+use crate::config::definition::{Check, Scope, settings};
 
 settings! {
     /// Connections, requests and fetches.
@@ -26,6 +26,16 @@ settings! {
         /// How many fetch sessions the node keeps.
         "max.incremental.fetch.session.cache.slots" => fetch_session_slots: i32 = Some("1000"),
             check: Check::AtLeast(0);
+        /// Bytes a second that a leader sends to replicas that are being moved; kafka-reassign-partitions sets it. No effect before
+        /// replication.
+        "leader.replication.throttled.rate" => leader_throttled_rate: Option<i64> = None, check: Check::AtLeast(0),
+            scope: Scope::ClusterWide;
+        /// Bytes a second that those replicas take. No effect before replication.
+        "follower.replication.throttled.rate" => follower_throttled_rate: Option<i64> = None,
+            check: Check::AtLeast(0), scope: Scope::ClusterWide;
+        /// Bytes a second that move between the folders of a broker. No effect: there is one folder.
+        "replica.alter.log.dirs.io.max.bytes.per.second" => folders_throttled_rate: Option<i64> = None,
+            check: Check::AtLeast(0), scope: Scope::ClusterWide;
     }
 }
 

@@ -65,13 +65,13 @@ settings! {
             synonyms: &[Synonym::same("compression.type")];
         /// The gzip level when the broker compresses; -1 is gzip's own default. Those above 6 count as 6; batches above 4 MiB get 1.
         "compression.gzip.level" => compression_gzip_level: i32 = Some("-1"), scope: Scope::Topic,
-            check: Check::Between(-1, 9);
+            check: Check::Between(-1, 9), synonyms: &[Synonym::same("compression.gzip.level")];
         /// The LZ4 level when the broker compresses. No effect: there is one speed.
         "compression.lz4.level" => compression_lz4_level: i32 = Some("9"), scope: Scope::Topic,
-            check: Check::Between(1, 17);
+            check: Check::Between(1, 17), synonyms: &[Synonym::same("compression.lz4.level")];
         /// The Zstandard level when the broker compresses. Those above 12 count as 12; batches above 4 MiB get 1.
         "compression.zstd.level" => compression_zstd_level: i32 = Some("3"), scope: Scope::Topic,
-            check: Check::Between(-131_072, 22);
+            check: Check::Between(-131_072, 22), synonyms: &[Synonym::same("compression.zstd.level")];
         /// Which time records carry: CreateTime, the producer's, or LogAppendTime, the broker's.
         "message.timestamp.type" => timestamp_type: TimestampType = Some("CreateTime"), scope: Scope::Topic,
             check: Check::OneOf(TimestampType::WORDS), synonyms: &[Synonym::same("log.message.timestamp.type")];
@@ -170,6 +170,10 @@ pub enum ConfigSource {
     Static = 4,
     /// Nobody set it.
     Default = 5,
+    /// The level of a logger.
+    Logger = 6,
+    /// Set on the group.
+    Group = 8,
 }
 
 /// One candidate for a value.
@@ -270,15 +274,6 @@ mod tests {
                     assert_eq!(topic, scaled, "{}", definition.name);
                 }
             }
-        }
-    }
-
-    #[test]
-    fn what_changes_while_running_is_the_default_of_a_topic_setting() {
-        let running = crate::config::sections().into_iter().flat_map(|(_, table)| table);
-        for each in running.filter(|each| each.scope == Scope::ClusterWide) {
-            let read = TOPIC.iter().any(|topic| topic.synonyms.contains(&Synonym::same(each.name)));
-            assert!(read, "nobody would notice a change of {}", each.name);
         }
     }
 

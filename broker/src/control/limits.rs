@@ -41,7 +41,11 @@ pub const LIST_ELEMENTS_MAX: usize = 4_096;
 /// Bytes that names, settings and quotas may take in the metadata, as `metadata/said.rs` counts them. The broker's own topics are
 /// made beyond.
 pub const METADATA_BYTES_MAX: u64 = 256 << 20;
-/// Bytes of a client id that gets quotas. All of them are told in one answer, and nobody has use for longer ones.
+/// Groups that have settings,
+pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
+/// and bytes of the id of one: no group has a longer one.
+pub const CONFIGURED_GROUP_ID_BYTES_MAX: usize = 1 << 10;
+/// Bytes of a client id or a user that gets quotas. All of them are told in one answer, and nobody has use for longer ones.
 pub const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 /// Entities that have quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;

@@ -318,10 +318,11 @@ fn settings_change_one_by_one_or_all_at_once() {
     assert_eq!(refused(2, "t", "cleanup.policy", 2, Some("compact")).0, ErrorCode::InvalidConfig);
     assert_eq!(
         refused(4, "1", "node.id", 0, Some("2")).1,
-        "Cannot update these configs dynamically: Set(node.id)"
+        "Cannot update these configs dynamically: [node.id]"
     );
     assert_eq!(refused(4, "x", "log.roll.ms", 0, Some("2")).1, "Node id must be an integer, but it is: x");
-    assert_eq!(refused(32, "g", "x", 0, Some("2")).0, ErrorCode::InvalidRequest);
+    assert_eq!(refused(32, "g", "x", 0, Some("2")).0, ErrorCode::InvalidConfig);
+    assert_eq!(refused(99, "g", "x", 0, Some("2")).0, ErrorCode::InvalidRequest);
     let all = AlterConfigs {
         resource_type: 2,
         resource_name: Str::from("t"),

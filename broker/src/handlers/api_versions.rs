@@ -3,20 +3,14 @@
 use std::rc::Rc;
 
 use wire::kafka::ApiKey;
-use wire::kafka::api_versions::{
-    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
-};
+use wire::kafka::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use wire::kafka::error_code::ErrorCode;
-use wire::kafka::types::Str;
 
+use super::cluster::features;
 use super::response::{Response, answer};
 use super::table;
 use super::{Context, Incoming, Refusal};
 use crate::session::Software;
-
-/// The metadata version whose request versions are spoken (Kafka 4.3), and the oldest that could be.
-const METADATA_VERSION: i16 = 30;
-const METADATA_VERSION_MIN: i16 = 7;
 
 /// Answers with the table of APIs.
 pub async fn handle(
@@ -29,20 +23,12 @@ pub async fn handle(
         return answer(request, &ApiVersionsResponse { error_code, ..Default::default() });
     }
     request.peer.session.borrow_mut().software = Software::named(&body.client_software_name);
-    let metadata_version = Str::from("metadata.version");
     let body = ApiVersionsResponse {
         api_keys: api_keys(),
-        supported_features: vec![SupportedFeatureKey {
-            name: metadata_version.clone(),
-            min_version: METADATA_VERSION_MIN,
-            max_version: METADATA_VERSION,
-        }],
+        supported_features: features::supported(request.header.api_version),
+        // It must rise with each change, or clients keep what they knew.
         finalized_features_epoch: context.shard.image().version() as i64,
-        finalized_features: vec![FinalizedFeatureKey {
-            name: metadata_version,
-            max_version_level: METADATA_VERSION,
-            min_version_level: METADATA_VERSION,
-        }],
+        finalized_features: features::finalized(),
         ..Default::default()
     };
     answer(request, &body)

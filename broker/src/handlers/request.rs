@@ -285,6 +285,14 @@ fn has_long_answer(key: ApiKey) -> bool {
             | ApiKey::DescribeGroups
             | ApiKey::ListGroups
             | ApiKey::OffsetFetch
+            | ApiKey::AlterReplicaLogDirs
+            | ApiKey::ElectLeaders
+            | ApiKey::AlterPartitionReassignments
+            | ApiKey::DescribeUserScramCredentials
+            | ApiKey::DescribeProducers
+            | ApiKey::DescribeTransactions
+            | ApiKey::ListTransactions
+            | ApiKey::ListConfigResources
     )
 }
 

@@ -6,12 +6,21 @@ use std::rc::Rc;
 use wire::kafka::api_key::ApiKey;
 use wire::kafka::message::Request;
 
-use super::cluster::{alter_configs, client_quotas, describe_cluster, describe_configs, describe_log_dirs};
-use super::groups::{self, find_coordinator, offset_commit, offset_fetch};
-use super::records::{delete_records, fetch, init_producer_id, list_offsets, offset_for_leader_epoch};
+use super::cluster::{
+    acls, alter_configs, alter_replica_log_dirs, client_quotas, describe_cluster, describe_configs,
+    describe_log_dirs, features, list_config_resources, quorum, scram_credentials,
+};
+use super::groups::{self, find_coordinator, offset_commit, offset_delete, offset_fetch};
+use super::records::{
+    delete_records, describe_producers, fetch, init_producer_id, list_offsets, offset_for_leader_epoch,
+    transactions,
+};
 use super::request::decode;
 use super::response::Response;
-use super::topics::{create_partitions, create_topics, delete_topics, describe_topic_partitions, metadata};
+use super::topics::{
+    create_partitions, create_topics, delete_topics, describe_topic_partitions, elect_leaders, metadata,
+    reassignments,
+};
 use super::{Context, Incoming, Refusal};
 use super::{api_versions, missing};
 
@@ -74,16 +83,32 @@ table! {
     wire::kafka::delete_records::DeleteRecordsRequest => delete_records::handle,
     wire::kafka::init_producer_id::InitProducerIdRequest => init_producer_id::handle,
     wire::kafka::offset_for_leader_epoch::OffsetForLeaderEpochRequest => offset_for_leader_epoch::handle,
+    wire::kafka::describe_acls::DescribeAclsRequest => acls::describe,
+    wire::kafka::create_acls::CreateAclsRequest => acls::create,
+    wire::kafka::delete_acls::DeleteAclsRequest => acls::delete,
     wire::kafka::describe_configs::DescribeConfigsRequest => describe_configs::handle,
     wire::kafka::alter_configs::AlterConfigsRequest => alter_configs::handle,
+    wire::kafka::alter_replica_log_dirs::AlterReplicaLogDirsRequest => alter_replica_log_dirs::handle,
     wire::kafka::describe_log_dirs::DescribeLogDirsRequest => describe_log_dirs::handle,
     wire::kafka::create_partitions::CreatePartitionsRequest => create_partitions::handle,
-    wire::kafka::incremental_alter_configs::IncrementalAlterConfigsRequest => alter_configs::handle_incremental,
     wire::kafka::delete_groups::DeleteGroupsRequest => groups::delete,
+    wire::kafka::elect_leaders::ElectLeadersRequest => elect_leaders::handle,
+    wire::kafka::incremental_alter_configs::IncrementalAlterConfigsRequest => alter_configs::handle_incremental,
+    wire::kafka::alter_partition_reassignments::AlterPartitionReassignmentsRequest => reassignments::alter,
+    wire::kafka::list_partition_reassignments::ListPartitionReassignmentsRequest => reassignments::list,
+    wire::kafka::offset_delete::OffsetDeleteRequest => offset_delete::handle,
     wire::kafka::describe_client_quotas::DescribeClientQuotasRequest => client_quotas::describe,
     wire::kafka::alter_client_quotas::AlterClientQuotasRequest => client_quotas::alter,
+    wire::kafka::describe_user_scram_credentials::DescribeUserScramCredentialsRequest => scram_credentials::describe,
+    wire::kafka::describe_quorum::DescribeQuorumRequest => quorum::describe,
+    wire::kafka::update_features::UpdateFeaturesRequest => features::update,
     wire::kafka::describe_cluster::DescribeClusterRequest => describe_cluster::handle,
+    wire::kafka::describe_producers::DescribeProducersRequest => describe_producers::handle,
+    wire::kafka::unregister_broker::UnregisterBrokerRequest => quorum::unregister,
+    wire::kafka::describe_transactions::DescribeTransactionsRequest => transactions::describe,
+    wire::kafka::list_transactions::ListTransactionsRequest => transactions::list,
     wire::kafka::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest => missing::consumer_group_heartbeat,
+    wire::kafka::list_config_resources::ListConfigResourcesRequest => list_config_resources::handle,
     wire::kafka::describe_topic_partitions::DescribeTopicPartitionsRequest => describe_topic_partitions::handle,
     wire::kafka::share_group_heartbeat::ShareGroupHeartbeatRequest => missing::share_group_heartbeat,
 }

@@ -3,20 +3,23 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use wire::kafka::header::RequestHeader;
-
-use super::Context;
-use crate::metadata::client_quotas::Quota;
+use super::{Context, Incoming};
+use crate::metadata::client_quotas::{Allowed, Quota};
 use crate::shard::quota::QuotaBuckets;
 
+/// The quota that holds for the client of a request, if any.
+pub fn allowed<'a>(context: &Context, quota: Quota, request: &'a Incoming) -> Option<Allowed<'a>> {
+    let client_id = request.header.client_id.as_deref().unwrap_or_default();
+    context.shard.client_quota(&request.session, client_id, quota)
+}
+
 /// Counts bytes of a request or an answer; for how long its client is to be held back.
-pub async fn charge(context: &Rc<Context>, quota: Quota, header: &RequestHeader, bytes: usize) -> Duration {
-    let client_id = header.client_id.as_deref().unwrap_or_default();
-    let Some(rate) = context.shard.client_quota(client_id, quota) else { return Duration::ZERO };
-    let shard = QuotaBuckets::shard_of(client_id, context.lane.shards());
-    let client_id = client_id.to_owned();
+pub async fn charge(context: &Rc<Context>, quota: Quota, request: &Incoming, bytes: usize) -> Duration {
+    let Some(allowed) = allowed(context, quota, request) else { return Duration::ZERO };
+    let (account, rate) = (QuotaBuckets::account(&allowed), allowed.rate);
+    let shard = QuotaBuckets::shard_of(&account, context.lane.shards());
     let charge = move |owner: Rc<Context>| async move {
-        owner.quota_buckets.charge(quota, &client_id, rate, bytes, reactor::now())
+        owner.quota_buckets.charge(quota, &account, rate, bytes, reactor::now())
     };
     // A shard that is gone counts nothing any more.
     let throttle = context.on_shard(shard, charge).await.unwrap_or_default();
@@ -25,8 +28,8 @@ pub async fn charge(context: &Rc<Context>, quota: Quota, header: &RequestHeader,
 }
 
 /// For how long a client is to be held back for what it has had before, over whatever connection.
-pub async fn owed(context: &Rc<Context>, quota: Quota, header: &RequestHeader) -> Duration {
-    charge(context, quota, header, 0).await
+pub async fn owed(context: &Rc<Context>, quota: Quota, request: &Incoming) -> Duration {
+    charge(context, quota, request, 0).await
 }
 
 /// As an answer tells it.

@@ -12,11 +12,12 @@ use std::sync::Arc;
 use storage::types::LogId;
 use wire::kafka::{Str, Uuid};
 
-use crate::config;
 use crate::config::definition::Definition;
+use crate::config::running::RunningSettings;
 use crate::config::topic_config::{self, Overrides, TopicConfig};
+use crate::config::{self, group_config};
 use crate::ids::{NodeId, Place};
-use crate::metadata::client_quotas::Quota;
+use crate::metadata::client_quotas::{Entity, Part, Quota};
 use crate::metadata::image::{Inconsistent, MetadataImage, Node, Topic, TopicChange};
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::Record;
@@ -213,15 +214,36 @@ impl Building {
                 self.image.next_producer_id = self.image.next_producer_id.max(*next);
             }
             Record::ClientQuota { client_id, name, value_bits } => {
-                let quota = Quota::of_name(name).ok_or_else(|| wrong("a quota that is not known"))?;
-                let (quotas, client_id) =
-                    (Arc::make_mut(&mut self.image.client_quotas), client_id.as_deref());
-                self.image.said_bytes -= said::of_quotas(client_id, quotas.entity(client_id));
-                quotas.set(client_id, quota, value_bits.map(f64::from_bits));
-                self.image.said_bytes += said::of_quotas(client_id, quotas.entity(client_id));
+                let entity = Entity { user: Part::Absent, client_id: Part::of(client_id.as_deref()) };
+                self.quota(entity, name, *value_bits)?;
             }
+            Record::UserQuota(quota) => {
+                self.quota(Entity::of_record(quota), &quota.name, quota.value_bits)?;
+            }
+            Record::GroupConfig { group, name, value } => self.group_config(group, (name, value)),
         }
         Ok(())
+    }
+
+    fn quota(&mut self, entity: Entity<'_>, name: &str, value_bits: Option<u64>) -> Result<(), Inconsistent> {
+        let quota = Quota::of_name(name).ok_or_else(|| wrong("a quota that is not known"))?;
+        let quotas = Arc::make_mut(&mut self.image.client_quotas);
+        self.image.said_bytes -= said::of_quotas(entity, quotas.entity(entity));
+        quotas.set(entity, quota, value_bits.map(f64::from_bits));
+        self.image.said_bytes += said::of_quotas(entity, quotas.entity(entity));
+        Ok(())
+    }
+
+    fn group_config(&mut self, group: &str, setting: (&String, &Option<String>)) {
+        let mut overrides = self.image.group_overrides(group).cloned().unwrap_or_default();
+        self.image.said_bytes -= said::of_group(group, &overrides);
+        set(&mut overrides, group_config::find(setting.0), setting);
+        self.image.said_bytes += said::of_group(group, &overrides);
+        if overrides.is_empty() {
+            self.image.group_overrides.remove_mut(group);
+        } else {
+            self.image.group_overrides.insert_mut(Str::from(group), overrides);
+        }
     }
 
     fn topic(&mut self, id: Uuid, name: &str) -> Result<(), Inconsistent> {
@@ -393,6 +415,8 @@ impl Building {
     fn renew_defaults(&mut self) -> Result<(), Inconsistent> {
         let fresh = self.image.with_layers(&Overrides::new(), |layers| layers.resolve());
         self.image.default_config = Arc::new(fresh.map_err(|invalid| Inconsistent(invalid.to_string()))?);
+        let running = self.image.with_layers(&Overrides::new(), RunningSettings::of);
+        self.image.running = Arc::new(running.map_err(|invalid| Inconsistent(invalid.to_string()))?);
         self.image.stale_from = self.image.ordered.keys().next().cloned();
         Ok(())
     }

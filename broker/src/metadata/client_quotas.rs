@@ -1,8 +1,13 @@
-//! Quotas of clients (KIP-546), as the image holds them: by client id, with a default for those that have none.
+//! Quotas of clients (KIP-546), as the image holds them: of users, of client ids, and of pairs of both, each by name or as the default.
+//!
+//! Of those that fit a client the first holds, as in Kafka: its user by name, then the default user, then no user; within each of these
+//! its client id by name, then the default, then none. A default gives each name a rate of its own; what an entity leaves out, all share.
 
 use std::collections::BTreeMap;
 
 use rpds::RedBlackTreeMapSync;
+
+use crate::metadata::records::{QuotaName, Record, UserQuotaRecord};
 
 /// A quota that can be set on clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,43 +39,169 @@ impl Quota {
 /// The quotas of one entity.
 pub type Quotas = BTreeMap<Quota, f64>;
 
+/// What an entity says of users, or of client ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Part<'a> {
+    /// Nothing.
+    Absent,
+    /// Each that has no quota by its name.
+    Default,
+    /// This one.
+    Named(&'a str),
+}
+
+impl<'a> Part<'a> {
+    /// Of one that is there, as the protocol names it.
+    pub fn of(name: Option<&'a str>) -> Self {
+        name.map_or(Part::Default, Part::Named)
+    }
+
+    /// Its name, if it has one.
+    pub fn name(self) -> Option<&'a str> {
+        if let Part::Named(name) = self { Some(name) } else { None }
+    }
+
+    /// Those that fit a name, the strongest first.
+    fn fitting(name: &'a str) -> [Self; 3] {
+        [Part::Named(name), Part::Default, Part::Absent]
+    }
+}
+
+/// Whom quotas are set on. At least one part is there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Entity<'a> {
+    /// The name of a principal.
+    pub user: Part<'a>,
+    /// What a client calls itself.
+    pub client_id: Part<'a>,
+}
+
+impl<'a> Entity<'a> {
+    /// That of a record about users.
+    pub fn of_record(record: &'a UserQuotaRecord) -> Self {
+        let part = |name: &'a QuotaName| Part::of(name.0.as_deref());
+        Self { user: part(&record.user), client_id: record.client_id.as_ref().map_or(Part::Absent, part) }
+    }
+
+    /// The record that sets a quota of it, or takes that away.
+    pub fn record(self, quota: Quota, value: Option<f64>) -> Record {
+        let (name, value_bits) = (quota.name().to_owned(), value.map(f64::to_bits));
+        let owned =
+            |part: Part<'_>| (part != Part::Absent).then(|| QuotaName(part.name().map(str::to_owned)));
+        match (owned(self.user), owned(self.client_id)) {
+            (Some(user), client_id) => {
+                Record::UserQuota(Box::new(UserQuotaRecord { user, client_id, name, value_bits }))
+            }
+            (None, client_id) => {
+                Record::ClientQuota { client_id: client_id.and_then(|id| id.0), name, value_bits }
+            }
+        }
+    }
+
+    /// Bytes of its names.
+    pub fn name_bytes(self) -> usize {
+        [self.user, self.client_id].into_iter().filter_map(Part::name).map(str::len).sum()
+    }
+}
+
+/// The quota that holds for a client.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Allowed<'a> {
+    /// In a second.
+    pub rate: f64,
+    /// All clients of this user share it, unless there is a client id too.
+    pub user: Option<&'a str>,
+    /// All clients of this id share it, unless there is a user too.
+    pub client_id: Option<&'a str>,
+}
+
 /// All quotas that are set. An entity without any is not there. Copies share what is the same in both.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ClientQuotas(RedBlackTreeMapSync<Option<String>, Quotas>);
+pub struct ClientQuotas {
+    by_user: ByPart<ByPart<Quotas>>,
+    count: usize,
+}
 
 impl ClientQuotas {
-    /// Sets a quota of a client id, or of those that have none, or takes it away.
-    pub fn set(&mut self, client_id: Option<&str>, quota: Quota, value: Option<f64>) {
-        let key = client_id.map(str::to_owned);
-        let mut quotas = self.0.get(&key).cloned().unwrap_or_default();
+    /// Sets a quota of an entity, or takes it away.
+    pub fn set(&mut self, entity: Entity<'_>, quota: Quota, value: Option<f64>) {
+        let mut of_user = self.by_user.get(entity.user).cloned().unwrap_or_default();
+        let mut quotas = of_user.get(entity.client_id).cloned().unwrap_or_default();
+        self.count -= usize::from(!quotas.is_empty());
         match value {
             Some(value) => drop(quotas.insert(quota, value)),
             None => drop(quotas.remove(&quota)),
         }
-        if quotas.is_empty() {
-            self.0.remove_mut(&key);
-        } else {
-            self.0.insert_mut(key, quotas);
-        }
+        self.count += usize::from(!quotas.is_empty());
+        of_user.put(entity.client_id, Some(quotas).filter(|quotas| !quotas.is_empty()));
+        self.by_user.put(entity.user, Some(of_user).filter(|all| all.iter().next().is_some()));
     }
 
-    /// The quota that holds for a client id: its own, or the default.
-    pub fn of_client(&self, client_id: &str, quota: Quota) -> Option<f64> {
-        if self.0.is_empty() {
+    /// The quota that holds for a client, if any.
+    pub fn of_client<'a>(&self, user: &'a str, client_id: &'a str, quota: Quota) -> Option<Allowed<'a>> {
+        if self.count == 0 {
             return None;
         }
-        let own = self.0.get(&Some(client_id.to_owned())).and_then(|quotas| quotas.get(&quota));
-        own.or_else(|| self.0.get(&None).and_then(|quotas| quotas.get(&quota))).copied()
+        Part::fitting(user).into_iter().find_map(|user_part| {
+            let of_user = self.by_user.get(user_part)?;
+            Part::fitting(client_id).into_iter().find_map(|client_part| {
+                Some(Allowed {
+                    rate: *of_user.get(client_part)?.get(&quota)?,
+                    user: (user_part != Part::Absent).then_some(user),
+                    client_id: (client_part != Part::Absent).then_some(client_id),
+                })
+            })
+        })
     }
 
     /// What is set on one entity.
-    pub fn entity(&self, client_id: Option<&str>) -> Option<&Quotas> {
-        self.0.get(&client_id.map(str::to_owned))
+    pub fn entity(&self, entity: Entity<'_>) -> Option<&Quotas> {
+        self.by_user.get(entity.user)?.get(entity.client_id)
     }
 
-    /// All entities that have quotas; the default first.
-    pub fn entities(&self) -> impl ExactSizeIterator<Item = (Option<&str>, &Quotas)> {
-        self.0.iter().map(|(client_id, quotas)| (client_id.as_deref(), quotas))
+    /// How many entities have quotas.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// All of them; defaults before names.
+    pub fn entities(&self) -> impl Iterator<Item = (Entity<'_>, &Quotas)> {
+        self.by_user.iter().flat_map(|(user, of_user)| {
+            of_user.iter().map(move |(client_id, quotas)| (Entity { user, client_id }, quotas))
+        })
+    }
+}
+
+/// A map in which a name is looked for without a copy of it.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct ByPart<T> {
+    absent: Option<T>,
+    default: Option<T>,
+    named: RedBlackTreeMapSync<String, T>,
+}
+
+impl<T> ByPart<T> {
+    fn get(&self, part: Part<'_>) -> Option<&T> {
+        match part {
+            Part::Absent => self.absent.as_ref(),
+            Part::Default => self.default.as_ref(),
+            Part::Named(name) => self.named.get(name),
+        }
+    }
+
+    fn put(&mut self, part: Part<'_>, value: Option<T>) {
+        match (part, value) {
+            (Part::Absent, value) => self.absent = value,
+            (Part::Default, value) => self.default = value,
+            (Part::Named(name), Some(value)) => self.named.insert_mut(name.to_owned(), value),
+            (Part::Named(name), None) => _ = self.named.remove_mut(name),
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (Part<'_>, &T)> {
+        let unnamed =
+            [Part::Absent, Part::Default].into_iter().filter_map(|part| Some((part, self.get(part)?)));
+        unnamed.chain(self.named.iter().map(|(name, value)| (Part::Named(name), value)))
     }
 }
 
@@ -78,21 +209,48 @@ impl ClientQuotas {
 mod tests {
     use super::*;
 
+    const PRODUCE: Quota = Quota::ProducerByteRate;
+
     #[test]
-    fn a_client_has_its_own_quota_or_the_default() {
+    fn of_eight_entities_that_fit_a_client_the_strongest_holds() {
+        let (user, client) = (Part::Named("u"), Part::Named("c"));
+        let strongest_first = [
+            (user, client, Some("u"), Some("c")),
+            (user, Part::Default, Some("u"), Some("c")),
+            (user, Part::Absent, Some("u"), None),
+            (Part::Default, client, Some("u"), Some("c")),
+            (Part::Default, Part::Default, Some("u"), Some("c")),
+            (Part::Default, Part::Absent, Some("u"), None),
+            (Part::Absent, client, None, Some("c")),
+            (Part::Absent, Part::Default, None, Some("c")),
+        ];
         let mut quotas = ClientQuotas::default();
-        let (produce, consume) = (Quota::ProducerByteRate, Quota::ConsumerByteRate);
-        assert_eq!(quotas.of_client("a", produce), None);
-        quotas.set(None, produce, Some(10.0));
-        quotas.set(Some("a"), produce, Some(5.0));
-        quotas.set(Some("a"), consume, Some(7.0));
-        assert_eq!(quotas.of_client("a", produce), Some(5.0));
-        assert_eq!(quotas.of_client("b", produce), Some(10.0));
-        assert_eq!((quotas.of_client("a", consume), quotas.of_client("b", consume)), (Some(7.0), None));
-        quotas.set(Some("a"), produce, None);
-        assert_eq!(quotas.of_client("a", produce), Some(10.0));
-        quotas.set(Some("a"), consume, None);
-        quotas.set(None, produce, None);
+        for (rate, (user, client_id, ..)) in (1..).zip(strongest_first) {
+            quotas.set(Entity { user, client_id }, PRODUCE, Some(f64::from(rate)));
+        }
+        assert_eq!((quotas.count(), quotas.entities().count()), (8, 8));
+        assert_eq!(quotas.of_client("other", "other", PRODUCE).map(|allowed| allowed.rate), Some(5.0));
+        assert_eq!(quotas.of_client("u", "c", Quota::ConsumerByteRate), None);
+        for (rate, (user_part, client_part, user, client_id)) in (1..).zip(strongest_first) {
+            assert_eq!(
+                quotas.of_client("u", "c", PRODUCE),
+                Some(Allowed { rate: f64::from(rate), user, client_id })
+            );
+            quotas.set(Entity { user: user_part, client_id: client_part }, PRODUCE, None);
+        }
         assert_eq!(quotas, ClientQuotas::default());
+    }
+
+    #[test]
+    fn each_quota_is_looked_for_by_itself() {
+        let mut quotas = ClientQuotas::default();
+        quotas.set(
+            Entity { user: Part::Named("u"), client_id: Part::Absent },
+            Quota::ConsumerByteRate,
+            Some(7.0),
+        );
+        quotas.set(Entity { user: Part::Absent, client_id: Part::Default }, PRODUCE, Some(10.0));
+        let rate = |quota| quotas.of_client("u", "c", quota).map(|allowed| allowed.rate);
+        assert_eq!(Quota::ALL.map(rate), [Some(10.0), Some(7.0)]);
     }
 }

@@ -1,7 +1,10 @@
 //! Settings as `DescribeConfigs` tells them: value, source, synonyms, type, documentation (KIP-226, KIP-569).
 
+use tracing::level_filters::LevelFilter;
+
 use crate::config;
-use crate::config::definition::{Definition, Scope};
+use crate::config::definition::{Definition, Scope, Synonym};
+use crate::config::group_config::GROUP_CONFIG;
 use crate::config::topic_config::{self, Candidate, ConfigSource, Overrides, TOPIC};
 use crate::ids::NodeId;
 use crate::metadata::image::MetadataImage;
@@ -60,25 +63,7 @@ pub fn topic(image: &MetadataImage, overrides: &Overrides) -> Vec<Described> {
 pub fn broker(image: &MetadataImage, node: Option<NodeId>) -> Vec<Described> {
     let all = config::sections().into_iter().flat_map(|(_, table)| table);
     let describe = |definition: &'static Definition| {
-        let name = definition.name;
-        let own = node.and_then(|node| image.broker_overrides(Some(node))).and_then(|all| all.get(name));
-        let shared = image.broker_overrides(None).and_then(|all| all.get(name));
-        let started = image.settings().explicit(name);
-        // How many cores "all" came to, which nobody can see from outside otherwise.
-        let shards =
-            (name == "cores" && node == Some(image.local_node())).then(|| image.shards().to_string());
-        let places = [
-            (ConfigSource::Broker, own.map(String::as_str)),
-            (ConfigSource::Cluster, shared.map(String::as_str)),
-            (ConfigSource::Static, started.filter(|_| node.is_some())),
-            (ConfigSource::Default, shards.as_deref().or(definition.default).filter(|_| node.is_some())),
-        ];
-        let synonyms: Vec<_> = places
-            .into_iter()
-            .filter_map(|(source, text)| {
-                Some(DescribedSynonym { name, value: Some(text?.to_owned()), source })
-            })
-            .collect();
+        let synonyms = broker_synonyms(image, node, definition);
         let first = synonyms.first().cloned();
         if node.is_none() && first.is_none() {
             return None;
@@ -87,6 +72,60 @@ pub fn broker(image: &MetadataImage, node: Option<NodeId>) -> Vec<Described> {
         Some(described(definition, first.and_then(|first| first.value), source, synonyms))
     };
     all.filter_map(describe).collect()
+}
+
+/// From its own value on, also under the names that say the same in another unit; none if it has no value.
+fn broker_synonyms(
+    image: &MetadataImage,
+    node: Option<NodeId>,
+    definition: &'static Definition,
+) -> Vec<DescribedSynonym> {
+    let alone = [Synonym::same(definition.name)];
+    let is_among =
+        |names: &&[Synonym]| names.len() > 1 && names.iter().any(|each| each.name == definition.name);
+    let names = TOPIC.iter().map(|topic| topic.synonyms).find(is_among).unwrap_or(&alone);
+    let changed = |node, name: &str| image.broker_overrides(node)?.get(name).cloned();
+    let text = |source, name: &str| match source {
+        ConfigSource::Cluster => changed(None, name),
+        _ if node.is_none() => None,
+        ConfigSource::Broker => changed(node, name),
+        ConfigSource::Static => image.settings().explicit(name).map(str::to_owned),
+        // How many cores "all" came to, which nobody can see from outside otherwise.
+        _ if name == "cores" && node == Some(image.local_node()) => Some(image.shards().to_string()),
+        _ if name == definition.name => definition.default.map(str::to_owned),
+        _ => config::find(name)?.default.map(str::to_owned),
+    };
+    let sources = [ConfigSource::Broker, ConfigSource::Cluster, ConfigSource::Static, ConfigSource::Default];
+    let places = sources.into_iter().flat_map(|source| names.iter().map(move |each| (source, each.name)));
+    let given = places.filter_map(|(source, name)| {
+        Some(DescribedSynonym { name, value: Some(text(source, name)?), source })
+    });
+    given.skip_while(|each| each.name != definition.name).collect()
+}
+
+/// All settings of a group, whether it exists or not.
+pub fn group(image: &MetadataImage, id: &str) -> Vec<Described> {
+    let overrides = image.group_overrides(id);
+    let describe = |definition: &'static Definition| {
+        let name = definition.name;
+        let given = |source, text: &str| DescribedSynonym { name, value: Some(text.to_owned()), source };
+        let own = overrides.and_then(|all| all.get(name)).map(|text| given(ConfigSource::Group, text));
+        let default = given(ConfigSource::Default, definition.default.unwrap_or_default());
+        let first = own.as_ref().unwrap_or(&default).clone();
+        described(definition, first.value, first.source, own.into_iter().chain([default]).collect())
+    };
+    GROUP_CONFIG.iter().map(describe).collect()
+}
+
+/// The one logger of a broker, with the finest level at which any of its modules writes, by Kafka's word.
+pub fn loggers() -> Vec<Described> {
+    const ROOT: Definition = Definition {
+        name: "root",
+        doc: "The finest level of log.level. It is read at start.",
+        ..Definition::BASE
+    };
+    let level = LevelFilter::current().into_level().map_or("OFF", |level| level.as_str());
+    vec![described(&ROOT, Some(level.to_owned()), ConfigSource::Logger, Vec::new())]
 }
 
 /// Whether a setting of a broker or a topic has this name.

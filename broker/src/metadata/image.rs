@@ -15,6 +15,7 @@ use wire::kafka::{Str, Uuid};
 use crate::config::Settings;
 use crate::config::broker_ids::BrokerIds;
 use crate::config::definition::Setting as _;
+use crate::config::running::RunningSettings;
 use crate::config::server::ListenMode;
 use crate::config::topic_config::{Layers, Overrides, TopicConfig};
 use crate::ids::{NodeId, Place, ShardId};
@@ -122,6 +123,9 @@ pub struct MetadataImage {
     pub(super) live_logs: HashTrieMapSync<LogId, (Uuid, i32)>,
     pub(super) cluster_overrides: Arc<Overrides>,
     pub(super) node_overrides: BTreeMap<NodeId, Arc<Overrides>>,
+    pub(super) running: Arc<RunningSettings>,
+    /// None is empty.
+    pub(super) group_overrides: RedBlackTreeMapSync<Str, Overrides>,
     pub(super) client_quotas: Arc<ClientQuotas>,
     /// The settings of a topic on which none were set.
     pub(super) default_config: Arc<TopicConfig>,
@@ -159,6 +163,7 @@ impl MetadataImage {
         let none = Arc::new(Overrides::new());
         let layers = Layers { topic: &none, node: &none, cluster: &none, started: &local.settings };
         let default_config = layers.resolve().map_err(|invalid| Inconsistent(invalid.to_string()))?;
+        let running = RunningSettings::of(layers).map_err(|invalid| Inconsistent(invalid.to_string()))?;
         Ok(Self {
             version: 0,
             local,
@@ -171,6 +176,8 @@ impl MetadataImage {
             live_logs: HashTrieMapSync::new_sync(),
             cluster_overrides: none,
             node_overrides: BTreeMap::new(),
+            running: Arc::new(running),
+            group_overrides: RedBlackTreeMapSync::new_sync(),
             client_quotas: Arc::default(),
             default_config: Arc::new(default_config),
             stale_from: None,
@@ -358,6 +365,21 @@ impl MetadataImage {
     /// Running changes of broker settings: of one broker, or of all.
     pub fn broker_overrides(&self, node: Option<NodeId>) -> Option<&Arc<Overrides>> {
         node.map_or(Some(&self.cluster_overrides), |node| self.node_overrides.get(&node))
+    }
+
+    /// The settings of this node, with those changes.
+    pub fn running(&self) -> &Arc<RunningSettings> {
+        &self.running
+    }
+
+    /// The settings that were set on a group, if any.
+    pub fn group_overrides(&self, group: &str) -> Option<&Overrides> {
+        self.group_overrides.get(group)
+    }
+
+    /// The groups that have some, by id.
+    pub fn configured_groups(&self) -> impl ExactSizeIterator<Item = (&Str, &Overrides)> {
+        self.group_overrides.iter()
     }
 
     /// Quotas of clients.

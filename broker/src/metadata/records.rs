@@ -115,6 +115,17 @@ pub enum Record {
         /// The bits of the float that it is; none takes the quota away.
         value_bits: Option<u64>,
     },
+    /// A quota of users, or of their clients. In a box, as a partition is.
+    UserQuota(Box<UserQuotaRecord>),
+    /// A setting of a group, which need not exist.
+    GroupConfig {
+        /// Its id.
+        group: String,
+        /// The setting.
+        name: String,
+        /// Its text; none takes the group's own value away.
+        value: Option<String>,
+    },
 }
 
 impl Record {
@@ -132,6 +143,12 @@ impl Record {
                 name.len() + bytes(value)
             }
             Self::ClientQuota { client_id, name, .. } => bytes(client_id) + name.len(),
+            Self::UserQuota(quota) => {
+                bytes(&quota.user.0)
+                    + quota.client_id.as_ref().map_or(0, |id| bytes(&id.0))
+                    + quota.name.len()
+            }
+            Self::GroupConfig { group, name, value } => group.len() + name.len() + bytes(value),
             Self::Shards { .. }
             | Self::NextLogId { .. }
             | Self::Partition { .. }
@@ -141,6 +158,20 @@ impl Record {
         }
     }
 }
+
+/// As [`Record::ClientQuota`], with a user.
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct UserQuotaRecord {
+    pub user: QuotaName,
+    /// None is all clients of the user together.
+    pub client_id: Option<QuotaName>,
+    pub name: String,
+    pub value_bits: Option<u64>,
+}
+
+/// A user or a client id; none is every one that has no quota of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct QuotaName(pub Option<String>);
 
 /// See [`Partition`](super::partition::Partition), whose fields these are.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -387,6 +418,27 @@ pub(crate) mod tests {
             );
         };
         assert_eq!(decode(&bytes).unwrap(), group);
+    }
+
+    /// The kinds that came after the first bytes of version 2 were kept.
+    pub(crate) fn of_users_and_groups() -> Vec<Record> {
+        let named = |name: Option<&str>| QuotaName(name.map(str::to_owned));
+        let quota = |user, client_id| {
+            let (name, value_bits) = ("consumer_byte_rate".to_owned(), Some(2e6_f64.to_bits()));
+            Record::UserQuota(Box::new(UserQuotaRecord { user: named(user), client_id, name, value_bits }))
+        };
+        let (name, value) = ("share.isolation.level".to_owned(), Some("read_committed".to_owned()));
+        vec![
+            quota(None, None),
+            quota(Some("u"), Some(named(None))),
+            quota(Some("u"), Some(named(Some("c")))),
+            Record::GroupConfig { group: "g".to_owned(), name, value },
+        ]
+    }
+
+    #[test]
+    fn the_bytes_of_quotas_of_users_and_settings_of_groups_stay_readable() {
+        assert_eq!(decode(include_bytes!("fixtures/users-and-groups.v2")).unwrap(), of_users_and_groups());
     }
 
     #[test]

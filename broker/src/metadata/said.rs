@@ -2,7 +2,8 @@
 //!
 //! Bytes are counted by size and kind, not measured.
 
-use crate::metadata::client_quotas::Quotas;
+use crate::config::topic_config::Overrides;
+use crate::metadata::client_quotas::{Entity, Quotas};
 use crate::metadata::image::Topic;
 
 /// How often a text may be in memory at once: at a start in the log's bytes, in its records and in the image, and in the image
@@ -17,14 +18,23 @@ const QUOTAS_BYTES: u64 = 256;
 
 /// Name and settings of a topic.
 pub(super) fn of_topic(topic: &Topic) -> u64 {
-    let setting = |(name, value): (&String, &String)| SETTING_BYTES + text(name) + text(value);
-    let own = if topic.overrides.is_empty() { 0 } else { OWN_SETTINGS_BYTES };
-    text(&topic.name) + own + topic.overrides.iter().map(setting).sum::<u64>()
+    text(&topic.name) + of_settings(&topic.overrides)
 }
 
-/// The quotas of one client id, if it has any.
-pub(super) fn of_quotas(client_id: Option<&str>, quotas: Option<&Quotas>) -> u64 {
-    quotas.map_or(0, |_| QUOTAS_BYTES + text(client_id.unwrap_or_default()))
+/// The settings of a group, if it has any.
+pub(super) fn of_group(id: &str, overrides: &Overrides) -> u64 {
+    if overrides.is_empty() { 0 } else { text(id) + of_settings(overrides) }
+}
+
+/// The quotas of one entity, if it has any.
+pub(super) fn of_quotas(entity: Entity<'_>, quotas: Option<&Quotas>) -> u64 {
+    quotas.map_or(0, |_| QUOTAS_BYTES + entity.name_bytes() as u64 * COPIES_OF_A_TEXT)
+}
+
+fn of_settings(overrides: &Overrides) -> u64 {
+    let setting = |(name, value): (&String, &String)| SETTING_BYTES + text(name) + text(value);
+    let own = if overrides.is_empty() { 0 } else { OWN_SETTINGS_BYTES };
+    own + overrides.iter().map(setting).sum::<u64>()
 }
 
 fn text(text: &str) -> u64 {

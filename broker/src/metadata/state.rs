@@ -20,11 +20,14 @@ impl MetadataImage {
             name: name.clone(),
             value: Some(value.clone()),
         }));
-        for (client_id, quotas) in self.client_quotas.entities() {
-            records.extend(quotas.iter().map(|(quota, value)| Record::ClientQuota {
-                client_id: client_id.map(str::to_owned),
-                name: quota.name().to_owned(),
-                value_bits: Some(value.to_bits()),
+        for (entity, quotas) in self.client_quotas.entities() {
+            records.extend(quotas.iter().map(|(quota, value)| entity.record(*quota, Some(*value))));
+        }
+        for (group, overrides) in self.configured_groups() {
+            records.extend(overrides.iter().map(|(name, value)| Record::GroupConfig {
+                group: group.as_str().to_owned(),
+                name: name.clone(),
+                value: Some(value.clone()),
             }));
         }
         self.topics().for_each(|topic| topic_records(topic, &mut records));
@@ -57,7 +60,7 @@ mod tests {
     use crate::config::Settings;
     use crate::ids::NodeId;
     use crate::metadata::image::Local;
-    use crate::metadata::records::tests::samples;
+    use crate::metadata::records::tests::{of_users_and_groups, samples};
 
     #[test]
     fn the_state_builds_the_same_image() {
@@ -75,11 +78,14 @@ mod tests {
             name: "producer_byte_rate".to_owned(),
             value_bits: Some(1e6_f64.to_bits()),
         }));
+        samples.extend(of_users_and_groups());
         let image = empty.apply(&samples).unwrap().image;
         let built = empty.apply(&image.state()).unwrap().image;
         assert_eq!(built.state(), image.state());
         assert_eq!(built.client_quotas(), image.client_quotas());
-        assert_eq!(built.client_quotas().entities().len(), 2);
+        assert_eq!(built.client_quotas().count(), 5);
+        assert_eq!(built.group_overrides("g").unwrap()["share.isolation.level"], "read_committed");
+        assert_eq!(built.said_bytes(), image.said_bytes());
         assert_eq!(built.topic("orders"), image.topic("orders"));
         assert_eq!((built.shard_loads(), image.shard_loads()), (&[1][..], &[1, 0][..]));
         assert_eq!(built.topic("orders").unwrap().config.segment_bytes, 1_048_576);

@@ -1,7 +1,7 @@
 //! What clients with quotas have used, and how long they are held back for it.
 //!
-//! A quota holds for a client id on the whole node, however its connections lie on shards: one shard, which the hash of the
-//! id names, counts for all. A client may use up a second's worth at once; what it takes beyond is a debt, and it is held
+//! A quota holds for all who share it on the whole node, however their connections lie on shards: one shard, which the hash of their
+//! account names, counts for all. A client may use up a second's worth at once; what it takes beyond is a debt, and it is held
 //! back until the rate has paid it.
 
 use std::cell::{Cell, RefCell};
@@ -13,12 +13,12 @@ use reactor::Instant;
 
 use crate::ids::ShardId;
 use crate::limits;
-use crate::metadata::client_quotas::Quota;
+use crate::metadata::client_quotas::{Allowed, Quota};
 
 /// What this shard counts for the node.
 #[derive(Debug, Default)]
 pub struct QuotaBuckets {
-    /// By the hash of a client id: clients choose how long these are.
+    /// By the hash of an account: clients choose how long these are.
     buckets: RefCell<HashMap<(Quota, u64), Bucket>>,
     hasher: RandomState,
     /// When those were looked for last that need not be remembered.
@@ -46,13 +46,22 @@ impl Bucket {
 }
 
 impl QuotaBuckets {
-    /// The shard that counts for a client id.
-    pub fn shard_of(client_id: &str, shards: u32) -> ShardId {
-        ShardId(crc32c::crc32c(client_id.as_bytes()) % shards)
+    /// The name under which all are counted who share a quota. No client id, whatever it says, gives that of others.
+    pub fn account(allowed: &Allowed<'_>) -> String {
+        match (allowed.user, allowed.client_id) {
+            (Some(user), Some(client_id)) => format!("{} {user}{client_id}", user.len()),
+            (Some(user), None) => ["u", user].concat(),
+            (None, client_id) => ["c", client_id.unwrap_or_default()].concat(),
+        }
+    }
+
+    /// The shard that counts for an account.
+    pub fn shard_of(account: &str, shards: u32) -> ShardId {
+        ShardId(crc32c::crc32c(account.as_bytes()) % shards)
     }
 
     /// Counts bytes of a client that may use `rate` a second; for how long it is to be held back.
-    pub fn charge(&self, quota: Quota, client_id: &str, rate: f64, bytes: usize, now: Instant) -> Duration {
+    pub fn charge(&self, quota: Quota, account: &str, rate: f64, bytes: usize, now: Instant) -> Duration {
         let mut buckets = self.buckets.borrow_mut();
         let is_due = self.looked.get().is_none_or(|looked| now.since(looked) >= SECOND);
         if buckets.len() >= limits::QUOTA_CLIENTS_MAX && is_due {
@@ -63,7 +72,7 @@ impl QuotaBuckets {
                 bucket.bytes < bucket.rate
             });
         }
-        let key = (quota, self.hasher.hash_one(client_id));
+        let key = (quota, self.hasher.hash_one(account));
         if buckets.len() >= limits::QUOTA_CLIENTS_MAX && !buckets.contains_key(&key) {
             // Whoever filled the table takes a new name for each request, and nobody else is to pay for that.
             return Duration::ZERO;

@@ -25,10 +25,11 @@ use super::budgets::requests::RequestBudget;
 use super::budgets::rests::Rests;
 use super::partition::{Leadership, Partition, Role};
 use super::refused_batches::RefusedBatches;
+use crate::config::running::RunningSettings;
 use crate::config::topic_config::TopicConfig;
 use crate::ids::ShardId;
 use crate::limits::{self, Budgets};
-use crate::metadata::client_quotas::Quota;
+use crate::metadata::client_quotas::{Allowed, Quota};
 use crate::metadata::image::{MetadataImage, Owner};
 use crate::metadata::view::AskedPartition;
 use crate::metrics::Metrics;
@@ -149,9 +150,19 @@ impl Shard {
         }
     }
 
-    /// The quota that holds for a client id, if any.
-    pub fn client_quota(&self, client_id: &str, quota: Quota) -> Option<f64> {
-        self.image.borrow().client_quotas().of_client(client_id, quota)
+    /// The broker's settings as they hold now, with what was changed while running.
+    pub fn running(&self) -> Arc<RunningSettings> {
+        self.image.borrow().running().clone()
+    }
+
+    /// The quota that holds for a client, if any.
+    pub fn client_quota<'a>(
+        &self,
+        session: &'a Session,
+        client_id: &'a str,
+        quota: Quota,
+    ) -> Option<Allowed<'a>> {
+        self.image.borrow().client_quotas().of_client(session.principal.user()?, client_id, quota)
     }
 
     /// A partition of this shard.

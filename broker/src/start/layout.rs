@@ -115,7 +115,6 @@ pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<Log
 
 /// What a shard's storage is told.
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
-    let producer_expiration_ms = config.log.producer_id_expiration_ms.max(1) as u64;
     let config = &config.store;
     StoreOptions {
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
@@ -123,7 +122,6 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         dirty_bytes: config.dirty_bytes,
         tail_bytes: config.tail_bytes,
         free_bytes_min: config.free_bytes_min,
-        producer_expiration_ms,
         producer_bytes_max: config.producer_state_bytes as usize,
         direct: if config.o_direct { Direct::Required } else { Direct::Off },
         sync: match config.commit_sync_method {

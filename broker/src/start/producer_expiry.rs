@@ -28,7 +28,8 @@ pub(super) async fn run(context: Rc<Context>) {
             }
         }
         let (now, steady) = clock.look(ages);
-        let expiry = context.shard.store.producer_expiry(now, steady);
+        let expiration_ms = context.shard.running().log.producer_id_expiration_ms.max(1) as u64;
+        let expiry = context.shard.store.producer_expiry(now, steady, expiration_ms);
         let mut next = 0;
         while let Some(partition) = context.shard.partition_at(next) {
             next += 1;

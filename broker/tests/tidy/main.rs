@@ -1,6 +1,7 @@
 //! The rules of the house that a compiler does not check: lengths, imports, and pages that name real paths.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
 
+mod compatibility;
 mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use broker::config;
-use broker::config::definition::Definition;
+use broker::config::definition::{Definition, Scope};
 use broker::config::topic_config::TOPIC;
 use imports::{Imports, floor_of};
 
@@ -405,6 +406,35 @@ fn every_setting_is_read_or_says_that_it_has_no_effect() {
         .map(|each| each.name)
         .collect();
     assert!(ignored.is_empty(), "these settings are taken and ignored: {ignored:?}");
+}
+
+#[test]
+fn what_may_change_while_running_is_not_read_from_the_start() {
+    let mut all = crate_sources();
+    // The check of a start is about that start.
+    all.retain(|(path, _)| {
+        path.starts_with("broker/src/") && !path.contains("/tests") && path != "broker/src/start/check.rs"
+    });
+    let lines = all
+        .iter()
+        .filter(|(path, _)| path.starts_with("broker/src/config/"))
+        .flat_map(|(_, text)| code_lines(text));
+    let fields = lines.filter_map(|line| {
+        let (name, rest) = line.strip_prefix('"')?.split_once("\" => ")?;
+        config::find(name).filter(|setting| setting.scope == Scope::ClusterWide)?;
+        Some(rest.split_once(": ")?.0)
+    });
+    let fields: Vec<&str> = fields.collect();
+    assert!(fields.contains(&"producer_id_expiration_ms"));
+    for (path, text) in &all {
+        let code: String = code_lines(text).collect();
+        for after in code.split("config.").skip(1) {
+            let mut words = after.split(|char: char| !char.is_alphanumeric() && char != '_');
+            let (table, field) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+            let is_stale = after.starts_with(&format!("{table}.{field}")) && fields.contains(&field);
+            assert!(!is_stale, "{path} reads config.{table}.{field}: use `shard.running()`");
+        }
+    }
 }
 
 #[test]

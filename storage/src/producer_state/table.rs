@@ -85,6 +85,15 @@ impl Table {
         (chunk, slots.binary_search_by_key(&id, |(id, _)| *id))
     }
 
+    /// Those behind an id, be it there or not; without one, all.
+    pub(super) fn behind(&self, id: Option<ProducerId>) -> impl Iterator<Item = &Slot> {
+        let (chunk, skipped) = id.map_or((0, 0), |id| match self.find(id) {
+            (chunk, Ok(place)) => (chunk, place + 1),
+            (chunk, Err(place)) => (chunk, place),
+        });
+        self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter()).skip(skipped)
+    }
+
     pub(super) fn get(&self, id: ProducerId) -> Option<&Producer> {
         let (chunk, Ok(place)) = self.find(id) else { return None };
         Some(&self.chunks[chunk][place].1)
@@ -249,6 +258,9 @@ mod tests {
             let found = seen(&table.chunks());
             assert_eq!(found, map.iter().map(|(id, step)| (*id, *step)).collect::<Vec<_>>(), "seed {seed}");
             assert_eq!(table.len(), map.len());
+            let from = random.below(5000) as i64;
+            let behind = table.behind(Some(ProducerId(from))).map(|(id, _)| id.0);
+            assert!(behind.eq(map.range(from + 1..).map(|(id, _)| *id)), "seed {seed}");
             assert_eq!(table.slots, table.chunks.iter().map(|chunk| chunk.capacity()).sum::<usize>());
             assert!(table.get(ProducerId(9999)).is_none());
         }

@@ -400,8 +400,12 @@ async fn retain(shard: &Shard, id: u64) {
 async fn expire_producers(shard: &Shard, id: u64) {
     let Some(log) = shard.log(id) else { return };
     let since_the_start_of_time = Duration::MAX;
-    log.expire_producers(&shard.store.producer_expiry(shard.store.ages().now(), since_the_start_of_time))
-        .await;
+    log.expire_producers(&shard.store.producer_expiry(
+        shard.store.ages().now(),
+        since_the_start_of_time,
+        86_400_000,
+    ))
+    .await;
 }
 
 /// Deletes a log and makes one of the same name.

@@ -91,7 +91,7 @@ pub(super) const FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Node,
             name: "corelane_metadata_bytes",
-            meaning: "what names of topics, settings of topics and quotas are counted as: a text four times, a topic with settings of its own 1,200 more",
+            meaning: "what names of topics, settings of topics and groups, and quotas are counted as: a text four times, a topic with settings of its own 1,200 more",
             worry: "near 268435456 (256 MiB): more is refused with POLICY_VIOLATION. Somebody makes topics with long settings: [too many topics](#too-many-topics)",
         },
         read: Read::Whole(|scrape| one(scrape.published.image.said_bytes())),

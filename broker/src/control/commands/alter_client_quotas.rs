@@ -1,6 +1,7 @@
 //! Changes quotas of clients (`AlterClientQuotas`, KIP-546).
 //!
-//! Quotas of client ids, and the default for all others. Users and addresses have none yet: there is no login.
+//! Byte rates of users, client ids and pairs of both. What would not be enforced is refused: those of addresses, of request time and of
+//! changes to topics.
 
 use std::hash::Hash;
 
@@ -8,11 +9,14 @@ use wire::kafka::{ErrorCode, Str};
 
 use crate::control::command::{Command, Decided, Decision, Refusal, Rules};
 use crate::control::limits::{CLIENT_ID_BYTES_MAX, QUOTA_ENTITIES_MAX};
-use crate::metadata::client_quotas::Quota;
-use crate::metadata::records::Record;
+use crate::metadata::client_quotas::{Entity, Part, Quota};
 
-/// The entity type that quotas can be set on.
+/// The entity type of what clients call themselves.
 pub const CLIENT_ID: &str = "client-id";
+/// The entity type of principals.
+pub const USER: &str = "user";
+/// The entity type of addresses, which have no quotas yet.
+pub const IP: &str = "ip";
 
 /// Changes to the quotas of one entity.
 #[derive(Debug, Clone, PartialEq)]
@@ -27,7 +31,8 @@ impl Command for AlterClientQuotas {
     type Answer = ();
 
     fn key(&self) -> impl Hash + Eq {
-        &self.entity
+        // In whatever order its parts are named.
+        entity(&self.entity).map_err(|_| &self.entity)
     }
 
     fn repeated(&self) -> Option<Refusal> {
@@ -36,56 +41,65 @@ impl Command for AlterClientQuotas {
 
     fn decide(&self, rules: &mut Rules<'_>) -> Decided<()> {
         let image = rules.image;
-        let client_id = client_id(&self.entity)?;
+        let entity = entity(&self.entity)?;
         let mut records = Vec::new();
         for (index, (name, value)) in self.operations.iter().enumerate() {
             if self.operations[..index].iter().any(|(known, _)| known == name) {
                 return Err(twice(&self.entity));
             }
             let quota = quota(name, *value)?;
-            let set = image.client_quotas().entity(client_id).and_then(|quotas| quotas.get(&quota)).copied();
+            let set = image.client_quotas().entity(entity).and_then(|quotas| quotas.get(&quota)).copied();
             if set != *value {
-                records.push(Record::ClientQuota {
-                    client_id: client_id.map(str::to_owned),
-                    name: quota.name().to_owned(),
-                    value_bits: value.map(f64::to_bits),
-                });
+                records.push(entity.record(quota, *value));
             }
         }
-        let all = image.client_quotas().entities();
-        let is_new = image.client_quotas().entity(client_id).is_none() && !records.is_empty();
+        let is_new = image.client_quotas().entity(entity).is_none() && !records.is_empty();
         // Older versions took longer ones: these may change, and go.
-        if is_new && client_id.is_some_and(|id| id.len() > CLIENT_ID_BYTES_MAX) {
-            return Err(invalid(format!(
-                "A client-id with quotas has no more than {CLIENT_ID_BYTES_MAX} bytes."
-            )));
+        for (kind, part) in [(USER, entity.user), (CLIENT_ID, entity.client_id)] {
+            if is_new && part.name().is_some_and(|name| name.len() > CLIENT_ID_BYTES_MAX) {
+                return Err(invalid(format!(
+                    "A {kind} with quotas has no more than {CLIENT_ID_BYTES_MAX} bytes."
+                )));
+            }
         }
-        if is_new && all.len() >= QUOTA_ENTITIES_MAX {
-            let text = format!("Quotas are set on {QUOTA_ENTITIES_MAX} client ids already.");
+        if is_new && image.client_quotas().count() >= QUOTA_ENTITIES_MAX {
+            let text = format!("Quotas are set on {QUOTA_ENTITIES_MAX} entities already.");
             return Err(Refusal::new(ErrorCode::PolicyViolation, text));
         }
         Ok(Decision { records, answer: () })
     }
 }
 
-/// The client id, or none for the default.
-fn client_id(entity: &[(Str, Option<Str>)]) -> Result<Option<&str>, Refusal> {
-    match entity {
-        [] => Err(invalid("Invalid empty client quota entity")),
-        [(kind, name)] if kind.as_str() == CLIENT_ID => match name.as_deref() {
-            Some("") => Err(invalid("Empty client-id not supported")),
-            name => Ok(name),
-        },
-        [(kind, _), ..] if !["user", "ip", CLIENT_ID].contains(&kind.as_str()) => {
-            Err(invalid(format!("Unhandled client quota entity type: {}", kind.as_str())))
-        }
-        _ => Err(invalid("Quotas of users and addresses are not supported yet; those of a client-id are.")),
+/// Looks at three parts at most.
+fn entity(parts: &[(Str, Option<Str>)]) -> Result<Entity<'_>, Refusal> {
+    if parts.is_empty() {
+        return Err(invalid("Invalid empty client quota entity"));
     }
+    let mut entity = Entity { user: Part::Absent, client_id: Part::Absent };
+    for (kind, name) in parts {
+        let part = match kind.as_str() {
+            USER => &mut entity.user,
+            CLIENT_ID => &mut entity.client_id,
+            IP => {
+                return Err(invalid(
+                    "Quotas of addresses are not supported yet; those of a user and a client-id are.",
+                ));
+            }
+            other => return Err(invalid(format!("Unhandled client quota entity type: {other}"))),
+        };
+        if name.as_deref() == Some("") {
+            return Err(invalid(format!("Empty {kind} not supported")));
+        }
+        if std::mem::replace(part, Part::of(name.as_deref())) != Part::Absent {
+            return Err(invalid(format!("Entity type {kind} cannot appear more than once in an entity.")));
+        }
+    }
+    Ok(entity)
 }
 
 fn quota(name: &str, value: Option<f64>) -> Result<Quota, Refusal> {
     let quota = Quota::of_name(name).ok_or_else(|| match name {
-        "request_percentage" | "controller_mutation_rate" | "connection_creation_rate" => {
+        "request_percentage" | "controller_mutation_rate" => {
             invalid(format!("The quota {name} is not supported yet."))
         }
         _ => invalid(format!("Invalid configuration key {name}")),

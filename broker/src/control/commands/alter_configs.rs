@@ -1,4 +1,4 @@
-//! Changes the settings of a topic or of brokers (`IncrementalAlterConfigs`, `AlterConfigs`).
+//! Changes the settings of a topic, of brokers or of a group (`IncrementalAlterConfigs`, `AlterConfigs`).
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -6,26 +6,30 @@ use std::hash::Hash;
 use wire::kafka::{ErrorCode, Str};
 
 use crate::config::definition::{Definition, Kind, Scope};
+use crate::config::resource::ResourceType;
 use crate::config::topic_config::{self, Overrides};
-use crate::config::{self, definition};
+use crate::config::{self, definition, group_config};
 use crate::control::command::{Command, Decided, Decision, Mode, Refusal, Rules};
-use crate::control::limits::{CONFIG_VALUE_BYTES_MAX, LIST_ELEMENTS_MAX, TOPIC_RESOLVED_WORK};
+use crate::control::limits::{
+    CONFIG_VALUE_BYTES_MAX, CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX, LIST_ELEMENTS_MAX,
+    TOPIC_RESOLVED_WORK,
+};
 use crate::ids::NodeId;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::records::Record;
 use crate::metadata::view::{Denied, Operation, TopicRef};
 
 /// The number of topics among resource types.
-pub const RESOURCE_TOPIC: i8 = 2;
+pub const RESOURCE_TOPIC: i8 = ResourceType::Topic as i8;
 /// The number of brokers among resource types.
-pub const RESOURCE_BROKER: i8 = 4;
+pub const RESOURCE_BROKER: i8 = ResourceType::Broker as i8;
 
 /// Changes to the settings of one resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterConfigs {
-    /// The number of the resource's type: 2 topic, 4 broker.
+    /// The number of its [`ResourceType`].
     pub resource_type: i8,
-    /// The topic's name; the broker's number, or nothing for all brokers.
+    /// The topic's name; the group's id; the broker's number, or nothing for all brokers.
     pub resource_name: Str,
     /// What to change.
     pub change: ConfigChange,
@@ -96,21 +100,22 @@ impl Command for AlterConfigs {
 enum Resource<'a> {
     Topic(&'a Topic),
     Broker(Option<NodeId>),
+    Group(&'a str),
 }
 
-fn find<'a>(rules: &Rules<'a>, alter: &AlterConfigs) -> Result<Resource<'a>, Refusal> {
+fn find<'a>(rules: &Rules<'a>, alter: &'a AlterConfigs) -> Result<Resource<'a>, Refusal> {
     let name = alter.resource_name.as_str();
     let invalid = |text: String| Err(Refusal::new(ErrorCode::InvalidRequest, text));
-    match alter.resource_type {
-        RESOURCE_TOPIC => match rules.view().find(TopicRef::Name(name), Operation::Configure) {
+    match ResourceType::of_code(alter.resource_type) {
+        Some(ResourceType::Topic) => match rules.view().find(TopicRef::Name(name), Operation::Configure) {
             Ok(topic) => Ok(Resource::Topic(topic)),
             Err(Denied { code: code @ ErrorCode::UnknownTopicOrPartition, .. }) => {
                 Err(Refusal::new(code, format!("The topic '{name}' does not exist.")))
             }
             Err(denied) => Err(denied.into()),
         },
-        RESOURCE_BROKER if name.is_empty() => Ok(Resource::Broker(None)),
-        RESOURCE_BROKER => match name.parse().map(|id| rules.image.place_of_broker(id)) {
+        Some(ResourceType::Broker) if name.is_empty() => Ok(Resource::Broker(None)),
+        Some(ResourceType::Broker) => match name.parse().map(|id| rules.image.place_of_broker(id)) {
             // Only one way to write each number, so that none is named twice.
             Ok(_) if !name.starts_with(|first: char| matches!(first, '-' | '1'..='9')) && name != "0" => {
                 invalid(format!("Node id must be an integer, but it is: {name}"))
@@ -119,10 +124,31 @@ fn find<'a>(rules: &Rules<'a>, alter: &AlterConfigs) -> Result<Resource<'a>, Ref
             Ok(None) => invalid(format!("No broker with id {name} found.")),
             Err(_) => invalid(format!("Node id must be an integer, but it is: {name}")),
         },
-        other => invalid(format!(
-            "Settings of resource type {other} are not supported yet; topics (2) and brokers (4) are."
-        )),
+        Some(ResourceType::Group) => check_group(rules.image, name).map(|()| Resource::Group(name)),
+        Some(ResourceType::BrokerLogger) => invalid(
+            "Log levels cannot change while the broker runs: log.level is read at its start.".to_owned(),
+        ),
+        Some(ResourceType::ClientMetrics) => {
+            invalid("Subscriptions of client metrics are not supported.".to_owned())
+        }
+        None => invalid(format!("Unknown resource type {}", alter.resource_type)),
     }
+}
+
+/// Whether this group may have settings.
+fn check_group(image: &MetadataImage, id: &str) -> Result<(), Refusal> {
+    if id.is_empty() {
+        return Err(Refusal::new(ErrorCode::InvalidRequest, "Default group resources are not allowed."));
+    }
+    if id.len() > CONFIGURED_GROUP_ID_BYTES_MAX {
+        let text = format!("The id of a group has no more than {CONFIGURED_GROUP_ID_BYTES_MAX} bytes.");
+        return Err(Refusal::new(ErrorCode::InvalidRequest, text));
+    }
+    if image.group_overrides(id).is_none() && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
+        let text = format!("Settings are set on {CONFIGURED_GROUPS_MAX} groups already.");
+        return Err(Refusal::new(ErrorCode::PolicyViolation, text));
+    }
+    Ok(())
 }
 
 impl Resource<'_> {
@@ -132,6 +158,7 @@ impl Resource<'_> {
             Self::Broker(node) => {
                 image.broker_overrides(*node).map(|all| all.as_ref().clone()).unwrap_or_default()
             }
+            Self::Group(id) => image.group_overrides(id).cloned().unwrap_or_default(),
         }
     }
 
@@ -139,6 +166,7 @@ impl Resource<'_> {
         let (kind, found) = match self {
             Self::Topic(_) => ("topic", topic_config::find(name)),
             Self::Broker(_) => ("broker", config::find(name)),
+            Self::Group(_) => ("group", group_config::find(name)),
         };
         found.ok_or_else(|| {
             Refusal::new(ErrorCode::InvalidConfig, format!("Unknown {kind} config name: {name}"))
@@ -148,11 +176,16 @@ impl Resource<'_> {
     fn check(&self, name: &str, value: &str) -> Result<(), Refusal> {
         let definition = self.definition(name)?;
         if definition.scope == Scope::ReadOnly {
-            let text = format!("Cannot update these configs dynamically: Set({name})");
+            let text = format!("Cannot update these configs dynamically: [{name}]");
             return Err(Refusal::new(ErrorCode::InvalidRequest, text));
         }
         check_size(definition, value)?;
-        definition.check(value).map_err(|invalid| Refusal::new(ErrorCode::InvalidConfig, invalid.to_string()))
+        let (checked, code) = match self {
+            Self::Topic(_) => (definition.check(value), ErrorCode::InvalidConfig),
+            Self::Broker(_) => (definition.check(value), ErrorCode::InvalidRequest),
+            Self::Group(_) => (group_config::check(definition, value), ErrorCode::InvalidConfig),
+        };
+        checked.map_err(|invalid| Refusal::new(code, invalid.to_string()))
     }
 
     fn record(&self, name: &str, value: Option<&str>) -> Record {
@@ -160,6 +193,7 @@ impl Resource<'_> {
         match self {
             Self::Topic(topic) => Record::TopicConfig { topic: topic.id.0, name, value },
             Self::Broker(node) => Record::BrokerConfig { node: node.map(|node| node.0), name, value },
+            Self::Group(id) => Record::GroupConfig { group: (*id).to_owned(), name, value },
         }
     }
 
@@ -169,7 +203,11 @@ impl Resource<'_> {
             Self::Topic(_) => image.with_layers(now, |layers| {
                 layers.candidates(definition).into_iter().next().and_then(|first| first.text)
             }),
-            Self::Broker(_) => image.settings().text(definition.name).map(str::to_owned),
+            Self::Broker(_) => {
+                let of_all = image.broker_overrides(None).and_then(|all| all.get(definition.name));
+                of_all.cloned().or_else(|| image.settings().text(definition.name).map(str::to_owned))
+            }
+            Self::Group(_) => definition.default.map(str::to_owned),
         });
         definition::elements(text.as_deref().unwrap_or_default()).map(str::to_owned).collect()
     }

@@ -6,4 +6,4 @@ pub mod create_partitions;
 pub mod create_topic;
 pub mod delete_topic;
 pub mod ensure_topic;
-mod new_partitions;
+pub mod new_partitions;

@@ -34,6 +34,11 @@ pub(super) fn spread(image: &MetadataImage, partitions: usize, factor: usize) ->
     (0..partitions).map(row).collect()
 }
 
+/// Whether a partition could have its replicas on these brokers.
+pub fn check_assignment(image: &MetadataImage, brokers: &[i32]) -> Result<(), Refusal> {
+    manual(image, brokers, None).map(drop)
+}
+
 pub(super) fn manual(image: &MetadataImage, brokers: &[i32], factor: Option<usize>) -> Result<Row, Refusal> {
     let invalid = |text: String| Err(Refusal::new(ErrorCode::InvalidReplicaAssignment, text));
     if brokers.is_empty() {

@@ -35,6 +35,8 @@ pub(super) enum After<T> {
     Group(Box<Written>),
     /// Positions.
     OffsetCommit { token: T, response: OffsetCommitResponse },
+    /// Positions that are deleted on request.
+    OffsetDelete { token: T, codes: Vec<ErrorCode> },
     /// Groups that are deleted on request.
     DeleteGroups(Box<Deletion<T>>),
     /// Positions that are forgotten, and groups with nothing left.

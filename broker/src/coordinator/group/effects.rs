@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::Origin;
-use wire::kafka::Str;
 use wire::kafka::consumer_offsets::GroupMetadataValue;
 use wire::kafka::delete_groups::DeletableGroupResult;
 use wire::kafka::heartbeat::HeartbeatResponse;
@@ -14,6 +13,7 @@ use wire::kafka::join_group::JoinGroupResponse;
 use wire::kafka::leave_group::LeaveGroupResponse;
 use wire::kafka::offset_commit::OffsetCommitResponse;
 use wire::kafka::sync_group::SyncGroupResponse;
+use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{After, Append, Appends};
 use super::member_ids::MemberIds;
@@ -61,6 +61,8 @@ pub enum Reply {
     Leave(LeaveGroupResponse),
     /// To `OffsetCommit`.
     OffsetCommit(OffsetCommitResponse),
+    /// To `OffsetDelete`: the outcome for each partition, or why the group refuses all.
+    OffsetDelete(Result<Vec<ErrorCode>, ErrorCode>),
     /// To `DeleteGroups`: this coordinator's part of the answer.
     DeleteGroups(Vec<DeletableGroupResult>),
 }

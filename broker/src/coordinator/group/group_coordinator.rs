@@ -126,6 +126,7 @@ impl<T> GroupCoordinator<T> {
                 After::OffsetCommit { token, response } => {
                     self.offsets_written(&finished.records, token, response, Err(error));
                 }
+                After::OffsetDelete { token, codes } => self.offsets_deleted(token, codes, Err(error)),
                 After::DeleteGroups(deletion) => self.give_up_deletion(*deletion, error),
                 After::Group(_) | After::Sweep { .. } => {}
             }
@@ -332,6 +333,7 @@ impl<T> GroupCoordinator<T> {
             After::OffsetCommit { token, response } => {
                 self.offsets_written(&records, token, response, result);
             }
+            After::OffsetDelete { token, codes } => self.offsets_deleted(token, codes, result),
             After::DeleteGroups(deletion) => self.deletion_written(*deletion, result),
             After::Sweep { groups } => {
                 self.groups_deleted(&groups, result);

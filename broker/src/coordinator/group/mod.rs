@@ -9,6 +9,7 @@ pub(super) mod group_coordinator;
 pub(super) mod groups;
 pub(super) mod member_ids;
 pub(super) mod memory;
+pub(super) mod offset_deletion;
 pub(super) mod offset_requests;
 pub(super) mod offsets;
 pub(super) mod policy;

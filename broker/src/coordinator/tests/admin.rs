@@ -1,4 +1,4 @@
-//! `DescribeGroups`, `ListGroups`, `DeleteGroups`.
+//! `DescribeGroups`, `ListGroups`, `DeleteGroups`, `OffsetDelete`.
 
 use wire::kafka::list_groups::ListGroupsRequest;
 use wire::kafka::{ErrorCode, Str};
@@ -169,4 +169,39 @@ fn a_groups_partition_is_where_kafka_looks_for_it() {
     assert_eq!(partition_of("my-group", 50), 12);
     assert_eq!(partition_of("polygenelubricants", 50), 0);
     assert_eq!(partition_of("gruppe-ä-😀", 1_000), 450);
+}
+
+/// Of partition 0 of the topic that [`World::commit_request`] names.
+fn delete_position(world: &mut World) -> u64 {
+    let (token, topic) = (world.token(), World::commit_request(-1, "", 0).topics[0].name.clone());
+    let outputs =
+        world.coordinator.delete_offsets(&Caller::default(), (&"g".into(), &[(topic, 0)]), token, world.now);
+    world.carry_out(outputs);
+    token
+}
+
+#[test]
+fn a_position_goes_when_its_tombstone_is_durable_also_one_that_was_on_its_way() {
+    let mut world = World::new();
+    world.mode = LogMode::Held;
+    world.commit_with(8, &World::commit_request(-1, "", 7));
+    let token = delete_position(&mut world);
+    world.release_one();
+    assert_eq!((world.position(), world.replies.get(&token)), (7, None));
+    world.release();
+    assert_eq!(world.replies[&token], Reply::OffsetDelete(Ok(vec![ErrorCode::None])));
+    assert_eq!(world.position(), -1);
+    world.reload();
+    assert_eq!(world.position(), -1);
+}
+
+#[test]
+fn a_position_stays_when_the_log_refuses_its_tombstone() {
+    let mut world = World::new();
+    world.commit(-1, "", 7);
+    world.mode = LogMode::Held;
+    let token = delete_position(&mut world);
+    world.fail(ErrorCode::KafkaStorageError);
+    assert_eq!(world.replies[&token], Reply::OffsetDelete(Err(ErrorCode::CoordinatorNotAvailable)));
+    assert_eq!(world.position(), 7);
 }

@@ -12,11 +12,11 @@ use wire::kafka::error_code::ErrorCode;
 use wire::kafka::{Float64, Str};
 
 use crate::control::command::Mode;
-use crate::control::commands::alter_client_quotas::{AlterClientQuotas, CLIENT_ID};
+use crate::control::commands::alter_client_quotas::{AlterClientQuotas, CLIENT_ID, IP, USER};
 use crate::handlers::response::{Response, answer, answer_long, answer_paced};
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
-use crate::metadata::client_quotas::{Quota, Quotas};
+use crate::metadata::client_quotas::{Entity, Part, Quota, Quotas};
 
 /// Answers an `AlterClientQuotas` request.
 pub async fn alter(
@@ -59,8 +59,8 @@ pub async fn describe(
     }
     // Names are told whole, and may be many and long.
     let mut answer_bytes = 0;
-    let count = |client_id: Option<&str>, _: &Quotas| {
-        answer_bytes += limits::ANSWER_ENTITY_BYTES + client_id.map_or(0, str::len);
+    let count = |entity: Entity<'_>, _: &Quotas| {
+        answer_bytes += limits::ANSWER_ENTITY_BYTES + entity.name_bytes();
     };
     each_matching(context, &body, count).await;
     // Held until the answer is encoded.
@@ -70,7 +70,7 @@ pub async fn describe(
         None
     };
     let mut entries = Vec::new();
-    each_matching(context, &body, |client_id, quotas| entries.push(entry(client_id, quotas))).await;
+    each_matching(context, &body, |entity, quotas| entries.push(entry(entity, quotas))).await;
     let response = DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() };
     answer_long(context, request, response).await
 }
@@ -79,18 +79,15 @@ pub async fn describe(
 async fn each_matching(
     context: &Context,
     body: &DescribeClientQuotasRequest,
-    mut with: impl FnMut(Option<&str>, &Quotas),
+    mut with: impl FnMut(Entity<'_>, &Quotas),
 ) {
-    // Every entity has a client id and nothing else, so whether the match is strict makes no difference, but for a
-    // request that names no type at all.
-    if body.strict && body.components.is_empty() {
-        return;
-    }
     let image = context.shard.image();
     let all = image.client_quotas().entities();
-    let with = |(client_id, quotas)| {
-        if body.components.iter().all(|component| matches(component, client_id)) {
-            with(client_id, quotas);
+    let with = |(entity, quotas)| {
+        // A strict filter names all parts that an entity has.
+        let is_whole = !body.strict || parts(entity).count() == body.components.len();
+        if is_whole && body.components.iter().all(|component| matches(component, entity)) {
+            with(entity, quotas);
         }
     };
     paced::each(all, with).await;
@@ -123,30 +120,36 @@ fn check(components: &[ComponentData]) -> Result<(), (ErrorCode, String)> {
             }
             (other, _) => return invalid(format!("Unknown match type {other}")),
         }
-        if !["user", "ip", CLIENT_ID].contains(&kind) {
+        if ![USER, IP, CLIENT_ID].contains(&kind) {
             return Err((ErrorCode::UnsupportedVersion, format!("Unsupported entity type {kind}")));
         }
+    }
+    if seen.contains(IP) && seen.len() > 1 {
+        let text = "Invalid entity filter component combination. IP filter component should not be used with user or \
+                    clientId filter component.";
+        return Err((ErrorCode::InvalidRequest, text.to_owned()));
     }
     Ok(())
 }
 
-fn matches(component: &ComponentData, client_id: Option<&str>) -> bool {
-    component.entity_type.as_str() == CLIENT_ID
-        && match component.match_type {
-            0 => client_id.is_some() && client_id == component.r#match.as_deref(),
-            1 => client_id.is_none(),
-            _ => true,
-        }
+/// The parts that an entity has, with their types.
+fn parts(entity: Entity<'_>) -> impl Iterator<Item = (&'static str, Part<'_>)> {
+    [(USER, entity.user), (CLIENT_ID, entity.client_id)].into_iter().filter(|(_, part)| *part != Part::Absent)
 }
 
-fn entry(client_id: Option<&str>, quotas: &Quotas) -> EntryData {
-    let entity_type = Str::from_static(CLIENT_ID);
+fn matches(component: &ComponentData, entity: Entity<'_>) -> bool {
+    let fits = |part| component.match_type == 2 || part == Part::of(component.r#match.as_deref());
+    parts(entity).any(|(kind, part)| kind == component.entity_type.as_str() && fits(part))
+}
+
+fn entry(entity: Entity<'_>, quotas: &Quotas) -> EntryData {
+    let part = |(kind, part): (&'static str, Part<'_>)| EntityData {
+        entity_type: Str::from_static(kind),
+        entity_name: part.name().map(Str::from),
+    };
     let value = |(quota, value): (&Quota, &f64)| ValueData {
         key: Str::from_static(quota.name()),
         value: Float64(*value),
     };
-    EntryData {
-        entity: vec![EntityData { entity_type, entity_name: client_id.map(Str::from) }],
-        values: quotas.iter().map(value).collect(),
-    }
+    EntryData { entity: parts(entity).map(part).collect(), values: quotas.iter().map(value).collect() }
 }

@@ -18,6 +18,7 @@ use wire::kafka::{ErrorCode, Message, Str, Writer, frame};
 
 use super::settings_left::SettingsLeft;
 use crate::config::listener::ListenerId;
+use crate::config::resource::ResourceType;
 use crate::config::topic_config::Overrides;
 use crate::handlers::response::Response;
 use crate::handlers::{Context, Incoming, Refusal, paced};
@@ -27,9 +28,6 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::topic_name;
 use crate::metadata::view::{Operation, TopicRef, View};
 use crate::session::Session;
-
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
 
 /// Answers a `DescribeConfigs` request.
 pub async fn handle(
@@ -77,7 +75,11 @@ async fn each_once(resources: Vec<DescribeConfigsResource>) -> Vec<DescribeConfi
     let (mut seen, mut once) = (HashSet::with_capacity(resources.len()), Vec::with_capacity(resources.len()));
     paced::each(resources, |resource| {
         // "1", "01" and "+1" are one broker.
-        let number = resource.resource_name.parse::<i32>().ok().filter(|_| resource.resource_type == BROKER);
+        let number = resource
+            .resource_name
+            .parse::<i32>()
+            .ok()
+            .filter(|_| resource.resource_type == ResourceType::Broker as i8);
         let name = if number.is_some() { Str::default() } else { resource.resource_name.clone() };
         if seen.insert((resource.resource_type, number, name)) {
             once.push(resource);
@@ -183,16 +185,31 @@ impl Describer {
         resource: &DescribeConfigsResource,
     ) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
         let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-        let entries = match resource.resource_type {
-            TOPIC => {
-                let overrides = topic(image.seen_by(&self.session), &resource.resource_name)?.clone();
+        let name = resource.resource_name.as_str();
+        let invalid = |text: String| Err((ErrorCode::InvalidRequest, text));
+        let entries = match ResourceType::of_code(resource.resource_type) {
+            Some(ResourceType::Topic) => {
+                let overrides = topic(image.seen_by(&self.session), name)?.clone();
                 if keys.is_empty() {
                     return Ok(self.all_of_topic(image, &overrides));
                 }
                 describe::topic(image, &overrides)
             }
-            BROKER => self.broker(image, &resource.resource_name)?,
-            other => return Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {other}"))),
+            Some(ResourceType::Broker) => self.broker(image, name)?,
+            Some(ResourceType::BrokerLogger) if name.is_empty() => {
+                return invalid("Broker id must not be empty".to_owned());
+            }
+            Some(ResourceType::BrokerLogger) if self.is_broker(name) => describe::loggers(),
+            Some(ResourceType::BrokerLogger) => {
+                return invalid(format!("Unexpected broker id, expected {} but received {name}", self.own));
+            }
+            Some(ResourceType::Group) if name.is_empty() => {
+                return invalid("Group name must not be empty".to_owned());
+            }
+            Some(ResourceType::Group) => describe::group(image, name),
+            Some(ResourceType::ClientMetrics) | None => {
+                return invalid(format!("Unsupported resource type: {}", resource.resource_type));
+            }
         };
         Ok(only(entries, keys).await.into_iter().map(|entry| self.described(entry)).collect())
     }
@@ -216,13 +233,17 @@ impl Describer {
         if name.is_empty() {
             return Ok(describe::broker(image, None));
         }
-        if !name.parse().is_ok_and(|id: i32| self.brokers.contains(&id)) {
+        if !self.is_broker(name) {
             let own = self.own;
             let message =
                 format!("Unexpected broker id, expected {own} or empty string, but received {name}");
             return Err((ErrorCode::InvalidRequest, message));
         }
         Ok(describe::broker(image, Some(image.local_node())))
+    }
+
+    fn is_broker(&self, name: &str) -> bool {
+        name.parse().is_ok_and(|id: i32| self.brokers.contains(&id))
     }
 
     fn described(&self, entry: Described) -> DescribeConfigsResourceResult {
@@ -322,7 +343,7 @@ pub(super) mod tests {
     /// So many of them.
     pub(in crate::handlers) fn topics(count: usize) -> Vec<DescribeConfigsResource> {
         let topic = |number| DescribeConfigsResource {
-            resource_type: TOPIC,
+            resource_type: ResourceType::Topic as i8,
             resource_name: Str::from(format!("t{number}")),
             configuration_keys: None,
         };

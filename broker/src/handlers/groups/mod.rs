@@ -3,6 +3,7 @@
 
 pub mod find_coordinator;
 pub mod offset_commit;
+pub mod offset_delete;
 pub mod offset_fetch;
 
 use std::collections::{BTreeMap, HashSet};

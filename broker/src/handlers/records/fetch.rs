@@ -64,7 +64,7 @@ pub async fn handle(
     };
     let FetchRequest { max_wait_ms, min_bytes, max_bytes, isolation_level, .. } = body;
     drop(body);
-    let owed = throttle::owed(context, Quota::ConsumerByteRate, &request.header).await;
+    let owed = throttle::owed(context, Quota::ConsumerByteRate, request).await;
     if !owed.is_zero() {
         return Ok(held_back(context, request, plan, owed));
     }
@@ -78,10 +78,9 @@ pub async fn handle(
         pace.step().await;
     }
     let mut bytes_max = (max_bytes.max(0) as usize).min(context.config.network.fetch_max_bytes as usize);
-    let client_id = request.header.client_id.as_deref().unwrap_or_default();
-    if let Some(rate) = context.shard.client_quota(client_id, Quota::ConsumerByteRate) {
+    if let Some(allowed) = throttle::allowed(context, Quota::ConsumerByteRate, request) {
         // No answer takes more than a second of the quota, but for a batch that is larger.
-        bytes_max = bytes_max.min(rate as usize);
+        bytes_max = bytes_max.min(allowed.rate as usize);
     }
     let mut wanted = Wanted {
         bytes_min: (min_bytes.max(0) as usize).min(bytes_max),
@@ -102,7 +101,7 @@ pub async fn handle(
     };
     let outcomes = read.unwrap_or_else(|| unread(&items));
     let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
-    let throttle = throttle::charge(context, Quota::ConsumerByteRate, &request.header, bytes).await;
+    let throttle = throttle::charge(context, Quota::ConsumerByteRate, request, bytes).await;
     let throttle = if refused && bytes == 0 { throttle.max(limits::NOT_PARKED_PAUSE) } else { throttle };
     let isolation = Isolation::from_wire(isolation_level);
     let mut answer = answer(context, request, plan, (isolation, throttle), (&items, outcomes)).await;

@@ -1,6 +1,7 @@
 //! Requests that write, read and delete records.
 
 pub mod delete_records;
+pub mod describe_producers;
 pub mod fan_out;
 pub mod fetch;
 pub mod fetch_sessions;
@@ -9,3 +10,4 @@ pub mod list_offsets;
 pub mod offset_for_leader_epoch;
 pub mod partitions;
 pub mod produce;
+pub mod transactions;

@@ -169,7 +169,7 @@ pub async fn begin(
     }
     staging.send().await;
     let calls = staging.calls;
-    let throttle = throttle::charge(context, Quota::ProducerByteRate, &request.header, bytes).await;
+    let throttle = throttle::charge(context, Quota::ProducerByteRate, request, bytes).await;
     if acks == Some(Acks::None) && calls.is_empty() {
         return answer_nothing(&topics).map(|()| (None, throttle));
     }

@@ -5,4 +5,6 @@ pub mod create_partitions;
 pub mod create_topics;
 pub mod delete_topics;
 pub mod describe_topic_partitions;
+pub mod elect_leaders;
 pub mod metadata;
+pub mod reassignments;

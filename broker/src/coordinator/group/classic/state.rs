@@ -427,7 +427,7 @@ impl<T> ClassicGroup<T> {
         }
     }
 
-    pub(super) fn uses_consumer_protocol(&self) -> bool {
+    pub(crate) fn uses_consumer_protocol(&self) -> bool {
         self.protocol_type.as_ref().is_some_and(|name| *name == *subscription::CONSUMER)
     }
 

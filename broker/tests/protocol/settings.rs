@@ -1,0 +1,143 @@
+//! Settings of brokers and groups that change while the broker runs.
+
+use wire::kafka::batch_builder::{BatchBuilder, Producer};
+use wire::kafka::compression::Codec;
+use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult};
+use wire::kafka::describe_producers::{DescribeProducersRequest, TopicRequest};
+use wire::kafka::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use wire::kafka::list_config_resources::ListConfigResourcesRequest;
+
+use super::support::admin::eventually;
+use super::{Client, batch, build};
+
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const LOGGER: i8 = 8;
+const GROUP: i8 = 32;
+
+impl Client {
+    /// Sets a value, or takes it away; code and sentence.
+    pub(super) fn alter(
+        &mut self,
+        resource_type: i8,
+        resource: &str,
+        name: &str,
+        value: Option<&str>,
+    ) -> (i16, String) {
+        let change = AlterableConfig {
+            name: name.into(),
+            config_operation: value.is_none().into(),
+            value: value.map(Into::into),
+        };
+        let resources = vec![AlterConfigsResource {
+            resource_type,
+            resource_name: resource.into(),
+            configs: vec![change],
+        }];
+        let told = self
+            .ask(1, &IncrementalAlterConfigsRequest { resources, validate_only: false })
+            .responses
+            .remove(0);
+        (told.error_code, told.error_message.unwrap_or_default().to_string())
+    }
+
+    fn describe(&mut self, resource_type: i8, resource: &str, name: &str) -> DescribeConfigsResult {
+        let configuration_keys = Some(vec![name.into()]);
+        let resources = vec![DescribeConfigsResource {
+            resource_type,
+            resource_name: resource.into(),
+            configuration_keys,
+        }];
+        self.ask(4, &DescribeConfigsRequest { resources, include_synonyms: true, ..Default::default() })
+            .results
+            .remove(0)
+    }
+
+    /// Each place that gives a value, as `source name=value`; the first holds.
+    fn places(&mut self, resource_type: i8, resource: &str, name: &str) -> Vec<String> {
+        let told = self.describe(resource_type, resource, name).configs.remove(0);
+        assert_eq!((&told.value, told.config_source), (&told.synonyms[0].value, told.synonyms[0].source));
+        told.synonyms
+            .iter()
+            .map(|each| format!("{} {}={}", each.source, each.name, each.value.as_deref().unwrap()))
+            .collect()
+    }
+}
+
+#[test]
+fn a_default_of_topics_is_in_force_when_it_is_answered_and_after_a_kill() {
+    let mut client = Client::alone(&["message.max.bytes=5000", "log.retention.hours=1"]);
+    client.create("t", 1);
+    let produce = |client: &mut Client| client.produce("t", -1, Some(batch(&[&"x".repeat(1000)]))).error_code;
+    assert_eq!(produce(&mut client), 0);
+    assert_eq!(client.alter(BROKER, "", "message.max.bytes", Some("500")).0, 0);
+    assert_eq!(produce(&mut client), 10);
+    assert_eq!(client.alter(BROKER, "1", "message.max.bytes", Some("2000")).0, 0);
+    assert_eq!(produce(&mut client), 0, "that of the broker is stronger");
+    assert_eq!(client.alter(BROKER, "", "log.retention.ms", Some("86400000")).0, 0);
+    let mut client = client.restarted();
+    let of_size = ["2 message.max.bytes=2000", "3 message.max.bytes=500", "4 message.max.bytes=5000"];
+    assert_eq!(client.places(BROKER, "1", "message.max.bytes")[..3], of_size);
+    assert_eq!(client.places(TOPIC, "t", "max.message.bytes")[..3], of_size);
+    let of_age = ["3 log.retention.ms=86400000", "4 log.retention.hours=1", "5 log.retention.hours=168"];
+    assert_eq!(client.places(BROKER, "1", "log.retention.ms"), of_age);
+    assert_eq!(client.places(BROKER, "1", "log.retention.hours"), of_age[1..]);
+    assert_eq!(client.places(BROKER, "", "log.retention.ms"), of_age[..1]);
+    assert_eq!(client.alter(BROKER, "1", "message.max.bytes", None).0, 0);
+    assert_eq!(produce(&mut client), 10);
+}
+
+#[test]
+fn producers_are_forgotten_by_a_time_that_was_set_while_running() {
+    let mut client = Client::alone(&["producer.id.expiration.check.interval.ms=10"]);
+    client.create("t", 1);
+    let numbered = BatchBuilder::new(Codec::None).producer(Producer { id: 5, epoch: 0, base_sequence: 0 });
+    assert_eq!(client.produce("t", -1, Some(build(numbered, &["a"]))).error_code, 0);
+    let request = DescribeProducersRequest {
+        topics: vec![TopicRequest { name: "t".into(), partition_indexes: vec![0] }],
+    };
+    let count = |client: &mut Client| client.ask(0, &request).topics[0].partitions[0].active_producers.len();
+    assert_eq!(count(&mut client), 1);
+    assert_eq!(client.alter(BROKER, "", "producer.id.expiration.ms", Some("1")).0, 0);
+    eventually("it is forgotten", || count(&mut client) == 0);
+}
+
+#[test]
+fn what_cannot_change_is_refused_and_told_as_read_only() {
+    let mut client = Client::alone(&["log.level=info,broker::control=debug"]);
+    let refused = (42, "Cannot update these configs dynamically: [num.partitions]".to_owned());
+    assert_eq!(client.alter(BROKER, "", "num.partitions", Some("3")), refused);
+    assert!(client.describe(BROKER, "1", "num.partitions").configs[0].read_only);
+    assert_eq!(client.alter(BROKER, "1", "log.retention.ms", Some("x")).0, 42);
+    let root = client.describe(LOGGER, "1", "root").configs.remove(0);
+    assert!(root.read_only && root.config_source == 6);
+    assert!(std::env::var_os("RUST_LOG").is_some() || root.value.as_deref() == Some("DEBUG"), "{root:?}");
+    assert_eq!(client.describe(LOGGER, "2", "root").error_code, 42);
+    assert_eq!(client.alter(LOGGER, "1", "root", Some("WARN")).0, 42);
+}
+
+#[test]
+fn settings_of_a_group_are_checked_kept_and_listed() {
+    const SESSION: &str = "consumer.session.timeout.ms";
+    let mut client = Client::alone(&[]);
+    let beyond = format!("Invalid value 60001 for configuration {SESSION}: Value must be no more than 60000");
+    assert_eq!(client.alter(GROUP, "g", SESSION, Some("60001")), (40, beyond));
+    assert_eq!(
+        client.alter(GROUP, "g", "nope", Some("1")),
+        (40, "Unknown group config name: nope".to_owned())
+    );
+    assert_eq!(client.alter(GROUP, "g", "share.auto.offset.reset", Some("soon")).0, 40);
+    assert_eq!(client.alter(GROUP, "", SESSION, Some("50000")).0, 42);
+    assert_eq!(client.alter(GROUP, &"g".repeat(1025), SESSION, Some("50000")).0, 42);
+    assert_eq!(client.alter(GROUP, "g", SESSION, Some("50000")).0, 0);
+    let mut client = client.restarted();
+    let places = [format!("8 {SESSION}=50000"), format!("5 {SESSION}=45000")];
+    assert_eq!(client.places(GROUP, "g", SESSION), places);
+    assert_eq!(client.places(GROUP, "another", SESSION), places[1..]);
+    let groups = ListConfigResourcesRequest { resource_types: vec![GROUP] };
+    assert_eq!(&*client.ask(1, &groups).config_resources[0].resource_name, "g");
+    assert_eq!(client.alter(GROUP, "g", SESSION, None).0, 0);
+    assert_eq!(client.ask(1, &groups).config_resources, []);
+}
