@@ -120,6 +120,15 @@ settings! {
         /// How batches are compressed in the log: producer keeps them as they came, unless some consumers could not read them so; a codec compresses them anew.
         "compression.type" => compression_type: CompressionType = Some("producer"),
             check: Check::OneOf(CompressionType::WORDS), scope: Scope::ClusterWide;
+        /// The gzip level when the broker compresses.
+        "compression.gzip.level" => compression_gzip_level: i32 = Some("-1"), check: Check::Between(-1, 9),
+            scope: Scope::ClusterWide;
+        /// The LZ4 level when the broker compresses. No effect: there is one speed.
+        "compression.lz4.level" => compression_lz4_level: i32 = Some("9"), check: Check::Between(1, 17),
+            scope: Scope::ClusterWide;
+        /// The Zstandard level when the broker compresses.
+        "compression.zstd.level" => compression_zstd_level: i32 = Some("3"), check: Check::Between(-131_072, 22),
+            scope: Scope::ClusterWide;
         /// How many replicas must have a record before acks=all is answered; not more than a topic has. No effect before
         /// replication.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), check: Check::AtLeast(1),
@@ -145,18 +154,22 @@ settings! {
         "log.cleaner.enable" => cleaner_enable: bool = Some("true");
         /// Bytes for the keys of compaction, shared out among the shards, each of which has 16 MiB at least; taken only during a pass, and
         /// no more than that needs. A key takes 19. With more new keys than that a partition needs several passes.
-        "log.cleaner.dedupe.buffer.size" => cleaner_buffer_bytes: i64 = Some("134217728"), check: Check::AtLeast(1_048_576);
+        "log.cleaner.dedupe.buffer.size" => cleaner_buffer_bytes: i64 = Some("134217728"),
+            check: Check::Between(1 << 20, 1 << 35),
+            scope: Scope::ClusterWide;
         /// Bytes that compaction reads and writes in a second, shared out among the shards. Beside producers it leaves the disk alone for half
         /// of the time whatever this says.
         "log.cleaner.io.max.bytes.per.second" => cleaner_bytes_per_second: f64 = Some("1.7976931348623157E308"),
-            check: Check::Fraction(1.0, f64::MAX);
+            check: Check::Fraction(1.0, f64::MAX), scope: Scope::ClusterWide;
         /// How long a shard rests when no partition is due for compaction, in ms.
-        "log.cleaner.backoff.ms" => cleaner_backoff_ms: i64 = Some("15000"), check: Check::AtLeast(0);
+        "log.cleaner.backoff.ms" => cleaner_backoff_ms: i64 = Some("15000"), check: Check::AtLeast(0),
+            scope: Scope::ClusterWide;
         /// What an acknowledgement promises: fsync, the record is on disk.
         "durability" => durability: Durability = Some("fsync"), check: Check::OneOf(Durability::WORDS),
             scope: Scope::ClusterWide, not_built: DURABILITY_NOT_BUILT;
         /// How long an idempotent producer that went silent is remembered.
-        "producer.id.expiration.ms" => producer_id_expiration_ms: i32 = Some("86400000"), check: Check::AtLeast(1);
+        "producer.id.expiration.ms" => producer_id_expiration_ms: i32 = Some("86400000"), check: Check::AtLeast(1),
+            scope: Scope::ClusterWide;
         /// How often producers are looked at for who may be forgotten.
         "producer.id.expiration.check.interval.ms" => producer_id_expiration_check_interval_ms: i32 =
             Some("600000"), check: Check::AtLeast(1);

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use super::error::StartError;
 use crate::config::BrokerConfig;
+use crate::config::running::RunningSettings;
 use crate::config::server::ListenMode;
 use crate::config::store::SyncMethodSetting;
 use crate::control::{ControlOptions, Loaded};
@@ -116,7 +117,6 @@ pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<Log
 
 /// What a shard's storage is told.
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
-    let producer_expiration_ms = config.log.producer_id_expiration_ms.max(1) as u64;
     let config = &config.store;
     StoreOptions {
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
@@ -124,7 +124,6 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         dirty_bytes: config.dirty_bytes,
         tail_bytes: config.tail_bytes,
         free_bytes_min: config.free_bytes_min,
-        producer_expiration_ms,
         producer_bytes_max: config.producer_state_bytes as usize,
         direct: if config.o_direct { Direct::Required } else { Direct::Off },
         sync: match config.commit_sync_method {
@@ -139,11 +138,10 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
 }
 
 /// What each of so many shards may spend on compaction; nothing where records are to stay as they are.
-pub(super) fn cleaner_config(config: &BrokerConfig, shards: u32) -> Option<CleanerConfig> {
-    let log = &config.log;
+pub(super) fn cleaner_config(RunningSettings { log, store, .. }: &RunningSettings, shards: u32) -> Option<CleanerConfig> {
     let (buffer, rate) =
         (log.cleaner_buffer_bytes as usize, log.cleaner_bytes_per_second / f64::from(shards));
-    (log.cleaner_enable && config.store.retention).then(|| CleanerConfig {
+    (log.cleaner_enable && store.retention).then(|| CleanerConfig {
         buffer_bytes: (buffer / shards as usize).max(buffer.min(limits::CLEANER_BUFFER_BYTES_MIN)),
         bytes_per_second: Some(rate as u64).filter(|rate| *rate < u64::MAX),
         backoff: Duration::from_millis(log.cleaner_backoff_ms as u64)

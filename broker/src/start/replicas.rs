@@ -41,7 +41,7 @@ impl<'a> Here<'a> {
 /// Takes the replicas of the first image.
 pub(super) async fn take_all(context: &Context, image: &Arc<MetadataImage>) {
     let here = Here::of(context);
-    here.shard.store.set_cleaner(layout::cleaner_config(&context.config, context.lane.shards()));
+    set_cleaner(context);
     for topic in image.topics() {
         take(here, image, topic).await;
     }
@@ -58,11 +58,16 @@ pub(super) async fn follow_images(context: Rc<Context>, updates: Receiver<ImageU
             apply(Here::of(&context), &update.image, change).await;
         }
         context.shard.set_image(update.image.clone());
+        set_cleaner(&context);
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
             context.groups.topics_deleted();
         }
         update.applied();
     }
+}
+
+fn set_cleaner(context: &Context) {
+    context.shard.store.set_cleaner(layout::cleaner_config(&context.shard.running(), context.lane.shards()));
 }
 
 async fn apply(here: Here<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {
