@@ -1,0 +1,35 @@
+package programs;
+
+import java.io.PrintStream;
+
+/** One program against one broker, in a folder of its own; `run` says where things are in properties. */
+public final class Main {
+    public static void main(String[] arguments) {
+        PrintStream out = Checks.OUT;
+        int status = 0;
+        try {
+            Cluster cluster = new Cluster(told("bootstrap"));
+            switch (arguments[0]) {
+                case "compacted" -> new Compacted(cluster).run();
+                case "registry" -> new Registry(cluster).run();
+                case "consoles" -> new Consoles(cluster).run();
+                case "tools" -> new Tools(cluster).run();
+                case "connect" -> new Connect(cluster).run();
+                case "streams" -> new Streams(cluster).run();
+                case "mirror" -> new Mirror(new Cluster(told("source")), cluster).run();
+                default -> throw new IllegalArgumentException(arguments[0]);
+            }
+        } catch (Throwable cause) {
+            out.print("FAIL ");
+            cause.printStackTrace(out);
+            status = 1;
+        }
+        Child.killAll();
+        out.flush();
+        Runtime.getRuntime().halt(status);
+    }
+
+    static String told(String name) {
+        return System.getProperty("programs." + name);
+    }
+}
