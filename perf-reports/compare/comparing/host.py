@@ -21,8 +21,27 @@ def cpu_seconds(pid):
     return time.clock_gettime(~pid << 3 | 2)
 
 
+def threads_cpu_seconds(pid, name):
+    """User and system time of the living threads of a process that have a name, as far as /proc keeps it: 15 letters."""
+    ticks = 0
+    for thread in os.listdir(f"/proc/{pid}/task"):
+        try:
+            head, _, rest = read(f"/proc/{pid}/task/{thread}/stat").rpartition(")")
+        except OSError:
+            continue
+        if head.endswith(f"({name}"):
+            ticks += sum(map(int, rest.split()[11:13]))
+    return ticks / TICKS
+
+
 def memory_mb(pid, which="VmRSS"):
     return int(re.search(which + r":\s+(\d+)", read(f"/proc/{pid}/status"))[1]) * 1024 / 1e6
+
+
+def disk_bytes(pid):
+    """What a process has had read from disks, and what it has caused to be written to them, less what it deleted in time."""
+    counts = {name: int(count) for name, count in re.findall(r"(\w+): (\d+)", read(f"/proc/{pid}/io"))}
+    return counts["read_bytes"], counts["write_bytes"] - counts["cancelled_write_bytes"]
 
 
 def forget_peak(pid):
@@ -67,11 +86,11 @@ class Device:
         self.name = os.path.basename(path) if os.path.exists(path) else None
 
     def counters(self):
-        """Flush requests and written bytes so far, or nothing."""
+        """Flush requests, read and written bytes so far, or nothing."""
         for line in read("/proc/diskstats").splitlines():
             fields = line.split()
             if fields[2] == self.name and len(fields) >= 20:
-                return {"flushes": int(fields[18]), "written_bytes": int(fields[9]) * 512}
+                return {"flushes": int(fields[18]), "read_bytes": int(fields[5]) * 512, "written_bytes": int(fields[9]) * 512}
         return None
 
 

@@ -1,4 +1,4 @@
-"""As much of Kafka's protocol as the comparison needs, in versions without tagged fields: topics, their settings, one record."""
+"""As much of Kafka's protocol as the comparison needs, in versions without tagged fields: topics, their settings, one record, heads of batches."""
 
 import socket
 import struct
@@ -6,7 +6,7 @@ import time
 
 CRC32C_POLYNOMIAL = 0x82F63B78
 TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC = 36, 3
-PRODUCE, CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS = 0, 19, 20, 32
+PRODUCE, FETCH, CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS = 0, 1, 19, 20, 32, 44
 
 
 class ProtocolError(Exception):
@@ -31,13 +31,14 @@ def string(text):
     return struct.pack(">h", len(raw)) + raw
 
 
-def record_batch(value):
-    """A batch of one record without key (record batch v2, KIP-98)."""
-    # attributes, timestamp delta, offset delta: 0; key: null; value; no headers. Lengths here fit a varint of a byte.
-    assert len(value) < 50
-    body = b"\x00\x00\x00\x01" + bytes([len(value) << 1]) + value + b"\x00"
+def record_batch(value, key=None, timestamp_ms=0):
+    """A batch of one record (record batch v2, KIP-98)."""
+    # attributes, timestamp delta, offset delta: 0; key; value; no headers. Lengths here fit a varint of a byte.
+    assert len(value) + len(key or b"") < 50
+    key = b"\x01" if key is None else bytes([len(key) << 1]) + key
+    body = b"\x00\x00\x00" + key + bytes([len(value) << 1]) + value + b"\x00"
     record = bytes([len(body) << 1]) + body
-    after_crc = struct.pack(">hiqqqhii", 0, 0, 0, 0, -1, -1, -1, 1) + record
+    after_crc = struct.pack(">hiqqqhii", 0, 0, timestamp_ms, timestamp_ms, -1, -1, -1, 1) + record
     head = struct.pack(">ibI", -1, 2, crc32c(after_crc))
     return struct.pack(">qi", 0, len(head) + len(after_crc)) + head + after_crc
 
@@ -91,7 +92,7 @@ class Client:
         return answer
 
     def exactly(self, count):
-        out = b""
+        out = bytearray()
         while len(out) < count:
             part = self.socket.recv(count - len(out))
             if not part:
@@ -147,9 +148,34 @@ class Client:
 
         return dict(answer.array(resource)[0])
 
-    def produce(self, topic, value):
-        """Appends one record to partition 0 with acks=all; raises unless it is acknowledged."""
-        batch = record_batch(value)
+    def alter_topic(self, name, configs):
+        settings = b"".join(string(key) + b"\x00" + string(value) for key, value in configs)
+        body = struct.pack(">ib", 1, 2) + string(name) + struct.pack(">i", len(configs)) + settings + b"\x00"
+        answer = self.call(INCREMENTAL_ALTER_CONFIGS, 0, body)
+        _, _, code = answer.take("iih")
+        if code:
+            raise ProtocolError(f"alter topic {name}: {answer.string()}", code)
+
+    def batches(self, topic, offset, bytes_max):
+        """First offset, last offset and count of records of the batches of partition 0 from an offset; none at its end."""
+        partition = struct.pack(">i", 1) + string(topic) + struct.pack(">iiqi", 1, 0, offset, bytes_max)
+        answer = self.call(FETCH, 4, struct.pack(">iiiib", -1, 0, 0, bytes_max, 0) + partition)
+        answer.take("ii"), answer.string()
+        if code := answer.take("iihqq")[2]:
+            raise ProtocolError(f"fetch from {topic}", code)
+        answer.array(lambda: answer.take("qq"))
+        found, length = [], answer.take("i")
+        position, end = answer.at, answer.at + length
+        while position + 61 <= end:
+            first, length, last_delta, count = struct.unpack_from(">qi11xi30xi", answer.data, position)
+            position += 12 + length
+            if position <= end:
+                found.append((first, first + last_delta, count))
+        return found
+
+    def produce(self, topic, value, key=None, timestamp_ms=0):
+        """Appends one record to partition 0 with acks=all, and returns its offset; raises unless it is acknowledged."""
+        batch = record_batch(value, key, timestamp_ms)
         partition = struct.pack(">ii", 0, len(batch)) + batch
         topics = struct.pack(">i", 1) + string(topic) + struct.pack(">i", 1) + partition
         answer = self.call(PRODUCE, 3, struct.pack(">hhi", -1, -1, 30_000) + topics)
@@ -160,3 +186,4 @@ class Client:
         ((_, partitions),) = answer.array(lambda: (answer.string(), answer.array(of_partition)))
         if partitions[0][1]:
             raise ProtocolError(f"produce to {topic}", partitions[0][1])
+        return partitions[0][2]
