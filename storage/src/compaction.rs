@@ -103,7 +103,7 @@ fn end_old_segment(log: &Log) {
     let old = due::old_active_segment(&log.cell.core.borrow(), &inner.ages, inner.no_space());
     match old {
         Some(old) if inner.ended.has_room() && !inner.lacks_inodes(FILES_KEPT) => {
-            ended_segments::end(inner, &log.cell, old)
+            ended_segments::end(inner, &log.cell, old);
         }
         // Else those that come late in each look would never end.
         Some(old) => inner.ended.add_overdue(log.id(), old),

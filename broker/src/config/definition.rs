@@ -165,7 +165,11 @@ impl Definition {
             .and_then(|()| self.check_built(text))
             .map_err(|reason| Invalid {
                 name: self.name,
-                value: text.to_owned(),
+                // Kafka names the number that it has read.
+                value: match text.parse::<f64>() {
+                    Ok(number) if self.kind == Kind::Double && number.is_finite() => format!("{number:?}"),
+                    _ => text.to_owned(),
+                },
                 reason,
                 allowed: self.allowed(),
             })

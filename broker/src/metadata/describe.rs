@@ -52,7 +52,11 @@ pub fn topic(image: &MetadataImage, overrides: &Overrides) -> Vec<Described> {
             let synonyms = candidates
                 .into_iter()
                 .filter_map(|each| {
-                    let name = if each.source == ConfigSource::Default { default_name(definition)? } else { each.name };
+                    let name = if each.source == ConfigSource::Default {
+                        default_name(definition)?
+                    } else {
+                        each.name
+                    };
                     Some(DescribedSynonym { name, value: each.text, source: each.source })
                 })
                 .collect();

@@ -138,7 +138,10 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
 }
 
 /// What each of so many shards may spend on compaction; nothing where records are to stay as they are.
-pub(super) fn cleaner_config(RunningSettings { log, store, .. }: &RunningSettings, shards: u32) -> Option<CleanerConfig> {
+pub(super) fn cleaner_config(
+    RunningSettings { log, store, .. }: &RunningSettings,
+    shards: u32,
+) -> Option<CleanerConfig> {
     let (buffer, rate) =
         (log.cleaner_buffer_bytes as usize, log.cleaner_bytes_per_second / f64::from(shards));
     (log.cleaner_enable && store.retention).then(|| CleanerConfig {

@@ -96,7 +96,7 @@ fn exactly_the_last_record_of_each_key_stays_also_with_more_keys_than_memory() {
             for (id, buffer_bytes) in [(1, 1 << 20), (2, 700)] {
                 let log = store.create_log(table(id, EAGER)).unwrap();
                 for number in 0..60 {
-                    let keys = (0..number % 50 + 1).map(|index| (number * 7 + index * index) % 90);
+                    let keys = (0..=number % 50).map(|index| (number * 7 + index * index) % 90);
                     append(&store, &log, &keyed(keys, Some(40), Codec::ALL[number as usize % 5])).await;
                 }
                 let last: BTreeMap<_, _> =
