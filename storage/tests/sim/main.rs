@@ -61,7 +61,8 @@ const KEPT: [u64; 23] = [
 /// Fresh seeds of one run of the tests, unless the environment says otherwise.
 const FRESH_SEEDS: u64 = 20;
 /// What not every few seeds do, and how many do it for certain.
-const RARE: [&str; 11] = [
+const RARE: [&str; 12] = [
+    "passes of compaction",
     "records compacted away",
     "compactions without room",
     "refused for space",

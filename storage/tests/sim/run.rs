@@ -10,7 +10,7 @@ use std::time::Duration;
 use reactor::planted::Planted;
 use reactor::sim::{Fault, MachineId, On, Options, Random, Simulation};
 use reactor::{Priority, spawn};
-use storage::limits::{BLOCK, SEGMENT_OPEN_MS_MIN};
+use storage::limits::BLOCK;
 use storage::types::{LogId, Offset};
 use storage::{Direct, LogConfig, StorageError, Store, StoreOptions, StoreStats, place_anew};
 
@@ -23,7 +23,7 @@ use crate::plan::{End, Life, Moment, Plan, Remedy, Trouble, clock_wrong_by, log_
 use crate::work::{self, Orders, Shard};
 
 /// What every batch of runs must have seen, so that it was not idle.
-pub(crate) const COUNTED: [&str; 33] = [
+pub(crate) const COUNTED: [&str; 34] = [
     "acknowledged",
     "duplicates",
     "reads",
@@ -33,6 +33,7 @@ pub(crate) const COUNTED: [&str; 33] = [
     "followed",
     "deleted and created again",
     "rolled",
+    "passes of compaction",
     "records compacted away",
     "compactions without room",
     "refused for space",
@@ -372,11 +373,16 @@ impl Run {
         let deletes = self.rests.one_in(2);
         self.orders.rest.set(true);
         self.orders.delete.set(deletes);
-        // The last segment of a compacted log ends, and is replaced, while nobody does anything.
-        let last_pass = Duration::from_millis(self.plan.tables.map_or(0, |_| SEGMENT_OPEN_MS_MIN.get()));
-        let (begun, most) = (reactor::now(), last_pass + left_behind::longest());
+        let (first, most) = (reactor::now(), left_behind::longest());
+        let passes = || self.seen.borrow().get("passes of compaction");
+        let (mut begun, mut passes_before) = (first, passes());
         loop {
             a_while(300);
+            // The last segments of compacted logs end one after the other, and are replaced, while nobody does anything.
+            if std::mem::replace(&mut passes_before, passes()) != passes() {
+                assert!(first.elapsed() < Duration::from_secs(300), "compaction comes to no end");
+                begun = reactor::now();
+            }
             let files = self.simulation.files(self.machine);
             let left = left_behind::of_logs(&files, &self.model.borrow(), deletes);
             if left.is_empty() {
@@ -596,6 +602,7 @@ fn take_counters(shard: &Shard, before: &mut StoreStats) {
     seen.add("ring wrapped", laps(&stats).saturating_sub(laps(before)));
     seen.add("checkpoints", stats.checkpoints - before.checkpoints);
     seen.add("records compacted away", stats.compaction_removed_records - before.compaction_removed_records);
+    seen.add("passes of compaction", stats.compaction_passes - before.compaction_passes);
     seen.add("compactions without room", stats.compaction_waits - before.compaction_waits);
     let may_fail = shard.orders.segments_fail.get();
     assert!(stats.uncleanable_logs == 0 || may_fail, "a log cannot be compacted, and its disk is well");
