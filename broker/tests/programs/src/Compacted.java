@@ -73,7 +73,7 @@ final class Compacted {
 
         /** Also in the middle of a pass: nothing but what was written, in order, and the table that it adds up to. */
         List<Kept> read() {
-            List<Kept> read = cluster.read(partition, -1).stream().map(Kept::of).toList();
+            List<Kept> read = cluster.read(partition, -1).stream().filter(each -> each.key() != null).map(Kept::of).toList();
             Map<String, Kept> table = new HashMap<>();
             long before = -1;
             for (Kept each : read) {
@@ -119,17 +119,29 @@ final class Compacted {
         young.firstTimestamp = System.currentTimeMillis() - 60_000;
         young.write(producers.get(0), 1000);
         cluster.seal(young.partition);
+        // Never dirty enough, and its segment never full.
+        cluster.create("overdue", 1, "cleanup.policy=compact min.cleanable.dirty.ratio=1 max.compaction.lag.ms=1000");
+        Log overdue = new Log("overdue", 0);
+        overdue.firstTimestamp = young.firstTimestamp;
+        overdue.write(producers.get(0), 1000);
 
         check("the last record of each key stays, with offset, time and headers, in each codec", this::round);
         check("a second pass joins what is new to what was clean", this::round);
         check("offsets and times that are gone lead to the next record", this::seek);
         check("records without a key are refused, and their batch with them", this::withoutKey);
         check("tombstones go after delete.retention.ms, and no value comes back", this::tombstones);
-        check("a topic that becomes compacted loses old values and records without a key", this::switched);
+        check("a topic that becomes compacted loses old values, and its start can be deleted", this::switched);
         check("records younger than min.compaction.lag.ms stay, and go without it", () -> {
             same(List.copyOf(young.written.values()), young.read(), "young");
             cluster.alter("young", "min.compaction.lag.ms=0");
             young.becomes(each -> true);
+        });
+        check("records older than max.compaction.lag.ms are compacted, whatever ratio and segment say", () -> {
+            eventually(() -> {
+                Cluster.write(producers.get(0), List.of(new ProducerRecord<>("overdue", Cluster.FILLER, "closes the segment")));
+                same(overdue.last(each -> true), overdue.read(), "overdue");
+            });
+            overdue.becomes(each -> true);
         });
         check("a producer whose records are all gone goes on, also after a kill", this::afterKill);
     }
@@ -158,8 +170,6 @@ final class Compacted {
                 same(later.offset, cluster.offset(log.partition, OffsetSpec.forTimestamp(time)), log.partition + " at " + time);
             }
         }
-        Transcript.ask("delete records of a compacted topic", () ->
-            cluster.admin.deleteRecords(Map.of(table.get(0).partition, RecordsToDelete.beforeOffset(5))).all().get());
     }
 
     private void withoutKey() throws Exception {
@@ -184,6 +194,8 @@ final class Compacted {
             }
         }
         same(List.of("0 none", "1 zstd"), cluster.read("keyless").stream().map(each -> each.offset() + " " + each.value()).toList(), "the log");
+        Transcript.ask("delete records of a compacted topic", () ->
+            cluster.admin.deleteRecords(Map.of(new TopicPartition("keyless", 0), RecordsToDelete.beforeOffset(1))).all().get());
     }
 
     private void tombstones() throws Exception {
@@ -206,9 +218,10 @@ final class Compacted {
         log.write(producers.get(0), List.of(new ProducerRecord<>("switched", 0, LONG_AGO, null, "no key")));
         log.write(producers.get(1), 2000);
         cluster.seal(log.partition);
-        same(log.written.size(), log.read().size(), "records before");
+        same(log.written.size(), cluster.read("switched").size(), "records before");
         cluster.alter("switched", "cleanup.policy=compact,delete");
         log.becomes(each -> true);
+        Transcript.say("records without a key that are left", cluster.read("switched").stream().filter(each -> each.key() == null).count());
         cluster.admin.deleteRecords(Map.of(log.partition, RecordsToDelete.beforeOffset(1000))).all().get();
         log.written.headMap(1000L).clear();
         log.becomes(each -> true);
