@@ -346,7 +346,7 @@ fn the_brokers_own_topics_fit_one_node_and_are_kept_for_ever() {
     let first = wait(control.client().propose(ensure(names.clone()), Mode::Apply)).unwrap();
     let offsets = first[0].as_ref().unwrap();
     assert_eq!((offsets.partitions, offsets.replication_factor), (7, 1));
-    assert_eq!(offsets.overrides.get("retention.ms").unwrap(), "-1");
+    assert_eq!(offsets.overrides.get("cleanup.policy").unwrap(), "compact");
     assert_eq!(first[1].as_ref().unwrap().partitions, 1);
     assert_eq!(first[2].as_ref().unwrap_err().code, ErrorCode::InvalidTopicException);
     let second = wait(control.client().propose(ensure(names), Mode::Apply)).unwrap();

@@ -198,12 +198,9 @@ mod tests {
         assert_eq!((retention.value.as_deref(), retention.source), (Some("5"), ConfigSource::Topic));
         let names: Vec<_> =
             retention.synonyms.iter().map(|each| (each.name, each.value.as_deref())).collect();
-        let expected = [
-            ("retention.ms", Some("5")),
-            ("log.retention.hours", Some("1")),
-            ("retention.ms", Some("604800000")),
-        ];
-        assert_eq!(names, expected);
+        assert_eq!(names, [("retention.ms", Some("5")), ("log.retention.hours", Some("1"))]);
+        let policy = &of(&all, "cleanup.policy").synonyms[0];
+        assert_eq!((policy.name, policy.source), ("log.cleanup.policy", ConfigSource::Default));
         let all = topic(&image(), &Overrides::new());
         assert_eq!(of(&all, "retention.ms").value.as_deref(), Some("3600000"));
         assert_eq!(of(&all, "retention.ms").source, ConfigSource::Static);
