@@ -145,6 +145,7 @@ async fn round(inner: &Rc<StoreInner>, logs: &[Log]) {
                 put_off(&log, &error, began);
                 if error.is_no_space() {
                     // Takes what it has written off the disk.
+                    inner.cleaner.close_replaced(|_| true);
                     inner.recorded.note_change();
                     let _ = record_changes(inner).await;
                 }

@@ -53,6 +53,7 @@ pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
     inner.commit.notify([&cell]);
     inner.commit.handled(unhandled);
     inner.cold.forget_log(id);
+    inner.cleaner.close_replaced(|known| known.log == id);
     Some(Retired { inner: Rc::clone(inner), id, name })
 }
 

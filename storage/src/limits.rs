@@ -309,10 +309,13 @@ pub const COMPACTION_OF_RESERVE_ONE_IN: u64 = 4;
 pub const COMPACTION_WAITS_TIMES: u32 = 10;
 /// and after one that failed otherwise, so long.
 pub const UNCLEANABLE_TRIED_AFTER: Duration = Duration::from_secs(3600);
-/// A batch that is written anew may be so many times as large as it was,
-pub const COMPACTION_GROWS_TIMES: usize = 8;
-/// and so many bytes more.
-pub const COMPACTION_GROWS_BYTES: usize = 64 << 10;
+/// A batch that is written anew may be twice as large as it was, or have so many bytes: librdkafka and sarama take no answer above 100 MB. Blocks of
+/// LZ4 are larger in Go's clients than in ours and Kafka's, and ordinary batches grow tenfold for that.
+pub const COMPACTION_GROWS_TO_BYTES: usize = 32 << 20;
+/// For how long after a consumer's last read a segment that was replaced stays open for answers on their way: twice what clients wait for one.
+pub const REPLACED_KEPT: Duration = Duration::from_secs(60);
+/// So many of a shard at most.
+pub const REPLACED_KEPT_MAX: usize = 1024;
 /// Where records also go for their age, segments that become one span `segment.ms` at most, or one part in this many of that age.
 pub const COMPACTION_SPAN_OF_RETENTION_ONE_IN: u64 = 8;
 /// Milliseconds of `delete.retention.ms` from which on tombstones get no horizon and stay: a hundred years. Some clients count a record's

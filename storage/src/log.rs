@@ -100,7 +100,7 @@ impl Log {
     /// same and remembers what was looked at, for the next time.
     ///
     /// # Errors
-    /// [`ReadError::Gone`] when the log or the segment has been deleted since.
+    /// [`ReadError::Gone`] when the log or the segment has been deleted since, or compaction has replaced that a minute ago.
     pub async fn read_again(&self, at: ReadPlace, skipped: u64, max_bytes: usize) -> Result<Read, ReadError> {
         crate::read::reader::read_again(self, at, skipped, max_bytes).await
     }

@@ -130,6 +130,7 @@ async fn housekeep(inner: &Rc<StoreInner>) {
     }
     inner.commit.set_in_vain(false);
     inner.commit.mark_durable();
+    inner.cleaner.close_replaced(|known| inner.no_space() || known.until <= reactor::now());
     while inner.budget.forget_leaving() {
         reactor::give_way().await;
     }

@@ -86,6 +86,9 @@ impl Store {
                 let mut core = cell.core.borrow_mut();
                 core.bytes.join(&inner.counters.stored_bytes);
                 inner.space.add_log(&core.name);
+                if core.config.compaction.is_some() {
+                    core.date_by_records(inner.ages.now());
+                }
                 let unfinished = core.first_unfinished() + 1 < core.segments.len();
                 core.changed || unfinished || core.unsafe_from() < core.end_at() || !core.doomed.is_empty()
             };

@@ -540,8 +540,8 @@ impl Partition {
     /// Moves the log start to `offset` (-1: to the high watermark) and gives the new one once it is durable.
     pub async fn delete_records(&self, offset: i64) -> Result<i64, ErrorCode> {
         self.check_epoch(-1)?;
-        // As in Kafka: it would take the last records of keys.
-        if self.config().is_compacted() && !self.config().deletes() {
+        // As in Kafka: it would take the last records of keys. A coordinator's topic only says that it is compacted.
+        if self.log.config().compaction.is_some() && !self.config().deletes() {
             return Err(ErrorCode::PolicyViolation);
         }
         let high_watermark = self.high_watermark();

@@ -13,7 +13,7 @@ use wire::kafka::record_batch::{BatchError, BatchHeader, HEADER_LEN};
 use super::key_map::KeyMap;
 use super::keys::{Keyed, Keys};
 use super::work::{Unpacking, crc_of};
-use crate::limits::{BATCH_BYTES_MAX, COMPACTION_GROWS_BYTES, COMPACTION_GROWS_TIMES, COMPACTION_STEP_BYTES};
+use crate::limits::{BATCH_BYTES_MAX, COMPACTION_GROWS_TO_BYTES, COMPACTION_STEP_BYTES};
 use crate::shard_state::handle::Log;
 use crate::types::{Offset, Timestamp};
 
@@ -115,7 +115,7 @@ impl Filter {
             return Ok(if all { Verdict::Goes } else { Verdict::Stays });
         }
         let has_horizon = header.attributes.has_delete_horizon() && next_offset <= self.rules.cleaned_up_to;
-        let own = has_horizon.then_some(Timestamp(header.base_timestamp));
+        let own = self.rules.kept_ms.filter(|_| has_horizon).map(|_| Timestamp(header.base_timestamp));
         let may_go = next_offset <= self.rules.cleaned_everywhere || planted(Planted::ReplicaForgetsAlone);
         let staying =
             self.go_through(header, batch, may_go && own.is_some_and(|own| own <= self.rules.now)).await?;
@@ -170,7 +170,7 @@ impl Filter {
         }
     }
 
-    /// The batch that was judged last, with the records that stay; none if it would be many times as large.
+    /// The batch that was judged last, with the records that stay; none if it would be too large for consumers.
     pub(super) async fn rewrite(
         &self,
         header: &BatchHeader,
@@ -179,7 +179,7 @@ impl Filter {
     ) -> Result<Option<(BatchHeader, Vec<u8>)>, BatchError> {
         let mut rewriter = Rewriter::new(batch, header, BATCH_BYTES_MAX, horizon.map(|at| at.0))?;
         // Its client may have compressed with a window of 128 MiB, and a megabyte would become a hundred.
-        let limit = (header.size * COMPACTION_GROWS_TIMES + COMPACTION_GROWS_BYTES).min(BATCH_BYTES_MAX);
+        let limit = (2 * header.size).clamp(COMPACTION_GROWS_TO_BYTES, BATCH_BYTES_MAX);
         let mut unpacking = Unpacking::new(&self.log, header);
         let mut index = 0;
         let mut stays = |_| {

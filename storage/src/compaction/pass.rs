@@ -12,16 +12,17 @@ use crate::checkpointer::record_changes;
 use crate::error::StorageError;
 use crate::limits::{
     CHUNKS_FORGOTTEN_A_TURN, COMPACTION_JOINS_MAX, COMPACTION_SPAN_OF_RETENTION_ONE_IN, HORIZON_AHEAD_MS_MAX,
+    REPLACED_KEPT,
 };
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCore};
-use crate::shard_state::cold_segments::segment_path;
+use crate::shard_state::cleaner::Replaced;
+use crate::shard_state::cold_segments::{Way, segment_path};
 use crate::shard_state::handle::Log;
 use crate::types::{Generation, LeaderEpoch, Offset, SegmentId, Timestamp};
 use crate::writeback::turns::turn;
 
-const GROWS: &str =
-    "a batch would be many times as large: its producer has compressed with a much larger window than usual";
+const GROWS: &str = "a batch would grow beyond what consumers take: its producer has compressed with a much larger window than usual";
 
 /// Segments side by side that become one.
 struct Group {
@@ -133,6 +134,9 @@ impl Pass {
     /// Whether anything of a segment changes. Mostly its first batches tell; one of keys that come once is never written again.
     async fn changes(&self, old: Old, filter: &mut Filter) -> Result<bool, StorageError> {
         let mut source = Source::open(&self.work, old, filter.log_start()).await?;
+        if source.has_skipped_records() {
+            return Ok(true);
+        }
         while let Some(header) = source.next().await?.filter(|header| header.base_offset < filter.range().end)
         {
             match filter.judge(&header, source.batch()).await.map_err(|error| source.damaged(&error))? {
@@ -170,7 +174,7 @@ impl Pass {
                         Verdict::Changes { horizon } => {
                             let new = filter.rewrite(&header, batch, horizon).await;
                             let new = new.map_err(|error| source.damaged(&error))?;
-                            let (header, batch) = new.ok_or_else(|| source.damaged(&GROWS))?;
+                            let (header, batch) = new.ok_or_else(|| source.refused(GROWS))?;
                             output.push(&header, &batch).await.map(|()| header.record_count)?
                         }
                     };
@@ -178,6 +182,25 @@ impl Pass {
             }
         }
         Ok((output.finish().await?, removed))
+    }
+
+    /// An answer for a slow consumer is read when it is sent. Without this one of many partitions might never get a whole one.
+    async fn keep_open(&self, group: &Group) {
+        let log = self.log();
+        let read_at = log.cell.core.borrow().cleaning.as_ref().and_then(|cleaning| cleaning.read_at);
+        if read_at.is_none_or(|at| at.elapsed() >= REPLACED_KEPT) {
+            return;
+        }
+        for old in group.old.iter().filter(|old| !self.is_deleted(old)) {
+            match log.store.cold.file(log, old.id, Way::Send).await.map(|file| file.share()) {
+                Ok(file) if !file.is_one_of_few() => {
+                    let until = reactor::now() + REPLACED_KEPT;
+                    log.store.cleaner.keep_replaced(Replaced { log: log.id(), segment: old.id, file, until });
+                }
+                // Such a consumer connects anew.
+                _ => return,
+            }
+        }
     }
 
     /// Lets the new segment take the place of the old ones, of those that are left.
@@ -189,6 +212,12 @@ impl Pass {
             && cell.core.borrow_mut().tail.forget_some_below(behind, CHUNKS_FORGOTTEN_A_TURN)
         {
             reactor::give_way().await;
+        }
+        let is_short = !inner.has_space_for(&self.log().folder(), 4 * group.bytes);
+        if is_short {
+            inner.cleaner.close_replaced(|_| true);
+        } else {
+            self.keep_open(group).await;
         }
         // A checkpoint syncs names first: one that is under way would say more than it has synced.
         let turn = turn(inner).await?;
@@ -217,7 +246,7 @@ impl Pass {
         }
         drop(turn);
         // Else the old files go within seconds, with those of other passes.
-        if !inner.has_space_for(&dir, 4 * group.bytes) {
+        if is_short {
             record_changes(inner).await.map_err(|_| StorageError::Gone)?;
         }
         Ok(())

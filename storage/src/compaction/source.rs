@@ -5,13 +5,13 @@ use reactor::File;
 use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
 
 use super::work::{Work, crc_of};
-use crate::error::StorageError;
+use crate::error::{ReadError, StorageError};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK, CHECK_BYTES, COMPACTION_IO_BLOCKS};
 use crate::log_state::segment::Segment;
 use crate::options::Direct;
-use crate::segments::cold_indexes;
+use crate::read::reader::ReadPlace;
 use crate::segments::segment_reader::SegmentReader;
-use crate::shard_state::cold_segments::Way;
+use crate::shard_state::cold_segments::{Way, segment_path};
 use crate::types::{Offset, SegmentId};
 
 /// A segment as a pass has found it.
@@ -48,12 +48,22 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// At the batch that holds `from`, or a little before. Of those before only the headers are looked at: they may be deleted for their damage.
+    /// At the batch that holds `from`, or the log's start. It is found as a reader finds it: what lies before may be deleted for its damage.
     pub(super) async fn open(work: &'a Work, old: Old, from: Offset) -> Result<Self, StorageError> {
-        let log = &work.log;
-        let position = match from.relative_to(old.id.base).filter(|relative| *relative > 0) {
-            Some(relative) => cold_indexes::indexes(log, old.id).await?.offsets.floor(relative).0,
-            None => 0,
+        let (log, from) = (&work.log, from.max(work.log.start_offset()));
+        let position = if from > old.id.offset() {
+            match log
+                .with_uncommitted()
+                .read(from, 1, Offset::MAX)
+                .await
+                .map(|read| read.at.map(ReadPlace::place))
+            {
+                Ok(Some(at)) if at.segment == old.id => at.position,
+                Err(ReadError::Storage(error)) => return Err(error),
+                _ => return Err(StorageError::Gone),
+            }
+        } else {
+            0
         };
         let way = if log.store.options.direct == Direct::Required { Way::Direct } else { Way::Send };
         let blocks = COMPACTION_IO_BLOCKS.get().min(old.bytes.div_ceil(BLOCK));
@@ -99,13 +109,9 @@ impl<'a> Source<'a> {
         }
         self.bring(header.size).await?;
         (self.position, self.expected) = (self.position + header.size as u64, Some(header.next_offset()));
-        if header.next_offset() > self.from.0 {
-            crc_of(self.batch()).await.finish(&header).map_err(|error| self.damaged(&error))?;
-            if header.attributes.is_transactional() || header.attributes.is_control() {
-                return Err(self.damaged(&"a batch of a transaction, which this version cannot compact"));
-            }
-        } else {
-            reactor::give_way().await;
+        crc_of(self.batch()).await.finish(&header).map_err(|error| self.damaged(&error))?;
+        if header.attributes.is_transactional() || header.attributes.is_control() {
+            return Err(self.refused("a batch of a transaction, which this version cannot compact"));
         }
         Ok(Some(header))
     }
@@ -118,6 +124,17 @@ impl<'a> Source<'a> {
     /// What is wrong with that batch.
     pub(super) fn damaged(&self, what: &dyn std::fmt::Display) -> StorageError {
         self.reader.damaged(self.last, what)
+    }
+
+    /// Why that batch cannot be compacted, although it is as it was sent.
+    pub(super) fn refused(&self, why: &str) -> StorageError {
+        let path = segment_path(&self.work.log.folder(), self.old.id, "log");
+        StorageError::io("compact", path)(std::io::Error::other(format!("at position {}: {why}", self.last)))
+    }
+
+    /// When it was just opened: whether more lies before than the two holes that may stand for that.
+    pub(super) fn has_skipped_records(&self) -> bool {
+        self.position > 2 * HEADER_LEN as u64
     }
 
     /// What there is from the batch's first byte on.

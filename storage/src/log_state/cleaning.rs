@@ -22,6 +22,8 @@ pub(crate) struct Cleaning {
     /// Counts those that have taken the place of others in this life.
     pub(crate) swaps: u64,
     pub(crate) put_off: Option<PutOff>,
+    /// By a consumer, last.
+    pub(crate) read_at: Option<Instant>,
 }
 
 /// A pass has failed. The next waits for its time, or until the log starts elsewhere: that is how one gets rid of damage.
@@ -61,6 +63,16 @@ impl LogCore {
         let next = Generation(on_disk.max(cleaning.generation).max(Generation::COMPACTED).0 + 1);
         cleaning.generation = next.min(Generation::MAX);
         (next < Generation::MAX).then_some(next)
+    }
+
+    /// At a start: nobody knows when the records of unfinished segments came, and a restart must not put their compaction off.
+    pub(crate) fn date_by_records(&mut self, now: Timestamp) {
+        let first = self.first_unfinished();
+        for segment in
+            self.segments.range_mut(first..).filter(|segment| segment.first_timestamp > Timestamp::NONE)
+        {
+            segment.opened = segment.first_timestamp.min(now);
+        }
     }
 
     /// Records from here on are no longer those that were cleaned.

@@ -75,6 +75,10 @@ impl ReadPlace {
     fn new(segment: SegmentId, position: u64) -> Self {
         Self { segment, position, checked: position }
     }
+
+    pub(crate) fn place(self) -> Place {
+        Place { segment: self.segment, position: self.position }
+    }
 }
 
 /// What was read: bytes of one segment, one behind the other.
@@ -224,6 +228,9 @@ pub(crate) async fn read(
     max_bytes: usize,
     up_to: Offset,
 ) -> Result<Read, ReadError> {
+    if log.sight == Sight::Committed && log.cell.core.borrow().config.compaction.is_some() {
+        log.cell.core.borrow_mut().cleaning_mut().read_at = Some(reactor::now());
+    }
     let mut at = from;
     loop {
         let wanted = match plan(log, at, max_bytes, up_to)? {
@@ -344,8 +351,13 @@ pub(crate) async fn read_again(
 ) -> Result<Read, ReadError> {
     let range = at.position + skipped..at.position + skipped + max_bytes as u64;
     let end = Place { segment: at.segment, position: range.end };
+    let position = range.start;
     let read = read_range(log, at, range).await;
-    if log.cell.core.borrow().has_bytes(end) { Ok(read?) } else { Err(ReadError::Gone) }
+    if log.cell.core.borrow().has_bytes(end) {
+        return Ok(read?);
+    }
+    let file = log.store.cleaner.replaced(log.id(), at.segment).ok_or(ReadError::Gone)?;
+    Ok(Read { at: Some(at), ..Read::of(vec![ReadPart::File { file, position, len: max_bytes }]) })
 }
 
 async fn read_range(log: &Log, mut at: ReadPlace, range: Range<u64>) -> Result<Read, StorageError> {

@@ -1,12 +1,14 @@
 //! Which logs of a shard are compacted, and what that may take.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use reactor::sync::Notify;
+use reactor::{Instant, SharedFile};
 
+use crate::limits::REPLACED_KEPT_MAX;
 use crate::options::{CleanerConfig, LogConfig};
-use crate::types::LogId;
+use crate::types::{LogId, SegmentId};
 
 /// See the module.
 #[derive(Default)]
@@ -17,9 +19,38 @@ pub(crate) struct Cleaner {
     pub(crate) logs: RefCell<BTreeSet<LogId>>,
     /// Tells its task of the first log, of other settings, and that the store is closed.
     pub(crate) news: Notify,
+    /// Oldest first.
+    replaced: RefCell<VecDeque<Replaced>>,
+}
+
+/// The file of a segment whose place another has taken, for answers that are on their way. Its batches were checked by the pass, and its name
+/// may be gone.
+pub(crate) struct Replaced {
+    pub(crate) log: LogId,
+    pub(crate) segment: SegmentId,
+    pub(crate) file: SharedFile,
+    pub(crate) until: Instant,
 }
 
 impl Cleaner {
+    pub(crate) fn keep_replaced(&self, new: Replaced) {
+        let mut all = self.replaced.borrow_mut();
+        if all.len() == REPLACED_KEPT_MAX {
+            all.pop_front();
+        }
+        all.push_back(new);
+    }
+
+    pub(crate) fn replaced(&self, log: LogId, segment: SegmentId) -> Option<SharedFile> {
+        let all = self.replaced.borrow();
+        all.iter().find(|known| (known.log, known.segment) == (log, segment)).map(|known| known.file.clone())
+    }
+
+    /// Their space is free then.
+    pub(crate) fn close_replaced(&self, goes: impl Fn(&Replaced) -> bool) {
+        self.replaced.borrow_mut().retain(|known| !goes(known));
+    }
+
     /// A log has got these settings.
     pub(crate) fn note(&self, id: LogId, config: &LogConfig) {
         let mut logs = self.logs.borrow_mut();

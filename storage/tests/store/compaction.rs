@@ -196,14 +196,14 @@ fn a_damaged_log_stops_no_other_and_goes_on_when_it_starts_behind_the_damage() {
             store.checkpoint().await.unwrap();
             let path = bad.folder().join(format!("{:020}.log", 0));
             let file = File::open(&path, &OpenOptions::new().write(true)).await.unwrap();
-            file.write_at(Bytes::from_static(b"!"), 1_500).await.unwrap();
+            file.write_at(Bytes::from_static(b"!"), 16).await.unwrap();
             file.sync_data().await.unwrap();
             let bytes = bad.size_bytes();
             store.set_cleaner(Some(CLEANER));
             cleaned(&good).await;
             until(|| store.stats().uncleanable_logs == 1).await;
             assert_eq!((bad.size_bytes(), bad.cleaned_up_to()), (bytes, Offset::ZERO));
-            bad.delete_records(Offset(20)).await.unwrap();
+            bad.delete_records(bad.next_readable(Offset::ZERO).await.unwrap()).await.unwrap();
             cleaned(&bad).await;
             assert_eq!(offsets(&bad).await, (400..500).collect::<Vec<_>>());
             until(|| store.stats().uncleanable_logs == 0).await;
@@ -279,6 +279,33 @@ fn old_timestamps_end_no_segment_at_each_look_and_joined_segments_do_not_keep_re
             assert_eq!(brought_in.segment_count(), 1);
             expires.apply_retention(store.ages().now_for_records()).await.unwrap();
             assert!(expires.start_offset() >= Offset(15), "{}", expires.start_offset());
+        });
+    });
+}
+
+#[test]
+fn an_answer_on_its_way_is_sent_although_its_segment_is_replaced_and_a_restart_puts_no_deadline_off() {
+    let spec = || table(1, Compaction { lag_ms_max: 5_000, ..Compaction::default() });
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async move {
+            let (store, _) = open(here(), &[]).await;
+            let log = store.create_log(spec()).unwrap();
+            append(&store, &log, &keyed([0], Some(100), Codec::None)).await;
+            sleep(Duration::from_secs(4)).await;
+        });
+        simulation.kill(machine);
+        on(simulation, machine, || async move {
+            let (store, _) = open(here(), &[spec()]).await;
+            let (log, began) = (store.create_log(spec()).unwrap(), reactor::now());
+            append(&store, &log, &keyed([0], Some(100), Codec::None)).await;
+            let read = log.read(Offset::ZERO, 1 << 20, Offset::MAX).await.unwrap();
+            let (at, bytes) = (read.at.unwrap(), read.into_bytes().await.unwrap());
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&log).await;
+            assert!(began.elapsed() < Duration::from_secs(3) && offsets(&log).await == [1]);
+            store.checkpoint().await.unwrap();
+            let again = log.read_again(at, 10, bytes.len() - 10).await.unwrap();
+            assert_eq!(again.into_bytes().await.unwrap(), bytes[10..]);
         });
     });
 }

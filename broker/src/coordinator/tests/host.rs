@@ -75,7 +75,9 @@ pub(super) async fn partitions_of(options: StoreOptions, count: i32) -> Vec<Rc<P
     let (store, specs) = store_of(options, count).await;
     let none = Overrides::new();
     let started = Settings::default();
-    let config = Layers { topic: &none, node: &none, cluster: &none, started: &started }.resolve().unwrap();
+    // As the coordinator's own topic has it.
+    let own = Overrides::from([("cleanup.policy".to_owned(), "compact".to_owned())]);
+    let config = Layers { topic: &own, node: &none, cluster: &none, started: &started }.resolve().unwrap();
     let config = Arc::new(config);
     let partition = |(index, spec): (usize, LogSpec)| {
         let id = PartitionId { topic: Uuid([1; 16]), index: index as i32 };
