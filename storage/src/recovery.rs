@@ -14,13 +14,14 @@
 //! * Only then is anything accepted.
 //!
 //! The time is that of reading the ring and the checkpoint, whatever the size of the data. Refused, with the place
-//! named: a missing or older checkpoint than headers in the ring name, a ring that is not the one of the checkpoint's life,
-//! commits missing that a header, the checkpoint or the note in the data folder (`reached`) calls durable,
+//! named: a missing or older checkpoint than headers in the ring name or compacted segments show, a ring that is not
+//! the one of the checkpoint's life, commits missing that a header, the checkpoint or the note in the data folder (`reached`) calls durable,
 //! entries that do not fit the records, logs that the metadata log has never issued.
 
 mod first_commit;
 mod probe;
 pub(crate) mod reached;
+mod replaced;
 pub(crate) mod replay;
 mod scan;
 mod spill;
@@ -128,6 +129,7 @@ pub(crate) async fn recover(
     let options = with_room_for(options, &scan.files);
     check_checkpoint(&options, catalog, snapshot.as_ref(), &scan)?;
     if let (Some(believed), Some(bytes)) = (&snapshot, checkpoint_bytes) {
+        replaced::refuse_older(&options, catalog, believed).await?;
         make_believed(&options, believed, &bytes).await?;
     }
     let (budget, index_memory) = budgets(&options);
@@ -153,8 +155,7 @@ pub(crate) async fn recover(
     let leftovers = sweep::leftovers(&options, catalog, &folders);
     let orphans: BTreeSet<LogId> =
         folders.iter().map(|(_, id)| *id).filter(|id| !replayed.logs.contains_key(id)).collect();
-    report.incarnation = summary.incarnation;
-    report.logs = replayed.logs.len();
+    (report.incarnation, report.logs) = (summary.incarnation, replayed.logs.len());
 
     let pressure = Rc::new(Notify::new());
     let limits = limits_of(&ring, &options, probe.method);

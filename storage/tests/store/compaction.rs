@@ -309,3 +309,29 @@ fn an_answer_on_its_way_is_sent_although_its_segment_is_replaced_and_a_restart_p
         });
     });
 }
+
+#[test]
+fn a_start_that_has_lost_the_checkpoint_behind_a_pass_is_refused_and_removes_nothing() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            let log = store.create_log(table(1, EAGER)).unwrap();
+            fill(&store, &log, 1).await;
+            append(&store, &log, &keyed([0], Some(1), Codec::None)).await;
+            sleep(Duration::from_secs(3)).await;
+            store.set_cleaner(Some(CleanerConfig { bytes_per_second: Some(20_000), ..CLEANER }));
+            until(|| store.stats().compaction_read_bytes > 0).await;
+            let slots = ["checkpoint-0", "checkpoint-1"].map(|name| here().shard_dir().join(name));
+            let before = slots.clone().map(|slot| Bytes::from(reactor::blocking::read(&slot).unwrap()));
+            cleaned(&log).await;
+            store.close().await.unwrap();
+            for (slot, bytes) in slots.iter().zip(before) {
+                let file = File::open(slot, &OpenOptions::new().write(true).truncate(true)).await.unwrap();
+                file.write_at(bytes, 0).await.unwrap();
+            }
+            let refused = try_open(here(), &[table(1, EAGER)]).await.err().expect("it is refused");
+            assert!(refused.to_string().contains("which compaction has replaced"), "{refused}");
+            assert_eq!(reactor::fs::read_dir(&log.folder()).unwrap().len(), 3);
+        });
+    });
+}

@@ -164,11 +164,11 @@ impl<'b> Rewriter<'b> {
 /// Counts a record in the new header; answers its head as that batch has it.
 fn count(header: &mut BatchHeader, old_base_timestamp: i64, head: Head) -> Head {
     header.record_count += 1;
-    if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
-        return head;
-    }
     let timestamp = old_base_timestamp.saturating_add(head.timestamp_delta);
-    header.max_timestamp = header.max_timestamp.max(timestamp);
+    // With the broker's time a record's own counts for nothing, but kafka-go shows it.
+    if header.attributes.timestamp_type() == TimestampType::CreateTime {
+        header.max_timestamp = header.max_timestamp.max(timestamp);
+    }
     Head { timestamp_delta: timestamp.wrapping_sub(header.base_timestamp), ..head }
 }
 
