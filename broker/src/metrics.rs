@@ -171,13 +171,27 @@ impl Latencies {
     }
 }
 
+/// How often each error code stands in an answer, which may have a million of a few kinds.
+#[derive(Debug, Default)]
+pub struct ErrorCounts(Vec<(i16, u64)>);
+
+impl ErrorCounts {
+    /// One more; 0 is no error.
+    pub fn note(&mut self, code: i16) {
+        match self.0.iter_mut().find(|(known, _)| *known == code) {
+            Some((_, count)) => *count += 1,
+            None if code != 0 => self.0.push((code, 1)),
+            None => {}
+        }
+    }
+}
+
 impl Metrics {
-    /// A request was answered, `time` after its last byte had come, with these codes other than 0.
-    pub fn answered(&self, key: ApiKey, time: Duration, errors: &[i16]) {
+    /// A request was answered, `time` after its last byte had come.
+    pub fn answered(&self, key: ApiKey, time: Duration, errors: Option<&ErrorCounts>) {
         self.latencies.0[key as usize].get_or_init(Box::default).observe(time);
-        // A request may have hundreds of thousands, most of them alike.
-        for alike in errors.chunk_by(|one, next| one == next) {
-            *self.errors.borrow_mut().entry((key, alike[0])).or_default() += alike.len() as u64;
+        for (code, count) in errors.iter().flat_map(|errors| &errors.0) {
+            *self.errors.borrow_mut().entry((key, *code)).or_default() += count;
         }
     }
 
@@ -257,8 +271,10 @@ mod tests {
     #[test]
     fn answers_are_counted_by_api_and_error() {
         let metrics = Metrics::default();
-        metrics.answered(ApiKey::Produce, Duration::from_micros(100), &[]);
-        metrics.answered(ApiKey::Produce, Duration::from_micros(300), &[3, 3, 6]);
+        metrics.answered(ApiKey::Produce, Duration::from_micros(100), None);
+        let mut errors = ErrorCounts::default();
+        [3, 0, 6, 3].into_iter().for_each(|code| errors.note(code));
+        metrics.answered(ApiKey::Produce, Duration::from_micros(300), Some(&errors));
         let copy = metrics.copy();
         assert_eq!(copy.errors, [(ApiKey::Produce, 3, 2), (ApiKey::Produce, 6, 1)]);
         let [(ApiKey::Produce, latency)] = copy.latencies[..] else { panic!("{copy:?}") };

@@ -155,8 +155,7 @@ settings! {
         /// Bytes for the keys of compaction, shared out among the shards, each of which has 16 MiB at least; taken only during a pass, and
         /// no more than that needs. A key takes 19. With more new keys than that a partition needs several passes.
         "log.cleaner.dedupe.buffer.size" => cleaner_buffer_bytes: i64 = Some("134217728"),
-            check: Check::Between(1 << 20, 1 << 35),
-            scope: Scope::ClusterWide;
+            check: Check::Between(1 << 20, 1 << 35);
         /// Bytes that compaction reads and writes in a second, shared out among the shards. Beside producers it leaves the disk alone for half
         /// of the time whatever this says.
         "log.cleaner.io.max.bytes.per.second" => cleaner_bytes_per_second: f64 = Some("1.7976931348623157E308"),

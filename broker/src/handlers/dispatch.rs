@@ -116,8 +116,7 @@ impl Reply {
             Reply::Produce(reply) => reply.finish().await?,
             Reply::Serial(serial) => Some(table::run(&serial.context, &mut serial.request).await?),
         };
-        let errors = answer.as_ref().map_or(&[][..], |answer| answer.errors.as_slice());
-        metrics.answered(key, arrived.elapsed(), errors);
+        metrics.answered(key, arrived.elapsed(), answer.as_ref().map(|answer| &answer.errors));
         Ok(answer)
     }
 }

@@ -15,6 +15,7 @@ use super::cluster::settings_left::SettingsLeft;
 use super::{Context, Incoming, Refusal};
 use crate::ids::ShardId;
 use crate::limits;
+use crate::metrics::ErrorCounts;
 use crate::shard::PartitionId;
 use crate::shard::budgets::memory::Held;
 use crate::shard::turn::Turn;
@@ -67,7 +68,7 @@ pub struct Response {
     pub records: Vec<Span>,
     bytes: usize,
     /// The error codes in it.
-    pub errors: Vec<i16>,
+    pub errors: ErrorCounts,
     /// For how long the client is held back once it has the answer (KIP-219).
     pub throttle: Duration,
     /// Of a long answer, until it is sent or counted as unread.
@@ -88,8 +89,8 @@ impl Response {
         external: &mut [Records],
     ) -> Response {
         let encoded = frame::response(key, header.api_version, header.correlation_id, body);
-        let mut errors = Vec::new();
-        body.error_codes(&mut |code| note(&mut errors, code));
+        let mut errors = ErrorCounts::default();
+        body.error_codes(&mut |code| errors.note(code));
         Response { errors, ..Response::of(encoded, external) }
     }
 
@@ -103,8 +104,8 @@ impl Response {
         let RequestHeader { api_version, correlation_id, .. } = header;
         let mut turn = Turn::default();
         let encoded = frame::response_paced(key, *api_version, *correlation_id, &body, &mut turn).await;
-        let mut errors = Vec::new();
-        let mut found = |code| note(&mut errors, code);
+        let mut errors = ErrorCounts::default();
+        let mut found = |code| errors.note(code);
         let response = if encoded.head.len() > limits::ENCODE_STEP_BYTES {
             // In a box: it would else be part of every connection.
             Box::pin(body.dissolve(&mut found, &mut turn)).await;
@@ -165,7 +166,7 @@ impl Response {
     pub fn begun(
         parts: Vec<Bytes>,
         bytes: usize,
-        errors: Vec<i16>,
+        errors: ErrorCounts,
         later: Option<Box<SettingsLeft>>,
     ) -> Response {
         let parts = parts.into_iter().map(Part::Memory).collect();
@@ -201,10 +202,4 @@ pub async fn answer_long<M: Message>(
 /// [`answer`] for bodies with very many elements: others of the shard run in between.
 pub async fn answer_paced<M: Message>(request: &Incoming, body: M) -> Result<Response, Refusal> {
     Ok(Response::encode_paced(request.key, &request.header, body, &mut []).await)
-}
-
-fn note(errors: &mut Vec<i16>, code: i16) {
-    if code != 0 {
-        errors.push(code);
-    }
 }

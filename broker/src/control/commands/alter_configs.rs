@@ -88,9 +88,12 @@ impl Command for AlterConfigs {
                 resource.check(name, value)?;
             }
         }
-        if matches!(resource, Resource::Topic(_)) {
-            topic_config::check_together(&then)
-                .map_err(|text| Refusal::new(ErrorCode::InvalidConfig, text))?;
+        // What an earlier version has taken stands in the way of no other change.
+        if matches!(resource, Resource::Topic(_))
+            && let Err(text) = topic_config::check_together(&then)
+            && topic_config::check_together(&now).err().as_ref() != Some(&text)
+        {
+            return Err(Refusal::new(ErrorCode::InvalidConfig, text));
         }
         let gone =
             now.keys().filter(|name| !then.contains_key(*name)).map(|name| resource.record(name, None));

@@ -27,6 +27,7 @@ use crate::metadata::describe::{self, Described};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic_name;
 use crate::metadata::view::{Operation, TopicRef, View};
+use crate::metrics::ErrorCounts;
 use crate::session::Session;
 
 /// Answers a `DescribeConfigs` request.
@@ -112,7 +113,7 @@ struct Measured {
     bytes: usize,
     /// If it is short.
     short: Option<Vec<Bytes>>,
-    errors: Vec<i16>,
+    errors: ErrorCounts,
 }
 
 type Refused = (ErrorCode, String);
@@ -120,13 +121,14 @@ type Refused = (ErrorCode, String);
 impl Describer {
     async fn measure_all(mut self, image: &MetadataImage, resources: &[DescribeConfigsResource]) -> Measured {
         let lengths = Vec::with_capacity(resources.len());
-        let mut told = Measured { lengths, bytes: 0, short: Some(Vec::new()), errors: Vec::new() };
+        let mut told =
+            Measured { lengths, bytes: 0, short: Some(Vec::new()), errors: ErrorCounts::default() };
         for resource in resources {
             let (bytes, code) = self.result_of(image, resource).await;
             told.lengths.push(bytes.len() as u32);
             told.bytes += bytes.len();
             if code != 0 {
-                told.errors.push(code);
+                told.errors.note(code);
             }
             if told.bytes > limits::ANSWER_SHORT_BYTES {
                 told.short = None;
