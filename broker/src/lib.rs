@@ -12,6 +12,8 @@ pub mod limits;
 pub mod metadata;
 pub mod metrics;
 pub mod net;
+pub mod quorum;
+pub mod replication;
 pub mod serve;
 pub mod session;
 pub mod shard;

@@ -436,6 +436,17 @@ pub const PARTITIONS_STEP: u32 = 16;
 /// How often a broker looks whether its folders are where a start finds them.
 pub const FOLDERS_LOOKED_AT_EVERY: Duration = Duration::from_secs(1);
 
+/// How often the leader of the metadata quorum is heard, and a candidate asks again.
+pub const QUORUM_HEARTBEAT: Duration = Duration::from_millis(100);
+/// For how long a member believes in a leader that is silent; it stands itself after once to twice as long, and a leader resigns after twice.
+pub const QUORUM_SILENCE: Duration = Duration::from_millis(400);
+/// A timer of the quorum that fires so late begins anew.
+pub const QUORUM_LATE: Duration = Duration::from_millis(100);
+/// Between the voters that stand when the leader's process is gone: an election takes two syncs and two round trips.
+pub const QUORUM_RANK_APART: Duration = Duration::from_millis(40);
+/// Bytes of entries from which one message takes no more.
+pub const QUORUM_APPEND_BYTES: Knob = Knob::new("QUORUM_APPEND_BYTES", 1 << 20, 1..200);
+
 // What the code takes for granted of these.
 const _: () = {
     assert!(FRAME_TINY_BYTES <= PARKED_LITTLE_BYTES && PARKED_LITTLE_BYTES <= FRAME_SMALL_BYTES);

@@ -98,6 +98,28 @@ pub enum Planted {
     ReaderStandsAtHole,
     /// Removes tombstones of a replicated log by its own clock alone.
     ReplicaForgetsAlone,
+    /// Tells a vote that is not durable.
+    VoteBeforeSync,
+    /// Changes the voters before anything of its own term is committed.
+    VotersChangeAtOnce,
+    /// Commits an entry of an older term by its copies.
+    OldTermsCounted,
+    /// Acknowledges at `min.insync.replicas` copies, and lets any member of the in-sync set lead.
+    AnyMemberLeads,
+    /// Counts copies that lack the leader's mark.
+    CountsWithoutMark,
+    /// Changes the in-sync set by the high watermark alone, which trails in a new leader.
+    SetBelowMark,
+    /// Removes a member without a look at what the others have.
+    SetUnchecked,
+    /// Lets a set that was asked for count before the old one has ended.
+    NewSetAlone,
+    /// Counts the answer of a member that has not applied the closing.
+    AnswerBeforeClosing,
+    /// Lets a follower begin anew whose newest epochs the leader does not know.
+    CutTooDeep,
+    /// Sends a follower the mark, and missing records after it.
+    MarkFirst,
 }
 
 impl Planted {

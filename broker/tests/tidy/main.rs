@@ -117,7 +117,7 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
 const FLOORS: [&[&str]; 11] = [
     &["lib", "ids", "metrics"],
     &["config", "limits"],
-    &["session"],
+    &["session", "quorum", "replication"],
     &["metadata"],
     &["args", "control"],
     &["cli", "shard"],
