@@ -273,7 +273,9 @@ mod tests {
         let metrics = Metrics::default();
         metrics.answered(ApiKey::Produce, Duration::from_micros(100), None);
         let mut errors = ErrorCounts::default();
-        [3, 0, 6, 3].into_iter().for_each(|code| errors.note(code));
+        for code in [3, 0, 6, 3] {
+            errors.note(code);
+        }
         metrics.answered(ApiKey::Produce, Duration::from_micros(300), Some(&errors));
         let copy = metrics.copy();
         assert_eq!(copy.errors, [(ApiKey::Produce, 3, 2), (ApiKey::Produce, 6, 1)]);

@@ -70,7 +70,7 @@ pub async fn begin(
         let arrived = request.arrived;
         let (reply, throttle) = produce::begin(context, &mut request).await?;
         if reply.is_none() {
-            context.shard.metrics.answered(key, arrived.elapsed(), &[]);
+            context.shard.metrics.answered(key, arrived.elapsed(), None);
         }
         return Ok(Begun { reply: reply.map(Reply::Produce), throttle });
     }

@@ -69,7 +69,7 @@ impl Stored {
                 .and_then(|before| self.log.point(before)),
         };
         let before = before.ok_or("entries that do not follow the log")?;
-        if !entries.iter().map(|entry| entry.term).chain([vote.term]).try_fold(before.term, rises).is_some() {
+        if entries.iter().map(|entry| entry.term).chain([vote.term]).try_fold(before.term, rises).is_none() {
             return Err("a term that goes back");
         }
         if !(self.commit.max(base.as_ref().map_or(0, |base| base.last.index))
@@ -78,12 +78,11 @@ impl Stored {
         {
             return Err("a commit index outside of the log");
         }
-        match base {
-            Some(base) => self.log = Log { base, entries },
-            None => {
-                self.log.cut(first);
-                self.log.entries.extend(entries);
-            }
+        if let Some(base) = base {
+            self.log = Log { base, entries };
+        } else {
+            self.log.cut(first);
+            self.log.entries.extend(entries);
         }
         (self.vote, self.commit) = (vote, commit);
         Ok(())

@@ -207,7 +207,7 @@ impl Raft {
             // The answer tells him of the newer term.
             Said::AskVote { .. } if term < self.vote.term => self.send(from, Said::Vote { granted: false }),
             Said::Append { .. } | Said::Snapshot(_) if term < self.vote.term => {
-                self.send(from, Said::Appended { synced: 0 })
+                self.send(from, Said::Appended { synced: 0 });
             }
             _ if term < self.vote.term => {}
             Said::AskVote { last } => self.asked_vote(from, last),

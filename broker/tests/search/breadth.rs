@@ -32,7 +32,9 @@ fn search<W: World>(bug: Option<Planted>, first: &W) -> Result<usize, String> {
     let simulation = Simulation::new(Options::new(0));
     // Each entry travels by itself.
     simulation.set_knob(&broker::limits::QUORUM_APPEND_BYTES, 1);
-    bug.into_iter().for_each(|bug| simulation.plant(bug));
+    if let Some(bug) = bug {
+        simulation.plant(bug);
+    }
     let mut came_by: HashMap<u64, Option<(u64, u16)>> = HashMap::from([(name(first), None)]);
     let (mut open, mut has_got_on) = (VecDeque::from([first.clone()]), false);
     while let Some(world) = open.pop_front() {

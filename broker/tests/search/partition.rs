@@ -179,6 +179,14 @@ impl Partition {
         out.push((step, checked.map(|()| next)));
     }
 
+    /// [`after`](Self::after) a change that has nothing of its own to check.
+    fn surely(&self, step: Step, out: &mut Next<Self>, change: impl FnOnce(&mut Self)) {
+        self.after(step, out, |next| {
+            change(next);
+            Ok(())
+        });
+    }
+
     /// Leaders hear what there is to hear, and acknowledge what they may.
     fn commit(&mut self) -> Checked {
         for index in 0..self.replicas.len() {
@@ -324,11 +332,11 @@ impl Partition {
             }
         }
         if let Some(set) = leader.request().and_then(|request| self.set.granted(self.epoch, request)) {
-            self.after(Step::SetChanges, out, |next| Ok(next.set = set));
+            self.surely(Step::SetChanges, out, |next| next.set = set);
         }
         if leader.epoch() == self.epoch && leader.set().version < self.set.version {
-            self.after(Step::LearnsOfSet(index), out, |next| {
-                Ok(next.replicas[index].leads.as_mut().unwrap().follow(&self.set))
+            self.surely(Step::LearnsOfSet(index), out, |next| {
+                next.replicas[index].leads.as_mut().unwrap().follow(&self.set);
             });
         }
     }
@@ -372,7 +380,7 @@ impl Partition {
             return;
         }
         if self.left.elects_in_steps {
-            return self.after(Step::Closing, out, |next| Ok(next.close()));
+            return self.surely(Step::Closing, out, |next| next.close());
         }
         for asked in (1..1_u32 << self.replicas.len())
             .filter(|asked| asked.count_ones() as usize == self.set.answers_needed())
@@ -403,26 +411,26 @@ impl World for Partition {
                 self.of_leader(index, leader, &mut out);
             }
             if replica.synced < replica.records.len() {
-                self.after(Step::Syncs(index), &mut out, |next| {
-                    Ok(next.replicas[index].synced = replica.records.len())
+                self.surely(Step::Syncs(index), &mut out, |next| {
+                    next.replicas[index].synced = replica.records.len();
                 });
             }
             if self.left.crashes > 0 {
-                self.after(Step::Crashes(index), &mut out, |next| Ok(next.crash(index)));
+                self.surely(Step::Crashes(index), &mut out, |next| next.crash(index));
             }
             if self.left.wipes > 0 {
-                self.after(Step::LosesItsDisk(index), &mut out, |next| Ok(next.wipe(index)));
+                self.surely(Step::LosesItsDisk(index), &mut out, |next| next.wipe(index));
             }
             if self.left.elects_in_steps && replica.fence < self.epoch {
-                self.after(Step::LearnsOfClosing(index), &mut out, |next| {
-                    Ok(next.replicas[index].close_before(self.epoch))
+                self.surely(Step::LearnsOfClosing(index), &mut out, |next| {
+                    next.replicas[index].close_before(self.epoch);
                 });
             }
             if self.election.is_some() {
-                self.after(Step::Answers(index), &mut out, |next| Ok(next.answer(index)));
+                self.surely(Step::Answers(index), &mut out, |next| next.answer(index));
             }
             if self.elected == Some((replica.id, false)) && replica.fence == self.epoch {
-                self.after(Step::Leads(index), &mut out, |next| Ok(next.lead(index)));
+                self.surely(Step::Leads(index), &mut out, |next| next.lead(index));
             }
         }
         self.of_controller(&mut out);

@@ -187,7 +187,7 @@ impl World for Quorum {
             if left.restarts > 0 {
                 let restart = |next: &mut Self| {
                     (next.members[index], next.left.restarts) =
-                        (started(index, count, stored.clone()), left.restarts - 1)
+                        (started(index, count, stored.clone()), left.restarts - 1);
                 };
                 self.after(Step::Restarts(index), restart, &mut out);
             }
@@ -205,7 +205,7 @@ impl World for Quorum {
                     .filter(|_| left.changes > 0 && raft.leads());
                 if let Some(voters) = voters {
                     let change = |next: &mut Self| {
-                        next.left.changes -= u8::from(next.members[index].0.change_voters(voters).is_ok())
+                        next.left.changes -= u8::from(next.members[index].0.change_voters(voters).is_ok());
                     };
                     self.after(Step::Changes { by: index, of: other }, change, &mut out);
                 }
