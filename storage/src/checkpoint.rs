@@ -336,6 +336,7 @@ pub(crate) async fn load_with_bytes(dir: &Path) -> Result<Option<(Snapshot, Byte
     // One that failed in the other slot, and was found whole after all, has the same sequence and an earlier generation.
     let age = |snapshot: &Snapshot| (snapshot.sequence, snapshot.generation);
     let mut newest: Option<(Snapshot, Bytes)> = None;
+    let mut unread = Vec::new();
     for slot in 0..2 {
         let path = slot_path(dir, slot);
         let bytes = match read_long(&path).await {
@@ -343,13 +344,47 @@ pub(crate) async fn load_with_bytes(dir: &Path) -> Result<Option<(Snapshot, Byte
             Err(StorageError::Io { cause, .. }) if cause.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
-        if let Some(snapshot) = replay(bytes.clone(), slot).await
+        let snapshot = replay(bytes.clone(), slot).await;
+        unread.push((path, bytes.slice(snapshot.as_ref().map_or(0, |snapshot| snapshot.end)..)));
+        if let Some(snapshot) = snapshot
             && newest.as_ref().is_none_or(|(newest, _)| age(newest) < age(&snapshot))
         {
             newest = Some((snapshot, bytes));
         }
     }
+    for (path, bytes) in unread {
+        if let Some((believed, _)) = &newest
+            && tells_of_later_pass(&bytes, believed.sequence).await
+        {
+            let what = "a checkpoint is damaged, and compaction has replaced files since the one before it";
+            return Err(StorageError::corrupt(path, what.to_owned()));
+        }
+    }
     Ok(newest)
+}
+
+/// Whether there is a whole frame of a compacted log that was written when the checkpoint after `believed` was durable. On an idle shard
+/// no commit names that one, and the commit log cannot do a pass again.
+async fn tells_of_later_pass(bytes: &Bytes, believed: u64) -> bool {
+    const LOOKED_AT_A_TIME: usize = 4096;
+    let magic = MAGIC.to_le_bytes();
+    for (number, chunk) in bytes.chunks(LOOKED_AT_A_TIME).enumerate() {
+        // Most of a slot is zeros.
+        if !chunk.contains(&magic[0]) {
+            continue;
+        }
+        for at in (number * LOOKED_AT_A_TIME..).take(chunk.len()) {
+            if bytes[at..].starts_with(&magic)
+                && let Some((header, frame)) = next_frame(&mut bytes.slice(at..))
+                && header.sequence > believed.saturating_add(1)
+                && frame.logs.iter().any(|log| log.rare.as_ref().is_some_and(|rare| rare.is_of_compaction()))
+            {
+                return true;
+            }
+        }
+        reactor::give_way().await;
+    }
+    false
 }
 
 /// Writes the slot again that a start goes on from, durably, before anything relies on it. That it can be read says nothing: a

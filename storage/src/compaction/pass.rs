@@ -195,7 +195,13 @@ impl Pass {
             match log.store.cold.file(log, old.id, Way::Send).await.map(|file| file.share()) {
                 Ok(file) if !file.is_one_of_few() => {
                     let until = reactor::now() + REPLACED_KEPT;
-                    log.store.cleaner.keep_replaced(Replaced { log: log.id(), segment: old.id, file, until });
+                    log.store.cleaner.keep_replaced(Replaced {
+                        log: log.id(),
+                        segment: old.id,
+                        file,
+                        bytes: old.bytes,
+                        until,
+                    });
                 }
                 // Such a consumer connects anew.
                 _ => return,
@@ -213,7 +219,8 @@ impl Pass {
         {
             reactor::give_way().await;
         }
-        let is_short = !inner.has_space_for(&self.log().folder(), 4 * group.bytes);
+        let held = group.bytes + inner.cleaner.replaced_bytes();
+        let is_short = !inner.has_space_for(&self.log().folder(), 4 * held);
         if is_short {
             inner.cleaner.close_replaced(|_| true);
         } else {

@@ -27,7 +27,8 @@ pub(super) async fn refuse_older(
                 async |path| reactor::fs::exists(path).await.map_err(StorageError::io("look for", path));
             if exists(&new).await? && !exists(&old).await? {
                 let what = format!(
-                    "the newest checkpoint is missing or damaged: the last readable one needs {}, which compaction has replaced by {}",
+                    "the newest checkpoint is missing or damaged: the last readable one needs {}, which compaction has replaced by {}. \
+                     Only if the first of these was lost in another way, move the second out of the folder",
                     old.display(),
                     new.display()
                 );

@@ -29,6 +29,7 @@ pub(crate) struct Replaced {
     pub(crate) log: LogId,
     pub(crate) segment: SegmentId,
     pub(crate) file: SharedFile,
+    pub(crate) bytes: u64,
     pub(crate) until: Instant,
 }
 
@@ -44,6 +45,11 @@ impl Cleaner {
     pub(crate) fn replaced(&self, log: LogId, segment: SegmentId) -> Option<SharedFile> {
         let all = self.replaced.borrow();
         all.iter().find(|known| (known.log, known.segment) == (log, segment)).map(|known| known.file.clone())
+    }
+
+    /// Of the disk, which they hold.
+    pub(crate) fn replaced_bytes(&self) -> u64 {
+        self.replaced.borrow().iter().map(|known| known.bytes).sum()
     }
 
     /// Their space is free then.

@@ -335,3 +335,44 @@ fn a_start_that_has_lost_the_checkpoint_behind_a_pass_is_refused_and_removes_not
         });
     });
 }
+
+#[test]
+fn damage_to_a_checkpoint_before_later_passes_refuses_the_start() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            let log = store.create_log(table(1, EAGER)).unwrap();
+            fill(&store, &log, 1).await;
+            append(&store, &log, &keyed([0], Some(1), Codec::None)).await;
+            sleep(Duration::from_secs(3)).await;
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&log).await;
+            store.close().await.unwrap();
+            // Each frame by its sequence, slot and place.
+            let slots = ["checkpoint-0", "checkpoint-1"].map(|name| here().shard_dir().join(name));
+            let mut all = slots.clone().map(|slot| reactor::blocking::read(&slot).unwrap());
+            let mut frames = Vec::new();
+            for (slot, bytes) in all.iter().enumerate() {
+                let heads = bytes.windows(32).enumerate().filter(|(_, head)| head.starts_with(b"CLcheckp"));
+                frames.extend(
+                    heads.map(|(at, head)| (u64::from_le_bytes(head[24..].try_into().unwrap()), slot, at)),
+                );
+            }
+            // The newest but one is lost.
+            let newest = frames.iter().max().unwrap().0;
+            for (_, slot, at) in frames.into_iter().filter(|(sequence, ..)| *sequence == newest - 1) {
+                all[slot][at + 12] ^= 1;
+            }
+            for (slot, bytes) in slots.iter().zip(all) {
+                let file = File::open(slot, &OpenOptions::new().write(true).truncate(true)).await.unwrap();
+                file.write_at(Bytes::from(bytes), 0).await.unwrap();
+            }
+            match try_open(here(), &[table(1, EAGER)]).await {
+                Err(refused) => {
+                    assert!(refused.to_string().contains("compaction has replaced files"), "{refused}")
+                }
+                Ok(_) => panic!("it starts"),
+            }
+        });
+    });
+}
