@@ -380,7 +380,7 @@ impl Partition {
             return;
         }
         if self.left.elects_in_steps {
-            return self.surely(Step::Closing, out, |next| next.close());
+            return self.surely(Step::Closing, out, Self::close);
         }
         for asked in (1..1_u32 << self.replicas.len())
             .filter(|asked| asked.count_ones() as usize == self.set.answers_needed())

@@ -369,7 +369,7 @@ fn damage_to_a_checkpoint_before_later_passes_refuses_the_start() {
             }
             match try_open(here(), &[table(1, EAGER)]).await {
                 Err(refused) => {
-                    assert!(refused.to_string().contains("compaction has replaced files"), "{refused}")
+                    assert!(refused.to_string().contains("compaction has replaced files"), "{refused}");
                 }
                 Ok(_) => panic!("it starts"),
             }
