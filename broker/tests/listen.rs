@@ -95,6 +95,8 @@ fn member(broker: &Broker, group: &str) -> BaseConsumer {
         ("auto.offset.reset", "earliest"),
         ("enable.auto.commit", "false"),
         ("session.timeout.ms", "6000"),
+        // The pause between two connects doubles over restarts that come within 10 s, up to 10 s: longer than this session.
+        ("reconnect.backoff.max.ms", "200"),
         ("heartbeat.interval.ms", "100"),
         ("fetch.wait.max.ms", "50"),
     ];
