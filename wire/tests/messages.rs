@@ -237,7 +237,7 @@ fn batches_to_be_produced_are_not_copied_into_the_request() {
         request.encode(&mut w, version);
         let encoded = w.finish();
         assert!(encoded.head.len() < 200);
-        let parts: Vec<Bytes> = encoded.clone().parts().into_iter().flatten().collect();
+        let parts: Vec<Bytes> = encoded.clone().parts().flatten().collect();
         assert_eq!((parts[1].as_ptr(), parts[3].as_ptr()), (batch.as_ptr(), batch.as_ptr()));
         assert_eq!(encoded.into_contiguous(), parts.concat());
         assert_eq!(decode(parts.concat(), version), Ok(request.clone()));
@@ -262,7 +262,7 @@ fn fetched_records_are_not_copied_into_the_response() {
     response.encode(&mut w, 12);
     let encoded = w.finish();
     assert!(encoded.head.len() < 100);
-    let parts: Vec<Bytes> = encoded.parts().into_iter().flatten().collect();
+    let parts: Vec<Bytes> = encoded.parts().flatten().collect();
     assert_eq!(parts[1].as_ptr(), records.as_ptr());
     let decoded: FetchResponse = decode(parts.concat(), 12).unwrap();
     assert_eq!(decoded.responses[0].partitions[0].records, Records::Bytes(vec![records]));

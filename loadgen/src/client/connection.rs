@@ -280,7 +280,7 @@ impl Shared {
     async fn push<R: Request>(&self, version: i16, correlation: i32, body: &R) -> Result<(), ClientError> {
         let frame = frame::request(version, correlation, Some(&self.client_id), body);
         // A request has no records that only the sender of files knows.
-        let parts = frame.parts().into_iter().flatten().collect();
+        let parts = frame.parts().flatten().collect();
         self.outbox.push(parts).await.map_err(|_| self.lost())
     }
 

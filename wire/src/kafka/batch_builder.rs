@@ -123,7 +123,7 @@ impl BatchBuilder {
     pub async fn push_paced(&mut self, record: &NewRecord<'_>, value: Encoded, pace: &mut impl Pace) {
         self.begin(record, Some(value.len()));
         self.bytes.reserve_exact(value.len() + 1);
-        for part in value.parts().into_iter().flatten() {
+        for part in value.parts().flatten() {
             for step in part.chunks(VALUE_STEP_BYTES) {
                 self.bytes.extend_from_slice(step);
                 if pace.is_due(step.len()) {

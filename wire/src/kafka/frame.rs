@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(encoded.inserts.len(), 2);
         let announced = i32::from_be_bytes(encoded.head[..4].try_into().unwrap());
         assert_eq!(announced as usize, encoded.len() - 4);
-        let parts = encoded.parts();
+        let parts: Vec<_> = encoded.parts().collect();
         assert_eq!(parts[1].as_deref().unwrap(), b"ab");
         assert_eq!(parts[2].as_deref().unwrap(), b"cd");
         assert_eq!(parts[4], Err((5, 9)));

@@ -63,22 +63,21 @@ impl Encoded {
     }
 
     /// Slices of the head and records in the order of the wire. External records come out as `Err((len, id))`.
-    pub fn parts(self) -> Vec<Result<Bytes, (usize, usize)>> {
-        let mut parts = Vec::with_capacity(self.inserts.len() * 2 + 1);
+    pub fn parts(self) -> impl Iterator<Item = Result<Bytes, (usize, usize)>> {
+        let Encoded { head, inserts } = self;
+        let last = inserts.last().map_or(0, |(position, _)| *position);
+        let end = (last < head.len()).then(|| Ok(head.slice(last..)));
         let mut sent = 0;
-        for (position, records) in self.inserts {
-            parts.push(Ok(self.head.slice(sent..position)));
-            sent = position;
-            match records {
-                Records::Null => {}
-                Records::Bytes(slices) => parts.extend(slices.into_iter().map(Ok)),
-                Records::External { len, id } => parts.push(Err((len, id))),
-            }
-        }
-        if sent < self.head.len() {
-            parts.push(Ok(self.head.slice(sent..)));
-        }
-        parts
+        let with_head = move |(position, records)| {
+            let before = head.slice(std::mem::replace(&mut sent, position)..position);
+            let (slices, external) = match records {
+                Records::Null => (Vec::new(), None),
+                Records::Bytes(slices) => (slices, None),
+                Records::External { len, id } => (Vec::new(), Some(Err((len, id)))),
+            };
+            std::iter::once(before).chain(slices).map(Ok).chain(external)
+        };
+        inserts.into_iter().flat_map(with_head).chain(end)
     }
 
     /// One copy of everything, for tests and small messages. External records are left out.
@@ -87,7 +86,7 @@ impl Encoded {
             return self.head;
         }
         let mut all = BytesMut::with_capacity(self.len());
-        for part in self.parts().into_iter().flatten() {
+        for part in self.parts().flatten() {
             all.extend_from_slice(&part);
         }
         all.freeze()

@@ -55,15 +55,16 @@ pub async fn handle(
 ) -> Result<Response, Refusal> {
     let version = request.header.api_version;
     let connection = request.peer.connection;
-    let mut plan = match FetchSessions::plan(&context.fetch_sessions, &body, version, connection).await {
+    let plan = FetchSessions::plan(&context.fetch_sessions, &body, version, connection).await;
+    let FetchRequest { max_wait_ms, min_bytes, max_bytes, isolation_level, .. } = body;
+    drop_request(body).await;
+    let mut plan = match plan {
         Ok(plan) => plan,
         Err(code) => {
             let refused = FetchResponse { error_code: code.code(), ..Default::default() };
             return Ok(Response::encode(request.key, &request.header, &refused, &mut []));
         }
     };
-    let FetchRequest { max_wait_ms, min_bytes, max_bytes, isolation_level, .. } = body;
-    drop(body);
     let owed = throttle::owed(context, Quota::ConsumerByteRate, request).await;
     if !owed.is_zero() {
         return Ok(held_back(context, request, plan, owed));
@@ -99,7 +100,7 @@ pub async fn handle(
         let reading = pin!(poll(context, presence, &items, wanted));
         presence.unless_left(limits::LEFT_READ_MAX, reading).await
     };
-    let outcomes = read.unwrap_or_else(|| unread(&items));
+    let outcomes = if let Some(read) = read { read } else { unread(&items).await };
     let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
     let throttle = throttle::charge(context, Quota::ConsumerByteRate, request, bytes).await;
     let throttle = if refused && bytes == 0 { throttle.max(limits::NOT_PARKED_PAUSE) } else { throttle };
@@ -108,6 +109,12 @@ pub async fn handle(
     drop_in_steps(items).await;
     (answer.throttle, answer.kept) = (throttle, Some(kept));
     Ok(answer)
+}
+
+/// It may name tens of thousands of topics.
+async fn drop_request(body: FetchRequest) {
+    drop_in_steps(body.topics).await;
+    drop_in_steps(body.forgotten_topics_data).await;
 }
 
 /// The answer to a client that has had more than its quota, perhaps over another connection: nothing, and for how long to wait (KIP-219).
@@ -204,7 +211,7 @@ async fn poll(
                 read.await
             }
         };
-        return outcomes.unwrap_or_else(|_| unread(items));
+        return if let Ok(outcomes) = outcomes { outcomes } else { unread(items).await };
     }
     let mut gathered = read_all(context, items, &shares, wanted).await;
     if items.is_empty() || gathered.suffices(&wanted) || reactor::now() >= wanted.deadline {
@@ -251,12 +258,7 @@ fn sole_owner(items: &[Item], shares: &mut Shares) -> Option<(ShardId, Vec<ReadS
 }
 
 /// What is said of items that were not read.
-fn unread(items: &[Item]) -> Vec<ReadOutcome> {
-    items.iter().map(Item::unread).collect()
-}
-
-/// Reads every item on its owner. What one owner cannot know of another's reads is trimmed here, in request order.
-async fn read_all(context: &Rc<Context>, items: &[Item], shares: &Shares, wanted: Wanted) -> Gathered {
+async fn unread(items: &[Item]) -> Vec<ReadOutcome> {
     let mut outcomes = Vec::with_capacity(items.len());
     for some in items.chunks(limits::FETCH_LISTED_A_STEP) {
         if !outcomes.is_empty() {
@@ -264,7 +266,12 @@ async fn read_all(context: &Rc<Context>, items: &[Item], shares: &Shares, wanted
         }
         outcomes.extend(some.iter().map(Item::unread));
     }
-    let outcomes = RefCell::new(outcomes);
+    outcomes
+}
+
+/// Reads every item on its owner. What one owner cannot know of another's reads is trimmed here, in request order.
+async fn read_all(context: &Rc<Context>, items: &[Item], shares: &Shares, wanted: Wanted) -> Gathered {
+    let outcomes = RefCell::new(unread(items).await);
     let may = wanted.may();
     let reads = shares.iter().map(|(shard, share)| {
         let outcomes = &outcomes;
