@@ -32,7 +32,7 @@ const SEEDS: u64 = 12;
 /// One seed in so many also runs situations that random runs next to never meet.
 const SEEDS_A_SCENARIO: u64 = 25;
 /// What a batch must have done at least once, or it tested less than it says.
-const MUST_HAPPEN: [&str; 28] = [
+const MUST_HAPPEN: [&str; 29] = [
     "acknowledged",
     "asked by time",
     "batches sent again",
@@ -57,6 +57,7 @@ const MUST_HAPPEN: [&str; 28] = [
     "ring wraps",
     "rolled partitions",
     "settings altered",
+    "tables restored after compaction",
     "topics deleted",
     "topics made again",
     "looks at a full disk",
@@ -176,6 +177,15 @@ fn what_clients_can_see_is_found() {
 #[ignore = "takes minutes"]
 fn positions_that_outlive_their_topic_are_found() {
     assert!(found_within(SEEDS_FOR_THE_RARE, Planted::PositionsByName).is_some());
+}
+
+/// Storage's simulator finds them sooner; this shows that a client would.
+#[test]
+#[ignore = "takes minutes"]
+fn what_compaction_may_do_to_a_table_is_found() {
+    for bug in Planted::OF_COMPACTION.into_iter().filter(|bug| *bug != Planted::ReplicaForgetsAlone) {
+        assert!(found_within(SEEDS_FOR_THE_RARE, bug).is_some(), "{bug:?} is not found");
+    }
 }
 
 #[test]

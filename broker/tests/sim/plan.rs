@@ -67,6 +67,8 @@ pub(crate) struct Plan {
     pub(crate) meddling: Option<Meddling>,
     /// Clients that do nothing but wait.
     pub(crate) waiting: u64,
+    /// A client uses a compacted topic.
+    pub(crate) has_table: bool,
 }
 
 impl Plan {
@@ -80,6 +82,7 @@ impl Plan {
             // Drawn apart, so that seeds keep what else they were.
             crowd: *Random::new(seed, "crowd").pick(&[0, 2, 12]),
             waiting: *Random::new(seed, "waiting").pick(&[0, 4, 30]),
+            has_table: Random::new(seed, "has a table").one_in(2),
             fua: *random.pick(&[None, Some(false), Some(true)]),
             lives,
             producers: random.range(2..6),
@@ -114,6 +117,7 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
         ("offsets.topic.num.partitions", "3".to_owned()),
         ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ("log.retention.check.interval.ms", random.range(20..200).to_string()),
+        ("log.cleaner.backoff.ms", Random::new(seed, "cleaner").range(10..40).to_string()),
         ("free.bytes.min", (1 << 20).to_string()),
         // Positions are looked at in each life.
         ("offsets.retention.check.interval.ms", "50".to_owned()),

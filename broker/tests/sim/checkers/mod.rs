@@ -10,6 +10,7 @@ pub(crate) mod groups;
 pub(crate) mod order;
 pub(crate) mod recovery;
 pub(crate) mod starts;
+pub(crate) mod tables;
 pub(crate) mod times;
 pub(crate) mod topics;
 pub(crate) mod visible;

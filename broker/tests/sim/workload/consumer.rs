@@ -187,10 +187,7 @@ pub(super) fn take_records(
     from: i64,
     data: &PartitionData,
 ) -> Vec<(i64, Stamp)> {
-    let fetched = match &data.records {
-        Records::Bytes(parts) => Bytes::from(parts.concat()),
-        Records::Null | Records::External { .. } => Bytes::new(),
-    };
+    let fetched = joined(&data.records);
     let mut history = shared.history_mut();
     let (place, id, retains, batch_bytes_max) = {
         let topic = &history.topics[at.0];
@@ -220,6 +217,14 @@ pub(super) fn take_records(
             history.judge(Err(format!("{place}: {why}")));
             Vec::new()
         }
+    }
+}
+
+/// The batches of an answer.
+pub(super) fn joined(records: &Records) -> Bytes {
+    match records {
+        Records::Bytes(parts) => Bytes::from(parts.concat()),
+        Records::Null | Records::External { .. } => Bytes::new(),
     }
 }
 

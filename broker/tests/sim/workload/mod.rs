@@ -1,4 +1,4 @@
-//! What clients do: produce, consume, commit positions, make and delete topics; each until the run drains, through lost
+//! What clients do: produce, consume, commit positions, keep a table, make and delete topics; each until the run drains, through lost
 //! connections and brokers that are away.
 
 mod admin;
@@ -9,6 +9,7 @@ mod meddler;
 mod producer;
 pub(crate) mod reader;
 mod settings;
+mod table;
 mod times;
 
 use std::time::Duration;
@@ -45,6 +46,9 @@ pub(crate) fn start(shared: &Shared, plan: &Plan) {
     }
     if let Some(meddling) = plan.meddling {
         start("meddler", Box::pin(meddler::run(shared.clone(), meddling)));
+    }
+    if plan.has_table {
+        start("table", Box::pin(table::run(shared.clone())));
     }
     shared.clients.set(clients);
     for index in 0..plan.crowd {
