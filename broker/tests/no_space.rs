@@ -8,7 +8,7 @@
 mod support;
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -17,8 +17,9 @@ use rdkafka::admin::{AlterConfig, NewTopic, ResourceSpecifier, TopicReplication}
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::RDKafkaErrorCode::{self, KafkaStorageError};
 use support::Broker;
-use support::admin::Admin;
+use support::admin::{Admin, eventually};
 use support::faults::Faults;
+use support::figures::sum;
 use support::mounts::{make_ext4, mount, run, unmount};
 use support::records::{Answer, Random, Record, assert_topic_holds, client_config, send};
 
@@ -318,6 +319,42 @@ fn a_broker_on_a_backup_deletes_nothing_for_its_age_also_when_the_disk_is_full()
     broker.set("storage.retention=true");
     broker.restart();
     broker.await_said("retention has deleted records");
+}
+
+#[test]
+fn with_discard_old_segments_go_in_steps_but_stay_whole_for_a_link_and_a_reader_and_go_at_once_when_space_is_short()
+ {
+    const HELD: &str = "corelane_unlinked_bytes";
+    const FREED: &str = "corelane_freed_in_steps_bytes_total";
+    let Some(disk) = Loop::mount(512 << 20) else { return };
+    run("mount", &["-o", "remount,discard"], &[&disk.path()]).unwrap();
+    let settings = ["free.bytes.min=8388608", "commit.log.bytes=16777216", "log.segment.bytes=7000000"];
+    let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
+    let topic = Admin::new(&broker).create("old", 1);
+    Acknowledged::default().produce(&broker, &topic, records(&mut Random::new(1), 600, 40_000));
+    broker.stop();
+    broker.restart();
+    let paths = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files = paths(broker.data_dir().join("topics")).flat_map(paths);
+    let mut segments: Vec<PathBuf> = files.filter(|path| path.extension().unwrap() == "log").collect();
+    segments.sort();
+    let [linked, read, alone] = [0, 1, 2].map(|index| fs::read(&segments[index]).unwrap());
+    let link = disk.path().join("link");
+    fs::hard_link(&segments[0], &link).unwrap();
+    let mut reader = File::open(&segments[1]).unwrap();
+    Admin::new(&broker).delete_records(&topic, 0, 599).unwrap();
+    broker.await_said("a client has deleted records");
+    eventually("one is freed", || sum(&broker, FREED) as usize >= alone.len());
+    assert!(segments[..3].iter().all(|path| !path.exists()));
+    assert_eq!(sum(&broker, HELD) as usize, linked.len() + read.len());
+    let mut later = Vec::new();
+    reader.read_to_end(&mut later).unwrap();
+    assert!(later == read);
+    drop(reader);
+    eventually("the next is freed", || sum(&broker, FREED) as usize == alone.len() + read.len());
+    disk.fill_to_the_brim();
+    eventually("nothing is held", || sum(&broker, HELD) < 1.0);
+    assert!(fs::read(&link).unwrap() == linked);
 }
 
 /// An ext4 file system in a file, unmounted when dropped.

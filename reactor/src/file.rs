@@ -199,6 +199,12 @@ impl File {
         ring_file::left_for(&self.open) == LeftFor::Writes
     }
 
+    /// Whether it has no name any more and no other open file, of this process or another, leads to it: nobody can tell what is done to it.
+    /// Clones and shared handles of this one do not count.
+    pub fn is_alone(&self) -> bool {
+        ring_file::is_alone(&self.open)
+    }
+
     /// To be called while the file is empty: what is later written over its content needs no new space, also where the file system
     /// copies on write and knows how not to (btrfs). A snapshot makes it copy each block once more.
     pub fn write_in_place(&self) {

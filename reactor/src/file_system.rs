@@ -1,5 +1,5 @@
-//! File systems that forget: what is written to them lies in memory, and a restart of the machine loses it, however often it
-//! was synced.
+//! What a file system is like. Above all, whether it forgets: what is written to such a one lies in memory, and a restart of the machine
+//! loses it, however often it was synced.
 
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -40,6 +40,25 @@ pub fn forgets(path: &Path) -> io::Result<Option<&'static str>> {
         }
         _ => Ok(None),
     }
+}
+
+/// Whether a path's file system tells the device at once of each block that is freed, which may hold all its writes meanwhile.
+pub fn discards(path: &Path) -> bool {
+    #[cfg(feature = "simulator")]
+    if crate::sim::is_running() {
+        return false;
+    }
+    let is_discard = |option: &&str| matches!(*option, "discard" | "discard=sync");
+    nearest(path).is_ok_and(|there| options_at(&mount_lines(), &there).iter().any(is_discard))
+}
+
+/// The most bytes that the page cache keeps in one piece (a folio). A file that is cut inside one gets zeros behind its new end, and so does a
+/// socket that has not sent them yet; one that is cut at a multiple of this does not.
+pub fn cached_piece_bytes_max() -> u64 {
+    // SAFETY: no pointers.
+    let page = u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096);
+    // What one page of a page table maps.
+    page * (page / 8)
 }
 
 /// Where file systems are mounted in a folder, however deep; nowhere if that cannot be asked.

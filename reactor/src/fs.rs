@@ -10,7 +10,9 @@ use bytes::Bytes;
 pub use crate::dir_lock::{DirLock, lock, lock_holder};
 use crate::executor;
 use crate::faults::{FileOp, check};
-pub use crate::file_system::{forgets, mounts_below, nearest, takes_direct};
+pub use crate::file_system::{
+    cached_piece_bytes_max, discards, forgets, mounts_below, nearest, takes_direct,
+};
 use crate::held::system_path;
 pub use crate::held::{Disks, HeldDir, hold};
 use crate::limits::BUFFER_ALIGNMENT;

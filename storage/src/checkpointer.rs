@@ -408,7 +408,7 @@ async fn unlink_doomed(
         let segment_id = doomed[unlinked];
         assert!(cell.core.borrow().segment(segment_id).is_none(), "a segment's name was given twice");
         inner.cold.forget(cell.id, segment_id);
-        result = unlink_segment(&dir, segment_id).await.map(|was_there| were_there |= was_there);
+        result = unlink_segment(inner, &dir, segment_id).await.map(|was_there| were_there |= was_there);
         if result.is_err() {
             break;
         }
@@ -438,11 +438,11 @@ async fn unlink_doomed(
 }
 
 /// Says whether there was a file.
-async fn unlink_segment(dir: &std::path::Path, segment_id: SegmentId) -> Result<bool, StorageError> {
+async fn unlink_segment(inner: &StoreInner, dir: &Path, segment_id: SegmentId) -> Result<bool, StorageError> {
     let mut was_there = false;
     for extension in ["log", "index", "timeindex"] {
         let path = segment_path(dir, segment_id, extension);
-        match reactor::fs::remove_file(&path).await {
+        match crate::freeing::unlink(inner, &path).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(StorageError::io("remove", path)(error));
             }

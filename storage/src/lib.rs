@@ -27,6 +27,7 @@ mod error;
 pub mod fair_line;
 pub mod fair_turns;
 mod folder_check;
+mod freeing;
 mod hand_over;
 pub mod limits;
 mod log;

@@ -316,6 +316,18 @@ pub const COMPACTION_GROWS_TO_BYTES: usize = 32 << 20;
 pub const REPLACED_KEPT: Duration = Duration::from_secs(60);
 /// So many of a shard at most.
 pub const REPLACED_KEPT_MAX: usize = 1024;
+/// Segments without a name may hold one part in this many of the space that is free.
+pub const HELD_OF_FREE_ONE_IN: u64 = 4;
+/// Bytes by which such a one is shortened at a time, where the file system discards: 1.5 ms of a slow device;
+pub const FREED_A_STEP_BYTES: u64 = 2 << 20;
+/// and as many more for each so many that wait.
+pub const FREED_FASTER_EACH_BYTES: u64 = 8 << 30;
+/// After a step commits have the device for so many times as long as it took.
+pub const FREEING_RESTS_TIMES: u32 = 3;
+/// Files of a shard that wait for that, at most,
+pub const UNLINKED_HELD_MAX: usize = 256;
+/// and for how long one waits that others still have: longer than [`REPLACED_KEPT`].
+pub const UNLINKED_WAITED_FOR: Duration = Duration::from_secs(90);
 /// Where records also go for their age, segments that become one span `segment.ms` at most, or one part in this many of that age.
 pub const COMPACTION_SPAN_OF_RETENTION_ONE_IN: u64 = 8;
 /// Milliseconds of `delete.retention.ms` from which on tombstones get no horizon and stay: a hundred years. Some clients count a record's

@@ -11,6 +11,7 @@ pub(crate) mod handle;
 pub(crate) mod metrics;
 pub(crate) mod recorded;
 pub(crate) mod space;
+pub(crate) mod unlinked;
 
 use crate::checkpoint::{Slots, Summary};
 use crate::commit_log::CommitLog;
@@ -38,6 +39,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
+use unlinked::Unlinked;
 
 /// What the store's handles, its logs and its tasks share.
 pub(crate) struct StoreInner {
@@ -61,6 +63,7 @@ pub(crate) struct StoreInner {
     pub(crate) recorded: Recorded,
     pub(crate) cold: ColdSegments,
     pub(crate) cleaner: Cleaner,
+    pub(crate) unlinked: Unlinked,
     pub(crate) sweeps: Sweeps,
     /// Turns of reads that look into segments.
     pub(crate) cold_reads: Rc<FairTurns>,
@@ -77,7 +80,7 @@ pub(crate) struct StoreInner {
     pub(crate) closing: Notify,
     /// Tells those who wait for a log that is being cut.
     pub(crate) cut_ended: Notify,
-    /// Maintenance, growth, compaction, and the sweep after a start.
+    /// Maintenance, growth, compaction, freeing, and the sweep after a start.
     pub(crate) tasks: RefCell<Vec<Task<()>>>,
     /// One at a time: writeback, checkpoint, deletion.
     pub(crate) maintenance: Semaphore,

@@ -31,6 +31,7 @@ use crate::shard_state::handle::Log;
 use crate::shard_state::metrics::{Counters, StoreStats};
 use crate::shard_state::recorded::Recorded;
 use crate::shard_state::space::Space;
+use crate::shard_state::unlinked::Unlinked;
 use crate::shard_state::{StoreInner, SyncProbe};
 use crate::shares::Origin;
 use crate::shares::Weight;
@@ -54,6 +55,7 @@ impl Drop for Handle {
         self.inner.pressure.notify_one();
         self.inner.growth.notify_one();
         self.inner.cleaner.news.notify_one();
+        self.inner.unlinked.news.notify_one();
         self.inner.index_memory.wake();
         self.inner.closing.notify_all();
     }
@@ -106,7 +108,9 @@ impl Store {
         let reached = reactor::spawn(reactor::Priority::Background, "commit-log-reached", reached);
         let compaction = crate::compaction::run(Rc::clone(&inner));
         let compaction = reactor::spawn(reactor::Priority::Background, "compaction", compaction);
-        inner.tasks.borrow_mut().extend([watch, reached, compaction]);
+        let freeing = crate::freeing::run(Rc::clone(&inner));
+        let freeing = reactor::spawn(reactor::Priority::Background, "freeing", freeing);
+        inner.tasks.borrow_mut().extend([watch, reached, compaction, freeing]);
         Ok((Store { handle: Rc::new(Handle { inner }) }, report))
     }
 
@@ -114,6 +118,7 @@ impl Store {
         let space = Space::new(&recovered.options.claims);
         let ended = EndedSegments::new(&recovered.options.claims);
         Rc::new(StoreInner {
+            unlinked: Unlinked::new(&recovered.options.topics_dir()),
             options: recovered.options,
             commit: recovered.commit,
             probe: recovered.probe,
@@ -322,6 +327,7 @@ impl Store {
         inner.pressure.notify_one();
         inner.growth.notify_one();
         inner.cleaner.news.notify_one();
+        inner.unlinked.news.notify_one();
         inner.index_memory.wake();
         inner.closing.notify_all();
         let cells: Vec<Rc<LogCell>> = inner.logs.borrow().values().cloned().collect();

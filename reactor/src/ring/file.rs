@@ -82,7 +82,7 @@ impl Drop for OpenFile {
     /// the worker would cost more, and wake the reactor to tell of it.
     fn drop(&mut self) {
         let Some(descriptor) = self.descriptor.take() else { return };
-        if has_name(&descriptor) {
+        if names(&descriptor).is_some_and(|names| names > 0) {
             return drop(descriptor);
         }
         executor::try_with(|reactor| match reactor {
@@ -92,12 +92,13 @@ impl Drop for OpenFile {
     }
 }
 
-fn has_name(descriptor: &OwnedFd) -> bool {
+/// How many a file has, if the system says it.
+fn names(descriptor: &OwnedFd) -> Option<libc::nlink_t> {
     let mut status = std::mem::MaybeUninit::<libc::stat>::zeroed();
     // SAFETY: `status` is a valid place for the kernel to write a stat.
     let answer = unsafe { libc::fstat(descriptor.as_raw_fd(), status.as_mut_ptr()) };
     // SAFETY: written by the kernel, or zeros.
-    answer == 0 && unsafe { status.assume_init() }.st_nlink > 0
+    (answer == 0).then_some(unsafe { status.assume_init() }.st_nlink)
 }
 
 /// What to read into a registered buffer.
@@ -231,6 +232,20 @@ async fn set_length_beside(file: &OpenFile, length: u64) -> io::Result<()> {
         }
     }
     truncate(descriptor)
+}
+
+/// Whether a file has no name, and nobody in any process has opened it but the owners of this descriptor. No where the system does not say.
+pub(crate) fn is_alone(file: &OpenFile) -> bool {
+    const F_SETSIG: libc::c_int = 10;
+    if file.descriptor.as_ref().and_then(names) != Some(0) {
+        return false;
+    }
+    // SAFETY: no pointers; the descriptor is open as long as `file`.
+    let set = |what, value: libc::c_int| unsafe { libc::fcntl(file.raw(), what, value) } == 0;
+    // Only such a one gets a lease for writing (fcntl(2)). Who opens it through /proc meanwhile causes a signal: one that is ignored.
+    set(F_SETSIG, libc::SIGURG)
+        && set(libc::F_SETLEASE, libc::F_WRLCK)
+        && set(libc::F_SETLEASE, libc::F_UNLCK)
 }
 
 /// For what the descriptor of an open file is left.

@@ -11,8 +11,8 @@ use super::work::Work;
 use crate::checkpointer::record_changes;
 use crate::error::StorageError;
 use crate::limits::{
-    CHUNKS_FORGOTTEN_A_TURN, COMPACTION_JOINS_MAX, COMPACTION_SPAN_OF_RETENTION_ONE_IN, HORIZON_AHEAD_MS_MAX,
-    REPLACED_KEPT,
+    CHUNKS_FORGOTTEN_A_TURN, COMPACTION_JOINS_MAX, COMPACTION_SPAN_OF_RETENTION_ONE_IN, HELD_OF_FREE_ONE_IN,
+    HORIZON_AHEAD_MS_MAX, REPLACED_KEPT,
 };
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCore};
@@ -220,7 +220,7 @@ impl Pass {
             reactor::give_way().await;
         }
         let held = group.bytes + inner.cleaner.replaced_bytes();
-        let is_short = !inner.has_space_for(&self.log().folder(), 4 * held);
+        let is_short = !inner.has_space_for(&self.log().folder(), HELD_OF_FREE_ONE_IN * held);
         if is_short {
             inner.cleaner.close_replaced(|_| true);
         } else {

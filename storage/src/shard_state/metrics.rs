@@ -48,6 +48,12 @@ reactor::metrics! {
         delete_records_deleted_bytes: Count => Storage ByShard "corelane_delete_records_deleted_bytes_total"
             "bytes of segments that went because a client deleted their records (DeleteRecords), or as changes of groups that are written down anew"
             "grows when nobody should: `a client has deleted records` in the log says who";
+        unlinked_bytes: Cell<u64> => Storage ByShard "corelane_unlinked_bytes"
+            "bytes of old segments that have no name and still take space; only on a file system that is mounted with `discard`"
+            "grows: the device discards more slowly than records go";
+        freed_in_steps_bytes: Count => Storage ByShard "corelane_freed_in_steps_bytes_total"
+            "bytes of these that were given back a few MiB at a time, so that commits did not wait"
+            "";
         compaction_passes: Count => Storage ByShard "corelane_compaction_passes_total"
             "passes of compaction over one partition that came to their end"
             "";
