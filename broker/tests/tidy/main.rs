@@ -151,7 +151,7 @@ const STORAGE_FLOORS: [&[&str]; 13] = [
     &["shard_state"],
     &["segments"],
     &["read", "writeback"],
-    &["checkpointer", "deletion", "sweep", "lost_segments"],
+    &["checkpointer", "freeing", "deletion", "sweep", "lost_segments"],
     &["maintenance", "recovery", "folder_check"],
     &["append", "truncate", "log_start", "retention", "log", "damage"],
     &["compaction"],
