@@ -86,5 +86,11 @@ pub const HEADERS_AT_ONCE: u32 = 1024;
 /// Bytes of records that a batch which is written anew gives its codec in one step: gzip takes up to 0.2 ms for them.
 pub const REWRITE_COMPRESSED_STEP_BYTES: usize = 4 << 10;
 
+/// Bytes of a block of zstd there: one of 128 KiB takes a millisecond.
+pub const REWRITE_ZSTD_BLOCK_BYTES: usize = 32 << 10;
+
+/// Entries of each of its two tables, as a power of two: they are new memory for each batch, cleared in one go.
+pub const REWRITE_ZSTD_TABLE_LOG: u32 = 15;
+
 /// Bytes of its records that are gathered before the codec gets any: of a batch that has no more, it is told the length.
 pub const REWRITE_HELD_BYTES: usize = 256 << 10;

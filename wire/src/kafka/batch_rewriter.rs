@@ -155,7 +155,8 @@ impl<'b> Rewriter<'b> {
         if self.codec != Codec::None && self.compressor.is_none() && begins {
             // A codec that knows how little comes needs little memory.
             let bytes = self.is_read.then_some((self.plain.len() - HEADER_LEN) as u64);
-            self.compressor = Some(Compressor::of(self.codec, None, vec![0; HEADER_LEN], bytes)?);
+            self.compressor =
+                Some(Compressor::of(self.codec, None, vec![0; HEADER_LEN], bytes)?.in_short_steps()?);
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use ::zstd::zstd_safe::CParameter;
 use super::{Codec, broken, lz4, snappy};
 use crate::kafka::record_batch::BatchError;
 use crate::limits::{
-    GZIP_LEVEL_MAX, ZSTD_LEVEL_MAX, ZSTD_SLOW_BLOCK_BYTES, ZSTD_SLOW_LEVEL, ZSTD_SLOW_WINDOW_LOG,
-    ZSTD_TABLE_LOG_MAX,
+    GZIP_LEVEL_MAX, REWRITE_ZSTD_BLOCK_BYTES, REWRITE_ZSTD_TABLE_LOG, ZSTD_LEVEL_MAX, ZSTD_SLOW_BLOCK_BYTES,
+    ZSTD_SLOW_LEVEL, ZSTD_SLOW_WINDOW_LOG, ZSTD_TABLE_LOG_MAX,
 };
 
 /// Kafka's `compression.zstd.level` when none is set.
@@ -152,6 +152,22 @@ impl Compressor {
             }
         };
         Ok(Self { codec, stream })
+    }
+
+    /// For work in the background, before anything is written: no write takes long, and a little more comes out.
+    ///
+    /// # Errors
+    /// As [`new`](Self::new).
+    pub fn in_short_steps(mut self) -> Result<Self, BatchError> {
+        if let Stream::Zstd(zstd) = &mut self.stream {
+            zstd.block_bytes = zstd.block_bytes.min(REWRITE_ZSTD_BLOCK_BYTES);
+            for table in [CParameter::ChainLog, CParameter::HashLog] {
+                zstd.encoder
+                    .set_parameter(table(REWRITE_ZSTD_TABLE_LOG))
+                    .map_err(|error| broken(self.codec, &error))?;
+            }
+        }
+        Ok(self)
     }
 
     /// Bytes of the buffer so far; what comes of the last input may still be missing.
