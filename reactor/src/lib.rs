@@ -86,7 +86,7 @@ pub use builder::{Builder, JoinHandle, allowed_cpus};
 pub use file::{Commit, File, OpenOptions, SharedFile, SyncMethod};
 pub use free_memory::give_back_free_memory;
 pub use knob::Knob;
-pub use net::{ListenOptions, RecvBuf, Shutdown, TcpListener, TcpStream};
+pub use net::{ListenOptions, LooseStream, RecvBuf, Shutdown, TcpListener, TcpStream};
 pub use pool_buffer::{BufferPool, PoolBuffer, ReceiveBuffer};
 pub use stats::{LongPolls, Stats, stats, take_longest_poll};
 pub use task::{

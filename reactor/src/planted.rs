@@ -120,6 +120,10 @@ pub enum Planted {
     CutTooDeep,
     /// Sends a follower the mark, and missing records after it.
     MarkFirst,
+    /// A follower says that it has synced what it has only staged.
+    SyncedBeforeSync,
+    /// Answers `DeleteRecords` when the leader's start has moved.
+    StartOfLeaderAlone,
 }
 
 impl Planted {

@@ -211,6 +211,8 @@ struct Inner {
     lacks: [Cell<Lack>; 3],
     /// Tells the committing task that there is something to do.
     wake: Notify,
+    /// A commit was sealed, or is durable.
+    moved: Notify,
     /// All pieces of a large append are staged, or it is given up.
     large_staged: Notify,
     /// Those who wait for that, and want no other large append before their turn.
@@ -289,6 +291,7 @@ impl CommitLog {
             held: Cell::new(false),
             lacks: Default::default(),
             wake: Notify::new(),
+            moved: Notify::new(),
             large_staged: Notify::new(),
             wanted_whole: Cell::new(0),
             notifier: Rc::default(),
@@ -358,6 +361,11 @@ impl CommitLog {
             Some(cause) => Err(StorageError::Poisoned(Arc::clone(cause))),
             None => Err(StorageError::Gone),
         }
+    }
+
+    /// See [`Store::commits_moved`](crate::Store::commits_moved).
+    pub(crate) async fn moved(&self) {
+        self.inner.moved.notified().await;
     }
 
     /// The place that the next entry will have: everything staged so far is before it.

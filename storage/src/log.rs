@@ -8,10 +8,12 @@
 //! Truncation, `DeleteRecords` and retention move the ends by entries of the commit log: answered when those are
 //! durable; files are unlinked only after a checkpoint that knows of it.
 
+use bytes::Bytes;
+
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::data_dir::age_clock::AgeClock;
 use crate::error::{ReadError, StorageError};
-use crate::limits::{FILES_KEPT, SEGMENT_ENDED_FROM_BYTES};
+use crate::limits::{FILES_KEPT, READ_PARTS_MAX, SEGMENT_ENDED_FROM_BYTES};
 use crate::log_state::Health;
 use crate::log_state::leader_epochs::EpochEnd;
 use crate::log_state::watch::Watch;
@@ -123,6 +125,44 @@ impl Log {
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> EpochEnd {
         let core = self.cell.core.borrow();
         core.epochs.end_of(epoch, core.end)
+    }
+
+    /// Each epoch that the log has, with the offset at which it begins; both ascend.
+    pub fn epochs(&self) -> Vec<(LeaderEpoch, Offset)> {
+        self.cell.core.borrow().epochs.entries().iter().map(|entry| (entry.epoch, entry.start)).collect()
+    }
+
+    /// Below it all batches are in commits that are durable or on their way to the disk.
+    pub fn sealed_offset(&self) -> Offset {
+        let core = self.cell.core.borrow();
+        core.tail.sealed_offset().map_or(core.flushed, |sealed| sealed.max(core.flushed))
+    }
+
+    /// For a replica, whose disk works beside ours: whole batches from `from` on and below `up_to`, also those that are not durable yet,
+    /// as they lie in their commits, and the offset behind them. None unless memory has a batch that begins there.
+    pub fn sealed_batches(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        up_to: Offset,
+    ) -> Option<(Vec<Bytes>, Offset)> {
+        let core = self.cell.core.borrow();
+        let mut chunks = core.tail.from(core.tail.batch_of(from)?).peekable();
+        chunks.peek().filter(|first| first.base_offset == from)?;
+        let (mut parts, mut bytes, mut whole) = (Vec::new(), 0, None);
+        for chunk in chunks.take_while(|chunk| chunk.next_offset <= up_to) {
+            bytes += chunk.bytes.len();
+            parts.push(chunk.bytes.clone());
+            if chunk.edges.ends() {
+                whole = Some((parts.len(), chunk.next_offset));
+                if bytes >= max_bytes || parts.len() >= READ_PARTS_MAX.count() {
+                    break;
+                }
+            }
+        }
+        let (count, next_offset) = whole?;
+        parts.truncate(count);
+        Some((parts, next_offset))
     }
 
     /// The epoch under which the record at `offset` was written.

@@ -272,6 +272,21 @@ impl Store {
         self.inner().probe
     }
 
+    /// Waits until a commit is sealed or durable, unless one has been since this returned last. For one task: that which feeds replicas.
+    pub async fn commits_moved(&self) {
+        self.inner().commit.moved().await;
+    }
+
+    /// Whether nothing is acknowledged any more until the next start.
+    pub fn is_poisoned(&self) -> bool {
+        self.inner().commit.poisoned().is_some()
+    }
+
+    /// Whether appends are refused for want of space.
+    pub fn is_full(&self) -> bool {
+        self.inner().no_space()
+    }
+
     /// State and counters.
     pub fn stats(&self) -> StoreStats {
         StoreStats::of(self.inner())

@@ -6,4 +6,4 @@ mod stream;
 
 pub use listener::{ListenOptions, TcpListener};
 pub use recv_buf::RecvBuf;
-pub use stream::{Shutdown, TcpStream};
+pub use stream::{LooseStream, Shutdown, TcpStream};

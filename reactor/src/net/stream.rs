@@ -16,7 +16,7 @@ use crate::executor;
 use crate::file::SharedFile;
 use crate::pool_buffer::{PoolBuffer, ReceiveBuffer};
 use crate::process::LeftFor;
-use crate::ring::net::{SendParts, Socket};
+use crate::ring::net::{LooseSocket, SendParts, Socket};
 use crate::ring::ops::{Completion, Keep, Op, OpId};
 use crate::ring::send_file;
 use crate::sys::outcome;
@@ -31,7 +31,13 @@ pub struct TcpStream {
     emptied: Cell<bool>,
     /// A send ended in the middle: what follows would not be understood.
     send_broken: Cell<bool>,
+    /// The connection goes on elsewhere.
+    is_given: Cell<bool>,
 }
+
+/// A connection on its way to another reactor of this process. Dropping it closes it.
+#[derive(Debug)]
+pub struct LooseStream(LooseSocket);
 
 impl TcpStream {
     pub(super) fn new(socket: Rc<Socket>) -> Self {
@@ -41,6 +47,7 @@ impl TcpStream {
             receiver_waits: Cell::new(false),
             emptied: Cell::new(false),
             send_broken: Cell::new(false),
+            is_given: Cell::new(false),
         }
     }
 
@@ -50,6 +57,29 @@ impl TcpStream {
         let operation = executor::with(|reactor| reactor.driver().connect(&socket, address));
         outcome(operation.await.result)?;
         Ok(Self::new(socket))
+    }
+
+    /// Gives the connection up, for another reactor to go on with it. What is not received yet is received there; this stream must not be used
+    /// any more.
+    ///
+    /// # Errors
+    /// `ResourceBusy` while a receive or a send is under way; the system's when there is no descriptor.
+    pub fn give_away(&self) -> io::Result<LooseStream> {
+        if self.receiving.get().is_some()
+            || self.receiver_waits.get()
+            || self.send_broken.get()
+            || self.is_given.get()
+        {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        let loose = self.socket.give_away()?;
+        self.is_given.set(true);
+        Ok(LooseStream(loose))
+    }
+
+    /// Goes on with it on this reactor.
+    pub fn take_over(loose: LooseStream) -> Self {
+        Self::new(Rc::new(Socket::take_over(loose.0)))
     }
 
     /// Receives some bytes into a buffer that is taken from the reactor's pool when they have come, and returned to it
@@ -342,6 +372,9 @@ impl TcpStream {
 
     /// Ends one or both directions now. Waiting receives and sends end.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
+        if self.is_given.get() {
+            return Ok(());
+        }
         self.socket.shut_down(match how {
             Shutdown::Read => libc::SHUT_RD,
             Shutdown::Write => libc::SHUT_WR,
@@ -355,7 +388,7 @@ pub use std::net::Shutdown;
 
 impl Drop for TcpStream {
     fn drop(&mut self) {
-        let _ = self.socket.shut_down(libc::SHUT_RDWR);
+        let _ = self.shutdown(Shutdown::Both);
         if let Some(id) = self.receiving.take()
             && executor::try_with(|reactor| reactor.is_some())
         {

@@ -31,7 +31,32 @@ pub(crate) struct Socket {
     pub(crate) simulated: Option<crate::sim::net::Endpoint>,
 }
 
+/// A socket between two reactors.
+#[derive(Debug)]
+pub(crate) enum LooseSocket {
+    System(OwnedFd),
+    #[cfg(feature = "simulator")]
+    Simulated(crate::sim::net::Endpoint),
+}
+
 impl Socket {
+    /// The same connection, which stays open when this is dropped.
+    pub(crate) fn give_away(&self) -> io::Result<LooseSocket> {
+        #[cfg(feature = "simulator")]
+        if let Some(endpoint) = &self.simulated {
+            return Ok(LooseSocket::Simulated(endpoint.give_away()));
+        }
+        self.descriptor.as_ref().ok_or(io::ErrorKind::NotConnected)?.try_clone().map(LooseSocket::System)
+    }
+
+    pub(crate) fn take_over(loose: LooseSocket) -> Self {
+        match loose {
+            LooseSocket::System(descriptor) => Self::new(descriptor),
+            #[cfg(feature = "simulator")]
+            LooseSocket::Simulated(endpoint) => Self::simulated(endpoint.taken_over()),
+        }
+    }
+
     pub(crate) fn new(descriptor: OwnedFd) -> Self {
         Self {
             descriptor: Some(descriptor),

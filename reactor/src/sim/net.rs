@@ -430,7 +430,7 @@ impl World {
         let Some(reactor) = reactor else { return };
         executor::enter(&reactor, || {
             for id in waiting {
-                queue.enter_simulated(Socket::simulated(Endpoint { id, shut: Cell::new(false) }));
+                queue.enter_simulated(Socket::simulated(Endpoint { id, is_given: Cell::new(false) }));
                 queue.arrived.notify_one_waiting();
             }
         });
@@ -584,9 +584,11 @@ fn first_bytes(parts: &[Bytes], most: usize) -> Bytes {
 }
 
 /// One end of a simulated connection, or a listener. Closes itself.
+#[derive(Debug)]
 pub(crate) struct Endpoint {
     pub(super) id: u64,
-    shut: Cell<bool>,
+    /// Another one stands for it now.
+    is_given: Cell<bool>,
 }
 
 impl Endpoint {
@@ -599,8 +601,21 @@ impl Endpoint {
                 .net
                 .borrow_mut()
                 .make(driver.key, Route { from: driver.machine.id, to: driver.machine.id });
-            Some(Self { id, shut: Cell::new(false) })
+            Some(Self { id, is_given: Cell::new(false) })
         })
+    }
+
+    pub(crate) fn give_away(&self) -> Self {
+        self.is_given.set(true);
+        Self { id: self.id, is_given: Cell::new(false) }
+    }
+
+    /// From now on it is of the current reactor.
+    pub(crate) fn taken_over(self) -> Self {
+        let reactor = executor::try_with(|reactor| Some(reactor?.driver().simulated()?.key));
+        let _ = self
+            .with(|net, id| net.sockets.get_mut(&id).zip(reactor).map(|(socket, key)| socket.reactor = key));
+        self
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Net, u64) -> Option<T>) -> io::Result<T> {
@@ -635,7 +650,6 @@ impl Endpoint {
     }
 
     pub(crate) fn shut_down(&self, how: i32) {
-        self.shut.set(true);
         if let Some(world) = super::current() {
             world.shut_down(self.id, how);
         }
@@ -644,7 +658,7 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        let Some(world) = super::current() else { return };
+        let Some(world) = super::current().filter(|_| !self.is_given.get()) else { return };
         world.shut_down(self.id, libc::SHUT_RDWR);
         let unread = world.net.try_borrow().is_ok_and(|net| net.has_unread(self.id));
         if unread {

@@ -93,6 +93,7 @@ impl Inner {
             state.entered = state.next;
         }
         state.next += 1;
+        self.moved.notify_one();
     }
 
     /// Starts what the rules of group commit allow now; says whether that was anything.
@@ -137,6 +138,7 @@ impl Inner {
         assert!(sealed.sequence == state.durable + 1);
         state.in_flight_bytes -= sealed.bytes.len();
         state.durable = sealed.sequence;
+        self.moved.notify_one();
         let now = reactor::now();
         self.rate.count(now, sealed.weight);
         let latency = now.since(started);

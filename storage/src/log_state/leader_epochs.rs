@@ -129,7 +129,6 @@ impl LeaderEpochs {
     }
 
     /// The entries, ascending.
-    #[cfg(test)]
     pub(crate) fn entries(&self) -> &[EpochStart] {
         &self.entries
     }

@@ -102,6 +102,12 @@ impl Tail {
         chunk.edges.starts().then_some(index)
     }
 
+    /// Behind the newest batch that is here as a whole.
+    pub(crate) fn sealed_offset(&self) -> Option<Offset> {
+        let last = self.chunks.back().filter(|last| last.edges != Edges::Raw)?;
+        Some(if last.edges.ends() { last.next_offset } else { last.base_offset })
+    }
+
     /// Sequence of the oldest commit that holds bytes at or after `place`. A carried block is newer than what follows it.
     pub(crate) fn needed(&self, place: Place) -> Option<u64> {
         let (first, raw) = (self.index_of(place), self.raw_count());
