@@ -72,6 +72,9 @@ pub struct ServeArgs {
     /// The address to listen on [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<String>,
+    /// All nodes of a cluster, this one too: the same list on each
+    #[arg(long, value_name = "HOST[:PORT],...")]
+    pub cluster: Option<String>,
     /// Only say whether the configuration is fine, and start nothing
     #[arg(long)]
     pub check: bool,
@@ -87,6 +90,9 @@ impl ServeArgs {
         }
         if let Some(data) = &self.data {
             flags.push(("--data", "log.dirs", data.display().to_string()));
+        }
+        if let Some(cluster) = &self.cluster {
+            flags.push(("--cluster", "cluster", cluster.clone()));
         }
         if let Some(listen) = &self.listen {
             let with_name =

@@ -9,6 +9,7 @@
 //! [`BrokerConfig`] holds the typed values that code reads; [`running`] those that may have changed since the start.
 
 pub mod broker_ids;
+pub mod cluster;
 pub mod definition;
 pub mod document;
 pub mod group;
@@ -159,6 +160,10 @@ pub struct BrokerConfig {
     connections_max_by_address: BTreeMap<IpAddr, i32>,
     /// Where to listen and what clients are told; at least one.
     pub listeners: Vec<Listener>,
+    /// Its cluster, unless it is alone.
+    pub cluster: Option<cluster::ClusterConfig>,
+    /// False from a node's first start in a cluster until its shards have their files: there may be topics before that.
+    pub has_served: bool,
     /// The texts behind the values, with their sources.
     pub settings: Arc<Settings>,
 }
@@ -175,7 +180,10 @@ impl BrokerConfig {
         let network = NetworkSettings::read(lookup).map_err(wrong)?;
         let mut log = LogSettings::read(lookup).map_err(wrong)?;
         // Who brings the settings of a larger cluster can create topics; a warning tells (`load`).
-        log.default_replication_factor = log.default_replication_factor.min(log::NODES);
+        let wanted = settings
+            .explicit("default.replication.factor")
+            .map_or(log::REPLICAS, |_| log.default_replication_factor);
+        log.default_replication_factor = wanted.min(server.cluster.len().clamp(1, i16::MAX as usize) as i16);
         let group = GroupSettings::read(lookup).map_err(wrong)?;
         let store = StoreSettings::read(lookup).map_err(wrong)?;
         let operation = OperationSettings::read(lookup).map_err(wrong)?;
@@ -205,7 +213,11 @@ impl BrokerConfig {
             let reason = format!("listen=direct numbers the shards of nodes up to {DIRECT_NODE_MAX}");
             return Err(refusal(&settings, "node.id", &server.node_id.to_string(), &reason));
         }
+        let cluster = cluster::ClusterConfig::of(&server, &listeners)
+            .map_err(|(name, reason)| refusal(&settings, name, settings.text(name).unwrap_or(""), &reason))?;
         Ok(Self {
+            cluster,
+            has_served: true,
             server,
             network,
             log,

@@ -3,6 +3,7 @@
 
 pub mod args;
 pub mod cli;
+pub mod cluster;
 pub mod config;
 pub mod control;
 pub mod coordinator;
@@ -18,3 +19,4 @@ pub mod serve;
 pub mod session;
 pub mod shard;
 pub mod start;
+pub mod streams;

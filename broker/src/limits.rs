@@ -444,6 +444,68 @@ pub const QUORUM_SILENCE: Duration = Duration::from_millis(400);
 pub const QUORUM_LATE: Duration = Duration::from_millis(100);
 /// Between the voters that stand when the leader's process is gone: an election takes two syncs and two round trips.
 pub const QUORUM_RANK_APART: Duration = Duration::from_millis(40);
+/// A node that the controller has not heard for so long is fenced.
+pub const NODE_SILENCE: Duration = Duration::from_secs(1);
+/// A node whose metadata log has not taken a write for so long falls silent.
+pub const METADATA_STUCK_AFTER: Duration = Duration::from_secs(3);
+/// How long a connection between nodes may take until both know who the other is,
+pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(2);
+/// how many may be at that from addresses that are not in the list,
+pub const HANDSHAKES_MAX: usize = 256;
+/// and from one address,
+pub const HANDSHAKES_AN_ADDRESS_MAX: usize = 32;
+/// and how long what they say may be.
+pub const HANDSHAKE_BYTES_MAX: usize = 32 << 10;
+/// Bytes of a frame between peers: a snapshot of the metadata is one.
+pub const PEER_FRAME_BYTES_MAX: usize = 1 << 30;
+/// Between two calls of a node that does not answer.
+pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
+/// How often who was called for the quorum says that he is there; the caller gives up after four times as long.
+pub const LINK_BEAT: Duration = Duration::from_millis(500);
+/// Messages that wait for one node; more are lost.
+pub const LINK_MESSAGES_MAX: usize = 256;
+/// How often the same trouble with a peer is logged.
+pub const PEER_LOGGED_EVERY: Duration = Duration::from_secs(10);
+/// For how long a node has the turn to change metadata while others want it.
+pub const TURN_KEPT_MAX: Duration = Duration::from_millis(500);
+/// For how long a change waits for its turn, and then for its commit.
+pub const CHANGE_WAITED_FOR: Duration = Duration::from_secs(5);
+/// For how long its answer waits until every node uses it.
+pub const EVERYWHERE_WITHIN: Duration = Duration::from_secs(1);
+/// For how long an election that has enough answers waits for those of other live members.
+pub const ELECTION_WAITS: Duration = Duration::from_millis(50);
+/// After how long a replica answers an election again.
+pub const ANSWERED_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// Partitions that one group of records elects leaders for, or changes sets of.
+pub const PARTITIONS_A_CHANGE: Knob = Knob::new("PARTITIONS_A_CHANGE", 10_000, 1..4);
+/// Bytes of batches from which a frame of a stream takes no more,
+pub const STREAM_FRAME_BYTES: Knob = Knob::new("STREAM_FRAME_BYTES", 1 << 20, 1..5_000);
+/// and items.
+pub const STREAM_FRAME_ITEMS: Knob = Knob::new("STREAM_FRAME_ITEMS", 512, 1..6);
+/// Bytes that a stream has sent and that are not synced yet, from which it waits.
+pub const STREAM_WINDOW_BYTES: Knob = Knob::new("STREAM_WINDOW_BYTES", 16 << 20, 1..100_000);
+/// Bytes of a frame that come from segments.
+pub const STREAM_COLD_BYTES: Knob = Knob::new("STREAM_COLD_BYTES", 256 << 10, 1..5_000);
+/// A stream that waits for an answer, and has heard nothing for so long, is opened anew.
+pub const STREAM_SILENCE: Duration = Duration::from_secs(3);
+/// For how long a follower waits for the image that its leader has, before it refuses.
+pub const IMAGE_WAITED_FOR: Duration = Duration::from_millis(100);
+/// How often a leader looks at partitions that are not at rest.
+pub const REPLICAS_LOOKED_AT_EVERY: Duration = Duration::from_millis(100);
+/// For how long a follower's node is fenced before it leaves the in-sync set.
+pub const FENCED_IN_SYNC: Duration = Duration::from_secs(2);
+/// For how long the high watermark waits for a follower that cannot be reached before that leaves it.
+pub const UNREACHED_IN_SYNC: Duration = Duration::from_secs(1);
+/// For how long it stands still before producers with `acks=all` are told that replicas are missing.
+pub const REPLICAS_WAITED_FOR: Duration = Duration::from_secs(5);
+/// For how long a leader holds appends back so that its successor has all of them,
+pub const HELD_MAX: Duration = Duration::from_millis(500);
+/// and after how long it tries that again.
+pub const HANDED_OVER_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// For how long a leader that gives way because it is unwell takes no part in the election,
+pub const ABSTAINS_FOR: Duration = Duration::from_secs(2);
+/// and after how long at most it gives way again: others may be no better.
+pub const GIVES_WAY_AGAIN_AFTER_MAX: Duration = Duration::from_secs(300);
 /// Bytes of entries from which one message takes no more.
 pub const QUORUM_APPEND_BYTES: Knob = Knob::new("QUORUM_APPEND_BYTES", 1 << 20, 1..200);
 

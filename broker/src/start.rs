@@ -8,6 +8,7 @@
 mod bring_up;
 mod check;
 pub mod error;
+mod joining;
 mod layout;
 mod observe;
 mod on_shard;
@@ -207,6 +208,14 @@ impl Threads for SystemThreads {
     fn start_control(&mut self, control: Control) -> Result<(), StartError> {
         self.control = Some(ControlThread::start(control, self.admin.take())?);
         Ok(())
+    }
+
+    fn start_cluster(&mut self, setup: crate::cluster::Setup) -> Result<(), StartError> {
+        // It ends with the control thread, and has nothing to finish.
+        Builder::new("cluster")
+            .spawn(move || crate::cluster::run(setup))
+            .map(drop)
+            .map_err(StartError::Reactor)
     }
 
     fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError> {

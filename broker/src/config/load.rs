@@ -38,7 +38,7 @@ pub static IGNORED: &[&str] = &[
     "initial.broker.registration.timeout.ms",
     "inter.broker.protocol.version",
     "kafka.*",
-    "leader.imbalance.*",
+    "leader.imbalance.per.broker.percentage",
     "log.cleaner.io.buffer.*",
     "log.cleaner.threads",
     "log.dir.failure.timeout.ms",
@@ -277,7 +277,7 @@ impl Gathered {
         }
         let asked = |name: &&str| self.settings.explicit(name).is_some_and(|text| text != "1");
         let replicas: Vec<&str> = REPLICAS.iter().copied().filter(|name| asked(name)).collect();
-        if !replicas.is_empty() {
+        if !replicas.is_empty() && self.settings.explicit("cluster").is_none_or(str::is_empty) {
             let which = replicas.join(", ");
             warnings.push(format!(
                 "there is one node, so every topic has one replica, which is on disk, whatever these say: {which}"

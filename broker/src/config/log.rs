@@ -10,8 +10,8 @@ pub(crate) const DURABILITY_NOT_BUILT: &[NotBuilt] = &[
 
 pub(crate) const CLEANUP_POLICIES: &[&str] = &["compact", "delete"];
 
-/// How many nodes there are, and replicas of a topic at most.
-pub(super) const NODES: i16 = 1;
+/// Replicas of a topic in a cluster, unless somebody says otherwise.
+pub(super) const REPLICAS: i16 = 3;
 
 choice! {
     /// What an acknowledgement promises.
@@ -129,11 +129,10 @@ settings! {
         /// The Zstandard level when the broker compresses.
         "compression.zstd.level" => compression_zstd_level: i32 = Some("3"), check: Check::Between(-131_072, 22),
             scope: Scope::ClusterWide;
-        /// How many replicas must have a record before acks=all is answered; not more than a topic has. No effect before
-        /// replication.
+        /// How many replicas must have a record before acks=all is answered; not more than a topic has.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), check: Check::AtLeast(1),
             scope: Scope::ClusterWide;
-        /// Whether a replica that is behind may become leader. No effect before replication.
+        /// Whether a replica that is behind may become leader. No effect yet.
         "unclean.leader.election.enable" => unclean_leader_election: bool = Some("false"),
             scope: Scope::ClusterWide;
         /// How long a tombstone, the mark of a deleted key, stays after compaction has removed the key's older records, in ms. Who

@@ -30,7 +30,7 @@ settings! {
         /// replication.
         "leader.replication.throttled.rate" => leader_throttled_rate: Option<i64> = None, check: Check::AtLeast(0),
             scope: Scope::ClusterWide;
-        /// Bytes a second that those replicas take. No effect before replication.
+        /// Bytes a second that those replicas take. No effect yet.
         "follower.replication.throttled.rate" => follower_throttled_rate: Option<i64> = None,
             check: Check::AtLeast(0), scope: Scope::ClusterWide;
         /// Bytes a second that move between the folders of a broker. No effect: there is one folder.

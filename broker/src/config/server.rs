@@ -15,8 +15,18 @@ choice! {
 settings! {
     /// Who the node is, where it listens, where its data is.
     pub struct ServerSettings in SERVER {
-        /// The number of this node in its cluster; broker.id is the same.
+        /// The number of this node; broker.id is the same. In a cluster, if it is not set, its place in the sorted list of nodes.
         "node.id" => node_id: i32 = Some("1"), check: Check::AtLeast(0);
+        /// All nodes of a cluster, this one too, as host or host:port with commas between them; the same on each, in any order.
+        /// Without a port, that of this node's listener. Not set, the node is alone. See cluster.md, also for what is not built yet.
+        "cluster" => cluster: Vec<String> = None;
+        /// A file with the secret by which the nodes of a cluster know each other: the same 16 bytes or more on each. Not set, a
+        /// node takes for a peer whoever comes from an address of the list.
+        "cluster.secret.file" => cluster_secret_file: Option<String> = None;
+        /// Milliseconds for which a follower may be behind before it leaves the in-sync set.
+        "replica.lag.time.max.ms" => replica_lag_ms_max: u64 = Some("30000"), check: Check::AtLeast(100);
+        /// For how long a node that was gone must be back until it leads its partitions again.
+        "leader.imbalance.check.interval.seconds" => leaders_return_seconds: u64 = Some("300"), check: Check::AtLeast(1);
         /// The rack or zone of this node, told to clients.
         "broker.rack" => rack: Option<String> = None;
         /// Addresses to listen on, as name://host:port with commas between them; an empty host is every
@@ -28,7 +38,7 @@ settings! {
         /// The protocol of each listener name, as name:protocol with commas between them.
         "listener.security.protocol.map" => protocol_map: Vec<String> =
             Some("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL");
-        /// The listener that other nodes would use. There are none yet; it must be one of listeners.
+        /// The listener that the other nodes of a cluster use; one of listeners, the first if it is not set.
         "inter.broker.listener.name" => inter_broker_listener: Option<String> = None;
         /// Listener names of Kafka's controller. Corelane has no such port: these listeners are left out.
         "controller.listener.names" => controller_listener_names: Vec<String> = None;

@@ -88,7 +88,7 @@ settings! {
         /// Kept for tools. Every acknowledged record is synced before its acknowledgement whatever this says.
         "flush.ms" => flush_ms: i64 = Some("9223372036854775807"), scope: Scope::Topic, check: Check::AtLeast(0),
             synonyms: &[Synonym::same("log.flush.interval.ms")];
-        /// Whether a replica that is behind may become leader. No effect before replication.
+        /// Whether a replica that is behind may become leader. No effect yet.
         "unclean.leader.election.enable" => unclean_leader_election: bool = Some("false"), scope: Scope::Topic,
             synonyms: &[Synonym::same("unclean.leader.election.enable")];
         /// Bytes between two entries of an offset index, which are 1 KiB at least and 64 KiB at most whatever this says.
@@ -117,10 +117,10 @@ settings! {
         /// closed for that.
         "max.compaction.lag.ms" => max_compaction_lag_ms: i64 = Some("9223372036854775807"), scope: Scope::Topic,
             check: Check::AtLeast(1), synonyms: &[Synonym::same("log.cleaner.max.compaction.lag.ms")];
-        /// Replicas whose traffic as leader is slowed. No effect before replication.
+        /// Replicas whose traffic as leader is slowed. No effect yet.
         "leader.replication.throttled.replicas" => leader_throttled_replicas: UnreadList = Some(""),
             scope: Scope::Topic;
-        /// Replicas whose traffic as follower is slowed. No effect before replication.
+        /// Replicas whose traffic as follower is slowed. No effect yet.
         "follower.replication.throttled.replicas" => follower_throttled_replicas: UnreadList = Some(""),
             scope: Scope::Topic;
         /// Whether old segments go to object storage. Not built.

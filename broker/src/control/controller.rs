@@ -7,6 +7,8 @@
 //! A change that is refused because of the disk is not on disk. Where that is not known the process ends before anybody is
 //! answered: a topic that goes on taking records after a refused deletion must not be gone at the next start.
 
+mod in_cluster;
+
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use crate::metadata::image::{MetadataImage, TopicChange};
 use crate::metadata::records::Record;
 use crate::metadata::topic_name;
 use crate::session::Session;
+pub(super) use in_cluster::InCluster;
 
 /// A request on its way to the control thread.
 pub(super) struct Proposal(Box<Admit>);
@@ -49,6 +52,9 @@ impl Proposal {
         let (reply, answer) = async_channel::bounded(1);
         let mut partitions_left = PARTITIONS_PER_REQUEST_MAX;
         let decide = move |working: &mut Working, (command, is_repeated): (C, bool)| {
+            if let Some(refusal) = &working.refusal {
+                return Err(refusal.clone());
+            }
             if is_repeated && let Some(refusal) = command.repeated() {
                 return Err(refusal);
             }
@@ -100,6 +106,7 @@ pub(super) struct Answers {
 
 struct Waiting {
     applied: Receiver<()>,
+    version: u64,
     done: Vec<Box<dyn Job>>,
     replaced: Arc<MetadataImage>,
     /// Freed here too.
@@ -115,15 +122,30 @@ impl std::fmt::Debug for Answers {
 impl Answers {
     /// Gives the next answers when it is their time; waits for ever when there are none. May be dropped at any time.
     async fn give_next(&mut self) {
+        self.next().await.1.into_iter().for_each(Job::answer);
+    }
+
+    /// The next version that all shards use, and whose answers have waited for it.
+    async fn next(&mut self) -> (u64, Vec<Box<dyn Job>>) {
         let Some(next) = self.waiting.front() else { return std::future::pending().await };
         // Nothing is ever sent: the channel closes when the last shard has let go of its update.
         let _ = next.applied.recv().await;
-        let Some(Waiting { done, replaced, .. }) = self.waiting.pop_front() else { return };
-        done.into_iter().for_each(Job::answer);
+        let Some(Waiting { version, done, replaced, .. }) = self.waiting.pop_front() else {
+            unreachable!("it was there")
+        };
         self.replaced.push(replaced);
         self.replaced.retain(|image| Arc::strong_count(image) > 1);
         if self.replaced.len() > REPLACED_IMAGES_MAX {
             self.replaced.remove(0);
+        }
+        (version, done)
+    }
+
+    /// Of a turn that has changed nothing. They may tell of earlier turns too, so they wait for their images.
+    fn add_behind_all(&mut self, done: Vec<Box<dyn Job>>) {
+        match self.waiting.back_mut() {
+            Some(last) => last.done.extend(done),
+            None => done.into_iter().for_each(Job::answer),
         }
     }
 }
@@ -135,6 +157,8 @@ pub(super) struct Working {
     config: Arc<BrokerConfig>,
     /// In the metadata log.
     room: Room,
+    /// What everybody is told, for nothing can be committed.
+    refusal: Option<Refusal>,
     image: MetadataImage,
     groups: Vec<Group>,
     changes: Vec<TopicChange>,
@@ -176,10 +200,7 @@ impl Controller {
     /// Decides as much as a turn allows, makes it durable and publishes it.
     async fn turn(&mut self, jobs: &mut Jobs) {
         let mut working = Working::new(&self.config, &self.image, self.log.room());
-        let mut done = Vec::new();
-        while working.work < TURN_WORK_MAX.get() && !jobs.is_empty() {
-            done.extend(jobs.step(&mut working));
-        }
+        let mut done = working.decide(jobs);
         let durable = self.commit(&working.groups).await;
         jobs.settle(&durable);
         for job in &mut done {
@@ -192,26 +213,17 @@ impl Controller {
             (0..renewals).take_while(|_| working.renew_some_topics()).for_each(drop);
         }
         if working.groups.is_empty() && working.renewals == 0 {
-            // An answer may tell of earlier turns too, so it waits for their images.
-            match self.answers.waiting.back_mut() {
-                Some(last) => last.done.extend(done),
-                None => done.into_iter().for_each(Job::answer),
-            }
-            return;
+            return self.answers.add_behind_all(done);
         }
-        let replaced = std::mem::replace(&mut self.image, Arc::new(working.image));
+        let versions = working.groups.len() as u64;
         assert_eq!(
-            self.image.version(),
-            replaced.version() + working.groups.len() as u64,
+            working.image.version(),
+            self.image.version() + versions,
             "a version is a group of the log"
         );
-        let image = Arc::clone(&self.image);
         // Only what was written says that the log is well again.
-        let log_failed = working.groups.is_empty() && self.published.borrow().log_failed;
-        self.published.send_replace(Published { image, log_failed });
-        let changes: Arc<[TopicChange]> = working.changes.into();
-        let applied = self.publish(&changes).await;
-        self.answers.waiting.push_back(Waiting { applied, done, replaced, _changes: changes });
+        self.published.send_modify(|published| published.log_failed &= versions == 0);
+        self.publish(Arc::new(working.image), working.changes, done).await;
         self.snapshot_when_due().await;
     }
 
@@ -222,23 +234,36 @@ impl Controller {
             return Ok(());
         }
         let Err(failure) = self.log.append(groups) else { return Ok(()) };
-        end_if_unknown(&failure).await;
+        self.note_failure(&failure).await;
+        Err(Refusal::new(ErrorCode::KafkaStorageError, format!("The metadata log failed: {failure}.")))
+    }
+
+    async fn note_failure(&mut self, failure: &LogError) {
+        end_if_unknown(failure).await;
         // Whoever asks again would make it say so again.
         if !self.published.borrow().log_failed {
             error!(error = %failure, "metadata cannot be made durable, changes are refused");
         }
         self.published.send_modify(|published| published.log_failed = true);
-        Err(Refusal::new(ErrorCode::KafkaStorageError, format!("The metadata log failed: {failure}.")))
     }
 
-    async fn publish(&mut self, changes: &Arc<[TopicChange]>) -> Receiver<()> {
+    /// The shards get the next image; those who are `done` wait for that.
+    async fn publish(
+        &mut self,
+        image: Arc<MetadataImage>,
+        changes: Vec<TopicChange>,
+        done: Vec<Box<dyn Job>>,
+    ) {
+        let (version, changes): (u64, Arc<[TopicChange]>) = (image.version(), changes.into());
+        let replaced = std::mem::replace(&mut self.image, Arc::clone(&image));
+        self.published.send_modify(|published| published.image = image);
         let (receipt, applied) = async_channel::bounded(1);
         for shard in &self.shards {
-            let (image, changes) = (Arc::clone(&self.image), Arc::clone(changes));
+            let (image, changes) = (Arc::clone(&self.image), Arc::clone(&changes));
             // A shard that is gone needs no image.
             let _ = shard.send(ImageUpdate { image, changes, receipt: receipt.clone() }).await;
         }
-        applied
+        self.answers.waiting.push_back(Waiting { applied, version, done, replaced, _changes: changes });
     }
 
     async fn snapshot_when_due(&mut self) {
@@ -261,6 +286,7 @@ impl Working {
         Self {
             config: Arc::clone(config),
             room,
+            refusal: None,
             image: image.clone(),
             groups: Vec::new(),
             changes: Vec::new(),
@@ -268,6 +294,15 @@ impl Working {
             renewals: 0,
             work: 0,
         }
+    }
+
+    /// As much as a turn allows; the requests that are through.
+    fn decide(&mut self, jobs: &mut Jobs) -> Vec<Box<dyn Job>> {
+        let mut done = Vec::new();
+        while self.work < TURN_WORK_MAX.get() && !jobs.is_empty() {
+            done.extend(jobs.step(self));
+        }
+        done
     }
 
     /// With default settings and no topic.

@@ -524,7 +524,7 @@ fn write_snapshot(new: &Path, base: u64, version: u64, state: &[Record]) -> Resu
 }
 
 /// The records of each frame of a snapshot.
-fn frames(state: &[Record]) -> impl Iterator<Item = &[Record]> {
+pub(super) fn frames(state: &[Record]) -> impl Iterator<Item = &[Record]> {
     let mut left = state;
     std::iter::from_fn(move || {
         let mut bytes = 0;
@@ -539,7 +539,7 @@ fn frames(state: &[Record]) -> impl Iterator<Item = &[Record]> {
 }
 
 /// Groups one after another, each with its length in front.
-fn encode_groups(groups: &[Group]) -> Result<Vec<u8>, LogError> {
+pub(super) fn encode_groups(groups: &[Group]) -> Result<Vec<u8>, LogError> {
     let mut payload = Vec::new();
     for group in groups {
         let bytes =
@@ -553,7 +553,7 @@ fn encode_groups(groups: &[Group]) -> Result<Vec<u8>, LogError> {
     Ok(payload)
 }
 
-fn decode_groups(mut payload: &[u8]) -> Result<Vec<Group>, String> {
+pub(super) fn decode_groups(mut payload: &[u8]) -> Result<Vec<Group>, String> {
     let mut groups = Vec::new();
     while !payload.is_empty() {
         let (length, rest) = payload.split_first_chunk::<4>().ok_or("a frame with a cut group")?;

@@ -10,8 +10,10 @@ pub mod admin;
 pub mod command;
 pub mod commands;
 mod controller;
+mod elections;
 mod jobs;
 pub mod limits;
+pub mod membership;
 pub mod metadata_log;
 pub mod placement;
 mod random;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use async_channel::{Receiver, Sender};
+use futures_util::future::Either;
 use storage::Origin;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -39,7 +42,7 @@ use crate::metrics::Ask;
 use crate::session::Session;
 use admin::{AdminPort, PhaseCell, Published};
 use command::{Command, Mode, Outcomes, Refusal};
-use controller::{Answers, Controller, Proposal};
+use controller::{Answers, Controller, InCluster, Proposal};
 use limits::{ADMIN_ASKS_MAX, REQUESTS_MAX, UPDATES_MAX};
 use metadata_log::{Found, LogError, MetadataLog};
 
@@ -92,6 +95,8 @@ pub enum ControlError {
         /// The node that was started.
         started: NodeId,
     },
+    /// The node cannot be what its settings say: of a cluster, or alone.
+    Cluster(String),
     /// The operating system refused a thread or random bytes.
     Io(io::Error),
 }
@@ -104,6 +109,7 @@ impl fmt::Display for ControlError {
             Self::OtherNode { found, started } => {
                 write!(f, "the data folder belongs to node {found}, not to node.id={started}")
             }
+            Self::Cluster(reason) => f.write_str(reason),
             Self::Io(error) => write!(f, "the control thread cannot start: {error}"),
         }
     }
@@ -115,7 +121,7 @@ impl std::error::Error for ControlError {
             Self::Log(error) => Some(error),
             Self::Inconsistent(error) => Some(error),
             Self::Io(error) => Some(error),
-            Self::OtherNode { .. } => None,
+            Self::OtherNode { .. } | Self::Cluster(_) => None,
         }
     }
 }
@@ -136,10 +142,8 @@ impl Loaded {
     /// # Errors
     /// A log that cannot be trusted, a data folder of another node, or an operating system that refuses.
     pub fn open(options: &ControlOptions) -> Result<Self, ControlError> {
-        let (log, found) = MetadataLog::open(&options.dir).map_err(ControlError::Log)?;
-        if found.cut_bytes > 0 {
-            warn!(bytes = found.cut_bytes, "the end of the metadata log was torn by a crash and is cut");
-        }
+        let (log, found) = open_log(&options.dir)?;
+        membership::check_folder(&options.config, &found)?;
         let (image, shards_before, facts) = first_image(options, &found)?;
         Ok(Self { config: Arc::clone(&options.config), log, image, shards_before, facts })
     }
@@ -169,6 +173,14 @@ impl Loaded {
     }
 }
 
+fn open_log(dir: &std::path::Path) -> Result<(MetadataLog, Found), ControlError> {
+    let (log, found) = MetadataLog::open(dir).map_err(ControlError::Log)?;
+    if found.cut_bytes > 0 {
+        warn!(bytes = found.cut_bytes, "the end of the metadata log was torn by a crash and is cut");
+    }
+    Ok((log, found))
+}
+
 /// The control plane, open and not yet serving.
 #[derive(Debug)]
 pub struct Control {
@@ -178,6 +190,7 @@ pub struct Control {
     updates: Vec<Option<Receiver<ImageUpdate>>>,
     asks: Vec<Option<Receiver<Ask>>>,
     controller: Controller,
+    in_cluster: Option<Box<InCluster>>,
     requests: Receiver<Proposal>,
     /// For the admin port.
     asking: Vec<Sender<Ask>>,
@@ -204,7 +217,11 @@ impl Control {
         if !facts.is_empty() {
             log.append(&[facts]).map_err(ControlError::Log)?;
         }
-        let image = Arc::new(image);
+        let shards = image.shards();
+        Ok(Self { shards_before, ..Self::of(config, log, Arc::new(image), shards) })
+    }
+
+    fn of(config: Arc<BrokerConfig>, log: MetadataLog, image: Arc<MetadataImage>, count: u32) -> Self {
         info!(
             cluster = image.cluster_id().as_str(),
             version = image.version(),
@@ -214,10 +231,10 @@ impl Control {
         );
         log_changed_settings(&image, NodeId(config.server.node_id));
         let (shards, updates): (Vec<_>, Vec<_>) =
-            (0..image.shards()).map(|_| async_channel::bounded(UPDATES_MAX)).unzip();
+            (0..count).map(|_| async_channel::bounded(UPDATES_MAX)).unzip();
         let (client, requests) = async_channel::bounded(REQUESTS_MAX);
         let (asking, asks): (Vec<_>, Vec<_>) =
-            (0..image.shards()).map(|_| async_channel::bounded(ADMIN_ASKS_MAX)).unzip();
+            (0..count).map(|_| async_channel::bounded(ADMIN_ASKS_MAX)).unzip();
         let (published, publications) =
             watch::channel(Published { image: Arc::clone(&image), log_failed: false });
         let controller = Controller {
@@ -228,17 +245,18 @@ impl Control {
             published,
             answers: Answers::default(),
         };
-        Ok(Self {
+        Self {
+            in_cluster: None,
             client: ControlClient { requests: client, origin: Origin::UNKNOWN, session: Session::OWN },
             image,
-            shards_before,
+            shards_before: count,
             updates: updates.into_iter().map(Some).collect(),
             asks: asks.into_iter().map(Some).collect(),
             controller,
             requests,
             asking,
             publications,
-        })
+        }
     }
 
     /// The image with which shards start; updates begin after it.
@@ -250,6 +268,11 @@ impl Control {
     /// have new places.
     pub fn shards_before(&self) -> u32 {
         self.shards_before
+    }
+
+    /// How many it has now.
+    pub fn shards(&self) -> u32 {
+        self.updates.len() as u32
     }
 
     /// Sends requests; may be cloned and used on any thread.
@@ -270,7 +293,10 @@ impl Control {
     /// Serves what is asked until [`ControlClient::close`], then until the shards have taken their images, or dropped
     /// their receivers. On any executor; syncs of the metadata log hold its thread.
     pub fn serve(self) -> impl Future<Output = ()> + Send + 'static {
-        self.controller.run(self.requests)
+        match self.in_cluster {
+            None => Either::Left(self.controller.run(self.requests)),
+            Some(in_cluster) => Either::Right(in_cluster.run(self.controller, self.requests)),
+        }
     }
 }
 

@@ -7,8 +7,8 @@ use wire::kafka::error_code::ErrorCode;
 use super::Context;
 use crate::config::broker_ids::BrokerIds;
 use crate::config::listener::{Addresses, Listener, ListenerId};
-use crate::ids::ShardId;
-use crate::metadata::image::MetadataImage;
+use crate::ids::{NodeId, ShardId};
+use crate::metadata::image::{MetadataImage, Owner};
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::view::AskedPartition;
 use crate::session::Session;
@@ -31,6 +31,8 @@ pub struct Broker {
 #[derive(Debug, Clone)]
 pub struct Brokers {
     ids: BrokerIds,
+    /// The name by which other nodes have it too.
+    listener: String,
     host: Str,
     /// By shard; one for all with `listen=shared`.
     ports: Vec<u16>,
@@ -71,7 +73,12 @@ impl Brokers {
             shards if advertised == 0 => shards.iter().map(std::net::SocketAddr::port).collect(),
             shards => (1..=shards.len() as u16).map(|step| advertised.saturating_add(step)).collect(),
         };
-        Brokers { ids, host: Str::from(listener.advertised_host.as_str()), ports }
+        Brokers {
+            ids,
+            listener: listener.name.clone(),
+            host: Str::from(listener.advertised_host.as_str()),
+            ports,
+        }
     }
 
     /// How they are numbered.
@@ -79,9 +86,39 @@ impl Brokers {
         self.ids
     }
 
-    /// All of them.
+    /// All of them, and those of the other nodes that are live.
     pub fn all(&self, image: &MetadataImage) -> Vec<Broker> {
-        (0..self.ports.len() as u32).map(|shard| self.of_shard(image, ShardId(shard))).collect()
+        let mut all: Vec<Broker> =
+            (0..self.ports.len() as u32).map(|shard| self.of_shard(image, ShardId(shard))).collect();
+        all.extend(
+            image
+                .nodes()
+                .filter(|node| node.id != image.local_node())
+                .filter_map(|node| self.of_node(image, node.id)),
+        );
+        all.sort_by_key(|broker| broker.id);
+        all
+    }
+
+    /// That of another node, if it is live and has this listener.
+    fn of_node(&self, image: &MetadataImage, node: NodeId) -> Option<Broker> {
+        let node = image.node(node).filter(|node| !node.is_fenced)?;
+        let endpoint = node.endpoints.iter().find(|endpoint| endpoint.listener == self.listener)?;
+        Some(Broker {
+            id: node.id.0,
+            host: Str::from(endpoint.host.as_str()),
+            port: endpoint.port.into(),
+            rack: node.rack.clone(),
+        })
+    }
+
+    /// The one that serves a partition, on whichever node.
+    pub fn of_leader(&self, image: &MetadataImage, partition: &Partition) -> Option<Broker> {
+        match image.owner_of(partition) {
+            Owner::Shard(shard) => Some(self.of_shard(image, shard)),
+            Owner::Node(node) => self.of_node(image, node),
+            Owner::Nobody => None,
+        }
     }
 
     /// The one that answers for a shard of this node.
@@ -98,22 +135,34 @@ impl Brokers {
         Broker { id: self.ids.of(node, shard), host: self.host.clone(), port, rack }
     }
 
-    /// The one that is told to be the controller. Any shard does as well, so it is always the same.
+    /// The one that is told to be the controller. Any shard of any node does as well, so it is the first that is live.
     pub fn controller(&self, image: &MetadataImage) -> i32 {
-        self.ids.of(image.local_node(), ShardId(0))
+        self.ids.of(
+            image.nodes().find(|node| !node.is_fenced).map_or(image.local_node(), |node| node.id),
+            ShardId(0),
+        )
     }
 
     /// The leader of a partition; -1 while there is none.
     pub fn leader(&self, image: &MetadataImage, partition: &Partition) -> i32 {
-        partition.leading().map_or(-1, |leader| self.of_replica(image, leader))
+        image.serving(partition).map_or(-1, |leader| self.of_replica(image, leader))
     }
 
     /// The replicas of a partition, and those of them that are in sync.
     pub fn replicas(&self, image: &MetadataImage, partition: &Partition) -> (Vec<i32>, Vec<i32>) {
         let (all, id) = (partition.replicas.iter(), |replica| self.of_replica(image, replica));
         let mut in_sync = Vec::with_capacity(all.len());
-        in_sync.extend(all.clone().filter(|replica| replica.in_sync).map(id));
+        in_sync.extend(all.clone().filter(|replica| replica.in_sync && image.is_live(replica.node)).map(id));
         (all.map(id).collect(), in_sync)
+    }
+
+    /// Those on fenced nodes; with `in_sync` only the members of the set, which may lead when they are back (KIP-966).
+    pub fn offline(&self, image: &MetadataImage, partition: &Partition, in_sync: bool) -> Vec<i32> {
+        let offline = partition
+            .replicas
+            .iter()
+            .filter(|replica| (replica.in_sync || !in_sync) && !image.is_live(replica.node));
+        offline.map(|replica| self.of_replica(image, replica)).collect()
     }
 
     fn of_replica(&self, image: &MetadataImage, replica: &Replica) -> i32 {
@@ -148,13 +197,25 @@ impl Context {
     /// # Errors
     /// There is none, clients may not do that, or the client has to ask another broker.
     pub fn resolve(&self, session: &Session, wanted: AskedPartition<'_>) -> Result<Target, Elsewhere> {
-        let target = self.shard.resolve(session, wanted)?;
+        let target =
+            self.shard.resolve(session, wanted).map_err(|code| self.elsewhere(session, wanted, code))?;
         if self.answers_for(target.shard) {
             return Ok(target);
         }
         let broker = self.brokers(session.listener).of_shard(&self.shard.image(), target.shard);
         let leader = Some(Box::new(Leader { broker, epoch: target.leader_epoch.0 }));
         Err(Elsewhere { code: ErrorCode::NotLeaderOrFollower, leader })
+    }
+
+    /// With the leader, if that is on another node.
+    fn elsewhere(&self, session: &Session, wanted: AskedPartition<'_>, code: ErrorCode) -> Elsewhere {
+        let leader = || {
+            let image = self.shard.image();
+            let (_, partition) = image.seen_by(session).find_partition(wanted).ok()?;
+            let broker = self.brokers(session.listener).of_leader(&image, partition)?;
+            Some(Box::new(Leader { broker, epoch: partition.leader_epoch.0 }))
+        };
+        Elsewhere { code, leader: (code == ErrorCode::NotLeaderOrFollower).then(leader).flatten() }
     }
 }
 

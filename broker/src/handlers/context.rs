@@ -29,6 +29,7 @@ use crate::shard::budgets::connection_counts::ConnectionCounts;
 use crate::shard::mesh::{Mesh, ShardGone};
 use crate::shard::quota::QuotaBuckets;
 use crate::shard::shard::Shard;
+use crate::streams::Streams;
 
 /// Closes connections for others to have their descriptors, and gives how many.
 pub type MakeRoom = Box<dyn Fn(Rc<Context>) -> Pin<Box<dyn Future<Output = usize>>>>;
@@ -43,6 +44,8 @@ pub struct Context {
     pub lane: Mesh<Call>,
     /// The way to the control thread.
     pub control: ControlClient,
+    /// In a cluster: its replicas' streams, and the way to the other nodes.
+    pub streams: Option<Rc<Streams>>,
     /// Group coordinators of the `__consumer_offsets` partitions that this shard owns.
     pub groups: GroupHosts,
     /// Incremental fetch sessions of connections on this shard (KIP-227).

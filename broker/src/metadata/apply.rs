@@ -9,7 +9,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use storage::types::LogId;
+use storage::types::{LogId, Offset};
 use wire::kafka::{Str, Uuid};
 
 use crate::config::definition::Definition;
@@ -42,6 +42,14 @@ impl MetadataImage {
     /// Records that do not fit this image. The image itself stays as it is.
     pub fn apply(&self, group: &[Record]) -> Result<Applied, Inconsistent> {
         Building::new(self).all(&[group])
+    }
+
+    /// The same of several groups.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    pub fn apply_all(&self, groups: &[impl AsRef<[Record]>]) -> Result<Applied, Inconsistent> {
+        Building::new(self).all(groups)
     }
 
     /// The image that groups lead to, one after the other. A topic is copied once however many of them change it, for a change of some
@@ -163,11 +171,13 @@ impl Building {
     }
 
     fn all(mut self, groups: &[impl AsRef<[Record]>]) -> Result<Applied, Inconsistent> {
-        self.image.version += groups.len() as u64;
         let mut defaults_changed = false;
-        for record in groups.iter().flat_map(AsRef::as_ref) {
-            defaults_changed |= matches!(record, Record::BrokerConfig { .. });
-            self.record(record)?;
+        for group in groups {
+            self.image.version += 1;
+            for record in group.as_ref() {
+                defaults_changed |= matches!(record, Record::BrokerConfig { .. });
+                self.record(record)?;
+            }
         }
         self.put_all()?;
         if defaults_changed {
@@ -182,9 +192,10 @@ impl Building {
         match record {
             Record::Cluster { id } => self.image.cluster_id = Str::from(id.clone()),
             Record::Node { node, rack, endpoints } => {
-                let shards = self.image.nodes.get(&NodeId(*node)).map_or(0, |known| known.shards);
+                let known = self.image.nodes.get(&NodeId(*node));
+                let (shards, is_fenced) = known.map_or((0, false), |known| (known.shards, known.is_fenced));
                 let rack = rack.clone().map(Str::from);
-                let node = Node { id: NodeId(*node), rack, endpoints: endpoints.clone(), shards };
+                let node = Node { id: NodeId(*node), rack, endpoints: endpoints.clone(), shards, is_fenced };
                 self.image.nodes.insert(node.id, node);
             }
             Record::Shards { node, count } => self.shards(NodeId(*node), *count)?,
@@ -221,6 +232,34 @@ impl Building {
                 self.quota(Entity::of_record(quota), &quota.name, quota.value_bits)?;
             }
             Record::GroupConfig { group, name, value } => self.group_config(group, (name, value)),
+            Record::Life { node, is_live } => self.life(NodeId(*node), *is_live)?,
+            Record::LogStart { topic, index, start } => {
+                let partitions = &mut self.touch(Uuid(*topic))?.partitions;
+                let known = usize::try_from(*index).ok().and_then(|index| partitions.get_mut(index));
+                let known = known.ok_or_else(|| wrong("a start of a partition that is not known"))?;
+                known.start_min = known.start_min.max(Offset(*start));
+            }
+            Record::Member(_) => return Err(wrong("a member's own record")),
+        }
+        Ok(())
+    }
+
+    fn life(&mut self, node: NodeId, is_live: bool) -> Result<(), Inconsistent> {
+        let known =
+            self.image.nodes.get_mut(&node).ok_or_else(|| wrong("the life of a node that is not known"))?;
+        known.is_fenced = !is_live;
+        let ends = |partition: &Partition| {
+            !partition.is_alone() && partition.leading().is_some_and(|leader| leader.node == node)
+        };
+        let before = self.image.ordered.clone();
+        for topic in before.values().filter(|topic| topic.partitions.iter().any(ends)) {
+            self.touch(topic.id)?;
+        }
+        let version = self.image.version;
+        for partition in
+            self.touched.values_mut().flat_map(|topic| &mut topic.partitions).filter(|each| ends(each))
+        {
+            *partition = partition.closed(version);
         }
         Ok(())
     }
@@ -302,6 +341,7 @@ impl Building {
         if let Some(log) = partition.logs().map(|(_, log)| log).filter(is_new).find(|log| *log < next_log) {
             return Err(wrong(&format!("log {log} was given before")));
         }
+        let partition = Partition { start_min: before.start_min, ..partition };
         self.replace(id, &partition)
     }
 

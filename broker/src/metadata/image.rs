@@ -59,6 +59,8 @@ pub struct Node {
     pub endpoints: Vec<EndpointRecord>,
     /// How many shards it has; 0 until it said so.
     pub shards: u32,
+    /// It is taken for gone: it leads nothing, and clients are not told of it.
+    pub is_fenced: bool,
 }
 
 /// Where a partition is led, as seen from the node that an image is for.
@@ -233,6 +235,30 @@ impl MetadataImage {
         self.nodes.get(&id)
     }
 
+    /// Whether a node is there and not fenced.
+    pub fn is_live(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| !node.is_fenced)
+    }
+
+    /// The replica that serves a partition. The only one of a partition stays its leader while its node is gone, and serves nobody.
+    pub fn serving<'a>(&self, partition: &'a Partition) -> Option<&'a Replica> {
+        partition.leading().filter(|leader| leader.node == self.local.node || self.is_live(leader.node))
+    }
+
+    /// What has happened to topics since an earlier image: for one that is not made from that by records.
+    pub fn changes_since(&self, earlier: &MetadataImage) -> Vec<TopicChange> {
+        let removed =
+            earlier.topics().filter(|topic| !self.has_topic_id(&topic.id)).cloned().map(TopicChange::Removed);
+        let others = self.topics().filter_map(|after| match earlier.topic_by_id(&after.id) {
+            None => Some(TopicChange::Created(Arc::clone(after))),
+            Some(before) if before == after => None,
+            Some(before) => {
+                Some(TopicChange::Changed { before: Arc::clone(before), after: Arc::clone(after) })
+            }
+        });
+        removed.chain(others).collect()
+    }
+
     /// How many shards this node's partitions are placed on.
     pub fn shards(&self) -> u32 {
         self.node(self.local.node).map_or(0, |node| node.shards)
@@ -245,7 +271,7 @@ impl MetadataImage {
 
     /// Where a partition is led.
     pub fn owner_of(&self, partition: &Partition) -> Owner {
-        match partition.leading() {
+        match self.serving(partition) {
             Some(leader) if leader.node == self.local.node => Owner::Shard(self.shard_of(leader)),
             Some(leader) => Owner::Node(leader.node),
             None => Owner::Nobody,

@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
-use storage::types::{LeaderEpoch, LogId, ProducerId};
+use storage::types::{LeaderEpoch, LogId, Offset, ProducerId};
 
 use crate::ids::{NodeId, Place};
 use crate::metadata::records::{FurtherLogRecord, GivenUpRecord, LogKind, PartitionRecord, ReplicaRecord};
+use crate::replication::in_sync::InSync;
 
 /// A partition as the image knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct Partition {
     pub closed_at: u64,
     /// Under which the broker itself appends for the further logs, on whichever replica.
     pub producer_id: Option<ProducerId>,
+    /// Its leader starts its log here at least.
+    pub start_min: Offset,
 }
 
 /// One copy of a partition.
@@ -76,6 +79,20 @@ impl Partition {
         self.replicas.len() == 1 && self.given_up.iter().all(|gone| !gone.in_sync)
     }
 
+    /// Its in-sync set.
+    pub fn in_sync(&self) -> Option<InSync> {
+        let given_up = self.given_up.iter().filter(|gone| gone.in_sync).map(|gone| gone.log);
+        let others = self.replicas.iter().filter(|replica| replica.in_sync).map(|replica| replica.log);
+        InSync::new(self.in_sync_version, others.chain(given_up))
+    }
+
+    /// Without a leader, in the next epoch, from the image of this version on.
+    #[must_use]
+    pub fn closed(&self, version: u64) -> Partition {
+        let leader_epoch = LeaderEpoch(self.leader_epoch.0.saturating_add(1));
+        Partition { leader: None, leader_epoch, closed_at: version, ..self.clone() }
+    }
+
     /// The replica on a node.
     pub fn replica_on(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)
@@ -109,6 +126,7 @@ impl Partition {
             leader_epoch: LeaderEpoch(record.leader_epoch),
             closed_at: record.closed_at,
             producer_id: record.producer_id.map(ProducerId),
+            start_min: Offset::ZERO,
         };
         partition.check().map(|()| partition)
     }

@@ -7,6 +7,7 @@
 // rkyv's derive declares types of its own, without documentation.
 #![allow(missing_docs)]
 
+pub mod member;
 mod v1;
 
 use std::fmt;
@@ -126,6 +127,25 @@ pub enum Record {
         /// Its text; none takes the group's own value away.
         value: Option<String>,
     },
+    /// A process of a node begins to serve (it *registers*), or is taken for gone (it is *fenced*). Either closes all that the node
+    /// leads, but for partitions with one replica: a leadership never outlives its process.
+    Life {
+        /// The node.
+        node: i32,
+        /// It serves from now on.
+        is_live: bool,
+    },
+    /// Whoever leads a partition starts its log here at least: a replica that has answered an election did.
+    LogStart {
+        /// The topic.
+        topic: TopicIdBytes,
+        /// The index in the topic.
+        index: i32,
+        /// The offset.
+        start: i64,
+    },
+    /// What a member of a cluster keeps for itself. No image takes it: its file has nothing else behind a snapshot.
+    Member(Box<member::MemberRecord>),
 }
 
 impl Record {
@@ -154,7 +174,10 @@ impl Record {
             | Self::Partition { .. }
             | Self::Place { .. }
             | Self::RemoveTopic { .. }
+            | Self::Life { .. }
+            | Self::LogStart { .. }
             | Self::ProducerIds { .. } => 0,
+            Self::Member(record) => record.bytes(),
         }
     }
 }

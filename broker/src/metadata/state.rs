@@ -11,6 +11,8 @@ impl MetadataImage {
             let rack = node.rack.as_ref().map(|rack| rack.as_str().to_owned());
             records.push(Record::Node { node: node.id.0, rack, endpoints: node.endpoints.clone() });
             records.push(Record::Shards { node: node.id.0, count: node.shards });
+            // Before any topic, so that it closes nothing.
+            records.extend(node.is_fenced.then_some(Record::Life { node: node.id.0, is_live: false }));
         }
         let clusterwide = self.cluster_overrides.iter().map(|each| (None, each));
         let of_nodes =
@@ -44,6 +46,12 @@ fn topic_records(topic: &Topic, records: &mut Vec<Record>) {
         topic: id,
         index: partition.index,
         state: Box::new(partition.record()),
+    }));
+    let started = topic.partitions.iter().filter(|partition| partition.start_min.0 > 0);
+    records.extend(started.map(|each| Record::LogStart {
+        topic: id,
+        index: each.index,
+        start: each.start_min.0,
     }));
     records.extend(topic.overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id,

@@ -22,6 +22,7 @@ use reactor::sync::Notify;
 use reactor::{Instant, Pace, Priority, Share, Shutdown, TcpStream};
 use tracing::{debug, info};
 
+use crate::cluster;
 use crate::config::listener::ListenerId;
 use crate::handlers::context::Presence;
 use crate::handlers::response::Response;
@@ -100,6 +101,13 @@ async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
         queue.unmuted_or_left(context, stream, &peer.presence).await;
         let head = match reader.head(|| activity.frame_started()).await {
             Ok(head) => head,
+            // Another node, which waits for an answer before it says more.
+            Err(FrameError::Length(cluster::MAGIC)) if is_first && context.streams.is_some() => {
+                if let Some((streams, loose)) = context.streams.as_ref().zip(stream.give_away().ok()) {
+                    streams.cluster().let_in(loose);
+                }
+                return;
+            }
             Err(error) => {
                 unreadable(context, peer, &error);
                 if let (true, FrameError::Length(length)) = (is_first, &error) {

@@ -15,6 +15,7 @@ const HTTP_ANSWER: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\
 pub(super) enum Stranger {
     Http,
     Tls,
+    Peer,
     Unknown,
 }
 
@@ -25,6 +26,7 @@ impl Stranger {
             b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" | b"PRI " => Self::Http,
             // A handshake record of TLS 1.0 to 1.3.
             [22, 3, _, _] => Self::Tls,
+            _ if length == crate::cluster::MAGIC => Self::Peer,
             _ => Self::Unknown,
         }
     }
@@ -43,6 +45,7 @@ impl fmt::Display for Stranger {
         f.write_str(match self {
             Self::Http => "HTTP: metrics and health are on the admin port",
             Self::Tls => "TLS: it is not built yet, clients need security.protocol=PLAINTEXT",
+            Self::Peer => "that of a cluster's nodes, and this one was started without --cluster",
             Self::Unknown => "unknown",
         })
     }

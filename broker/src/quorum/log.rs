@@ -1,9 +1,14 @@
 //! A member's log in memory, and what of it is on its disk.
 
+// rkyv's derive declares types of its own, without documentation.
+#![allow(missing_docs)]
+
+use rkyv::{Archive, Deserialize, Serialize};
+
 use super::message::{Body, Entry, Index, Member, Point, Term, Voters};
 
 /// The newest term that a member knows, and for whom it has voted there.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Vote {
     /// The term.
     pub term: Term,
@@ -12,7 +17,7 @@ pub struct Vote {
 }
 
 /// What a log begins behind: a snapshot has the entries up to there, all committed.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Base {
     /// The last of them; 0 and 0 where there is none.
     pub last: Point,
@@ -21,7 +26,7 @@ pub struct Base {
 }
 
 /// What is to become durable, all or nothing, with one sync.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Write {
     /// In every one, so also in a file that begins anew.
     pub vote: Vote,
@@ -61,6 +66,10 @@ impl Stored {
         {
             return Err("a vote that is taken back");
         }
+        if !entries.iter().all(Entry::is_sound) || base.as_ref().is_some_and(|base| !base.voters.are_sound())
+        {
+            return Err("voters that cannot be");
+        }
         let before = match &base {
             Some(base) => Some(base.last).filter(|last| last.index.checked_add(1) == Some(first)),
             None => first
@@ -86,6 +95,18 @@ impl Stored {
         }
         (self.vote, self.commit) = (vote, commit);
         Ok(())
+    }
+}
+
+impl Stored {
+    /// What the log begins behind.
+    pub fn base(&self) -> &Base {
+        &self.log.base
+    }
+
+    /// The entries behind that which are known to be committed.
+    pub fn committed(&self) -> &[Entry] {
+        &self.log.entries[..(self.commit - self.log.base.last.index) as usize]
     }
 }
 

@@ -1,8 +1,12 @@
 //! What members of the quorum say to one another, and what their log has.
 
+// rkyv's derive declares types of its own, without documentation.
+#![allow(missing_docs)]
+
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkyv::{Archive, Deserialize, Serialize};
 
 use super::log::Base;
 use crate::ids::NodeId;
@@ -13,7 +17,7 @@ pub type Term = u64;
 pub type Index = u64;
 
 /// A node with one of its disks. With an empty one it has forgotten its votes, and is somebody else.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 pub struct Member {
     /// Its number.
     pub node: NodeId,
@@ -22,7 +26,7 @@ pub struct Member {
 }
 
 /// The members that vote; never none.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Voters(Arc<[Member]>);
 
 impl Voters {
@@ -30,8 +34,12 @@ impl Voters {
     pub fn new(members: impl IntoIterator<Item = Member>) -> Option<Self> {
         let mut members: Vec<Member> = members.into_iter().collect();
         members.sort_unstable();
-        (!members.is_empty() && members.is_sorted_by(|one, next| one.node < next.node))
-            .then(|| Self(members.into()))
+        Some(Self(members.into())).filter(Self::are_sound)
+    }
+
+    /// Whether they are what [`Self::new`] makes: to be asked of those that were read.
+    pub fn are_sound(&self) -> bool {
+        !self.0.is_empty() && self.0.is_sorted_by(|one, next| one.node < next.node)
     }
 
     /// In the order of their numbers.
@@ -51,7 +59,9 @@ impl Voters {
 }
 
 /// An entry's place. Of two logs the one whose last is greater is the more complete.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
+)]
 pub struct Point {
     /// In which a leader made it.
     pub term: Term,
@@ -60,7 +70,7 @@ pub struct Point {
 }
 
 /// One entry of the log.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Entry {
     /// In which a leader made it.
     pub term: Term,
@@ -69,7 +79,7 @@ pub struct Entry {
 }
 
 /// What an entry says.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum Body {
     /// A term's first: when it is committed, all before it is.
     Begin,
@@ -80,7 +90,7 @@ pub enum Body {
 }
 
 /// From one member to another.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Message {
     /// The sender's.
     pub term: Term,
@@ -88,8 +98,29 @@ pub struct Message {
     pub said: Said,
 }
 
+impl Entry {
+    pub(super) fn is_sound(&self) -> bool {
+        if let Body::Voters(voters) = &self.body { voters.are_sound() } else { true }
+    }
+}
+
+impl Message {
+    /// Whether a member may have said so: to be asked of one from the network.
+    pub fn is_sound(&self) -> bool {
+        const MAX: u64 = u64::MAX / 2;
+        self.term < MAX
+            && match &self.said {
+                Said::Append { before, entries, .. } => {
+                    before.index < MAX && entries.iter().all(Entry::is_sound)
+                }
+                Said::Snapshot(base) => base.last.index < MAX && base.voters.are_sound(),
+                _ => true,
+            }
+    }
+}
+
 /// What a message says.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum Said {
     /// Would you vote for me in the next term? Changes nothing at the receiver.
     AskPreVote {

@@ -5,8 +5,7 @@
 //! sync but what promises it, so heartbeats are answered while the disk is busy.
 //!
 //! [`Raft`] knows no time, so that every order of events can be searched (`broker/tests/search/`); [`Timed`] says when.
-//!
-//! Nothing in the product runs it yet.
+//! `cluster/` runs it.
 
 mod follower;
 mod leader;

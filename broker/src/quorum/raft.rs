@@ -2,7 +2,7 @@
 
 use super::leader::Progress;
 use super::log::{Base, Log, Stored, Vote, Write};
-use super::message::{Entry, Index, Member, Message, Said, Term, Voters};
+use super::message::{Entry, Index, Member, Message, Point, Said, Term, Voters};
 
 /// See [the module](super).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -138,6 +138,11 @@ impl Raft {
     /// Up to here entries are committed, and durable on this member. While a snapshot that it was sent is not, 0.
     pub fn shown(&self) -> Index {
         self.commit.min(self.disk.synced.1)
+    }
+
+    /// The end of its log.
+    pub fn last(&self) -> Point {
+        self.log.last()
     }
 
     /// Who has applied less than this takes the snapshot first.

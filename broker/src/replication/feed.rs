@@ -30,6 +30,11 @@ impl Feed {
         Self { next: end, has_mark: false }
     }
 
+    /// The first offset that it was not sent.
+    pub fn next(&self) -> Offset {
+        self.next
+    }
+
     /// Of a leader whose epoch begins at `mark`, and who may send what is below `end`.
     pub fn due(&self, mark: Offset, end: Offset) -> Option<Due> {
         if !self.has_mark && (self.next >= mark || planted(Planted::MarkFirst)) {

@@ -8,7 +8,7 @@
 //! a replica that has applied a closing takes nothing of older epochs again, also after a start (`Log::fence`); a leadership ends with its
 //! process; an empty disk has other log ids.
 //!
-//! Nothing in the product runs it yet.
+//! `streams/` runs it.
 
 pub mod election;
 pub mod feed;

@@ -25,7 +25,7 @@ pub enum Parting {
     Cut(Offset),
     /// To tell of its epochs before this one.
     Older(LeaderEpoch),
-    /// To begin anew at the leader's start: it has nothing of use.
+    /// To begin anew at the later of the two starts: it has nothing of use.
     Begin(Offset),
 }
 
@@ -64,6 +64,7 @@ pub fn part(leader: History<'_>, follower: History<'_>) -> Parting {
         (None, None) if (follower.start, follower.end) == (leader.start, leader.start) => {
             Parting::Cut(leader.start)
         }
-        _ => Parting::Begin(leader.start),
+        // Never below its own start: what it has deleted was committed, and it would else look as if it lacked that.
+        _ => Parting::Begin(follower.start.clamp(leader.start, leader.end)),
     }
 }

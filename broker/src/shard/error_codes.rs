@@ -14,6 +14,11 @@ pub enum AppendError {
     UnknownProducer,
     /// The log would need a new file for it, and the file system has few inodes left.
     FewInodes,
+    /// Fewer replicas are in sync than `min.insync.replicas`.
+    TooFewReplicas {
+        /// The log has the batch, and it may be committed yet.
+        is_appended: bool,
+    },
     /// The log did not take it.
     Stage(StageError),
     /// The log took it and could not make it durable.
@@ -28,6 +33,8 @@ impl AppendError {
             AppendError::BehindRefused => ErrorCode::OutOfOrderSequenceNumber,
             AppendError::UnknownProducer => ErrorCode::UnknownProducerId,
             AppendError::FewInodes => ErrorCode::KafkaStorageError,
+            AppendError::TooFewReplicas { is_appended: false } => ErrorCode::NotEnoughReplicas,
+            AppendError::TooFewReplicas { is_appended: true } => ErrorCode::NotEnoughReplicasAfterAppend,
             AppendError::Stage(error) => stage_code(error),
             AppendError::Storage(error) => storage_code(error),
         }
@@ -60,6 +67,7 @@ impl AppendError {
             AppendError::NotLeader
                 | AppendError::BehindRefused
                 | AppendError::UnknownProducer
+                | AppendError::TooFewReplicas { .. }
                 | AppendError::Stage(
                     StageError::OutOfOrderSequence { .. } | StageError::InvalidProducerEpoch { .. }
                 )
@@ -75,7 +83,10 @@ impl AppendError {
             AppendError::Stage(error) => self.has_message().then(|| error.to_string()),
             AppendError::Storage(error) => Some(error.to_string()),
             AppendError::FewInodes => Some(FEW_INODES.to_owned()),
-            AppendError::NotLeader | AppendError::BehindRefused | AppendError::UnknownProducer => None,
+            AppendError::NotLeader
+            | AppendError::BehindRefused
+            | AppendError::UnknownProducer
+            | AppendError::TooFewReplicas { .. } => None,
         }
     }
 }

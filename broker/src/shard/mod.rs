@@ -2,6 +2,7 @@
 
 pub mod budgets;
 pub mod error_codes;
+pub mod lead;
 pub mod mesh;
 pub mod partition;
 pub mod quota;
@@ -30,7 +31,7 @@ pub enum Acks {
     None,
     /// The leader's.
     Leader,
-    /// Those of all in-sync replicas, and at least `min.insync.replicas`.
+    /// Those of most in-sync replicas, and at least `min.insync.replicas`.
     All,
 }
 

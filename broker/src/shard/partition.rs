@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use reactor::Priority;
@@ -17,6 +18,7 @@ use storage::{
 use wire::kafka::error_code::ErrorCode;
 
 use super::error_codes::{AppendError, storage_code};
+use super::lead::{Appends, Followers, Lead};
 use super::validate::Checked;
 use super::{Acks, PartitionId};
 use crate::config::topic_config::TopicConfig;
@@ -31,6 +33,8 @@ pub struct Partition {
     store: Store,
     config: RefCell<Arc<TopicConfig>>,
     leadership: Cell<Leadership>,
+    /// While it leads, and there are other replicas.
+    lead: RefCell<Option<Rc<Lead>>>,
     /// The high watermark was moved, or the leadership has ended.
     moved: Notify,
     /// When a failing disk was told of last.
@@ -109,6 +113,8 @@ pub struct Appended {
     last_offset: Offset,
     ticket: Ticket,
     acks: Acks,
+    /// A coordinator waits for as long as the leadership lasts.
+    purpose: Purpose,
     /// In another one the same offsets may be another's records.
     epoch: LeaderEpoch,
 }
@@ -204,6 +210,7 @@ impl Partition {
             store,
             config: RefCell::new(config),
             leadership: Cell::new(leadership),
+            lead: RefCell::new(None),
             moved: Notify::new(),
             logged: Cell::new(None),
             unreadable: RefCell::new(None),
@@ -240,8 +247,48 @@ impl Partition {
             "{now:?} after {before:?}"
         );
         self.log.fence(LeaderEpoch(now.epoch.0.saturating_add(i32::from(now.role == Role::Left))));
+        self.lead.take();
         self.moved.notify_all();
         true
+    }
+
+    /// It has followers, in the leadership that has just begun.
+    pub fn set_lead(&self, lead: Rc<Lead>) {
+        assert!(self.leadership().role == Role::Leader && self.log.is_replicated());
+        self.lead.replace(Some(lead));
+    }
+
+    /// Those who wait look at that again.
+    pub fn lead_has_changed(&self) {
+        self.moved.notify_all();
+    }
+
+    /// Its followers, if it has any, are to hear of the log's end and start.
+    pub fn tell_followers(&self) {
+        if let Some(lead) = &*self.lead.borrow()
+            && lead.grown.logs.borrow_mut().insert(self.log.id())
+        {
+            lead.grown.news.notify_one();
+        }
+    }
+
+    fn lead_is(&self, so: impl FnOnce(&Lead) -> bool) -> bool {
+        self.lead.borrow().as_deref().is_some_and(so)
+    }
+
+    /// Whether a client is let wait for the followers.
+    fn check_followers(&self, is_appended: bool) -> Result<(), AppendError> {
+        match self.lead.borrow().as_ref().map(|lead| lead.followers.get()) {
+            None | Some(Followers::Enough) => Ok(()),
+            Some(Followers::TooFew) => Err(AppendError::TooFewReplicas { is_appended }),
+            // Upon this he asks who leads.
+            Some(Followers::Silent) => Err(AppendError::NotLeader),
+        }
+    }
+
+    /// Whether its high watermark is no lower than any that was shown before (KIP-207).
+    pub fn check_settled(&self) -> Result<(), ErrorCode> {
+        if self.lead_is(|lead| !lead.is_settled.get()) { Err(ErrorCode::OffsetNotAvailable) } else { Ok(()) }
     }
 
     /// All its offsets, as they are now.
@@ -276,13 +323,30 @@ impl Partition {
 
     /// As its leader: waits for room, then fixes the offsets of a batch and puts it on its way to the disk.
     pub async fn append(&self, batch: &Checked, by: Appender) -> Result<Appended, AppendError> {
-        let Leadership { role: Role::Leader, epoch } = self.leadership() else {
+        while self.lead_is(|lead| lead.appends.get() == Appends::Held) {
+            self.moved.notified().await;
+        }
+        let (Leadership { role: Role::Leader, epoch }, false) =
+            (self.leadership(), self.lead_is(|lead| lead.appends.get() == Appends::Refused))
+        else {
             return Err(AppendError::NotLeader);
         };
         let Appender { origin, weight, acks, purpose } = by;
+        if (acks, purpose) == (Acks::All, Purpose::Data) {
+            self.check_followers(false)?;
+        }
         let append =
             Append { bytes: &batch.bytes, header: &batch.header, sent: &batch.sent, purpose, origin, weight };
         let staged = self.log.append(append, Source::Leader { epoch }).await;
+        // Also of a refusal: another replica may do better.
+        self.tell_followers();
+        // In a box: it would else be part of every connection.
+        if matches!(staged, Err(StageError::OutOfOrderSequence { .. }))
+            && self.log.is_replicated()
+            && !Box::pin(self.still_leads(epoch)).await
+        {
+            return Err(AppendError::NotLeader);
+        }
         let Staged { base_offset, last_offset, repeated, ticket } =
             staged.map_err(|error| self.refused(error))?;
         // Kafka 4.3 answers a retry so whatever clock the topic has.
@@ -294,8 +358,26 @@ impl Partition {
             last_offset,
             ticket,
             acks,
+            purpose,
             epoch,
         })
+    }
+
+    /// Asks the followers whether another has been elected. Who has not heard of his successor lacks what that one has taken, and must
+    /// not tell a producer that a batch is missing: clients give up upon that, or begin anew and write twice.
+    async fn still_leads(&self, epoch: LeaderEpoch) -> bool {
+        let leads = || self.leadership() == (Leadership { role: Role::Leader, epoch });
+        let Some(lead) = self.lead.borrow().clone().filter(|_| leads()) else { return leads() };
+        let doubt = lead.doubts.get() + 1;
+        lead.doubts.set(doubt);
+        self.tell_followers();
+        let answered = async {
+            while leads() && lead.confirmed.get() < doubt {
+                self.moved.notified().await;
+            }
+        };
+        let _ = reactor::timeout(crate::limits::HELD_MAX, answered).await;
+        lead.confirmed.get() >= doubt
     }
 
     /// Waits for room for so many bytes of a coordinator that are yet to be made. None where they will be refused.
@@ -323,7 +405,12 @@ impl Partition {
         durable.map_err(AppendError::Storage)?;
         if appended.acks == Acks::All && self.log.is_replicated() {
             // In a box: it would else be part of every connection.
-            return Box::pin(self.committed(Offset(appended.last_offset.0 + 1), appended.epoch)).await;
+            return Box::pin(self.committed_for(
+                appended.purpose,
+                Offset(appended.last_offset.0 + 1),
+                appended.epoch,
+            ))
+            .await;
         }
         Ok(())
     }
@@ -337,9 +424,21 @@ impl Partition {
 
     /// Waits until the high watermark has come to `end`, which is flushed, while this shard leads in `epoch`.
     pub async fn committed(&self, end: Offset, epoch: LeaderEpoch) -> Result<(), AppendError> {
+        self.committed_for(Purpose::Coordination, end, epoch).await
+    }
+
+    async fn committed_for(
+        &self,
+        purpose: Purpose,
+        end: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<(), AppendError> {
         while self.leadership() == (Leadership { role: Role::Leader, epoch }) {
             if self.log.high_watermark() >= end {
                 return Ok(());
+            }
+            if purpose == Purpose::Data {
+                self.check_followers(true)?;
             }
             self.moved.notified().await;
         }
@@ -392,7 +491,9 @@ impl Partition {
         match epoch {
             older if older != -1 && older < own.epoch.0 => Err(ErrorCode::FencedLeaderEpoch),
             newer if newer > own.epoch.0 => Err(ErrorCode::UnknownLeaderEpoch),
-            _ if own.role != Role::Leader => Err(ErrorCode::NotLeaderOrFollower),
+            _ if own.role != Role::Leader || self.lead_is(|lead| lead.is_hidden.get()) => {
+                Err(ErrorCode::NotLeaderOrFollower)
+            }
             _ => Ok(()),
         }
     }
@@ -455,11 +556,11 @@ impl Found {
 
 impl Partition {
     /// One edge of the log, as consumers see it.
-    pub fn edge(&self, edge: Edge) -> Found {
+    pub fn edge(&self, edge: Edge) -> Result<Found, ErrorCode> {
         match edge {
-            Edge::Latest => self.at(self.high_watermark()),
-            Edge::Earliest => self.at(self.log_start_offset()),
-            Edge::Nothing => Found::NOTHING,
+            Edge::Latest => self.check_settled().map(|()| self.at(self.high_watermark())),
+            Edge::Earliest => Ok(self.at(self.log_start_offset())),
+            Edge::Nothing => Ok(Found::NOTHING),
         }
     }
 
@@ -467,7 +568,8 @@ impl Partition {
     pub async fn find(&self, query: OffsetQuery, reader: Origin) -> Result<Found, ErrorCode> {
         let bound = Offset(self.high_watermark());
         let by_time = match query {
-            OffsetQuery::Edge(edge) => return Ok(self.edge(edge)),
+            OffsetQuery::Edge(edge) => return self.edge(edge),
+            _ if self.check_settled().is_err() => return Err(ErrorCode::OffsetNotAvailable),
             OffsetQuery::MaxTimestamp => self.log.on_behalf_of(reader).max_timestamp(bound).await,
             OffsetQuery::AtOrAfter(time) => {
                 self.log.on_behalf_of(reader).offset_for_timestamp(Timestamp(time), bound).await
@@ -546,11 +648,27 @@ impl Partition {
         }
         let high_watermark = self.high_watermark();
         let before = if offset == -1 { high_watermark } else { offset };
+        if offset == -1 || before > high_watermark {
+            self.check_settled().map_err(|_| ErrorCode::LeaderNotAvailable)?;
+        }
         if before < 0 || before > high_watermark {
             return Err(ErrorCode::OffsetOutOfRange);
         }
+        let leadership = self.leadership();
         match self.log.delete_records(Offset(before)).await {
-            Ok(start) => Ok(start.0),
+            Ok(start) => {
+                // Else the next leader might show them again.
+                self.tell_followers();
+                while self.lead_is(|lead| lead.start.get() < start) && self.leadership() == leadership {
+                    self.check_followers(false).map_err(|error| error.code())?;
+                    self.moved.notified().await;
+                }
+                if self.leadership() == leadership {
+                    Ok(start.0)
+                } else {
+                    Err(ErrorCode::NotLeaderOrFollower)
+                }
+            }
             Err(error) => {
                 if self.logs_now() {
                     tracing::error!(partition = %self.log.name(), %error, "records not deleted");

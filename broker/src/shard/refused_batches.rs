@@ -255,8 +255,15 @@ impl RefusedBatches {
             refused.batch = next;
             return;
         }
-        known.noted.remove(&key);
-        self.count.set(self.count.get() - 1);
+        drop(all);
+        self.forget((origin, stream), batch.producer);
+    }
+
+    /// Nothing of this producer is stopped any more.
+    pub fn forget(&self, (origin, stream): (Origin, Stream), producer: ProducerId) {
+        let mut all = self.by_client.borrow_mut();
+        let Some(known) = all.get_mut(&client(origin)) else { return };
+        self.count.set(self.count.get() - usize::from(known.noted.remove(&(stream, producer)).is_some()));
         if known.noted.is_empty() && known.forgot_until.is_none() {
             all.remove(&client(origin));
         }

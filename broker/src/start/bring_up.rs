@@ -9,7 +9,8 @@ use storage::DataDir;
 
 use super::error::StartError;
 use super::on_shard::{Recovered, ShardSetup};
-use super::{check, layout};
+use super::{check, joining, layout};
+use crate::cluster::{self, messages::Ask};
 use crate::config::BrokerConfig;
 use crate::config::broker_ids::BrokerIds;
 use crate::config::listener::{Addresses, ListenerId};
@@ -26,6 +27,9 @@ use crate::shard::mesh::mesh;
 pub(super) trait Threads {
     /// Lets the control plane serve.
     fn start_control(&mut self, control: Control) -> Result<(), StartError>;
+
+    /// Gives a node of a cluster the reactor that knows the others ([`cluster::run`]).
+    fn start_cluster(&mut self, setup: cluster::Setup) -> Result<(), StartError>;
 
     /// Gives a shard its reactor, on which it lives ([`on_shard::run`](super::on_shard::run)).
     fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError>;
@@ -82,22 +86,35 @@ pub(super) async fn bring_up(
     threads: &mut impl Threads,
 ) -> Result<Up, StartError> {
     let mut data_dir = take_folders(&mut config).await?;
-    let config = Arc::new(config);
     let dir = data_dir.path().join("metadata");
-    let loaded = layout::load(ControlOptions { config: Arc::clone(&config), dir, shards }, &data_dir).await?;
-    let shards = loaded.image().shards();
-    let mut control = Control::open(loaded)?;
-    let (client, image) = (control.client(), Arc::clone(control.image()));
-    let (setups, stops, steps) = shard_setups(&config, &data_dir, &mut control, &addresses, shards)?;
+    let (config, mut control, joined) = if config.cluster.is_some() {
+        let (config, control, joined) =
+            joining::join(config, &dir, (&addresses, shards), |setup| threads.start_cluster(setup)).await?;
+        (config, control, Some(joined))
+    } else {
+        let config = Arc::new(config);
+        let loaded =
+            layout::load(ControlOptions { config: Arc::clone(&config), dir, shards }, &data_dir).await?;
+        (config, Control::open(loaded)?, None)
+    };
+    let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
+    let (mut setups, stops, steps) = shard_setups(&config, &data_dir, &mut control, &addresses, shards)?;
     threads.start_control(control)?;
+    if let Some(joined) = &joined {
+        image = joined.registered(&mut setups).await?;
+    }
     layout::hand_over(&config, &data_dir, &image).await?;
     data_dir.hold_folders(shards).await?;
     for setup in setups {
         threads.start_shard(setup)?;
     }
     let recovered = steps.wait_until_recovered(shards).await?;
-    threads.check_free(&addresses)?;
+    // A node of a cluster has listened since it began.
+    if joined.is_none() {
+        threads.check_free(&addresses)?;
+    }
     steps.open_listeners().await?;
+    joined.inspect(|joined| joined.cluster.ask(Ask::Listening));
     Ok(Up { recovered, control: client, stops, data_dir })
 }
 
@@ -141,6 +158,7 @@ fn shard_setups(
             config: config.clone(),
             data_dir: data_dir.path().to_path_buf(),
             control: control.client(),
+            cluster: None,
             image: Arc::clone(control.image()),
             updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardEnded)?,
             asks: control.asks(ShardId(index)).ok_or(StartError::ShardEnded)?,

@@ -163,6 +163,10 @@ pub(super) async fn contents(config: &BrokerConfig) -> Result<Option<String>, St
     let holder = storage::check_folders(data, commit_logs).await?;
     // One that cannot be read now is for the start to judge: whoever uses it may be replacing its files.
     let metadata = MetadataLog::look(&data.join("metadata")).unwrap_or_default();
+    crate::control::membership::check_folder(config, &metadata)?;
+    if config.cluster.is_some() {
+        return Ok(holder);
+    }
     let records = metadata.snapshot.iter().chain(&metadata.groups).flatten();
     let nodes: Vec<NodeId> = records
         .filter_map(|record| match record {

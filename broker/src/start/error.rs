@@ -79,7 +79,7 @@ impl StartError {
             | StartError::Folder { .. }
             | StartError::OfKafka(_)
             | StartError::Overlap { .. }
-            | StartError::Control(ControlError::OtherNode { .. }) => true,
+            | StartError::Control(ControlError::OtherNode { .. } | ControlError::Cluster(_)) => true,
             StartError::Listen { error, .. }
             | StartError::Admin { error, .. }
             | StartError::Control(ControlError::Log(LogError::Io(_, error))) => never_passes(error),

@@ -117,7 +117,7 @@ pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<Log
 
 /// What a shard's storage is told.
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
-    let config = &config.store;
+    let (has_served, config) = (config.has_served, &config.store);
     StoreOptions {
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
         commit_log_bytes: config.commit_log_bytes,
@@ -132,7 +132,7 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
             SyncMethodSetting::Dsync => SyncChoice::Dsync,
         },
         // Partitions are handed over before any shard opens its store.
-        known: Known::Surely,
+        known: if has_served { Known::Surely } else { Known::Perhaps },
         ..StoreOptions::new(data_dir, shard.0)
     }
 }

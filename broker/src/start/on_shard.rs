@@ -17,6 +17,7 @@ use tracing::{error, info, warn};
 
 use super::error::StartError;
 use super::{layout, observe, producer_expiry, replicas};
+use crate::cluster::{self, Followed};
 use crate::config::BrokerConfig;
 use crate::config::listener::ListenerId;
 use crate::control::{ControlClient, ImageUpdate};
@@ -40,6 +41,7 @@ use crate::shard::mesh::{Mesh, MeshEnd};
 use crate::shard::partition::Role;
 use crate::shard::quota::QuotaBuckets;
 use crate::shard::shard::Shard;
+use crate::streams::Streams;
 
 /// What a shard needs to live.
 pub(super) struct ShardSetup {
@@ -47,6 +49,7 @@ pub(super) struct ShardSetup {
     pub(super) config: Arc<BrokerConfig>,
     pub(super) data_dir: PathBuf,
     pub(super) control: ControlClient,
+    pub(super) cluster: Option<(cluster::Client, Receiver<Followed>)>,
     pub(super) image: Arc<MetadataImage>,
     pub(super) updates: Receiver<ImageUpdate>,
     pub(super) asks: Receiver<Ask>,
@@ -124,6 +127,9 @@ pub(super) async fn run(setup: ShardSetup) {
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
     let _ = stop.recv().await;
+    if let Some(streams) = &context.streams {
+        streams.hand_over().await;
+    }
     shut_down(&context, &listeners, &connections).await;
 }
 
@@ -153,7 +159,12 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
     let lane = Mesh::new(&setup.lane);
     let slots = config.network.fetch_session_slots as usize / lane.shards() as usize;
     let sessions = FetchSessions::new(slots, shard.memory.sessions.clone());
+    let streams = setup
+        .cluster
+        .clone()
+        .map(|cluster| Streams::start(Rc::clone(&shard), config, setup.control.clone(), cluster));
     let context = Rc::new(Context {
+        streams,
         groups: GroupHosts::new(hosts::Shared::new(
             GroupPolicy::from(&config.group),
             config.group.bytes_max as usize,
@@ -233,7 +244,12 @@ async fn retention(context: Rc<Context>) {
                 continue;
             }
             let now = context.shard.store.ages().now_for_records();
-            match partition.log.apply_retention(now).await {
+            let start = partition.log_start_offset();
+            let dropped = partition.log.apply_retention(now).await;
+            if partition.log_start_offset() > start {
+                partition.tell_followers();
+            }
+            match dropped {
                 Ok(Dropped { segments, bytes, start, by: Some(by) }) if context.shard.log_pace.allows() => {
                     let partition = partition.log.name();
                     info!(%partition, %by, segments, bytes, log_start = start.0, "retention has deleted records");

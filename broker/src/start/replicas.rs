@@ -21,12 +21,14 @@ use crate::metadata::topic_name::OFFSETS_TOPIC;
 use crate::shard::PartitionId;
 use crate::shard::partition::{Leadership, Partition, Role};
 use crate::shard::shard::Shard;
+use crate::streams::Streams;
 
 /// What of a shard follows the image.
 #[derive(Clone, Copy)]
 struct Here<'a> {
     shard: &'a Shard,
     groups: &'a GroupHosts,
+    streams: Option<&'a Rc<Streams>>,
     /// `offsets.topic.num.partitions`.
     offsets_partitions: i32,
 }
@@ -34,7 +36,12 @@ struct Here<'a> {
 impl<'a> Here<'a> {
     fn of(context: &'a Context) -> Self {
         let offsets_partitions = context.config.group.offsets_topic_partitions;
-        Self { shard: &context.shard, groups: &context.groups, offsets_partitions }
+        Self {
+            shard: &context.shard,
+            groups: &context.groups,
+            streams: context.streams.as_ref(),
+            offsets_partitions,
+        }
     }
 }
 
@@ -59,6 +66,7 @@ pub(super) async fn follow_images(context: Rc<Context>, updates: Receiver<ImageU
         }
         context.shard.set_image(update.image.clone());
         set_cleaner(&context);
+        context.streams.as_ref().inspect(|streams| streams.has_new_image());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
             context.groups.topics_deleted();
         }
@@ -93,16 +101,22 @@ async fn take(here: Here<'_>, image: &MetadataImage, topic: &Topic) {
         let Some(replica) = image.replica_at(partition, shard.index) else { continue };
         let role = if partition.leader == Some(replica.log) { Role::Leader } else { Role::Follower };
         let leadership = Leadership { role, epoch: partition.leader_epoch };
-        let Some(known) = shard.partition(PartitionId { topic: topic.id, index: partition.index }) else {
+        let id = PartitionId { topic: topic.id, index: partition.index };
+        if let Some(known) = shard.partition(id) {
+            assert!(known.log.id() == replica.log, "the replica before is still there");
+            // First, so that nobody who waits in the leadership before is answered because there are fewer replicas now.
+            if known.set_leadership(leadership) && topic.name == OFFSETS_TOPIC {
+                here.groups.stop(partition.index);
+            }
+            known.set_config(topic.config.clone(), layout::log_config(topic, partition));
+        } else {
             open(shard, topic, (partition, replica), leadership);
-            continue;
-        };
-        assert!(known.log.id() == replica.log, "the replica before is still there");
-        // First, so that nobody who waits in the leadership before is answered because there are fewer replicas now.
-        if known.set_leadership(leadership) && topic.name == OFFSETS_TOPIC {
-            here.groups.stop(partition.index);
         }
-        known.set_config(topic.config.clone(), layout::log_config(topic, partition));
+        if let Some(streams) = here.streams
+            && let Some(known) = shard.partition(id)
+        {
+            streams.follow(&known, image, (topic, partition));
+        }
     }
 }
 
@@ -142,6 +156,7 @@ async fn drop_left(here: Here<'_>, image: &MetadataImage, before: &Topic, after:
                 here.groups.stop(partition.index);
             }
             shard.remove(PartitionId { topic: before.id, index: partition.index });
+            here.streams.zip(log_here(partition)).inspect(|(streams, log)| streams.forget(*log));
         }
         // Nobody says where one that was given up lies: the store knows which it has.
         let left =
@@ -216,7 +231,7 @@ mod tests {
         let run = move || async move {
             let shard = shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await;
             let groups = GroupHosts::new(Shared::new(GroupPolicy::default(), 1 << 20, 0, None));
-            let here = Here { shard: &shard, groups: &groups, offsets_partitions: 1 };
+            let here = Here { streams: None, shard: &shard, groups: &groups, offsets_partitions: 1 };
             let is = |role, epoch| Leadership { role, epoch: LeaderEpoch(epoch) };
 
             follow(here, &[(1, 1)], 0).await;

@@ -79,6 +79,12 @@ impl Threads for SimulatedThreads {
         Ok(())
     }
 
+    fn start_cluster(&mut self, setup: crate::cluster::Setup) -> Result<(), StartError> {
+        // It ends with the control plane.
+        reactor::sim::spawn(move || crate::cluster::run(setup));
+        Ok(())
+    }
+
     fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError> {
         self.start(move || on_shard::run(setup));
         Ok(())

@@ -68,7 +68,25 @@ impl Broker {
     /// A new process on this data folder and with these variables; two cores, if `cores` is not among the settings, and no more
     /// descriptors than `descriptors` says.
     pub fn spawn_in(data: Option<&Path>, env: &[(&'static str, &Path)], settings: &[&str]) -> Self {
-        let port = free_port();
+        let broker = Self::launch(free_port(), data, env, settings);
+        broker.wait_ready();
+        broker
+    }
+
+    /// The nodes of a new cluster, in the order of their numbers. `of` gives the settings of each; they may never get ready.
+    pub fn launch_cluster<const NODES: usize>(of: impl Fn(usize) -> Vec<String>) -> [Self; NODES] {
+        let mut ports = [0; NODES].map(|_| free_port());
+        ports.sort_unstable();
+        let list = format!("cluster={}", ports.map(|port| format!("127.0.0.1:{port}")).join(","));
+        std::array::from_fn(|node| {
+            let settings = of(node);
+            let settings: Vec<&str> =
+                [list.as_str(), "cores=1"].into_iter().chain(settings.iter().map(String::as_str)).collect();
+            Self::launch(ports[node], None, &[], &settings)
+        })
+    }
+
+    fn launch(port: u16, data: Option<&Path>, env: &[(&'static str, &Path)], settings: &[&str]) -> Self {
         let mut process = Process {
             dir: tempfile::Builder::new().prefix("corelane-test-").tempdir().unwrap(),
             data: data.map(Path::to_path_buf),
@@ -81,9 +99,7 @@ impl Broker {
             child: None,
         };
         process.launch();
-        let broker = Self { bootstrap: format!("127.0.0.1:{port}"), process: Some(process) };
-        broker.wait_ready();
-        broker
+        Self { bootstrap: format!("127.0.0.1:{port}"), process: Some(process) }
     }
 
     /// `host:port` for clients.
@@ -201,6 +217,11 @@ impl Broker {
         signal("STOP", self.pid());
     }
 
+    /// It goes on after [`Self::freeze`].
+    pub fn thaw(&self) {
+        signal("CONT", self.pid());
+    }
+
     /// The same data directory with another number of cores.
     pub fn restart_with_cores(&mut self, cores: u32) {
         self.set_cores(cores);
@@ -213,7 +234,7 @@ impl Broker {
     }
 
     /// The line of the start is waited for, not only the port: the socket of a killed broker may outlive it a little.
-    fn wait_ready(&self) {
+    pub fn wait_ready(&self) {
         let process = self.process.as_ref().expect("a process of ours");
         let line = format!("is ready on {}", self.bootstrap);
         let deadline = Instant::now() + READY_WITHIN;

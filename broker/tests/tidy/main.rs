@@ -114,14 +114,15 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
 }
 
 /// The broker's folders and files from the lowest floor up. None uses what is on a higher one.
-const FLOORS: [&[&str]; 11] = [
+const FLOORS: [&[&str]; 12] = [
     &["lib", "ids", "metrics"],
     &["config", "limits"],
     &["session", "quorum", "replication"],
     &["metadata"],
+    &["cluster"],
     &["args", "control"],
     &["cli", "shard"],
-    &["coordinator"],
+    &["coordinator", "streams"],
     &["handlers"],
     &["net"],
     &["start"],

@@ -23,9 +23,12 @@ pub(super) struct Row {
 /// Where each partition shall be, by index.
 pub(super) type Replicas = Vec<Row>;
 
-/// Leaders one after another over the nodes, followers on those that come next.
+/// Leaders one after another over the nodes, followers on those that come next; on fenced ones only where the others are too few.
 pub(super) fn spread(image: &MetadataImage, partitions: usize, factor: usize) -> Replicas {
-    let nodes: Vec<_> = image.nodes().map(|node| node.id).collect();
+    let mut nodes: Vec<_> = image.nodes().map(|node| node.id).collect();
+    if nodes.iter().filter(|node| image.is_live(**node)).count() >= factor {
+        nodes.retain(|node| image.is_live(*node));
+    }
     let from = image.partition_count();
     let row = |at: usize| {
         let steps = 0..factor.min(nodes.len());
@@ -127,11 +130,18 @@ pub(super) fn partition_records<'a>(
     rows.into_iter().enumerate().map(move |(at, row)| {
         let place = placer.next(row.nodes[0], row.shard);
         let logs = row.nodes.iter().map(|node| node.0).zip((first_log + at as u64..).step_by(count));
-        Record::Partition {
-            topic: id.0,
-            index: (first_index + at) as i32,
-            state: Box::new(PartitionRecord::new(logs, place.0)),
+        let mut state = PartitionRecord::new(logs, place.0);
+        // Those on fenced nodes join when they are back.
+        if let Some(leader) = state.replicas.iter().find(|replica| image.is_live(NodeId(replica.node))) {
+            state.leader = Some(leader.log);
+            state
+                .replicas
+                .iter_mut()
+                .for_each(|replica| replica.in_sync = image.is_live(NodeId(replica.node)));
+        } else if state.replicas.len() > 1 {
+            state.leader = None;
         }
+        Record::Partition { topic: id.0, index: (first_index + at) as i32, state: Box::new(state) }
     })
 }
 

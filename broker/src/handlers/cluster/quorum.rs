@@ -1,5 +1,5 @@
-//! Who keeps the metadata: `DescribeQuorum` (KIP-595) and `UnregisterBroker` (KIP-631). That is this node alone: the one voter, which
-//! leads in the first epoch for ever, and whose log has as many entries as its image has versions.
+//! Who keeps the metadata: `DescribeQuorum` (KIP-595) and `UnregisterBroker` (KIP-631). Versions of the image stand for offsets. A node
+//! that is alone is the one voter, which leads in the first epoch for ever.
 
 use std::rc::Rc;
 
@@ -10,10 +10,11 @@ use wire::kafka::describe_quorum::{
 use wire::kafka::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use wire::kafka::{ErrorCode, Str};
 
+use crate::cluster::messages::Status;
 use crate::handlers::response::{Response, answer, answer_paced};
 use crate::handlers::sentences::Sentences;
 use crate::handlers::{Context, Incoming, Refusal, paced};
-use crate::ids::ShardId;
+use crate::ids::{NodeId, ShardId};
 use crate::limits;
 
 /// Kafka's name of the log of metadata, which has one partition.
@@ -29,7 +30,11 @@ pub async fn describe(
         && topic.topic_name.as_str() == METADATA_TOPIC
         && let [QuorumPartition { partition_index: 0 }] = topic.partitions.as_slice()
     {
-        return answer(request, &quorum(context, request));
+        let status = match &context.streams {
+            Some(streams) => streams.cluster().status().await.ok_or(Refusal::Stopping)?,
+            None => alone(context),
+        };
+        return answer(request, &quorum(context, request, &status));
     }
     // No client asks so: only the first are told that they are not there.
     let (mut topics, mut sentences) = (Vec::new(), Sentences::default());
@@ -49,27 +54,46 @@ pub async fn describe(
     answer_paced(request, DescribeQuorumResponse { error_message, topics, ..Default::default() }).await
 }
 
-fn quorum(context: &Context, request: &Incoming) -> DescribeQuorumResponse {
+fn alone(context: &Context) -> Status {
+    let (node, version) = (context.shard.image().local_node(), context.shard.image().version());
+    Status { controller: Some(node), term: 1, version, nodes: vec![(node, true, version)] }
+}
+
+fn quorum(context: &Context, request: &Incoming, status: &Status) -> DescribeQuorumResponse {
     let (image, listener) = (context.shard.image(), request.session.listener);
-    let controller = context.brokers(listener).of_shard(&image, ShardId(0));
-    let (end, now_ms) = (image.version() as i64, reactor::wall_clock_ms());
-    let voter = ReplicaState {
-        replica_id: controller.id,
-        log_end_offset: end,
-        last_fetch_timestamp: now_ms,
-        last_caught_up_timestamp: now_ms,
+    let (id, now_ms) = (|node| context.broker_ids().of(node, ShardId(0)), reactor::wall_clock_ms());
+    let state = |(node, _, version): &(NodeId, bool, u64)| ReplicaState {
+        replica_id: id(*node),
+        log_end_offset: *version as i64,
+        last_fetch_timestamp: if image.is_live(*node) { now_ms } else { -1 },
+        last_caught_up_timestamp: if image.is_live(*node) && *version >= status.version {
+            now_ms
+        } else {
+            -1
+        },
         ..Default::default()
     };
+    let those = |vote: bool| status.nodes.iter().filter(|(_, votes, _)| *votes == vote).map(state).collect();
     let log = QuorumPartitionResult {
         error_message: Some(Str::default()),
-        leader_id: controller.id,
-        leader_epoch: 1,
-        high_watermark: end,
-        current_voters: vec![voter],
+        leader_id: status.controller.map_or(-1, id),
+        leader_epoch: i32::try_from(status.term).unwrap_or(i32::MAX),
+        high_watermark: status.version as i64,
+        current_voters: those(true),
+        observers: those(false),
         ..Default::default()
     };
     let name = Str::from(context.config.listeners[listener.0].name.as_str());
-    let listeners = vec![Listener { name, host: controller.host, port: controller.port as u16 }];
+    let voters = context
+        .brokers(listener)
+        .all(&image)
+        .into_iter()
+        .filter(|broker| log.current_voters.iter().any(|voter| voter.replica_id == broker.id));
+    let nodes = voters.map(|broker| Node {
+        node_id: broker.id,
+        listeners: vec![Listener { name: name.clone(), host: broker.host, port: broker.port as u16 }],
+    });
+    let nodes = nodes.collect();
     DescribeQuorumResponse {
         error_code: 0,
         error_message: Some(Str::default()),
@@ -77,7 +101,7 @@ fn quorum(context: &Context, request: &Incoming) -> DescribeQuorumResponse {
             topic_name: Str::from_static(METADATA_TOPIC),
             partitions: vec![log],
         }],
-        nodes: vec![Node { node_id: controller.id, listeners }],
+        nodes,
     }
 }
 
@@ -91,7 +115,11 @@ pub async fn unregister(
     let (code, text) = if context.shard.image().place_of_broker(id).is_some() {
         (
             ErrorCode::InvalidRequest,
-            format!("Broker ID {id} is of the only node, which cannot be unregistered"),
+            if context.streams.is_some() {
+                format!("Broker ID {id} stays: nodes cannot be removed yet")
+            } else {
+                format!("Broker ID {id} is of the only node, which cannot be unregistered")
+            },
         )
     } else {
         (ErrorCode::BrokerIdNotRegistered, format!("Broker ID {id} is not currently registered"))

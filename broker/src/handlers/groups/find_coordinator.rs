@@ -6,7 +6,7 @@ use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 
-use super::home;
+use crate::coordinator::partition_of;
 use crate::handlers::brokers::Broker;
 use crate::handlers::missing::{self, Missing};
 use crate::handlers::response::{Response, answer, answer_paced};
@@ -88,8 +88,12 @@ fn check(context: &Context, request: &Incoming, key_type: i8) -> Result<(), Fail
 }
 
 fn find(context: &Context, request: &Incoming, group: &str) -> Result<Broker, Failure> {
-    let (shard, _) = home(context, group).map_err(|_| NOT_AVAILABLE)?;
-    Ok(context.brokers(request.session.listener).of_shard(&context.shard.image(), shard))
+    let image = context.shard.image();
+    let home = image
+        .offsets_topic()
+        .and_then(|topic| topic.partition(partition_of(group, topic.partitions.len() as u32) as i32));
+    home.and_then(|home| context.brokers(request.session.listener).of_leader(&image, home))
+        .ok_or(NOT_AVAILABLE)
 }
 
 fn coordinator(key: Str, found: Result<Broker, Failure>) -> Coordinator {

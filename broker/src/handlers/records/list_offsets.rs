@@ -33,6 +33,8 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// The first version whose answer has an epoch.
 const EPOCH_FROM: i16 = 4;
+/// The first whose clients know `OFFSET_NOT_AVAILABLE` (KIP-207).
+const NOT_AVAILABLE_FROM: i16 = 5;
 
 /// Answers a `ListOffsets` request. One that searches by time gives up what it holds as a request: that may take long.
 pub async fn handle(
@@ -121,7 +123,7 @@ async fn edges(
     });
     let look = |partition: &Partition, (epoch, edge): (i32, Edge)| {
         partition.check_epoch(epoch)?;
-        Ok(partition.edge(edge))
+        partition.edge(edge)
     };
     let mut found = known(context, asked, look).await.into_iter();
     let mut answers = Vec::with_capacity(topics.len());
@@ -212,6 +214,9 @@ fn response(
 ) -> ListOffsetsPartitionResponse {
     let (error_code, found) = match found {
         Ok(found) => (0, found),
+        Err(ErrorCode::OffsetNotAvailable) if version < NOT_AVAILABLE_FROM => {
+            (ErrorCode::LeaderNotAvailable.code(), Found::NOTHING)
+        }
         Err(code) => (code.code(), Found::NOTHING),
     };
     ListOffsetsPartitionResponse {

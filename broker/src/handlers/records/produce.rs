@@ -242,8 +242,16 @@ impl<'a> Staging<'a> {
         let from = (self.context.shard.index, self.connection);
         let origin = self.origin;
         let named = || (origin, Stream::named(asked, from));
-        if !refused.is_empty() && numbered.is_some_and(|numbered| refused.stops(named(), &numbered)) {
-            return Slot::failed(ErrorCode::OutOfOrderSequenceNumber.into());
+        if let (Ok(target), Some(numbered)) = (&target, numbered)
+            && !refused.is_empty()
+            && refused.stops(named(), &numbered)
+        {
+            // The refused one may have gone to another node, which has led meanwhile.
+            match Box::pin(in_order::is_known(self.context, target, numbered.producer)).await {
+                Some(true) => refused.forget(named(), numbered.producer),
+                Some(false) => return Slot::failed(ErrorCode::OutOfOrderSequenceNumber.into()),
+                None => return Slot::failed(ErrorCode::NotLeaderOrFollower.into()),
+            }
         }
         let slot = match target {
             Ok(target) => self.stage_next(&target, records, (version, acks)).await,

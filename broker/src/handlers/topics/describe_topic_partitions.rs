@@ -137,8 +137,8 @@ fn partition(
         leader_epoch: partition.leader_epoch.0,
         replica_nodes,
         isr_nodes,
-        eligible_leader_replicas: Some(Vec::new()),
+        eligible_leader_replicas: Some(brokers.offline(image, partition, true)),
         last_known_elr: Some(Vec::new()),
-        offline_replicas: Vec::new(),
+        offline_replicas: brokers.offline(image, partition, false),
     }
 }

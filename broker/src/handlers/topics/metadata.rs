@@ -212,12 +212,12 @@ async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> Me
 fn partition(brokers: &Brokers, image: &MetadataImage, partition: &Partition) -> MetadataResponsePartition {
     let (replica_nodes, isr_nodes) = brokers.replicas(image, partition);
     MetadataResponsePartition {
-        error_code: if partition.leader.is_some() { 0 } else { ErrorCode::LeaderNotAvailable.code() },
+        error_code: if image.serving(partition).is_some() { 0 } else { ErrorCode::LeaderNotAvailable.code() },
         partition_index: partition.index,
         leader_id: brokers.leader(image, partition),
         leader_epoch: partition.leader_epoch.0,
         replica_nodes,
         isr_nodes,
-        offline_replicas: Vec::new(),
+        offline_replicas: brokers.offline(image, partition, false),
     }
 }

@@ -1,5 +1,7 @@
 //! Appends of idempotent producers, none of which passes one that was refused ([`crate::shard::refused_batches`]).
 
+use std::rc::Rc;
+
 use storage::types::{ProducerId, Sequence};
 use storage::{Origin, Purpose, Weight};
 use wire::kafka::error_code::ErrorCode;
@@ -9,6 +11,7 @@ use crate::shard::Acks;
 use crate::shard::error_codes::AppendError;
 use crate::shard::partition::{Appended, Appender, Partition};
 use crate::shard::refused_batches::{Numbered, Stream, TooLarge};
+use crate::shard::shard::Target;
 use crate::shard::validate::Checked;
 
 /// Over which way batches come to a partition.
@@ -56,6 +59,15 @@ pub(super) async fn append(
         Err(error) => refused.note(from, numbered, (error.code(), sent.too_large)),
     }
     appended
+}
+
+/// Whether a partition knows a producer, and so takes nothing behind a batch that is missing. None if it is not led there.
+pub(super) async fn is_known(context: &Rc<Context>, target: &Target, producer: ProducerId) -> Option<bool> {
+    let id = target.id;
+    let look = move |owner: Rc<Context>| async move {
+        owner.shard.partition(id).map(|partition| partition.log.knows_producer(producer))
+    };
+    context.on_shard(target.shard, look).await.ok().flatten()
 }
 
 /// Notes a batch that found no log.

@@ -1,0 +1,122 @@
+//! What the cluster's reactor is asked by the other threads of its node, what it tells the control thread, and what it says to its peers.
+
+// rkyv's derive declares types of its own, without documentation.
+#![allow(missing_docs)]
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures_channel::oneshot;
+use reactor::LooseStream;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::ids::{NodeId, ShardId};
+use crate::quorum::{Entry, Index, Member, Message, Point, Stored, Term, Write};
+
+/// To the cluster's reactor.
+#[derive(Debug)]
+pub enum Ask {
+    /// The first: the founding is durable.
+    Begin(Box<Begin>),
+    /// The shards listen now.
+    Listening,
+    /// See [`Client::let_in`](super::Client::let_in).
+    LetIn(LooseStream),
+    /// See [`Client::dial`](super::Client::dial).
+    Dial { from: ShardId, to: (NodeId, ShardId), reply: oneshot::Sender<LooseStream> },
+    /// See [`Client::answer_elections`](super::Client::answer_elections).
+    Answers(Vec<Answered>),
+    /// See [`Client::status`](super::Client::status).
+    Status(oneshot::Sender<Status>),
+    /// The last [`Event::Write`] is durable.
+    Synced,
+    /// This node wants to change metadata. To be said again while no [`Event::Turn`] comes.
+    Turn,
+    /// What it has decided in its turn, if anything: it becomes the entry behind that one, or none.
+    Decided { after: Point, groups: Option<Bytes> },
+    /// The control thread has the image as of this entry, and the next write is to begin the log anew behind it.
+    Forget(Index),
+    /// What [`Event::Encode`] has asked for; none if the log begins elsewhere by now.
+    Encoded { to: Member, message: Message, state: Option<Bytes> },
+    /// The nodes that are not fenced.
+    Live(Vec<NodeId>),
+    /// All shards use the image of this version; those who have asked for it are answered when the other nodes do.
+    Uses { version: u64, answer: Option<Later> },
+    /// A peer has said something.
+    Heard { from: Member, said: Said, body: Bytes },
+    /// A connection to it was made, or refused.
+    Link { to: Member, is_refused: bool },
+}
+
+/// What is to be done at its time.
+pub struct Later(pub Box<dyn FnOnce() + Send>);
+
+impl fmt::Debug for Later {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("later")
+    }
+}
+
+/// With what the quorum begins.
+#[derive(Debug)]
+pub struct Begin {
+    pub own: Member,
+    pub members: Vec<Member>,
+    pub stored: Stored,
+}
+
+/// The quorum as one node knows it.
+#[derive(Debug, Clone)]
+pub struct Status {
+    pub controller: Option<NodeId>,
+    pub term: Term,
+    pub version: u64,
+    /// Each node, whether it votes, and the version of the image that it uses.
+    pub nodes: Vec<(NodeId, bool, u64)>,
+}
+
+/// To the control thread.
+#[derive(Debug)]
+pub enum Event {
+    /// To be made durable, with the state of its base where that has come from another node; then [`Ask::Synced`].
+    Write(Write, Option<Bytes>),
+    /// Entries from this one on that are committed, and durable here. They follow those before, or the base of the last write.
+    Shown(Index, Vec<Entry>),
+    /// Nobody else changes metadata behind this entry for now. A controller is also told which nodes are to be fenced.
+    Turn { after: Point, silent: Vec<NodeId> },
+    /// For elections.
+    Answers(Vec<Answered>),
+    /// A member needs the state as of the base in this message.
+    Encode { to: Member, message: Message },
+    /// The shards have their files.
+    Served,
+    /// Some time has passed.
+    Tick,
+}
+
+/// What a replica says when the leadership of its partition is closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Answered {
+    pub log: u64,
+    /// The closing that it has applied.
+    pub closed_at: u64,
+    /// Newest mark, start and end; none of one that stops or is damaged, and is not to be waited for.
+    pub has: Option<(i32, i64, i64)>,
+}
+
+/// From one node to another. Any may be lost.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub enum Said {
+    /// With a snapshot the frame's body is the state.
+    Quorum(Message),
+    /// To the controller: [`Ask::Turn`].
+    Turn,
+    /// Its answer.
+    Granted(Point),
+    /// To the controller: [`Ask::Decided`].
+    Decided { after: Point, groups: Option<Bytes> },
+    /// To the controller.
+    Answers(Vec<Answered>),
+    /// The version of the image that the sender's shards use.
+    Uses(u64),
+}

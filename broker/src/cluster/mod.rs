@@ -1,0 +1,152 @@
+//! What a node of a cluster has beside its shards and its control thread: one more reactor, which knows the other nodes. Decision 0023.
+//!
+//! It finds them ([`founding`]), lets in none but them ([`handshake`]), keeps a connection to each ([`links`]), and runs the quorum
+//! ([`running`]). It touches no file and no image, so nothing keeps it from answering heartbeats: the control thread does both for it, told by
+//! [`Event`]s. A node that is alone has none of this.
+
+mod founding;
+pub mod frame;
+mod handshake;
+mod links;
+pub mod messages;
+mod running;
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use async_channel::{Receiver, Sender};
+use futures_channel::oneshot;
+use reactor::{LooseStream, Priority, TcpListener};
+
+use crate::config::cluster::ClusterConfig;
+use crate::ids::{NodeId, ShardId};
+use crate::limits;
+use crate::metadata::records::member::{Disk, Founding};
+pub use handshake::MAGIC;
+use handshake::{Identity, Own};
+use links::Links;
+use messages::{Answered, Ask, Event, Status};
+use running::Running;
+
+/// A stream from a shard of another node, whose handshake is over.
+#[derive(Debug)]
+pub struct Followed {
+    /// Which one.
+    pub from: (NodeId, ShardId),
+    /// The connection.
+    pub stream: LooseStream,
+}
+
+/// What its reactor needs to live.
+#[derive(Debug)]
+pub struct Setup {
+    config: ClusterConfig,
+    identity: Identity,
+    /// Where it listens itself until the shards do.
+    address: SocketAddr,
+    asks: Receiver<Ask>,
+    client: Client,
+    events: Sender<Event>,
+    followed: Vec<Sender<Followed>>,
+    founded: oneshot::Sender<Result<Founding, String>>,
+}
+
+/// The other ends of what that has.
+#[derive(Debug)]
+pub struct Ends {
+    /// To ask it.
+    pub client: Client,
+    /// For the control thread. They are few, for each waits for something that this does.
+    pub events: Receiver<Event>,
+    /// By shard.
+    pub followed: Vec<Receiver<Followed>>,
+    /// The cluster that this node is one of, or why it can be of none.
+    pub founded: oneshot::Receiver<Result<Founding, String>>,
+}
+
+/// Asks the cluster's reactor, from any thread.
+#[derive(Debug, Clone)]
+pub struct Client(Sender<Ask>);
+
+impl Setup {
+    /// Of a node with this disk, which may be one of a cluster already, and may have been told its number.
+    pub fn new(
+        config: ClusterConfig,
+        address: SocketAddr,
+        (disk, founding): (Disk, Option<Founding>),
+        node: Option<NodeId>,
+    ) -> (Self, Ends) {
+        let ((client, asks), (events, events_end)) = (async_channel::unbounded(), async_channel::unbounded());
+        let (followed, followed_ends) =
+            (0..disk.shards).map(|_| async_channel::bounded(limits::HANDSHAKES_MAX)).unzip();
+        let ((founded, founded_end), client) = (oneshot::channel(), Client(client));
+        let identity =
+            Identity { disk, life: reactor::random_u64(), node, list: config.list.clone(), founding };
+        let ends = Ends {
+            client: client.clone(),
+            events: events_end,
+            followed: followed_ends,
+            founded: founded_end,
+        };
+        (Self { config, identity, address, asks, client, events, followed, founded }, ends)
+    }
+}
+
+impl Client {
+    /// Whoever asks waits for an answer before he asks again, or does so seldom. Nothing comes of it when the node stops.
+    pub fn ask(&self, ask: Ask) {
+        let _ = self.0.try_send(ask);
+    }
+
+    /// Somebody has come to a listener with [`MAGIC`], and nothing else is read yet.
+    pub fn let_in(&self, stream: LooseStream) {
+        if self.0.len() < limits::HANDSHAKES_MAX {
+            self.ask(Ask::LetIn(stream));
+        }
+    }
+
+    /// A connection from a shard of this node to one of another.
+    pub async fn dial(&self, from: ShardId, to: (NodeId, ShardId)) -> Option<LooseStream> {
+        let (reply, answer) = oneshot::channel();
+        self.ask(Ask::Dial { from, to, reply });
+        answer.await.ok()
+    }
+
+    /// For the controller, if there is one now.
+    pub fn answer_elections(&self, answers: Vec<Answered>) {
+        self.ask(Ask::Answers(answers));
+    }
+
+    /// The quorum as this node knows it.
+    pub async fn status(&self) -> Option<Status> {
+        let (reply, answer) = oneshot::channel();
+        self.ask(Ask::Status(reply));
+        answer.await.ok()
+    }
+
+    /// Ends the reactor.
+    pub fn close(&self) {
+        self.0.close();
+    }
+}
+
+/// Lives until [`Client::close`].
+pub async fn run(setup: Setup) {
+    let Setup { config, identity, address, asks, client, events, followed, founded } = setup;
+    let options = reactor::ListenOptions { reuse_port: true, backlog: limits::LISTEN_BACKLOG };
+    let listener = match TcpListener::bind(address, &options) {
+        Ok(listener) => Rc::new(listener),
+        Err(error) => return drop(founded.send(Err(format!("cannot listen on {address}: {error}")))),
+    };
+    let own = Rc::new(Own::new(Arc::new(config), RefCell::new(identity)));
+    let links = Rc::new(Links::new(Rc::clone(&own), client, followed));
+    reactor::spawn(Priority::Latency, "peers-accept", Rc::clone(&links).accept(Rc::clone(&listener)))
+        .detach();
+    let founding = async move { drop(founded.send(founding::found(&own).await)) };
+    reactor::spawn(Priority::Latency, "founding", founding).detach();
+    let Ok(Ask::Begin(begin)) = asks.recv().await else { return };
+    links.begin(begin.own);
+    Running::new(*begin, links, events, listener).run(&asks).await;
+}

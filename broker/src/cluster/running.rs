@@ -1,0 +1,350 @@
+//! The quorum at work, and what its leader, the *controller*, does beside it: it gives turns, and says which nodes are silent.
+//!
+//! **Turns.** Every node decides the changes that its own clients ask for. It asks the controller for the turn, is told the log's last entry,
+//! decides on the image as of that, and sends what has come of it. That becomes the next entry only if the log still ends there. So a turn
+//! spares work, and nothing depends on its being kept.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use async_channel::{Receiver, Sender};
+use bytes::Bytes;
+use reactor::{Instant, TcpListener, TcpStream};
+use tracing::info;
+
+use super::links::Links;
+use super::messages::{Ask, Begin, Event, Later, Said, Status};
+use crate::ids::NodeId;
+use crate::limits::{
+    EVERYWHERE_WITHIN, METADATA_STUCK_AFTER, NODE_SILENCE, QUORUM_HEARTBEAT, QUORUM_LATE, TURN_KEPT_MAX,
+};
+use crate::quorum::{self, Index, Member, Message, Point, Raft, Term, Timed};
+
+/// See the module.
+pub(super) struct Running {
+    timed: Timed,
+    own: NodeId,
+    members: Vec<Member>,
+    links: Rc<Links>,
+    events: Sender<Event>,
+    listener: Rc<TcpListener>,
+    /// What the control thread was told of.
+    shown: Index,
+    /// The state of the log's base, from when it has come until it is written.
+    received: Option<(Index, Bytes)>,
+    /// Since when a write is not durable.
+    writing_since: Option<Instant>,
+    /// As last logged.
+    controller: Option<(NodeId, Term)>,
+    turns: Turns,
+    /// This node waits for one.
+    wants_turn: bool,
+    live: Vec<NodeId>,
+    /// When each node spoke last, or since when its silence counts.
+    heard: BTreeMap<NodeId, Instant>,
+    /// No process listens there.
+    gone: BTreeSet<NodeId>,
+    uses: BTreeMap<NodeId, u64>,
+    /// Answers that wait until all use a version, and since when.
+    answers: VecDeque<(u64, Instant, Later)>,
+    tick_at: Instant,
+}
+
+/// Of a controller.
+#[derive(Default)]
+struct Turns {
+    /// Who has it, and since when.
+    given: Option<(NodeId, Instant)>,
+    wanted: VecDeque<NodeId>,
+    /// When this node took one to fence others.
+    fenced_at: Option<Instant>,
+}
+
+impl Running {
+    pub(super) fn new(
+        Begin { own, members, stored }: Begin,
+        links: Rc<Links>,
+        events: Sender<Event>,
+        listener: Rc<TcpListener>,
+    ) -> Self {
+        let (mut raft, now) = (Raft::new(own, stored), reactor::now());
+        raft.set_members(members.clone());
+        Self {
+            shown: raft.shown(),
+            timed: Timed::new(raft, now, reactor::random_u64()),
+            own: own.node,
+            heard: members.iter().map(|member| (member.node, now)).collect(),
+            members,
+            links,
+            events,
+            listener,
+            received: None,
+            writing_since: None,
+            controller: None,
+            turns: Turns::default(),
+            wants_turn: false,
+            live: Vec::new(),
+            gone: BTreeSet::new(),
+            uses: BTreeMap::new(),
+            answers: VecDeque::new(),
+            tick_at: now,
+        }
+    }
+
+    /// Until nobody can ask any more.
+    pub(super) async fn run(mut self, asks: &Receiver<Ask>) {
+        loop {
+            self.go_on();
+            let due = self.timed.next_tick().map_or(self.tick_at, |due| due.min(self.tick_at));
+            match reactor::timeout(due.since(reactor::now()), asks.recv()).await {
+                Ok(Ok(ask)) => self.take(ask),
+                Ok(Err(_)) => return,
+                Err(_) => {}
+            }
+            if reactor::now() >= due {
+                self.tick();
+            }
+            reactor::give_way().await;
+        }
+    }
+
+    fn take(&mut self, ask: Ask) {
+        let now = reactor::now();
+        match ask {
+            Ask::Begin(_) => unreachable!("a quorum begins once"),
+            Ask::Listening => {
+                self.listener.close();
+                self.tell(Event::Served);
+            }
+            Ask::LetIn(stream) => self.links.let_in(TcpStream::take_over(stream), true),
+            Ask::Dial { from, to, reply } => self.links.dial(from, to, reply),
+            Ask::Answers(answers) => self.tell_controller(Said::Answers(answers)),
+            Ask::Status(reply) => drop(reply.send(self.status())),
+            Ask::Synced => {
+                self.writing_since = None;
+                self.timed.raft.synced();
+            }
+            Ask::Turn => {
+                self.wants_turn = true;
+                self.tell_controller(Said::Turn);
+            }
+            Ask::Decided { after, groups } => self.tell_controller(Said::Decided { after, groups }),
+            // A snapshot may have come meanwhile.
+            Ask::Forget(index) if index <= self.timed.raft.shown() => self.timed.raft.forget_up_to(index),
+            Ask::Forget(_) => {}
+            Ask::Encoded { to, message, state } => {
+                if !state.is_some_and(|state| self.links.send(to.node, Said::Quorum(message), state)) {
+                    self.timed.raft.disconnected(to);
+                }
+            }
+            Ask::Live(live) => self.live = live,
+            Ask::Uses { version, answer } => {
+                self.answers.extend(answer.map(|answer| (version, now, answer)));
+                if self.uses.insert(self.own, version) != Some(version) {
+                    self.members.iter().for_each(|member| self.tell_uses(member.node));
+                }
+            }
+            Ask::Heard { from, said, body } => self.hear(from, said, body),
+            Ask::Link { to, is_refused: true } => {
+                if self.gone.insert(to.node) {
+                    self.timed.gone(now, to);
+                }
+            }
+            Ask::Link { to, is_refused: false } => {
+                self.gone.remove(&to.node);
+                self.timed.raft.disconnected(to);
+                self.tell_uses(to.node);
+            }
+        }
+    }
+
+    fn hear(&mut self, from: Member, said: Said, body: Bytes) {
+        let now = reactor::now();
+        match said {
+            Said::Quorum(message) if message.is_sound() => {
+                // Who only asks for votes may hear nobody.
+                if !matches!(message.said, quorum::Said::AskPreVote { .. }) {
+                    self.heard.insert(from.node, now);
+                }
+                let base = self.timed.raft.base().last.index;
+                self.timed.receive(now, from, message);
+                if self.timed.raft.base().last.index != base {
+                    self.received = Some((self.timed.raft.base().last.index, body));
+                }
+            }
+            Said::Quorum(_) => {}
+            Said::Granted(after) => {
+                self.wants_turn = false;
+                self.tell(Event::Turn { after, silent: Vec::new() });
+            }
+            Said::Uses(version) => drop(self.uses.insert(from.node, version)),
+            _ if !self.timed.raft.leads() => {}
+            Said::Turn if self.turns.wanted.contains(&from.node) => {}
+            Said::Turn => self.turns.wanted.push_back(from.node),
+            Said::Decided { after, groups } => {
+                self.turns.given.take_if(|(node, _)| *node == from.node);
+                if let Some(groups) = groups.filter(|_| self.timed.raft.last() == after) {
+                    // Who has decided sees what becomes of it in the log.
+                    let _ = self.timed.raft.propose(groups);
+                }
+            }
+            Said::Answers(answers) => self.tell(Event::Answers(answers)),
+        }
+    }
+
+    fn tick(&mut self) {
+        let now = reactor::now();
+        // Time in which this process did not run says nothing of the others.
+        if now.since(self.tick_at) >= QUORUM_LATE {
+            self.heard.values_mut().for_each(|heard| *heard = now);
+        }
+        self.timed.tick(now, reactor::random_u64());
+        if now >= self.tick_at {
+            self.tick_at = now + QUORUM_HEARTBEAT;
+            if self.events.is_empty() {
+                self.tell(Event::Tick);
+            }
+        }
+    }
+
+    /// Does what follows from all that has happened.
+    fn go_on(&mut self) {
+        // Its images stand still, so it can neither be the controller nor lead a partition: it falls silent, and is fenced.
+        let is_stuck = self.writing_since.is_some_and(|since| since.elapsed() >= METADATA_STUCK_AFTER);
+        if is_stuck {
+            self.timed.raft.resign();
+        }
+        self.note_controller();
+        self.give_turn();
+        for (to, message) in self.timed.raft.take_messages() {
+            if is_stuck && message.said != quorum::Said::TakeOver {
+                continue;
+            }
+            if matches!(message.said, quorum::Said::Snapshot(_)) {
+                self.encode(to, message);
+            } else {
+                self.links.send(to.node, Said::Quorum(message), Bytes::new());
+            }
+        }
+        let raft = &self.timed.raft;
+        let applied = self.shown.max(raft.base().last.index);
+        // Behind the write of a snapshot even without entries: it says that its image counts.
+        if raft.shown() > self.shown && raft.shown() >= applied {
+            self.shown = raft.shown();
+            self.tell(Event::Shown(applied + 1, raft.shown_behind(applied).to_vec()));
+        }
+        if let Some(write) = self.timed.raft.take_write() {
+            self.writing_since = Some(reactor::now());
+            let base = write.base.as_ref().map(|base| base.last.index);
+            let state = self.received.take_if(|(index, _)| Some(*index) == base);
+            self.tell(Event::Write(write, state.map(|(_, state)| state)));
+        }
+        while let Some((version, since, _)) = self.answers.front()
+            && (since.elapsed() >= EVERYWHERE_WITHIN
+                || self
+                    .live
+                    .iter()
+                    .all(|node| self.gone.contains(node) || self.uses.get(node) >= Some(version)))
+        {
+            self.answers.pop_front().into_iter().for_each(|(_, _, answer)| answer.0());
+        }
+    }
+
+    /// That is much work, and in vain for one who is not there.
+    fn encode(&mut self, to: Member, message: Message) {
+        let is_there = self.heard.get(&to.node).is_some_and(|heard| heard.elapsed() < NODE_SILENCE);
+        if is_there && !self.gone.contains(&to.node) {
+            self.tell(Event::Encode { to, message });
+        } else {
+            // It answers this when it is there again.
+            let heartbeat =
+                quorum::Said::Append { before: self.timed.raft.base().last, entries: Vec::new(), commit: 0 };
+            self.links.send(to.node, Said::Quorum(Message { said: heartbeat, ..message }), Bytes::new());
+            self.timed.raft.disconnected(to);
+        }
+    }
+
+    fn note_controller(&mut self) {
+        let raft = &self.timed.raft;
+        let Some(now) = raft.leader().map(|leader| (leader.node, raft.term())) else { return };
+        let before = self.controller.replace(now);
+        if before == Some(now) {
+            return;
+        }
+        info!(node = %now.0, term = now.1, "the cluster has a controller");
+        self.turns = Turns::default();
+        // Followers do not speak to each other.
+        let others =
+            self.heard.iter_mut().filter(|(node, _)| before.is_none_or(|(before, _)| before != **node));
+        others.for_each(|(_, heard)| *heard = reactor::now());
+        if self.wants_turn {
+            self.tell_controller(Said::Turn);
+        }
+    }
+
+    fn give_turn(&mut self) {
+        let (now, raft) = (reactor::now(), &self.timed.raft);
+        let is_kept = |(node, since): &(NodeId, Instant)| {
+            now.since(*since) < TURN_KEPT_MAX && !self.gone.contains(node)
+        };
+        if !raft.decides() || self.turns.given.as_ref().is_some_and(is_kept) {
+            return;
+        }
+        let is_silent = |node: &NodeId| {
+            self.gone.contains(node)
+                || self.heard.get(node).is_none_or(|heard| now.since(*heard) >= NODE_SILENCE)
+        };
+        let mut silent: Vec<NodeId> =
+            self.live.iter().copied().filter(|node| *node != self.own && is_silent(node)).collect();
+        // Then the fault is more likely here; and what it decided now might be committed when all is well again.
+        if !raft.voters().most(|voter| voter.node == self.own || !is_silent(&voter.node)) {
+            silent.clear();
+        }
+        let fences =
+            !silent.is_empty() && self.turns.fenced_at.is_none_or(|at| now.since(at) >= QUORUM_HEARTBEAT);
+        let Some(node) = (if fences { Some(self.own) } else { self.turns.wanted.pop_front() }) else {
+            return;
+        };
+        let after: Point = raft.last();
+        self.turns.given = Some((node, now));
+        if node == self.own {
+            self.turns.fenced_at = fences.then_some(now).or(self.turns.fenced_at);
+            self.wants_turn = false;
+            self.tell(Event::Turn { after, silent });
+        } else {
+            self.links.send(node, Said::Granted(after), Bytes::new());
+        }
+    }
+
+    fn tell_controller(&mut self, said: Said) {
+        match self.timed.raft.leader() {
+            Some(leader) if leader.node == self.own => self.hear(leader, said, Bytes::new()),
+            Some(leader) => drop(self.links.send(leader.node, said, Bytes::new())),
+            None => {}
+        }
+    }
+
+    fn tell_uses(&self, node: NodeId) {
+        if let Some(version) = self.uses.get(&self.own) {
+            self.links.send(node, Said::Uses(*version), Bytes::new());
+        }
+    }
+
+    fn tell(&self, event: Event) {
+        let _ = self.events.try_send(event);
+    }
+
+    fn status(&self) -> Status {
+        let (raft, uses) = (&self.timed.raft, |node| self.uses.get(&node).copied().unwrap_or(0));
+        Status {
+            controller: raft.leader().map(|leader| leader.node),
+            term: raft.term(),
+            version: uses(self.own),
+            nodes: self
+                .members
+                .iter()
+                .map(|member| (member.node, raft.voters().has(*member), uses(member.node)))
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The list of a cluster's nodes, and their secret.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use crate::config::listener::{Listener, ListenerId};
+use crate::config::server::{ListenMode, ServerSettings};
+
+/// Each has a connection to each other.
+const NODES_MAX: usize = 64;
+const SECRET_BYTES: std::ops::RangeInclusive<usize> = 16..=4096;
+
+/// What a node of a cluster is told.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterConfig {
+    /// Every node as `host:port`, sorted; two at least.
+    pub list: Vec<String>,
+    /// Where the others come.
+    pub listener: ListenerId,
+    /// By which they know each other.
+    pub secret: Option<Secret>,
+}
+
+/// Bytes that are never shown.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(pub Vec<u8>);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a secret")
+    }
+}
+
+impl ClusterConfig {
+    /// None of a node that is alone. The error is the setting at fault, and why.
+    pub(super) fn of(
+        server: &ServerSettings,
+        listeners: &[Listener],
+    ) -> Result<Option<Self>, (&'static str, String)> {
+        if server.cluster.is_empty() {
+            return Ok(None);
+        }
+        if server.listen == ListenMode::Direct {
+            return Err(("listen", "a cluster cannot listen so yet".to_owned()));
+        }
+        let is_for_peers = |each: &Listener| {
+            server.inter_broker_listener.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&each.name))
+        };
+        let listener = ListenerId(listeners.iter().position(is_for_peers).unwrap_or(0));
+        let port = listeners[listener.0].address.port();
+        if port == 0 {
+            return Err(("listeners", "the other nodes must know the port: it cannot be 0".to_owned()));
+        }
+        let list = server
+            .cluster
+            .iter()
+            .map(|entry| with_port(entry, port).ok_or_else(|| format!("{entry} is no host or host:port")));
+        let mut list = list.collect::<Result<Vec<_>, _>>().map_err(|reason| ("cluster", reason))?;
+        list.sort();
+        if let Some([twice, _]) = list.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(("cluster", format!("{twice} is there twice")));
+        }
+        if !(2..=NODES_MAX).contains(&list.len()) {
+            return Err(("cluster", format!("it names all nodes, this one too: 2 to {NODES_MAX}")));
+        }
+        let secret = server.cluster_secret_file.as_deref().map(read_secret).transpose();
+        Ok(Some(Self { list, listener, secret: secret.map_err(|reason| ("cluster.secret.file", reason))? }))
+    }
+}
+
+fn with_port(entry: &str, port: u16) -> Option<String> {
+    let address = entry.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, port));
+    if let Ok(address) = address.or_else(|_| entry.parse()) {
+        return (address.port() > 0 && !address.ip().is_unspecified()).then(|| address.to_string());
+    }
+    let (host, port) =
+        entry.split_once(':').map_or(Some((entry, port)), |(host, port)| Some((host, port.parse().ok()?)))?;
+    let is_name = (1..=253).contains(&host.len())
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    (is_name && port > 0).then(|| format!("{}:{port}", host.to_ascii_lowercase()))
+}
+
+fn read_secret(path: &str) -> Result<Secret, String> {
+    use std::io::Read as _;
+
+    let (mut bytes, (least, most)) = (Vec::new(), SECRET_BYTES.into_inner());
+    let read = std::fs::File::open(path).and_then(|file| file.take(2 * most as u64).read_to_end(&mut bytes));
+    read.map_err(|error| error.to_string())?;
+    // Editors and `echo` add an end of line, or do not.
+    let secret = bytes.trim_ascii_end();
+    if SECRET_BYTES.contains(&secret.len()) {
+        Ok(Secret(secret.to_vec()))
+    } else {
+        Err(format!("a secret has {least} to {most} bytes"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_that_mean_the_same_are_spelled_the_same() {
+        for (entry, meant) in [
+            ("Node-1", Some("node-1:9092")),
+            ("node-1:9093", Some("node-1:9093")),
+            ("10.0.0.1", Some("10.0.0.1:9092")),
+            ("::1", Some("[::1]:9092")),
+            ("[0::1]:1", Some("[::1]:1")),
+            ("0.0.0.0", None),
+            ("a:0", None),
+            (":1", None),
+            ("PLAINTEXT://a:1", None),
+        ] {
+            assert_eq!(with_port(entry, 9092).as_deref(), meant, "{entry}");
+        }
+    }
+}

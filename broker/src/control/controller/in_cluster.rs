@@ -1,0 +1,481 @@
+//! The control thread of a node of a cluster: it writes what the quorum wants durable, applies what that has committed, and decides in its turns.
+//!
+//! What a turn decides is applied as any other node's: from the log, when it is committed and durable here. Its clients are answered when the live
+//! nodes use it. Beside what they ask a turn does what the cluster needs: this node's registration, fences, elections.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use async_channel::{Receiver, Sender};
+use bytes::{Buf as _, Bytes};
+use futures_util::future::{Either, select};
+use reactor::Instant;
+use tracing::{error, info, warn};
+use wire::kafka::ErrorCode;
+
+use super::{Controller, Proposal, Working, end_if_unknown, rest};
+use crate::cluster::Client;
+use crate::cluster::messages::{Ask, Event, Later};
+use crate::control::command::{Decision, Mode, Refusal};
+use crate::control::elections::Elections;
+use crate::control::jobs::{Job, Jobs};
+use crate::control::limits::JOBS_MAX;
+use crate::control::membership::{groups_of, image_of, own};
+use crate::control::metadata_log::{LogError, Room, decode_groups, encode_groups, frames};
+use crate::ids::NodeId;
+use crate::limits::{CHANGE_WAITED_FOR, QUORUM_SILENCE};
+use crate::metadata::image::{Inconsistent, MetadataImage};
+use crate::metadata::records::Record;
+use crate::metadata::records::member::{Disk, Founding, MemberRecord};
+use crate::quorum::{Body, Entry, Index, Message, Point, Said, Write};
+
+/// See the module.
+pub(in crate::control) struct InCluster {
+    cluster: Client,
+    events: Receiver<Event>,
+    disk: Disk,
+    founding: Founding,
+    has_served: bool,
+    /// The image as of the entry behind which the quorum's log begins, or is about to.
+    base: (Index, Arc<MetadataImage>),
+    is_forgetting: bool,
+    /// The last entry that the image has.
+    applied: Index,
+    /// The commit index that is durable.
+    written_commit: Index,
+    /// A write that has failed, and is tried again.
+    unwritten: Option<(Write, Option<Bytes>)>,
+    /// What this node says of itself, and who waits until it has once.
+    registration: (Record, Option<Sender<u64>>),
+    elections: Elections,
+    turn: Turn,
+    /// Since when requests wait without a turn.
+    waits_since: Option<Instant>,
+}
+
+enum Turn {
+    None,
+    Asked(Instant),
+    Granted { after: Point, silent: Vec<NodeId>, at: Instant },
+    Decided(Decided),
+}
+
+/// What is on its way into the log.
+struct Decided {
+    after: Point,
+    groups: Bytes,
+    done: Vec<Box<dyn Job>>,
+    registers: bool,
+    at: Instant,
+}
+
+impl std::fmt::Debug for InCluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "a member that has applied entry {}", self.applied)
+    }
+}
+
+/// All that the thread has.
+struct Member {
+    own: Box<InCluster>,
+    controller: Controller,
+    jobs: Jobs,
+}
+
+impl InCluster {
+    pub(in crate::control) fn new(
+        (cluster, events): (Client, Receiver<Event>),
+        (disk, founding, has_served): (Disk, Founding, bool),
+        (base, applied): ((Index, Arc<MetadataImage>), Index),
+        (registration, registered): (Record, Sender<u64>),
+    ) -> Self {
+        Self {
+            cluster,
+            events,
+            disk,
+            founding,
+            has_served,
+            base,
+            is_forgetting: false,
+            applied,
+            written_commit: applied,
+            unwritten: None,
+            registration: (registration, Some(registered)),
+            elections: Elections::default(),
+            turn: Turn::None,
+            waits_since: None,
+        }
+    }
+
+    /// Serves until nobody can send a request any more; then the cluster's reactor ends too.
+    pub(in crate::control) async fn run(
+        self: Box<Self>,
+        controller: Controller,
+        requests: Receiver<Proposal>,
+    ) {
+        let (events, cluster) = (self.events.clone(), self.cluster.clone());
+        let mut member = Member { own: self, controller, jobs: Jobs::default() };
+        member.tell_live();
+        loop {
+            while member.jobs.len() < JOBS_MAX
+                && let Ok(next) = requests.try_recv()
+            {
+                next.admit(&mut member.jobs, &member.controller.image);
+            }
+            member.take_turn();
+            rest().await;
+            let has_room = member.jobs.len() < JOBS_MAX;
+            let next = {
+                let request = pin!(async {
+                    if has_room { requests.recv().await } else { std::future::pending().await }
+                });
+                match select(pin!(member.controller.answers.next()), select(pin!(events.recv()), request))
+                    .await
+                {
+                    Either::Left((used, _)) => Either::Left(used),
+                    Either::Right((Either::Left((Ok(event), _)), _)) => Either::Right(Either::Left(event)),
+                    Either::Right((Either::Right((Ok(request), _)), _)) => {
+                        Either::Right(Either::Right(request))
+                    }
+                    Either::Right(_) => break,
+                }
+            };
+            match next {
+                Either::Left((version, done)) => {
+                    let answer = (!done.is_empty())
+                        .then(|| Later(Box::new(move || done.into_iter().for_each(Job::answer))));
+                    cluster.ask(Ask::Uses { version, answer });
+                }
+                Either::Right(Either::Left(event)) => member.take(event).await,
+                Either::Right(Either::Right(request)) => {
+                    request.admit(&mut member.jobs, &member.controller.image);
+                }
+            }
+        }
+        cluster.close();
+    }
+}
+
+impl Member {
+    async fn take(&mut self, event: Event) {
+        match event {
+            Event::Write(write, state) => self.write(write, state).await,
+            Event::Shown(first, entries) => {
+                if let Err(fault) = self.apply(first, &entries).await {
+                    end(&fault).await;
+                }
+            }
+            // Its log will tell of the last one first.
+            Event::Turn { after, .. } if matches!(self.own.turn, Turn::Decided(_)) => {
+                self.own.cluster.ask(Ask::Decided { after, groups: None });
+            }
+            Event::Turn { after, silent } => {
+                self.own.turn = Turn::Granted { after, silent, at: reactor::now() }
+            }
+            Event::Answers(answers) => self.own.elections.hear(answers, &self.controller.image),
+            Event::Encode { to, message } => {
+                let state = self.state_for(&message);
+                self.own.cluster.ask(Ask::Encoded { to, message, state });
+            }
+            Event::Served if !std::mem::replace(&mut self.own.has_served, true) => {
+                // If not, the next snapshot says it, or the next life.
+                if let Err(failure) = self.controller.log.append(&[vec![own(MemberRecord::Served)]]) {
+                    end_if_unknown(&failure).await;
+                }
+            }
+            Event::Served => {}
+            Event::Tick => {
+                if let Some((write, state)) = self.own.unwritten.take() {
+                    self.write(write, state).await;
+                }
+                self.own.elections.look(&self.controller.image);
+                self.give_up_when_late();
+            }
+        }
+    }
+
+    fn must_register(&self) -> bool {
+        let image = &self.controller.image;
+        self.own.registration.1.is_some() || !image.is_live(image.local_node())
+    }
+
+    /// Asks for a turn when there is something to decide, and decides when it is there.
+    fn take_turn(&mut self) {
+        let now = reactor::now();
+        self.own.waits_since = self.own.waits_since.or(Some(now)).filter(|_| !self.jobs.is_empty());
+        self.own.turn = match std::mem::replace(&mut self.own.turn, Turn::None) {
+            Turn::Granted { after, silent, .. } if after.index == self.own.applied => {
+                self.decide(after, &silent)
+            }
+            turn @ Turn::Granted { after, at, .. }
+                if after.index > self.own.applied && now.since(at) < QUORUM_SILENCE =>
+            {
+                turn
+            }
+            turn @ Turn::Asked(at) if now.since(at) < QUORUM_SILENCE => turn,
+            turn @ Turn::Decided(_) => turn,
+            Turn::Granted { after, .. } => {
+                self.own.cluster.ask(Ask::Decided { after, groups: None });
+                Turn::None
+            }
+            Turn::Asked(_) | Turn::None => Turn::None,
+        };
+        let wants = !self.jobs.is_empty() || self.must_register() || self.own.elections.are_due();
+        if wants && matches!(self.own.turn, Turn::None) {
+            self.own.cluster.ask(Ask::Turn);
+            self.own.turn = Turn::Asked(now);
+        }
+    }
+
+    fn decide(&mut self, after: Point, silent: &[NodeId]) -> Turn {
+        let Controller { config, image, log, .. } = &self.controller;
+        // What keeps a cluster going is written on a full disk too, as long as it can be.
+        let mut working = Working::new(config, image, Room::ForAll);
+        let registers = self.must_register() && working.take_own(self.registration());
+        for node in silent.iter().filter(|node| image.is_live(**node)) {
+            warn!(%node, "a node is silent, and is fenced");
+            working.take_own(vec![Record::Life { node: node.0, is_live: false }]);
+        }
+        let elected = self.own.elections.decide(&working.image);
+        working.take_own(elected);
+        (working.room, working.work, self.own.waits_since) = (log.room(), 0, None);
+        let done = working.decide(&mut self.jobs);
+        let groups = encode_groups(&working.groups).map(Bytes::from);
+        self.own.cluster.ask(Ask::Decided {
+            after,
+            groups: groups.as_ref().ok().filter(|groups| !groups.is_empty()).cloned(),
+        });
+        match groups {
+            Ok(groups) if !groups.is_empty() => {
+                Turn::Decided(Decided { after, groups, done, registers, at: reactor::now() })
+            }
+            groups => {
+                let outcome = groups
+                    .map(drop)
+                    .map_err(|large| Refusal::new(ErrorCode::PolicyViolation, large.to_string()));
+                let done = self.settle(done, &outcome);
+                self.controller.answers.add_behind_all(done);
+                Turn::None
+            }
+        }
+    }
+
+    /// The first of all also says what the cluster is, and that the other founders are yet to come.
+    fn registration(&self) -> Vec<Record> {
+        let (image, founding, mut records) = (&self.controller.image, &self.own.founding, Vec::new());
+        if image.cluster_id().is_empty() {
+            records.push(Record::Cluster { id: founding.cluster_id.clone() });
+            for founder in &founding.founders {
+                let node = founder.node.0;
+                records.push(Record::Node { node, rack: None, endpoints: Vec::new() });
+                records.push(Record::Shards { node, count: founder.disk.shards });
+                records.push(Record::Life { node, is_live: false });
+            }
+        }
+        records.extend([
+            self.own.registration.0.clone(),
+            Record::Life { node: image.local_node().0, is_live: true },
+        ]);
+        records
+    }
+
+    fn settle(&mut self, mut done: Vec<Box<dyn Job>>, outcome: &Result<(), Refusal>) -> Vec<Box<dyn Job>> {
+        self.jobs.settle(outcome);
+        for job in &mut done {
+            job.settle(outcome);
+        }
+        done
+    }
+
+    fn give_up_when_late(&mut self) {
+        let late = |text: &str| Refusal::new(ErrorCode::RequestTimedOut, text);
+        match std::mem::replace(&mut self.own.turn, Turn::None) {
+            Turn::Decided(Decided { done, at, .. }) if at.elapsed() >= CHANGE_WAITED_FOR => {
+                let unknown =
+                    late("Most nodes have not confirmed the change in time. It may happen yet, or not.");
+                self.settle(done, &Err(unknown)).into_iter().for_each(Job::answer);
+            }
+            Turn::Decided(decided) => {
+                // It may have been lost. It can be taken only once.
+                if decided.at.elapsed() >= QUORUM_SILENCE {
+                    self.own
+                        .cluster
+                        .ask(Ask::Decided { after: decided.after, groups: Some(decided.groups.clone()) });
+                }
+                self.own.turn = Turn::Decided(decided);
+            }
+            turn => {
+                self.own.turn = turn;
+                if self.own.waits_since.is_some_and(|since| since.elapsed() >= CHANGE_WAITED_FOR) {
+                    let mut working =
+                        Working::new(&self.controller.config, &self.controller.image, Room::ForDeletions);
+                    working.refusal = Some(late(
+                        "The cluster has no controller that this node can reach. Nothing was changed.",
+                    ));
+                    let done = working.decide(&mut self.jobs);
+                    self.settle(done, &Ok(())).into_iter().for_each(Job::answer);
+                }
+            }
+        }
+    }
+
+    /// One image for all of these entries.
+    async fn apply(&mut self, first: Index, entries: &[Entry]) -> Result<(), Inconsistent> {
+        let (before, is_behind_snapshot) =
+            (Arc::clone(&self.controller.image), first - 1 != self.own.applied);
+        assert!(!is_behind_snapshot || (self.own.applied < self.own.base.0 && first - 1 == self.own.base.0));
+        let (from, groups) =
+            (if is_behind_snapshot { &self.own.base.1 } else { &before }, groups_of(entries)?);
+        let (image, changes) = if is_behind_snapshot {
+            let image = from.replay(&groups)?.renew_topics(usize::MAX).image;
+            let changes = image.changes_since(&before);
+            (image, changes)
+        } else {
+            let mut applied = from.apply_all(&groups)?;
+            let renewed = applied.image.renew_topics(usize::MAX);
+            applied.changes.extend(renewed.changes);
+            (renewed.image, applied.changes)
+        };
+        self.own.applied = first - 1 + entries.len() as u64;
+        let done = self.conclude(first, entries, image.version());
+        if image.version() == before.version() {
+            self.controller.answers.add_behind_all(done);
+        } else {
+            self.controller.publish(Arc::new(image), changes, done).await;
+            self.tell_live();
+            self.own.elections.look(&self.controller.image);
+        }
+        if self.controller.log.wants_snapshot()
+            && !self.own.is_forgetting
+            && self.own.applied > self.own.base.0
+        {
+            (self.own.base, self.own.is_forgetting) =
+                ((self.own.applied, Arc::clone(&self.controller.image)), true);
+            self.own.cluster.ask(Ask::Forget(self.own.applied));
+        }
+        Ok(())
+    }
+
+    /// Those whose requests are through by what has become of this node's last turn, if these entries tell.
+    fn conclude(&mut self, first: Index, entries: &[Entry], version: u64) -> Vec<Box<dyn Job>> {
+        let decided = match std::mem::replace(&mut self.own.turn, Turn::None) {
+            Turn::Decided(decided) if decided.after.index < self.own.applied => decided,
+            turn => {
+                self.own.turn = turn;
+                return Vec::new();
+            }
+        };
+        let outcome =
+            match (decided.after.index + 1).checked_sub(first).map(|place| &entries[place as usize].body) {
+                Some(Body::Group(groups)) if *groups == decided.groups => Ok(()),
+                Some(_) => Err(Refusal::new(
+                    ErrorCode::NotController,
+                    "Another change came first. Nothing was changed: ask again.",
+                )),
+                None => Err(Refusal::new(
+                    ErrorCode::RequestTimedOut,
+                    "This node was behind. The change may have happened, or not.",
+                )),
+            };
+        if let Some(registered) = self.own.registration.1.take_if(|_| decided.registers && outcome.is_ok()) {
+            let _ = registered.try_send(version);
+        }
+        self.settle(decided.done, &outcome)
+    }
+
+    fn tell_live(&self) {
+        let live = self.controller.image.nodes().filter(|node| !node.is_fenced);
+        self.own.cluster.ask(Ask::Live(live.map(|node| node.id).collect()));
+    }
+
+    /// Until it is durable the quorum asks for no other, and this node promises nothing.
+    async fn write(&mut self, write: Write, state: Option<Bytes>) {
+        if let Some((base, state)) = write.base.as_ref().zip(state.clone()) {
+            match self.image_from(state) {
+                Ok(image) => self.own.base = (base.last.index, Arc::new(image)),
+                Err(fault) => return end(&fault).await,
+            }
+        }
+        let written = match &write.base {
+            None => self.append(write.clone()),
+            Some(base) => {
+                assert_eq!(base.last.index, self.own.base.0);
+                match self.snapshot(write.clone()) {
+                    // The files that are there go on.
+                    Err(failure @ LogError::Io(..)) if state.is_none() => {
+                        error!(error = %failure, "metadata snapshot failed");
+                        let known = self.own.written_commit.saturating_sub(base.last.index);
+                        self.append(Write {
+                            base: None,
+                            first: write.first + known,
+                            entries: write.entries[known as usize..].to_vec(),
+                            ..write
+                        })
+                    }
+                    written => written,
+                }
+            }
+        };
+        if let Err(failure) = written {
+            self.controller.note_failure(&failure).await;
+            self.own.unwritten = Some((write, state));
+            return;
+        }
+        self.own.is_forgetting &= write.base.is_none();
+        self.own.written_commit = write.commit;
+        self.controller.published.send_if_modified(|published| std::mem::take(&mut published.log_failed));
+        self.own.cluster.ask(Ask::Synced);
+    }
+
+    fn append(&mut self, write: Write) -> Result<(), LogError> {
+        self.controller.log.append(&[vec![own(MemberRecord::Written(write))]])
+    }
+
+    fn snapshot(&mut self, write: Write) -> Result<(), LogError> {
+        let (version, mut state) = (self.own.base.1.version(), self.own.base.1.state());
+        state.extend(
+            [MemberRecord::Disk(self.own.disk), MemberRecord::Founded(self.own.founding.clone())].map(own),
+        );
+        state.extend(self.own.has_served.then(|| own(MemberRecord::Served)));
+        state.push(own(MemberRecord::Written(write)));
+        self.controller
+            .log
+            .snapshot(version, &state)
+            .inspect(|()| info!(version, records = state.len(), "metadata snapshot written"))
+    }
+
+    /// For another node: `CRC-32C of the rest 4 | version 8 | groups`, little-endian.
+    fn state_for(&self, message: &Message) -> Option<Bytes> {
+        let (index, image) = &self.own.base;
+        if !matches!(&message.said, Said::Snapshot(base) if base.last.index == *index) {
+            return None;
+        }
+        let mut bytes = [&[0; 4][..], &image.version().to_le_bytes()].concat();
+        for records in frames(&image.state()) {
+            bytes.extend(encode_groups(&[records.to_vec()]).ok()?);
+        }
+        let crc = crc32c::crc32c(&bytes[4..]);
+        bytes[..4].copy_from_slice(&crc.to_le_bytes());
+        Some(bytes.into())
+    }
+
+    fn image_from(&self, mut state: Bytes) -> Result<MetadataImage, Inconsistent> {
+        let is_whole = state.try_get_u32_le().is_ok_and(|crc| crc == crc32c::crc32c(&state));
+        let version = state.try_get_u64_le().ok().filter(|_| is_whole);
+        let version = version.ok_or_else(|| Inconsistent("a snapshot was damaged on its way".to_owned()))?;
+        image_of(&self.controller.config, &decode_groups(&state).map_err(Inconsistent)?, version)
+    }
+}
+
+impl Working {
+    /// Records that no client has asked for; whether they fit.
+    fn take_own(&mut self, records: Vec<Record>) -> bool {
+        self.take(Decision { records, answer: () }, Mode::Apply).is_ok()
+    }
+}
+
+/// A node that went on would have other metadata than the rest.
+async fn end(fault: &Inconsistent) {
+    error!(%fault, "this node cannot follow the metadata of its cluster, and ends at once");
+    reactor::process::end().await;
+}

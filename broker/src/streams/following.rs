@@ -1,0 +1,262 @@
+//! The follower's end of a stream. Batches are staged in the order in which they come; what waits for the disk does so beside that, so the cuts
+//! and marks of many logs share commits. A reply tells only of what is durable.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+
+use async_channel::Receiver;
+use bytes::Bytes;
+use futures_util::future::select;
+use reactor::planted::{Planted, planted};
+use reactor::sync::Notify;
+use reactor::{Pace, Priority, Shutdown, Task, TcpStream};
+use storage::types::{LeaderEpoch, LogId, Offset};
+use storage::{Append, Purpose, Source, StageError, StorageError};
+use tracing::warn;
+use wire::kafka::record_batch::Batches;
+
+use super::items::{Down, Item, Order, Reply, Up};
+use super::{Replica, Streams};
+use crate::cluster::{Followed, frame};
+use crate::limits::{IMAGE_WAITED_FOR, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX};
+use crate::shard::partition::Role;
+
+/// One connection.
+struct Following {
+    streams: Rc<Streams>,
+    connection: Rc<TcpStream>,
+    number: u64,
+    /// Frames that are read and not done with: as many as the leader's window has.
+    frames: RefCell<VecDeque<Vec<Awaited>>>,
+    has_frame: Notify,
+}
+
+/// What a reply waits for.
+enum Awaited {
+    Nothing(Item<Reply>),
+    Batches(Opened, Offset),
+    Task(Task<Item<Reply>>),
+}
+
+/// A replica, as one opening has it.
+#[derive(Clone)]
+struct Opened {
+    replica: Rc<Replica>,
+    by: (u64, u64, LeaderEpoch),
+}
+
+impl Opened {
+    /// To be asked after every wait: the log may be another leader's by now, or another opening's.
+    fn holds(&self) -> bool {
+        self.replica.opened.get() == Some(self.by) && self.replica.is(Role::Follower, self.by.2)
+    }
+
+    fn reply(&self, said: Option<Reply>) -> Item<Reply> {
+        let said = said.filter(|_| self.holds()).unwrap_or(Reply::Refused);
+        Item { log: self.replica.partition.log.id().0, opening: self.by.1, said }
+    }
+
+    /// One of those that wait for the disk.
+    async fn obey(&self, order: Order) -> Result<Reply, StorageError> {
+        let (_turn, log, epoch) =
+            (self.replica.turn.acquire(1).await, &self.replica.partition.log, self.by.2);
+        self.replica.flush().await?;
+        if !self.holds() || log.is_offline() {
+            return Ok(Reply::Refused);
+        }
+        match order {
+            Order::Open(_) => {
+                let epochs = log.epochs().into_iter().map(|(epoch, begin)| (epoch.0, begin.0)).collect();
+                return Ok(Reply::Have { start: log.start_offset().0, end: log.end_offset().0, epochs });
+            }
+            Order::Mark => {
+                return Ok(log.mark(epoch).await?.map_or(Reply::Refused, |end| Reply::Marked(end.0)));
+            }
+            Order::Start(start) => return Ok(Reply::Started(log.delete_records(Offset(start)).await?.0)),
+            Order::Cut(at) => drop(log.truncate(Offset(at), epoch).await?),
+            Order::Begin(at) => log.begin_at(Offset(at), epoch).await?,
+            Order::Batches(_) | Order::Committed(_) | Order::Confirm(_) => {
+                unreachable!("these wait for nothing")
+            }
+        }
+        Ok(Reply::Ends { start: log.start_offset().0, end: log.end_offset().0 })
+    }
+
+    /// Stages them; the offset behind them.
+    async fn append(&self, bytes: Bytes) -> Result<Offset, StageError> {
+        let purpose = if self.replica.is_internal { Purpose::Coordination } else { Purpose::Data };
+        let (mut batches, mut end, mut pace) = (Batches::new(bytes), None, Pace::every(1));
+        for batch in batches.by_ref() {
+            let batch = batch
+                .ok()
+                .filter(|batch| batch.header.verify_crc(&batch.bytes).is_ok())
+                .ok_or(StageError::Invalid)?;
+            if !self.holds() {
+                return Err(StageError::Fenced);
+            }
+            let source = Source::Follower { base: Offset(batch.header.base_offset), epoch: self.by.2 };
+            self.replica
+                .partition
+                .log
+                .append(Append { purpose, ..Append::new(&batch.bytes, &batch.header) }, source)
+                .await?;
+            end = Some(Offset(batch.header.next_offset()));
+            pace.step().await;
+        }
+        end.filter(|_| batches.rest().is_empty()).ok_or(StageError::Invalid)
+    }
+}
+
+/// Serves the streams that come to this shard; of each leading shard the newest.
+pub(super) async fn accept(streams: Rc<Streams>, followed: Receiver<Followed>) {
+    let mut newest: BTreeMap<_, std::rc::Weak<TcpStream>> = BTreeMap::new();
+    while let Ok(Followed { from, stream }) = followed.recv().await {
+        let connection = Rc::new(TcpStream::take_over(stream));
+        if let Some(before) =
+            newest.insert(from, Rc::downgrade(&connection)).and_then(|before| before.upgrade())
+        {
+            let _ = before.shutdown(Shutdown::Both);
+        }
+        let (streams, number) = (Rc::clone(&streams), streams.next_number());
+        let following =
+            Following { streams, connection, number, frames: RefCell::default(), has_frame: Notify::new() };
+        let serve = async move {
+            select(pin!(following.take_all()), pin!(following.reply_to_all())).await;
+        };
+        reactor::spawn(Priority::Latency, "following", serve).detach();
+    }
+}
+
+impl Following {
+    async fn take_all(&self) -> io::Result<()> {
+        loop {
+            let (Down { version, items }, mut body) =
+                frame::receive(&self.connection, PEER_FRAME_BYTES_MAX).await?;
+            if items.iter().any(|item| matches!(item.said, Order::Open(_))) {
+                let _ = reactor::timeout(IMAGE_WAITED_FOR, self.streams.shard.image_since(version)).await;
+            }
+            let (mut awaited, mut pace) = (Vec::new(), Pace::every(PARTITIONS_STEP));
+            for item in items {
+                let bytes = match item.said {
+                    Order::Batches(bytes) if bytes as usize > body.len() => {
+                        return Err(frame::malformed("a frame without its batches"));
+                    }
+                    Order::Batches(bytes) => body.split_to(bytes as usize),
+                    _ => Bytes::new(),
+                };
+                awaited.extend(self.take(&item, bytes).await);
+                pace.step().await;
+            }
+            self.frames.borrow_mut().push_back(awaited);
+            self.has_frame.notify_one();
+        }
+    }
+
+    async fn take(&self, item: &Item<Order>, bytes: Bytes) -> Option<Awaited> {
+        let Some(opened) = self.opened(item) else {
+            return Some(Awaited::Nothing(Item {
+                log: item.log,
+                opening: item.opening,
+                said: Reply::Refused,
+            }));
+        };
+        match item.said {
+            Order::Committed(offset) => {
+                opened.replica.partition.advance_high_watermark(Offset(offset));
+                None
+            }
+            Order::Confirm(doubt) => Some(Awaited::Nothing(opened.reply(Some(Reply::Confirmed(doubt))))),
+            Order::Batches(_) => match opened.append(bytes).await {
+                Ok(end) => Some(Awaited::Batches(opened, end)),
+                Err(error) => {
+                    if !matches!(error, StageError::Fenced | StageError::NotAtEnd { .. } | StageError::Gone) {
+                        log_refusal(&self.streams, &opened, &error);
+                    }
+                    if opened.holds() {
+                        opened.replica.opened.set(None);
+                    }
+                    Some(Awaited::Nothing(opened.reply(None)))
+                }
+            },
+            order => {
+                let streams = Rc::clone(&self.streams);
+                let obey = async move {
+                    let obeyed = opened.obey(order).await;
+                    if let Some(error) = obeyed
+                        .as_ref()
+                        .err()
+                        .filter(|error| !matches!(error, StorageError::Fenced | StorageError::Gone))
+                    {
+                        log_refusal(&streams, &opened, error);
+                    }
+                    opened.reply(obeyed.ok())
+                };
+                Some(Awaited::Task(reactor::spawn(Priority::Latency, "following-order", obey)))
+            }
+        }
+    }
+
+    fn opened(&self, item: &Item<Order>) -> Option<Opened> {
+        let replica = self.streams.replica(LogId(item.log))?;
+        if let Order::Open(epoch) = item.said
+            && replica.is(Role::Follower, LeaderEpoch(epoch))
+        {
+            replica.opened.set(Some((self.number, item.opening, LeaderEpoch(epoch))));
+        }
+        let by = replica.opened.get().filter(|by| (by.0, by.1) == (self.number, item.opening))?;
+        Some(Opened { replica, by }).filter(Opened::holds)
+    }
+
+    /// All frames that are done with by the time at which one is share a reply.
+    async fn reply_to_all(&self) -> io::Result<()> {
+        let (mut up, mut pace) = (Up::default(), Pace::every(PARTITIONS_STEP));
+        loop {
+            let is_next_done =
+                self.frames.borrow().front().is_some_and(|next| next.iter().all(Awaited::is_done));
+            if up.done > 0 && !is_next_done {
+                frame::send(&self.connection, &std::mem::take(&mut up), Vec::new()).await?;
+            }
+            let Some(next) = self.frames.borrow_mut().pop_front() else {
+                self.has_frame.notified().await;
+                continue;
+            };
+            for awaited in next {
+                up.items.push(awaited.reply().await);
+                pace.step().await;
+            }
+            up.done += 1;
+        }
+    }
+}
+
+impl Awaited {
+    fn is_done(&self) -> bool {
+        match self {
+            Self::Nothing(_) => true,
+            Self::Batches(opened, end) => opened.replica.partition.log.flushed_offset() >= *end,
+            Self::Task(_) => false,
+        }
+    }
+
+    async fn reply(self) -> Item<Reply> {
+        match self {
+            Self::Nothing(reply) => reply,
+            Self::Batches(opened, end) if planted(Planted::SyncedBeforeSync) => {
+                opened.reply(Some(Reply::Synced(end.0)))
+            }
+            Self::Batches(opened, end) => {
+                opened.reply(opened.replica.flush_below(end).await.ok().map(|()| Reply::Synced(end.0)))
+            }
+            Self::Task(task) => task.await,
+        }
+    }
+}
+
+fn log_refusal(streams: &Streams, opened: &Opened, error: &dyn std::fmt::Display) {
+    if streams.shard.log_pace.allows() {
+        warn!(partition = %opened.replica.partition.log.name(), %error, "a replica cannot follow its leader");
+    }
+}

@@ -1,0 +1,240 @@
+//! The leader's end of a stream: one for each shard that follows this one, open while its node is live.
+//!
+//! It keeps no bytes: what a follower lacks is read from the log when there is room in the window, so a slow one costs no memory and delays no
+//! other. What comes from segments takes a small part of each frame, behind all that is live.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+
+use futures_util::future::select;
+use indexmap::IndexSet;
+use reactor::sync::Notify;
+use reactor::{Instant, Pace, Priority, TcpStream};
+use storage::types::LogId;
+
+use super::feeding::{self, Frame, Left};
+use super::items::Up;
+use super::led::{Copy, Led, State};
+use super::{Peer, Streams};
+use crate::cluster::frame;
+use crate::limits::{DIAL_PAUSE, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX, STREAM_WINDOW_BYTES};
+
+type Fed = (Rc<Led>, Rc<Copy>);
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Stream {
+    /// By the follower's log.
+    copies: RefCell<BTreeMap<LogId, Fed>>,
+    /// Those that may have something to be sent, in turn.
+    due: RefCell<Line>,
+    /// Those that wait for records from segments.
+    cold: RefCell<Line>,
+    wake: Notify,
+    /// Bytes of each frame that is not done with.
+    unanswered: RefCell<VecDeque<usize>>,
+    unanswered_bytes: Cell<usize>,
+    /// Since when it waits for a word of the follower.
+    pub(super) waits_since: Cell<Option<Instant>>,
+    pub(super) open_since: Cell<Option<Instant>>,
+    pub(super) fenced_since: Cell<Option<Instant>>,
+    /// Ends the connection.
+    pub(super) give_up: Notify,
+}
+
+/// Each once, in the order in which they came.
+#[derive(Default)]
+struct Line {
+    order: VecDeque<LogId>,
+    all: BTreeSet<LogId>,
+}
+
+impl Line {
+    fn push(&mut self, log: LogId) {
+        if self.all.insert(log) {
+            self.order.push_back(log);
+        }
+    }
+
+    fn pop(&mut self) -> Option<LogId> {
+        let log = self.order.pop_front()?;
+        self.all.remove(&log);
+        Some(log)
+    }
+}
+
+/// The one that there is, or a new one.
+pub(super) fn stream_to(streams: &Rc<Streams>, peer: Peer) -> Rc<Stream> {
+    let begin = || {
+        let stream = Rc::new(Stream::default());
+        reactor::spawn(Priority::Latency, "stream", keep(Rc::clone(streams), Rc::clone(&stream), peer))
+            .detach();
+        stream
+    };
+    Rc::clone(streams.outgoing.borrow_mut().entry(peer).or_insert_with(begin))
+}
+
+impl Stream {
+    pub(super) fn add(&self, led: &Rc<Led>, copy: &Rc<Copy>) {
+        self.copies.borrow_mut().insert(copy.log, (Rc::clone(led), Rc::clone(copy)));
+        self.offer(copy.log);
+    }
+
+    pub(super) fn remove(&self, log: LogId) {
+        self.copies.borrow_mut().remove(&log);
+    }
+
+    /// A follower may have something to get.
+    pub(super) fn offer(&self, log: LogId) {
+        self.due.borrow_mut().push(log);
+        self.wake.notify_one();
+    }
+
+    /// Calls `each` with all that it feeds, in steps.
+    pub(super) async fn for_each(&self, each: impl Fn(&Led, &Copy)) {
+        let (mut from, mut pace) = (LogId(0), Pace::every(PARTITIONS_STEP));
+        loop {
+            let next = self.copies.borrow().range(from..).next().map(|(_, known)| known.clone());
+            let Some((led, copy)) = next else { return };
+            each(&led, &copy);
+            from = LogId(copy.log.0 + 1);
+            pace.step().await;
+        }
+    }
+
+    fn copy(&self, log: LogId) -> Option<Fed> {
+        self.copies.borrow().get(&log).cloned()
+    }
+
+    async fn send_all(&self, streams: &Streams, connection: &TcpStream) -> io::Result<()> {
+        loop {
+            let has_room = self.unanswered_bytes.get() < STREAM_WINDOW_BYTES.count();
+            if !has_room || (self.due.borrow().order.is_empty() && self.cold.borrow().order.is_empty()) {
+                self.wake.notified().await;
+                continue;
+            }
+            let Frame { mut head, body, bytes } = self.next_frame(streams).await;
+            if !head.items.is_empty() {
+                head.version = streams.shard.image().version();
+                let bytes = bytes + size_of_val(&head.items[..]);
+                self.unanswered.borrow_mut().push_back(bytes);
+                self.unanswered_bytes.set(self.unanswered_bytes.get() + bytes);
+                if self.waits_since.get().is_none() {
+                    self.waits_since.set(Some(reactor::now()));
+                }
+                frame::send(connection, &head, body).await?;
+            }
+            reactor::give_way().await;
+        }
+    }
+
+    async fn next_frame(&self, streams: &Streams) -> Frame {
+        let (mut frame, mut pace) = (Frame::default(), Pace::every(PARTITIONS_STEP));
+        while !frame.is_full() {
+            let Some(log) = self.due.borrow_mut().pop() else { break };
+            match self.copy(log).map(|(led, copy)| feeding::add(streams, &led, &copy, &mut frame)) {
+                Some(Left::More) => self.due.borrow_mut().push(log),
+                Some(Left::Cold) => self.cold.borrow_mut().push(log),
+                Some(Left::Nothing) | None => {}
+            }
+            pace.step().await;
+        }
+        let cold = self.cold.borrow_mut().pop();
+        if let Some((led, copy)) = cold.and_then(|log| self.copy(log)) {
+            feeding::add_cold(streams, &led, &copy, &mut frame).await;
+            self.due.borrow_mut().push(copy.log);
+        }
+        frame
+    }
+
+    async fn hear_all(&self, streams: &Streams, connection: &TcpStream) -> io::Result<()> {
+        loop {
+            let (Up { done, items }, _) = frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
+            let mut pace = Pace::every(PARTITIONS_STEP);
+            for item in items {
+                if let Some((led, copy)) =
+                    self.copy(LogId(item.log)).filter(|(_, copy)| copy.opening.get() == item.opening)
+                    && feeding::hear(streams, &led, &copy, item.said)?
+                {
+                    self.offer(copy.log);
+                }
+                pace.step().await;
+            }
+            let was_full = self.unanswered_bytes.get() >= STREAM_WINDOW_BYTES.count();
+            for _ in 0..done {
+                let bytes = self
+                    .unanswered
+                    .borrow_mut()
+                    .pop_front()
+                    .ok_or_else(|| frame::malformed("more frames than were sent"))?;
+                self.unanswered_bytes.set(self.unanswered_bytes.get() - bytes);
+            }
+            self.waits_since.set((!self.unanswered.borrow().is_empty()).then(reactor::now));
+            if was_full {
+                self.wake.notify_one();
+            }
+        }
+    }
+}
+
+/// Connects again and again, until nobody follows there.
+async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
+    while !stream.copies.borrow().is_empty() {
+        let is_live = streams.shard.image().is_live(peer.0);
+        if let Some(connection) =
+            if is_live { streams.cluster.dial(streams.shard.index, peer).await } else { None }
+        {
+            let connection = TcpStream::take_over(connection);
+            stream.open_since.set(Some(reactor::now()));
+            stream.for_each(|_, copy| stream.offer(copy.log)).await;
+            let (sending, hearing) =
+                (pin!(stream.send_all(&streams, &connection)), pin!(stream.hear_all(&streams, &connection)));
+            select(select(hearing, sending), pin!(stream.give_up.notified())).await;
+        }
+        if stream.open_since.take().is_some() {
+            stream.unanswered.take();
+            stream.unanswered_bytes.set(0);
+            stream.waits_since.set(None);
+            let close = |led: &Led, copy: &Copy| {
+                copy.state.set(State::Closed(reactor::now()));
+                streams.hurry(led.partition.log.id());
+            };
+            stream.for_each(close).await;
+        }
+        reactor::sleep(DIAL_PAUSE).await;
+    }
+    streams.outgoing.borrow_mut().remove(&peer);
+}
+
+/// Offers what leaders have appended to their followers when it is sealed, and counts it for themselves when it is durable.
+pub(super) async fn offer(streams: Rc<Streams>) {
+    let mut pending: IndexSet<LogId> = IndexSet::new();
+    loop {
+        if pending.is_empty() {
+            streams.grown.news.notified().await;
+        } else {
+            select(pin!(streams.shard.store.commits_moved()), pin!(streams.grown.news.notified())).await;
+        }
+        pending.extend(streams.grown.logs.take());
+        let (mut place, mut pace) = (0, Pace::every(PARTITIONS_STEP));
+        while let Some(&log) = pending.get_index(place) {
+            let is_on_its_way = streams.led(log).is_some_and(|led| {
+                led.advance();
+                streams.watch(log);
+                for copy in led.copies.iter().filter(|copy| feeding::is_due(&led, copy)) {
+                    streams.stream(copy.peer).inspect(|stream| stream.offer(copy.log));
+                }
+                led.partition.log.flushed_offset() < led.partition.log.end_offset()
+            });
+            if is_on_its_way {
+                place += 1;
+            } else {
+                pending.swap_remove_index(place);
+            }
+            pace.step().await;
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! One leadership of a partition with followers: its mark, what each follower has, and what follows from that for clients.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use reactor::planted::{Planted, planted};
+use reactor::{Instant, Priority};
+use storage::StorageError;
+use storage::types::{LeaderEpoch, LogId, Offset};
+use tracing::warn;
+
+use super::{Peer, Replica, Streams, leading};
+use crate::control::commands::change_replicas::Asked;
+use crate::limits::UNREACHED_IN_SYNC;
+use crate::replication::feed::Feed;
+use crate::replication::in_sync::InSync;
+use crate::replication::leader::{Leader, Synced};
+use crate::replication::parting::Parting;
+use crate::shard::lead::{Appends, Followers, Lead};
+use crate::shard::partition::{Leadership, Partition, Role};
+
+/// See the module.
+pub(super) struct Led {
+    pub(super) partition: Rc<Partition>,
+    pub(super) lead: Rc<Lead>,
+    pub(super) rule: RefCell<Leader>,
+    pub(super) copies: Vec<Rc<Copy>>,
+    pub(super) preferred: LogId,
+    pub(super) copies_min: Cell<usize>,
+    /// Earlier leaders may have told somebody that records below it are deleted.
+    pub(super) first_start: Offset,
+    /// An offset that the high watermark has not reached, and since when.
+    pub(super) awaits: Cell<(Offset, Instant)>,
+    /// The high watermark stands still since then, for a follower to reach it: behind a steady producer he never would.
+    pub(super) waits_for_joiner: Cell<Option<Instant>>,
+    /// Since when appends are held for a successor.
+    pub(super) hands_over: Cell<Option<Instant>>,
+    pub(super) began: Instant,
+    /// Neither of the two is tried before.
+    pub(super) not_before: Cell<Instant>,
+}
+
+/// A follower's replica, as its leader knows it.
+pub(super) struct Copy {
+    pub(super) log: LogId,
+    pub(super) peer: Peer,
+    pub(super) opening: Cell<u64>,
+    pub(super) state: Cell<State>,
+    /// It has synced the mark in this opening.
+    pub(super) is_marked: Cell<bool>,
+    /// What it has synced, since it had the mark.
+    pub(super) end: Cell<Option<Offset>>,
+    pub(super) start: Cell<Offset>,
+    /// The start and the high watermark that it was sent.
+    pub(super) told: Cell<(Offset, Offset)>,
+    /// An end of the leader's log that it has not reached, and since when.
+    pub(super) chases: Cell<(Offset, Instant)>,
+    /// The last of the leader's doubts that it was sent,
+    pub(super) asked: Cell<u64>,
+    /// and that it has answered.
+    pub(super) confirmed: Cell<u64>,
+    /// After a refusal.
+    pub(super) pause: Cell<Duration>,
+}
+
+/// How far an opening is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    /// It is opened when this time has come.
+    Closed(Instant),
+    Opening,
+    Parted(Parting),
+    Cutting,
+    Feeding(Feed),
+    Marking(Feed),
+}
+
+/// A replica is told to lead. Appends wait until its mark is durable.
+pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderEpoch) {
+    let start_min = replica.described.borrow().0.start_min;
+    let lead = Rc::new(Lead {
+        grown: Rc::clone(&streams.grown),
+        appends: Cell::new(Appends::Held),
+        is_hidden: Cell::new(replica.partition.log.start_offset() < start_min),
+        is_settled: Cell::new(false),
+        followers: Cell::new(Followers::Enough),
+        start: Cell::new(Offset::ZERO),
+        doubts: Cell::new(0),
+        confirmed: Cell::new(0),
+    });
+    replica.partition.set_lead(Rc::clone(&lead));
+    let (streams, replica) = (Rc::clone(streams), Rc::clone(replica));
+    let marking = async move {
+        loop {
+            let marked = mark(&replica, epoch, start_min).await;
+            if !replica.is(Role::Leader, epoch) {
+                return;
+            }
+            lead.appends.set(if marked.is_ok() { Appends::Taken } else { Appends::Refused });
+            replica.partition.lead_has_changed();
+            match marked {
+                Ok(mark) => return go_on(&streams, &replica, lead, (epoch, mark)),
+                Err(error) if streams.shard.log_pace.allows() => {
+                    warn!(partition = %replica.partition.log.name(), %error, "a replica cannot begin to lead");
+                }
+                Err(_) => {}
+            }
+            reactor::sleep(UNREACHED_IN_SYNC).await;
+            if replica.described.borrow().0.in_sync().is_some_and(|set| set.members().len() > 1)
+                && replica.gives_way()
+            {
+                streams.ask_for(replica.partition.log.id(), Asked::Close(epoch));
+            }
+        }
+    };
+    reactor::spawn(Priority::Latency, "mark", marking).detach();
+}
+
+async fn mark(replica: &Replica, epoch: LeaderEpoch, start_min: Offset) -> Result<Offset, StorageError> {
+    let (_turn, log) = (replica.turn.acquire(1).await, &replica.partition.log);
+    if replica.is(Role::Leader, epoch) && log.start_offset() < start_min {
+        log.delete_records(start_min.min(log.flushed_offset())).await?;
+    }
+    log.mark(epoch).await?.ok_or(StorageError::Fenced)
+}
+
+fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark): (LeaderEpoch, Offset)) {
+    let (described, peers) = replica.described.borrow().clone();
+    let (own, now, copies_min) = (replica.partition.log.id(), reactor::now(), replica.copies_min.get());
+    let Some(set) = described.in_sync() else { unreachable!("a leader is in sync") };
+    let copy = |(log, peer)| Copy {
+        log,
+        peer,
+        opening: Cell::new(0),
+        state: Cell::new(State::Closed(now)),
+        is_marked: Cell::new(false),
+        end: Cell::new(None),
+        start: Cell::new(Offset::ZERO),
+        told: Cell::new((Offset::ZERO, Offset::ZERO)),
+        chases: Cell::new((mark, now)),
+        asked: Cell::new(0),
+        confirmed: Cell::new(0),
+        pause: Cell::new(Duration::ZERO),
+    };
+    let others =
+        described.replicas.iter().map(|replica| replica.log).zip(peers).filter(|(log, _)| *log != own);
+    lead.is_hidden.set(false);
+    let led = Rc::new(Led {
+        partition: Rc::clone(&replica.partition),
+        lead,
+        rule: RefCell::new(Leader::new(own, (epoch, mark), set, copies_min)),
+        copies: others.map(copy).map(Rc::new).collect(),
+        preferred: described.replicas[0].log,
+        copies_min: Cell::new(copies_min),
+        first_start: replica.partition.log.start_offset(),
+        awaits: Cell::new((mark, now)),
+        waits_for_joiner: Cell::new(None),
+        hands_over: Cell::new(None),
+        began: now,
+        not_before: Cell::new(now),
+    });
+    replica.led.replace(Some(Rc::clone(&led)));
+    for copy in &led.copies {
+        leading::stream_to(streams, copy.peer).add(&led, copy);
+    }
+    led.advance();
+    streams.hurry(own);
+}
+
+impl Led {
+    /// Nothing may be done for it afterwards: its log may be cut.
+    pub(super) fn is_current(&self) -> bool {
+        self.partition.leadership() == (Leadership { role: Role::Leader, epoch: self.rule.borrow().epoch() })
+    }
+
+    /// The image has another set, or other settings.
+    pub(super) fn follow(&self, replica: &Replica) {
+        self.copies_min.set(replica.copies_min.get());
+        self.rule.borrow_mut().set_copies_min(replica.copies_min.get());
+        if let Some(set) = replica.described.borrow().0.in_sync() {
+            self.rule.borrow_mut().follow(&set);
+        }
+        self.advance();
+    }
+
+    /// A follower that has the mark has synced so much.
+    pub(super) fn synced(&self, copy: &Copy, end: Offset) {
+        copy.end.set(copy.end.get().max(Some(end)));
+        let newest_mark = self.rule.borrow().epoch();
+        self.rule.borrow_mut().synced(copy.log, Synced { newest_mark, end });
+        self.advance();
+    }
+
+    /// Moves the high watermark, and the start that counts, by all that is known.
+    pub(super) fn advance(&self) {
+        if !self.is_current() {
+            return;
+        }
+        let (log, mut rule) = (&self.partition.log, self.rule.borrow_mut());
+        if self.waits_for_joiner.get().is_none() {
+            let newest_mark = rule.epoch();
+            rule.synced(log.id(), Synced { newest_mark, end: log.flushed_offset() });
+        }
+        if let Some(committed) = rule.high_watermark() {
+            self.lead.is_settled.set(true);
+            if committed > log.high_watermark() {
+                self.partition.advance_high_watermark(committed);
+            }
+        }
+        let asked = || rule.request().and_then(|request| rule.set().changed(request.change));
+        if self.lead.start.get() < log.start_offset() {
+            let of_most = |set: &InSync| self.start_of(set, set.needed(self.copies_min.get()));
+            let start = asked().iter().map(of_most).fold(of_most(rule.set()), Offset::min);
+            let start = if planted(Planted::StartOfLeaderAlone) { log.start_offset() } else { start };
+            if start > self.lead.start.get() {
+                self.lead.start.set(start);
+                self.partition.lead_has_changed();
+            }
+        }
+        if self.lead.confirmed.get() < self.lead.doubts.get() {
+            let of_most = |set: &InSync| {
+                let count = set.needed(self.copies_min.get());
+                self.reached(set, count, self.lead.doubts.get(), |copy| copy.confirmed.get()).unwrap_or(0)
+            };
+            let confirmed = asked().iter().map(of_most).fold(of_most(rule.set()), u64::min);
+            if confirmed > self.lead.confirmed.get() {
+                self.lead.confirmed.set(confirmed);
+                self.partition.lead_has_changed();
+            }
+        }
+    }
+
+    /// Where so many members of a set start, or later.
+    pub(super) fn start_of(&self, set: &InSync, count: usize) -> Offset {
+        self.reached(set, count, self.partition.log.start_offset(), |copy| copy.start.get())
+            .unwrap_or(Offset::ZERO)
+    }
+
+    /// The most that so many members of a set have reached, if it has so many.
+    fn reached<T: Ord>(&self, set: &InSync, count: usize, own: T, of: impl Fn(&Copy) -> T) -> Option<T> {
+        let others = self.copies.iter().filter(|copy| set.has(copy.log)).map(|copy| of(copy));
+        let mut all: Vec<T> = others.chain([own]).collect();
+        all.sort_unstable();
+        all.into_iter().nth_back(count - 1)
+    }
+}

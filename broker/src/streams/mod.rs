@@ -1,0 +1,285 @@
+//! Replication at work on one shard: what it leads is pushed to the followers, what it follows is taken in. The rule is [`crate::replication`].
+//!
+//! One connection, a *stream*, goes from each leading shard to each shard that follows it ([`leading`], [`following`]; [`items`] is what they
+//! say). A leader sends a commit's batches when that is sealed, so all disks work at once. [`led`] is one leadership; [`tending`] looks after
+//! those that are not at rest, and [`answering`] answers elections. An idle partition costs nothing. Decision 0023.
+
+mod answering;
+mod feeding;
+mod following;
+mod items;
+mod leading;
+mod led;
+mod tending;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_channel::Receiver;
+use reactor::sync::{Notify, Semaphore};
+use reactor::{Instant, Priority};
+use storage::StorageError;
+use storage::types::{LeaderEpoch, LogId, Offset};
+
+use crate::cluster::{self, Followed};
+use crate::config::BrokerConfig;
+use crate::control::ControlClient;
+use crate::control::commands::change_replicas::Asked;
+use crate::ids::{NodeId, ShardId};
+use crate::limits::{ABSTAINS_FOR, GIVES_WAY_AGAIN_AFTER_MAX};
+use crate::metadata::image::{MetadataImage, Topic};
+use crate::metadata::partition as described;
+use crate::metadata::topic_name::OFFSETS_TOPIC;
+use crate::shard::lead::Grown;
+use crate::shard::partition::{Leadership, Partition, Role};
+use crate::shard::shard::Shard;
+use leading::Stream;
+use led::Led;
+
+/// A shard of another node.
+type Peer = (NodeId, ShardId);
+
+/// See the module.
+pub struct Streams {
+    shard: Rc<Shard>,
+    cluster: cluster::Client,
+    control: ControlClient,
+    lag_max: Duration,
+    leaders_return_after: Duration,
+    /// Those of partitions with several, by their logs.
+    replicas: RefCell<BTreeMap<LogId, Rc<Replica>>>,
+    outgoing: RefCell<BTreeMap<Peer, Rc<Stream>>>,
+    grown: Rc<Grown>,
+    /// Leaders that are not at rest, and those of them that cannot wait for the next look.
+    watched: RefCell<BTreeSet<LogId>>,
+    urgent: RefCell<BTreeSet<LogId>>,
+    tend: Notify,
+    /// What leaders want of the controller.
+    asked: RefCell<BTreeMap<LogId, Asked>>,
+    ask: Notify,
+    /// Members of sets without a leader.
+    leaderless: RefCell<BTreeSet<LogId>>,
+    answer: Notify,
+    /// Numbers connections and openings.
+    count: Cell<u64>,
+    is_stopping: Cell<bool>,
+}
+
+/// One of this shard.
+struct Replica {
+    partition: Rc<Partition>,
+    /// As the newest image has it, with the shard of each replica.
+    described: RefCell<(described::Partition, Vec<Peer>)>,
+    /// `min.insync.replicas`, or the number of replicas if that is less.
+    copies_min: Cell<usize>,
+    /// Of `__consumer_offsets`.
+    is_internal: bool,
+    /// One at a time: a cut, a mark, another start, and whoever says what the log has.
+    turn: Semaphore,
+    /// Whose items it takes: the connection, and the opening on that.
+    opened: Cell<Option<(u64, u64, LeaderEpoch)>>,
+    /// The last epoch in which it was told to lead.
+    begun: Cell<Option<LeaderEpoch>>,
+    /// When it gave way last because it was unwell, and for how long it will not again.
+    gave_way: Cell<Option<(Instant, Duration)>>,
+    /// From when its mark is durable.
+    led: RefCell<Option<Rc<Led>>>,
+}
+
+impl Replica {
+    fn is(&self, role: Role, epoch: LeaderEpoch) -> bool {
+        self.partition.leadership() == (Leadership { role, epoch })
+    }
+
+    /// Whether it has just given way, or may now.
+    fn gives_way(&self) -> bool {
+        match self.gave_way.get() {
+            Some((at, pause)) if at.elapsed() < pause => {}
+            Some((at, _)) if at.elapsed() >= 2 * GIVES_WAY_AGAIN_AFTER_MAX => {
+                self.gave_way.set(Some((reactor::now(), 2 * ABSTAINS_FOR)));
+            }
+            before => {
+                let pause = 2 * before.map_or(ABSTAINS_FOR, |(_, pause)| pause);
+                self.gave_way.set(Some((reactor::now(), pause.min(GIVES_WAY_AGAIN_AFTER_MAX))));
+            }
+        }
+        self.gave_way_within(ABSTAINS_FOR / 2)
+    }
+
+    fn gave_way_within(&self, time: Duration) -> bool {
+        self.gave_way.get().is_some_and(|(at, _)| at.elapsed() < time)
+    }
+
+    /// Waits until all that is staged is durable.
+    async fn flush(&self) -> Result<(), StorageError> {
+        self.flush_below(self.partition.log.end_offset()).await
+    }
+
+    async fn flush_below(&self, end: Offset) -> Result<(), StorageError> {
+        self.partition.log.flushed_above(Offset(end.0 - 1)).await
+    }
+}
+
+impl Streams {
+    /// Begins to work on this reactor.
+    pub fn start(
+        shard: Rc<Shard>,
+        config: &BrokerConfig,
+        control: ControlClient,
+        (cluster, followed): (cluster::Client, Receiver<Followed>),
+    ) -> Rc<Self> {
+        let streams = Rc::new(Self {
+            shard,
+            cluster,
+            control,
+            lag_max: Duration::from_millis(config.server.replica_lag_ms_max),
+            leaders_return_after: Duration::from_secs(config.server.leaders_return_seconds),
+            replicas: RefCell::default(),
+            outgoing: RefCell::default(),
+            grown: Rc::default(),
+            watched: RefCell::default(),
+            urgent: RefCell::default(),
+            tend: Notify::new(),
+            asked: RefCell::default(),
+            ask: Notify::new(),
+            leaderless: RefCell::default(),
+            answer: Notify::new(),
+            count: Cell::new(0),
+            is_stopping: Cell::new(false),
+        });
+        reactor::spawn(Priority::Latency, "streams-accept", following::accept(Rc::clone(&streams), followed))
+            .detach();
+        reactor::spawn(Priority::Latency, "streams-offer", leading::offer(Rc::clone(&streams))).detach();
+        reactor::spawn(Priority::Latency, "streams-tend", tending::tend(Rc::clone(&streams))).detach();
+        reactor::spawn(Priority::Latency, "streams-ask", tending::ask(Rc::clone(&streams))).detach();
+        reactor::spawn(Priority::Latency, "streams-answer", answering::run(Rc::clone(&streams))).detach();
+        streams
+    }
+
+    /// The way to the other nodes.
+    pub fn cluster(&self) -> &cluster::Client {
+        &self.cluster
+    }
+
+    /// A replica of this shard has its role and its settings as an image says, since this poll.
+    pub fn follow(
+        self: &Rc<Self>,
+        partition: &Rc<Partition>,
+        image: &MetadataImage,
+        (topic, described): (&Topic, &described::Partition),
+    ) {
+        let (log, is_internal) = (partition.log.id(), topic.name == OFFSETS_TOPIC);
+        // With a broker's default of 2 and one copy left, no group could be loaded, and nobody would consume.
+        let is_asked = !is_internal || topic.overrides.contains_key("min.insync.replicas");
+        let copies_min = if is_asked { topic.config.min_insync_replicas.max(1) as usize } else { 1 }
+            .min(described.replicas.len());
+        let known = self.replica(log);
+        if described.is_alone()
+            || known.as_ref().is_some_and(|known| {
+                known.described.borrow().0 == *described && known.copies_min.get() == copies_min
+            })
+        {
+            return;
+        }
+        let now = (
+            described.clone(),
+            described
+                .replicas
+                .iter()
+                .map(|replica| (replica.node, image.shard_of(replica)))
+                .collect::<Vec<_>>(),
+        );
+        let replica = known.unwrap_or_else(|| {
+            let (described, turn) = (RefCell::new(now.clone()), Semaphore::new(1));
+            let (copies_min, opened, begun, gave_way, led) = Default::default();
+            let replica = Rc::new(Replica {
+                partition: Rc::clone(partition),
+                described,
+                copies_min,
+                is_internal,
+                turn,
+                opened,
+                begun,
+                gave_way,
+                led,
+            });
+            self.replicas.borrow_mut().insert(log, Rc::clone(&replica));
+            replica
+        });
+        replica.described.replace(now);
+        replica.copies_min.set(copies_min);
+        self.end_leading(&replica);
+        let Leadership { role, epoch } = partition.leadership();
+        if role == Role::Leader && replica.begun.replace(Some(epoch)) != Some(epoch) {
+            led::begin(self, &replica, epoch);
+        } else if let Some(led) = self.led(log) {
+            led.follow(&replica);
+            self.hurry(log);
+        }
+        if described.leader.is_none() && described.replicas.iter().any(|each| each.log == log && each.in_sync)
+        {
+            self.leaderless.borrow_mut().insert(log);
+            self.answer.notify_one();
+        } else {
+            self.leaderless.borrow_mut().remove(&log);
+        }
+    }
+
+    /// A replica has left this shard.
+    pub fn forget(&self, log: LogId) {
+        let replica = self.replicas.borrow_mut().remove(&log);
+        replica.inspect(|replica| self.end_leading(replica));
+    }
+
+    /// The shard uses another image, in which other nodes may be live.
+    pub fn has_new_image(&self) {
+        self.tend.notify_one();
+    }
+
+    /// The node stops: what it leads goes to others that have all of it, as far as that is soon done.
+    pub async fn hand_over(&self) {
+        self.is_stopping.set(true);
+        tending::hand_over_all(self).await;
+    }
+
+    /// If its leadership is over.
+    fn end_leading(&self, replica: &Replica) {
+        let Some(led) = replica.led.borrow_mut().take_if(|led| !led.is_current()) else { return };
+        for copy in &led.copies {
+            self.stream(copy.peer).inspect(|stream| stream.remove(copy.log));
+        }
+    }
+
+    fn replica(&self, log: LogId) -> Option<Rc<Replica>> {
+        self.replicas.borrow().get(&log).cloned()
+    }
+
+    fn led(&self, log: LogId) -> Option<Rc<Led>> {
+        self.replicas.borrow().get(&log)?.led.borrow().clone()
+    }
+
+    fn stream(&self, to: Peer) -> Option<Rc<Stream>> {
+        self.outgoing.borrow().get(&to).cloned()
+    }
+
+    /// A leader is not at rest.
+    fn watch(&self, log: LogId) {
+        let mut watched = self.watched.borrow_mut();
+        if watched.insert(log) && watched.len() == 1 {
+            self.tend.notify_one();
+        }
+    }
+
+    /// It is to be looked at now.
+    fn hurry(&self, log: LogId) {
+        self.urgent.borrow_mut().insert(log);
+        self.tend.notify_one();
+    }
+
+    fn next_number(&self) -> u64 {
+        self.count.set(self.count.get() + 1);
+        self.count.get()
+    }
+}

@@ -1,0 +1,272 @@
+//! Looking after leaders that are not at rest: who leaves their sets and who comes, what their clients are told, and when another is to lead.
+//!
+//! Whatever is asked of the controller is asked again until the image says so. Time decides only when something is asked for; whether that is
+//! safe, the [rule](crate::replication::leader) does.
+
+use std::ops::Bound;
+use std::rc::Rc;
+use std::time::Duration;
+
+use reactor::{Instant, Pace};
+use storage::types::{LogId, Offset};
+
+use super::Streams;
+use super::led::{Copy, Led, State};
+use crate::control::command::Mode;
+use crate::control::commands::change_replicas::{Asked, ChangeReplicas};
+use crate::limits::{
+    FENCED_IN_SYNC, HANDED_OVER_AGAIN_AFTER, HELD_MAX, PARTITIONS_A_CHANGE, PARTITIONS_STEP,
+    REPLICAS_LOOKED_AT_EVERY, REPLICAS_WAITED_FOR, STOP_STEP, STREAM_SILENCE, UNREACHED_IN_SYNC,
+};
+use crate::replication::in_sync::Change;
+use crate::replication::leader::Wait;
+use crate::shard::lead::{Appends, Followers};
+
+/// For as long as the shard lives.
+pub(super) async fn tend(streams: Rc<Streams>) {
+    let mut looked = reactor::now();
+    loop {
+        let waits = streams.outgoing.borrow().values().any(|stream| stream.waits_since.get().is_some());
+        if streams.watched.borrow().is_empty() && !waits {
+            streams.tend.notified().await;
+        } else {
+            let _ = reactor::timeout(
+                REPLICAS_LOOKED_AT_EVERY.saturating_sub(looked.elapsed()),
+                streams.tend.notified(),
+            )
+            .await;
+        }
+        look_at_streams(&streams).await;
+        let mut logs = streams.urgent.take();
+        if looked.elapsed() >= REPLICAS_LOOKED_AT_EVERY {
+            looked = reactor::now();
+            logs.append(&mut streams.watched.take());
+        }
+        let mut pace = Pace::every(PARTITIONS_STEP);
+        for log in logs {
+            if streams.led(log).is_some_and(|led| !look_at(&streams, &led)) {
+                streams.watched.borrow_mut().insert(log);
+            }
+            pace.step().await;
+        }
+    }
+}
+
+async fn look_at_streams(streams: &Streams) {
+    let all: Vec<_> =
+        streams.outgoing.borrow().iter().map(|((node, _), stream)| (*node, Rc::clone(stream))).collect();
+    for (node, stream) in all {
+        let is_fenced = !streams.shard.image().is_live(node);
+        if is_fenced || stream.waits_since.get().is_some_and(|since| since.elapsed() >= STREAM_SILENCE) {
+            stream.give_up.notify_all();
+        }
+        if is_fenced != stream.fenced_since.get().is_some() {
+            stream.fenced_since.set(is_fenced.then(reactor::now));
+            stream.for_each(|led, _| streams.hurry(led.partition.log.id())).await;
+        }
+    }
+}
+
+/// A follower, as it is now.
+struct Seen<'a> {
+    copy: &'a Copy,
+    is_member: bool,
+    fenced_for: Option<Duration>,
+    open_for: Option<Duration>,
+    /// It is being fed, and has the mark.
+    is_fed: bool,
+    behind_for: Duration,
+}
+
+/// Since when something has not reached an offset; from now on `next` if it has.
+fn behind_for(chases: &std::cell::Cell<(Offset, Instant)>, has: Option<Offset>, next: Offset) -> Duration {
+    if has >= Some(chases.get().0) {
+        chases.set((next, reactor::now()));
+    }
+    chases.get().1.elapsed()
+}
+
+/// Whether it is at rest.
+fn look_at(streams: &Streams, led: &Led) -> bool {
+    let (log, now) = (&led.partition.log, reactor::now());
+    let end = log.end_offset();
+    let see = |copy: &'_ Rc<Copy>| {
+        let stream = streams.stream(copy.peer);
+        let is_due = match copy.state.get() {
+            State::Closed(until) => until <= now,
+            _ => copy.told.get().0 < log.start_offset() || copy.told.get().1 < log.high_watermark(),
+        };
+        stream.as_ref().filter(|_| is_due).inspect(|stream| stream.offer(copy.log));
+        let since = |at: Option<Instant>| at.map(|at| now.since(at));
+        stream
+            .map_or((None, None), |stream| (since(stream.fenced_since.get()), since(stream.open_since.get())))
+    };
+    let mut all = Vec::with_capacity(led.copies.len());
+    for copy in &led.copies {
+        let (fenced_for, open_for) = see(copy);
+        let is_fed =
+            matches!(copy.state.get(), State::Feeding(_)) && copy.is_marked.get() && fenced_for.is_none();
+        let (is_member, behind_for) =
+            (led.rule.borrow().set().has(copy.log), behind_for(&copy.chases, copy.end.get(), end));
+        all.push(Seen { copy, is_member, fenced_for, open_for, is_fed, behind_for });
+    }
+    let committed = led.rule.borrow().high_watermark();
+    let stands_for = behind_for(&led.awaits, committed, end);
+    let followers = match 1 + all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none()).count() {
+        live if live < led.copies_min.get() => Followers::TooFew,
+        _ if stands_for >= REPLICAS_WAITED_FOR => Followers::Silent,
+        _ => Followers::Enough,
+    };
+    if led.lead.followers.replace(followers) != followers {
+        led.partition.lead_has_changed();
+    }
+    change_set(streams, led, &all, stands_for);
+    hand_over(streams, led, &all);
+    let has_all = |seen: &Seen<'_>| {
+        seen.is_member
+            && seen.is_fed
+            && seen.copy.end.get() == Some(end)
+            && seen.copy.told.get().1 == end
+            && seen.copy.start.get() >= log.start_offset()
+    };
+    let is_plain = led.rule.borrow().request().is_none()
+        && led.hands_over.get().is_none()
+        && led.waits_for_joiner.get().is_none();
+    is_plain
+        && led.preferred == log.id()
+        && committed == Some(end)
+        && followers == Followers::Enough
+        && !log.is_offline()
+        && all.iter().all(has_all)
+}
+
+fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Duration) {
+    let members = led.rule.borrow().set().members().len();
+    let goes = |seen: &&Seen<'_>| {
+        // Of two both are needed.
+        let is_gone = seen.fenced_for.is_some_and(|fenced_for| fenced_for >= FENCED_IN_SYNC || members == 2);
+        let hinders = stands_for.min(seen.behind_for) >= UNREACHED_IN_SYNC && !seen.is_fed;
+        seen.is_member && (is_gone || hinders || seen.behind_for >= streams.lag_max)
+    };
+    let mut going: Vec<&Seen<'_>> = all.iter().filter(goes).collect();
+    going.sort_by_key(|seen| seen.copy.end.get());
+    let coming =
+        all.iter().filter(|seen| !seen.is_member && seen.is_fed && seen.behind_for < UNREACHED_IN_SYNC);
+    let mut is_close = false;
+    for change in going
+        .iter()
+        .map(|seen| Change::Out(seen.copy.log))
+        .chain(coming.map(|seen| Change::In(seen.copy.log)))
+    {
+        // As with records: who is asked in an election must know what was deleted.
+        let knows_start = led.rule.borrow().set().changed(change).is_some_and(|new| {
+            let needed = new.needed(led.copies_min.get()).min(new.members().len());
+            led.start_of(&new, needed) >= led.lead.start.get().max(led.first_start)
+        });
+        is_close |= knows_start
+            && led.rule.borrow_mut().ask(change) == Err(Wait::Behind)
+            && matches!(change, Change::In(_));
+    }
+    let now = reactor::now();
+    match led.waits_for_joiner.get() {
+        Some(since) if !is_close || now.since(since) >= REPLICAS_LOOKED_AT_EVERY / 2 => {
+            led.waits_for_joiner.set(None);
+            led.not_before.set(now + UNREACHED_IN_SYNC);
+            led.advance();
+        }
+        None if is_close && now >= led.not_before.get() => led.waits_for_joiner.set(Some(now)),
+        _ => {}
+    }
+    if let Some(request) = led.rule.borrow().request() {
+        streams.ask_for(led.partition.log.id(), Asked::Set(request));
+    }
+}
+
+/// To the preferred leader when that has long been back; to any member when this node stops, or is unwell. Appends are held until the
+/// successor has all, so that the election chooses him and `acks=1` loses nothing. If no closing comes it goes on: an election is safe at any time.
+fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
+    let (log, now, epoch) = (&led.partition.log, reactor::now(), led.rule.borrow().epoch());
+    let members = || all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none());
+    // This replica will not answer.
+    let others_can = members().count() >= led.rule.borrow().set().answers_needed();
+    if others_can && (streams.shard.store.is_poisoned() || log.is_offline()) {
+        return streams.ask_for(log.id(), Asked::Close(epoch));
+    }
+    let is_unwell = led.lead.followers.get() == Followers::Silent || streams.shard.store.is_full();
+    if others_can && is_unwell && streams.replica(log.id()).is_some_and(|replica| replica.gives_way()) {
+        return streams.ask_for(log.id(), Asked::Close(epoch));
+    }
+    let succeeds = |seen: &&Seen<'_>| {
+        // Also since this leadership began: he may have handed over to it, or have lost the election.
+        let steady_for = seen.open_for.unwrap_or_default().min(now.since(led.began));
+        let is_back = seen.copy.log == led.preferred && steady_for >= streams.leaders_return_after;
+        seen.is_fed && if streams.is_stopping.get() { others_can } else { is_back }
+    };
+    let set_appends = |appends| {
+        led.lead.appends.set(appends);
+        led.partition.lead_has_changed();
+    };
+    match led.hands_over.get() {
+        None if members().any(|seen| succeeds(&seen))
+            && (now >= led.not_before.get() || streams.is_stopping.get()) =>
+        {
+            led.hands_over.set(Some(now));
+            set_appends(Appends::Held);
+        }
+        Some(since) if now.since(since) >= HELD_MAX => {
+            led.hands_over.set(None);
+            led.not_before.set(now + HANDED_OVER_AGAIN_AFTER);
+            set_appends(Appends::Taken);
+        }
+        _ => {}
+    }
+    if led.hands_over.get().is_some()
+        && members().filter(succeeds).any(|seen| seen.copy.end.get() == Some(log.end_offset()))
+    {
+        streams.ask_for(log.id(), Asked::Close(epoch));
+    }
+}
+
+/// Until others lead what they can, but not for long.
+pub(super) async fn hand_over_all(streams: &Streams) {
+    let (began, mut handed) = (reactor::now(), Vec::new());
+    let (mut last, mut pace) = (Bound::Unbounded, Pace::every(PARTITIONS_STEP));
+    loop {
+        let next = streams.replicas.borrow().range((last, Bound::Unbounded)).next().map(|(log, _)| *log);
+        let Some(log) = next else { break };
+        last = Bound::Excluded(log);
+        if let Some(led) = streams.led(log) {
+            look_at(streams, &led);
+            handed.extend(led.hands_over.get().map(|_| led));
+        }
+        pace.step().await;
+    }
+    while let Some(led) = handed.last().filter(|_| began.elapsed() < 2 * HELD_MAX) {
+        if led.is_current() || streams.leaderless.borrow().contains(&led.partition.log.id()) {
+            reactor::sleep(STOP_STEP).await;
+        } else {
+            handed.pop();
+        }
+    }
+}
+
+impl Streams {
+    pub(super) fn ask_for(&self, log: LogId, asked: Asked) {
+        self.asked.borrow_mut().insert(log, asked);
+        self.ask.notify_one();
+    }
+}
+
+/// Brings what leaders want to the control thread, all that has come meanwhile at once.
+pub(super) async fn ask(streams: Rc<Streams>) {
+    loop {
+        let some: Vec<_> = std::iter::from_fn(|| streams.asked.borrow_mut().pop_first())
+            .take(PARTITIONS_A_CHANGE.count())
+            .collect();
+        if some.is_empty() {
+            streams.ask.notified().await;
+        } else if streams.control.propose(vec![ChangeReplicas(some)], Mode::Apply).await.is_err() {
+            return;
+        }
+    }
+}
