@@ -17,7 +17,7 @@ const FRAME_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct Lost;
 
 pub(crate) struct Client {
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     name: Str,
     stream: Option<TcpStream>,
     next: i32,

@@ -15,6 +15,7 @@ mod history;
 mod kept;
 mod nodes;
 mod plan;
+mod replicated;
 mod run;
 mod scenarios;
 mod workload;
@@ -68,15 +69,21 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text}")))
 }
 
+/// So many seeds as a variable says, from `SIM_FROM` or from the clock; without it the first few.
+fn first_and_count(variable: &str, few: u64) -> (u64, u64) {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    number(variable).map_or((1, few), |count| (number("SIM_FROM").unwrap_or(now.as_secs() * 1000), count))
+}
+
+fn log_if_asked() {
+    if let Ok(filter) = EnvFilter::try_from_default_env() {
+        tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).init();
+    }
+}
+
 #[test]
 fn many_seeds_break_no_rule() {
-    let (count, first) = match number("SIM_SEEDS") {
-        None => (SEEDS, 1),
-        Some(count) => {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-            (count, number("SIM_FROM").unwrap_or(now.as_secs() * 1000))
-        }
-    };
+    let (first, count) = first_and_count("SIM_SEEDS", SEEDS);
     let mut all = Counts::default();
     for seed in first..first + count {
         for (what, times) in run(seed, None).counts.0 {
@@ -97,9 +104,7 @@ fn many_seeds_break_no_rule() {
 #[test]
 fn one_seed() {
     if let Some(seed) = number("SEED") {
-        if let Ok(filter) = EnvFilter::try_from_default_env() {
-            tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).init();
-        }
+        log_if_asked();
         let outcome = run(seed, None);
         println!("seed {seed}: trace {:016x}, {:#?}", outcome.trace_hash, outcome.counts.0);
     }

@@ -1,4 +1,4 @@
-//! Several nodes in the test bed. They know nothing of each other yet: each is a broker with a topic of the same name, and a client
+//! Several nodes in the test bed. They are no cluster (`replicated/` has that): each is a broker with a topic of the same name, and a client
 //! that has the addresses of two goes on at the other when its own is in trouble.
 
 use std::cell::{Cell, RefCell};

@@ -221,7 +221,7 @@ pub(super) fn take_records(
 }
 
 /// The batches of an answer.
-pub(super) fn joined(records: &Records) -> Bytes {
+pub(crate) fn joined(records: &Records) -> Bytes {
     match records {
         Records::Bytes(parts) => Bytes::from(parts.concat()),
         Records::Null | Records::External { .. } => Bytes::new(),

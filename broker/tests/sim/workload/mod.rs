@@ -61,7 +61,7 @@ pub(crate) fn start(shared: &Shared, plan: &Plan) {
 }
 
 /// A while, so that clients neither spin nor come all at once.
-async fn pause(random: &Random, longest_us: u64) {
+pub(crate) async fn pause(random: &Random, longest_us: u64) {
     reactor::sleep(Duration::from_micros(random.range(100..longest_us.max(101)))).await;
 }
 
@@ -70,7 +70,7 @@ fn code(number: i16) -> ErrorCode {
 }
 
 /// Whether asking again may help.
-fn may_pass(number: i16) -> bool {
+pub(crate) fn may_pass(number: i16) -> bool {
     matches!(
         code(number),
         ErrorCode::KafkaStorageError

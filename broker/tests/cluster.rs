@@ -1,0 +1,197 @@
+//! Three processes as one broker, with librdkafka: each node is killed, paused and stopped in turn under load. `CLUSTER_ROUNDS` says how often.
+//! And who is not taken for a node.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
+
+mod support;
+
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use rdkafka::admin::{NewTopic, TopicReplication};
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::metadata::MetadataPartition;
+use support::admin::{Admin, eventually};
+use support::records::{
+    PATIENCE, Random, Record, assert_same, assert_topic_holds, client_config, producer, send_by,
+};
+use support::{Broker, SetAtEnd};
+
+const TOPIC: &str = "orders";
+const PARTITIONS: i32 = 6;
+/// By their defaults clients wait for seconds before they ask again who leads.
+const QUICK: [(&str, &str); 4] = [
+    ("reconnect.backoff.max.ms", "100"),
+    ("retry.backoff.ms", "20"),
+    ("retry.backoff.max.ms", "50"),
+    ("topic.metadata.refresh.interval.ms", "200"),
+];
+
+fn ready<const NODES: usize>(settings: &[&str]) -> [Broker; NODES] {
+    let nodes = Broker::launch_cluster(|_| settings.iter().map(|setting| (*setting).to_owned()).collect());
+    nodes.iter().for_each(Broker::wait_ready);
+    nodes
+}
+
+/// Whether a node says that every partition has three replicas in sync, and that each node leads some.
+fn is_whole(node: &Broker) -> bool {
+    let asker: BaseConsumer = client_config(node.bootstrap(), &[]).create().unwrap();
+    asker.fetch_metadata(Some(TOPIC), Duration::from_secs(1)).is_ok_and(|told| {
+        let all = told.topics()[0].partitions();
+        all.iter().all(|each| each.isr().len() == 3)
+            && all
+                .iter()
+                .map(MetadataPartition::leader)
+                .filter(|leader| *leader > 0)
+                .collect::<BTreeSet<_>>()
+                .len()
+                == 3
+    })
+}
+
+/// One record to each partition, again and again; all of them, and when each round was acknowledged.
+fn write(bootstrap: &str, (rounds, stop): (&AtomicUsize, &AtomicBool)) -> (Vec<Record>, Vec<Instant>) {
+    let settings = [
+        &QUICK[..],
+        &[
+            ("enable.idempotence", "true"),
+            ("linger.ms", "0"),
+            ("socket.timeout.ms", "1000"),
+            ("request.timeout.ms", "1000"),
+        ],
+    ]
+    .concat();
+    let (producer, mut random) = (producer(bootstrap, &settings), Random::new(1));
+    let (mut sent, mut times) = (Vec::new(), Vec::new());
+    while !stop.load(Ordering::SeqCst) {
+        let mut records: Vec<Record> =
+            (0..PARTITIONS).map(|partition| Record::new(partition, random.bytes(300))).collect();
+        let answers = send_by(&producer, TOPIC, &mut records);
+        assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+        sent.extend(records);
+        times.push(Instant::now());
+        rounds.fetch_add(1, Ordering::SeqCst);
+    }
+    (sent, times)
+}
+
+/// As the one member of a group, until it has so many as `wanted` says when `stop` is set.
+fn read(bootstrap: &str, (wanted, stop): (&AtomicUsize, &AtomicBool)) -> Vec<Record> {
+    let settings = [
+        &QUICK[..],
+        &[
+            ("group.id", "readers"),
+            ("auto.offset.reset", "earliest"),
+            ("auto.commit.interval.ms", "100"),
+            ("fetch.wait.max.ms", "50"),
+        ],
+    ]
+    .concat();
+    let consumer: BaseConsumer = client_config(bootstrap, &settings).create().unwrap();
+    consumer.subscribe(&[TOPIC]).unwrap();
+    let (mut got, mut last) = (Vec::new(), Instant::now());
+    while !(stop.load(Ordering::SeqCst) && got.len() >= wanted.load(Ordering::SeqCst) * PARTITIONS as usize)
+        && last.elapsed() < PATIENCE
+    {
+        if let Some(Ok(message)) = consumer.poll(Duration::from_millis(50)) {
+            got.push(Record::of_message(&message));
+            last = Instant::now();
+        }
+    }
+    got
+}
+
+#[test]
+fn any_node_may_be_killed_paused_or_stopped_and_nothing_is_lost_or_comes_twice() {
+    let mut nodes: [Broker; 3] =
+        ready(&["min.insync.replicas=2", "leader.imbalance.check.interval.seconds=1"]);
+    let bootstrap = nodes.each_ref().map(Broker::bootstrap).join(",");
+    Admin::new(&nodes[1]).try_create(&NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(-1))).unwrap();
+    let (rounds, stop, is_written) = (AtomicUsize::new(0), AtomicBool::new(false), AtomicBool::new(false));
+    let goes_on = |what: &str| {
+        let before = rounds.load(Ordering::SeqCst);
+        eventually(what, || rounds.load(Ordering::SeqCst) > before + 2);
+    };
+    let mut troubles = Vec::new();
+    let ((sent, times), got) = std::thread::scope(|scope| {
+        let (ends, _reader_ends) = (SetAtEnd(&stop), SetAtEnd(&is_written));
+        let writer = scope.spawn(|| write(&bootstrap, (&rounds, &stop)));
+        let reader = scope.spawn(|| read(&bootstrap, (&rounds, &is_written)));
+        for round in 0..std::env::var("CLUSTER_ROUNDS").map_or(3, |rounds| rounds.parse().unwrap()) {
+            eventually("all replicas are in sync", || nodes.iter().all(is_whole));
+            goes_on("records are acknowledged");
+            let (node, trouble, began) =
+                (&mut nodes[(round + round / 3) % 3], ["kill", "pause", "stop"][round % 3], Instant::now());
+            match trouble {
+                "kill" => node.kill(),
+                "pause" => node.freeze(),
+                _ => node.stop(),
+            }
+            goes_on(trouble);
+            troubles.push((trouble, began, Instant::now()));
+            if trouble == "pause" { node.thaw() } else { node.restart() }
+        }
+        drop(ends);
+        let written = writer.join().unwrap();
+        is_written.store(true, Ordering::SeqCst);
+        (written, reader.join().unwrap())
+    });
+    for (trouble, began, ended) in troubles {
+        let gaps =
+            times.windows(2).filter(|pair| pair[1] > began && pair[0] < ended).map(|pair| pair[1] - pair[0]);
+        println!("{trouble}: {} ms without an acknowledgement", gaps.max().unwrap().as_millis());
+    }
+    assert_same(&sent, &got);
+    nodes.iter_mut().for_each(Broker::kill);
+    nodes[1..].iter_mut().for_each(|node| node.relaunch(Duration::ZERO));
+    nodes[1..].iter().for_each(Broker::wait_ready);
+    assert_topic_holds(nodes[1].bootstrap(), TOPIC, PARTITIONS, &sent);
+}
+
+#[test]
+fn a_node_with_another_secret_is_refused_and_nothing_is_founded() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = |node: usize| {
+        let file = dir.path().join(node.to_string());
+        std::fs::write(&file, format!("the secret of node number {node}\n")).unwrap();
+        vec![format!("cluster.secret.file={}", file.display())]
+    };
+    let [first, mut second] = Broker::launch_cluster(secret);
+    first.await_said("the secrets differ");
+    assert!(!first.said().contains("is ready") && !first.said().contains("the secret of"));
+    second.kill();
+    second.set(&secret(0)[0]);
+    second.restart();
+    first.wait_ready();
+}
+
+#[test]
+fn a_stranger_an_empty_folder_and_a_folder_of_the_wrong_kind_are_refused_by_name() {
+    let [first, _second, mut third] = ready(&[]);
+    let mut stranger = TcpStream::connect(first.bootstrap()).unwrap();
+    stranger.write_all(&broker::cluster::MAGIC.to_be_bytes()).unwrap();
+    stranger.read_exact(&mut [0; 17]).unwrap();
+    stranger.write_all(&[0xff; 12]).unwrap();
+    assert_eq!(stranger.read(&mut [0]).unwrap(), 0);
+    first.await_said("a peer is refused");
+
+    third.stop();
+    let (data, aside) = (third.data_dir(), third.data_dir().with_extension("aside"));
+    std::fs::rename(&data, &aside).unwrap();
+    third.relaunch(Duration::ZERO);
+    third.await_said("mount the disk that this node had");
+    third.kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&aside, &data).unwrap();
+    third.restart();
+    third.stop();
+    third.set("cluster=");
+    assert!(third.try_restart().unwrap_err().contains("is of a node of a cluster: start it with --cluster"));
+
+    let mut lone = Broker::spawn(&[]);
+    lone.stop();
+    lone.set(&format!("cluster={},{}", lone.bootstrap(), first.bootstrap()));
+    assert!(lone.try_restart().unwrap_err().contains("is of a broker that was alone"));
+}

@@ -1,0 +1,293 @@
+//! The machines of a cluster, and what happens to them.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_channel::Sender;
+use broker::config::BrokerConfig;
+use broker::start::simulated::Broker;
+use reactor::planted::Planted;
+use reactor::sim::{Fault, Link, MachineId, On, Options, Random, Simulation};
+
+use super::clients::{self, Shared};
+use super::inside::{self, Inside};
+use super::ledger::{Known, Ledger};
+use crate::plan::Plan;
+
+const DISK_BYTES: u64 = 4 << 30;
+/// Steps between two looks from inside.
+const STEPS_A_LOOK: u64 = 50;
+
+pub(super) struct World {
+    pub(super) sim: Simulation,
+    pub(super) random: Random,
+    pub(super) ledger: Rc<RefCell<Ledger>>,
+    shared: Shared,
+    nodes: Vec<Node>,
+    clients: MachineId,
+    inside: Inside,
+    steps: u64,
+}
+
+struct Node {
+    machine: MachineId,
+    config: BrokerConfig,
+    shards: u32,
+    /// None while no process runs.
+    stop: Option<Sender<()>>,
+    /// It has stopped, or could not start.
+    has_ended: Rc<Cell<bool>>,
+    /// Its disk has failed: only a start makes that good.
+    is_hurt: bool,
+}
+
+fn address(node: usize) -> SocketAddr {
+    ([10, 0, 0, 1 + node as u8], 9092).into()
+}
+
+fn config(seed: u64, node: usize, count: usize) -> BrokerConfig {
+    let (lone, random) = (Plan::new(seed).config, Random::new(seed, "settings"));
+    let mut settings = (*lone.settings).clone();
+    let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();
+    for (name, value) in [
+        ("listeners", format!("PLAINTEXT://{}", address(node))),
+        ("cluster", list.join(",")),
+        ("replica.lag.time.max.ms", random.range(300..4_000).to_string()),
+        ("leader.imbalance.check.interval.seconds", random.range(1..4).to_string()),
+        ("min.insync.replicas", random.range(1..3).to_string()),
+        ("offsets.retention.check.interval.ms", "1000".to_owned()),
+        ("log.retention.check.interval.ms", "500".to_owned()),
+    ] {
+        settings.set(name, &value, None).expect("a setting");
+    }
+    let mut config = BrokerConfig::new(settings).expect("a configuration");
+    let producer_state_bytes = config.store.producer_state_bytes;
+    (config.store, config.store.producer_state_bytes) = (lone.store, producer_state_bytes);
+    config
+}
+
+impl World {
+    pub(super) fn new(seed: u64, planted: Option<Planted>) -> World {
+        let (sim, random) = (Simulation::new(Options::new(seed)), Random::new(seed, "cluster"));
+        planted.inspect(|bug| sim.plant(*bug));
+        let count = *random.pick(&[3, 3, 3, 3, 3, 4, 5, 2]);
+        let node = |index| {
+            let machine = sim.machine(DISK_BYTES, *random.pick(&[None, Some(true)]));
+            sim.set_address(machine, address(index).ip());
+            sim.set_wall_clock(
+                machine,
+                random.below(120_000) as i64 - 60_000,
+                random.below(1_000) as i64 - 500,
+            );
+            let (config, shards) = (config(seed, index, count), random.range(1..3) as u32);
+            Node { machine, config, shards, stop: None, has_ended: Rc::default(), is_hurt: false }
+        };
+        let nodes: Vec<Node> = (0..count).map(node).collect();
+        let clients = sim.machine(1 << 20, None);
+        sim.set_address(clients, [10, 0, 1, 1].into());
+        let partitions = (0..random.range(1..6)).map(|_| Known::default()).collect();
+        let ledger = Rc::new(RefCell::new(Ledger { partitions, ..Ledger::default() }));
+        let shared =
+            Shared { seed, addresses: (0..count).map(address).collect(), ledger: Rc::clone(&ledger) };
+        let mut world = World {
+            sim,
+            random,
+            ledger,
+            shared: shared.clone(),
+            nodes,
+            clients,
+            inside: Inside::default(),
+            steps: 0,
+        };
+        for node in 0..count {
+            world.start(node);
+            world.run_for(Duration::from_millis(world.random.below(150)));
+            // In the middle of the founding.
+            if world.random.one_in(8) {
+                world.end(node, Simulation::power_cut);
+                world.start(node);
+            }
+        }
+        world.sim.start(clients, move || clients::run(shared));
+        world
+    }
+
+    pub(super) fn nodes(&self) -> usize {
+        self.nodes.len()
+    }
+
+    fn start(&mut self, index: usize) {
+        let (node, (stop, stopping)) = (&mut self.nodes[index], async_channel::bounded(1));
+        (node.stop, node.has_ended, node.is_hurt) = (Some(stop), Rc::default(), false);
+        let (config, shards, has_ended, ledger) =
+            (node.config.clone(), node.shards, Rc::clone(&node.has_ended), Rc::clone(&self.ledger));
+        self.sim.heal(node.machine);
+        self.sim.set_capacity(node.machine, DISK_BYTES);
+        self.sim.start(node.machine, move || async move {
+            match Broker::start(config, address(index), shards).await {
+                Ok(broker) => {
+                    let _ = stopping.recv().await;
+                    broker.stop().await;
+                }
+                Err(error)
+                    if error.to_string().contains("os error") || error.to_string().contains("space") => {}
+                Err(error) => {
+                    ledger.borrow_mut().judge(-1, Err(format!("node {} does not start: {error}", index + 1)));
+                }
+            }
+            has_ended.set(true);
+            std::future::pending::<()>().await;
+        });
+    }
+
+    fn end(&mut self, index: usize, how: fn(&Simulation, MachineId)) {
+        self.sim.resume(self.nodes[index].machine);
+        how(&self.sim, self.nodes[index].machine);
+        self.nodes[index].stop = None;
+    }
+
+    /// Something happens to a node, or something that has happened is over; then some time passes.
+    pub(super) fn next_trouble(&mut self) {
+        let (random, count) = (&self.random, self.nodes.len() as u64);
+        let (index, other) = (random.below(count) as usize, self.nodes[random.below(count) as usize].machine);
+        let (machine, trouble) = (self.nodes[index].machine, random.below(22));
+        tracing::info!(at_ms = reactor::now().as_ns() / 1_000_000, node = index + 1, trouble, "TROUBLE");
+        match trouble {
+            0..2 => self.end(index, Simulation::kill),
+            2..4 => self.end(index, Simulation::power_cut),
+            4 => drop(self.nodes[index].stop.as_ref().map(|stop| stop.try_send(()))),
+            5 => self.sim.pause(machine),
+            6 => self.sim.set_cable(machine, Link::Silent),
+            7 if other != machine => self.sim.set_link(machine, other, Link::Silent),
+            8 if other != machine => {
+                self.sim.set_links(machine, other, Link::Slow(Duration::from_millis(random.range(5..400))));
+            }
+            // Clients still reach it.
+            9 => self
+                .nodes
+                .iter()
+                .filter(|node| node.machine != machine)
+                .for_each(|node| self.sim.set_links(machine, node.machine, Link::Silent)),
+            10 => (0..random.range(1..10)).for_each(|_| self.sim.cut_a_connection()),
+            11 => self.hurt_disk(index),
+            12 => self.cut_power_of_all(),
+            13..18 => self.heal_one(index),
+            _ => self.heal(),
+        }
+        let longest_ms = *self.random.pick(&[5, 100, 1_500, 1_500, 3_500]);
+        self.run_for(Duration::from_micros(self.random.below(longest_ms * 1_000)));
+    }
+
+    fn hurt_disk(&mut self, index: usize) {
+        let (machine, random) = (self.nodes[index].machine, &self.random);
+        if random.one_in(3) {
+            self.sim.set_capacity(machine, self.sim.used(machine) + random.below(2 << 20));
+        } else {
+            let path = (*random.pick(&["/ring-", "/metadata/"])).to_owned();
+            self.sim.fail(
+                machine,
+                Fault { on: On::Sync, path, errno: 5, after: random.below(20), times: random.range(1..3) },
+            );
+            self.nodes[index].is_hurt = true;
+        }
+    }
+
+    /// Some come back at once, on slow disks: what was said before its sync is gone then.
+    fn cut_power_of_all(&mut self) {
+        self.sim.slow_disks(self.random.range(1..60));
+        self.run_for(Duration::from_micros(self.random.below(200_000)));
+        (0..self.nodes.len()).for_each(|index| self.end(index, Simulation::power_cut));
+        self.sim.slow_disks(1);
+        let late = self.random.below(self.nodes.len() as u64) as usize;
+        (0..self.nodes.len()).filter(|index| *index != late).for_each(|index| self.heal_one(index));
+    }
+
+    fn heal_one(&mut self, index: usize) {
+        let machine = self.nodes[index].machine;
+        self.sim.set_cable(machine, Link::Open);
+        self.sim.resume(machine);
+        self.sim.set_capacity(machine, DISK_BYTES);
+        let is_stopping =
+            self.nodes[index].stop.as_ref().is_some_and(|stop| !stop.is_empty() || self.nodes[index].is_hurt);
+        if is_stopping {
+            self.end(index, Simulation::kill);
+        }
+        if self.nodes[index].stop.is_none() {
+            self.start(index);
+        }
+    }
+
+    pub(super) fn heal(&mut self) {
+        (0..self.nodes.len()).for_each(|index| self.heal_one(index));
+    }
+
+    fn step(&mut self) {
+        self.sim.step();
+        self.steps += 1;
+        if !self.steps.is_multiple_of(STEPS_A_LOOK) {
+            return;
+        }
+        for index in 0..self.nodes.len() {
+            let node = &self.nodes[index];
+            if node.stop.is_some() && (node.has_ended.get() || self.sim.has_ended_itself(node.machine)) {
+                self.end(index, Simulation::kill);
+                if self.ledger.borrow().is_draining {
+                    self.start(index);
+                }
+            }
+        }
+        let verdict = self.inside.look(&mut self.ledger.borrow_mut().counts);
+        self.ledger.borrow_mut().judge(-1, verdict);
+        self.fail_if_broken();
+    }
+
+    pub(super) fn run_for(&mut self, time: Duration) {
+        let (until, is_over) = (reactor::now() + time, Rc::new(Cell::new(false)));
+        let over = Rc::clone(&is_over);
+        // Also when nothing else happens.
+        self.sim.start(self.clients, move || async move {
+            reactor::sleep_until(until).await;
+            over.set(true);
+        });
+        while !is_over.get() {
+            self.step();
+        }
+    }
+
+    pub(super) fn run_until(&mut self, within: Duration, what: &str, done: impl Fn(&World) -> bool) {
+        let began = reactor::now();
+        while !done(self) {
+            if began.elapsed() > within {
+                self.fail(&format!("in {within:?} it did not happen that {what}"));
+            }
+            self.run_for(Duration::from_millis(100));
+        }
+        self.fail_if_broken();
+    }
+
+    pub(super) fn read_all(&mut self) {
+        let shared = self.shared.clone();
+        self.ledger.borrow_mut().clients = 1;
+        self.sim.start(self.clients, move || clients::read_all(shared));
+        self.run_until(super::SERVED_WITHIN, "all is read", |world| world.ledger.borrow().clients == 0);
+        if let Some(wrong) =
+            self.ledger.borrow().topics.iter().find(|(name, is_there)| inside::has_topic(name) != **is_there)
+        {
+            self.fail(&format!("a topic is not as was answered: {wrong:?}"));
+        }
+    }
+
+    fn fail_if_broken(&self) {
+        self.ledger.borrow().broken.as_ref().inspect(|why| self.fail(why));
+    }
+
+    fn fail(&self, why: &str) -> ! {
+        let seed = self.shared.seed;
+        panic!(
+            "seed {seed}: {why}\n{}\nto repeat it: SEED={seed} cargo test -p broker --test sim one_cluster",
+            inside::describe()
+        );
+    }
+}
