@@ -47,6 +47,9 @@ pub enum Command {
     Consume(ConsumeArgs),
     /// Show the cluster: its brokers, topics, groups, how much they hold, and whether they take records
     Status(ServerArgs),
+    /// Of several nodes: which are up, whether one may stop, and waiting until all are back
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Ask the admin port whether the broker is alive, or ready
     Health(HealthArgs),
     /// Print docs/configuration.md
@@ -141,6 +144,30 @@ pub struct HealthArgs {
         default_value = "127.0.0.1:9644"
     )]
     pub admin: String,
+}
+
+/// What to ask of several nodes.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show the nodes and count the copies; ends with 1 unless all nodes are up and all replicas in sync
+    Status(ServerArgs),
+    /// End with 0 if the quorum and every partition would go on without a node, else with 1 and the reason
+    MayStop {
+        /// The node's number
+        node: i32,
+        /// The cluster.
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Wait until all nodes are up and all replicas in sync
+    Wait {
+        /// End with 1 after so many seconds
+        #[arg(long = "timeout", value_name = "SECONDS", default_value_t = 600)]
+        timeout_seconds: u64,
+        /// The cluster.
+        #[command(flatten)]
+        server: ServerArgs,
+    },
 }
 
 /// What to do with topics.

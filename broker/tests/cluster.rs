@@ -7,6 +7,7 @@ mod support;
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,13 @@ fn ready<const NODES: usize>(settings: &[&str]) -> [Broker; NODES] {
     let nodes = Broker::launch_cluster(|_| settings.iter().map(|setting| (*setting).to_owned()).collect());
     nodes.iter().for_each(Broker::wait_ready);
     nodes
+}
+
+/// How `corelane cluster` ends when it asks this node, and all that it says.
+fn ask(node: &Broker, words: &[&str]) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let output = support::ends(command.arg("cluster").args(words).args(["-s", node.bootstrap()]));
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 /// Whether a node says that every partition has three replicas in sync, and that each node leads some.
@@ -151,6 +159,39 @@ fn any_node_may_be_killed_paused_or_stopped_and_nothing_is_lost_or_comes_twice()
 }
 
 #[test]
+fn who_is_on_call_is_told_what_is_down_and_who_may_stop() {
+    let [first, _second, mut third] = ready(&["min.insync.replicas=2"]);
+    let admin = Admin::new(&first);
+    admin.try_create(&NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(-1))).unwrap();
+    assert_eq!(ask(&third, &["wait"]).0, 0);
+    assert_eq!(["1", "2", "3", "4"].map(|node| ask(&first, &["may-stop", node]).0), [0, 0, 0, 2]);
+    let (_, all_up) = ask(&first, &["status"]);
+    let line = all_up.lines().find(|line| line.contains(third.bootstrap())).unwrap();
+    let gone = line.split_whitespace().next().unwrap();
+    let other = if gone == "1" { "2" } else { "1" };
+    let gauges = || {
+        ["nodes_fenced", "partitions_under_replicated", "partitions_leaderless"]
+            .map(|name| support::figures::sum(&first, &format!("corelane_{name}")) as i32)
+    };
+    assert_eq!(gauges(), [0; 3]);
+
+    third.kill();
+    assert_eq!(ask(&first, &["may-stop", other]).0, 1, "whether or not it is fenced yet");
+    eventually("others lead", || gauges() == [1, PARTITIONS, 0]);
+    let (code, said) = ask(&first, &["status"]);
+    assert!(code == 1 && said.contains("DOWN") && said.contains(&format!("node {gone} is down")), "{said}");
+    assert!(ask(&first, &["may-stop", other]).1.contains("1 of 3 voters would be left"));
+    assert_eq!([ask(&first, &["may-stop", gone]).0, ask(&first, &["wait", "--timeout", "0"]).0], [0, 1]);
+
+    third.relaunch(Duration::ZERO);
+    assert_eq!(ask(&third, &["wait"]).0, 0);
+    admin
+        .try_create(&NewTopic::new("strict", 1, TopicReplication::Fixed(3)).set("min.insync.replicas", "3"))
+        .unwrap();
+    assert!(ask(&first, &["may-stop", other]).1.contains("acks=all would be refused by partition strict-0"));
+}
+
+#[test]
 fn a_node_with_another_secret_is_refused_and_nothing_is_founded() {
     let dir = tempfile::tempdir().unwrap();
     let secret = |node: usize| {
@@ -187,7 +228,7 @@ fn a_stranger_an_empty_folder_and_a_folder_of_the_wrong_kind_are_refused_by_name
     std::fs::rename(&aside, &data).unwrap();
     third.restart();
     third.stop();
-    third.set("cluster=");
+    third.unset("cluster");
     assert!(third.try_restart().unwrap_err().contains("is of a node of a cluster: start it with --cluster"));
 
     let mut lone = Broker::spawn(&[]);

@@ -15,6 +15,7 @@ mod group;
 mod health;
 mod input;
 mod interrupt;
+mod nodes;
 mod partitioner;
 mod patience;
 mod place;
@@ -36,6 +37,7 @@ pub fn run(command: &Command) -> ExitCode {
         Command::Produce(args) => produce::run(args),
         Command::Consume(args) => consume::run(args),
         Command::Status(args) => status::run(args),
+        Command::Cluster(command) => nodes::run(command),
         Command::Health(args) => health::run(args),
         Command::ConfigDocs => {
             let page = crate::config::document::markdown();

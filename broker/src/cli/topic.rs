@@ -17,8 +17,8 @@ use super::status::size;
 use crate::args::TopicCommand;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const RESOURCE_TOPIC: i8 = 2;
-const SOURCE_TOPIC: i8 = 1;
+pub(super) const RESOURCE_TOPIC: i8 = 2;
+pub(super) const SOURCE_TOPIC: i8 = 1;
 
 /// Runs one of the commands.
 pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {

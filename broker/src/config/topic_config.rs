@@ -55,8 +55,7 @@ settings! {
         /// Whatever this says, a batch may have 128 MiB at most, decompressed too, and about a third of commit.log.bytes.
         "max.message.bytes" => max_message_bytes: i32 = Some("1048588"), scope: Scope::Topic,
             check: Check::AtLeast(0), synonyms: &[Synonym::same("message.max.bytes")];
-        /// How many replicas must have a record before acks=all is answered; not more than the topic has. No effect before
-        /// replication.
+        /// How many replicas must have a record before acks=all is answered; not more than the topic has.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), scope: Scope::Topic,
             check: Check::AtLeast(1), synonyms: &[Synonym::same("min.insync.replicas")];
         /// How batches are compressed in the log: producer keeps them as they came, unless some consumers could not read them so; a codec compresses them anew.

@@ -206,6 +206,12 @@ impl Broker {
         self.process.as_mut().expect("a process of ours").settings.push(setting.to_owned());
     }
 
+    /// Its default from the next start on.
+    pub fn unset(&mut self, name: &str) {
+        let settings = &mut self.process.as_mut().expect("a process of ours").settings;
+        settings.retain(|setting| setting.split('=').next() != Some(name));
+    }
+
     /// The same again; returns after so long, wherever its recovery is then.
     pub fn relaunch(&mut self, after: Duration) {
         self.process.as_mut().expect("a process of ours").launch();

@@ -13,6 +13,8 @@ use super::Published;
 use super::observer::ShardView;
 use super::process::Process;
 
+use crate::metadata::image::MetadataImage;
+use crate::metadata::partition::Partition;
 use crate::metrics::{
     Closed, CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, MemoryUse, ShardSnapshot,
 };
@@ -86,6 +88,39 @@ pub(super) const FAMILIES: &[Family] = &[
             worry: "near `shard.partitions.max` for each shard, or 1000000: more are refused with POLICY_VIOLATION: [too many topics](#too-many-topics)",
         },
         read: Read::Whole(|scrape| one(scrape.published.image.partition_count() as u64)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_nodes_fenced",
+            meaning: "nodes of the [cluster](cluster.md) that count as down",
+            worry: "above 0 for longer than a restart takes: `corelane cluster status`",
+        },
+        read: Read::Whole(|scrape| {
+            one(scrape.published.image.nodes().filter(|node| node.is_fenced).count() as u64)
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_partitions_under_replicated",
+            meaning: "partitions of the cluster with a replica that is down or not in sync",
+            worry: "above 0 while no node is down or has just come back: a slow disk or network",
+        },
+        read: Read::Whole(|scrape| {
+            of_cluster(scrape, |image, partition| {
+                !partition.replicas.iter().all(|each| each.in_sync && image.is_live(each.node))
+            })
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_partitions_leaderless",
+            meaning: "partitions of the cluster that nobody serves",
+            worry: "above 0 for ten seconds: page somebody, and start the nodes that are down",
+        },
+        read: Read::Whole(|scrape| of_cluster(scrape, |image, partition| image.serving(partition).is_none())),
     },
     Family {
         metric: Metric {
@@ -382,6 +417,15 @@ pub(super) const FAMILIES: &[Family] = &[
         read: Read::Real(|scrape| one(scrape.process.started_at)),
     },
 ];
+
+/// How many partitions are so. A node that is alone has no need to look at each.
+fn of_cluster(scrape: &Scrape, so: fn(&MetadataImage, &Partition) -> bool) -> Series<u64> {
+    let image = &scrape.published.image;
+    if image.nodes().len() < 2 {
+        return one(0);
+    }
+    one(image.topics().flat_map(|topic| &topic.partitions).filter(|each| so(image, each)).count() as u64)
+}
 
 /// The one series of a name without labels.
 pub(super) fn one<V>(value: V) -> Series<V> {

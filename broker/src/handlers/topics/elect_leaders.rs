@@ -1,4 +1,5 @@
-//! `ElectLeaders` (KIP-183, KIP-460). A partition of one node is led by its only replica, so no election is ever needed.
+//! `ElectLeaders` (KIP-183, KIP-460). A partition of one node is led by its only replica, so no election is ever needed. In a
+//! cluster none is held by request yet.
 
 use std::rc::Rc;
 
@@ -68,6 +69,10 @@ fn outcome(partition: &Partition, kind: i8) -> (ErrorCode, &'static str) {
         _ if kind == UNCLEAN => {
             (ErrorCode::EligibleLeadersNotAvailable, "Eligible topic partition leaders are not available.")
         }
+        Some(_) if partition.replicas[0].in_sync => (
+            ErrorCode::PreferredLeaderNotAvailable,
+            "Elections by request are not built yet: the preferred leader returns by itself, see leader.imbalance.check.interval.seconds.",
+        ),
         _ => (ErrorCode::PreferredLeaderNotAvailable, "The preferred leader was not available."),
     }
 }

@@ -75,8 +75,7 @@ fn assign(
     if brokers.replicas(image, partition).0 == wanted {
         return (ErrorCode::None, None);
     }
-    let text =
-        "Moving a partition to another broker is not supported yet: each broker is a shard of one node.";
+    let text = "Moving a partition to another broker is not supported yet.";
     (ErrorCode::InvalidReplicaAssignment, sentences.say(|| text.to_owned()))
 }
 
