@@ -26,8 +26,7 @@ settings! {
         /// How many fetch sessions the node keeps.
         "max.incremental.fetch.session.cache.slots" => fetch_session_slots: i32 = Some("1000"),
             check: Check::AtLeast(0);
-        /// Bytes a second that a leader sends to replicas that are being moved; kafka-reassign-partitions sets it. No effect before
-        /// replication.
+        /// Bytes a second that a leader sends to replicas that are being moved; kafka-reassign-partitions sets it. No effect yet.
         "leader.replication.throttled.rate" => leader_throttled_rate: Option<i64> = None, check: Check::AtLeast(0),
             scope: Scope::ClusterWide;
         /// Bytes a second that those replicas take. No effect yet.

@@ -200,14 +200,15 @@ fn close(streams: &Streams, led: &Led, copy: &Copy) {
 /// # Errors
 /// No follower says so.
 pub(super) fn hear(streams: &Streams, led: &Led, copy: &Copy, reply: Reply) -> io::Result<bool> {
+    let own_end = led.partition.log.end_offset().0;
     let feed_from = |start, end| {
+        copy.may_go_back.set(start == end && end < own_end);
         copy.start.set(Offset(start));
         copy.asked.set(copy.confirmed.get());
         copy.told.set((Offset(start), Offset::ZERO));
         copy.state.set(State::Feeding(Feed::new(Offset(end))));
         led.advance();
     };
-    let own_end = led.partition.log.end_offset().0;
     match (reply, copy.state.get()) {
         (_, State::Closed(_)) => return Ok(false),
         (Reply::Have { start, end, epochs }, State::Opening) => match parting(led, (start, end), &epochs)? {
@@ -228,6 +229,7 @@ pub(super) fn hear(streams: &Streams, led: &Led, copy: &Copy, reply: Reply) -> i
         (Reply::Refused, _) | (Reply::Marked(_), State::Marking(_)) => close(streams, led, copy),
         (Reply::Synced(end), _) if end <= own_end => {
             copy.pause.set(Duration::ZERO);
+            copy.may_go_back.set(false);
             if copy.is_marked.get() {
                 synced(streams, led, copy, Offset(end));
             }

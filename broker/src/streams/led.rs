@@ -52,6 +52,8 @@ pub(super) struct Copy {
     /// What it has synced, since it had the mark.
     pub(super) end: Cell<Option<Offset>>,
     pub(super) start: Cell<Offset>,
+    /// Its log is empty and may end inside a batch, with which it would begin anew: its start does not count yet.
+    pub(super) may_go_back: Cell<bool>,
     /// The start and the high watermark that it was sent.
     pub(super) told: Cell<(Offset, Offset)>,
     /// An end of the leader's log that it has not reached, and since when.
@@ -137,6 +139,7 @@ fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark)
         is_marked: Cell::new(false),
         end: Cell::new(None),
         start: Cell::new(Offset::ZERO),
+        may_go_back: Cell::new(false),
         told: Cell::new((Offset::ZERO, Offset::ZERO)),
         chases: Cell::new((mark, now)),
         asked: Cell::new(0),
@@ -233,7 +236,7 @@ impl Led {
 
     /// Where so many members of a set start, or later.
     pub(super) fn start_of(&self, set: &InSync, count: usize) -> Offset {
-        self.reached(set, count, self.partition.log.start_offset(), |copy| copy.start.get())
+        self.reached(set, count, self.partition.log.start_offset(), |copy| if copy.may_go_back.get() { Offset::ZERO } else { copy.start.get() })
             .unwrap_or(Offset::ZERO)
     }
 

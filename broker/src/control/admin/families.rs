@@ -93,7 +93,7 @@ pub(super) const FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Node,
             name: "corelane_nodes_fenced",
-            meaning: "nodes of the [cluster](cluster.md) that count as down",
+            meaning: "nodes of the cluster that count as down",
             worry: "above 0 for longer than a restart takes: `corelane cluster status`",
         },
         read: Read::Whole(|scrape| {

@@ -204,7 +204,10 @@ fn with(image: &MetadataImage, state: PartitionRecord) -> Result<MetadataImage, 
 #[test]
 fn a_partition_is_led_on_a_shard_on_another_node_or_by_nobody() {
     let owner = |image: &MetadataImage| image.owner_of(&image.topic("a").unwrap().partitions[0]);
-    let followed = with(&of_three_shards(), replicated()).unwrap();
+    let unknown = with(&of_three_shards(), replicated()).unwrap();
+    assert_eq!(owner(&unknown), Owner::Nobody, "its leader's node is not live");
+    let followed =
+        unknown.apply(&[Record::Node { node: 2, rack: None, endpoints: Vec::new() }]).unwrap().image;
     assert_eq!((owner(&followed), followed.shard_loads()), (Owner::Node(NodeId(2)), &[0, 1][..]));
     let closing = PartitionRecord { leader: None, leader_epoch: 8, ..replicated() };
     let closed = with(&followed, closing.clone()).unwrap();

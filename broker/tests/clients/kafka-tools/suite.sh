@@ -31,7 +31,7 @@ create_describe() {
     contains "$T" "$WORK/list"
     topics --describe --topic "$T" >"$WORK/describe"
     contains "PartitionCount: 3" "$WORK/describe"
-    contains "ReplicationFactor: 1" "$WORK/describe"
+    contains "ReplicationFactor: ${REPLICAS:-1}" "$WORK/describe"
     contains "retention.ms=3600000" "$WORK/describe"
     contains "Partition: 2" "$WORK/describe"
     ! topics --create --topic "$T" >"$WORK/again" 2>&1 || return 1

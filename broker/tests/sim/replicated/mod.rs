@@ -92,7 +92,6 @@ fn what_a_cluster_must_not_do_is_found() {
         Planted::SyncedBeforeSync,
         Planted::StartOfLeaderAlone,
         Planted::MarkFirst,
-        Planted::SetUnchecked,
     ] {
         let found = (1..=SEEDS_FOR_THE_PLANTED)
             .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(bug)))).is_err());

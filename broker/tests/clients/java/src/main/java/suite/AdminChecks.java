@@ -88,7 +88,7 @@ final class AdminChecks {
             .configs(Map.of("retention.ms", "777000"));
         CreateTopicsResult result = admin.createTopics(List.of(defaults));
         Checks.same(1, result.numPartitions(topic).get(), "default partitions");
-        Checks.same(1, result.replicationFactor(topic).get(), "default replication factor");
+        Checks.same(Cluster.REPLICAS, result.replicationFactor(topic).get(), "default replication factor");
         Checks.same("777000", result.config(topic).get().get("retention.ms").value(), "retention.ms in the answer");
         Checks.same(describe(topic).topicId(), result.topicId(topic).get(), "topic id");
     }

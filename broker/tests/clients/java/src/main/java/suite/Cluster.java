@@ -26,6 +26,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 final class Cluster {
     /** How many brokers the cluster has. */
     static final int BROKERS = Integer.parseInt(System.getenv().getOrDefault("BROKERS", "1"));
+    /** Of a topic whose creator names no number. */
+    static final int REPLICAS = Integer.parseInt(System.getenv().getOrDefault("REPLICAS", "1"));
     static final Duration PATIENCE = Duration.ofSeconds(20);
 
     /** A record and where the broker said it went; {@code acked} is null for acks=0. */
