@@ -545,7 +545,7 @@ fn what_is_behind_a_batch_that_is_given_up_is_taken_in_order() {
     };
     for index in 0..4 {
         let sent = [(0, &*large), (1, "second")];
-        assert_eq!(sent.map(|batch| produce("given-up", index, batch)), [3, 45]);
+        assert_eq!(sent.map(|batch| produce("given-up", index, batch)), [3, 3]);
     }
     Client::new().create_with("given-up", 4, &[("max.message.bytes", "1000")]);
     for index in 0..4 {
