@@ -406,10 +406,17 @@ pub(crate) async fn replace(
         let content = content(fs::metadata(&beside).await?.identity);
         file.write_at(Bytes::from(content), 0).await?;
         file.sync_all().await?;
+        let _old = keep_until_replaced(&path).await;
         fs::rename(&beside, &path).await?;
         fs::sync_dir(dir).await
     };
     write.await.map_err(StorageError::io("write", &path))
+}
+
+/// The file that has a name now, to be dropped when it is durable that another has it. Else ext4 with `discard,data=writeback` lets the device
+/// forget its blocks first, and after a power cut the name has zeros.
+pub(crate) async fn keep_until_replaced(path: &Path) -> Option<File> {
+    File::open(path, &OpenOptions::new().read(true)).await.ok()
 }
 
 /// A file that may be long: read in steps, for the kernel holds the core for each, and reads less than 2 GiB in one go.

@@ -316,9 +316,9 @@ impl MetadataLog {
     /// a seal behind it makes the file longer.
     fn finish_open(&mut self, unsealed: &Unsealed) -> Result<(), LogError> {
         let path = path_of(&self.dir, self.header.base, "log");
-        if let Some(file) = anew::copy_if_doubted(&self.dir, self.header.base, unsealed)? {
-            self.file = file;
-        }
+        // Open until the folder is synced: ext4 with `discard,data=writeback` would let the device forget it while it still has the name.
+        let copy = anew::copy_if_doubted(&self.dir, self.header.base, unsealed)?;
+        let _old = copy.map(|copy| std::mem::replace(&mut self.file, copy));
         self.keep_room(if remove_reserve(&self.dir) { Ask::Always } else { Ask::WhenPlenty });
         self.file.write_all_at(&unsealed.bytes, unsealed.position).map_err(at(&path))?;
         self.file.write_all_at(&vec![0; unsealed.torn_bytes], self.log_bytes).map_err(at(&path))?;

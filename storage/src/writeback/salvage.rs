@@ -189,6 +189,7 @@ async fn write(dir: &Path, log: LogId, name: &str, pieces: &[Piece]) -> Result<P
     header[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
     file.write_at(header.freeze(), 0).await.map_err(failed("write"))?;
     file.sync_all().await.map_err(failed("sync"))?;
+    let _old = crate::data_dir::keep_until_replaced(&path).await;
     reactor::fs::rename(&beside, &path).await.map_err(failed("name"))?;
     reactor::fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
     Ok(path)
