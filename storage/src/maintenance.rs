@@ -14,7 +14,7 @@ use crate::limits::{
     CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL, LOGS_STEP,
     PRODUCERS_LOGGED_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL,
 };
-use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT};
+use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT, HELD_OF_FREE_ONE_IN};
 use crate::shard_state::StoreInner;
 use crate::shard_state::ended_segments;
 use crate::writeback::drain::{sync_written, write_ended};
@@ -130,7 +130,9 @@ async fn housekeep(inner: &Rc<StoreInner>) {
     }
     inner.commit.set_in_vain(false);
     inner.commit.mark_durable();
-    inner.cleaner.close_replaced(|known| inner.no_space() || known.until <= reactor::now());
+    let held = inner.cleaner.replaced_bytes();
+    let is_short = held > 0 && !inner.has_space_for(&inner.options.topics_dir(), HELD_OF_FREE_ONE_IN * held);
+    inner.cleaner.close_replaced(|known| is_short || inner.no_space() || known.until <= reactor::now());
     while inner.budget.forget_leaving() {
         reactor::give_way().await;
     }
