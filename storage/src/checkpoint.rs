@@ -11,7 +11,8 @@
 //! full checkpoint draws its own. One that its slot has no room for goes into a reserve, which takes the slot's name when it is durable.
 //!
 //! A lost or rotted checkpoint is not taken for an older state of the world: the headers in the ring name the highest
-//! checkpoint that was durable, and recovery refuses to go on from a lower one.
+//! checkpoint that was durable, and recovery refuses to go on from a lower one. What lies behind a slot's end is never searched: clients
+//! choose enough of those bytes to spell a frame.
 //!
 //! ```text
 //! frame: 0 magic u64 | 8 version u32 (1, 2: `old`) | 12 crc u32 (over the rest) | 16 generation u64 | 24 sequence u64
@@ -31,8 +32,8 @@ use rkyv::rancor::{Failure, Panic};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::data_dir::read_long;
 use crate::data_dir::slot_files::slot_path;
+use crate::data_dir::{keep_until_replaced, read_long};
 use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_AGAIN_BYTES, CHECKPOINT_DELTA_BYTES_MIN, CHECKPOINT_FRAME_BYTES, CHECKPOINT_FRAME_BYTES_MAX,
@@ -336,7 +337,6 @@ pub(crate) async fn load_with_bytes(dir: &Path) -> Result<Option<(Snapshot, Byte
     // One that failed in the other slot, and was found whole after all, has the same sequence and an earlier generation.
     let age = |snapshot: &Snapshot| (snapshot.sequence, snapshot.generation);
     let mut newest: Option<(Snapshot, Bytes)> = None;
-    let mut unread = Vec::new();
     for slot in 0..2 {
         let path = slot_path(dir, slot);
         let bytes = match read_long(&path).await {
@@ -345,46 +345,13 @@ pub(crate) async fn load_with_bytes(dir: &Path) -> Result<Option<(Snapshot, Byte
             Err(error) => return Err(error),
         };
         let snapshot = replay(bytes.clone(), slot).await;
-        unread.push((path, bytes.slice(snapshot.as_ref().map_or(0, |snapshot| snapshot.end)..)));
         if let Some(snapshot) = snapshot
             && newest.as_ref().is_none_or(|(newest, _)| age(newest) < age(&snapshot))
         {
             newest = Some((snapshot, bytes));
         }
     }
-    for (path, bytes) in unread {
-        if let Some((believed, _)) = &newest
-            && tells_of_later_pass(&bytes, believed.sequence).await
-        {
-            let what = "a checkpoint is damaged, and compaction has replaced files since the one before it";
-            return Err(StorageError::corrupt(path, what.to_owned()));
-        }
-    }
     Ok(newest)
-}
-
-/// Whether there is a whole frame of a compacted log that was written when the checkpoint after `believed` was durable. On an idle shard
-/// no commit names that one, and the commit log cannot do a pass again.
-async fn tells_of_later_pass(bytes: &Bytes, believed: u64) -> bool {
-    const LOOKED_AT_A_TIME: usize = 4096;
-    let magic = MAGIC.to_le_bytes();
-    for (number, chunk) in bytes.chunks(LOOKED_AT_A_TIME).enumerate() {
-        // Most of a slot is zeros.
-        if !chunk.contains(&magic[0]) {
-            continue;
-        }
-        for at in (number * LOOKED_AT_A_TIME..).take(chunk.len()) {
-            if bytes[at..].starts_with(&magic)
-                && let Some((header, frame)) = next_frame(&mut bytes.slice(at..))
-                && header.sequence > believed.saturating_add(1)
-                && frame.logs.iter().any(|log| log.rare.as_ref().is_some_and(|rare| rare.is_of_compaction()))
-            {
-                return true;
-            }
-        }
-        reactor::give_way().await;
-    }
-    false
 }
 
 /// Writes the slot again that a start goes on from, durably, before anything relies on it. That it can be read says nothing: a
@@ -416,6 +383,7 @@ pub(crate) async fn write_again(
     }
     file.sync_data().await.map_err(StorageError::io("sync", path))?;
     if anew.is_some() {
+        let _old = keep_until_replaced(&slot).await;
         reactor::fs::rename(path, &slot).await.map_err(StorageError::io("name", path))?;
         reactor::fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
     }

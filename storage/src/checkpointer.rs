@@ -1,7 +1,8 @@
 //! Writing checkpoints, and what must be durable before and may be freed after.
 //!
 //! **Crash order of a checkpoint**: data → sync of each file, or of all together → sync of folders with new names → (carried blocks and
-//! everything the records speak of are durable in the ring) → checkpoint → its sync → ring files reused → unlink.
+//! everything the records speak of are durable in the ring) → checkpoint → its sync → ring files reused → (of a compacted log: a commit
+//! names the checkpoint) → unlink.
 //!
 //! What is done for each log before its record is written is in [`drain`](crate::writeback::drain).
 
@@ -403,6 +404,11 @@ async fn unlink_doomed(
         }
         (core.doomed[..count].to_vec(), inner.log_dir(cell.id, &core.name))
     };
+    // The commit log cannot do a pass again: who goes on from an older checkpoint would have neither the old files nor the new one.
+    let is_cleaned = cell.core.borrow().cleaning.is_some();
+    if is_cleaned && !inner.commit.name_checkpoint().await? {
+        return Ok(());
+    }
     let (mut unlinked, mut were_there, mut result) = (0, false, Ok(()));
     while unlinked < doomed.len() && unlinks.left > 0 && inner.go_on().is_ok() {
         let segment_id = doomed[unlinked];

@@ -166,6 +166,8 @@ struct State {
     named: u64,
     entered: u64,
     checkpoint: u64,
+    /// The newest checkpoint that a header on its way names, and the first commit that does.
+    checkpoint_named: (u64, u64),
     waiters: VecDeque<(u64, Rc<Notify>)>,
     poisoned: Option<Arc<str>>,
     retained: VecDeque<Retained>,
@@ -259,6 +261,7 @@ impl CommitLog {
             named: 0,
             entered: beginning.durable,
             checkpoint: beginning.checkpoint,
+            checkpoint_named: (0, 0),
             waiters: VecDeque::new(),
             poisoned: None,
             retained_bytes: beginning.retained.iter().map(|commit| commit.bytes).sum(),
@@ -339,6 +342,35 @@ impl CommitLog {
             drop(state);
             self.inner.wake.notify_one();
         }
+    }
+
+    /// Waits until a durable commit names the newest checkpoint, one without entries if no other comes: from then on its loss refuses a start.
+    /// A ring that has no room for that does without. False when no commit is made any more; the first of the next life does it.
+    pub(crate) async fn name_checkpoint(&self) -> Result<bool, StorageError> {
+        // Whatever is staged after the first round names it.
+        for _ in 0..2 {
+            let (named, sequence) = self.inner.state.borrow().checkpoint_named;
+            if named == self.inner.state.borrow().checkpoint {
+                return self.durable(sequence).await.map(|()| true);
+            }
+            if self.inner.refusing.get() {
+                return Ok(false);
+            }
+            self.durable(self.staged()).await?;
+        }
+        {
+            let mut state = self.inner.state.borrow_mut();
+            let idle = state.buffer.is_empty() && state.sealed.is_empty() && state.in_flight.is_empty();
+            let room = state.ring.free() > state.ring.total() / RING_RESERVE_ONE_IN && !self.inner.held.get();
+            if self.inner.refusing.get() || state.poisoned.is_some() {
+                return Ok(false);
+            }
+            if idle && room && state.checkpoint_named.0 < state.checkpoint {
+                self.inner.seal(&mut state);
+                self.inner.wake.notify_one();
+            }
+        }
+        self.durable(self.staged()).await.map(|()| true)
     }
 
     /// Waits until the commit of this sequence and all before it are on disk.

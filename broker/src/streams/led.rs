@@ -236,8 +236,10 @@ impl Led {
 
     /// Where so many members of a set start, or later.
     pub(super) fn start_of(&self, set: &InSync, count: usize) -> Offset {
-        self.reached(set, count, self.partition.log.start_offset(), |copy| if copy.may_go_back.get() { Offset::ZERO } else { copy.start.get() })
-            .unwrap_or(Offset::ZERO)
+        self.reached(set, count, self.partition.log.start_offset(), |copy| {
+            if copy.may_go_back.get() { Offset::ZERO } else { copy.start.get() }
+        })
+        .unwrap_or(Offset::ZERO)
     }
 
     /// The most that so many members of a set have reached, if it has so many.

@@ -89,6 +89,9 @@ impl Inner {
         state.sealed.push_back(Sealed { sequence: state.next, weight, bytes, placed });
         state.previous_crc = crc;
         state.named = state.durable;
+        if state.checkpoint_named.0 < state.checkpoint {
+            state.checkpoint_named = (state.checkpoint, state.next);
+        }
         if length > HEADER_BYTES {
             state.entered = state.next;
         }

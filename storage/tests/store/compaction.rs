@@ -347,6 +347,7 @@ fn damage_to_a_checkpoint_before_later_passes_refuses_the_start() {
             sleep(Duration::from_secs(3)).await;
             store.set_cleaner(Some(CLEANER));
             cleaned(&log).await;
+            sleep(Duration::from_secs(15)).await;
             store.close().await.unwrap();
             // Each frame by its sequence, slot and place.
             let slots = ["checkpoint-0", "checkpoint-1"].map(|name| here().shard_dir().join(name));
@@ -358,9 +359,9 @@ fn damage_to_a_checkpoint_before_later_passes_refuses_the_start() {
                     heads.map(|(at, head)| (u64::from_le_bytes(head[24..].try_into().unwrap()), slot, at)),
                 );
             }
-            // The newest but one is lost.
+            // One sector may hold all that tell of the pass.
             let newest = frames.iter().max().unwrap().0;
-            for (_, slot, at) in frames.into_iter().filter(|(sequence, ..)| *sequence == newest - 1) {
+            for (_, slot, at) in frames.into_iter().filter(|(sequence, ..)| *sequence >= newest - 2) {
                 all[slot][at + 12] ^= 1;
             }
             for (slot, bytes) in slots.iter().zip(all) {
@@ -369,7 +370,7 @@ fn damage_to_a_checkpoint_before_later_passes_refuses_the_start() {
             }
             match try_open(here(), &[table(1, EAGER)]).await {
                 Err(refused) => {
-                    assert!(refused.to_string().contains("compaction has replaced files"), "{refused}");
+                    assert!(refused.to_string().contains("is named in the commit log"), "{refused}");
                 }
                 Ok(_) => panic!("it starts"),
             }

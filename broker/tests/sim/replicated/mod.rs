@@ -87,12 +87,9 @@ fn a_cluster_gives_one_trace_for_one_seed() {
 #[test]
 #[ignore = "takes minutes"]
 fn what_a_cluster_must_not_do_is_found() {
-    for bug in [
-        Planted::AnyMemberLeads,
-        Planted::SyncedBeforeSync,
-        Planted::StartOfLeaderAlone,
-        Planted::MarkFirst,
-    ] {
+    for bug in
+        [Planted::AnyMemberLeads, Planted::SyncedBeforeSync, Planted::StartOfLeaderAlone, Planted::MarkFirst]
+    {
         let found = (1..=SEEDS_FOR_THE_PLANTED)
             .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(bug)))).is_err());
         println!("{bug:?} found with seed {found:?}");

@@ -68,11 +68,6 @@ impl From<&SegmentName> for SegmentId {
 }
 
 impl Rare {
-    /// Whether the log has had a pass, or is in one.
-    pub(crate) fn is_of_compaction(&self) -> bool {
-        self.cleaned_up_to.is_some() || !self.being_made.is_empty()
-    }
-
     /// Of a log as it is now; none when there is nothing to say.
     pub(crate) fn of(core: &LogCore) -> Option<Box<Self>> {
         let mut rare = Self {
