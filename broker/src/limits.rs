@@ -464,6 +464,12 @@ pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
 pub const LINK_BEAT: Duration = Duration::from_millis(500);
 /// Messages that wait for one node; more are lost.
 pub const LINK_MESSAGES_MAX: usize = 256;
+/// A controller that was replaced has found out by then, and so has who follows it.
+pub const CONTROLLER_STEADY_AFTER: Duration = Duration::from_millis(1_500);
+/// How often a shard makes sure that its metadata are the cluster's,
+pub const METADATA_CHECKED_EVERY: Duration = Duration::from_millis(250);
+/// and for how long it removes records by them afterwards: a pass of compaction outlasts an election.
+pub const METADATA_TRUSTED_FOR: Duration = Duration::from_secs(3);
 /// How often the same trouble with a peer is logged.
 pub const PEER_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// For how long a node has the turn to change metadata while others want it.

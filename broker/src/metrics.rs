@@ -100,6 +100,9 @@ reactor::metrics! {
         hops: Count => Requests ByShard "corelane_mesh_calls_total"
             "calls that a `shard` sent to others: parts of its clients' requests for partitions, groups or counts that another shard owns"
             "with `listen=direct` it stands still, unless connections are limited ([two ways to listen](#two-ways-to-listen))";
+        metadata_doubted: Level => Node Summed "corelane_shards_out_of_touch"
+            "shards that have no controller of their cluster, or old metadata; there retention and compaction wait"
+            "above 0 for ten seconds: page somebody. Most voters are down, or this node is cut off";
         fetches_parked: Level => Requests Summed "corelane_fetches_parked"
             "fetches that wait for records"
             "";

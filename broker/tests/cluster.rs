@@ -192,6 +192,29 @@ fn who_is_on_call_is_told_what_is_down_and_who_may_stop() {
 }
 
 #[test]
+fn a_node_that_was_paused_deletes_nothing_by_a_retention_that_was_raised_meanwhile() {
+    let mut nodes: [Broker; 3] = ready(&["log.retention.check.interval.ms=100"]);
+    nodes.sort_by_key(|node| node.bootstrap().to_owned());
+    let [first, second, _third] = &nodes;
+    let topic = NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[1]])).set("retention.ms", "5000");
+    Admin::new(second).try_create(&topic).unwrap();
+    let out_of_touch = || support::figures::sum(first, "corelane_shards_out_of_touch") as u32;
+    eventually("retention is at work", || out_of_touch() == 0);
+    let mut sent = vec![Record::new(0, Random::new(1).bytes(10))];
+    support::records::send_all(first.bootstrap(), TOPIC, &[], &mut sent);
+    first.freeze();
+    eventually("it is fenced", || support::figures::sum(second, "corelane_nodes_fenced") > 0.0);
+    let retain = |ms| Admin::new(second).set_only(TOPIC, ("retention.ms", ms));
+    retain("-1");
+    std::thread::sleep(Duration::from_secs(6));
+    first.thaw();
+    assert_eq!(ask(second, &["wait"]).0, 0);
+    assert_topic_holds(first.bootstrap(), TOPIC, 1, &sent);
+    retain("1");
+    eventually("retention goes on", || first.said().contains("retention has deleted records"));
+}
+
+#[test]
 fn a_node_with_another_secret_is_refused_and_nothing_is_founded() {
     let dir = tempfile::tempdir().unwrap();
     let secret = |node: usize| {

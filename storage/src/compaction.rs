@@ -45,7 +45,9 @@ use pass::Pass;
 pub(crate) async fn run(inner: Rc<StoreInner>) {
     let cleaner = &inner.cleaner;
     while !inner.is_closed() {
-        let Some(config) = cleaner.config.get().filter(|_| !cleaner.logs.borrow().is_empty()) else {
+        let Some(config) =
+            cleaner.config.get().filter(|_| !cleaner.logs.borrow().is_empty() && cleaner.trusts_settings())
+        else {
             cleaner.news.notified().await;
             continue;
         };

@@ -58,7 +58,7 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<Dropped, StorageE
     let (mut by, mut bytes) = (None, 0);
     if is_due {
         let decide = |core: &LogCore| {
-            let (start, limit) = kept_from(core, now)?;
+            let (start, limit) = kept_from(core, now).filter(|_| log.store.cleaner.trusts_settings())?;
             by = Some(limit);
             Some(start)
         };

@@ -207,6 +207,16 @@ impl Store {
         }
     }
 
+    /// For who may miss changes of its logs' settings: after this moment, unless it is moved, retention and compaction remove nothing.
+    pub fn trust_settings_until(&self, until: reactor::Instant) {
+        let cleaner = &self.inner().cleaner;
+        let has_waited = !cleaner.trusts_settings();
+        cleaner.trusted_until.set(Some(until));
+        if has_waited {
+            cleaner.news.notify_one();
+        }
+    }
+
     /// The log with this id.
     pub fn log(&self, id: LogId) -> Option<Log> {
         self.inner().logs.borrow().get(&id).cloned().map(|cell| self.handle_of(cell))

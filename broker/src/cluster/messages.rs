@@ -69,6 +69,8 @@ pub struct Begin {
 #[derive(Debug, Clone)]
 pub struct Status {
     pub controller: Option<NodeId>,
+    /// This node has run, and has known a controller, for long enough to have heard of another.
+    pub is_steady: bool,
     pub term: Term,
     pub version: u64,
     /// Each node, whether it votes, and the version of the image that it uses.

@@ -16,7 +16,8 @@ use super::links::Links;
 use super::messages::{Ask, Begin, Event, Later, Said, Status};
 use crate::ids::NodeId;
 use crate::limits::{
-    EVERYWHERE_WITHIN, METADATA_STUCK_AFTER, NODE_SILENCE, QUORUM_HEARTBEAT, QUORUM_LATE, TURN_KEPT_MAX,
+    CONTROLLER_STEADY_AFTER, EVERYWHERE_WITHIN, METADATA_STUCK_AFTER, NODE_SILENCE, QUORUM_HEARTBEAT,
+    QUORUM_LATE, TURN_KEPT_MAX,
 };
 use crate::quorum::{self, Index, Member, Message, Point, Raft, Term, Timed};
 
@@ -48,6 +49,8 @@ pub(super) struct Running {
     /// Answers that wait until all use a version, and since when.
     answers: VecDeque<(u64, Instant, Later)>,
     tick_at: Instant,
+    /// When it last knew no controller, or did not run.
+    lost_at: Instant,
 }
 
 /// Of a controller.
@@ -88,6 +91,7 @@ impl Running {
             uses: BTreeMap::new(),
             answers: VecDeque::new(),
             tick_at: now,
+            lost_at: now,
         }
     }
 
@@ -197,6 +201,9 @@ impl Running {
         // Time in which this process did not run says nothing of the others.
         if now.since(self.tick_at) >= QUORUM_LATE {
             self.heard.values_mut().for_each(|heard| *heard = now);
+        }
+        if self.is_lost() {
+            self.lost_at = now;
         }
         self.timed.tick(now, reactor::random_u64());
         if now >= self.tick_at {
@@ -334,10 +341,15 @@ impl Running {
         let _ = self.events.try_send(event);
     }
 
+    fn is_lost(&self) -> bool {
+        self.timed.raft.leader().is_none() || reactor::now().since(self.tick_at) >= NODE_SILENCE
+    }
+
     fn status(&self) -> Status {
         let (raft, uses) = (&self.timed.raft, |node| self.uses.get(&node).copied().unwrap_or(0));
         Status {
             controller: raft.leader().map(|leader| leader.node),
+            is_steady: !self.is_lost() && self.lost_at.elapsed() >= CONTROLLER_STEADY_AFTER,
             term: raft.term(),
             version: uses(self.own),
             nodes: self

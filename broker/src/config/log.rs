@@ -58,7 +58,7 @@ settings! {
     pub struct LogSettings in LOG {
         /// Partitions of a topic whose creator did not say how many.
         "num.partitions" => num_partitions: i32 = Some("1"), check: Check::AtLeast(1);
-        /// Replicas of a topic whose creator did not say how many; not more than there are nodes.
+        /// Replicas of a topic whose creator did not say how many; not more than there are nodes. In a cluster 3 if it is not set.
         "default.replication.factor" => default_replication_factor: i16 = Some("1"), check: Check::AtLeast(1);
         /// Whether a client's first use of a topic creates it.
         "auto.create.topics.enable" => auto_create_topics: bool = Some("true");

@@ -28,7 +28,7 @@ use crate::config::BrokerConfig;
 use crate::control::ControlClient;
 use crate::control::commands::change_replicas::Asked;
 use crate::ids::{NodeId, ShardId};
-use crate::limits::{ABSTAINS_FOR, GIVES_WAY_AGAIN_AFTER_MAX};
+use crate::limits::{ABSTAINS_FOR, GIVES_WAY_AGAIN_AFTER_MAX, METADATA_CHECKED_EVERY, METADATA_TRUSTED_FOR};
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition as described;
 use crate::metadata::topic_name::OFFSETS_TOPIC;
@@ -155,7 +155,29 @@ impl Streams {
         reactor::spawn(Priority::Latency, "streams-tend", tending::tend(Rc::clone(&streams))).detach();
         reactor::spawn(Priority::Latency, "streams-ask", tending::ask(Rc::clone(&streams))).detach();
         reactor::spawn(Priority::Latency, "streams-answer", answering::run(Rc::clone(&streams))).detach();
+        streams.shard.store.trust_settings_until(reactor::now());
+        reactor::spawn(Priority::Latency, "streams-trust", Rc::clone(&streams).trust_settings()).detach();
         streams
+    }
+
+    /// A node that was paused or is cut off may have missed that records are to be kept for longer. So retention and compaction go on only while it
+    /// has a controller, and this shard uses what any node used a moment ago.
+    async fn trust_settings(self: Rc<Self>) {
+        let (mut newest, mut until, mut doubted) = (u64::MAX, reactor::now(), None);
+        loop {
+            let asked = reactor::now();
+            let Some(status) = self.cluster.status().await else { return };
+            if status.is_steady && self.shard.image().version() >= newest {
+                until = asked + METADATA_TRUSTED_FOR;
+                self.shard.store.trust_settings_until(until);
+            }
+            drop(std::mem::replace(
+                &mut doubted,
+                (until <= asked).then(|| self.shard.metrics.metadata_doubted.enter()),
+            ));
+            newest = status.nodes.iter().map(|(_, _, version)| *version).max().unwrap_or(0);
+            reactor::sleep(METADATA_CHECKED_EVERY).await;
+        }
     }
 
     /// The way to the other nodes.

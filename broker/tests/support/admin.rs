@@ -63,6 +63,13 @@ impl Admin {
         (0..partitions).all(|partition| fresh.fetch_watermarks(topic, partition, ONE_TRY).is_ok())
     }
 
+    /// One setting of a topic; its others get their defaults.
+    pub fn set_only(&self, topic: &str, (name, value): (&str, &str)) {
+        let change = rdkafka::admin::AlterConfig::new(rdkafka::admin::ResourceSpecifier::Topic(topic))
+            .set(name, value);
+        self.wait(self.client.alter_configs([&change], &self.options)).unwrap().remove(0).unwrap();
+    }
+
     pub fn delete(&self, topic: &str) -> Result<(), RDKafkaErrorCode> {
         let results = self.wait(self.client.delete_topics(&[topic], &self.options)).unwrap();
         results.into_iter().next().unwrap().map(|_| ()).map_err(|(_, code)| code)

@@ -42,7 +42,8 @@ impl Work {
         let is_wanted = core.config.compaction.is_some() && inner.cleaner.config.get().is_some();
         let serves =
             core.health == Health::Serving && !inner.is_closed() && inner.commit.poisoned().is_none();
-        if is_wanted && serves && core.active().id.generation == self.cuts {
+        if is_wanted && inner.cleaner.trusts_settings() && serves && core.active().id.generation == self.cuts
+        {
             inner.go_on()
         } else {
             Err(StorageError::Gone)

@@ -19,6 +19,8 @@ pub(crate) struct Cleaner {
     pub(crate) logs: RefCell<BTreeSet<LogId>>,
     /// Tells its task of the first log, of other settings, and that the store is closed.
     pub(crate) news: Notify,
+    /// See [`Store::trust_settings_until`](crate::Store::trust_settings_until).
+    pub(crate) trusted_until: Cell<Option<Instant>>,
     /// Oldest first.
     replaced: RefCell<VecDeque<Replaced>>,
 }
@@ -34,6 +36,11 @@ pub(crate) struct Replaced {
 }
 
 impl Cleaner {
+    /// Whether retention and compaction may remove records now.
+    pub(crate) fn trusts_settings(&self) -> bool {
+        self.trusted_until.get().is_none_or(|until| reactor::now() < until)
+    }
+
     pub(crate) fn keep_replaced(&self, new: Replaced) {
         let mut all = self.replaced.borrow_mut();
         if all.len() == REPLACED_KEPT_MAX {

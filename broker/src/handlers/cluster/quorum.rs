@@ -56,7 +56,7 @@ pub async fn describe(
 
 fn alone(context: &Context) -> Status {
     let (node, version) = (context.shard.image().local_node(), context.shard.image().version());
-    Status { controller: Some(node), term: 1, version, nodes: vec![(node, true, version)] }
+    Status { controller: Some(node), is_steady: true, term: 1, version, nodes: vec![(node, true, version)] }
 }
 
 fn quorum(context: &Context, request: &Incoming, status: &Status) -> DescribeQuorumResponse {
