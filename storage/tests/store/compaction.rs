@@ -329,9 +329,12 @@ fn a_start_that_has_lost_the_checkpoint_behind_a_pass_is_refused_and_removes_not
                 let file = File::open(slot, &OpenOptions::new().write(true).truncate(true)).await.unwrap();
                 file.write_at(bytes, 0).await.unwrap();
             }
+            // A stop leaves it, for no commit names its checkpoint; a shard whose ring has no room for one does not.
+            reactor::fs::remove_file(&log.folder().join("00000000000000000000.log")).await.unwrap();
+            let files = reactor::fs::read_dir(&log.folder()).unwrap().len();
             let refused = try_open(here(), &[table(1, EAGER)]).await.err().expect("it is refused");
             assert!(refused.to_string().contains("which compaction has replaced"), "{refused}");
-            assert_eq!(reactor::fs::read_dir(&log.folder()).unwrap().len(), 3);
+            assert_eq!(reactor::fs::read_dir(&log.folder()).unwrap().len(), files);
         });
     });
 }
