@@ -208,6 +208,19 @@ pub enum ClusterCommand {
         #[command(flatten)]
         server: ServerArgs,
     },
+    /// Let the cluster use the newest version that its nodes know; the programs before cannot be put back then
+    Upgrade(ServerArgs),
+    /// Let a node vote on metadata, beside those that do
+    Vote {
+        /// The node's number
+        node: i32,
+        /// Let it vote no more, until this is taken back
+        #[arg(long)]
+        stop: bool,
+        /// The cluster.
+        #[command(flatten)]
+        server: ServerArgs,
+    },
     /// When most voters are lost for good: make a survivor, stopped, the only one
     #[command(after_help = "\
 Stop all nodes that are left, run it on each, and then with --yes on the one with the newest metadata.

@@ -25,6 +25,7 @@ pub mod running;
 pub mod server;
 pub mod store;
 pub mod topic_config;
+pub mod traits;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

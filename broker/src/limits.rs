@@ -480,6 +480,32 @@ pub const CHANGE_WAITED_FOR: Duration = Duration::from_secs(5);
 pub const EVERYWHERE_WITHIN: Duration = Duration::from_secs(1);
 /// For how long an election that has enough answers waits for those of other live members.
 pub const ELECTION_WAITS: Duration = Duration::from_millis(50);
+/// The same while no more than half of the members have answered.
+pub const ELECTION_BY_HALF_WAITS: Duration = Duration::from_secs(3);
+/// For so long after a node was lost, or a leadership closed, who asks for the leader waits for the next one.
+pub const FAILOVER_WAITED_FOR: Duration = Duration::from_millis(400);
+/// A node that has had no controller for so long takes itself for cut off from those that it does not reach,
+pub const CUT_OFF_AFTER: Duration = Duration::from_millis(500);
+/// and says who leads only over connections that are not older than this.
+pub const CUT_OFF_ANSWERS_FOR: Duration = Duration::from_millis(500);
+/// Fewer bear no failure.
+pub const VOTERS_FOR_FAILOVER: usize = 3;
+/// For so long the groups of a damaged replica wait for another to lead.
+pub const DAMAGED_GROUPS_WAIT: Duration = Duration::from_secs(30);
+/// A node that stops goes on for so long with what only it has; containers are killed after ten seconds.
+pub const STOP_FEEDS_FOR: Duration = Duration::from_secs(7);
+/// Nodes tell each other the time, and how far their metadata go, so often.
+pub const CLOCKS_TOLD_EVERY: Duration = Duration::from_millis(400);
+/// A node that gets no metadata for so long while another has more is cut off.
+pub const LEFT_BEHIND_AFTER: Duration = Duration::from_secs(1);
+/// At the listener of the nodes a connection waits no longer than this for `max.connection.creation.rate`.
+pub const ACCEPT_WAITS_MAX: Duration = Duration::from_millis(500);
+/// Clocks that are further apart are logged,
+pub const CLOCKS_APART_LOGGED_MS: i64 = 1_000;
+/// and a node that is further ahead of the others deletes nothing.
+pub const CLOCKS_APART_MAX_MS: i64 = 600_000;
+/// Until all nodes have known a version for so long, the program before can be put back.
+pub const UPGRADES_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// For how long an election lacks answers before a topic that allows it gets an unclean one.
 pub const UNCLEAN_AFTER: Duration = Duration::from_secs(30);
 /// How often the controller looks at all partitions, while anything changes.

@@ -101,7 +101,7 @@ reactor::metrics! {
             "calls that a `shard` sent to others: parts of its clients' requests for partitions, groups or counts that another shard owns"
             "with `listen=direct` it stands still, unless connections are limited ([two ways to listen](#two-ways-to-listen))";
         metadata_doubted: Level => Node Summed "corelane_shards_out_of_touch"
-            "shards that have no controller of their cluster, or old metadata; there retention and compaction wait"
+            "shards that have no controller of their cluster, old metadata, or a clock far ahead; there retention and compaction wait"
             "above 0 for ten seconds: page somebody. Most voters are down, or this node is cut off";
         leaderships: Count => Node Summed "corelane_leaderships_begun_total"
             "times that a replica here was elected; each step of a reassignment is an election too"

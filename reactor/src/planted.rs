@@ -130,6 +130,40 @@ pub enum Planted {
     EmptyDiskInSync,
     /// A replica that a move brings is a member of the in-sync set at once.
     MovedInSync,
+    /// A member that has answered an election still takes records from the leader before.
+    AcceptsAfterAnswer,
+    /// A leader goes on in its epoch after a restart.
+    SameEpochAfterRestart,
+    /// A leader hands over to a member without a closing and an election.
+    HandOverWithoutClosing,
+    /// The controller takes a replica whose disk is lost out of its set.
+    LostDiskDropped,
+    /// A leader gives up a change of its set that it has asked for, and asks for another.
+    RequestForgotten,
+    /// A replica's newest mark goes when its place is cut.
+    MarkCutAway,
+    /// An epoch that the leader does not know stays in a follower's history where no record is cut.
+    UnknownEpochStays,
+    /// What a follower says of an earlier opening counts for the present one.
+    OlderOpeningCounts,
+    /// A member that starts during an election takes records from the leader before.
+    ClosingForgotten,
+    /// A follower says that it has synced a record of a batch that it has refused.
+    SyncedBeforeRefusal,
+    /// A new coordinator serves what it has read before that is committed.
+    ServesBeforeCommit,
+    /// A recovery goes on counting where the survivor was.
+    NumbersTwice,
+    /// A node without a vote never finds that its controller is gone.
+    ObserverKeepsLeader,
+    /// A producer waits on when the leadership has ended, and is answered for whatever is at his offset.
+    WaitsOverCut,
+    /// A voter has forgotten its vote after a restart.
+    VoteForgotten,
+    /// Shards get metadata that are durable on their node, and not committed.
+    ShownBeforeCommit,
+    /// A follower deletes by its own clock and settings.
+    FollowerRetention,
 }
 
 impl Planted {

@@ -268,7 +268,14 @@ fn judge(
     if !batch.has_sequence() && append.purpose == Purpose::Data {
         return Err(StageError::Invalid);
     }
-    match core.producers.check_content(batch, append.sent) {
+    let is_replicated = core.config.replicas == crate::Replicas::Several;
+    let checked = match core.producers.check_content(batch, append.sent) {
+        ProducerCheck::NoRoom if is_replicated && core.producers.has_room_beside_followed(batch) => {
+            ProducerCheck::Ok
+        }
+        checked => checked,
+    };
+    match checked {
         ProducerCheck::Ok if core.producers.has_room_above(batch, append.purpose) => Ok(None),
         ProducerCheck::Ok => Err(StageError::Uncommitted),
         ProducerCheck::Duplicate(original) => Ok(Some(original)),

@@ -227,6 +227,9 @@ impl Log {
 
     /// The highest epoch that [`Self::mark`] was ever given, whatever was cut since; durable when that call has returned.
     pub fn newest_mark(&self) -> Option<LeaderEpoch> {
+        if reactor::planted::planted(reactor::planted::Planted::MarkCutAway) {
+            return self.epochs().last().map(|(epoch, _)| *epoch);
+        }
         Some(self.cell.core.borrow().newest_mark).filter(|mark| *mark > LeaderEpoch::NONE)
     }
 
@@ -286,7 +289,7 @@ impl Log {
     pub fn adopt_producers(&self, part: &[u8], at: Offset) -> Result<(), StorageError> {
         let mut core = self.cell.core.borrow_mut();
         let committed = core.high_watermark.unwrap_or(core.end);
-        let adopted = core.producers.adopt(part, at, committed);
+        let adopted = core.producers.adopt(part, at, committed, self.store.ages.to_date());
         drop(core);
         adopted.map_err(|fault| StorageError::corrupt(self.folder(), format!("from its leader: {fault}")))
     }
@@ -306,6 +309,11 @@ impl Log {
     /// The clock by which this log and what is noted in it get old.
     pub fn ages(&self) -> &AgeClock {
         &self.store.ages
+    }
+
+    /// See [`Store::trust_settings_until`](crate::Store::trust_settings_until).
+    pub fn trusts_settings(&self) -> bool {
+        self.store.cleaner.trusts_settings()
     }
 
     /// Drops the oldest segments by `retention.ms` and `retention.bytes`.

@@ -280,6 +280,11 @@ impl ProducerState {
         })
     }
 
+    /// For a new producer of a partition with several replicas, whom [`Self::check`] has refused.
+    pub(crate) fn has_room_beside_followed(&self, batch: &ProducerBatch) -> bool {
+        self.budget.has_room_beside_followed(batch.origin)
+    }
+
     /// The batches below this offset are committed.
     pub(crate) fn commit_below(&mut self, high_watermark: Offset) {
         while self.commit_oldest(high_watermark) {}
@@ -443,21 +448,30 @@ impl ProducerState {
 
     /// Takes in one of the [`parts`] of another replica's state, which knows batches that this one never had. Who has written at or above
     /// `committed` there is left out: that batch comes by itself.
-    pub(crate) fn adopt(&mut self, part: &[u8], at: Offset, committed: Offset) -> Result<(), Corrupt> {
+    pub(crate) fn adopt(
+        &mut self,
+        part: &[u8],
+        at: Offset,
+        committed: Offset,
+        now: Timestamp,
+    ) -> Result<(), Corrupt> {
         let theirs = snapshot::decode(part, at)?;
         self.change(|all, budget| {
             for (id, producer) in theirs.behind(None).filter(|(_, each)| each.newest.last_offset < committed)
             {
+                // The leader's clock is not the one by which it gets old here.
+                let mut producer = producer.clone();
+                producer.seen = now;
                 match all.get_mut(*id) {
                     Some(own) if own.newest.last_offset > producer.newest.last_offset => {}
                     Some(own) => {
                         let origin = own.origin;
-                        own.clone_from(producer);
+                        *own = producer;
                         own.origin = origin;
                     }
                     None => {
                         budget.remember(Origin::UNKNOWN, 1);
-                        all.insert(*id, producer.clone());
+                        all.insert(*id, producer);
                     }
                 }
             }

@@ -30,13 +30,26 @@ pub(super) fn begin(
     if let Some(why) = seen.under_way().or_else(|| seen.lacks()) {
         return Err(CliError::Unwell(format!("not now: {why}; see `corelane cluster wait`")));
     }
-    if least > seen.nodes.len() {
-        return Err(CliError::Usage(format!(
-            "--replicas {least}, but there are {}",
-            counted(seen.nodes.len(), "node")
+    let racks: Racks = seen
+        .nodes
+        .iter()
+        .filter(|(_, node)| !node.only_votes)
+        .map(|(id, node)| (*id, node.rack.clone()))
+        .collect();
+    if let Some(kept) =
+        seen.partitions.iter().find(|each| each.replicas.iter().any(|node| !racks.contains_key(node)))
+    {
+        return Err(CliError::Unwell(format!(
+            "{}-{} has a replica on a node that only votes: add a node, or reassign it to fewer",
+            kept.topic, kept.index
         )));
     }
-    let racks: Racks = seen.nodes.iter().map(|(id, node)| (*id, node.rack.clone())).collect();
+    if least > racks.len() {
+        return Err(CliError::Usage(format!(
+            "--replicas {least}, but there are {} for them",
+            counted(racks.len(), "node")
+        )));
+    }
     let topics = seen.partitions.chunk_by(|one, next| one.topic == next.topic);
     let mut topics: Vec<Rows> =
         topics.map(|all| all.iter().map(|each| each.replicas.clone()).collect()).collect();
@@ -57,7 +70,7 @@ pub(super) fn begin(
                 .iter()
                 .map(|(was, row)| ReassignablePartition {
                     partition_index: was.index,
-                    replicas: Some(row.clone()),
+                    replicas: Some(row.iter().map(|node| seen.broker(*node)).collect()),
                 })
                 .collect(),
         });

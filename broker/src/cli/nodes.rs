@@ -3,10 +3,17 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use wire::kafka::add_raft_voter::AddRaftVoterRequest;
+use wire::kafka::remove_raft_voter::RemoveRaftVoterRequest;
+use wire::kafka::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use wire::kafka::{ErrorCode, Str};
+
+use super::connection::Connection;
 use super::error::CliError;
 use super::seen::Seen;
 use super::{balance, interrupt, note, retire};
 use crate::args::ClusterCommand;
+use crate::metadata::version;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Who waits is told so often for what.
@@ -41,7 +48,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
             }
             wait(&server.server, u64::MAX, Seen::under_way)?;
             balance::elect(&server.server)?;
-            format!("{moves} changed; the cluster is balanced")
+            format!("{moves} changed; the cluster is balanced, and its preferred replicas lead")
         }
         ClusterCommand::Remove { node, cancel: true, server } => retire::keep(&server.server, *node)?,
         ClusterCommand::Remove { node, server, .. } => {
@@ -52,11 +59,55 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Replace { node, lose_them, server } => {
             retire::replace(&server.server, *node, *lose_them)?
         }
+        ClusterCommand::Upgrade(server) => upgrade(&server.server)?,
+        ClusterCommand::Vote { node, stop, server } => vote(&server.server, *node, *stop)?,
         ClusterCommand::Recover { data, lost, others, yes } => {
             retire::recover(data, (lost, others, *yes), &mut out)?
         }
     };
     Ok(writeln!(out, "{said}")?)
+}
+
+fn upgrade(server: &str) -> Result<String, CliError> {
+    let seen = Seen::at(server)?;
+    let Some(version) = seen.newer_version() else {
+        return Ok(format!("nothing to do: no node that is up knows a version above {}", seen.version));
+    };
+    let feature = Str::from_static(version::FEATURE);
+    let feature_updates =
+        vec![FeatureUpdateKey { feature, max_version_level: version, ..Default::default() }];
+    let answer =
+        Connection::open(server)?.call(&UpdateFeaturesRequest { feature_updates, ..Default::default() })?;
+    // Kafka's sentences before it say nothing.
+    let why = answer.error_message.as_deref().map(|text| text.split_once(". ").map_or(text, |(_, why)| why));
+    CliError::check(|| format!("the cluster stays at version {}", seen.version), answer.error_code, why)?;
+    Ok(format!("the cluster has version {version}"))
+}
+
+fn vote(server: &str, node: i32, stops: bool) -> Result<String, CliError> {
+    let seen = Seen::at(server)?;
+    seen.check_node(node)?;
+    let (voter_id, voter_directory_id) = (seen.broker(node), seen.nodes[&node].directory);
+    let mut connection = Connection::open(server)?;
+    let (code, why) = if stops {
+        let answer =
+            connection.call(&RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id })?;
+        (answer.error_code, answer.error_message)
+    } else {
+        let answer = connection.call(&AddRaftVoterRequest {
+            cluster_id: None,
+            voter_id,
+            voter_directory_id,
+            ..Default::default()
+        })?;
+        (answer.error_code, answer.error_message)
+    };
+    let is_so_already = if stops { ErrorCode::VoterNotFound } else { ErrorCode::DuplicateVoter };
+    if code != is_so_already.code() || seen.nodes[&node].is_voter == stops {
+        let yet = if code == ErrorCode::RequestTimedOut.code() { " yet" } else { "" };
+        CliError::check(|| format!("the voters have not changed{yet}"), code, why.as_deref())?;
+    }
+    Ok(format!("node {node} votes{}", if stops { " no more" } else { "" }))
 }
 
 /// Until nothing `lacks`. The node that is asked may be the one that starts.

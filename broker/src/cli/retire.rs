@@ -34,15 +34,12 @@ pub(super) fn replace(server: &str, node: i32, loses: bool) -> Result<String, Cl
     ))
 }
 
-fn ask(server: &str, (broker_id, retirement): (i32, i8), refused: &str) -> Result<Seen, CliError> {
+fn ask(server: &str, (node, retirement): (i32, i8), refused: &str) -> Result<Seen, CliError> {
     let seen = Seen::at(server)?;
-    seen.check_node(broker_id)?;
+    seen.check_node(node)?;
+    let broker_id = seen.broker(node);
     let answer = Connection::open(server)?.call(&UnregisterBrokerRequest { broker_id, retirement })?;
-    CliError::check(
-        || format!("node {broker_id} {refused}"),
-        answer.error_code,
-        answer.error_message.as_deref(),
-    )?;
+    CliError::check(|| format!("node {node} {refused}"), answer.error_code, answer.error_message.as_deref())?;
     Ok(seen)
 }
 

@@ -1,21 +1,24 @@
 //! A cluster as a command sees it: which nodes are there, how many copies the partitions have, and whether a node may be stopped.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::time::Duration;
 
-use wire::kafka::Str;
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use wire::kafka::describe_quorum::{
     DescribeQuorumRequest, QuorumPartition, QuorumPartitionResult, QuorumTopic,
 };
 use wire::kafka::list_partition_reassignments::ListPartitionReassignmentsRequest;
 use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::{Str, Uuid};
 
 use super::cluster::{Cluster, Missing};
 use super::connection::Connection;
 use super::error::CliError;
 use super::topic::{RESOURCE_TOPIC, SOURCE_TOPIC, counted};
+use crate::config::broker_ids::IDS_PER_NODE;
+use crate::metadata::version;
 
 const TOPICS_A_REQUEST: usize = 1_000;
 /// A node that takes longer to answer is down.
@@ -25,6 +28,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     id: String,
+    /// Of the cluster.
+    pub(super) version: i16,
+    /// The first brokers of nodes whose shards are brokers.
+    direct: BTreeSet<i32>,
     controller: Option<i32>,
     pub(super) nodes: BTreeMap<i32, Node>,
     pub(super) partitions: Vec<Copies>,
@@ -43,7 +50,11 @@ pub(super) struct Node {
     lacks_disk: bool,
     /// It has answered this command, and knows a controller.
     pub(super) is_up: bool,
-    is_voter: bool,
+    pub(super) is_voter: bool,
+    pub(super) only_votes: bool,
+    pub(super) directory: Uuid,
+    /// The newest version; 0 if that is not known.
+    knows: i16,
 }
 
 /// Of one partition.
@@ -63,33 +74,63 @@ pub(super) struct Copies {
 }
 
 impl Seen {
-    /// Every node is asked: one that has just gone, or is cut off, is not fenced yet. The one with the newest metadata says the rest.
-    pub(super) fn at(server: &str) -> Result<Self, CliError> {
-        let (mut first, mut seen, mut newest) = (Cluster::connect(server)?, Self::default(), None);
+    /// Every node is asked: one that has just gone, or is cut off, is not fenced yet. Answers where the one with the newest metadata is.
+    fn ask_nodes(&mut self, first: &mut Cluster) -> Result<Option<String>, CliError> {
         let topic = QuorumTopic {
             topic_name: Str::from_static("__cluster_metadata"),
             partitions: vec![QuorumPartition { partition_index: 0 }],
         };
         let ask = DescribeQuorumRequest { topics: vec![topic] };
+        let quorum_at = |connection: &mut Connection| {
+            connection.call(&ask).ok()?.topics.pop()?.partitions.pop().filter(|quorum| quorum.error_code == 0)
+        };
+        let all = quorum_at(first.bootstrap())
+            .into_iter()
+            .flat_map(|each| each.current_voters.into_iter().chain(each.observers));
+        self.direct = all.filter(|each| each.is_direct).map(|each| each.replica_id).collect();
+        let mut newest: Option<(String, QuorumPartitionResult)> = None;
         for broker in first.metadata(Some(&[]), Missing::Refuse)?.brokers {
-            let address = format!("{}:{}", &*broker.host, broker.port);
-            let answer = Connection::open_within(&address, ANSWER_WITHIN)
-                .and_then(|mut connection| connection.call(&ask));
-            let quorum = answer.ok().and_then(|mut answer| answer.topics.pop()?.partitions.pop());
-            let quorum = quorum.filter(|quorum| quorum.error_code == 0);
-            let node = seen.nodes.entry(broker.node_id).or_default();
+            let (id, address) = (self.node(broker.node_id), format!("{}:{}", &*broker.host, broker.port));
+            let Entry::Vacant(node) = self.nodes.entry(id) else { continue };
+            let node = node.insert(Node::default());
             (node.address, node.rack) = (Some(address.clone()), broker.rack.as_deref().map(str::to_owned));
-            let Some(quorum) = quorum else { continue };
+            let Some(quorum) =
+                Connection::open_within(&address, ANSWER_WITHIN).ok().as_mut().and_then(quorum_at)
+            else {
+                continue;
+            };
             (node.answers, node.is_up) = (true, quorum.leader_id >= 0);
-            seen.controller = seen.controller.or(node.is_up.then_some(quorum.leader_id));
-            if newest.as_ref().is_none_or(|(_, known): &(_, QuorumPartitionResult)| {
-                known.high_watermark < quorum.high_watermark
-            }) {
+            self.controller =
+                self.controller.or((quorum.leader_id >= 0).then(|| self.node(quorum.leader_id)));
+            // Older programs say less.
+            let rank = |quorum: &QuorumPartitionResult| (quorum.high_watermark, quorum.cluster_version);
+            if newest.as_ref().is_none_or(|(_, known)| rank(known) < rank(&quorum)) {
                 newest = Some((address, quorum));
             }
         }
-        let mut cluster = newest.as_ref().map_or(Ok(first), |(address, _)| Cluster::connect(address))?;
-        newest.inspect(|(_, quorum)| seen.take_nodes(quorum));
+        Ok(newest.inspect(|(_, quorum)| self.take_nodes(quorum)).map(|(address, _)| address))
+    }
+
+    /// The node of a broker.
+    fn node(&self, broker: i32) -> i32 {
+        let node = broker / IDS_PER_NODE as i32;
+        if broker >= 0 && self.direct.contains(&(node * IDS_PER_NODE as i32)) { node } else { broker }
+    }
+
+    /// The first broker of a node.
+    pub(super) fn broker(&self, node: i32) -> i32 {
+        node.checked_mul(IDS_PER_NODE as i32).filter(|first| self.direct.contains(first)).unwrap_or(node)
+    }
+
+    /// The newest that any node knows, if the cluster does not have it.
+    pub(super) fn newer_version(&self) -> Option<i16> {
+        self.nodes.values().map(|node| node.knows).max().filter(|newest| *newest > self.version)
+    }
+
+    pub(super) fn at(server: &str) -> Result<Self, CliError> {
+        let (mut first, mut seen) = (Cluster::connect(server)?, Self::default());
+        let mut cluster =
+            seen.ask_nodes(&mut first)?.map_or(Ok(first), |address| Cluster::connect(&address))?;
         let moving = cluster
             .bootstrap()
             .call(&ListPartitionReassignmentsRequest { topics: None, ..Default::default() })?;
@@ -100,15 +141,17 @@ impl Seen {
         seen.moving = moving.len();
         let metadata = cluster.metadata(None, Missing::Refuse)?;
         metadata.cluster_id.as_deref().unwrap_or("without an id").clone_into(&mut seen.id);
+        let live: BTreeSet<i32> = metadata.brokers.iter().map(|broker| seen.node(broker.node_id)).collect();
         for (id, node) in &mut seen.nodes {
-            node.is_up &= metadata.brokers.iter().any(|broker| broker.node_id == *id);
+            node.is_up &= live.contains(id);
         }
         for topics in metadata.topics.chunks(TOPICS_A_REQUEST) {
             let least = copies_min(&mut cluster, topics)?;
             for topic in topics {
                 let name = topic.name.as_deref().unwrap_or_default();
                 for each in &topic.partitions {
-                    let in_sync = each.isr_nodes.iter().copied().filter(|id| seen.is_up(*id)).collect();
+                    let in_sync =
+                        each.isr_nodes.iter().map(|id| seen.node(*id)).filter(|id| seen.is_up(*id)).collect();
                     let mut adding = moving
                         .get(&(name, each.partition_index))
                         .into_iter()
@@ -118,9 +161,9 @@ impl Seen {
                     seen.partitions.push(Copies {
                         topic: name.to_owned(),
                         index: each.partition_index,
-                        leader: if seen.is_up(each.leader_id) { each.leader_id } else { -1 },
+                        leader: Some(seen.node(each.leader_id)).filter(|id| seen.is_up(*id)).unwrap_or(-1),
                         wanted: each.replica_nodes.len() - usize::from(is_added),
-                        replicas: each.replica_nodes.clone(),
+                        replicas: each.replica_nodes.iter().map(|id| seen.node(*id)).collect(),
                         in_sync,
                         least: least.get(name).map_or(1, |least| each.replica_nodes.len().min(*least)),
                     });
@@ -138,13 +181,17 @@ impl Seen {
                 .map(|each| (each, true))
                 .chain(quorum.observers.iter().map(|each| (each, false)))
         };
-        for (each, is_voter) in all() {
-            let node = self.nodes.entry(each.replica_id).or_default();
+        self.version = quorum.cluster_version.max(version::OLDEST.into());
+        let known: Vec<i32> = all().map(|(each, _)| self.node(each.replica_id)).collect();
+        for ((each, is_voter), id) in all().zip(&known) {
+            let node = self.nodes.entry(*id).or_default();
+            (node.only_votes, node.directory, node.knows) =
+                (each.only_votes, each.replica_directory_id, each.knows);
             (node.is_voter, node.is_leaving, node.lacks_disk) = (is_voter, each.is_leaving, each.lacks_disk);
             node.address =
                 node.address.take().or_else(|| (!each.address.is_empty()).then(|| each.address.to_string()));
         }
-        self.nodes.retain(|id, node| node.is_up || all().any(|(each, _)| each.replica_id == *id));
+        self.nodes.retain(|id, node| node.is_up || known.contains(id));
     }
 
     pub(super) fn check_node(&self, id: i32) -> Result<(), CliError> {
@@ -223,7 +270,9 @@ impl Seen {
     }
 
     pub(super) fn print(&self, out: &mut impl Write) -> Result<(), CliError> {
-        writeln!(out, "cluster {}, {}", self.id, counted(self.nodes.len(), "node"))?;
+        let version =
+            if self.nodes.len() > 1 { format!(", version {}", self.version) } else { String::new() };
+        writeln!(out, "cluster {}, {}{version}", self.id, counted(self.nodes.len(), "node"))?;
         let count = |so: &dyn Fn(&Copies) -> bool| self.partitions.iter().filter(|each| so(each)).count();
         for (id, node) in &self.nodes {
             let role = match (self.controller == Some(*id), node.is_voter) {
@@ -244,11 +293,17 @@ impl Seen {
                 if node.is_leaving { "; being removed" } else { "" },
             );
             let rack = node.rack.as_ref().map(|rack| format!("; rack {rack}")).unwrap_or_default();
+            let knows = if node.knows > self.version {
+                format!("; knows version {}", node.knows)
+            } else {
+                String::new()
+            };
+            let only_votes = if node.only_votes { "; gets no replicas" } else { "" };
             let (leads, in_sync) =
                 (count(&|each| each.leader == *id), count(&|each| each.in_sync.contains(id)));
             writeln!(
                 out,
-                "{id:>3}  {address:<21}  {state:<4}  {role:<10}  leads {leads}, in sync in {in_sync}{rack}{remark}{leaves}"
+                "{id:>3}  {address:<21}  {state:<4}  {role:<10}  leads {leads}, in sync in {in_sync}{rack}{only_votes}{knows}{remark}{leaves}"
             )?;
         }
         Ok(writeln!(

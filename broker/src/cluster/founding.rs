@@ -12,8 +12,9 @@ use super::handshake::{Identity, Own, Past, Purpose};
 use crate::config::cluster::ClusterConfig;
 use crate::ids::NodeId;
 use crate::limits::{DIAL_PAUSE, HANDSHAKE_WITHIN};
-use crate::metadata::records::member::{Founder, Founding};
+use crate::metadata::records::member::{Disk, Founder, Founding};
 use crate::metadata::records::seat::{Knock, Seats};
+use crate::metadata::version::WITH_TRAITS;
 
 type Answers = [Result<Identity, String>];
 
@@ -115,6 +116,7 @@ fn knock(own: &Identity, config: &ClusterConfig, seats: &Seats, answers: &Answer
         node: own.node,
         address: own.list[place].clone(),
         replaces: config.replaces,
+        only_votes: own.told.only_votes,
     };
     let reason = match seats.wanted_by(&knock) {
         Ok(seat) if seat.disk.is_some() && config.replaces => {
@@ -146,6 +148,13 @@ fn begin(own: &Identity, config: &ClusterConfig, answers: &Answers) -> Outcome {
             "the lists differ: {entry} has {:?}, this node {:?}",
             other.list, own.list
         ));
+    }
+    // Older programs would come to other founders.
+    let is_old = |(_, other): &(&String, &Identity)| other.told.version < WITH_TRAITS;
+    if let Some((entry, _)) =
+        answered().find(is_old).filter(|_| answered().any(|(_, other)| other.told.only_votes))
+    {
+        return Outcome::Wait(format!("{entry} knows no nodes that only vote: it needs a newer program"));
     }
     let missing = own
         .list
@@ -188,10 +197,17 @@ fn begin(own: &Identity, config: &ClusterConfig, answers: &Answers) -> Outcome {
             ));
         }
     }
-    let mut founders: Vec<Founder> =
-        all.iter().map(|(node, (_, other))| Founder { node: *node, disk: other.disk }).collect();
+    seated(founding(all.iter().map(|(node, (_, other))| (*node, *other))))
+}
+
+fn founding<'a>(all: impl Iterator<Item = (NodeId, &'a Identity)>) -> Founding {
+    let founder = |(node, Identity { disk, told, .. }): (NodeId, &Identity)| Founder {
+        node,
+        disk: Disk { shards: if told.only_votes { 0 } else { disk.shards }, ..*disk },
+    };
+    let mut founders: Vec<Founder> = all.map(founder).collect();
     founders.sort_by_key(|founder| founder.node);
-    seated(Founding { cluster_id: cluster_id(&founders), founders })
+    Founding { cluster_id: cluster_id(&founders), founders }
 }
 
 /// As random as their disks' ids. Its text does not begin with a dash, as Kafka takes care of.
@@ -209,11 +225,20 @@ fn cluster_id(founders: &[Founder]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::records::member::Disk;
+    use crate::cluster::handshake::Told;
+    use crate::metadata::version::{NEWEST, Traits};
 
     fn new(disk: u64) -> Identity {
         let list = ["a:1", "b:1", "c:1"].map(str::to_owned).to_vec();
-        Identity { disk: Disk { id: disk, shards: 1 }, life: disk + 100, node: None, list, past: Past::None }
+        let told = Told { version: NEWEST, only_votes: false };
+        Identity {
+            disk: Disk { id: disk, shards: 1 },
+            life: disk + 100,
+            node: None,
+            list,
+            past: Past::None,
+            told,
+        }
     }
 
     fn said(outcome: Outcome) -> String {
@@ -234,6 +259,9 @@ mod tests {
             replaces: false,
             voters: 3,
             repairs_after: DIAL_PAUSE,
+            version: NEWEST,
+            upgrades_after: DIAL_PAUSE,
+            traits: Traits::default(),
         }
     }
 

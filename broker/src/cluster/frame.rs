@@ -17,6 +17,8 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 const PREFIX_BYTES: usize = 12;
+/// More than a usual frame of a stream has.
+const PIECE_BYTES: usize = 3 << 19;
 
 /// Sends one frame.
 pub async fn send<T>(stream: &TcpStream, head: &T, mut body: Vec<Bytes>) -> io::Result<()>
@@ -43,13 +45,39 @@ where
     T: Archive,
     T::Archived: for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
 {
+    receive_telling(stream, bytes_max, || {}).await
+}
+
+/// The same; says whenever more of a long one has come.
+pub async fn receive_telling<T>(
+    stream: &TcpStream,
+    bytes_max: usize,
+    goes_on: impl Fn(),
+) -> io::Result<(T, Bytes)>
+where
+    T: Archive,
+    T::Archived: for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
+{
     let prefix = exactly(stream, PREFIX_BYTES).await?;
     let [head_bytes, body_bytes, crc] =
         [0, 4, 8].map(|at| bytes::Buf::get_u32_le(&mut &prefix[at..]) as usize);
     if head_bytes == 0 || head_bytes + body_bytes > bytes_max {
         return Err(malformed(format!("a frame of {head_bytes} and {body_bytes} bytes")));
     }
-    let mut body = exactly(stream, head_bytes + body_bytes).await?;
+    let (mut body, count) = (BytesMut::with_capacity(head_bytes + body_bytes), head_bytes + body_bytes);
+    loop {
+        let wanted = (count - body.len()).min(PIECE_BYTES);
+        let received;
+        (received, body) = stream.recv_into(body, wanted).await;
+        if received? < wanted {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if body.len() == count {
+            break;
+        }
+        goes_on();
+    }
+    let mut body = body.freeze();
     let mut head = AlignedVec::<16>::with_capacity(head_bytes);
     head.extend_from_slice(&body.split_to(head_bytes));
     if crc32c::crc32c_append(crc32c::crc32c(&prefix[..8]), &head) as usize != crc {

@@ -24,11 +24,12 @@ use crate::ids::NodeId;
 use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_WITHIN, HANDSHAKES_MAX, PEER_LOGGED_EVERY};
 use crate::metadata::records::member::{Disk, Founding};
 use crate::metadata::records::seat::{Reached, Seat, Seats};
+use crate::metadata::version;
 use crate::quorum::{Index, Member};
 
 /// In place of the length of a Kafka frame, which is never negative.
 pub const MAGIC: i32 = i32::from_be_bytes(*b"\xc0\x1aPR");
-/// Of all that peers say. It lies outside of any archive.
+/// Of the handshake and the frames. It lies outside of any archive; what a cluster's [`version`] is, is [`Told`].
 const VERSION: u8 = 2;
 
 type Challenge = [u8; 16];
@@ -43,6 +44,29 @@ pub(super) struct Identity {
     pub(super) node: Option<NodeId>,
     pub(super) list: Vec<String>,
     pub(super) past: Past,
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(super) told: Told,
+}
+
+/// What a node says in the body of its frame, where later programs can add bytes and older ones read none.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Told {
+    /// The newest version of a cluster that it knows.
+    pub(super) version: u8,
+    pub(super) only_votes: bool,
+}
+
+impl Told {
+    fn body(self) -> Vec<Bytes> {
+        vec![vec![self.version, self.only_votes.into()].into()]
+    }
+
+    fn of(body: &[u8]) -> Self {
+        Self {
+            version: body.first().copied().unwrap_or(version::OLDEST),
+            only_votes: body.get(1) == Some(&1),
+        }
+    }
 }
 
 /// Whose a data folder has been.
@@ -121,6 +145,8 @@ pub(super) struct Own {
     /// The seats have changed since this was taken.
     pub(super) has_news: Cell<bool>,
     is_ending: Cell<bool>,
+    /// Of the cluster, as this node's image has it.
+    pub(super) version: Cell<u8>,
     /// Of each entry of the list and each seat, as last looked up.
     addresses: RefCell<BTreeMap<String, Vec<SocketAddr>>>,
     /// When something was logged of whom.
@@ -137,6 +163,7 @@ impl Own {
             last_index,
             has_news: Cell::new(true),
             is_ending: Cell::new(false),
+            version: Cell::new(version::OLDEST),
             addresses,
             logged: RefCell::default(),
         }
@@ -263,11 +290,21 @@ impl Own {
             challenge,
             proof: proof.unwrap_or_default(),
         };
-        frame::send(stream, &hello, Vec::new()).await?;
-        let (other, proof) =
-            frame::receive::<Welcome>(stream, HANDSHAKE_BYTES_MAX).await?.0.map_err(denied)?;
-        check(self.proof(b"welcome", theirs, &challenge), &proof).map_err(denied)?;
-        Ok(other)
+        frame::send(stream, &hello, hello.identity.told.body()).await?;
+        let (welcome, body) = frame::receive::<Welcome>(stream, HANDSHAKE_BYTES_MAX).await?;
+        let ((other, proof), told) = (welcome.map_err(denied)?, Told::of(&body));
+        check(self.proof(b"welcome", theirs, &challenge), &proof)
+            .and_then(|()| self.check_version(told))
+            .map_err(denied)?;
+        Ok(Identity { told, ..other })
+    }
+
+    fn check_version(&self, told: Told) -> Result<(), String> {
+        if told.version < self.version.get() {
+            Err(version::too_old(self.version.get(), told.version))
+        } else {
+            Ok(())
+        }
     }
 
     /// With somebody who has sent [`MAGIC`]. If he is a peer, `judge` says whether he gets what he wants.
@@ -279,10 +316,12 @@ impl Own {
         stream.set_nodelay(true)?;
         let challenge: Challenge = reactor::blocking::random_bytes()?;
         stream.send(vec![[&[VERSION], &challenge[..]].concat().into()]).await?;
-        let (hello, _) = frame::receive::<Hello>(stream, HANDSHAKE_BYTES_MAX).await?;
+        let (mut hello, body) = frame::receive::<Hello>(stream, HANDSHAKE_BYTES_MAX).await?;
+        hello.identity.told = Told::of(&body);
         let from = stream.peer_addr()?.ip().to_canonical();
         let judged = check(self.proof(b"hello", &challenge, &hello.challenge), &hello.proof)
             .and_then(|()| self.check_address(from))
+            .and_then(|()| self.check_version(hello.identity.told))
             .and_then(|()| judge(&hello.identity, hello.purpose));
         let proof = self
             .proof(b"welcome", &challenge, &hello.challenge)
@@ -291,7 +330,8 @@ impl Own {
             Ok(_) => Ok((self.identity.borrow().clone(), proof.unwrap_or_default())),
             Err(reason) => Err(reason.clone()),
         };
-        frame::send(stream, &welcome, Vec::new()).await?;
+        let body = self.identity.borrow().told.body();
+        frame::send(stream, &welcome, body).await?;
         judged.map_err(denied)
     }
 

@@ -14,7 +14,7 @@ use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::future::select;
-use reactor::{LooseStream, Priority, Shutdown, TcpListener, TcpStream};
+use reactor::{Instant, LooseStream, Priority, Shutdown, TcpListener, TcpStream};
 use tracing::{info, warn};
 
 use super::handshake::{Identity, MAGIC, Own, Purpose};
@@ -24,7 +24,7 @@ use crate::config::cluster::with_port;
 use crate::ids::{NodeId, ShardId};
 use crate::limits::{
     DIAL_PAUSE, HANDSHAKE_WITHIN, HANDSHAKES_AN_ADDRESS_MAX, HANDSHAKES_MAX, LINK_BEAT, LINK_MESSAGES_MAX,
-    PEER_FRAME_BYTES_MAX,
+    NODE_SILENCE, PEER_FRAME_BYTES_MAX,
 };
 use crate::metadata::records::seat::Knock;
 use crate::quorum::Member;
@@ -39,6 +39,8 @@ pub(super) struct Links {
     /// Those that are being called.
     entries: RefCell<BTreeSet<String>>,
     called: RefCell<BTreeMap<NodeId, Link>>,
+    /// See [`Self::version_of`].
+    versions: RefCell<BTreeMap<NodeId, (u8, Instant)>>,
     /// The newest connection of each.
     callers: RefCell<BTreeMap<Member, Rc<TcpStream>>>,
     /// Under way, by address.
@@ -52,6 +54,8 @@ struct Link {
     /// Of the process there.
     life: u64,
     messages: Sender<(Said, Bytes)>,
+    /// When the last came.
+    beat: Rc<Cell<Instant>>,
 }
 
 impl Links {
@@ -64,6 +68,7 @@ impl Links {
             followed,
             entries: RefCell::default(),
             called: RefCell::default(),
+            versions: RefCell::default(),
             callers: RefCell::default(),
             handshakes,
         }
@@ -72,6 +77,7 @@ impl Links {
     /// From now on this node is a member.
     pub(super) fn begin(&self, member: Member) {
         self.member.set(Some(member));
+        self.versions.borrow_mut().insert(member.node, (self.own.config.version, reactor::now()));
     }
 
     /// Calls those that have seats, and ends the connections of those that have none any more.
@@ -83,6 +89,10 @@ impl Links {
                 reactor::spawn(Priority::Latency, "peer-link", Rc::clone(self).keep(entry.clone())).detach();
             }
         }
+        self.versions.borrow_mut().retain(|node, _| {
+            seats.all.iter().any(|seat| seat.node == *node)
+                || self.member.get().is_some_and(|own| own.node == *node)
+        });
         for (_, link) in self.called.borrow().iter().filter(|(_, link)| seats.of(link.disk).is_none()) {
             link.messages.close();
         }
@@ -112,33 +122,29 @@ impl Links {
                     .own
                     .member(&other)
                     .and_then(|member| member.ok_or_else(|| "its disk is of no node".to_owned()));
-                Ok((stream, member.map_err(frame::malformed)?, other.life))
+                Ok((stream, member.map_err(frame::malformed)?, (other.life, other.told.version)))
             });
             let life_of = |node| self.called.borrow().get(&node).map(|link| link.life);
             match called {
-                Ok((_, _, life)) if life == self.own.identity.borrow().life => {
+                Ok((_, _, (life, _))) if life == self.own.identity.borrow().life => {
                     if self.own.config.list.contains(&entry) {
                         self.client.ask(Ask::Pass(Event::Address(entry)));
                     }
                     return;
                 }
-                Ok((stream, to, life)) if Some(to) != self.member.get() && life_of(to.node).is_none() => {
-                    let ((messages, waiting), began) =
-                        (async_channel::bounded(LINK_MESSAGES_MAX), reactor::now());
-                    self.called
-                        .borrow_mut()
-                        .insert(to.node, Link { entry: entry.clone(), disk: to.disk, life, messages });
+                Ok((stream, to, (life, version)))
+                    if Some(to) != self.member.get() && life_of(to.node).is_none() =>
+                {
+                    let began = reactor::now();
                     known = Some(to);
-                    self.client.ask(Ask::Link { to, is_refused: false });
-                    select(pin!(send_all(&stream, &waiting)), pin!(hear_beats(&stream))).await;
-                    self.called.borrow_mut().remove(&to.node);
+                    self.speak(&entry, &stream, to, (life, version)).await;
                     // At once: if that is refused, its process is gone.
                     if began.elapsed() >= DIAL_PAUSE {
                         continue;
                     }
                 }
                 // Another name of a node that is called.
-                Ok((stream, to, life)) if life_of(to.node) == Some(life) => {
+                Ok((stream, to, (life, _))) if life_of(to.node) == Some(life) => {
                     drop(stream);
                     while life_of(to.node) == Some(life) {
                         reactor::sleep(DIAL_PAUSE).await;
@@ -168,6 +174,31 @@ impl Links {
         }
         self.own.forget(&entry);
         self.entries.borrow_mut().remove(&entry);
+    }
+
+    /// Until the connection ends.
+    async fn speak(&self, entry: &str, stream: &TcpStream, to: Member, (life, version): (u64, u8)) {
+        let ((messages, waiting), beat) =
+            (async_channel::bounded(LINK_MESSAGES_MAX), Rc::new(Cell::new(reactor::now())));
+        self.called.borrow_mut().insert(
+            to.node,
+            Link { entry: entry.to_owned(), disk: to.disk, life, messages, beat: Rc::clone(&beat) },
+        );
+        self.versions.borrow_mut().retain(|node, (known, _)| *node != to.node || *known == version);
+        self.versions.borrow_mut().entry(to.node).or_insert((version, reactor::now()));
+        self.client.note_found(to.node);
+        self.client.ask(Ask::Link { to, is_refused: false });
+        select(pin!(send_all(stream, &waiting)), pin!(hear_beats(stream, &beat))).await;
+        self.client.note_lost(to.node);
+        self.called.borrow_mut().remove(&to.node);
+    }
+
+    /// The newest that a node knows, and since when it does; none of one that is not reached.
+    pub(super) fn version_of(&self, node: NodeId) -> Option<(u8, Instant)> {
+        let is_reached =
+            self.called.borrow().get(&node).is_some_and(|link| link.beat.get().elapsed() < NODE_SILENCE)
+                || self.member.get()?.node == node;
+        self.versions.borrow().get(&node).copied().filter(|_| is_reached)
     }
 
     fn log_unreached(&self, entry: &str, reason: &str) {
@@ -279,6 +310,7 @@ impl Links {
                     node: other.node,
                     address,
                     replaces,
+                    only_votes: other.told.only_votes,
                 })));
             }
             return Ok(None);
@@ -342,9 +374,11 @@ async fn send_all(stream: &TcpStream, waiting: &Receiver<(Said, Bytes)>) {
 }
 
 /// Returns when there are none any more. TCP itself would wait for minutes.
-async fn hear_beats(stream: &TcpStream) {
+async fn hear_beats(stream: &TcpStream, last: &Cell<Instant>) {
     while reactor::timeout(4 * LINK_BEAT, stream.recv())
         .await
         .is_ok_and(|beat| beat.is_ok_and(|beat| !beat.is_empty()))
-    {}
+    {
+        last.set(reactor::now());
+    }
 }

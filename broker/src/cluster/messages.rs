@@ -3,6 +3,7 @@
 // rkyv's derive declares types of its own, without documentation.
 #![allow(missing_docs)]
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, ShardId};
 use crate::metadata::records::seat::{Knock, Reached, Seats};
+use crate::metadata::version::Traits;
 use crate::quorum::{Entry, Index, Member, Message, Point, Stored, Term, Write};
 
 /// To the cluster's reactor.
@@ -22,7 +24,7 @@ pub enum Ask {
     /// The shards listen now.
     Listening,
     /// See [`Client::let_in`](super::Client::let_in).
-    LetIn(LooseStream),
+    LetIn { stream: LooseStream, has_magic: bool },
     /// See [`Client::dial`](super::Client::dial).
     Dial { from: ShardId, to: (NodeId, ShardId), reply: oneshot::Sender<LooseStream> },
     /// See [`Client::answer_elections`](super::Client::answer_elections).
@@ -39,8 +41,8 @@ pub enum Ask {
     Forget(Index),
     /// What [`Event::Encode`] has asked for; none if the log begins elsewhere by now.
     Encoded { to: Member, message: Message, state: Option<Bytes> },
-    /// The nodes that are not fenced.
-    Live(Vec<NodeId>),
+    /// As the newest image has them.
+    Nodes(Nodes),
     /// All shards use the image of this version; those who have asked for it are answered when the other nodes do.
     Uses { version: u64, answer: Option<Later> },
     /// As the control thread or a peer knows them; they may be older than those that are known.
@@ -62,6 +64,16 @@ impl fmt::Debug for Later {
     }
 }
 
+/// What the cluster's reactor needs of an image beside its seats.
+#[derive(Debug, Default)]
+pub struct Nodes {
+    /// Those that are not fenced.
+    pub live: Vec<NodeId>,
+    pub traits: BTreeMap<NodeId, Traits>,
+    /// Of the cluster.
+    pub version: u8,
+}
+
 /// With what the quorum begins.
 #[derive(Debug)]
 pub struct Begin {
@@ -75,12 +87,28 @@ pub struct Begin {
 #[derive(Debug, Clone)]
 pub struct Status {
     pub controller: Option<NodeId>,
-    /// This node has run, and has known a controller, for long enough to have heard of another.
+    /// This node has run, and has known a controller, for long enough to have heard of another; and its clock is not far ahead.
     pub is_steady: bool,
+    /// Its clock beside those of the others; negative if it is behind, 0 if it is neither by far.
+    pub far_ahead_ms: i64,
+    /// Its images stand still: its disk takes no metadata, or it gets none of what others have.
+    pub is_stuck: bool,
     pub term: Term,
     pub version: u64,
-    /// Each node, whether it votes, and the version of the image that it uses.
-    pub nodes: Vec<(NodeId, bool, u64)>,
+    pub nodes: Vec<NodeStatus>,
+}
+
+/// Of one of them.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeStatus {
+    pub id: NodeId,
+    pub votes: bool,
+    /// The version of the image that it uses.
+    pub uses: u64,
+    /// The newest version of a cluster that it knows, if it is reached.
+    pub knows: Option<u8>,
+    /// It has called this node a moment ago.
+    pub is_heard: bool,
 }
 
 /// What only the controller knows.
@@ -91,6 +119,8 @@ pub struct Office {
     /// Those that are done without.
     pub long_gone: Vec<NodeId>,
     pub voters: Vec<NodeId>,
+    /// Of a cluster: all nodes are reached, and have long known it.
+    pub version: Option<u8>,
 }
 
 /// To the control thread.
@@ -139,7 +169,7 @@ pub enum Said {
     Decided { after: Point, groups: Option<Bytes> },
     /// To the controller.
     Answers(Vec<Answered>),
-    /// The version of the image that the sender's shards use, and what its disk has.
+    /// The version of the image that the sender's shards use, and what its disk has. The body is its wall clock.
     Uses(u64, Reached),
     /// They have changed.
     Seats(Seats),

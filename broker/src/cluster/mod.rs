@@ -4,18 +4,22 @@
 //! ([`running`]). It touches no file and no image, so nothing keeps it from answering heartbeats: the control thread does both for it, told by
 //! [`Event`]s. A node that is alone has none of this.
 
+mod clocks;
 mod founding;
 pub mod frame;
 mod handshake;
 mod links;
 pub mod messages;
 mod running;
+#[cfg(feature = "simulator")]
+pub(crate) mod told_votes;
 mod voters;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
 use async_channel::{Receiver, Sender};
 use futures_channel::oneshot;
@@ -27,7 +31,7 @@ use crate::limits;
 use crate::metadata::records::member::{Disk, Founding};
 use crate::metadata::records::seat::Seats;
 use crate::quorum::Index;
-use handshake::{Identity, Own};
+use handshake::{Identity, Own, Told};
 pub use handshake::{MAGIC, Past, Unseated, end_unseated};
 use links::Links;
 use messages::{Answered, Ask, Event, Status};
@@ -83,7 +87,15 @@ pub struct Ends {
 
 /// Asks the cluster's reactor, from any thread.
 #[derive(Debug, Clone)]
-pub struct Client(Sender<Ask>);
+pub struct Client(Sender<Ask>, Arc<Lost>);
+
+/// The node to which a connection has ended last, and when. Shards read it for each Metadata request, and it is seldom written.
+#[derive(Debug, Default)]
+struct Lost {
+    node: AtomicI32,
+    /// 0 when there is one again.
+    at_ns: AtomicU64,
+}
 
 impl Setup {
     /// Of a process with so many shards, which may have been told its number. `life` is drawn at each start.
@@ -96,8 +108,9 @@ impl Setup {
         let ((client, asks), (events, events_end)) = (async_channel::unbounded(), async_channel::unbounded());
         let (followed, followed_ends) =
             (0..shards).map(|_| async_channel::bounded(limits::HANDSHAKES_MAX)).unzip();
-        let ((founded, founded_end), client) = (oneshot::channel(), Client(client));
-        let identity = Identity { disk, life, node, list: config.list.clone(), past };
+        let ((founded, founded_end), client) = (oneshot::channel(), Client(client, Arc::default()));
+        let told = Told { version: config.version, only_votes: config.traits.only_votes };
+        let identity = Identity { disk, life, node, list: config.list.clone(), past, told };
         let ends = Ends {
             client: client.clone(),
             events: events_end,
@@ -114,10 +127,10 @@ impl Client {
         let _ = self.0.try_send(ask);
     }
 
-    /// Somebody has come to a listener with [`MAGIC`], and nothing else is read yet.
-    pub fn let_in(&self, stream: LooseStream) {
+    /// Somebody has come to a listener with [`MAGIC`], and nothing else is read yet; or nothing at all, and there is room for none but a peer.
+    pub fn let_in(&self, stream: LooseStream, has_magic: bool) {
         if self.0.len() < limits::HANDSHAKES_MAX {
-            self.ask(Ask::LetIn(stream));
+            self.ask(Ask::LetIn { stream, has_magic });
         }
     }
 
@@ -138,6 +151,25 @@ impl Client {
         let (reply, answer) = oneshot::channel();
         self.ask(Ask::Status(reply));
         answer.await.ok()
+    }
+
+    /// A node that may just have been killed: it is not known yet whether it is to be fenced, or not everywhere.
+    pub fn just_lost(&self) -> Option<NodeId> {
+        let at_ns = self.1.at_ns.load(Ordering::Acquire);
+        let is_recent =
+            u128::from(reactor::now().as_ns().saturating_sub(at_ns)) < limits::FAILOVER_WAITED_FOR.as_nanos();
+        (at_ns > 0 && is_recent).then(|| NodeId(self.1.node.load(Ordering::Relaxed)))
+    }
+
+    fn note_lost(&self, node: NodeId) {
+        self.1.node.store(node.0, Ordering::Relaxed);
+        self.1.at_ns.store(reactor::now().as_ns(), Ordering::Release);
+    }
+
+    fn note_found(&self, node: NodeId) {
+        if self.just_lost() == Some(node) {
+            self.1.at_ns.store(0, Ordering::Release);
+        }
     }
 
     /// Ends the reactor.

@@ -11,17 +11,18 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use reactor::{Instant, TcpListener, TcpStream};
-use tracing::info;
+use tracing::{info, warn};
 
+use super::clocks::Clocks;
 use super::handshake::Own;
 use super::links::Links;
-use super::messages::{Ask, Begin, Event, Later, Office, Said, Status};
+use super::messages::{Ask, Begin, Event, Later, NodeStatus, Nodes, Office, Said, Status};
 use super::voters;
 use crate::config::cluster::NODES_MAX;
 use crate::ids::NodeId;
 use crate::limits::{
-    CONTROLLER_STEADY_AFTER, EVERYWHERE_WITHIN, METADATA_STUCK_AFTER, NODE_SILENCE, QUORUM_HEARTBEAT,
-    QUORUM_LATE, QUORUM_SILENCE, TURN_KEPT_MAX,
+    CLOCKS_TOLD_EVERY, CONTROLLER_STEADY_AFTER, EVERYWHERE_WITHIN, LEFT_BEHIND_AFTER, METADATA_STUCK_AFTER,
+    NODE_SILENCE, QUORUM_HEARTBEAT, QUORUM_LATE, QUORUM_SILENCE, TURN_KEPT_MAX,
 };
 use crate::metadata::records::seat::{Reached, Seats};
 use crate::quorum::{self, Index, Member, Message, Point, Raft, Term, Timed};
@@ -47,7 +48,7 @@ pub(super) struct Running {
     turns: Turns,
     /// This node waits for one.
     wants_turn: bool,
-    live: Vec<NodeId>,
+    nodes: Nodes,
     /// When each node spoke last, or since when its silence counts.
     heard: BTreeMap<NodeId, Instant>,
     /// No process listens there.
@@ -58,6 +59,12 @@ pub(super) struct Running {
     tick_at: Instant,
     /// When it last knew no controller, or did not run.
     lost_at: Instant,
+    clocks: Clocks,
+    clock_told_at: Instant,
+    /// When each node said last how far its metadata go, and that.
+    reached: BTreeMap<NodeId, (Instant, Index)>,
+    /// Since when another has had more, and how far its own went then.
+    behind: Option<(Instant, Index)>,
 }
 
 /// Of a controller.
@@ -80,6 +87,8 @@ impl Running {
         listener: Rc<TcpListener>,
     ) -> Self {
         let (raft, now) = (Raft::new(own, stored), reactor::now());
+        #[cfg(feature = "simulator")]
+        super::told_votes::check_vote(own, raft.vote());
         identity.learn(&seats);
         Self {
             shown: raft.shown(),
@@ -96,12 +105,16 @@ impl Running {
             controller: None,
             turns: Turns::default(),
             wants_turn: false,
-            live: Vec::new(),
+            nodes: Nodes::default(),
             gone: BTreeSet::new(),
             uses: BTreeMap::new(),
             answers: VecDeque::new(),
             tick_at: now,
             lost_at: now,
+            clocks: Clocks::default(),
+            clock_told_at: now,
+            reached: BTreeMap::new(),
+            behind: None,
         }
     }
 
@@ -136,6 +149,8 @@ impl Running {
         for member in before.members().filter(|member| !self.seats.has(*member)) {
             self.uses.remove(&member.node);
             self.gone.remove(&member.node);
+            self.clocks.forget(member.node);
+            self.reached.remove(&member.node);
         }
         self.heard.retain(|node, _| self.seats.all.iter().any(|seat| seat.node == *node));
         for seat in &self.seats.all {
@@ -157,7 +172,7 @@ impl Running {
                 self.listener.close();
                 self.tell(Event::Served);
             }
-            Ask::LetIn(stream) => self.links.let_in(TcpStream::take_over(stream), true),
+            Ask::LetIn { stream, has_magic } => self.links.let_in(TcpStream::take_over(stream), has_magic),
             Ask::Dial { from, to, reply } => self.links.dial(from, to, reply),
             Ask::Answers(answers) => self.tell_controller(Said::Answers(answers)),
             Ask::Status(reply) => drop(reply.send(self.status())),
@@ -178,7 +193,10 @@ impl Running {
                     self.timed.raft.disconnected(to);
                 }
             }
-            Ask::Live(live) => self.live = live,
+            Ask::Nodes(nodes) => {
+                self.identity.version.set(nodes.version);
+                self.nodes = nodes;
+            }
             Ask::Uses { version, answer } => {
                 self.answers.extend(answer.map(|answer| (version, now, answer)));
                 if self.uses.insert(self.own, version) != Some(version) {
@@ -230,7 +248,13 @@ impl Running {
             }
             Said::Uses(version, reached) => {
                 self.uses.insert(from.node, version);
+                self.reached.insert(from.node, (now, reached.index));
                 self.identity.note_reached(from, reached);
+                if let Some(ahead_ms) =
+                    self.clocks.hear(from.node, body).filter(|_| self.identity.may_log("clocks"))
+                {
+                    warn!(node = %from.node, ahead_ms, "this node's clock and another's are apart");
+                }
             }
             Said::Seats(seats) => self.identity.learn(&seats),
             _ if !self.timed.raft.leads() => {}
@@ -256,7 +280,15 @@ impl Running {
         if self.is_lost() {
             self.lost_at = now;
         }
+        let is_behind = self.reached.values().any(|(_, index)| *index > self.shown);
+        let known =
+            self.behind.filter(|(_, shown)| *shown == self.shown && now.since(self.tick_at) < QUORUM_LATE);
+        self.behind = known.or(Some((now, self.shown))).filter(|_| is_behind);
         self.timed.tick(now, reactor::random_u64());
+        if now.since(self.clock_told_at) >= CLOCKS_TOLD_EVERY {
+            self.clock_told_at = now;
+            self.seats.members().for_each(|member| self.tell_uses(member.node));
+        }
         if now >= self.tick_at {
             self.tick_at = now + QUORUM_HEARTBEAT;
             if self.events.is_empty() {
@@ -268,7 +300,7 @@ impl Running {
     /// Does what follows from all that has happened.
     fn go_on(&mut self) {
         // Its images stand still, so it can neither be the controller nor lead a partition: it falls silent, and is fenced.
-        let is_stuck = self.writing_since.is_some_and(|since| since.elapsed() >= METADATA_STUCK_AFTER);
+        let is_stuck = self.is_stuck();
         if is_stuck {
             self.timed.raft.resign();
         }
@@ -281,6 +313,13 @@ impl Running {
             // Its node may have another disk.
             if !self.seats.has(to) {
                 continue;
+            }
+            #[cfg(feature = "simulator")]
+            if message.said == (quorum::Said::Vote { granted: true }) {
+                super::told_votes::note_vote(
+                    self.timed.raft.own(),
+                    quorum::Vote { term: message.term, of: Some(to) },
+                );
             }
             if matches!(message.said, quorum::Said::Snapshot(_)) {
                 self.encode(to, message);
@@ -304,6 +343,7 @@ impl Running {
         while let Some((version, since, _)) = self.answers.front()
             && (since.elapsed() >= EVERYWHERE_WITHIN
                 || self
+                    .nodes
                     .live
                     .iter()
                     .all(|node| self.gone.contains(node) || self.uses.get(node) >= Some(version)))
@@ -361,7 +401,7 @@ impl Running {
             self.is_silent(*node, NODE_SILENCE) || self.gone.contains(node)
         });
         let mut silent: Vec<NodeId> =
-            self.live.iter().copied().filter(|node| *node != self.own && is_silent(node)).collect();
+            self.nodes.live.iter().copied().filter(|node| *node != self.own && is_silent(node)).collect();
         // Then the fault is more likely here; and what it decided now might be committed when all is well again.
         if !raft.voters().most(|voter| voter.node == self.own || !is_silent(&voter.node)) {
             silent.clear();
@@ -390,7 +430,12 @@ impl Running {
         let nodes = self.seats.all.iter().map(|seat| seat.node);
         let long_gone =
             nodes.filter(|node| self.is_silent(*node, self.identity.config.repairs_after)).collect();
+        let long_known = |member: Member| {
+            let (version, since) = self.links.version_of(member.node)?;
+            (since.elapsed() >= self.identity.config.upgrades_after).then_some(version)
+        };
         Office {
+            version: self.seats.members().map(long_known).min().flatten(),
             silent,
             long_gone,
             voters: self.timed.raft.voters().members().iter().map(|voter| voter.node).collect(),
@@ -399,12 +444,15 @@ impl Running {
 
     fn change_voters(&mut self) {
         let is_up = |node: &NodeId| !self.is_silent(*node, QUORUM_SILENCE) && !self.gone.contains(node);
-        let (up, long_gone) =
-            (self.live.iter().copied().filter(is_up).collect::<Vec<_>>(), self.office(Vec::new()).long_gone);
+        let (up, long_gone) = (
+            self.nodes.live.iter().copied().filter(is_up).collect::<Vec<_>>(),
+            self.office(Vec::new()).long_gone,
+        );
         let seen = voters::Seen {
             own: self.own,
             seats: &self.seats,
             most: self.identity.config.voters,
+            traits: &self.nodes.traits,
             up: &up,
             long_gone: &long_gone,
         };
@@ -428,12 +476,16 @@ impl Running {
         self.links.send(
             node,
             Said::Uses(self.uses.get(&self.own).copied().unwrap_or(0), reached),
-            Bytes::new(),
+            Clocks::own(),
         );
     }
 
     fn tell(&self, event: Event) {
         let _ = self.events.try_send(event);
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.writing_since.is_some_and(|since| since.elapsed() >= METADATA_STUCK_AFTER)
     }
 
     fn is_lost(&self) -> bool {
@@ -444,19 +496,25 @@ impl Running {
         let (raft, uses) = (&self.timed.raft, |node| self.uses.get(&node).copied().unwrap_or(0));
         Status {
             controller: raft.leader().map(|leader| leader.node),
-            is_steady: !self.is_lost() && self.lost_at.elapsed() >= CONTROLLER_STEADY_AFTER,
+            is_steady: !self.is_lost()
+                && self.lost_at.elapsed() >= CONTROLLER_STEADY_AFTER
+                && self.clocks.far_ahead_ms() <= 0,
+            far_ahead_ms: self.clocks.far_ahead_ms(),
+            is_stuck: self.is_stuck()
+                || self.behind.is_some_and(|(since, _)| since.elapsed() >= LEFT_BEHIND_AFTER),
             term: raft.term(),
             version: uses(self.own),
             nodes: self
                 .seats
                 .all
                 .iter()
-                .map(|seat| {
-                    (
-                        seat.node,
-                        raft.voters().members().iter().any(|voter| voter.node == seat.node),
-                        uses(seat.node),
-                    )
+                .map(|seat| NodeStatus {
+                    id: seat.node,
+                    votes: raft.voters().members().iter().any(|voter| voter.node == seat.node),
+                    uses: uses(seat.node),
+                    is_heard: seat.node == self.own
+                        || self.reached.get(&seat.node).is_some_and(|(at, _)| at.elapsed() < NODE_SILENCE),
+                    knows: self.links.version_of(seat.node).map(|(version, _)| version),
                 })
                 .collect(),
         }

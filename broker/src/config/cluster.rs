@@ -4,8 +4,10 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use super::traits::{NEWEST, Traits};
 use crate::config::listener::{Listener, ListenerId};
-use crate::config::server::{ListenMode, ServerSettings};
+use crate::config::server::{ListenMode, Replicas, ServerSettings};
+use crate::limits::UPGRADES_AFTER;
 
 /// Each has a connection to each other.
 pub const NODES_MAX: usize = 64;
@@ -28,6 +30,12 @@ pub struct ClusterConfig {
     pub voters: usize,
     /// A node that is silent for so long is done without.
     pub repairs_after: Duration,
+    /// The newest version that it knows.
+    pub version: u8,
+    /// The cluster takes a version that all nodes have known for so long.
+    pub upgrades_after: Duration,
+    /// As far as a node says them itself.
+    pub traits: Traits,
 }
 
 /// Bytes that are never shown.
@@ -47,10 +55,10 @@ impl ClusterConfig {
         listeners: &[Listener],
     ) -> Result<Option<Self>, (&'static str, String)> {
         if server.cluster.is_empty() {
-            return Ok(None);
-        }
-        if server.listen == ListenMode::Direct {
-            return Err(("listen", "a cluster cannot listen so yet".to_owned()));
+            return match server.replicas {
+                Replicas::Any => Ok(None),
+                Replicas::None => Err(("replicas", "a node that is alone has all of them".to_owned())),
+            };
         }
         let is_for_peers = |each: &Listener| {
             server.inter_broker_listener.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&each.name))
@@ -87,6 +95,13 @@ impl ClusterConfig {
             replaces: server.replaces_lost_disk,
             voters: server.cluster_voters as usize,
             repairs_after: Duration::from_secs(server.repair_after_seconds),
+            version: server.cluster_version_max.map_or(NEWEST, |version| version as u8),
+            upgrades_after: UPGRADES_AFTER,
+            traits: Traits {
+                only_votes: server.replicas == Replicas::None,
+                is_direct: server.listen == ListenMode::Direct,
+                votes: None,
+            },
         }))
     }
 }

@@ -10,13 +10,13 @@ settings! {
     pub struct NetworkSettings in NETWORK {
         /// A connection without a request for so long is closed.
         "connections.max.idle.ms" => connections_max_idle_ms: i64 = Some("600000"), check: Check::AtLeast(1);
-        /// How many connections the node keeps open; more wait until others end.
+        /// How many connections the node keeps open; more wait until others end. At the listener of a cluster's nodes they are closed.
         "max.connections" => max_connections: i32 = Some("2147483647"), check: Check::AtLeast(0);
         /// How many connections one address may keep open; more are closed.
         "max.connections.per.ip" => max_connections_per_ip: i32 = Some("2147483647"), check: Check::AtLeast(0);
         /// The same for some hosts, as host:number with commas between them.
         "max.connections.per.ip.overrides" => max_connections_per_ip_overrides: Vec<String> = None;
-        /// How many connections are accepted in a second; more wait.
+        /// How many connections are accepted in a second; more wait. At the listener of a cluster's nodes for half a second at most.
         "max.connection.creation.rate" => max_connection_creation_rate: i32 = Some("2147483647"),
             check: Check::AtLeast(0);
         /// The largest request in bytes; a larger one closes its connection. Any but a produce request may have 16 MiB at most.

@@ -1,5 +1,6 @@
 //! Settings of the node itself: who it is, where it listens, where its data is, how many cores it takes.
 
+use super::traits::{NEWEST, OLDEST};
 use crate::config::definition::{Check, choice, settings};
 
 choice! {
@@ -9,6 +10,16 @@ choice! {
         Shared = "shared",
         /// Each shard also has a port of its own and is a broker of its own to clients.
         Direct = "direct",
+    }
+}
+
+choice! {
+    /// Which replicas a node of a cluster gets.
+    pub enum Replicas {
+        /// Its part.
+        Any = "any",
+        /// It only votes.
+        None = "none",
     }
 }
 
@@ -31,6 +42,10 @@ settings! {
         "cluster.replace.lost.disk" => replaces_lost_disk: bool = Some("false");
         /// How many nodes vote on metadata where there are so many: 3, or 5 to go on without any two.
         "cluster.voters" => cluster_voters: u32 = Some("3"), check: Check::Between(3, 5);
+        /// The newest version of a cluster that this node says it knows, if not that of its program. It keeps the cluster from going beyond.
+        "cluster.version.max" => cluster_version_max: Option<u32> = None, check: Check::Between(OLDEST as i64, NEWEST as i64);
+        /// With none this node of a cluster only votes: a small third one that gives two others failover.
+        "replicas" => replicas: Replicas = Some("any");
         /// For how long a node is down before its replicas and its vote go to other nodes, if there are any.
         "cluster.repair.after.seconds" => repair_after_seconds: u64 = Some("1800"), check: Check::AtLeast(2);
         /// Milliseconds for which a follower may be behind before it leaves the in-sync set.

@@ -1,5 +1,5 @@
 //! What the controller sees to when nobody asks: moves go on, replicas leave nodes that are being removed or have long been down, the broker's own
-//! topics grow and shrink with the cluster, and topics that allow it get an unclean election. Decision 0024.
+//! topics grow and shrink with the cluster, topics that allow it get an unclean election, and the cluster the version that all nodes have long known. Decision 0024.
 
 use std::collections::BTreeMap;
 
@@ -102,6 +102,9 @@ impl Duties {
                 info!(%node, "a node is removed");
             }
         }
+        if let Some(version) = office.version.filter(|version| *version > image.cluster_version()) {
+            changes.records.push(Record::Version { version });
+        }
         changes.records.extend(unused.iter().map(|node| Record::RemoveNode { node: node.0 }));
         changes.records
     }
@@ -129,11 +132,12 @@ fn better_target(
     (topic, partition): (&Topic, &Partition),
     loads: &mut BTreeMap<NodeId, usize>,
 ) -> Option<Vec<NodeId>> {
+    let takes_none = |node: &NodeId| !image.node(*node).is_some_and(Node::takes_replicas);
     let goes = |node: &NodeId| {
         // Without a leader nothing can be copied.
         let is_gone =
             office.long_gone.contains(node) && !image.is_live(*node) && image.serving(partition).is_some();
-        is_gone || image.node(*node).is_none_or(Node::is_leaving)
+        is_gone || takes_none(node)
     };
     let least =
         if topic.name == OFFSETS_TOPIC { config.group.offsets_topic_replication_factor as usize } else { 0 };
@@ -166,7 +170,7 @@ fn better_target(
     }
     while let Some(place) = to.iter().position(|node| image.node(*node).is_none_or(Node::is_leaving))
         && topic.internal
-        && to.len() > staying
+        && to.len() > staying.max(1)
     {
         to.remove(place);
     }

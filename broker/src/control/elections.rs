@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 
 use reactor::Instant;
+use reactor::planted::{Planted, planted};
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use crate::cluster::messages::Answered;
-use crate::limits::{ANSWERED_AGAIN_AFTER, ELECTION_WAITS, PARTITIONS_A_CHANGE};
+use crate::limits::{ANSWERED_AGAIN_AFTER, ELECTION_BY_HALF_WAITS, ELECTION_WAITS, PARTITIONS_A_CHANGE};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::partition::Partition;
 use crate::metadata::records::Record;
@@ -53,6 +54,7 @@ impl Elections {
             };
             // Another node may have a newer image.
             let may_count = answered.closed_at > image.version()
+                || planted(Planted::AnswerBeforeClosing)
                 || image.partition_of(*log).is_some_and(|(_, each)| is_open(each));
             may_count && last.elapsed() < ANSWERED_AGAIN_AFTER * REPEATS_MISSED_MAX
         });
@@ -96,7 +98,7 @@ impl Elections {
     fn winner(&self, image: &MetadataImage, partition: &Partition) -> Option<Elected> {
         let mut election =
             Election::new(partition.in_sync().filter(|_| partition.leader.is_none())?, partition.closed_at);
-        let (mut first, mut lacks_one) = (reactor::now(), false);
+        let (mut first, mut lacks_one, mut answers) = (reactor::now(), false, 0);
         for replica in
             partition.replicas.iter().filter(|replica| replica.in_sync && image.is_live(replica.node))
         {
@@ -113,7 +115,7 @@ impl Elections {
             {
                 let synced = Synced { newest_mark: LeaderEpoch(*mark), end: Offset(*end) };
                 election.answer(replica.log, Answer { applied: *closed_at, synced, start: Offset(*start) });
-                first = first.min(*since);
+                (first, answers) = (first.min(*since), answers + 1);
             }
         }
         // The preferred leader; else in turns, so that what a node has led is spread over the others.
@@ -123,6 +125,9 @@ impl Elections {
             Some(0) | None => 0,
             Some(place) => 1 + (place + partition.index as usize / count) % (count - 1),
         };
-        election.winner(rank).filter(|_| !lacks_one || first.elapsed() >= ELECTION_WAITS)
+        // Such a set may be what an unclean election has left: then it is not the same who of them leads.
+        let is_half = 2 * answers <= partition.replicas.iter().filter(|replica| replica.in_sync).count();
+        let waits = if is_half { ELECTION_BY_HALF_WAITS } else { ELECTION_WAITS };
+        election.winner(rank).filter(|_| !lacks_one || first.elapsed() >= waits)
     }
 }

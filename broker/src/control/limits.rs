@@ -57,6 +57,8 @@ pub const SNAPSHOT_FRAME_RECORDS: usize = 10_000;
 pub const SNAPSHOT_FRAME_TEXT_BYTES: usize = 4 << 20;
 /// Disk space that the metadata log has behind its end, for changes on a full disk.
 pub const RESERVE_BYTES: u64 = 1 << 20;
+/// In a cluster so much more for each partition: a restart of a node writes a few records of each.
+pub const RESERVE_BYTES_A_PARTITION: u64 = 4 << 10;
 /// Connections of the admin port.
 pub const ADMIN_CONNECTIONS_MAX: usize = 64;
 /// How long one of them may take for its first question.

@@ -19,6 +19,7 @@ use crate::metadata::image::{Inconsistent, Local, MetadataImage};
 use crate::metadata::records::Record;
 use crate::metadata::records::member::{Disk, Founding, MemberRecord};
 use crate::metadata::records::seat::{Seat, Seats};
+use crate::metadata::version;
 use crate::quorum::{Base, Body, Entry, Index, Member, Point, Stored, Vote, Voters, Write};
 
 /// See the module.
@@ -207,6 +208,9 @@ impl Membership {
         let (who, (stored, base)) = (self.who()?, self.stored(local(&config))?);
         let groups = groups_of(stored.committed()).map_err(ControlError::Inconsistent)?;
         let image = base.replay(&groups).map_err(ControlError::Inconsistent)?.renew_topics(usize::MAX).image;
+        if let Some(own) = config.cluster.as_ref().filter(|own| own.version < image.cluster_version()) {
+            return Err(ControlError::Cluster(version::too_old(image.cluster_version(), own.version)));
+        }
         let base = (stored.base().last.index, Arc::new(base));
         let applied = base.0 + stored.committed().len() as u64;
         let seats = image.seats().unwrap_or_default();

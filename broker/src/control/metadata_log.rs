@@ -29,8 +29,8 @@ use reactor::planted::{Planted, planted};
 use tracing::warn;
 
 use crate::control::limits::{
-    FRAME_BYTES_MAX, LOG_BYTES_BEFORE_SNAPSHOT, RESERVE_BYTES, SNAPSHOT_FRAME_RECORDS,
-    SNAPSHOT_FRAME_TEXT_BYTES,
+    FRAME_BYTES_MAX, LOG_BYTES_BEFORE_SNAPSHOT, RESERVE_BYTES, RESERVE_BYTES_A_PARTITION,
+    SNAPSHOT_FRAME_RECORDS, SNAPSHOT_FRAME_TEXT_BYTES,
 };
 use crate::metadata::records::{self, Record};
 use frame::{FRAME_HEADER_BYTES, FileHeader, FileKind, HEADER_BYTES};
@@ -53,6 +53,10 @@ pub struct MetadataLog {
     is_seal_new: bool,
     /// Up to where the file has disk space, as far as is known.
     room_to: u64,
+    /// That has been said.
+    has_no_reserve: bool,
+    /// How much it is to have behind its end.
+    reserve_bytes: u64,
 }
 
 /// What was found when the log was opened.
@@ -171,11 +175,23 @@ impl MetadataLog {
         if reactor::fs::free_space(&self.dir).is_ok_and(|free| free >= 2 * RESERVE_BYTES) {
             return Room::ForAll;
         }
-        let half = RESERVE_BYTES / 2;
+        let half = self.reserve_bytes / 2;
         // After a start it is not known what the file has. It is asked for what it has already, or else for what nobody has.
         let has_half =
             self.room_to >= self.log_bytes + half || self.file.keep_space(self.log_bytes, half).is_ok();
         if has_half { Room::ForChanges } else { Room::ForDeletions }
+    }
+
+    /// Of a node of a cluster, which has so many: their elections go on when the disk is full.
+    pub fn keep_room_for(&mut self, partitions: usize) {
+        let wanted = RESERVE_BYTES + partitions as u64 * RESERVE_BYTES_A_PARTITION;
+        // No more than it can get.
+        if wanted <= self.reserve_bytes
+            || reactor::fs::free_space(&self.dir).is_ok_and(|free| free >= 2 * wanted)
+        {
+            self.reserve_bytes = wanted;
+            self.keep_room(Ask::WhenPlenty);
+        }
     }
 
     /// Sees to it that an append of these groups finds room.
@@ -230,20 +246,28 @@ impl MetadataLog {
         is_written
     }
 
-    /// Gives the file disk space behind its last frame, when half of it is used. Best effort.
+    /// Gives the file disk space behind its last frame, when some of it is used. Best effort.
     fn keep_room(&mut self, ask: Ask) {
-        let is_plenty = || reactor::fs::free_space(&self.dir).is_ok_and(|free| free >= 2 * RESERVE_BYTES);
-        if self.room_to >= self.log_bytes + RESERVE_BYTES / 2 || ask == Ask::WhenPlenty && !is_plenty() {
+        let is_plenty =
+            || reactor::fs::free_space(&self.dir).is_ok_and(|free| free >= 2 * self.reserve_bytes);
+        if self.room_to >= self.log_bytes + self.reserve_bytes - RESERVE_BYTES / 2
+            || ask == Ask::WhenPlenty && !is_plenty()
+        {
             return;
         }
-        match self.file.keep_space(self.log_bytes, RESERVE_BYTES) {
+        match self.file.keep_space(self.log_bytes, self.reserve_bytes) {
             // Somebody else was faster.
             Err(error) if is_no_space(&error) => return,
-            Err(error) => warn!(%error, "no reserve for the metadata log, to be tried again"),
-            Ok(()) => {}
+            // On a disk that fails every append is followed by this.
+            Err(_) if self.has_no_reserve => {}
+            Err(error) => {
+                self.has_no_reserve = true;
+                warn!(%error, "no reserve for the metadata log, to be tried again");
+            }
+            Ok(()) => self.has_no_reserve = false,
         }
         // If this file system refuses it, the next try comes when the log has grown.
-        self.room_to = self.log_bytes + RESERVE_BYTES;
+        self.room_to = self.log_bytes + self.reserve_bytes;
     }
 
     /// Another frame is in the log.
@@ -308,7 +332,18 @@ impl MetadataLog {
         rename(dir, header.base, "log")?;
         folder.sync_all().map_err(at(dir))?;
         let (dir, log_bytes, sequence) = (dir.to_owned(), HEADER_BYTES as u64, header.base);
-        Ok(Self { dir, header, file, log_bytes, snapshot_bytes, sequence, is_seal_new: false, room_to: 0 })
+        Ok(Self {
+            dir,
+            header,
+            file,
+            log_bytes,
+            snapshot_bytes,
+            sequence,
+            is_seal_new: false,
+            room_to: 0,
+            has_no_reserve: false,
+            reserve_bytes: RESERVE_BYTES,
+        })
     }
 
     /// Clears a torn end and makes what was read durable: a killed process may have left it in the page cache only. What
@@ -456,6 +491,8 @@ fn read_log(path: &Path, base: u64, found: &mut Found) -> Result<(MetadataLog, U
             sequence,
             is_seal_new: false,
             room_to: 0,
+            has_no_reserve: false,
+            reserve_bytes: RESERVE_BYTES,
         },
         unsealed,
     ))

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use reactor::planted::{Planted, planted};
 use storage::types::LeaderEpoch;
 
 use super::ControlError;
@@ -125,9 +126,10 @@ impl Recovery {
 
 fn without(image: &MetadataImage, lost: &[NodeId]) -> Result<MetadataImage, Inconsistent> {
     let version = image.version() + u64::from(LEAP);
+    let epoch_leap = if planted(Planted::NumbersTwice) { 0 } else { EPOCH_LEAP };
     let mut records = vec![Record::NextLogId { next: image.next_log().0 + u64::from(LEAP) }];
     for (topic, partition) in image.partitions() {
-        let leader_epoch = LeaderEpoch(partition.leader_epoch.0.saturating_add(EPOCH_LEAP));
+        let leader_epoch = LeaderEpoch(partition.leader_epoch.0.saturating_add(epoch_leap));
         let in_sync_version = partition.in_sync_version.saturating_add(EPOCH_LEAP.unsigned_abs());
         let state = Partition { in_sync_version, leader_epoch, ..partition.clone() }
             .in_next_epoch(version + 1)

@@ -12,6 +12,7 @@ use crate::limits::{HANDSHAKE_WITHIN, PEER_LOGGED_EVERY};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::records::Record;
 use crate::metadata::records::seat::{Knock, Reached, Seat, Seats};
+use crate::metadata::version::{NEWEST, Traits, WITH_TRAITS};
 use crate::quorum::{Index, Member};
 
 /// See the module.
@@ -69,7 +70,7 @@ impl Seating {
         let (_, (knock, at)) = self.knocks.pop_first()?;
         let records =
             admission(image, &knock).ok().filter(|_| at.elapsed() < HANDSHAKE_WITHIN).unwrap_or_default();
-        if let Some(Record::Seat(seat)) = records.last() {
+        if let Some(Record::Seat(seat)) = records.iter().find(|record| matches!(record, Record::Seat(_))) {
             info!(node = %seat.node, address = seat.address, "a node with an empty folder joins");
         }
         Some(records)
@@ -113,6 +114,11 @@ fn admission(image: &MetadataImage, knock: &Knock) -> Result<Vec<Record>, String
         return Ok(Vec::new());
     };
     let (seat, mut records) = (seats.wanted_by(knock)?, Vec::new());
+    if image.node(seat.node).is_none()
+        && let Some(clash) = image.hindrance(seat.node, (Traits::default(), NEWEST))
+    {
+        return Err(clash);
+    }
     if seat.disk.is_some() {
         if !knock.replaces {
             return Err(seat.is_held());
@@ -124,5 +130,16 @@ fn admission(image: &MetadataImage, knock: &Knock) -> Result<Vec<Record>, String
         address: knock.address.clone(),
         ..Seat::new(seat.node, knock.disk)
     })));
+    // Before any topic is made that counts on it.
+    let traits = image.node(seat.node).map(|node| node.traits).unwrap_or_default();
+    if traits.only_votes != knock.only_votes {
+        if image.cluster_version() < WITH_TRAITS {
+            return Err("a node that only votes needs `corelane cluster upgrade` first".to_owned());
+        }
+        records.push(Record::Traits {
+            node: seat.node.0,
+            traits: Traits { only_votes: knock.only_votes, ..traits },
+        });
+    }
     Ok(records)
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
+use reactor::planted::{Planted, planted};
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Instant, Priority};
 use storage::fair_turns::FairTurn;
@@ -131,6 +132,7 @@ impl GroupHost {
     ) -> Rc<GroupHost> {
         assert!(partition.leadership().role == Role::Leader);
         let seed = [reactor::random_u64(), reactor::random_u64()];
+        shared.memory.inherits.set(shared.memory.inherits.get() || partition.log.is_replicated());
         let mut coordinator = GroupCoordinator::new(shared.policy.clone(), seed, &shared.memory);
         if let Some(shard) = &shared.shard {
             coordinator = coordinator.for_topics(shard.clone());
@@ -162,7 +164,9 @@ impl GroupHost {
     fn now(&self) -> Now {
         let monotonic_ms = (reactor::now().as_ns() / 1_000_000) as i64;
         let ages = self.partition.log.ages();
-        Now { monotonic_ms, wall_ms: ages.to_date().0, believed_ms: ages.now().0 }
+        // What one coordinator forgets is gone on all nodes.
+        let believed_ms = if self.partition.log.trusts_settings() { ages.now().0 } else { 0 };
+        Now { monotonic_ms, wall_ms: ages.to_date().0, believed_ms }
     }
 
     /// To be waited for before positions are brought that take so many bytes in the log, and held until they are durable. The
@@ -346,14 +350,23 @@ impl GroupHost {
                 Err(cause) => {
                     error!(partition = %self.partition.log.name(), %cause, "groups not loaded: their consumers cannot work");
                     self.closed.set(Some(ErrorCode::CoordinatorNotAvailable));
+                    if tries > 1 && self.partition.log.is_replicated() {
+                        self.partition.note_damage();
+                    }
                     reactor::sleep(LOAD_AGAIN).await;
                     self.forget_all();
                 }
             }
         };
+        let is_damaged_replica = contents.is_damaged && self.partition.log.is_replicated();
+        if is_damaged_replica {
+            self.give_way().await;
+        }
         self.shared.settling.done().await;
         // What was read may be cut until it is committed, and then nobody must have heard of it.
-        let committed = self.partition.committed(self.partition.bounds().flushed, self.epoch).await;
+        let bounds = self.partition.bounds();
+        let end = if planted(Planted::ServesBeforeCommit) { bounds.high_watermark } else { bounds.flushed };
+        let committed = self.partition.committed(end, self.epoch).await;
         if committed.is_err() || self.is_gone() {
             return false;
         }
@@ -370,7 +383,7 @@ impl GroupHost {
             let partition = self.partition.log.name();
             warn!(%partition, strays, "groups that belong to another partition could not be brought there");
         }
-        self.keeps_log.set(strays > 0 || contents.is_unsure);
+        self.keeps_log.set(strays > 0 || contents.is_unsure || is_damaged_replica);
         let outputs = self.coordinator.borrow_mut().loaded(self.now());
         let before = self.closed.replace(None);
         assert!(before.is_some(), "the log was read beside requests");
@@ -383,6 +396,15 @@ impl GroupHost {
             info!(partition = %self.partition.log.name(), records, passed_over, "groups loaded");
         }
         true
+    }
+
+    /// Another replica has what this one could not read. Returns when that leads, or has had its time.
+    async fn give_way(&self) {
+        self.partition.note_damage();
+        let began = reactor::now();
+        while !self.is_gone() && began.elapsed() < crate::limits::DAMAGED_GROUPS_WAIT {
+            reactor::sleep(crate::limits::REPLICAS_LOOKED_AT_EVERY).await;
+        }
     }
 
     fn note_looked(&self) {

@@ -35,6 +35,8 @@ pub(super) struct Contents {
     pub(super) records: u64,
     /// Places that could not be read.
     pub(super) passed_over: u64,
+    /// Not all of them for what was written there: another replica may have it.
+    pub(super) is_damaged: bool,
     /// The disk may give some of them another time.
     pub(super) is_unsure: bool,
 }
@@ -84,7 +86,7 @@ pub(super) async fn read(
                     Failure::Disk(cause) if any && unread == Unread::GivenUp => cause,
                     Failure::Lost(cause) | Failure::Disk(cause) | Failure::NoLog(cause) => return Err(cause),
                 };
-                contents.is_unsure |= is_disk;
+                (contents.is_damaged, contents.is_unsure) = (true, contents.is_unsure || is_disk);
                 contents.pass_over(log, &PassedOver { offset: at.0, records: next.0 - at.0, cause });
                 at = next;
                 continue;
@@ -107,6 +109,7 @@ pub(super) async fn read(
         }
         if at <= before {
             let cause = "there is no batch".to_owned();
+            contents.is_damaged = true;
             contents.pass_over(log, &PassedOver { offset: before.0, records: 1, cause });
             at = Offset(before.0 + 1);
         }

@@ -25,10 +25,10 @@ pub async fn handle(
     request.peer.session.borrow_mut().software = Software::named(&body.client_software_name);
     let body = ApiVersionsResponse {
         api_keys: api_keys(),
-        supported_features: features::supported(request.header.api_version),
+        supported_features: features::supported(context, request.header.api_version),
         // It must rise with each change, or clients keep what they knew.
         finalized_features_epoch: context.shard.image().version() as i64,
-        finalized_features: features::finalized(),
+        finalized_features: features::finalized(context),
         ..Default::default()
     };
     answer(request, &body)

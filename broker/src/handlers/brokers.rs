@@ -4,10 +4,12 @@
 use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 
-use super::Context;
+use super::context::Peer;
+use super::{Context, Refusal};
 use crate::config::broker_ids::BrokerIds;
 use crate::config::listener::{Addresses, Listener, ListenerId};
 use crate::ids::{NodeId, ShardId};
+use crate::limits::CUT_OFF_ANSWERS_FOR;
 use crate::metadata::image::{MetadataImage, Owner};
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::view::AskedPartition;
@@ -90,25 +92,23 @@ impl Brokers {
     pub fn all(&self, image: &MetadataImage) -> Vec<Broker> {
         let mut all: Vec<Broker> =
             (0..self.ports.len() as u32).map(|shard| self.of_shard(image, ShardId(shard))).collect();
-        all.extend(
-            image
-                .nodes()
-                .filter(|node| node.id != image.local_node())
-                .filter_map(|node| self.of_node(image, node.id)),
-        );
+        all.extend(image.nodes().filter(|node| node.id != image.local_node()).flat_map(|node| {
+            let brokers = if node.traits.is_direct { node.shards } else { 1 };
+            (0..brokers).filter_map(|shard| self.of_node(image, node.id, ShardId(shard)))
+        }));
         all.sort_by_key(|broker| broker.id);
         all
     }
 
-    /// That of another node, if it is live and has this listener.
-    fn of_node(&self, image: &MetadataImage, node: NodeId) -> Option<Broker> {
-        let node = image.node(node).filter(|node| !node.is_fenced)?;
+    /// That for a shard of another node, if this is live and has the listener.
+    fn of_node(&self, image: &MetadataImage, id: NodeId, shard: ShardId) -> Option<Broker> {
+        let (node, ids) = (image.node(id).filter(|node| !node.is_fenced)?, image.broker_ids(id));
         let endpoint = node.endpoints.iter().find(|endpoint| endpoint.listener == self.listener)?;
         Some(Broker {
-            id: node.id.0,
+            id: ids.of(id, shard),
             host: Str::from(endpoint.host.as_str()),
-            port: endpoint.port.into(),
-            rack: node.rack.clone(),
+            port: i32::from(endpoint.port) + if ids.are_shards() { 1 + shard.0 as i32 } else { 0 },
+            rack: rack(image, id, ids),
         })
     }
 
@@ -116,7 +116,7 @@ impl Brokers {
     pub fn of_leader(&self, image: &MetadataImage, partition: &Partition) -> Option<Broker> {
         match image.owner_of(partition) {
             Owner::Shard(shard) => Some(self.of_shard(image, shard)),
-            Owner::Node(node) => self.of_node(image, node),
+            Owner::Node(node) => self.of_node(image, node, image.shard_of(partition.replica_on(node)?)),
             Owner::Nobody => None,
         }
     }
@@ -124,13 +124,8 @@ impl Brokers {
     /// The one that answers for a shard of this node.
     pub fn of_shard(&self, image: &MetadataImage, shard: ShardId) -> Broker {
         let node = image.local_node();
-        let rack = image.node(node).and_then(|node| node.rack.clone());
-        let (port, rack) = if self.ids.are_shards() {
-            // Two shards of a node fail together, so they are of one rack.
-            (self.ports.get(shard.index()), rack.or_else(|| Some(Str::from(format!("node-{node}")))))
-        } else {
-            (self.ports.first(), rack)
-        };
+        let port = self.ports.get(if self.ids.are_shards() { shard.index() } else { 0 });
+        let rack = rack(image, node, self.ids);
         let port = port.copied().map_or(-1, i32::from);
         Broker { id: self.ids.of(node, shard), host: self.host.clone(), port, rack }
     }
@@ -158,8 +153,18 @@ impl Brokers {
     }
 
     fn of_replica(&self, image: &MetadataImage, replica: &Replica) -> i32 {
-        self.ids.of(replica.node, image.shard_of(replica))
+        if replica.node == image.local_node() {
+            self.ids.of(replica.node, image.shard_of(replica))
+        } else {
+            image.broker_at(replica.node, replica.place)
+        }
     }
+}
+
+fn rack(image: &MetadataImage, node: NodeId, ids: BrokerIds) -> Option<Str> {
+    // Two shards of a node fail together, so they are of one rack.
+    let own = || ids.are_shards().then(|| Str::from(format!("node-{node}")));
+    image.node(node).and_then(|node| node.rack.clone()).or_else(own)
 }
 
 impl Context {
@@ -168,7 +173,7 @@ impl Context {
         &self.advertised_brokers[listener.0]
     }
 
-    /// How brokers are numbered, whoever asks.
+    /// How the brokers of this node are numbered, whoever asks.
     pub fn broker_ids(&self) -> BrokerIds {
         self.brokers(ListenerId::FIRST).ids()
     }
@@ -180,7 +185,22 @@ impl Context {
             .as_ref()
             .and_then(|streams| streams.controller())
             .filter(|node| image.is_live(*node));
-        self.broker_ids().of(known.unwrap_or(image.local_node()), ShardId(0))
+        image.first_broker(known.unwrap_or(image.local_node()))
+    }
+
+    /// For who asks where to go. Clients ask over a connection that they have, and would hear the same of a node that is cut off for ever; when
+    /// that is closed they try others too. A new one is answered, for there may be no other.
+    ///
+    /// # Errors
+    /// It is to be closed.
+    pub fn check_in_touch(&self, peer: &Peer) -> Result<(), Refusal> {
+        let is_cut_off = self.streams.as_ref().is_some_and(|streams| streams.is_cut_off());
+        if is_cut_off && peer.opened.elapsed() >= CUT_OFF_ANSWERS_FOR { Err(Refusal::CutOff) } else { Ok(()) }
+    }
+
+    /// Whether this node is cut off from others that may have elected another leader of a partition.
+    pub fn may_be_replaced(&self, partition: &Partition) -> bool {
+        self.streams.as_ref().is_some_and(|streams| streams.may_be_replaced(partition))
     }
 
     /// Whether a client that asks this shard is at the right place for what `owner` owns.

@@ -215,6 +215,8 @@ impl Presence {
 pub struct Peer {
     /// Which connection of the shard.
     pub connection: u64,
+    /// When it came.
+    pub opened: reactor::Instant,
     /// For how long it may be let wait.
     pub presence: Presence,
     /// What is known of it by now; a request has that of the time when it came.

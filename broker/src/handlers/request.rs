@@ -185,6 +185,8 @@ pub enum Refusal {
     UnacknowledgedAppendFailed,
     /// The client has gone before it was its turn.
     Left,
+    /// Who leads is better asked of another node.
+    CutOff,
     /// The broker is stopping.
     Stopping,
 }
@@ -200,6 +202,7 @@ impl std::fmt::Display for Refusal {
             Refusal::Body(key, version, error) => write!(f, "malformed {key:?} v{version}: {error}"),
             Refusal::UnacknowledgedAppendFailed => write!(f, "an append with acks=0 failed"),
             Refusal::Left => write!(f, "the client has gone"),
+            Refusal::CutOff => write!(f, "this node is cut off from others, and does not know who leads"),
             Refusal::Stopping => write!(f, "the broker is stopping"),
         }
     }

@@ -8,7 +8,7 @@ use wire::kafka::message::Request;
 
 use super::cluster::{
     acls, alter_configs, alter_replica_log_dirs, client_quotas, describe_cluster, describe_configs,
-    describe_log_dirs, features, list_config_resources, quorum, scram_credentials,
+    describe_log_dirs, features, list_config_resources, quorum, scram_credentials, voters,
 };
 use super::groups::{self, find_coordinator, offset_commit, offset_delete, offset_fetch};
 use super::records::{
@@ -111,6 +111,8 @@ table! {
     wire::kafka::list_config_resources::ListConfigResourcesRequest => list_config_resources::handle,
     wire::kafka::describe_topic_partitions::DescribeTopicPartitionsRequest => describe_topic_partitions::handle,
     wire::kafka::share_group_heartbeat::ShareGroupHeartbeatRequest => missing::share_group_heartbeat,
+    wire::kafka::add_raft_voter::AddRaftVoterRequest => voters::add,
+    wire::kafka::remove_raft_voter::RemoveRaftVoterRequest => voters::remove,
 }
 
 /// All rows, in order of key.

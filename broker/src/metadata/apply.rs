@@ -191,6 +191,9 @@ impl Building {
     }
 
     fn record(&mut self, record: &Record) -> Result<(), Inconsistent> {
+        if record.version() > self.image.cluster_version {
+            return Err(wrong("a record of a version that the cluster does not have"));
+        }
         match record {
             Record::Cluster { id } => self.image.cluster_id = Str::from(id.clone()),
             Record::Node { node, rack, endpoints } => {
@@ -241,6 +244,8 @@ impl Building {
             Record::LostDisk { node } => self.lose_disk(NodeId(*node))?,
             Record::RemoveNode { node } => self.remove_node(NodeId(*node))?,
             Record::Move { topic, index, from, to } => self.begin_move((Uuid(*topic), *index), from, to)?,
+            Record::Version { version } => self.version(*version)?,
+            Record::Traits { node, traits } => self.traits(NodeId(*node), *traits)?,
             Record::Member(_) => return Err(wrong("a member's own record")),
         }
         Ok(())

@@ -24,6 +24,7 @@ use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
 use crate::metadata::records::seat::{Seat, Seats};
 use crate::metadata::topic_name;
+use crate::metadata::version::{self, Traits};
 
 /// A topic as the image knows it.
 #[derive(Debug, Clone, PartialEq)]
@@ -64,10 +65,17 @@ pub struct Node {
     pub is_fenced: bool,
     /// Of a node of a cluster.
     pub seat: Option<Seat>,
+    /// Of the same.
+    pub traits: Traits,
 }
 
 impl Node {
-    /// Whether its replicas are being moved away.
+    /// Whether it may get replicas, and keep those that it has.
+    pub fn takes_replicas(&self) -> bool {
+        !self.is_leaving() && !self.traits.only_votes
+    }
+
+    /// Whether it is being removed.
     pub fn is_leaving(&self) -> bool {
         self.seat.as_ref().is_some_and(|seat| seat.is_leaving)
     }
@@ -126,6 +134,7 @@ pub struct MetadataImage {
     pub(super) version: u64,
     pub(super) local: Local,
     pub(super) cluster_id: Str,
+    pub(super) cluster_version: u8,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) by_name: HashTrieMapSync<Str, Arc<Topic>>,
     pub(super) by_id: HashTrieMapSync<Uuid, Arc<Topic>>,
@@ -180,6 +189,7 @@ impl MetadataImage {
             version: 0,
             local,
             cluster_id: Str::default(),
+            cluster_version: version::OLDEST,
             nodes: BTreeMap::new(),
             by_name: HashTrieMapSync::new_sync(),
             by_id: HashTrieMapSync::new_sync(),
@@ -212,6 +222,11 @@ impl MetadataImage {
         &self.cluster_id
     }
 
+    /// See [`version`].
+    pub fn cluster_version(&self) -> u8 {
+        self.cluster_version
+    }
+
     /// The node that this image is for.
     pub fn local_node(&self) -> NodeId {
         self.local.node
@@ -222,17 +237,38 @@ impl MetadataImage {
         &self.local.settings
     }
 
-    /// How brokers are numbered.
-    pub fn broker_ids(&self) -> BrokerIds {
-        let mode = ListenMode::read(self.local.settings.text("listen"));
+    /// How the brokers of a node are numbered.
+    pub fn broker_ids(&self, node: NodeId) -> BrokerIds {
+        let mode = if node == self.local.node {
+            ListenMode::read(self.local.settings.text("listen")).ok()
+        } else {
+            self.node(node).filter(|node| node.traits.is_direct).map(|_| ListenMode::Direct)
+        };
         BrokerIds::new(mode.unwrap_or(ListenMode::Shared))
+    }
+
+    /// The broker that answers for a place on a node.
+    pub fn broker_at(&self, node: NodeId, place: Place) -> i32 {
+        self.broker_ids(node).of(node, place.shard(self.node(node).map_or(0, |node| node.shards)))
+    }
+
+    /// The one that has the replica of a partition on a node; for who has looked the partition up.
+    pub fn broker_of_replica(&self, (topic, index): (&Uuid, i32), node: NodeId) -> Option<i32> {
+        Some(self.broker_at(node, self.topic_by_id(topic)?.partition(index)?.replica_on(node)?.place))
+    }
+
+    /// The first broker of a node, which stands for it in the quorum.
+    pub fn first_broker(&self, node: NodeId) -> i32 {
+        self.broker_ids(node).of(node, ShardId(0))
     }
 
     /// The node, and the shard if that is a broker of its own, of a broker that exists.
     pub fn place_of_broker(&self, id: i32) -> Option<(NodeId, Option<ShardId>)> {
-        let (node, shard) = self.broker_ids().place(id)?;
-        let shards = self.node(node)?.shards;
-        shard.is_none_or(|shard| shard.0 < shards).then_some((node, shard))
+        [ListenMode::Shared, ListenMode::Direct].map(BrokerIds::new).into_iter().find_map(|ids| {
+            let (node, shard) = ids.place(id).filter(|(node, _)| self.broker_ids(*node) == ids)?;
+            let shards = self.node(node)?.shards;
+            shard.is_none_or(|shard| shard.0 < shards).then_some((node, shard))
+        })
     }
 
     /// All nodes, by number.
@@ -257,7 +293,7 @@ impl MetadataImage {
 
     /// The nodes that may get replicas.
     pub fn staying(&self) -> impl Iterator<Item = &Node> {
-        self.nodes().filter(|node| !node.is_leaving())
+        self.nodes().filter(|node| node.takes_replicas())
     }
 
     /// None of a lone node, and before a cluster's first registration.

@@ -14,4 +14,5 @@ pub mod records;
 mod said;
 pub mod state;
 pub mod topic_name;
+pub mod version;
 pub mod view;

@@ -76,7 +76,9 @@ impl Partition {
     ) -> Self {
         let member = self.replica_on(node).filter(|replica| replica.in_sync);
         let in_sync = member.is_some() && planted(Planted::EmptyDiskInSync);
-        let given_up = member.filter(|_| !in_sync).map(|member| GivenUp { log: member.log, in_sync: true });
+        let given_up = member
+            .filter(|_| !in_sync && !planted(Planted::LostDiskDropped))
+            .map(|member| GivenUp { log: member.log, in_sync: true });
         let replica = |was: &Replica| {
             if was.node == node {
                 Replica { log: new, further: Box::default(), in_sync, ..was.clone() }

@@ -170,6 +170,18 @@ pub enum Record {
         /// Where it is to be; empty when it is there.
         to: Vec<i32>,
     },
+    /// All nodes know this [version](super::version), and records of it may follow.
+    Version {
+        /// It never goes back.
+        version: u8,
+    },
+    /// Of a node of a cluster.
+    Traits {
+        /// The node.
+        node: i32,
+        /// All of them.
+        traits: super::version::Traits,
+    },
 }
 
 impl Record {
@@ -203,6 +215,8 @@ impl Record {
             | Self::LostDisk { .. }
             | Self::RemoveNode { .. }
             | Self::Move { .. }
+            | Self::Version { .. }
+            | Self::Traits { .. }
             | Self::ProducerIds { .. } => 0,
             Self::Seat(seat) => seat.address.len(),
             Self::Member(record) => record.bytes(),

@@ -2,16 +2,24 @@
 
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::records::Record;
+use crate::metadata::version::{self, Traits};
 
 impl MetadataImage {
     /// Records that build this state from nothing, the version apart.
     pub fn state(&self) -> Vec<Record> {
         let mut records = vec![Record::Cluster { id: self.cluster_id.as_str().to_owned() }];
+        // Older programs read it too, while it has their version.
+        let version = self.cluster_version;
+        records.extend((version > version::OLDEST).then_some(Record::Version { version }));
         for node in self.nodes.values() {
             records.extend(node.seat.clone().map(Box::new).map(Record::Seat));
             let rack = node.rack.as_ref().map(|rack| rack.as_str().to_owned());
             records.push(Record::Node { node: node.id.0, rack, endpoints: node.endpoints.clone() });
             records.push(Record::Shards { node: node.id.0, count: node.shards });
+            records.extend(
+                (node.traits != Traits::default())
+                    .then_some(Record::Traits { node: node.id.0, traits: node.traits }),
+            );
             // Before any topic, so that it closes nothing.
             if node.is_fenced || node.seat.is_some() {
                 records.push(Record::Life { node: node.id.0, is_live: !node.is_fenced });

@@ -13,6 +13,7 @@ use std::time::Duration;
 use reactor::{Instant, Priority};
 
 use crate::handlers::Context;
+use crate::limits::ACCEPT_WAITS_MAX;
 use crate::shard::budgets::connection_counts::ConnectionCounts;
 
 /// How often a connection that waits for the total looks again.
@@ -89,6 +90,15 @@ pub async fn enter(context: &Rc<Context>) -> Admitted {
     }
 }
 
+/// The same for a listener that must not wait: other nodes come there. None when there is no room now.
+pub async fn enter_now(context: &Rc<Context>) -> Option<Admitted> {
+    let max = context.config.network.max_connections;
+    let enter = move |owner: Rc<Context>| async move { owner.connection_counts.enter(max.max(0) as u64) };
+    let has_room =
+        max == UNLIMITED || context.on_shard(ConnectionCounts::TOTAL, enter).await.unwrap_or(false);
+    has_room.then(|| Admitted { context: context.clone(), in_total: max != UNLIMITED, from: None })
+}
+
 fn count_wait(context: &Context, time: Duration) {
     context.shard.metrics.accept_throttle_us.add(time.as_micros() as u64);
 }
@@ -117,6 +127,18 @@ impl Pace {
                 Some(wait) => reactor::sleep(wait).await,
             }
         }
+    }
+
+    /// A place in a short line, and how long to wait there. Who is refused comes again at once, and would else take every turn.
+    pub fn book(&self, now: Instant) -> Option<Duration> {
+        if self.take(now).is_none() {
+            return Some(Duration::ZERO);
+        }
+        let seconds = (1.0 - self.saved.get()) / self.per_second;
+        (seconds <= ACCEPT_WAITS_MAX.as_secs_f64()).then(|| {
+            self.saved.set(self.saved.get() - 1.0);
+            Duration::from_secs_f64(seconds)
+        })
     }
 
     /// Takes one of those saved up, or says how long to wait.
@@ -150,5 +172,14 @@ mod tests {
         assert!((0.09..=0.11).contains(&wait.as_secs_f64()), "{wait:?}");
         let never = Pace { per_second: 0.0, saved: Cell::new(0.0), counted: Cell::new(start) };
         assert_eq!(never.take(start + Duration::from_secs(9)), Some(Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn those_who_book_have_their_turns_in_order_and_few_wait() {
+        let began = Instant::from_ns(0);
+        let pace = Pace { per_second: 8.0, saved: Cell::new(1.0), counted: Cell::new(began) };
+        let waits = [(); 7].map(|()| pace.book(began).map(|wait| wait.as_millis()));
+        assert_eq!(waits, [Some(0), Some(125), Some(250), Some(375), Some(500), None, None]);
+        assert_eq!(pace.book(began + Duration::from_millis(250)), Some(Duration::from_millis(375)));
     }
 }

@@ -104,7 +104,7 @@ async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
             // Another node, which waits for an answer before it says more.
             Err(FrameError::Length(cluster::MAGIC)) if is_first && context.streams.is_some() => {
                 if let Some((streams, loose)) = context.streams.as_ref().zip(stream.give_away().ok()) {
-                    streams.cluster().let_in(loose);
+                    streams.cluster().let_in(loose, true);
                 }
                 return;
             }
@@ -171,7 +171,9 @@ fn refused(context: &Context, peer: SocketAddr, refusal: &Refusal) {
     if matches!(refusal, Refusal::Left) {
         return;
     }
-    context.shard.metrics.closed(Closed::Malformed);
+    if !matches!(refusal, Refusal::CutOff) {
+        context.shard.metrics.closed(Closed::Malformed);
+    }
     if context.shard.log_pace.allows() {
         info!(%peer, %refusal, "request refused, connection closed");
     }

@@ -171,6 +171,7 @@ impl Connections {
         let activity = Rc::new(Activity {
             stream,
             peer: Rc::new(Peer {
+                opened: reactor::now(),
                 connection: id,
                 presence: Presence::default(),
                 session: RefCell::new(Session::new(listener, address)),
@@ -213,9 +214,11 @@ impl Connections {
     pub fn any_served(&self) -> bool {
         let (open, now) = (self.open.borrow(), reactor::now());
         open.values().any(|activity| activity.in_flight() > 0)
-            || open
-                .values()
-                .any(|activity| activity.sending.get() && activity.silent(now) < limits::STOP_UNREAD_MAX)
+            || open.values().any(|activity| {
+                // Its writer may be done, and its reader not waiting for the delivery yet.
+                activity.set_sending(activity.sending.get() || activity.stream.unacknowledged_bytes() > 0);
+                activity.sending.get() && activity.silent(now) < limits::STOP_UNREAD_MAX
+            })
     }
 
     /// Shuts every connection down; their tasks end by themselves.

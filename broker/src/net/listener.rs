@@ -107,11 +107,16 @@ async fn serve(
     stream: Rc<TcpStream>,
     (peer, listener): (SocketAddr, ListenerId),
     connections: Rc<Connections>,
-    admitted: Admitted,
+    (admitted, wait): (Admitted, Duration),
 ) {
+    if !wait.is_zero() {
+        context.shard.metrics.accept_throttle_us.add(wait.as_micros() as u64);
+        reactor::sleep(wait).await;
+    }
     if let Some(_admitted) = admitted.from(peer.ip()).await {
         connection::serve(context, stream, (peer, listener), connections).await;
     } else {
+        pass_to_cluster(&context, &stream);
         context.shard.metrics.closed(Closed::ConnectionsPerIpMax);
         if context.shard.log_pace.allows() {
             info!(%peer, "connection closed: its address has as many as max.connections.per.ip allows");
@@ -174,6 +179,31 @@ async fn has_room(context: &Rc<Context>, connections: &Connections) -> bool {
     made > 0
 }
 
+/// With how long it is yet to wait.
+async fn admit(
+    context: &Rc<Context>,
+    listener: ListenerId,
+    pace: Option<&Pace>,
+) -> Option<(Admitted, Duration)> {
+    if context.config.cluster.as_ref().is_some_and(|cluster| cluster.listener == listener) {
+        let wait = pace.map_or(Some(Duration::ZERO), |pace| pace.book(reactor::now()))?;
+        return Some((admission::enter_now(context).await?, wait));
+    }
+    if let Some(pace) = pace {
+        pace.next(context).await;
+    }
+    Some((admission::enter(context).await, Duration::ZERO))
+}
+
+/// Limits of connections are for clients. Whoever is no node is closed there.
+fn pass_to_cluster(context: &Context, stream: &TcpStream) {
+    if let Some(streams) = &context.streams
+        && let Ok(loose) = stream.give_away()
+    {
+        streams.cluster().let_in(loose, false);
+    }
+}
+
 /// Accepts until the listener is closed.
 pub async fn accept(
     context: Rc<Context>,
@@ -197,10 +227,14 @@ pub async fn accept(
                 connections.takes_room();
                 let metrics = &context.shard.metrics;
                 metrics.connections_accepted.add(1);
-                if let Some(pace) = pace.as_ref() {
-                    pace.next(&context).await;
-                }
-                let admitted = admission::enter(&context).await;
+                let Some(admitted) = admit(&context, id, pace.as_ref().as_ref()).await else {
+                    if context.shard.log_pace.allows() {
+                        info!(%peer, "connection closed unless it is a node's: max.connections or its rate is reached");
+                    }
+                    pass_to_cluster(&context, &stream);
+                    reactor::give_way().await;
+                    continue;
+                };
                 // Answers are written whole, so waiting for more bytes only adds latency.
                 if let Err(error) = stream.set_nodelay(true)
                     && context.shard.log_pace.allows()

@@ -3,6 +3,7 @@
 use super::leader::Progress;
 use super::log::{Base, Log, Stored, Vote, Write};
 use super::message::{Entry, Index, Member, Message, Point, Said, Term, Voters};
+use reactor::planted::{Planted, planted};
 
 /// See [the module](super).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -84,7 +85,8 @@ pub enum Refused {
 impl Raft {
     /// A member at its start, with what is durable on its disk.
     pub fn new(own: Member, Stored { vote, log, commit }: Stored) -> Self {
-        let last = log.last().index;
+        let (last, vote) =
+            (log.last().index, Vote { of: vote.of.filter(|_| !planted(Planted::VoteForgotten)), ..vote });
         let disk = Disk {
             written: (vote, last),
             synced: (vote, last),
@@ -116,6 +118,11 @@ impl Raft {
         self.vote.term
     }
 
+    /// Its own, in that term.
+    pub fn vote(&self) -> Vote {
+        self.vote
+    }
+
     /// Of that term, as far as it knows.
     pub fn leader(&self) -> Option<Member> {
         match self.role {
@@ -137,7 +144,11 @@ impl Raft {
 
     /// Up to here entries are committed, and durable on this member. While a snapshot that it was sent is not, 0.
     pub fn shown(&self) -> Index {
-        self.commit.min(self.disk.synced.1)
+        if planted(Planted::ShownBeforeCommit) {
+            self.disk.synced.1
+        } else {
+            self.commit.min(self.disk.synced.1)
+        }
     }
 
     /// The end of its log.

@@ -13,6 +13,10 @@ impl Raft {
             self.role = Role::PreCandidate(Vec::new());
             self.ask();
             self.got_pre_vote(self.own, true);
+        } else if let Role::Follower { leader, .. } = &mut self.role
+            && !planted(Planted::ObserverKeepsLeader)
+        {
+            *leader = None;
         }
     }
 

@@ -92,7 +92,17 @@ impl Leader {
 
     /// Asks for a change of the set, which cannot be taken back.
     pub fn ask(&mut self, change: Change) -> Result<Request, Wait> {
-        if self.asked.is_some() {
+        self.ask_with(change, self.copies_min)
+    }
+
+    /// The same to take out a member whose disk is lost. It is no copy, so `min.insync.replicas` does not hold it: two of them would keep
+    /// each other in, and all others out.
+    pub fn ask_without(&mut self, lost: LogId) -> Result<Request, Wait> {
+        self.ask_with(Change::Out(lost), 1)
+    }
+
+    fn ask_with(&mut self, change: Change, copies_min: usize) -> Result<Request, Wait> {
+        if self.asked.is_some() && !planted(Planted::RequestForgotten) {
             return Err(Wait::Busy);
         }
         let new = self.set.changed(change).filter(|new| new.has(self.own)).ok_or(Wait::Senseless)?;
@@ -102,9 +112,9 @@ impl Leader {
         let is_lax = planted(Planted::SetBelowMark) && known == Offset::ZERO;
         let has_all = |end: Option<Offset>| is_lax || end >= Some(known.max(self.mark));
         // A set that is smaller than the setting asks must be able to grow.
-        let needed = new.needed(self.copies_min).min(new.members().len());
+        let needed = new.needed(copies_min).min(new.members().len());
         match change {
-            Change::Out(_) if new.members().len() < self.copies_min => return Err(Wait::TooFew),
+            Change::Out(_) if new.members().len() < copies_min => return Err(Wait::TooFew),
             Change::In(log) if !has_all(self.end_of(log)) => return Err(Wait::Behind),
             _ if !has_all(self.end_of_so_many(&new, needed)) && !planted(Planted::SetUnchecked) => {
                 return Err(Wait::Behind);

@@ -28,6 +28,8 @@ pub struct Lead {
     pub is_hidden: Cell<bool>,
     /// Its mark is committed. Until then its high watermark may be below what was shown before.
     pub is_settled: Cell<bool>,
+    /// Its node is cut off from enough members for an election. Clients are sent away, but for records that are committed.
+    pub is_in_doubt: Cell<bool>,
     /// Whether it is worth waiting for the followers.
     pub followers: Cell<Followers>,
     /// Enough replicas start here or later.

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use reactor::Priority;
+use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
@@ -317,6 +318,7 @@ impl Partition {
     /// Whether a client is let wait for the followers.
     fn check_followers(&self, is_appended: bool) -> Result<(), AppendError> {
         match self.lead.borrow().as_ref().map(|lead| lead.followers.get()) {
+            _ if self.lead_is(|lead| lead.is_in_doubt.get()) => Err(AppendError::NotLeader),
             None | Some(Followers::Enough) => Ok(()),
             Some(Followers::TooFew) => Err(AppendError::TooFewReplicas { is_appended }),
             // Upon this he asks who leads.
@@ -370,7 +372,7 @@ impl Partition {
             return Err(AppendError::NotLeader);
         };
         let Appender { origin, weight, acks, purpose } = by;
-        if (acks, purpose) == (Acks::All, Purpose::Data) {
+        if purpose == Purpose::Data && (acks == Acks::All || self.lead_is(|lead| lead.is_in_doubt.get())) {
             self.check_followers(false)?;
         }
         let append =
@@ -472,7 +474,9 @@ impl Partition {
         end: Offset,
         epoch: LeaderEpoch,
     ) -> Result<(), AppendError> {
-        while self.leadership() == (Leadership { role: Role::Leader, epoch }) {
+        while self.leadership() == (Leadership { role: Role::Leader, epoch })
+            || planted(Planted::WaitsOverCut)
+        {
             if self.log.high_watermark() >= end {
                 return Ok(());
             }
@@ -497,7 +501,8 @@ impl Partition {
         }
         let (empty, Bounds { log_start, high_watermark, end, .. }) = (self.nothing(), self.bounds());
         let (diverging, is_outside) = (self.diverging(spec), !(log_start..=end).contains(&Offset(spec.from)));
-        if follows && (diverging.is_some() || is_outside) {
+        let may_miss = spec.from >= high_watermark.0 && self.lead_is(|lead| lead.is_in_doubt.get());
+        if may_miss || (follows && (diverging.is_some() || is_outside)) {
             return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
         }
         if diverging.is_some() {

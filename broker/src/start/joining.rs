@@ -20,6 +20,7 @@ use crate::ids::NodeId;
 use crate::limits::{CHANGE_WAITED_FOR, PEER_LOGGED_EVERY};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::records::{EndpointRecord, Record};
+use crate::metadata::version::Traits;
 
 /// A node that is of a cluster, and is registering.
 pub(super) struct Joined {
@@ -27,6 +28,8 @@ pub(super) struct Joined {
     followed: Vec<Receiver<Followed>>,
     /// In which version of the image it has.
     registered: Receiver<u64>,
+    /// Its traits, and the newest version that it knows.
+    started_with: (Traits, u8),
 }
 
 /// Returns when the node knows its cluster, and its number there.
@@ -37,6 +40,7 @@ pub(super) async fn join(
     start: impl FnOnce(cluster::Setup) -> Result<(), StartError>,
 ) -> Result<(Arc<BrokerConfig>, Control, Joined), StartError> {
     let Some(of_cluster) = config.cluster.clone() else { unreachable!("it is of a cluster") };
+    let started_with = (of_cluster.traits, of_cluster.version);
     let mut membership = Membership::open(dir, wanted)?;
     let told = config.settings.explicit("node.id").map(|_| NodeId(config.server.node_id));
     let (address, life) = (addresses[of_cluster.listener.0].shared, reactor::random_u64());
@@ -60,7 +64,7 @@ pub(super) async fn join(
     let config = Arc::new(config);
     let (control, registered) =
         membership.begin(Arc::clone(&config), (client.clone(), events, life), (registration, wanted))?;
-    Ok((config, control, Joined { cluster: client, followed, registered }))
+    Ok((config, control, Joined { cluster: client, followed, registered, started_with }))
 }
 
 impl Joined {
@@ -75,9 +79,7 @@ impl Joined {
                 shard.image = loop {
                     match reactor::timeout(patience, shard.updates.recv()).await {
                         Ok(update) => break Arc::clone(&update.map_err(|_| StartError::ShardEnded)?.image),
-                        Err(_) => {
-                            warn!(node = %shard.image.local_node(), "this node waits for most voters of its cluster");
-                        }
+                        Err(_) => self.log_wait(&shard.image),
                     }
                     patience = PEER_LOGGED_EVERY;
                 };
@@ -88,5 +90,14 @@ impl Joined {
             shard.cluster = Some((self.cluster.clone(), followed.clone()));
         }
         Ok(Arc::clone(&shards[0].image))
+    }
+
+    fn log_wait(&self, image: &MetadataImage) {
+        let node = image.local_node();
+        if let Some(reason) = image.hindrance(node, self.started_with) {
+            warn!(%node, reason, "this node cannot serve in its cluster");
+        } else {
+            warn!(%node, "this node waits for most voters of its cluster");
+        }
     }
 }

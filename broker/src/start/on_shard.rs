@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use reactor::planted::{Planted, planted};
 use reactor::{Instant, Priority, TcpListener};
 use storage::{
     CommitMarks, DiskClaims, Dropped, RecoveryReport, StorageError, Store, StoreOptions, SyncProbe,
@@ -239,7 +240,7 @@ async fn retention(context: Rc<Context>) {
         while let Some(partition) = context.shard.partition_at(next) {
             next += 1;
             // A follower's start is its leader's.
-            if partition.leadership().role != Role::Leader {
+            if partition.leadership().role != Role::Leader && !planted(Planted::FollowerRetention) {
                 reactor::give_way().await;
                 continue;
             }

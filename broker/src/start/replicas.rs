@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
+use reactor::planted::{Planted, planted};
 use reactor::{Pace, Priority};
 use storage::{Retired, StorageError};
 use tracing::error;
@@ -105,12 +106,17 @@ async fn take(here: Here<'_>, image: &MetadataImage, topic: &Topic) {
         if let Some(known) = shard.partition(id) {
             assert!(known.log.id() == replica.log, "the replica before is still there");
             // First, so that nobody who waits in the leadership before is answered because there are fewer replicas now.
-            if known.set_leadership(leadership) && topic.name == OFFSETS_TOPIC {
+            let is_deaf = planted(Planted::AcceptsAfterAnswer)
+                && partition.leader.is_none()
+                && known.leadership().role == Role::Follower;
+            if !is_deaf && known.set_leadership(leadership) && topic.name == OFFSETS_TOPIC {
                 here.groups.stop(partition.index);
             }
             known.set_config(topic.config.clone(), layout::log_config(topic, partition));
         } else {
-            open(shard, topic, (partition, replica), leadership);
+            let is_forgotten = planted(Planted::ClosingForgotten) && partition.leader.is_none();
+            let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(is_forgotten));
+            open(shard, topic, (partition, replica), Leadership { epoch, ..leadership });
         }
         if let Some(streams) = here.streams
             && let Some(known) = shard.partition(id)

@@ -10,6 +10,7 @@ use reactor::sync::Notify;
 use super::bring_up::{Threads, Up, bring_up};
 use super::error::StartError;
 use super::on_shard::{self, Recovered, ShardSetup};
+pub use crate::cluster::told_votes::{forget_votes, take_voter};
 use crate::config::BrokerConfig;
 use crate::control::Control;
 use crate::handlers::Context;
@@ -33,6 +34,22 @@ pub(super) fn show(context: &Rc<Context>) {
 pub fn shards() -> Vec<Rc<Shard>> {
     SHARDS.with_borrow(|shards| {
         shards.iter().filter_map(Weak::upgrade).map(|context| context.shard.clone()).collect()
+    })
+}
+
+/// Of each shard of a cluster: whether it trusts its metadata, and whether it takes itself for cut off.
+pub fn beliefs() -> Vec<(Rc<Shard>, bool, bool)> {
+    let of = |context: Rc<Context>| {
+        let streams = context.streams.as_ref()?;
+        Some((context.shard.clone(), streams.is_in_touch(), streams.is_cut_off()))
+    };
+    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).filter_map(of).collect())
+}
+
+/// As some shard knows it.
+pub fn controller() -> Option<crate::ids::NodeId> {
+    SHARDS.with_borrow(|shards| {
+        shards.iter().filter_map(Weak::upgrade).find_map(|context| context.streams.as_ref()?.controller())
     })
 }
 

@@ -103,6 +103,10 @@ fn feed_live(streams: &Streams, (led, copy): (&Led, &Copy), mut feed: Feed, fram
     if copy.asked.replace(led.lead.doubts.get()) < led.lead.doubts.get() {
         frame.order(copy, Order::Confirm(copy.asked.get()));
     }
+    // Before any batch: one whose disk is full refuses that, and all behind it.
+    if copy.told.get().0 < log.start_offset() {
+        tell_bounds(led, copy, next, frame);
+    }
     match due(led, feed) {
         Some(Due::Mark) => {
             frame.order(copy, Order::Mark);
@@ -125,6 +129,18 @@ fn feed_live(streams: &Streams, (led, copy): (&Led, &Copy), mut feed: Feed, fram
         },
         None => {}
     }
+    tell_bounds(led, copy, next, frame);
+    if let Some(cleaned) =
+        led.cleaned.get().filter(|cleaned| copy.told_cleaned.replace(Some(*cleaned)) != Some(*cleaned))
+    {
+        frame.order(copy, Order::Cleaned(cleaned.0));
+    }
+    if next >= log.high_watermark() && add_producers(led, copy, frame) { Left::More } else { left }
+}
+
+/// The start and the high watermark, as far as they are news, and not beyond what it was sent.
+fn tell_bounds(led: &Led, copy: &Copy, next: Offset, frame: &mut Frame) {
+    let log = &led.partition.log;
     let ((start, committed), now) = (copy.told.get(), (log.start_offset(), log.high_watermark().min(next)));
     let start_is_due = start < now.0 && now.0 <= next;
     if start_is_due {
@@ -134,12 +150,6 @@ fn feed_live(streams: &Streams, (led, copy): (&Led, &Copy), mut feed: Feed, fram
         frame.order(copy, Order::Committed(now.1.0));
     }
     copy.told.set((if start_is_due { now.0 } else { start }, committed.max(now.1)));
-    if let Some(cleaned) =
-        led.cleaned.get().filter(|cleaned| copy.told_cleaned.replace(Some(*cleaned)) != Some(*cleaned))
-    {
-        frame.order(copy, Order::Cleaned(cleaned.0));
-    }
-    if next >= log.high_watermark() && add_producers(led, copy, frame) { Left::More } else { left }
 }
 
 /// The next part of what a follower is owed of them; whether there is more.
@@ -296,7 +306,11 @@ pub(super) fn hear(streams: &Streams, led: &Led, copy: &Copy, reply: Reply) -> i
         (_, State::Closed(_)) => return Ok(false),
         (Reply::Have { start, end, epochs }, State::Opening) => {
             match parting(led, copy, (start, end), &epochs)? {
-                Parting::Cut(at) if at.0 == end && epochs.last().is_none_or(|(_, begin)| *begin < end) => {
+                Parting::Cut(at)
+                    if at.0 == end
+                        && (epochs.last().is_none_or(|(_, begin)| *begin < end)
+                            || planted(Planted::UnknownEpochStays)) =>
+                {
                     feed_from(led, copy, (start, end));
                 }
                 parting => copy.state.set(State::Parted(parting)),
@@ -319,7 +333,7 @@ pub(super) fn hear(streams: &Streams, led: &Led, copy: &Copy, reply: Reply) -> i
         (Reply::Synced(end), _) if end <= own_end => {
             copy.pause.set(Duration::ZERO);
             copy.may_go_back.set(false);
-            if copy.is_marked.get() {
+            if copy.is_marked.get() || planted(Planted::CountsWithoutMark) {
                 synced(streams, led, copy, Offset(end));
             }
             return Ok(false);
@@ -401,6 +415,7 @@ fn parting(led: &Led, copy: &Copy, (start, end): (i64, i64), epochs: &[(i32, i64
         Parting::Begin(at) => {
             Parting::Begin(at.min(if is_counted_on { rule.mark().max(own.start) } else { own.start }))
         }
+        Parting::Cut(at) if at < follower.end && planted(Planted::CutTooDeep) => Parting::Begin(own.start),
         parting => parting,
     })
 }

@@ -1,7 +1,7 @@
 //! The follower's end of a stream. Batches are staged in the order in which they come; what waits for the disk does so beside that, so the cuts
 //! and marks of many logs share commits. A reply tells only of what is durable.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::pin::pin;
@@ -33,6 +33,8 @@ struct Following {
     frames: RefCell<VecDeque<Vec<Awaited>>>,
     /// What is said without being asked.
     news: RefCell<Vec<Item<Reply>>>,
+    /// More of a long frame has come. Its leader is told, or he would give up on one that takes seconds, and begin with it again.
+    has_read_on: Cell<bool>,
     has_frame: Notify,
     /// Those that wait for a checkpoint.
     recorded: RefCell<BTreeMap<LogId, Opened>>,
@@ -71,7 +73,9 @@ impl Opened {
         let (_turn, log, epoch) =
             (self.replica.turn.acquire(1).await, &self.replica.partition.log, self.by.2);
         self.replica.flush().await?;
-        if !self.holds() || log.is_offline() {
+        // A start holds for the whole epoch, and makes room for the batch that has ended the opening.
+        let is_start = matches!(order, Order::Start(_)) && self.replica.is(Role::Follower, epoch);
+        if !(self.holds() || is_start) || log.is_offline() {
             return Ok(Reply::Refused);
         }
         match order {
@@ -149,6 +153,7 @@ pub(super) async fn accept(streams: Rc<Streams>, followed: Receiver<Followed>) {
             cleaned: RefCell::default(),
             recorded: RefCell::default(),
             has_recorded: Notify::new(),
+            has_read_on: Cell::new(false),
             has_frame: Notify::new(),
         };
         let serve = async move {
@@ -165,9 +170,13 @@ pub(super) async fn accept(streams: Rc<Streams>, followed: Receiver<Followed>) {
 
 impl Following {
     async fn take_all(&self) -> io::Result<()> {
+        let goes_on = || {
+            self.has_read_on.set(true);
+            self.has_frame.notify_one();
+        };
         loop {
             let (Down { version, items }, mut body) =
-                frame::receive(&self.connection, PEER_FRAME_BYTES_MAX).await?;
+                frame::receive_telling(&self.connection, PEER_FRAME_BYTES_MAX, goes_on).await?;
             if items.iter().any(|item| matches!(item.said, Order::Open(_))) {
                 let _ = reactor::timeout(IMAGE_WAITED_FOR, self.streams.shard.image_since(version)).await;
             }
@@ -234,7 +243,11 @@ impl Following {
                     if opened.holds() {
                         opened.replica.opened.set(None);
                     }
-                    Some(Awaited::Nothing(opened.reply(None)))
+                    let mut reply = opened.reply(None);
+                    if planted(Planted::SyncedBeforeRefusal) && !matches!(error, StageError::Fenced) {
+                        reply.said = Reply::Synced(opened.replica.partition.log.end_offset().0 + 1);
+                    }
+                    Some(Awaited::Nothing(reply))
                 }
             },
             // Not of one that was made in this life: on a disk that fails, one would follow the other.
@@ -318,7 +331,7 @@ impl Following {
             let is_next_done =
                 self.frames.borrow().front().is_some_and(|next| next.iter().all(Awaited::is_done));
             up.items.append(&mut self.news.borrow_mut());
-            if (up.done > 0 || !up.items.is_empty()) && !is_next_done {
+            if (self.has_read_on.take() || up.done > 0 || !up.items.is_empty()) && !is_next_done {
                 frame::send(&self.connection, &std::mem::take(&mut up), Vec::new()).await?;
             }
             let Some(next) = self.frames.borrow_mut().pop_front() else {

@@ -11,12 +11,13 @@ use std::rc::Rc;
 
 use futures_util::future::select;
 use indexmap::IndexSet;
+use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use reactor::{Instant, Pace, Priority, TcpStream};
-use storage::types::LogId;
+use storage::types::{LogId, Offset};
 
 use super::feeding::{self, ColdRead, Frame, Left};
-use super::items::Up;
+use super::items::{Reply, Up};
 use super::led::{Copy, Led, State};
 use super::{Peer, Streams};
 use crate::cluster::frame;
@@ -191,11 +192,16 @@ impl Stream {
             let (Up { done, items }, _) = frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
             let mut pace = Pace::every(PARTITIONS_STEP);
             for item in items {
-                if let Some((led, copy)) =
-                    self.copy(LogId(item.log)).filter(|(_, copy)| copy.opening.get() == item.opening)
-                    && feeding::hear(streams, &led, &copy, item.said)?
-                {
-                    self.offer(copy.log);
+                if let Some((led, copy)) = self.copy(LogId(item.log)) {
+                    if copy.opening.get() == item.opening {
+                        if feeding::hear(streams, &led, &copy, item.said)? {
+                            self.offer(copy.log);
+                        }
+                    } else if let (Reply::Synced(end), true) =
+                        (item.said, planted(Planted::OlderOpeningCounts))
+                    {
+                        led.synced(&copy, Offset(end));
+                    }
                 }
                 pace.step().await;
             }

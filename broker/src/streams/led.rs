@@ -116,6 +116,7 @@ pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderE
         appends: Cell::new(Appends::Held),
         is_hidden: Cell::new(replica.partition.log.start_offset() < start_min),
         is_settled: Cell::new(false),
+        is_in_doubt: Cell::new(false),
         followers: Cell::new(Followers::Enough),
         start: Cell::new(Offset::ZERO),
         doubts: Cell::new(0),

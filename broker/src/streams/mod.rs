@@ -6,6 +6,8 @@
 
 mod answering;
 mod cleaning;
+mod cut_off;
+mod failover;
 mod feeding;
 mod following;
 mod items;
@@ -30,8 +32,8 @@ use crate::control::ControlClient;
 use crate::control::commands::change_replicas::Asked;
 use crate::ids::{NodeId, ShardId};
 use crate::limits::{
-    ABSTAINS_FOR, GIVES_WAY_AGAIN_AFTER_MAX, METADATA_CHECKED_EVERY, METADATA_TRUSTED_FOR, MOVE_PAUSE_MAX,
-    REPLICAS_LOOKED_AT_EVERY,
+    ABSTAINS_FOR, DAMAGED_GROUPS_WAIT, GIVES_WAY_AGAIN_AFTER_MAX, METADATA_CHECKED_EVERY,
+    METADATA_TRUSTED_FOR, MOVE_PAUSE_MAX, REPLICAS_LOOKED_AT_EVERY,
 };
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition as described;
@@ -77,7 +79,11 @@ pub struct Streams {
     moved_at: Cell<Instant>,
     /// Until when its metadata count as current, and who was the controller when that was asked last.
     trusted_until: Cell<Instant>,
+    /// So that it knows the others' clocks before it first leads.
+    ask_status: Notify,
     controller: Cell<Option<NodeId>>,
+    recent: failover::Recent,
+    cut_off: cut_off::CutOff,
 }
 
 /// One of this shard.
@@ -112,7 +118,7 @@ impl Replica {
     fn gives_way(&self) -> bool {
         match self.gave_way.get() {
             Some((at, pause)) if at.elapsed() < pause => {}
-            Some((at, _)) if at.elapsed() >= 2 * GIVES_WAY_AGAIN_AFTER_MAX => {
+            Some((at, pause)) if at.elapsed() >= 2 * pause + DAMAGED_GROUPS_WAIT => {
                 self.gave_way.set(Some((reactor::now(), 2 * ABSTAINS_FOR)));
             }
             before => {
@@ -167,8 +173,12 @@ impl Streams {
             compacted: RefCell::default(),
             moved_at: Cell::new(reactor::now()),
             trusted_until: Cell::new(reactor::now()),
+            ask_status: Notify::new(),
             controller: Cell::new(None),
+            recent: failover::Recent::default(),
+            cut_off: cut_off::CutOff::default(),
         });
+        streams.recent.note(streams.shard.image().version());
         reactor::spawn(Priority::Latency, "streams-accept", following::accept(Rc::clone(&streams), followed))
             .detach();
         reactor::spawn(Priority::Latency, "streams-offer", leading::offer(Rc::clone(&streams))).detach();
@@ -193,12 +203,14 @@ impl Streams {
                 self.shard.store.trust_settings_until(self.trusted_until.get());
             }
             self.controller.set(status.controller);
+            self.shard.store.ages().set_behind_others(status.far_ahead_ms.saturating_neg());
+            self.note_reached(&status).await;
             drop(std::mem::replace(
                 &mut doubted,
                 (!self.is_in_touch()).then(|| self.shard.metrics.metadata_doubted.enter()),
             ));
-            newest = status.nodes.iter().map(|(_, _, version)| *version).max().unwrap_or(0);
-            reactor::sleep(METADATA_CHECKED_EVERY).await;
+            newest = status.nodes.iter().map(|node| node.uses).max().unwrap_or(0);
+            let _ = reactor::timeout(METADATA_CHECKED_EVERY, self.ask_status.notified()).await;
         }
     }
 
@@ -209,7 +221,7 @@ impl Streams {
 
     /// As of a moment ago.
     pub fn controller(&self) -> Option<NodeId> {
-        self.controller.get()
+        self.controller.get().filter(|node| self.cluster.just_lost() != Some(*node))
     }
 
     /// So many bytes were sent to a replica that is being moved: `leader.replication.throttled.rate` is shared out among the shards.
@@ -310,6 +322,10 @@ impl Streams {
 
     /// The shard uses another image, in which other nodes may be live.
     pub fn has_new_image(&self) {
+        if !self.is_in_touch() {
+            self.ask_status.notify_one();
+        }
+        self.recent.note(self.shard.image().version());
         self.tend.notify_one();
     }
 

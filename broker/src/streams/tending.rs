@@ -17,11 +17,11 @@ use crate::control::command::Mode;
 use crate::control::commands::change_replicas::{Asked, ChangeReplicas};
 use crate::limits::{
     COPIES_BESIDE_DAMAGED, FENCED_IN_SYNC, HANDED_OVER_AGAIN_AFTER, HELD_MAX, PARTITIONS_A_CHANGE,
-    PARTITIONS_STEP, REPLICAS_LOOKED_AT_EVERY, REPLICAS_WAITED_FOR, STOP_STEP, STREAM_SILENCE,
-    UNREACHED_IN_SYNC,
+    PARTITIONS_STEP, REPLICAS_LOOKED_AT_EVERY, REPLICAS_WAITED_FOR, STOP_FEEDS_FOR, STOP_STEP,
+    STREAM_SILENCE, UNREACHED_IN_SYNC,
 };
 use crate::replication::in_sync::Change;
-use crate::replication::leader::Wait;
+use crate::replication::leader::{Leader, Wait};
 use crate::shard::lead::{Appends, Followers};
 
 /// For as long as the shard lives.
@@ -81,6 +81,16 @@ struct Seen<'a> {
 }
 
 impl Seen<'_> {
+    /// Also before its mark, and behind what its stream carries for others: a stream that stood still would have been given up.
+    fn gets_on(&self) -> bool {
+        match self.copy.state.get() {
+            _ if self.fenced_for.is_some() => false,
+            State::Closed(_) => false,
+            State::Feeding(_) => true,
+            _ => self.open_for > Some(STREAM_SILENCE + REPLICAS_LOOKED_AT_EVERY),
+        }
+    }
+
     fn is_close_behind(&self) -> bool {
         self.is_fed && self.behind_for < UNREACHED_IN_SYNC
     }
@@ -130,13 +140,15 @@ fn look_at(streams: &Streams, led: &Led) -> bool {
         all.push(Seen { copy, is_member, fenced_for, open_for, is_fed, behind_for });
     }
     let committed = led.rule.borrow().high_watermark();
-    let stands_for = behind_for(&led.awaits, committed, end);
-    let followers = match 1 + all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none()).count() {
-        live if live < led.copies_min.get() => Followers::TooFew,
-        _ if stands_for >= REPLICAS_WAITED_FOR => Followers::Silent,
-        _ => Followers::Enough,
-    };
-    if led.lead.followers.replace(followers) != followers {
+    // For anything more: followers that are far behind and go on are no reason to give way.
+    let next = committed.map_or(end, |committed| Offset(committed.0 + 1).min(end));
+    let stands_for = behind_for(&led.awaits, committed, next);
+    let followers = followers(led, &all, stands_for);
+    let in_doubt =
+        streams.replica(log.id()).is_some_and(|own| streams.may_be_replaced(&own.described.borrow().0));
+    if (led.lead.followers.replace(followers), led.lead.is_in_doubt.replace(in_doubt))
+        != (followers, in_doubt)
+    {
         led.partition.lead_has_changed();
     }
     let lag = led.copies.iter().map(|copy| (end.0 - has(led, copy).0).max(0) as u64).sum();
@@ -166,6 +178,22 @@ fn look_at(streams: &Streams, led: &Led) -> bool {
         && all.iter().all(has_all)
 }
 
+fn followers(led: &Led, all: &[Seen<'_>], stands_for: Duration) -> Followers {
+    let (log, rule) = (&led.partition.log, led.rule.borrow());
+    let count = |so: fn(&Seen<'_>) -> bool| 1 + all.iter().filter(|seen| seen.is_member && so(seen)).count();
+    // One batch may take that long to get to them.
+    let is_on_its_way = 1 + all.iter().filter(|seen| seen.is_member && seen.gets_on()).count()
+        >= rule.set().needed(led.copies_min.get())
+        && rule.high_watermark().is_none_or(|committed| committed < log.flushed_offset());
+    if count(|seen| seen.fenced_for.is_none()) < led.copies_min.get() {
+        Followers::TooFew
+    } else if stands_for >= REPLICAS_WAITED_FOR && !is_on_its_way {
+        Followers::Silent
+    } else {
+        Followers::Enough
+    }
+}
+
 fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Duration) {
     let (set, leaves) =
         (led.rule.borrow().set().clone(), |seen: &Seen<'_>| led.leaving.get() == Some(seen.copy.log));
@@ -193,13 +221,18 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
         set.members().iter().copied().filter(is_given_up).chain(going.iter().map(|seen| seen.copy.log));
     let mut is_close = false;
     for change in going.map(Change::Out).chain(coming.map(|seen| Change::In(seen.copy.log))) {
+        let lost = if let Change::Out(log) = change { Some(log).filter(is_given_up) } else { None };
         // As with records: who is asked in an election must know what was deleted.
         let knows_start = led.rule.borrow().set().changed(change).is_some_and(|new| {
-            let needed = new.needed(led.copies_min.get()).min(new.members().len());
+            let needed = new.needed(lost.map_or(led.copies_min.get(), |_| 1)).min(new.members().len());
             led.start_of(&new, needed) >= led.lead.start.get().max(led.first_start)
         });
+        let ask = |rule: &mut Leader| match lost {
+            Some(lost) => rule.ask_without(lost),
+            None => rule.ask(change),
+        };
         is_close |= knows_start
-            && led.rule.borrow_mut().ask(change) == Err(Wait::Behind)
+            && ask(&mut led.rule.borrow_mut()) == Err(Wait::Behind)
             && matches!(change, Change::In(_));
     }
     let now = reactor::now();
@@ -241,8 +274,11 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
         }
         return streams.ask_for(log.id(), Asked::Renew(epoch, damaged));
     }
+    // It will not answer, so what `acks=1` has left here alone would be cut.
+    let best = members().filter(|seen| seen.is_fed).map(|seen| seen.copy.end.get()).max();
+    let has_sent_all = best.is_none_or(|best| best >= Some(log.flushed_offset()));
     let is_unwell = led.lead.followers.get() == Followers::Silent
-        || streams.shard.store.is_full()
+        || (streams.shard.store.is_full() && has_sent_all)
         || led.partition.is_damaged();
     if others_can && is_unwell && streams.replica(log.id()).is_some_and(|replica| replica.gives_way()) {
         return streams.ask_for(log.id(), Asked::Close(epoch));
@@ -269,7 +305,7 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
             led.hands_over.set(Some(now));
             set_appends(Appends::Held);
         }
-        Some(since) if now.since(since) >= HELD_MAX => {
+        Some(since) if now.since(since) >= HELD_MAX && !(streams.is_stopping.get() && is_feeding(led)) => {
             led.hands_over.set(None);
             led.not_before.set(now + HANDED_OVER_AGAIN_AFTER);
             set_appends(Appends::Taken);
@@ -297,13 +333,22 @@ pub(super) async fn hand_over_all(streams: &Streams) {
         }
         pace.step().await;
     }
-    while let Some(led) = handed.last().filter(|_| began.elapsed() < 2 * HELD_MAX) {
-        if led.is_current() || streams.leaderless.borrow().contains(&led.partition.log.id()) {
+    while let Some(led) = handed.last() {
+        let is_open = led.is_current() || streams.leaderless.borrow().contains(&led.partition.log.id());
+        if is_open && began.elapsed() < if is_feeding(led) { STOP_FEEDS_FOR } else { 2 * HELD_MAX } {
             reactor::sleep(STOP_STEP).await;
         } else {
             handed.pop();
         }
     }
+}
+
+/// Whether it has records that no member has, and one is getting them: `acks=1` would lose these.
+fn is_feeding(led: &Led) -> bool {
+    let members = || led.copies.iter().filter(|copy| led.rule.borrow().set().has(copy.log));
+    led.is_current()
+        && members().all(|copy| copy.end.get() < Some(led.partition.log.flushed_offset()))
+        && members().any(|copy| matches!(copy.state.get(), State::Feeding(_)))
 }
 
 impl Streams {

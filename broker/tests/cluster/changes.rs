@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::admin::{Admin, eventually};
@@ -18,7 +18,7 @@ use crate::support::records::{
 use crate::support::{Broker, ends};
 use crate::{PARTITIONS, QUICK, TOPIC, ask, ready};
 
-fn write(node: &Broker, topic: &str, (partitions, count): (i32, usize), sent: &mut Vec<Record>) {
+pub(crate) fn write(node: &Broker, topic: &str, (partitions, count): (i32, usize), sent: &mut Vec<Record>) {
     let (from, mut random) = (sent.len(), Random::new(sent.len() as u64));
     sent.extend((0..count).map(|at| Record::new(at as i32 % partitions, random.bytes(1_000))));
     send_all(
@@ -29,7 +29,7 @@ fn write(node: &Broker, topic: &str, (partitions, count): (i32, usize), sent: &m
     );
 }
 
-fn filled(node: &Broker) -> Vec<Record> {
+pub(crate) fn filled(node: &Broker) -> Vec<Record> {
     Admin::new(node).try_create(&NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(-1))).unwrap();
     let mut sent = Vec::new();
     write(node, TOPIC, (PARTITIONS, 300), &mut sent);
@@ -37,7 +37,7 @@ fn filled(node: &Broker) -> Vec<Record> {
 }
 
 /// What a command says that has to succeed.
-fn done(node: &Broker, words: &[&str]) -> String {
+pub(crate) fn done(node: &Broker, words: &[&str]) -> String {
     let (code, said) = ask(node, words);
     assert_eq!(code, 0, "{words:?}: {said}");
     said
@@ -65,11 +65,12 @@ fn recover(data: &Path, words: &[&str]) -> (bool, String) {
 }
 
 fn first_segment(node: &Broker) -> String {
-    let found = Command::new("find")
-        .arg(node.data_dir())
-        .args(["-path", "*orders*", "-name", "*.log"])
-        .output()
-        .unwrap();
+    segment_of(node, "*orders*")
+}
+
+fn segment_of(node: &Broker, path: &str) -> String {
+    let found =
+        Command::new("find").arg(node.data_dir()).args(["-path", path, "-name", "*.log"]).output().unwrap();
     String::from_utf8(found.stdout).unwrap().lines().min().unwrap().to_owned()
 }
 
@@ -232,6 +233,24 @@ fn a_recovery_wants_the_newest_metadata_that_are_left() {
 }
 
 #[test]
+fn two_lost_disks_of_four_are_filled_though_all_copies_are_asked_for() {
+    let mut nodes: [Broker; 5] = ready(&["min.insync.replicas=4"]);
+    Admin::new(&nodes[0])
+        .try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[1, 2, 4, 5]])))
+        .unwrap();
+    let mut sent = Vec::new();
+    write(&nodes[0], TOPIC, (1, 10), &mut sent);
+    nodes[3..].iter_mut().for_each(wipe);
+    for node in ["4", "5"] {
+        eventually("it is given up", || ask(&nodes[0], &["replace", node]).0 == 0);
+    }
+    nodes[3..].iter_mut().for_each(Broker::restart);
+    done(&nodes[0], &["wait", "--timeout", "60"]);
+    write(&nodes[0], TOPIC, (1, 10), &mut sent);
+    assert_topic_holds(nodes[0].bootstrap(), TOPIC, 1, &sent);
+}
+
+#[test]
 fn a_damaged_replica_is_filled_anew() {
     let [mut first, mut second, _third] = ready(&["leader.imbalance.check.interval.seconds=1"]);
     Admin::new(&first)
@@ -259,6 +278,35 @@ fn a_damaged_replica_is_filled_anew() {
     second.restart();
     eventually("it is filled anew", || {
         sum(&second, "corelane_logs_offline") < 1.0 && sum(&second, "corelane_stored_bytes") > 3e5
+    });
+}
+
+#[test]
+fn a_position_that_is_damaged_on_one_replica_is_told_by_another() {
+    let [mut first, second, _third] =
+        ready(&["offsets.topic.num.partitions=1", "leader.imbalance.check.interval.seconds=1"]);
+    filled(&first);
+    let group: BaseConsumer =
+        client_config(second.bootstrap(), &[&QUICK[..], &[("group.id", "damaged")]].concat())
+            .create()
+            .unwrap();
+    let mut position = TopicPartitionList::new();
+    position.add_partition_offset(TOPIC, 0, Offset::Offset(7)).unwrap();
+    eventually("it is committed", || group.commit(&position, CommitMode::Sync).is_ok());
+    done(&first, &["wait"]);
+    first.stop();
+    let segment = segment_of(&first, "*consumer_offsets*");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(7).position(|some| some == b"damaged").unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+    first.restart();
+    first.await_said("a damaged replica is given up");
+    eventually("it is told", || {
+        group.committed_offsets(position.clone(), Duration::from_secs(2)).is_ok_and(|told| {
+            assert_eq!(told.elements()[0].offset(), Offset::Offset(7));
+            true
+        })
     });
 }
 

@@ -1,10 +1,13 @@
 //! Three processes as one broker, with librdkafka: each node is killed, paused and stopped in turn under load. `CLUSTER_ROUNDS` says how often.
-//! And who is not taken for a node. [`changes`] has nodes and disks that come and go.
+//! And who is not taken for a node. [`changes`] has nodes and disks that come and go, [`kinds`] nodes that differ, [`troubles`] cables and disks.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
 
 mod changes;
+mod kinds;
+mod relay;
 #[path = "../support/mod.rs"]
 mod support;
+mod troubles;
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -62,7 +65,11 @@ fn is_whole(node: &Broker) -> bool {
 }
 
 /// One record to each partition, again and again; all of them, and when each round was acknowledged.
-fn write(bootstrap: &str, (rounds, stop): (&AtomicUsize, &AtomicBool)) -> (Vec<Record>, Vec<Instant>) {
+fn write(
+    bootstrap: &str,
+    (rounds, stop): (&AtomicUsize, &AtomicBool),
+    pause: Duration,
+) -> (Vec<Record>, Vec<Instant>) {
     let settings = [
         &QUICK[..],
         &[
@@ -83,12 +90,13 @@ fn write(bootstrap: &str, (rounds, stop): (&AtomicUsize, &AtomicBool)) -> (Vec<R
         sent.extend(records);
         times.push(Instant::now());
         rounds.fetch_add(1, Ordering::SeqCst);
+        std::thread::sleep(pause);
     }
     (sent, times)
 }
 
 /// As the one member of a group, until it has so many as `wanted` says when `stop` is set.
-fn read(bootstrap: &str, (wanted, stop): (&AtomicUsize, &AtomicBool)) -> Vec<Record> {
+fn read(bootstrap: &str, (wanted, stop): (&AtomicUsize, &AtomicBool), count: &AtomicUsize) -> Vec<Record> {
     let settings = [
         &QUICK[..],
         &[
@@ -96,6 +104,7 @@ fn read(bootstrap: &str, (wanted, stop): (&AtomicUsize, &AtomicBool)) -> Vec<Rec
             ("auto.offset.reset", "earliest"),
             ("auto.commit.interval.ms", "100"),
             ("fetch.wait.max.ms", "50"),
+            ("socket.timeout.ms", "1100"),
         ],
     ]
     .concat();
@@ -107,6 +116,7 @@ fn read(bootstrap: &str, (wanted, stop): (&AtomicUsize, &AtomicBool)) -> Vec<Rec
     {
         if let Some(Ok(message)) = consumer.poll(Duration::from_millis(50)) {
             got.push(Record::of_message(&message));
+            count.fetch_add(1, Ordering::SeqCst);
             last = Instant::now();
         }
     }
@@ -127,8 +137,8 @@ fn any_node_may_be_killed_paused_or_stopped_and_nothing_is_lost_or_comes_twice()
     let mut troubles = Vec::new();
     let ((sent, times), got) = std::thread::scope(|scope| {
         let (ends, _reader_ends) = (SetAtEnd(&stop), SetAtEnd(&is_written));
-        let writer = scope.spawn(|| write(&bootstrap, (&rounds, &stop)));
-        let reader = scope.spawn(|| read(&bootstrap, (&rounds, &is_written)));
+        let writer = scope.spawn(|| write(&bootstrap, (&rounds, &stop), Duration::ZERO));
+        let reader = scope.spawn(|| read(&bootstrap, (&rounds, &is_written), &AtomicUsize::new(0)));
         for round in 0..std::env::var("CLUSTER_ROUNDS").map_or(3, |rounds| rounds.parse().unwrap()) {
             eventually("all replicas are in sync", || nodes.iter().all(is_whole));
             goes_on("records are acknowledged");
@@ -214,6 +224,17 @@ fn a_node_that_was_paused_deletes_nothing_by_a_retention_that_was_raised_meanwhi
     assert_topic_holds(first.bootstrap(), TOPIC, 1, &sent);
     retain("1");
     eventually("retention goes on", || first.said().contains("retention has deleted records"));
+}
+
+#[test]
+fn nodes_reach_each_other_when_a_client_has_all_connections() {
+    let [first, second, mut third] = ready(&["max.connections=20"]);
+    let _idle: Vec<_> = [&first, &second]
+        .iter()
+        .flat_map(|node| (0..40).map(|_| TcpStream::connect(node.bootstrap()).unwrap()))
+        .collect();
+    third.kill();
+    third.restart();
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use wire::kafka::add_raft_voter::AddRaftVoterRequest;
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
@@ -36,6 +37,7 @@ use wire::kafka::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 use wire::kafka::offset_fetch::OffsetFetchRequest;
+use wire::kafka::remove_raft_voter::RemoveRaftVoterRequest;
 use wire::kafka::unregister_broker::UnregisterBrokerRequest;
 use wire::kafka::update_features::UpdateFeaturesRequest;
 use wire::kafka::{Message, Reader, Request, Str};
@@ -158,6 +160,8 @@ fn what_one_node_has_nothing_of_is_answered_as_by_kafka() {
     });
     client.is_answered_as_by_kafka::<UnregisterBrokerRequest>("unregister_broker", |_, _| {});
     assert_eq!(client.ask(0, &UnregisterBrokerRequest { broker_id: 1, ..Default::default() }).error_code, 42);
+    client.is_answered_as_by_kafka::<AddRaftVoterRequest>("add_raft_voter", |_, _| {});
+    client.is_answered_as_by_kafka::<RemoveRaftVoterRequest>("remove_raft_voter", |_, _| {});
     client.is_answered_as_by_kafka::<UpdateFeaturesRequest>("update_features", |_, answer| {
         // Its voters could change.
         answer.error_message = answer.error_message.as_ref().map(|text| text.replace("0-1", "0-0").into());

@@ -19,7 +19,7 @@ impl Faults {
     }
 
     /// What the broker is started with.
-    pub fn env(&self) -> [(&'static str, &Path); 1] {
+    pub fn env(&self) -> [(&'static str, &'static Path); 1] {
         // Leaked by each test once: the path outlives every start.
         let path: &'static Path = Box::leak(self.path().into_boxed_path());
         [("REACTOR_FAULTS", path)]

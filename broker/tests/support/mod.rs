@@ -42,6 +42,7 @@ struct Process {
     /// The data folder, if not in `dir`.
     data: Option<PathBuf>,
     env: Vec<(&'static str, PathBuf)>,
+    program: Option<PathBuf>,
     port: u16,
     settings: Vec<String>,
     cores: u32,
@@ -81,8 +82,21 @@ impl Broker {
         std::array::from_fn(|node| {
             let settings = of(node);
             let settings: Vec<&str> =
-                [list.as_str(), "cores=1"].into_iter().chain(settings.iter().map(String::as_str)).collect();
+                settings.iter().map(String::as_str).chain([list.as_str(), "cores=1"]).collect();
             Self::launch(ports[node], None, &[], &settings)
+        })
+    }
+
+    /// The same behind relays. `of` is told the port of each node, and answers at which the others are to call it, and its variables.
+    pub fn launch_behind<const NODES: usize>(
+        mut of: impl FnMut(u16) -> (u16, [(&'static str, &'static Path); 1]),
+        settings: &[&str],
+    ) -> [Self; NODES] {
+        let all = [0; NODES].map(|_| free_port()).map(|port| (port, of(port)));
+        let list = format!("cluster={}", all.map(|(_, (called, _))| format!("127.0.0.1:{called}")).join(","));
+        std::array::from_fn(|node| {
+            let ((port, (_, env)), id) = (all[node], format!("node.id={}", node + 1));
+            Self::launch(port, None, &env, &[&[list.as_str(), &id, "cores=1"], settings].concat())
         })
     }
 
@@ -98,6 +112,7 @@ impl Broker {
             dir: tempfile::Builder::new().prefix("corelane-test-").tempdir().unwrap(),
             data: data.map(Path::to_path_buf),
             env: env.iter().map(|(name, path)| (*name, path.to_path_buf())).collect(),
+            program: None,
             port,
             settings: settings.iter().filter(|s| !is_ours(s)).map(|s| (*s).to_owned()).collect(),
             cores: settings.iter().find_map(|s| number_of(s, CORES)).unwrap_or(2),
@@ -241,6 +256,11 @@ impl Broker {
         self.restart();
     }
 
+    /// Another program from the next start on; none is the one that was built.
+    pub fn set_program(&mut self, program: Option<PathBuf>) {
+        self.process.as_mut().expect("a process of ours").program = program;
+    }
+
     /// Another number of cores from the next start on.
     pub fn set_cores(&mut self, cores: u32) {
         self.process.as_mut().expect("a process of ours").cores = cores;
@@ -343,7 +363,7 @@ impl Process {
         let built = || env!("CARGO_BIN_EXE_corelane").into();
         // A binary from elsewhere has no disks that fail on demand.
         let named = std::env::var_os("CORELANE_BIN").filter(|_| self.env.is_empty());
-        let program = named.unwrap_or_else(built);
+        let program = self.program.clone().map(Into::into).or(named).unwrap_or_else(built);
         let mut command = match self.descriptors {
             Some(most) => {
                 let mut shell = Command::new("sh");
@@ -387,7 +407,7 @@ fn number_of(setting: &str, name: &str) -> Option<u32> {
 /// these could take it while a killed broker is away, and a client that connects to it could even meet itself.
 ///
 /// With `listen=direct` the shards have the ports that follow, so these are kept free too.
-fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     let start = u16::try_from(std::process::id() % 1000).unwrap() * PORTS_EACH;
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     (0..1000)

@@ -117,6 +117,8 @@ pub struct AgeClock {
     kept: Cell<Belief>,
     /// A doubt was told of.
     logged: Cell<bool>,
+    /// See [`AgeClock::set_behind_others`].
+    behind_others_ms: Cell<i64>,
 }
 
 impl AgeClock {
@@ -137,7 +139,17 @@ impl AgeClock {
             doubted_ms: Cell::new(None),
             kept: Cell::new(believed),
             logged: Cell::new(false),
+            behind_others_ms: Cell::new(0),
         }
+    }
+
+    /// Others will judge what is dated here, and their clocks are ahead by so much: dates are given by theirs. Nothing gets old sooner for it.
+    pub fn set_behind_others(&self, behind_ms: i64) {
+        self.behind_others_ms.set(behind_ms.max(0));
+    }
+
+    fn of_others(&self, wall_ms: i64) -> i64 {
+        wall_ms.saturating_add(self.behind_others_ms.get())
     }
 
     /// The time by which gets old what this broker has dated.
@@ -154,7 +166,7 @@ impl AgeClock {
     pub(crate) fn moment(&self) -> Moment {
         let wall_ms = reactor::wall_clock_ms();
         let now_ms = self.look(wall_ms, monotonic_ms()).own;
-        Moment { now: Timestamp(now_ms), to_date: Timestamp(now_ms.max(wall_ms)) }
+        Moment { now: Timestamp(now_ms), to_date: Timestamp(now_ms.max(self.of_others(wall_ms))) }
     }
 
     /// The time by which records get old.
@@ -165,7 +177,7 @@ impl AgeClock {
     /// What time it may be.
     pub fn clocks(&self) -> Clocks {
         let wall_ms = reactor::wall_clock_ms();
-        clocks(self.look(wall_ms, monotonic_ms()), wall_ms)
+        clocks(self.look(wall_ms, monotonic_ms()), self.of_others(wall_ms))
     }
 
     /// When a file was last changed, or later, by the date that it has.

@@ -92,6 +92,17 @@ impl ProducerBudget {
         is_open && self.shares.allow(origin, SLOT_BYTES, limit)
     }
 
+    /// Followers remember whom their leaders have taken, of no known client and whatever is left: one client of two leaders could fill them.
+    /// So for an address that holds little, these do not count.
+    pub(super) fn has_room_beside_followed(&self, origin: Origin) -> bool {
+        let limit = self.limit_bytes();
+        let has_room = origin != Origin::UNKNOWN
+            && self.shares.held_by_address(origin) <= limit / PRODUCER_BYTES_LITTLE_ONE_IN
+            && self.shares.allow(origin, SLOT_BYTES, limit + self.shares.held_by_address(Origin::UNKNOWN));
+        self.refused.all.set(self.refused.all.get() - u64::from(has_room));
+        has_room
+    }
+
     /// A new producer is refused.
     pub(super) fn refuse(&self) {
         self.refused.add(1);

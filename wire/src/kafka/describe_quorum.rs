@@ -46,6 +46,8 @@ messages! {
         high_watermark: i64 [0+],
         current_voters: Vec<ReplicaState> [0+],
         observers: Vec<ReplicaState> [0+],
+        /// Corelane's own; 0 of a node that is alone.
+        cluster_version: i16 [0+ tag 10000],
     }
 
     /// How far one node is.
@@ -55,12 +57,18 @@ messages! {
         log_end_offset: i64 [0+],
         last_fetch_timestamp: i64 [1+ ignorable] = -1,
         last_caught_up_timestamp: i64 [1+ ignorable] = -1,
-        /// Corelane's own, as are the next two; Kafka's tools skip them. It is being removed.
+        /// Corelane's own, as are the next ones; Kafka's tools skip them. It is being removed.
         is_leaving: bool [0+ tag 10000],
         /// Its disk was given up, and no other has come.
         lacks_disk: bool [0+ tag 10001],
         /// Where the other nodes call it, be it up or not.
         address: Str [0+ tag 10002],
+        /// The newest version of a cluster that it knows; 0 if it is not reached.
+        knows: i16 [0+ tag 10003],
+        /// It gets no replicas.
+        only_votes: bool [0+ tag 10004],
+        /// Each of its shards is a broker, and its number here is that of the first.
+        is_direct: bool [0+ tag 10005],
     }
 
     /// Where one node is reached.

@@ -9,6 +9,7 @@ use wire::kafka::Request;
 macro_rules! for_each_api {
     ($each:ident) => {
         $each!(add_partitions_to_txn AddPartitionsToTxnRequest AddPartitionsToTxnResponse);
+        $each!(add_raft_voter AddRaftVoterRequest AddRaftVoterResponse);
         $each!(alter_client_quotas AlterClientQuotasRequest AlterClientQuotasResponse);
         $each!(alter_configs AlterConfigsRequest AlterConfigsResponse);
         $each!(alter_partition_reassignments AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse);
@@ -53,6 +54,7 @@ macro_rules! for_each_api {
         $each!(offset_fetch OffsetFetchRequest OffsetFetchResponse);
         $each!(offset_for_leader_epoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse);
         $each!(produce ProduceRequest ProduceResponse);
+        $each!(remove_raft_voter RemoveRaftVoterRequest RemoveRaftVoterResponse);
         $each!(sasl_authenticate SaslAuthenticateRequest SaslAuthenticateResponse);
         $each!(sasl_handshake SaslHandshakeRequest SaslHandshakeResponse);
         $each!(share_group_heartbeat ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse);

@@ -4,6 +4,7 @@
 
 use std::hash::Hash;
 
+use reactor::planted::{Planted, planted};
 use storage::types::{LeaderEpoch, LogId};
 
 use crate::control::command::{Command, Decided, Decision, Refusal, Rules};
@@ -52,6 +53,15 @@ impl Command for ChangeReplicas {
 
 fn granted(changes: &mut Changes<'_>, partition: &Partition, asked: Asked) -> Option<Partition> {
     match asked {
+        Asked::Close(epoch)
+            if epoch == partition.leader_epoch && planted(Planted::HandOverWithoutClosing) =>
+        {
+            let is_next = |each: &&Replica| {
+                each.in_sync && changes.image.is_live(each.node) && partition.leader != Some(each.log)
+            };
+            let leader = partition.replicas.iter().find(is_next).map(|next| next.log);
+            Some(Partition { leader, ..partition.closed(changes.version()) })
+        }
         Asked::Close(epoch) => {
             (epoch == partition.leader_epoch).then(|| partition.in_next_epoch(changes.version()))
         }

@@ -65,6 +65,10 @@ impl Command for CreatePartitions {
                 let checked = assignments.iter().map(|nodes| manual(image, nodes, Some(factor)));
                 checked.collect::<Result<Replicas, _>>()?
             }
+            None if factor > image.staying().count() => {
+                let text = format!("There are fewer than {factor} nodes for the replicas of new partitions.");
+                return Err(Refusal::new(ErrorCode::InvalidReplicationFactor, text));
+            }
             None => spread(image, added, factor),
         };
         rules.partitions_left -= added;

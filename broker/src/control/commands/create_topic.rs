@@ -151,8 +151,8 @@ fn replicas(rules: &Rules<'_>, topic: &CreateTopic) -> Result<Replicas, Refusal>
     let nodes = rules.image.staying().count();
     let mut factor = usize::try_from(factor).unwrap_or(1);
     if factor > nodes {
-        if !topic_name::is_internal(&topic.name) && topic.replication_factor != -1 {
-            let shards = rules.image.broker_ids().are_shards();
+        if nodes == 0 || (!topic_name::is_internal(&topic.name) && topic.replication_factor != -1) {
+            let shards = rules.image.broker_ids(rules.image.local_node()).are_shards();
             let what = if shards { "node(s), of which each broker is a shard, are" } else { "broker(s) are" };
             let text = format!(
                 "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} \

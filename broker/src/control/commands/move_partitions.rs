@@ -26,8 +26,8 @@ pub enum Wish {
     Cancel,
     /// That its preferred replica leads.
     Preferred,
-    /// That the best of its live replicas leads, whatever it lacks.
-    Unclean,
+    /// That the best of its live replicas leads, whatever it lacks. Ordinary elections that began up to this version have had their time.
+    Unclean(u64),
 }
 
 impl Command for MovePartitions {
@@ -54,7 +54,9 @@ impl Command for MovePartitions {
                 return Err(Refusal::new(ErrorCode::InvalidRequest, "The partition is named twice."));
             }
             let after = wished(&changes, partition, wish)?;
-            forced.extend((*wish == Wish::Unclean && after != *partition).then_some((&named.name, *index)));
+            forced.extend(
+                (matches!(wish, Wish::Unclean(_)) && after != *partition).then_some((&named.name, *index)),
+            );
             changes.put(*topic, partition, after);
             Ok(())
         };
@@ -88,7 +90,13 @@ fn wished(changes: &Changes<'_>, partition: &Partition, wish: &Wish) -> Result<P
             Err(Refusal::new(ErrorCode::PreferredLeaderNotAvailable, "The partition is being reassigned."))
         }
         Wish::Preferred => Ok(partition.moved_to(partition.target())),
-        Wish::Unclean => unclean(changes, partition),
+        Wish::Unclean(overdue)
+            if partition.closed_at > *overdue
+                && partition.can_elect(|replica| image.is_live(replica.node)) =>
+        {
+            Ok(partition.clone())
+        }
+        Wish::Unclean(_) => unclean(changes, partition),
     }
 }
 

@@ -67,9 +67,10 @@ pub(super) fn manual(image: &MetadataImage, brokers: &[i32], factor: Option<usiz
                 "The manual partition assignment includes broker {broker}, but no such broker is registered."
             ));
         };
-        if image.node(node).is_some_and(Node::is_leaving) {
+        if let Some(node) = image.node(node).filter(|node| !node.takes_replicas()) {
+            let why = if node.is_leaving() { "is being removed" } else { "only votes" };
             return invalid(format!(
-                "The manual partition assignment includes broker {broker}, which is being removed."
+                "The manual partition assignment includes broker {broker}, which {why}."
             ));
         }
         if !seen.insert(broker) {
@@ -124,7 +125,8 @@ pub(super) fn check_limits(
              topics must be deleted first."
         ));
     }
-    let shards: u64 = image.nodes().map(|node| u64::from(node.shards)).sum();
+    let shards: u64 =
+        image.nodes().filter(|node| !node.traits.only_votes).map(|node| u64::from(node.shards)).sum();
     let most = config.store.shard_partitions_max.saturating_mul(shards.max(1));
     if (has + added) as u64 > most {
         return refuse(format!(

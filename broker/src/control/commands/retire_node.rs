@@ -104,6 +104,10 @@ fn check_removal(image: &MetadataImage, node: NodeId) -> Result<(), String> {
     if left == 0 {
         return Err(format!("node {node} is the last one"));
     }
+    if image.nodes().all(|other| other.id == node || other.is_leaving() || other.traits.votes == Some(false))
+    {
+        return Err(format!("no node but {node} may vote: see `corelane cluster vote`"));
+    }
     // The broker's own topics shrink with their cluster.
     if let Some(those) = those(image, |topic, partition| !topic.internal && partition.target().len() > left) {
         return Err(format!(

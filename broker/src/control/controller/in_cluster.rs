@@ -14,7 +14,7 @@ use tracing::{error, info, warn};
 use wire::kafka::ErrorCode;
 
 use super::{Controller, Proposal, Working, end_if_unknown, rest};
-use crate::cluster::messages::{Ask, Event, Later, Office};
+use crate::cluster::messages::{Ask, Event, Later, Nodes, Office};
 use crate::cluster::{Client, Unseated, end_unseated};
 use crate::control::command::{Decision, Mode, Refusal};
 use crate::control::duties::Duties;
@@ -24,10 +24,12 @@ use crate::control::limits::JOBS_MAX;
 use crate::control::membership::{Who, groups_of, image_of, local, own};
 use crate::control::metadata_log::{LogError, Room, decode_groups, encode_groups, frames};
 use crate::control::seating::Seating;
+use crate::ids::NodeId;
 use crate::limits::{CHANGE_WAITED_FOR, QUORUM_SILENCE};
 use crate::metadata::image::{Inconsistent, MetadataImage};
 use crate::metadata::records::Record;
-use crate::metadata::records::member::MemberRecord;
+use crate::metadata::records::member::{Founder, MemberRecord};
+use crate::metadata::version::{OLDEST, Traits};
 use crate::quorum::{Body, Entry, Index, Message, Point, Said, Write};
 
 /// See the module.
@@ -116,7 +118,7 @@ impl InCluster {
     ) {
         let (events, cluster) = (self.events.clone(), self.cluster.clone());
         let mut member = Member { own: self, controller, jobs: Jobs::default() };
-        member.tell_live();
+        member.tell_nodes();
         loop {
             while member.jobs.len() < JOBS_MAX
                 && let Ok(next) = requests.try_recv()
@@ -200,7 +202,22 @@ impl Member {
 
     fn must_register(&self) -> bool {
         let image = &self.controller.image;
-        self.own.registration.1.is_some() || !image.is_live(image.local_node())
+        if self.own.registration.1.is_some() {
+            return image.hindrance(image.local_node(), self.started_with()).is_none();
+        }
+        !image.is_live(image.local_node())
+    }
+
+    /// One that may not register answers its controller all the same, and would lead what it led in its last life.
+    fn must_fence_itself(&self) -> bool {
+        let image = &self.controller.image;
+        self.own.registration.1.is_some() && !self.must_register() && image.is_live(image.local_node())
+    }
+
+    /// Its traits, and the newest version that it knows.
+    fn started_with(&self) -> (Traits, u8) {
+        let Some(own) = &self.controller.config.cluster else { unreachable!("it is of a cluster") };
+        (own.traits, own.version)
     }
 
     /// Asks for a turn when there is something to decide, and decides when it is there.
@@ -226,6 +243,7 @@ impl Member {
         };
         let wants = !self.jobs.is_empty()
             || self.must_register()
+            || self.must_fence_itself()
             || self.own.elections.are_due()
             || self.own.duties.are_due()
             || self.own.seating.is_due(&self.controller.image);
@@ -240,6 +258,9 @@ impl Member {
         // What keeps a cluster going is written on a full disk too, as long as it can be.
         let mut working = Working::new(config, image, Room::ForAll);
         let registers = self.must_register() && working.take_own(self.registration(after));
+        if self.must_fence_itself() {
+            working.take_own(vec![Record::Life { node: image.local_node().0, is_live: false }]);
+        }
         for node in office.iter().flat_map(|office| &office.silent).filter(|node| image.is_live(**node)) {
             warn!(%node, "a node is silent, and is fenced");
             working.take_own(vec![Record::Life { node: node.0, is_live: false }]);
@@ -280,16 +301,26 @@ impl Member {
         if image.cluster_id().is_empty() {
             records.push(Record::Cluster { id: founding.cluster_id.clone() });
         }
+        let (own, version) = self.started_with();
         if image.seats().is_none() {
+            records.extend((version > OLDEST).then_some(Record::Version { version }));
             records.extend(founding.seats().all.into_iter().map(Box::new).map(Record::Seat));
             let unknown = founding.founders.iter().filter(|founder| image.node(founder.node).is_none());
-            records.extend(
-                unknown.map(|founder| Record::Shards { node: founder.node.0, count: founder.disk.shards }),
-            );
+            for Founder { node: NodeId(node), disk } in unknown {
+                let traits = Traits { only_votes: true, ..Traits::default() };
+                records.push(Record::Shards { node: *node, count: disk.shards.max(1) });
+                records.extend((disk.shards == 0).then_some(Record::Traits { node: *node, traits }));
+            }
         }
         records.push(self.own.seating.registration(image, after.index));
         records.extend(self.own.registration.0.iter().cloned());
-        records.push(Record::Life { node: image.local_node().0, is_live: true });
+        let (node, known) = (
+            image.local_node().0,
+            image.node(image.local_node()).map(|node| node.traits).unwrap_or_default(),
+        );
+        let traits = Traits { votes: known.votes, ..own };
+        records.extend((traits != known).then_some(Record::Traits { node, traits }));
+        records.push(Record::Life { node, is_live: true });
         records
     }
 
@@ -361,7 +392,8 @@ impl Member {
             self.controller.answers.add_behind_all(done);
         } else {
             self.controller.publish(Arc::new(image), changes, done).await;
-            self.tell_live();
+            self.tell_nodes();
+            self.controller.log.keep_room_for(self.controller.image.partition_count());
             self.own.elections.look(&self.controller.image);
         }
         if self.controller.log.wants_snapshot()
@@ -402,9 +434,13 @@ impl Member {
         self.settle(decided.done, &outcome)
     }
 
-    fn tell_live(&self) {
-        let live = self.controller.image.nodes().filter(|node| !node.is_fenced);
-        self.own.cluster.ask(Ask::Live(live.map(|node| node.id).collect()));
+    fn tell_nodes(&self) {
+        let image = &self.controller.image;
+        self.own.cluster.ask(Ask::Nodes(Nodes {
+            live: image.nodes().filter(|node| !node.is_fenced).map(|node| node.id).collect(),
+            traits: image.nodes().map(|node| (node.id, node.traits)).collect(),
+            version: image.cluster_version(),
+        }));
     }
 
     /// Until it is durable the quorum asks for no other, and this node promises nothing.

@@ -31,7 +31,7 @@ pub struct Now {
     pub monotonic_ms: i64,
     /// Milliseconds since 1970 ([`storage::AgeClock::to_date`]).
     pub wall_ms: i64,
-    /// The same by the clock that wrong wall clocks do not move ([`storage::AgeClock::now`]). Never later.
+    /// The same by the clock that wrong wall clocks do not move ([`storage::AgeClock::now`]). Never later; 0 while nothing may expire.
     pub believed_ms: i64,
 }
 

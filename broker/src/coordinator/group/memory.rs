@@ -50,6 +50,8 @@ pub struct GroupMemory {
     /// Records of groups on their way there.
     pub(super) records: RecordPace,
     logged: Cell<bool>,
+    /// Groups of other nodes may come here, whatever is left.
+    pub(crate) inherits: Cell<bool>,
     /// Of all groups of the shard.
     pub(super) lines: LogPace,
 }
@@ -63,6 +65,7 @@ impl GroupMemory {
             pending: Shares::new(limits::PENDING_BYTES_MAX),
             records: RecordPace::default(),
             logged: Cell::new(false),
+            inherits: Cell::new(false),
             lines: LogPace::default(),
         })
     }
@@ -88,7 +91,7 @@ impl GroupMemory {
         let limit = self.limit();
         let holds_little = self.held_with(origin, GROUP_BYTES) <= limit / LITTLE_ONE_IN;
         let open = if holds_little { limit } else { limit / 4 * 3 };
-        self.log_if_full(self.shares.allow(origin, GROUP_BYTES, open))
+        self.log_if_full(self.allows(origin, GROUP_BYTES, open))
     }
 
     /// Whether groups that exist may have new members or partitions that take so much for a client.
@@ -119,12 +122,25 @@ impl GroupMemory {
         let most = self.most.borrow().get(&origin.client().0).copied().unwrap_or(0);
         let is_open = self.held_with(origin, bytes) <= most.max(limit / LITTLE_ONE_IN);
         let open = if is_open { limit } else { limit / 8 * 7 };
-        self.shares.allow(origin, bytes, open)
+        self.allows(origin, bytes, open)
     }
 
     /// Whether members and positions that exist may take so much more for a client.
     pub(super) fn lets_grow(&self, origin: Origin, bytes: usize) -> bool {
-        bytes == 0 || self.log_if_full(self.shares.allow(origin, bytes, self.limit()))
+        bytes == 0 || self.log_if_full(self.allows(origin, bytes, self.limit()))
+    }
+
+    /// What is inherited is of no known client, and one of several nodes could fill this one by it: against an address that holds little
+    /// it does not count.
+    fn allows(&self, origin: Origin, bytes: usize, open: usize) -> bool {
+        let holds_little =
+            self.shares.held_by_address(origin).saturating_add(bytes) <= self.limit() / LITTLE_ONE_IN;
+        let spared = if holds_little && self.inherits.get() {
+            self.shares.held_by_address(Origin::UNKNOWN)
+        } else {
+            0
+        };
+        self.shares.allow(origin, bytes, open.saturating_add(spared))
     }
 
     /// What a client holds, with so much more.

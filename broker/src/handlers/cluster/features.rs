@@ -1,7 +1,8 @@
 //! Features (KIP-584): what `ApiVersions` says of them, and `UpdateFeatures`.
 //!
 //! Clients choose protocols by features, so none is named before all that it promises is built. Those here are for tools, which print
-//! them. Each has its highest level and cannot go down, so nothing of them is in the metadata yet.
+//! them. Each has its highest level and cannot go down, so nothing of them is in the metadata. A cluster has one
+//! more, its [`version`].
 
 use std::rc::Rc;
 
@@ -11,9 +12,14 @@ use wire::kafka::update_features::{
 };
 use wire::kafka::{ErrorCode, Str};
 
+use crate::cluster::messages::Status;
+use crate::control::command::Mode;
+use crate::control::commands::change_cluster::ChangeCluster;
 use crate::handlers::response::{Response, answer, answer_paced};
 use crate::handlers::sentences::Sentences;
 use crate::handlers::{Context, Incoming, Refusal, paced};
+use crate::metadata::image::MetadataImage;
+use crate::metadata::version;
 
 struct Feature {
     name: &'static str,
@@ -35,9 +41,15 @@ const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
+fn of_cluster(level: u8) -> Feature {
+    Feature { name: version::FEATURE, lowest: version::OLDEST.into(), level: level.into() }
+}
+
 /// What could be used, for this version of `ApiVersions`.
-pub fn supported(api_version: i16) -> Vec<SupportedFeatureKey> {
-    let told = FEATURES.iter().filter(|feature| feature.lowest > 0 || api_version >= LEVEL_0_FROM);
+pub fn supported(context: &Context, api_version: i16) -> Vec<SupportedFeatureKey> {
+    let own = context.config.cluster.as_ref().map(|own| of_cluster(own.version));
+    let told =
+        own.iter().chain(&FEATURES).filter(|feature| feature.lowest > 0 || api_version >= LEVEL_0_FROM);
     let key = |feature: &Feature| SupportedFeatureKey {
         name: Str::from_static(feature.name),
         min_version: feature.lowest,
@@ -47,13 +59,14 @@ pub fn supported(api_version: i16) -> Vec<SupportedFeatureKey> {
 }
 
 /// What is used; level 0 is told by silence.
-pub fn finalized() -> Vec<FinalizedFeatureKey> {
+pub fn finalized(context: &Context) -> Vec<FinalizedFeatureKey> {
+    let own = context.streams.as_ref().map(|_| of_cluster(context.shard.image().cluster_version()));
     let key = |feature: &Feature| FinalizedFeatureKey {
         name: Str::from_static(feature.name),
         max_version_level: feature.level,
         min_version_level: feature.level,
     };
-    FEATURES.iter().filter(|feature| feature.level > 0).map(key).collect()
+    own.iter().chain(&FEATURES).filter(|feature| feature.level > 0).map(key).collect()
 }
 
 /// Answers an `UpdateFeatures` request: all or nothing.
@@ -63,15 +76,40 @@ pub async fn update(
     body: UpdateFeaturesRequest,
 ) -> Result<Response, Refusal> {
     let controller = context.controller(&context.shard.image());
-    let (mut results, mut refused) = (Vec::new(), None);
+    let status = match &context.streams {
+        Some(streams) => Some(streams.cluster().status().await.ok_or(Refusal::Stopping)?),
+        None => None,
+    };
+    let (mut results, mut refused, mut upgrade) = (Vec::new(), None, None);
     let decide = |update: FeatureUpdateKey| {
         if refused.is_none() {
-            refused = check(&update, controller).err();
+            refused = match status.as_ref().filter(|_| update.feature.as_str() == version::FEATURE) {
+                Some(status) => {
+                    check_upgrade(&context.shard.image(), status, update.max_version_level).map(|version| {
+                        upgrade = Some(ChangeCluster::Version(version, status.nodes.len()));
+                    })
+                }
+                None => check(&update, controller),
+            }
+            .err();
             let error_message = Some(Str::from_static("NONE"));
             results.push(UpdatableFeatureResult { feature: update.feature, error_code: 0, error_message });
         }
     };
     paced::each(body.feature_updates, decide).await;
+    if let Some(upgrade) = upgrade.filter(|_| refused.is_none() && !body.validate_only) {
+        let outcomes = request.control(context).propose(vec![upgrade], Mode::Apply).await;
+        if let Err(refusal) =
+            outcomes.ok().and_then(|mut outcomes| outcomes.pop()).ok_or(Refusal::Stopping)?
+        {
+            paced::each(results, drop).await;
+            let (error_code, error_message) = (refusal.code.code(), Some(refusal.message.into()));
+            return answer(
+                request,
+                &UpdateFeaturesResponse { error_code, error_message, ..Default::default() },
+            );
+        }
+    }
     let Some(reason) = refused else {
         return answer_paced(request, UpdateFeaturesResponse { results, ..Default::default() }).await;
     };
@@ -81,6 +119,24 @@ pub async fn update(
     });
     let error_code = ErrorCode::InvalidUpdateVersion.code();
     answer(request, &UpdateFeaturesResponse { error_code, error_message, ..Default::default() })
+}
+
+/// A node that is not reached may have the program before.
+fn check_upgrade(image: &MetadataImage, status: &Status, wanted: i16) -> Result<u8, String> {
+    let (has, invalid) = (image.cluster_version(), |why| {
+        format!("Invalid update version {wanted} for feature {}. {why}", version::FEATURE)
+    });
+    let wanted = u8::try_from(wanted).ok().filter(|wanted| *wanted >= has);
+    let wanted =
+        wanted.ok_or_else(|| invalid(format!("The cluster has version {has}, and cannot go back.")))?;
+    for node in status.nodes.iter().filter(|node| wanted > has && image.has_disk(node.id)) {
+        match node.knows {
+            Some(knows) if knows >= wanted => {}
+            Some(knows) => return Err(invalid(format!("Node {} knows no version above {knows}.", node.id))),
+            None => return Err(invalid(format!("Node {} is not reached: start it, or remove it.", node.id))),
+        }
+    }
+    Ok(wanted)
 }
 
 /// Only the level that a feature has is one that it can get. The sentences are Kafka's.

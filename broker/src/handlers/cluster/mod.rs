@@ -12,3 +12,4 @@ pub mod list_config_resources;
 pub mod quorum;
 pub mod scram_credentials;
 pub mod settings_left;
+pub mod voters;

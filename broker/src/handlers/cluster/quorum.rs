@@ -8,15 +8,15 @@ use wire::kafka::describe_quorum::{
     QuorumTopicResult, ReplicaState,
 };
 use wire::kafka::unregister_broker::{self, UnregisterBrokerRequest, UnregisterBrokerResponse};
-use wire::kafka::{ErrorCode, Str, Uuid};
+use wire::kafka::{ErrorCode, Str};
 
-use crate::cluster::messages::Status;
+use crate::cluster::messages::{NodeStatus, Status};
 use crate::control::command::{self, Mode};
 use crate::control::commands::retire_node::{RetireNode, Retirement};
 use crate::handlers::response::{Response, answer, answer_paced};
 use crate::handlers::sentences::Sentences;
 use crate::handlers::{Context, Incoming, Refusal, paced};
-use crate::ids::{NodeId, ShardId};
+use crate::ids::NodeId;
 use crate::limits;
 
 /// Kafka's name of the log of metadata, which has one partition.
@@ -58,17 +58,27 @@ pub async fn describe(
 
 fn alone(context: &Context) -> Status {
     let (node, version) = (context.shard.image().local_node(), context.shard.image().version());
-    Status { controller: Some(node), is_steady: true, term: 1, version, nodes: vec![(node, true, version)] }
+    let nodes = vec![NodeStatus { id: node, votes: true, uses: version, knows: None, is_heard: true }];
+    Status {
+        controller: Some(node),
+        is_steady: true,
+        far_ahead_ms: 0,
+        is_stuck: false,
+        term: 1,
+        version,
+        nodes,
+    }
 }
 
 fn quorum(context: &Context, request: &Incoming, status: &Status) -> DescribeQuorumResponse {
     let (image, listener) = (context.shard.image(), request.session.listener);
-    let (id, now_ms) = (|node| context.broker_ids().of(node, ShardId(0)), reactor::wall_clock_ms());
+    let (id, now_ms) = (|node| image.first_broker(node), reactor::wall_clock_ms());
     let seat = |node: &NodeId| image.node(*node).and_then(|node| node.seat.as_ref());
-    let state = |(node, _, version): &(NodeId, bool, u64)| ReplicaState {
-        replica_directory_id: Uuid(
-            u128::from(seat(node).and_then(|seat| seat.disk).unwrap_or(0)).to_be_bytes(),
-        ),
+    let state = |NodeStatus { id: node, uses: version, knows, .. }: &NodeStatus| ReplicaState {
+        replica_directory_id: super::voters::directory_id(&image, *node),
+        knows: knows.map_or(0, i16::from),
+        only_votes: image.node(*node).is_some_and(|node| node.traits.only_votes),
+        is_direct: context.streams.is_some() && image.broker_ids(*node).are_shards(),
         is_leaving: seat(node).is_some_and(|seat| seat.is_leaving),
         lacks_disk: seat(node).is_some_and(|seat| seat.disk.is_none()),
         address: seat(node).map(|seat| Str::from(seat.address.as_str())).unwrap_or_default(),
@@ -81,7 +91,7 @@ fn quorum(context: &Context, request: &Incoming, status: &Status) -> DescribeQuo
             -1
         },
     };
-    let those = |vote: bool| status.nodes.iter().filter(|(_, votes, _)| *votes == vote).map(state).collect();
+    let those = |vote: bool| status.nodes.iter().filter(|node| node.votes == vote).map(state).collect();
     let log = QuorumPartitionResult {
         error_message: Some(Str::default()),
         leader_id: status.controller.map_or(-1, id),
@@ -89,6 +99,7 @@ fn quorum(context: &Context, request: &Incoming, status: &Status) -> DescribeQuo
         high_watermark: status.version as i64,
         current_voters: those(true),
         observers: those(false),
+        cluster_version: if context.streams.is_some() { image.cluster_version().into() } else { 0 },
         ..Default::default()
     };
     let name = Str::from(context.config.listeners[listener.0].name.as_str());
@@ -130,8 +141,10 @@ pub async fn unregister(
     let outcome = match retirement {
         None => refused(ErrorCode::InvalidRequest, "It is not known what is wanted of the broker".to_owned()),
         Some(retirement) if context.streams.is_some() => {
+            // By its own number, or by that of one of its shards.
+            let node = context.shard.image().place_of_broker(id).map_or(NodeId(id), |(node, _)| node);
             let outcomes =
-                request.control(context).propose(vec![RetireNode(NodeId(id), retirement)], Mode::Apply).await;
+                request.control(context).propose(vec![RetireNode(node, retirement)], Mode::Apply).await;
             outcomes.ok().and_then(|mut outcomes| outcomes.pop()).ok_or(Refusal::Stopping)?
         }
         Some(_) if context.shard.image().place_of_broker(id).is_some() => refused(

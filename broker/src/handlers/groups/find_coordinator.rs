@@ -26,6 +26,7 @@ pub async fn handle(
     request: &mut Incoming,
     mut body: FindCoordinatorRequest,
 ) -> Result<Response, Refusal> {
+    context.check_in_touch(&request.peer)?;
     let is_first = body.key_type == GROUP && context.shard.image().offsets_topic().is_none();
     let _parked = if is_first { make_topic(context, request, &mut body).await } else { None };
     let request = &*request;
@@ -92,7 +93,8 @@ fn find(context: &Context, request: &Incoming, group: &str) -> Result<Broker, Fa
     let home = image
         .offsets_topic()
         .and_then(|topic| topic.partition(partition_of(group, topic.partitions.len() as u32) as i32));
-    home.and_then(|home| context.brokers(request.session.listener).of_leader(&image, home))
+    home.filter(|home| !context.may_be_replaced(home))
+        .and_then(|home| context.brokers(request.session.listener).of_leader(&image, home))
         .ok_or(NOT_AVAILABLE)
 }
 

@@ -43,8 +43,8 @@ pub fn home(context: &Context, group: &str) -> Result<(ShardId, i32), ErrorCode>
     let index = partition_of(group, topic.partitions.len() as u32) as i32;
     let partition = topic.partition(index).ok_or(ErrorCode::CoordinatorNotAvailable)?;
     match image.owner_of(partition) {
-        Owner::Shard(shard) => Ok((shard, index)),
-        Owner::Node(_) => Err(ErrorCode::NotCoordinator),
+        Owner::Shard(shard) if !context.may_be_replaced(partition) => Ok((shard, index)),
+        Owner::Shard(_) | Owner::Node(_) => Err(ErrorCode::NotCoordinator),
         Owner::Nobody => Err(ErrorCode::CoordinatorNotAvailable),
     }
 }
@@ -70,13 +70,24 @@ where
     if !context.answers_for(shard) {
         return Err(ErrorCode::NotCoordinator);
     }
-    context
-        .on_shard(shard, move |owner| async move {
-            let host = owner.groups.get(index).ok_or(ErrorCode::NotCoordinator)?;
-            work(owner, host).await
-        })
-        .await
-        .unwrap_or(Err(ErrorCode::NotCoordinator))
+    let answer = context.on_shard(shard, move |owner| async move {
+        let host = owner.groups.get(index).ok_or(ErrorCode::NotCoordinator)?;
+        work(owner, host).await
+    });
+    // What it has written would not be committed for as long as that lasts, and all behind it on the connection would wait.
+    let cut_off = async {
+        let Some(streams) = &context.streams else { return std::future::pending().await };
+        loop {
+            streams.cut_off_changes().await;
+            if streams.is_cut_off() && home(context, group).is_err() {
+                return;
+            }
+        }
+    };
+    match select(std::pin::pin!(answer), std::pin::pin!(cut_off)).await {
+        Either::Left((Ok(answer), _)) => answer,
+        _ => Err(ErrorCode::NotCoordinator),
+    }
 }
 
 /// Asks about many groups, each on the shard of its home, by one call for each shard. For those who have a turn that others wait for: each

@@ -401,6 +401,13 @@ async fn answer(
     for ((key, _), (item, outcome)) in plan.partitions.iter().zip(items.iter().zip(outcomes)) {
         answers.push(PartitionData {
             current_leader: current_leader(item.leader().filter(|_| version >= LEADERS_FROM)),
+            preferred_read_replica: outcome
+                .nearer
+                .zip(item.target.as_ref().ok())
+                .and_then(|(node, (_, spec))| {
+                    context.shard.image().broker_of_replica((&spec.id.topic, spec.id.index), node)
+                })
+                .unwrap_or(-1),
             ..partition_data(key, (item, outcome), isolation, &mut external)
         });
         pace.step().await;
@@ -506,7 +513,6 @@ fn partition_data(
         log_start_offset: outcome.log_start_offset,
         diverging_epoch: diverging_epoch.unwrap_or_default(),
         aborted_transactions: (failed || isolation == Isolation::Committed).then(Vec::new),
-        preferred_read_replica: outcome.nearer.map_or(-1, |node| node.0),
         records,
         ..Default::default()
     }

@@ -4,10 +4,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use wire::kafka::ErrorCode;
 use wire::kafka::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult, TopicPartitions,
 };
+use wire::kafka::{ErrorCode, Uuid};
 
 use super::wishes;
 use crate::control::command;
@@ -37,8 +37,7 @@ pub async fn handle(
     };
     let long = request.long_turn(context, all + request.frame_bytes / limits::THING_NAMED_BYTES).await?;
     let is_known = matches!(kind, PREFERRED | UNCLEAN);
-    let (mut results, mut sentences) = (Vec::new(), Sentences::default());
-    let mut wishes = Vec::new();
+    let (mut results, mut wishes, mut sentences) = (Vec::new(), Vec::new(), Sentences::default());
     let named = if all > 0 {
         not_elected(&image, request, kind).await
     } else {
@@ -61,7 +60,7 @@ pub async fn handle(
                     if let Some((code, text)) = refusal(&image, partition, kind) {
                         (code, sentences.say(|| text.to_owned()))
                     } else {
-                        let wish = if kind == UNCLEAN { Wish::Unclean } else { Wish::Preferred };
+                        let wish = if kind == UNCLEAN { Wish::Unclean(0) } else { Wish::Preferred };
                         wishes.extend(topic.map(|topic| ((at, place), (topic.id, index, wish))));
                         (ErrorCode::None, None)
                     }
@@ -75,8 +74,7 @@ pub async fn handle(
     }
     // Others have their turns while it waits.
     drop((long, image));
-    let deadline =
-        reactor::now() + Duration::from_millis(body.timeout_ms.max(0) as u64).min(limits::LEADERS_WAITED_FOR);
+    let deadline = await_ordinary(context, request, &mut wishes).await + patience(body.timeout_ms);
     let outcomes = wishes::propose(context, request, &wishes).await?;
     for (((at, place), (topic, index, _)), outcome) in wishes.into_iter().zip(outcomes) {
         let asked = AskedPartition { topic: TopicRef::Id(topic), index, operation: Operation::Describe };
@@ -98,6 +96,34 @@ pub async fn handle(
         ..Default::default()
     };
     answer_long(context, request, response).await
+}
+
+fn patience(timeout_ms: i32) -> Duration {
+    Duration::from_millis(timeout_ms.max(0) as u64).min(limits::LEADERS_WAITED_FOR)
+}
+
+/// Elections that enough members are up for lose nothing, so they have their time before an unclean one. Answers the time afterwards.
+async fn await_ordinary<T>(
+    context: &Context,
+    request: &Incoming,
+    wishes: &mut [(T, (Uuid, i32, Wish))],
+) -> reactor::Instant {
+    let (version, deadline) = (context.shard.image().version(), reactor::now() + limits::LEADERS_WAITED_FOR);
+    for (_, (topic, index, wish)) in wishes {
+        let Wish::Unclean(overdue) = wish else { break };
+        let asked =
+            AskedPartition { topic: TopicRef::Id(*topic), index: *index, operation: Operation::Describe };
+        let may_elect = {
+            let image = context.shard.image();
+            let found = image.seen_by(&request.session).find_partition(asked);
+            found.is_ok_and(|(_, partition)| partition.can_elect(|replica| image.is_live(replica.node)))
+        };
+        if may_elect && elected(context, (request, asked), UNCLEAN, deadline).await.is_err() {
+            *overdue = version;
+        }
+        reactor::give_way().await;
+    }
+    reactor::now()
 }
 
 async fn not_elected(image: &MetadataImage, request: &Incoming, kind: i8) -> Vec<TopicPartitions> {

@@ -21,6 +21,7 @@ use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
 use crate::metadata::view::{Operation, TopicRef, View};
 use crate::session::Session;
+use crate::shard::PartitionId;
 use crate::shard::budgets::memory::Held;
 
 /// All operations on a topic that an unsecured broker allows: read, write, create, delete, alter, describe,
@@ -35,6 +36,7 @@ pub async fn handle(
     request: &mut Incoming,
     body: MetadataRequest,
 ) -> Result<Response, Refusal> {
+    context.check_in_touch(&request.peer)?;
     let version = request.header.api_version;
     let mut asked = body.topics.filter(|topics| version > 0 || !topics.is_empty());
     if (10..12).contains(&version)
@@ -58,6 +60,7 @@ pub async fn handle(
                 None
             };
             let asked = &*asked;
+            await_failover(context, &request.session, asked).await;
             let image = context.shard.image();
             let mut partitions = 0;
             paced::each(asked, |asked| {
@@ -115,6 +118,26 @@ async fn make_missing(
     let parked = request.park(context, keeps)?;
     auto_create::ensure(context, &request.control(context), missing).await;
     Some(parked)
+}
+
+/// That of the last partition which is in one: elections go by the order of the logs.
+async fn await_failover(context: &Context, session: &Session, asked: &[MetadataRequestTopic]) {
+    let Some(streams) = context.streams.as_ref().filter(|streams| streams.may_fail_over()) else { return };
+    let (image, mut seen, mut last) = (context.shard.image(), HashSet::new(), None);
+    for asked in asked {
+        if let Some(topic) = find(image.seen_by(session), asked).filter(|topic| seen.insert(topic.id)) {
+            paced::each(&topic.partitions, |each| {
+                let id = PartitionId { topic: topic.id, index: each.index };
+                last = streams.is_failing_over(each).then_some(id).or(last);
+            })
+            .await;
+        }
+        reactor::give_way().await;
+    }
+    drop((image, seen));
+    if let Some(last) = last {
+        streams.failover(last).await;
+    }
 }
 
 /// Versions 10 and 11 have a place for ids and for null names, but no meaning: Kafka refuses the whole request.

@@ -128,7 +128,10 @@ pub async fn list(
     let (view, mut topics) = (image.seen_by(&request.session), Vec::new());
     let mut add = async |topic: &Topic, indexes: &mut dyn Iterator<Item = i32>| {
         let mut partitions = Vec::new();
-        paced::each(indexes, |index| partitions.extend(topic.partition(index).and_then(ongoing))).await;
+        paced::each(indexes, |index| {
+            partitions.extend(topic.partition(index).and_then(|each| ongoing(&image, each)));
+        })
+        .await;
         topics.extend(
             (!partitions.is_empty())
                 .then(|| OngoingTopicReassignment { name: topic.name.clone(), partitions }),
@@ -148,16 +151,18 @@ pub async fn list(
 }
 
 /// Against where it began, as Kafka says it. One that goes back is listed until it is there.
-fn ongoing(partition: &Partition) -> Option<OngoingPartitionReassignment> {
+fn ongoing(image: &MetadataImage, partition: &Partition) -> Option<OngoingPartitionReassignment> {
     let moving = partition.moving.as_ref()?;
+    let broker =
+        |node| image.broker_at(node, partition.replica_on(node).unwrap_or(&partition.replicas[0]).place);
     let leaving = partition.replicas.iter().filter(|replica| partition.is_left_by(replica));
-    let removing_replicas: Vec<i32> = leaving.map(|replica| replica.node.0).collect();
+    let removing_replicas: Vec<i32> = leaving.map(|replica| broker(replica.node)).collect();
     let comes = |node| {
         !moving.from.contains(&node) || partition.replica_on(node).is_none_or(|replica| replica.growing)
     };
     let adding_replicas: Vec<i32> =
-        moving.to.iter().filter(|node| comes(**node)).map(|node| node.0).collect();
-    let replicas = moving.to.iter().map(|node| node.0).chain(removing_replicas.iter().copied()).collect();
+        moving.to.iter().copied().filter(|node| comes(*node)).map(broker).collect();
+    let replicas = moving.to.iter().copied().map(broker).chain(removing_replicas.iter().copied()).collect();
     (!adding_replicas.is_empty() || !removing_replicas.is_empty()).then_some(OngoingPartitionReassignment {
         partition_index: partition.index,
         replicas,

@@ -2,24 +2,53 @@
 
 use std::sync::Arc;
 
+use reactor::planted::{Planted, planted};
 use wire::kafka::Uuid;
 
 use super::{Building, wrong};
 use crate::ids::NodeId;
 use crate::metadata::image::{Inconsistent, Node};
 use crate::metadata::partition::{Move, Partition};
+use crate::metadata::version::{self, Traits};
 
 impl Building {
     /// The one that is known, or a new one.
     pub(super) fn node(&mut self, id: NodeId, is_fenced: bool) -> &mut Node {
-        let new = || Node { id, rack: None, endpoints: Vec::new(), shards: 0, is_fenced, seat: None };
+        let new = || Node {
+            id,
+            rack: None,
+            endpoints: Vec::new(),
+            shards: 0,
+            is_fenced,
+            seat: None,
+            traits: Traits::default(),
+        };
         self.image.nodes.entry(id).or_insert_with(new)
+    }
+
+    pub(super) fn version(&mut self, version: u8) -> Result<(), Inconsistent> {
+        if version > version::NEWEST {
+            return Err(Inconsistent(version::too_old(version, version::NEWEST)));
+        }
+        if version < std::mem::replace(&mut self.image.cluster_version, version) {
+            return Err(wrong("a version that goes back"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn traits(&mut self, node: NodeId, traits: Traits) -> Result<(), Inconsistent> {
+        self.image.nodes.get_mut(&node).ok_or_else(|| wrong("traits of a node that is not known"))?.traits =
+            traits;
+        Ok(())
     }
 
     pub(super) fn life(&mut self, node: NodeId, is_live: bool) -> Result<(), Inconsistent> {
         let known =
             self.image.nodes.get_mut(&node).ok_or_else(|| wrong("the life of a node that is not known"))?;
         known.is_fenced = !is_live;
+        if is_live && planted(Planted::SameEpochAfterRestart) {
+            return Ok(());
+        }
         self.close(|partition| partition.leading().is_some_and(|leader| leader.node == node))
     }
 

@@ -29,7 +29,7 @@ pub enum MemberRecord {
 pub struct Disk {
     /// Drawn when it was made.
     pub id: u64,
-    /// How many it is laid out for.
+    /// How many it is laid out for. In a [`Founding`] 0 of a node that only votes: it must get no replicas before it has registered.
     pub shards: u32,
 }
 

@@ -45,6 +45,8 @@ pub struct Knock {
     pub address: String,
     /// It was told that whatever disk it had before is lost.
     pub replaces: bool,
+    /// It is to get no replicas.
+    pub only_votes: bool,
 }
 
 impl Seat {
@@ -132,8 +134,13 @@ mod tests {
         ];
         let seats = Seats { version: 9, all };
         let wanted = |seats: &Seats, node: Option<i32>, address: &str| {
-            let knock =
-                Knock { disk: 8, node: node.map(NodeId), address: address.to_owned(), replaces: false };
+            let knock = Knock {
+                disk: 8,
+                node: node.map(NodeId),
+                address: address.to_owned(),
+                replaces: false,
+                only_votes: false,
+            };
             seats.wanted_by(&knock).map(|seat| (seat.node.0, seat.disk))
         };
         assert_eq!(wanted(&seats, None, "a"), Ok((1, Some(7))), "its disk may only not be mounted");

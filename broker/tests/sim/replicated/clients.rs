@@ -43,9 +43,23 @@ const LATEST: i64 = -1;
 pub(super) struct Shared {
     pub(super) seed: u64,
     pub(super) addresses: Vec<SocketAddr>,
-    /// How many of them are there from the beginning.
-    pub(super) founders: usize,
+    /// How many of them are there from the beginning, and take replicas.
+    pub(super) holders: usize,
     pub(super) ledger: Rc<RefCell<Ledger>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Writer {
+    /// Idempotent, and sends each batch until it is acknowledged.
+    Exact,
+    /// Content with the leader's word, and makes logs part.
+    Plain,
+    /// Exact for one batch: replicas that come when that is deleted have to be told of it.
+    Once,
+}
+
+pub(super) fn writes_once(producer: i64) -> bool {
+    producer % 3 == 2
 }
 
 /// A client of one partition.
@@ -65,7 +79,7 @@ struct Routed {
 /// Makes the topic, and lets all clients work until they are served after the healing.
 pub(super) async fn run(shared: Shared) {
     let (admin, count) = (Routed::new(&shared, 0, "admin"), shared.ledger.borrow().partitions.len() as i32);
-    let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.founders as i16);
+    let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.holders as i16);
     while !matches!(
         admin.create(TOPIC, count, factor).await,
         Some(ErrorCode::None | ErrorCode::TopicAlreadyExists)
@@ -76,9 +90,10 @@ pub(super) async fn run(shared: Shared) {
         vec![Box::pin(admin.administer()), Box::pin(Routed::new(&shared, 0, "group").commit())];
     all.push(Box::pin(super::operator::move_partitions(shared.clone())));
     for partition in 0..count {
-        let client = |name| Routed::new(&shared, partition, name);
-        all.push(Box::pin(client("exact").produce(2 * partition as u32, true)));
-        all.push(Box::pin(client("plain").produce(2 * partition as u32 + 1, false)));
+        let client = |name: &str| Routed::new(&shared, partition, name);
+        for (writer, kind) in (3 * partition as u32..).zip([Writer::Exact, Writer::Plain, Writer::Once]) {
+            all.push(Box::pin(client(&format!("{kind:?}")).produce(writer, kind)));
+        }
         all.push(Box::pin(client("consumer").consume()));
         all.push(Box::pin(client("bounds").watch_bounds()));
     }
@@ -94,16 +109,23 @@ pub(super) async fn read_all(shared: Shared) {
     let count = shared.ledger.borrow().partitions.len() as i32;
     for partition in 0..count {
         let mut reader = Routed::new(&shared, partition, "reader");
-        let (start, end) = loop {
+        let (mut start, end) = loop {
             if let (Some(start), Some(end)) = (reader.list(EARLIEST).await, reader.list(LATEST).await) {
                 break (start, end);
             }
         };
         let (mut read, mut next) = (BTreeMap::new(), start);
         while next < end {
-            read.extend(reader.fetch(&mut next).await);
+            let (before, records) = (next, reader.fetch(&mut next).await);
+            if records.is_empty() && before < next && shared.ledger.borrow().has_retention {
+                (start, read) = (next, BTreeMap::new());
+            }
+            read.extend(records);
         }
         let mut ledger = shared.ledger.borrow_mut();
+        if ledger.has_retention {
+            ledger.partitions[partition as usize].start_asked = end;
+        }
         let verdict = ledger.partitions[partition as usize].judge_whole(&ledger.exact, start, &read);
         ledger.judge(partition, verdict);
     }
@@ -197,12 +219,12 @@ impl Routed {
         Some(answer).filter(|_| self.route.is_some())
     }
 
-    /// One that is `exact` sends each batch until it is acknowledged; the other is content with the leader's word, and makes logs part.
-    async fn produce(mut self, writer: u32, is_exact: bool) {
+    async fn produce(mut self, writer: u32, kind: Writer) {
+        let is_exact = kind != Writer::Plain;
         self.shared.ledger.borrow_mut().exact.extend(is_exact.then_some(writer));
         let (mut first, mut is_last) = (0, false);
         while !is_last {
-            is_last = self.is_draining();
+            is_last = self.is_draining() || kind == Writer::Once;
             let (count, mut batch) = (self.random.range(1..5) as u32, BatchBuilder::new(Codec::None));
             if is_exact {
                 batch = batch.producer(Producer { id: writer.into(), epoch: 0, base_sequence: first as i32 });
@@ -294,6 +316,12 @@ impl Routed {
                 code => code,
             };
         let Some(answer) = self.ask(12, &ask, code).await else { return Vec::new() };
+        if is_outside.get() && self.shared.ledger.borrow().has_retention {
+            self.route = None;
+            *next = self.list(EARLIEST).await.map_or(fetch_offset, |start| start.max(fetch_offset));
+            self.count("outrun by retention", 1);
+            return Vec::new();
+        }
         if is_outside.get() {
             let start_asked = self.shared.ledger.borrow().partitions[partition as usize].start_asked;
             if fetch_offset >= start_asked {
@@ -391,8 +419,12 @@ impl Routed {
 
     /// Commits positions that grow. At the end the last one that was acknowledged is there, or one that had no answer.
     async fn commit(mut self) {
-        let (mut position, mut acknowledged, mut unanswered) = (0, -1, Vec::new());
+        let (mut position, mut acknowledged, mut least, mut unanswered) = (0, -1, -1, Vec::new());
         while !self.is_draining() {
+            if self.route.is_none() && !self.random.one_in(8) {
+                self.check_position(&mut least, &unanswered).await;
+                continue;
+            }
             pause(&self.random, 200_000).await;
             let Some(()) = self.find_coordinator().await else { continue };
             position += 1;
@@ -407,7 +439,7 @@ impl Routed {
                 ..Default::default()
             };
             if self.ask(8, &ask, |answer| answer.topics[0].partitions[0].error_code).await.is_some() {
-                acknowledged = position;
+                (acknowledged, least) = (position, position);
                 self.count("positions", 1);
             } else {
                 unanswered.push(position);
@@ -415,12 +447,9 @@ impl Routed {
         }
         // Whoever was cut off has heard of its end by then.
         reactor::sleep(3 * PATIENCE).await;
-        let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
-        let ask = OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() };
         let found = loop {
-            self.find_coordinator().await;
-            if let Some(answer) = self.ask(7, &ask, |answer| answer.error_code).await {
-                break answer.topics[0].partitions[0].committed_offset;
+            if let Some(found) = self.position().await {
+                break found;
             }
         };
         if found != acknowledged && !unanswered.contains(&found) {
@@ -428,8 +457,37 @@ impl Routed {
         }
     }
 
+    async fn position(&mut self) -> Option<i64> {
+        let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
+        let ask = OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() };
+        self.find_coordinator().await;
+        Some(self.ask(7, &ask, |answer| answer.error_code).await?.topics[0].partitions[0].committed_offset)
+    }
+
+    /// Of the newest coordinator only; the one before may not know of it. A request that had no answer may have come late.
+    async fn check_position(&mut self, least: &mut i64, unanswered: &[i64]) -> Option<()> {
+        self.find_coordinator().await?;
+        let address = self.route.as_ref()?.0.address;
+        let (epoch, _) = inside::coordinator_at(address)?;
+        let found = self.position().await?;
+        let (_, has_committed) = inside::coordinator_at(address).filter(|now| now.0 == epoch)?;
+        if !has_committed {
+            self.fail(format!("position {found} is shown from a log whose end is not committed"));
+        }
+        if found < *least && !unanswered.contains(&found) {
+            self.fail(format!("the group has gone back from {least} to {found}"));
+        }
+        *least = found;
+        Some(())
+    }
+
     async fn create(&self, name: &str, num_partitions: i32, replication_factor: i16) -> Option<ErrorCode> {
-        let configs = vec![CreatableTopicConfig { name: "segment.ms".into(), value: Some("1500".into()) }];
+        let mut configs =
+            vec![CreatableTopicConfig { name: "segment.ms".into(), value: Some("1500".into()) }];
+        if self.shared.ledger.borrow().has_retention {
+            configs
+                .push(CreatableTopicConfig { name: "retention.bytes".into(), value: Some("20000".into()) });
+        }
         let topic = CreatableTopic {
             name: Str::from(name.to_owned()),
             num_partitions,

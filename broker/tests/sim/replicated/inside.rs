@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use broker::ids::NodeId;
@@ -10,39 +11,62 @@ use broker::metadata::partition::Partition;
 use broker::metadata::records::Record;
 use broker::shard::PartitionId;
 use broker::shard::partition::Role;
+use broker::shard::shard::Shard;
 use broker::start::simulated::shards;
-use storage::types::LogId;
+use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::clients::TOPIC;
+use super::committed::Committed;
 use crate::checkers::Verdict;
 use crate::history::Counts;
 
 /// What was seen so far.
 #[derive(Default)]
 pub(super) struct Inside {
-    leaders: BTreeMap<(PartitionId, i32), LogId>,
+    /// With the life of its process, where there are other replicas.
+    leaders: BTreeMap<(PartitionId, i32), (LogId, Option<u64>)>,
     sets: BTreeSet<(PartitionId, u32)>,
     /// By version; and the last that was looked at of each node.
     states: BTreeMap<u64, Vec<Record>>,
     versions: BTreeMap<i32, u64>,
+    newest: Option<Arc<MetadataImage>>,
+    committed: Committed,
+    /// Replicas that have seen their partition lose its leader: in which epoch, and where they ended.
+    closed: BTreeMap<LogId, (LeaderEpoch, Offset)>,
+    /// Replicas that have led; the greatest start that any of them had.
+    have_led: BTreeSet<LogId>,
+    starts: BTreeMap<PartitionId, Offset>,
+    ends: BTreeMap<LogId, (usize, Offset)>,
+    /// A member was outrun by the start, and began anew: it may be elected before it is told of producers whose batches are all deleted.
+    pub(super) may_forget: BTreeSet<PartitionId>,
 }
 
 impl Inside {
     pub(super) fn look(&mut self, counts: &mut Counts) -> Verdict {
-        for shard in shards() {
+        let shards = shards();
+        for shard in &shards {
+            let image = shard.image();
+            let life = image.node(image.local_node()).and_then(|node| Some(node.seat.as_ref()?.reached.life));
             for partition in shard.partitions().iter().filter(|each| each.leadership().role == Role::Leader) {
-                let (epoch, log) = (partition.leadership().epoch.0, partition.log.id());
+                let (epoch, log) = (
+                    partition.leadership().epoch.0,
+                    (partition.log.id(), life.filter(|_| partition.log.is_replicated())),
+                );
                 match self.leaders.insert((partition.id, epoch), log) {
                     Some(other) if other != log => {
-                        return Err(format!("logs {other} and {log} both lead in epoch {epoch}"));
+                        return Err(format!("{other:?} and {log:?} both lead in epoch {epoch}"));
                     }
                     known => counts.add("elections", u64::from(known.is_none() && epoch > 0)),
                 }
             }
-            let image = shard.image();
             if self.versions.insert(image.local_node().0, image.version()) == Some(image.version()) {
                 continue;
             }
+            self.newest = self
+                .newest
+                .take()
+                .filter(|known| known.version() > image.version())
+                .or(Some(Arc::clone(&image)));
             let state = image.state();
             if *self.states.entry(image.version()).or_insert_with(|| state.clone()) != state {
                 return Err(format!("two images have version {}", image.version()));
@@ -56,7 +80,63 @@ impl Inside {
                 }
             }
         }
+        self.look_at_followers(&shards)?;
+        self.newest.as_ref().map_or(Ok(()), |image| self.committed.look(&shards, image))
+    }
+
+    /// They take nothing during an election, and delete only what a leader has.
+    fn look_at_followers(&mut self, shards: &[Rc<Shard>]) -> Verdict {
+        let all: Vec<_> = shards
+            .iter()
+            .flat_map(|shard| shard.partitions().into_iter().map(move |each| (shard, each)))
+            .collect();
+        for (_, each) in &all {
+            if each.leadership().role == Role::Leader {
+                self.have_led.insert(each.log.id());
+            }
+            let start = self.starts.entry(each.id).or_insert(Offset::ZERO);
+            if self.have_led.contains(&each.log.id()) {
+                *start = each.log.start_offset().max(*start);
+            }
+        }
+        let before = std::mem::take(&mut self.closed);
+        for (shard, each) in &all {
+            let (log, image) = (&each.log, shard.image());
+            if log.start_offset() > self.starts[&each.id] {
+                return Err(format!("log {} starts at {}, as no leader has", log.id(), log.start_offset()));
+            }
+            let Some((_, described)) = image.partition_of(log.id()) else { continue };
+            let was = self.ends.insert(log.id(), (log.producer_count(), log.end_offset()));
+            if was.is_some_and(|(count, end)| log.producer_count() < count || end < log.start_offset())
+                && described.in_sync().is_some_and(|set| set.has(log.id()))
+            {
+                self.may_forget.insert(each.id);
+            }
+            // A shard follows the next leader a moment before it shows that image.
+            if described.leader.is_none()
+                && !self.leaders.contains_key(&(each.id, described.leader_epoch.0))
+                && each.leadership().epoch <= described.leader_epoch
+            {
+                let now = (described.leader_epoch, log.end_offset());
+                if before.get(&log.id()).is_some_and(|before| before.0 == now.0 && before.1 < now.1) {
+                    return Err(format!("log {} has grown during an election: {now:?}", log.id()));
+                }
+                self.closed.insert(log.id(), now);
+            }
+        }
         Ok(())
+    }
+
+    /// Disks are lost that may have had the only copies.
+    pub(super) fn forget_records(&mut self) {
+        self.committed = Committed::default();
+    }
+
+    /// The node at an address goes down, and was looked at in this step.
+    pub(super) fn keep(&mut self, address: SocketAddr) {
+        if let Some(node) = self.newest.as_ref().and_then(|image| node_at(image, address)) {
+            self.committed.keep(node);
+        }
     }
 }
 
@@ -67,10 +147,22 @@ pub(super) fn version() -> u64 {
 
 /// The newest of a partition of the topic that any shard knows.
 pub(super) fn epoch(index: i32) -> i32 {
-    let of = |shard: &broker::shard::shard::Shard| {
-        Some(shard.image().topic(TOPIC)?.partition(index)?.leader_epoch.0)
-    };
+    let of = |shard: &Shard| Some(shard.image().topic(TOPIC)?.partition(index)?.leader_epoch.0);
     shards().iter().filter_map(|shard| of(shard)).max().unwrap_or(i32::MAX)
+}
+
+/// If the node at an address leads the partition of the group, as the newest image says: its epoch, and whether what it had before is committed.
+pub(super) fn coordinator_at(address: SocketAddr) -> Option<(LeaderEpoch, bool)> {
+    let image = newest()?;
+    let node = node_at(&image, address)?;
+    let all = shards().into_iter().filter(|shard| shard.image().local_node() == node);
+    all.flat_map(|shard| shard.partitions()).find_map(|each| {
+        let (log, (topic, described)) = (&each.log, image.partition_of(each.log.id())?);
+        let epoch = described.leader_epoch;
+        let leads = described.leader == Some(log.id()) && each.leadership().epoch == epoch;
+        let begin = log.epochs().iter().find(|own| own.0 == epoch).map_or(log.end_offset(), |own| own.1);
+        (topic.internal && leads && log.end_offset().0 > 0).then_some((epoch, log.high_watermark() >= begin))
+    })
 }
 
 /// That any shard has.
@@ -96,7 +188,7 @@ pub(super) fn is_whole(image: &MetadataImage, nodes: usize) -> bool {
 }
 
 /// Whether all nodes are live and have one image, all replicas are in sync and have the same, and the preferred ones lead.
-pub(super) fn are_alike(nodes: usize) -> bool {
+pub(super) fn are_alike(nodes: usize, may_forget: &BTreeSet<PartitionId>) -> bool {
     let (all, version) = (shards(), version());
     let Some(image) = newest().filter(|image| is_whole(image, nodes)) else { return false };
     let mut logs: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
@@ -106,7 +198,11 @@ pub(super) fn are_alike(nodes: usize) -> bool {
             bounds.high_watermark,
             bounds.end,
             log.epochs().pop().map(|(epoch, _)| epoch),
-            log.producers_behind(None).iter().map(|each| (each.id, each.last_sequence)).collect::<Vec<_>>(),
+            log.producers_behind(None)
+                .iter()
+                .filter(|each| !may_forget.contains(&partition.id) || !super::clients::writes_once(each.id.0))
+                .map(|each| (each.id, each.last_sequence))
+                .collect::<Vec<_>>(),
         ));
     }
     let are_alike = |topic, partition: &Partition| {

@@ -9,6 +9,7 @@ use crate::history::Counts;
 pub(super) type Stamp = (u32, u32);
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "facts that come apart")]
 pub(super) struct Ledger {
     pub(super) partitions: Vec<Known>,
     /// Writers that are idempotent and wait for `acks=all`.
@@ -16,6 +17,8 @@ pub(super) struct Ledger {
     /// Topics beside the one that is written to, and whether they must be there.
     pub(super) topics: BTreeMap<String, bool>,
     pub(super) is_made: bool,
+    /// Leaders delete by size, so a partition may start anywhere.
+    pub(super) has_retention: bool,
     /// No partition is to be moved for now.
     pub(super) holds_still: bool,
     /// All has healed: each client is served once more, and leaves.

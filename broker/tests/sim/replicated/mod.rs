@@ -1,13 +1,16 @@
 //! A cluster in the simulator: two to five whole brokers, any of which is killed, cut off, paused, stopped or loses its power, while clients
-//! that follow the leaders produce, consume, delete records, commit positions and make topics. Partitions are moved, nodes come, go and lose their disks. Then all heals.
+//! that follow the leaders produce, consume, delete records, commit positions and make topics. Partitions are moved; nodes come, go, lose their disks
+//! and get a newer program. Then all heals.
 //!
 //! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many`: so many, from `SIM_FROM` or from the clock.
 //! * `SEED=7 cargo test -p broker --test sim one_cluster`: one; with `RUST_LOG=info` also what the brokers log.
 
 mod clients;
+mod committed;
 mod inside;
 mod ledger;
 mod operator;
+mod stale;
 mod troubles;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -49,14 +52,17 @@ fn run(seed: u64, planted: Option<Planted>) -> (u64, Counts) {
     world.heal();
     world.ledger.borrow_mut().is_draining = true;
     world.run_until(SERVED_WITHIN, "all clients are served", |world| world.ledger.borrow().clients == 0);
-    world.run_until(AT_REST_WITHIN, "all replicas are alike", |world| inside::are_alike(world.nodes()));
+    world.run_until(AT_REST_WITHIN, "all replicas are alike", World::are_alike);
     world.read_all();
     let version = inside::version();
     world.run_for(Duration::from_secs(2));
     assert!(
-        inside::version() == version && inside::are_alike(world.nodes()),
+        inside::version() == version && world.are_alike(),
         "seed {seed}: metadata change while nothing happens"
     );
+    if world.random.one_in(4) {
+        world.lose_the_quorum();
+    }
     let counts = world.ledger.borrow().counts.clone();
     (world.sim.trace_hash(), counts)
 }
@@ -86,21 +92,55 @@ fn a_cluster_gives_one_trace_for_one_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
+const PLANTED: [Planted; 31] = [
+    Planted::AnyMemberLeads,
+    Planted::AcceptsAfterAnswer,
+    Planted::AnswerBeforeClosing,
+    Planted::SameEpochAfterRestart,
+    Planted::HandOverWithoutClosing,
+    Planted::CountsWithoutMark,
+    Planted::LostDiskDropped,
+    Planted::EmptyDiskInSync,
+    Planted::MovedInSync,
+    Planted::SetUnchecked,
+    Planted::RequestForgotten,
+    Planted::NewSetAlone,
+    Planted::SetBelowMark,
+    Planted::MarkFirst,
+    Planted::CutTooDeep,
+    Planted::MarkCutAway,
+    Planted::UnknownEpochStays,
+    Planted::VoteForgotten,
+    Planted::VoteBeforeSync,
+    Planted::ShownBeforeCommit,
+    Planted::SyncedBeforeSync,
+    Planted::OlderOpeningCounts,
+    Planted::FollowerRetention,
+    Planted::StartOfLeaderAlone,
+    Planted::WaitsOverCut,
+    Planted::FilledWithoutProducers,
+    Planted::ClosingForgotten,
+    Planted::SyncedBeforeRefusal,
+    Planted::ServesBeforeCommit,
+    Planted::NumbersTwice,
+    Planted::ObserverKeepsLeader,
+];
+
+/// `PLANTED=MarkFirst,CutTooDeep`: only these. `PLANTED_SEEDS=50`: within so many.
 #[test]
 #[ignore = "takes minutes"]
 fn what_a_cluster_must_not_do_is_found() {
-    for bug in [
-        Planted::FilledWithoutProducers,
-        Planted::MovedInSync,
-        Planted::EmptyDiskInSync,
-        Planted::AnyMemberLeads,
-        Planted::SyncedBeforeSync,
-        Planted::StartOfLeaderAlone,
-        Planted::MarkFirst,
-    ] {
-        let found = (1..=SEEDS_FOR_THE_PLANTED)
-            .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(bug)))).is_err());
+    let named = std::env::var("PLANTED").ok();
+    let is_named = |bug: &Planted| {
+        named.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))
+    };
+    let is_missed = |bug: &Planted| {
+        let found = (1..=number("PLANTED_SEEDS").unwrap_or(SEEDS_FOR_THE_PLANTED))
+            .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(*bug)))).is_err());
         println!("{bug:?} found with seed {found:?}");
-        assert!(found.is_some(), "{bug:?} is not found");
-    }
+        // Else it is not the bug that was found.
+        found.inspect(|seed| drop(run(*seed, None))).is_none()
+    };
+    let missed: Vec<Planted> = PLANTED.into_iter().filter(is_named).filter(is_missed).collect();
+    assert!(missed.is_empty(), "{missed:?} are not found");
 }

@@ -1,14 +1,17 @@
-//! Whoever runs the cluster: moves partitions, takes that back, asks for preferred leaders, retires nodes and disks.
+//! Whoever runs the cluster: moves partitions, takes that back, asks for preferred leaders and other voters, retires nodes and disks.
 
 use std::time::Duration;
 
+use broker::metadata::image::MetadataImage;
 use reactor::sim::Random;
+use wire::kafka::add_raft_voter::AddRaftVoterRequest;
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use wire::kafka::elect_leaders::ElectLeadersRequest;
+use wire::kafka::remove_raft_voter::RemoveRaftVoterRequest;
 use wire::kafka::unregister_broker::UnregisterBrokerRequest;
-use wire::kafka::{ErrorCode, Request};
+use wire::kafka::{ErrorCode, Request, Uuid};
 
 use super::clients::{Shared, TOPIC};
 use super::inside;
@@ -37,7 +40,11 @@ pub(super) async fn move_partitions(shared: Shared) {
             let _ = reactor::timeout(PATIENCE / 4, ask_any(&shared, &random, &ask)).await;
             continue;
         }
-        let mut nodes: Vec<i32> = image.nodes().map(|node| node.id.0).collect();
+        if random.one_in(12) {
+            change_voters(&shared, &random, &image).await;
+            continue;
+        }
+        let mut nodes: Vec<i32> = image.staying().map(|node| image.first_broker(node.id)).collect();
         let count = (*random.pick(&[1, 2, 2, 3, 3, 3, 4])).min(nodes.len());
         let to = (0..count).map(|_| nodes.remove(random.below(nodes.len() as u64) as usize)).collect();
         let topic = image
@@ -62,6 +69,24 @@ pub(super) async fn move_partitions(shared: Shared) {
                 .add("moves", u64::from(answer.responses[0].partitions[0].error_code == 0));
         }
     }
+}
+
+/// Adds one; of more than three nodes it may remove one.
+async fn change_voters(shared: &Shared, random: &Random, image: &MetadataImage) {
+    let Some(node) = image.nodes().nth(random.below(image.nodes().len() as u64) as usize) else { return };
+    let disk = node.seat.as_ref().and_then(|seat| seat.disk).unwrap_or(0);
+    let (voter_id, voter_directory_id) = (image.first_broker(node.id), Uuid(u128::from(disk).to_be_bytes()));
+    let asking = async {
+        if image.nodes().len() > 3 && random.one_in(2) {
+            let ask = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
+            Some(ask_any(shared, random, &ask).await?.error_code)
+        } else {
+            let ask = AddRaftVoterRequest { voter_id, voter_directory_id, ..Default::default() };
+            Some(ask_any(shared, random, &ask).await?.error_code)
+        }
+    };
+    let is_done = matches!(reactor::timeout(PATIENCE / 4, asking).await, Ok(Some(0)));
+    shared.ledger.borrow_mut().counts.add("voters by hand", is_done.into());
 }
 
 /// Asks until it is done, or refused for more than that the node is not fenced yet; whether it is done.

@@ -1,5 +1,8 @@
 //! The machines of a cluster, and what happens to them.
 
+mod recovery;
+mod traps;
+
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -11,7 +14,8 @@ use broker::config::BrokerConfig;
 use broker::config::cluster::Secret;
 use broker::ids::NodeId;
 use broker::metadata::image::MetadataImage;
-use broker::start::simulated::Broker;
+use broker::metadata::version::{NEWEST, OLDEST};
+use broker::start::simulated::{self, Broker};
 use reactor::planted::Planted;
 use reactor::sim::{Fault, Link, MachineId, On, Options, Random, Simulation};
 use wire::kafka::unregister_broker::{REMOVE, REPLACE_AND_LOSE};
@@ -20,7 +24,9 @@ use super::clients::{self, Shared};
 use super::inside::{self, Inside};
 use super::ledger::{Known, Ledger};
 use super::operator;
+use super::stale::Stale;
 use crate::plan::Plan;
+use traps::Trap;
 
 const DISK_BYTES: u64 = 4 << 30;
 /// Steps between two looks from inside.
@@ -32,14 +38,18 @@ pub(super) struct World {
     pub(super) ledger: Rc<RefCell<Ledger>>,
     shared: Shared,
     nodes: Vec<Node>,
+    founders: usize,
+    years_off: Option<usize>,
     clients: MachineId,
     inside: Inside,
+    stale: Stale,
     steps: u64,
+    trap: Option<Trap>,
 }
 
 struct Node {
     machine: MachineId,
-    config: BrokerConfig,
+    program: Program,
     shards: u32,
     /// None while no process runs.
     stop: Option<Sender<()>>,
@@ -47,6 +57,7 @@ struct Node {
     has_ended: Rc<Cell<bool>>,
     /// Its disk has failed: only a start makes that good.
     is_hurt: bool,
+    is_paused: bool,
     part: Part,
 }
 
@@ -63,13 +74,24 @@ fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1 + node as u8], 9092).into()
 }
 
-fn config(seed: u64, node: usize, count: usize) -> BrokerConfig {
+/// What a node is started with beside what its seed says.
+#[derive(Clone, Copy, Default)]
+struct Program {
+    is_old: bool,
+    is_direct: bool,
+    only_votes: bool,
+}
+
+fn config(seed: u64, (node, count): (usize, usize), program: Program) -> BrokerConfig {
     let (lone, random) = (Plan::new(seed).config, Random::new(seed, "settings"));
     let mut settings = (*lone.settings).clone();
     let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();
     for (name, value) in [
         ("listeners", format!("PLAINTEXT://{}", address(node))),
         ("cluster", list.join(",")),
+        ("cluster.version.max", if program.is_old { OLDEST } else { NEWEST }.to_string()),
+        ("listen", if program.is_direct { "direct" } else { "shared" }.to_owned()),
+        ("replicas", if program.only_votes { "none" } else { "any" }.to_owned()),
         ("replica.lag.time.max.ms", random.range(300..4_000).to_string()),
         ("leader.imbalance.check.interval.seconds", random.range(1..4).to_string()),
         ("min.insync.replicas", random.range(1..3).to_string()),
@@ -82,7 +104,8 @@ fn config(seed: u64, node: usize, count: usize) -> BrokerConfig {
     }
     let mut config = BrokerConfig::new(settings).expect("a configuration");
     // The founders' lists do not name the spare machine.
-    config.cluster.as_mut().expect("a cluster").secret = Some(Secret(vec![7; 16]));
+    let cluster = config.cluster.as_mut().expect("a cluster");
+    (cluster.secret, cluster.upgrades_after) = (Some(Secret(vec![7; 16])), Duration::from_secs(1));
     let producer_state_bytes = config.store.producer_state_bytes;
     (config.store, config.store.producer_state_bytes) = (lone.store, producer_state_bytes);
     config
@@ -93,53 +116,89 @@ impl World {
         let (sim, random) = (Simulation::new(Options::new(seed)), Random::new(seed, "cluster"));
         planted.inspect(|bug| sim.plant(*bug));
         let count = *random.pick(&[3, 3, 3, 3, 3, 4, 5, 2]);
+        let (are_old, has_witness) = (random.one_in(4), count > 2 && random.one_in(6));
+        let has_witness = has_witness && !are_old;
+        // Nothing may be deleted by its clock, or for what it has dated.
+        let years_off = (count > 2 && random.one_in(3)).then(|| random.below(count as u64) as usize);
+        let years_ms = *random.pick(&[100_000_000_000, -100_000_000_000]);
+        simulated::forget_votes();
         let node = |index| {
             let machine = sim.machine(DISK_BYTES, *random.pick(&[None, Some(true)]));
             sim.set_address(machine, address(index).ip());
             sim.set_wall_clock(
                 machine,
-                random.below(120_000) as i64 - 60_000,
+                random.below(120_000) as i64 - 60_000 + if years_off == Some(index) { years_ms } else { 0 },
                 random.below(1_000) as i64 - 500,
             );
-            let (config, shards) = (config(seed, index, count.max(index + 1)), random.range(1..3) as u32);
+            let shards = random.range(1..3) as u32;
+            let program = Program {
+                is_old: are_old && index < count,
+                is_direct: false,
+                only_votes: has_witness && index == 1,
+            };
             let part = if index < count { Part::Member } else { Part::Spare };
-            Node { machine, config, shards, stop: None, has_ended: Rc::default(), is_hurt: false, part }
+            Node {
+                machine,
+                program,
+                shards,
+                stop: None,
+                has_ended: Rc::default(),
+                is_hurt: false,
+                is_paused: false,
+                part,
+            }
         };
         let nodes: Vec<Node> = (0..=count).map(node).collect();
         let clients = sim.machine(1 << 20, None);
         sim.set_address(clients, [10, 0, 1, 1].into());
         let partitions = (0..random.range(1..6)).map(|_| Known::default()).collect();
-        let ledger = Rc::new(RefCell::new(Ledger { partitions, ..Ledger::default() }));
+        let ledger = Rc::new(RefCell::new(Ledger {
+            partitions,
+            has_retention: random.one_in(4),
+            ..Ledger::default()
+        }));
         let shared = Shared {
             seed,
             addresses: (0..=count).map(address).collect(),
-            founders: count,
+            holders: count - usize::from(has_witness),
             ledger: Rc::clone(&ledger),
         };
         let mut world = World {
             sim,
             random,
             ledger,
+            founders: count,
+            years_off,
             shared: shared.clone(),
             nodes,
             clients,
             inside: Inside::default(),
+            stale: Stale::default(),
             steps: 0,
+            trap: None,
         };
-        for node in 0..count {
-            world.start(node);
-            world.run_for(Duration::from_millis(world.random.below(150)));
-            // In the middle of the founding.
-            if world.random.one_in(8) {
-                world.end(node, Simulation::power_cut);
-                world.start(node);
-            }
-        }
+        world.found();
         world.sim.start(clients, move || clients::run(shared));
         world
     }
 
-    pub(super) fn nodes(&self) -> usize {
+    fn found(&mut self) {
+        for node in 0..self.founders {
+            self.start(node);
+            self.run_for(Duration::from_millis(self.random.below(150)));
+            // In the middle of the founding.
+            if self.random.one_in(8) {
+                self.end(node, Simulation::power_cut);
+                self.start(node);
+            }
+        }
+    }
+
+    pub(super) fn are_alike(&self) -> bool {
+        inside::are_alike(self.nodes(), &self.inside.may_forget)
+    }
+
+    fn nodes(&self) -> usize {
         self.nodes.iter().filter(|node| node.part == Part::Member).count()
     }
 
@@ -153,9 +212,15 @@ impl World {
             _ => {}
         }
         let (node, (stop, stopping)) = (&mut self.nodes[index], async_channel::bounded(1));
+        // Not while the cluster is founded: the first to register says which version it has.
+        if let Some(image) = inside::newest().filter(|_| self.ledger.borrow().is_made) {
+            node.program.is_old &= self.random.one_in(4);
+            node.program.is_direct ^= image.cluster_version() == NEWEST && self.random.one_in(5);
+            self.ledger.borrow_mut().counts.add("direct starts", node.program.is_direct.into());
+        }
+        let config = config(self.shared.seed, (index, self.founders.max(index + 1)), node.program);
         (node.stop, node.has_ended, node.is_hurt) = (Some(stop), Rc::default(), false);
-        let (config, shards, has_ended, ledger) =
-            (node.config.clone(), node.shards, Rc::clone(&node.has_ended), Rc::clone(&self.ledger));
+        let (shards, has_ended, ledger) = (node.shards, Rc::clone(&node.has_ended), Rc::clone(&self.ledger));
         self.sim.heal(node.machine);
         self.sim.set_capacity(node.machine, DISK_BYTES);
         self.sim.start(node.machine, move || async move {
@@ -176,22 +241,28 @@ impl World {
     }
 
     fn end(&mut self, index: usize, how: fn(&Simulation, MachineId)) {
+        self.look();
+        self.inside.keep(address(index));
         self.sim.resume(self.nodes[index].machine);
         how(&self.sim, self.nodes[index].machine);
-        self.nodes[index].stop = None;
+        (self.nodes[index].stop, self.nodes[index].is_paused) = (None, false);
     }
 
     /// Something happens to a node, or something that has happened is over; then some time passes.
     pub(super) fn next_trouble(&mut self) {
         let (random, count) = (&self.random, self.nodes.len() as u64);
         let (index, other) = (random.below(count) as usize, self.nodes[random.below(count) as usize].machine);
-        let (machine, trouble) = (self.nodes[index].machine, random.below(26));
+        let (machine, trouble) = (self.nodes[index].machine, random.below(32));
         tracing::info!(at_ms = reactor::now().as_ns() / 1_000_000, node = index + 1, trouble, "TROUBLE");
         match trouble {
             0..2 => self.end(index, Simulation::kill),
             2..4 => self.end(index, Simulation::power_cut),
             4 => drop(self.nodes[index].stop.as_ref().map(|stop| stop.try_send(()))),
-            5 => self.sim.pause(machine),
+            5 => {
+                self.sim.pause(machine);
+                self.nodes[index].is_paused = true;
+            }
+            31 => self.cut_for_long(index),
             6 => self.sim.set_cable(machine, Link::Silent),
             7 if other != machine => self.sim.set_link(machine, other, Link::Silent),
             8 if other != machine => {
@@ -209,11 +280,36 @@ impl World {
             22 => self.add_node(),
             23 => self.remove_node(index),
             24 => self.lose_disk(index),
+            25 | 29 | 30 => self.set_trap(index),
+            27 if other != machine => {
+                self.sim.set_link(machine, other, Link::Thin(random.range(5_000..200_000)));
+            }
+            26 => self.restart_at_once(index),
             13..18 => self.heal_one(index),
             _ => self.heal(),
         }
         let longest_ms = *self.random.pick(&[5, 100, 1_500, 1_500, 3_500]);
         self.run_for(Duration::from_micros(self.random.below(longest_ms * 1_000)));
+    }
+
+    /// From some of the others, one way or both. Clients still reach it.
+    fn cut_for_long(&mut self, index: usize) {
+        let (machine, kind) = (self.nodes[index].machine, self.random.below(4));
+        for other in self.nodes.iter().map(|node| node.machine).filter(|other| *other != machine) {
+            match kind {
+                0 => self.sim.set_link(machine, other, Link::Silent),
+                1 => self.sim.set_link(other, machine, Link::Silent),
+                2 if self.random.one_in(2) => {}
+                _ => self.sim.set_links(machine, other, Link::Silent),
+            }
+        }
+        self.run_for(Duration::from_secs(8));
+    }
+
+    /// Before the others have noticed, if that may be.
+    fn restart_at_once(&mut self, index: usize) {
+        self.end(index, Simulation::power_cut);
+        self.start(index);
     }
 
     fn add_node(&mut self) {
@@ -260,6 +356,10 @@ impl World {
     }
 
     fn remove_node(&mut self, index: usize) {
+        // Of two, each may be alone with its clock.
+        if self.years_off.is_some() && self.nodes() == 3 {
+            return;
+        }
         if self.make_whole(index).is_some_and(|(node, _)| self.retire((index, node), REMOVE)) {
             self.nodes[index].part = Part::Leaving;
             self.ledger.borrow_mut().counts.add("nodes removed", 1);
@@ -275,8 +375,19 @@ impl World {
         {
             return;
         }
+        // Or the voters may be too few to lose one.
+        if image.nodes().any(|node| node.traits.votes == Some(false)) {
+            return;
+        }
+        // So that it has records which another member lacks, for as long as that one is not started anew.
+        if self.random.one_in(2) {
+            self.fail_syncs((index + 1) % self.founders, "/ring-", 0);
+            self.run_for(Duration::from_millis(100));
+        }
         self.end(index, Simulation::power_cut);
         drop(self.sim.take_disk(self.nodes[index].machine));
+        // The version may rise while its seat is empty.
+        self.nodes[index].program.is_old = false;
         if self.random.one_in(2) {
             self.start(index);
         }
@@ -293,13 +404,16 @@ impl World {
         if random.one_in(3) {
             self.sim.set_capacity(machine, self.sim.used(machine) + random.below(2 << 20));
         } else {
-            let path = (*random.pick(&["/ring-", "/metadata/"])).to_owned();
-            self.sim.fail(
-                machine,
-                Fault { on: On::Sync, path, errno: 5, after: random.below(20), times: random.range(1..3) },
-            );
-            self.nodes[index].is_hurt = true;
+            let (path, after) = (*random.pick(&["/ring-", "/metadata/"]), random.below(20));
+            self.fail_syncs(index, path, after);
         }
+    }
+
+    fn fail_syncs(&mut self, index: usize, path: &str, after: u64) {
+        let fault =
+            Fault { on: On::Sync, path: path.to_owned(), errno: 5, after, times: self.random.range(1..3) };
+        self.sim.fail(self.nodes[index].machine, fault);
+        self.nodes[index].is_hurt = true;
     }
 
     /// Some come back at once, on slow disks: what was said before its sync is gone then.
@@ -316,6 +430,7 @@ impl World {
         let machine = self.nodes[index].machine;
         self.sim.set_cable(machine, Link::Open);
         self.sim.resume(machine);
+        self.nodes[index].is_paused = false;
         self.sim.set_capacity(machine, DISK_BYTES);
         let is_stopping =
             self.nodes[index].stop.as_ref().is_some_and(|stop| !stop.is_empty() || self.nodes[index].is_hurt);
@@ -328,12 +443,14 @@ impl World {
     }
 
     pub(super) fn heal(&mut self) {
+        self.trap = None;
         (0..self.nodes.len()).for_each(|index| self.heal_one(index));
     }
 
     fn step(&mut self) {
         self.sim.step();
         self.steps += 1;
+        self.spring_trap();
         if !self.steps.is_multiple_of(STEPS_A_LOOK) {
             return;
         }
@@ -346,7 +463,20 @@ impl World {
                 }
             }
         }
+        self.look();
+    }
+
+    fn look(&mut self) {
         let verdict = self.inside.look(&mut self.ledger.borrow_mut().counts);
+        let image = inside::newest();
+        let runs = |node| {
+            let is_it = |index: &usize| {
+                image.as_ref().and_then(|image| inside::node_at(image, address(*index))) == Some(node)
+            };
+            let found = (0..self.nodes.len()).find(is_it).map(|index| &self.nodes[index]);
+            found.is_some_and(|own| !own.is_paused && own.stop.as_ref().is_some_and(Sender::is_empty))
+        };
+        let verdict = verdict.and_then(|()| self.stale.look(runs));
         self.ledger.borrow_mut().judge(-1, verdict);
         self.fail_if_broken();
     }

@@ -73,6 +73,10 @@ def cluster():
             ask("DescribeQuorum", version, {"topics": [{"topicName": name, "partitions": [{"partitionIndex": i} for i in indexes]}]})
     ask("DescribeQuorum", 2, {"topics": []})
     ask("UnregisterBroker", 0, {"brokerId": 9})
+    voter = {"clusterId": None, "voterId": 9, "voterDirectoryId": "07" * 16}
+    for version in versions("AddRaftVoter"):
+        ask("AddRaftVoter", version, {**voter, "timeoutMs": 1000, "listeners": [{"name": "CONTROLLER", "host": "other", "port": 9093}]})
+    ask("RemoveRaftVoter", 0, voter)
     for version in versions("UpdateFeatures"):
         for name, level in (("no.such", 1), ("metadata.version", 30)):
             ask("UpdateFeatures", version, {"featureUpdates": [{"feature": name, "maxVersionLevel": level}]})

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use storage::types::{ProducerId, Sequence};
-use storage::{Origin, Purpose, Weight};
+use storage::{Origin, Purpose, StageError, Weight};
 use wire::kafka::error_code::ErrorCode;
 
 use crate::handlers::Context;
@@ -52,6 +52,13 @@ pub(super) async fn append(
         }
     }
     let appended = partition.append(batch, by).await;
+    // As between two leaderships: what came before the refused one may have been kept, and answered with an error too.
+    if matches!(appended, Err(AppendError::Stage(StageError::OutOfOrderSequence { .. })))
+        && partition.log.is_replicated()
+        && refused.stops(from, &numbered)
+    {
+        return Err(AppendError::NotLeader);
+    }
     match &appended {
         Ok(_) if refused.is_empty() => {}
         Ok(_) => refused.has_passed(from, &numbered),
