@@ -379,6 +379,8 @@ impl World {
         if image.nodes().any(|node| node.traits.votes == Some(false)) {
             return;
         }
+        // A move that began now might leave it the only copy.
+        self.ledger.borrow_mut().holds_still = true;
         // So that it has records which another member lacks, for as long as that one is not started anew.
         if self.random.one_in(2) {
             self.fail_syncs((index + 1) % self.founders, "/ring-", 0);
@@ -396,6 +398,7 @@ impl World {
             "seed {}: a disk is not given up",
             self.shared.seed
         );
+        self.ledger.borrow_mut().holds_still = false;
         self.ledger.borrow_mut().counts.add("disks lost", 1);
     }
 
