@@ -114,6 +114,12 @@ final class Connect {
         Files.writeString(OUT, whole.substring(0, whole.lastIndexOf('\n') + 1));
         append(5000);
         start("worker-2");
+        // Where a batch is full at the file's end, the source keeps the rest of what it has read until the file grows.
+        String last = lines.get(lines.size() - 1);
+        eventually(() -> {
+            append(1);
+            that(copied().contains(last), last + " is not copied");
+        });
         // At least once: what was not committed may come twice.
         eventually(() -> same(lines, copied().stream().distinct().toList(), "the copy"));
         Set<String> committed = Set.copyOf(lines.subList(0, committedCount));
