@@ -1,7 +1,7 @@
 //! A group that commits one offset after the other while the broker dies and comes back.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What was acknowledged, what was tried, and what still waits for its answer.
 pub struct Committer {
-    consumer: BaseConsumer<Answers>,
+    consumer: Arc<BaseConsumer<Answers>>,
     topic: String,
     tried: i64,
 }
@@ -48,7 +48,7 @@ impl Committer {
             .set("group.id", "committer")
             .set("enable.auto.commit", "false")
             .set("socket.timeout.ms", "5000");
-        let consumer = config.create_with_context(Answers::default()).unwrap();
+        let consumer = Arc::new(config.create_with_context(Answers::default()).unwrap());
         Self { consumer, topic: topic.to_owned(), tried: 0 }
     }
 
@@ -75,6 +75,10 @@ impl Committer {
         let mut list = TopicPartitionList::new();
         list.add_partition(&self.topic, 0);
         let deadline = Instant::now() + PATIENCE;
+        while self.answered().count < self.tried {
+            assert!(Instant::now() < deadline, "commit {} has no answer", self.tried);
+            self.consumer.poll(Duration::from_millis(2));
+        }
         let committed = loop {
             match self.consumer.committed_offsets(list.clone(), Duration::from_secs(5)) {
                 Ok(committed) => break committed.find_partition(&self.topic, 0).unwrap().offset(),
@@ -88,6 +92,15 @@ impl Committer {
                 assert!(offset <= self.tried, "{offset} is committed, {} was the last tried", self.tried);
             }
             other => assert_eq!((acked, other), (None, Offset::Invalid), "committed offset"),
+        }
+    }
+}
+
+impl Drop for Committer {
+    /// librdkafka does not close while a commit waits for a broker that is gone: a test that has failed would hang, and say nothing.
+    fn drop(&mut self) {
+        if self.answered().count < self.tried {
+            std::mem::forget(Arc::clone(&self.consumer));
         }
     }
 }
