@@ -259,6 +259,8 @@ pub struct ShardSnapshot {
     pub store: StoreStats,
     /// Why its commit log has failed, if it has.
     pub poisoned: Option<String>,
+    /// Other nodes may have newer metadata, of which it does not hear.
+    pub is_cut_off: bool,
     /// Open connections.
     pub connections: u64,
     /// Calls of other shards that wait here.

@@ -156,6 +156,10 @@ pub enum Planted {
     NumbersTwice,
     /// A node without a vote never finds that its controller is gone.
     ObserverKeepsLeader,
+    /// A node says that a setting is as a client wants it, by its own image.
+    AgreesAlone,
+    /// A leader keeps an idle stream to a machine that was started anew.
+    StreamOutlivesNode,
     /// A producer waits on when the leadership has ended, and is answered for whatever is at his offset.
     WaitsOverCut,
     /// A voter has forgotten its vote after a restart.

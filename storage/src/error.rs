@@ -128,6 +128,11 @@ impl StorageError {
         cause.kind() == io::ErrorKind::OutOfMemory || self.wants_descriptors()
     }
 
+    /// Whether a file has not given what was written to it.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. }) || matches!(self, Self::Io { cause, .. } if is_lost(cause))
+    }
+
     /// Whether the file system said that it is full.
     pub fn is_no_space(&self) -> bool {
         match self {
@@ -138,6 +143,13 @@ impl StorageError {
             _ => false,
         }
     }
+}
+
+/// Whether a read has failed for a bad sector, or for a file that is short or missing.
+pub fn is_lost(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound)
+        || error.raw_os_error() == Some(EIO)
 }
 
 impl fmt::Display for StorageError {

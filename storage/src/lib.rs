@@ -62,7 +62,7 @@ pub use data_dir::age_clock::{AgeClock, Clocks};
 pub use data_dir::{DataDir, FORMAT_VERSION, has_older_format, refuse_volatile};
 pub use deletion::Retired;
 pub use disk_claims::DiskClaims;
-pub use error::{ReadError, StageError, StorageError};
+pub use error::{ReadError, StageError, StorageError, is_lost};
 pub use folder_check::check_folders;
 pub use hand_over::{begin_move, place_anew};
 pub use log_state::leader_epochs::EpochEnd;

@@ -21,6 +21,9 @@ pub trait Command: Send + 'static {
     /// What its client is told.
     type Answer: Send + 'static;
 
+    /// Else it is a node's, which looks at the image for what has become of it.
+    const IS_OF_CLIENT: bool = true;
+
     /// What it is about.
     fn key(&self) -> impl Hash + Eq;
 

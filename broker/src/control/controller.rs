@@ -63,7 +63,9 @@ impl Proposal {
             let decided = command.decide(&mut rules);
             partitions_left = rules.partitions_left;
             working.work += rules.work;
-            working.take(decided?, mode)
+            let answer = working.take(decided?, mode)?;
+            working.has_agreed |= mode == Mode::Apply && C::IS_OF_CLIENT;
+            Ok(answer)
         };
         let admit = move |jobs: &mut Jobs, image: &MetadataImage| {
             let work = all.iter().take(ELEMENTS_GUESSED_MAX).map(|command| command.work(image, mode)).sum();
@@ -162,6 +164,8 @@ pub(super) struct Working {
     image: MetadataImage,
     groups: Vec<Group>,
     changes: Vec<TopicChange>,
+    /// A client is to be told that something is as it wants it.
+    has_agreed: bool,
     /// The last decision was a change of the broker's settings, which topics are yet to follow: that is up to who asked for it.
     pub(super) owes_topics: bool,
     /// How often topics were looked at for that: there is a new image also without records.
@@ -290,6 +294,7 @@ impl Working {
             image: image.clone(),
             groups: Vec::new(),
             changes: Vec::new(),
+            has_agreed: false,
             owes_topics: false,
             renewals: 0,
             work: 0,

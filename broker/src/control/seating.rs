@@ -91,6 +91,13 @@ impl Seating {
         Record::Seat(Box::new(Seat { address, reached, ..seat }))
     }
 
+    /// The same of a node that has registered in this life.
+    pub(super) fn signature(&self, image: &MetadataImage, index: Index) -> Option<Record> {
+        self.seat(image)
+            .filter(|seat| seat.reached.life == self.life)
+            .map(|_| self.registration(image, index))
+    }
+
     /// Whether it was removed, or its disk given up.
     pub(super) fn is_unseated(&self, image: &MetadataImage) -> bool {
         image.version() >= self.since

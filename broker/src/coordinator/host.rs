@@ -220,6 +220,18 @@ impl GroupHost {
         self.begin(step)?.await.map_err(|_| ErrorCode::NotCoordinator)
     }
 
+    /// The same for a step that may find nothing to write: by a log that another has gone on with, it would be wrong.
+    pub async fn ask_surely<F>(self: &Rc<Self>, step: F) -> Result<Reply, ErrorCode>
+    where
+        F: FnOnce(&mut GroupCoordinator<Token>, Token, Now) -> Outputs<Token>,
+    {
+        self.check_open()?;
+        if !self.partition.still_leads(self.epoch).await {
+            return Err(ErrorCode::NotCoordinator);
+        }
+        self.ask(step).await
+    }
+
     /// Runs a step now, and gives the place where its answer will be. It may be dropped when nobody wants the answer any more.
     pub fn begin<F>(self: &Rc<Self>, step: F) -> Result<oneshot::Receiver<Reply>, ErrorCode>
     where

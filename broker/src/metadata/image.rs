@@ -286,6 +286,11 @@ impl MetadataImage {
         self.node(id).is_some_and(|node| !node.is_fenced)
     }
 
+    /// What the process of a node that has registered last drew at its start.
+    pub fn life_of(&self, id: NodeId) -> Option<u64> {
+        Some(self.node(id)?.seat.as_ref()?.reached.life)
+    }
+
     /// Whether a node is there, and its disk was not given up.
     pub fn has_disk(&self, id: NodeId) -> bool {
         self.node(id).is_some_and(|node| node.seat.as_ref().is_none_or(|seat| seat.disk.is_some()))

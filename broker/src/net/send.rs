@@ -66,7 +66,13 @@ pub async fn send_all(
             Part::File { file, position, len } => {
                 let step = (*len).min(places.step());
                 places.begin(step).await;
-                let sent = stream.send_file_now(file, *position, step as u64).await?;
+                let sent = match stream.send_file_now(file, *position, step as u64).await {
+                    Ok(sent) => sent,
+                    Err(error) => {
+                        let span = rest.records.iter().find(|span| span.range.contains(&rest.sent));
+                        return Err(unread::tell_owner(context, span.map(|span| span.home), error).await);
+                    }
+                };
                 rest.file_sent(sent);
                 sent < step as u64
             }

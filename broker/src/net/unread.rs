@@ -185,7 +185,10 @@ async fn send_again(
             }
             Part::File { file, position, len } => {
                 context.shard.bulk_sends.begin(len).await;
-                stream.send_file_now(&file, position, len as u64).await?
+                match stream.send_file_now(&file, position, len as u64).await {
+                    Ok(taken) => taken,
+                    Err(error) => return Err(tell_owner(context, Some(*home), error).await),
+                }
             }
         };
         sent += taken;
@@ -194,6 +197,18 @@ async fn send_again(
         }
     }
     Ok(sent)
+}
+
+/// Records could not be sent from their file, which their owner has not read: he is told if the file is to blame.
+pub(super) async fn tell_owner(context: &Rc<Context>, home: Option<Home>, error: io::Error) -> io::Error {
+    if let Some(Home { shard, partition, .. }) = home.filter(|_| storage::is_lost(&error)) {
+        let note = move |owner: Rc<Context>| async move {
+            drop(owner.shard.partition(partition).inspect(|own| own.note_damage()))
+        };
+        // In a box: it would else be part of every connection.
+        let _ = Box::pin(context.on_shard(shard, note)).await;
+    }
+    error
 }
 
 #[cfg(test)]

@@ -406,7 +406,7 @@ impl Partition {
 
     /// Asks the followers whether another has been elected. Who has not heard of his successor lacks what that one has taken, and must
     /// not tell a producer that a batch is missing, nor a consumer that an offset is: clients give up upon that, or begin anew.
-    async fn still_leads(&self, epoch: LeaderEpoch) -> bool {
+    pub async fn still_leads(&self, epoch: LeaderEpoch) -> bool {
         let leads = || self.leadership() == (Leadership { role: Role::Leader, epoch });
         let Some(lead) = self.lead.borrow().clone().filter(|_| leads()) else { return leads() };
         let doubt = lead.doubts.get() + 1;
@@ -602,7 +602,7 @@ impl Partition {
             // The file may be sound.
             ReadError::Storage(cause) if cause.is_shortage() => storage_code(cause),
             ReadError::Storage(cause) => {
-                if matches!(cause, StorageError::Corrupt { .. }) {
+                if cause.is_damage() {
                     self.note_damage();
                 }
                 *self.unreadable.borrow_mut() = cause.path().map(|file| {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use reactor::planted::{Planted, planted};
+use storage::ReadError;
 use storage::types::{LeaderEpoch, Offset};
-use storage::{ReadError, StorageError};
 use tracing::warn;
 use wire::kafka::batch_rewriter::hole;
 use wire::kafka::record_batch::{Batch, Batches};
@@ -209,10 +209,15 @@ pub(super) async fn read_cold(streams: &Streams, led: &Led, copy: &Copy) -> Opti
     let error = match log.with_uncommitted().read(from, STREAM_COLD_BYTES.count(), offsets.end).await {
         Ok(read) => match read.into_bytes().await {
             Ok(bytes) => return Some(ColdRead { opening, feed, offsets, bytes }),
-            Err(error) => Some(error.to_string()),
+            Err(error) => {
+                if storage::is_lost(&error) {
+                    led.partition.note_damage();
+                }
+                Some(error.to_string())
+            }
         },
         Err(ReadError::Storage(error)) => {
-            if matches!(error, StorageError::Corrupt { .. }) {
+            if error.is_damage() {
                 led.partition.note_damage();
             }
             Some(error.to_string())
@@ -368,12 +373,14 @@ pub(super) fn hear(streams: &Streams, led: &Led, copy: &Copy, reply: Reply) -> i
 fn feed_from(led: &Led, copy: &Copy, (start, end): (i64, i64)) {
     copy.may_go_back.set(start == end && end < led.partition.log.end_offset().0);
     let log = &led.partition.log;
-    // What it has had in earlier openings nobody knows, but a member has been given its producers since.
-    let has_gaps = log.start_offset().max(log.cleaned_up_to()).max(Offset(start)) > Offset::ZERO;
+    // What it has had in earlier openings nobody knows, nor what was removed before this log got it. A member has been given its producers,
+    // but may since have got holes from a leader that has not lived to tell it of theirs.
+    let may_lack = start == end
+        || !led.rule.borrow().set().has(copy.log)
+        || log.config().compaction.is_some()
+        || log.cleaned_up_to().0 > 0;
     let was_owed = !matches!(copy.producers.replace(Producers::Known), Producers::Known);
-    // A cut below its high watermark has taken what it knew.
-    let was_cut = copy.state.get() == State::Cutting && !led.rule.borrow().set().has(copy.log);
-    if was_owed || was_cut || (has_gaps && (start == end || !led.rule.borrow().set().has(copy.log))) {
+    if was_owed || may_lack {
         owe_producers(led, copy);
     }
     copy.told_cleaned.set(None);

@@ -86,7 +86,13 @@ impl Opened {
             Order::Mark => {
                 return Ok(log.mark(epoch).await?.map_or(Reply::Refused, |end| Reply::Marked(end.0)));
             }
-            Order::Start(start) => return Ok(Reply::Started(log.delete_records(Offset(start)).await?.0)),
+            Order::Start(start) => {
+                // As its leader at each snapshot: only whole segments leave the disk.
+                if self.replica.is_internal {
+                    log.end_segment().await;
+                }
+                return Ok(Reply::Started(log.delete_records(Offset(start)).await?.0));
+            }
             // Only an unclean election cuts there. It may have removed older records for those that go now.
             Order::Cut(at)
                 if Offset(at) < log.high_watermark()
@@ -250,10 +256,8 @@ impl Following {
                     Some(Awaited::Nothing(reply))
                 }
             },
-            // Not of one that was made in this life: on a disk that fails, one would follow the other.
             Order::Open(_)
-                if opened.replica.partition.log.is_offline()
-                    && LogId(item.log) < self.streams.first_new_log =>
+                if opened.replica.partition.log.is_offline() && self.streams.may_renew(LogId(item.log)) =>
             {
                 Some(Awaited::Nothing(opened.reply(Some(Reply::Offline))))
             }
@@ -273,7 +277,10 @@ impl Following {
             {
                 log_refusal(&streams, &opened, error);
             }
-            opened.reply(obeyed.ok())
+            // It would never follow again.
+            let is_damaged = matches!((order, &obeyed), (Order::Cut(_), Err(error)) if error.is_damage());
+            let is_given_up = is_damaged && streams.may_renew(opened.replica.partition.log.id());
+            opened.reply(if is_given_up { Some(Reply::Offline) } else { obeyed.ok() })
         };
         Awaited::Task(reactor::spawn(Priority::Latency, "following-order", obey))
     }

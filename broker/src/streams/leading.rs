@@ -47,6 +47,8 @@ pub(super) struct Stream {
     pub(super) waits_since: Cell<Option<Instant>>,
     pub(super) open_since: Cell<Option<Instant>>,
     pub(super) fenced_since: Cell<Option<Instant>>,
+    /// Of the follower's process when it was called. Nothing else tells an idle stream that its machine was started anew.
+    pub(super) life: Cell<Option<u64>>,
     /// Ends the connection.
     pub(super) give_up: Notify,
 }
@@ -226,6 +228,7 @@ impl Stream {
 async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
     while !stream.copies.borrow().is_empty() {
         let is_live = streams.shard.image().is_live(peer.0);
+        stream.life.set(streams.shard.image().life_of(peer.0));
         if let Some(connection) =
             if is_live { streams.cluster.dial(streams.shard.index, peer).await } else { None }
         {

@@ -377,6 +377,11 @@ impl Streams {
         self.tend.notify_one();
     }
 
+    /// Not one that was made in this life: on a disk that fails, one would follow the other.
+    fn may_renew(&self, log: LogId) -> bool {
+        log < self.first_new_log
+    }
+
     fn next_number(&self) -> u64 {
         self.count.set(self.count.get() + 1);
         self.count.get()

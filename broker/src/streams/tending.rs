@@ -7,6 +7,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
+use reactor::planted::{Planted, planted};
 use reactor::{Instant, Pace};
 use storage::types::{LogId, Offset};
 use tracing::warn;
@@ -59,7 +60,9 @@ async fn look_at_streams(streams: &Streams) {
         streams.outgoing.borrow().iter().map(|((node, _), stream)| (*node, Rc::clone(stream))).collect();
     for (node, stream) in all {
         let is_fenced = !streams.shard.image().is_live(node);
-        if is_fenced || stream.waits_since.get().is_some_and(|since| since.elapsed() >= STREAM_SILENCE) {
+        let is_silent = stream.waits_since.get().is_some_and(|since| since.elapsed() >= STREAM_SILENCE);
+        let is_anew = stream.life.get() != streams.shard.image().life_of(node);
+        if is_fenced || is_silent || (is_anew && !planted(Planted::StreamOutlivesNode)) {
             stream.give_up.notify_all();
         }
         if is_fenced != stream.fenced_since.get().is_some() {

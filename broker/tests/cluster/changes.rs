@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
@@ -64,7 +64,7 @@ fn recover(data: &Path, words: &[&str]) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-fn first_segment(node: &Broker) -> String {
+pub(crate) fn first_segment(node: &Broker) -> String {
     segment_of(node, "*orders*")
 }
 
@@ -337,7 +337,7 @@ fn tombstones_go_when_every_replica_has_cleaned_and_not_before() {
     let eager = [
         ("cleanup.policy", "compact"),
         ("min.cleanable.dirty.ratio", "0"),
-        ("delete.retention.ms", "0"),
+        ("delete.retention.ms", "6000"),
         ("segment.ms", "200"),
     ];
     let topic = NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[1, 2, 3]]));
@@ -362,8 +362,10 @@ fn tombstones_go_when_every_replica_has_cleaned_and_not_before() {
     // Three times as long as it takes them to tell each other.
     std::thread::sleep(Duration::from_secs(9));
     assert_eq!([removed(&first), removed(&second)], [1, 1]);
+    let back = Instant::now();
     third.restart();
-    eventually("all have removed the tombstone", || {
-        [&first, &second].map(removed) == [2; 2] && removed(&third) > 0
-    });
+    eventually("it has removed the old value", || removed(&third) > 0);
+    eventually("one has removed the tombstone", || [&first, &second].map(removed) != [1; 2]);
+    assert!(back.elapsed() >= Duration::from_secs(6), "a reader may have got the old value since");
+    eventually("both have", || [&first, &second].map(removed) == [2; 2]);
 }

@@ -1,8 +1,9 @@
 //! Three processes as one broker, with librdkafka: each node is killed, paused and stopped in turn under load. `CLUSTER_ROUNDS` says how often.
-//! And who is not taken for a node. [`changes`] has nodes and disks that come and go, [`kinds`] nodes that differ, [`troubles`] cables and disks.
+//! And who is not taken for a node. [`changes`] has nodes and disks that come and go, [`hurt`] replicas that are unwell, [`kinds`] nodes that differ, [`troubles`] cables and disks.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
 
 mod changes;
+mod hurt;
 mod kinds;
 mod relay;
 #[path = "../support/mod.rs"]

@@ -117,6 +117,9 @@ fn clients_go_on_whatever_happens_to_one_node_and_nothing_is_lost() {
             begin(trouble, (at, &mut nodes[at]), (&cables, &disks[at]));
             goes_on(&format!("seed {seed}, round {round}, node {}: {trouble}", at + 1));
             println!("{trouble}: all go on after {} ms", began.elapsed().as_millis());
+            if trouble == "cut off" {
+                eventually("it is not ready", || sum(&nodes[at], "corelane_ready") < 1.0);
+            }
             end(trouble, &mut nodes[at], (&cables, &disks[at]));
             cables.set_pids(nodes.iter().map(Broker::pid).collect());
         }

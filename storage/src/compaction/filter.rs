@@ -2,7 +2,8 @@
 //!
 //! * The last record of each key stays, and every record behind the range of the map. So does one without a key, which the topic has taken
 //!   before it was compacted.
-//! * The pass whose map has a tombstone gives its batch a delete horizon (KIP-534); a pass after that time removes it.
+//! * The pass whose map has a tombstone gives its batch a delete horizon (KIP-534); a pass after that time removes it. Where there are other
+//!   replicas it is the first pass after all of them have cleaned there: until then a reader may get an older record from one of these.
 //! * The log's last record stays until another follows, as on a Kafka, which leaves its last segment alone: programs read until they have it.
 //! * What lies below the log start goes.
 
@@ -28,6 +29,7 @@ pub(super) struct Rules {
     pub(super) cleaned_up_to: i64,
     /// Tombstones below may go.
     pub(super) cleaned_everywhere: i64,
+    pub(super) is_replicated: bool,
     /// The offset of the last record that readers see.
     pub(super) last: i64,
     pub(super) now: Timestamp,
@@ -128,9 +130,13 @@ impl Filter {
         let new =
             kept_ms.map(|kept_ms| Timestamp(self.log.store.ages.to_date().0.saturating_add(kept_ms as i64)));
         let new = new.filter(|new| staying.earliest.checked_sub(new.0).is_some());
+        // One that is there, and not its own, must not count from now on.
+        let waits = self.rules.is_replicated && !may_go && !header.attributes.has_delete_horizon();
         if staying.has_tombstones {
-            self.horizon = self.horizon.max(new.or(own));
+            // Who waits makes the log due when all replicas have cleaned.
+            self.horizon = self.horizon.max(new.map(|new| if waits { self.rules.now } else { new }).or(own));
         }
+        let new = new.filter(|_| !waits);
         Ok(match staying.count {
             0 => Verdict::Goes,
             all if all == header.record_count && new.is_none() => Verdict::Stays,

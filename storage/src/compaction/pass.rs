@@ -320,6 +320,7 @@ fn rules(core: &LogCore, log: &Log) -> Rules {
         cleaned_up_to: core.cleaned_up_to().0,
         last: core.committed().0 - 1,
         cleaned_everywhere: core.cleaned_everywhere().0,
+        is_replicated: core.high_watermark.is_some(),
         now: log.store.ages.now(),
         kept_ms,
     }

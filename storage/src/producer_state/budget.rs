@@ -165,3 +165,19 @@ impl ProducerBudget {
         self.forgotten_early.take(every)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn followed_producers_leave_room_for_who_holds_little() {
+        let (budget, client) = (ProducerBudget::new(1 << 20), Origin::new([2, 2, 2]));
+        budget.shares.take(Origin::UNKNOWN, budget.limit_bytes());
+        budget.refused.add(1);
+        assert!(!budget.has_room(client) && !budget.has_room_beside_followed(Origin::UNKNOWN));
+        assert!(budget.has_room_beside_followed(client));
+        budget.shares.take(client, budget.limit_bytes() / PRODUCER_BYTES_LITTLE_ONE_IN + 1);
+        assert!(!budget.has_room_beside_followed(client));
+    }
+}

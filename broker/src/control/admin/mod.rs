@@ -233,6 +233,9 @@ fn health(complaints: impl Iterator<Item = String>) -> Response {
 
 fn complaints(shards: &[ShardView], published: &Published) -> Vec<String> {
     let mut complaints: Vec<String> = shards.iter().filter_map(complaint).collect();
+    if shards.iter().any(|shard| shard.last.is_cut_off) {
+        complaints.push("cut off: it does not hear what the other nodes decide".to_owned());
+    }
     if published.log_failed {
         complaints.push("the last change of metadata could not be made durable".to_owned());
     }

@@ -31,6 +31,8 @@ pub enum Asked {
 impl Command for ChangeReplicas {
     type Answer = ();
 
+    const IS_OF_CLIENT: bool = false;
+
     fn key(&self) -> impl Hash + Eq {}
 
     fn repeated(&self) -> Option<Refusal> {

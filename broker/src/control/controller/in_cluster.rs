@@ -10,6 +10,7 @@ use async_channel::{Receiver, Sender};
 use bytes::{Buf as _, Bytes};
 use futures_util::future::{Either, select};
 use reactor::Instant;
+use reactor::planted::{Planted, planted};
 use tracing::{error, info, warn};
 use wire::kafka::ErrorCode;
 
@@ -275,6 +276,15 @@ impl Member {
         working.take_own(elected);
         (working.room, working.work, self.own.waits_since) = (log.room(), 0, None);
         let done = working.decide(&mut self.jobs);
+        // This turn may be a deposed controller's, and its image old. A client is told only when an entry that nobody else can have written
+        // is committed, also where nothing is to change; but a full disk is kept for changes.
+        if working.has_agreed
+            && (working.room == Room::ForAll || !working.groups.is_empty())
+            && !planted(Planted::AgreesAlone)
+        {
+            working.room = Room::ForAll;
+            working.take_own(Vec::from_iter(self.own.seating.signature(&working.image, after.index)));
+        }
         let groups = encode_groups(&working.groups).map(Bytes::from);
         self.own.cluster.ask(Ask::Decided {
             after,

@@ -256,4 +256,16 @@ mod tests {
             held.take(other, GROUP_BYTES + 4_000);
         }
     }
+
+    #[test]
+    fn what_is_inherited_keeps_nobody_from_a_first_group_and_is_no_room_for_more() {
+        let (memory, client) = (GroupMemory::new(24 << 20), Origin::new([2, 2, 2]));
+        let mut held = Held::nothing(&memory);
+        held.take(Origin::UNKNOWN, memory.limit());
+        assert!(!memory.takes_new(client));
+        memory.inherits.set(true);
+        assert!(memory.takes_new(client));
+        held.take(client, memory.limit() / LITTLE_ONE_IN);
+        assert!(!memory.takes_new(client));
+    }
 }

@@ -9,7 +9,7 @@ use wire::kafka::offset_delete::{
 };
 use wire::kafka::{ErrorCode, Str};
 
-use super::{ask, caller, no_offsets_topic};
+use super::{caller, no_offsets_topic, with_host};
 use crate::coordinator::host::Token;
 use crate::coordinator::{GroupCoordinator, Reply};
 use crate::handlers::response::{Response, answer, answer_paced};
@@ -105,7 +105,8 @@ async fn delete(
     let step = move |groups: &mut GroupCoordinator<Token>, token, now| {
         groups.delete_offsets(&caller, (&id, &named), token, now)
     };
-    let Reply::OffsetDelete(codes) = ask(context, group, step).await? else {
+    let asked = with_host(context, group, move |host| async move { host.ask_surely(step).await });
+    let Reply::OffsetDelete(codes) = asked.await? else {
         return Err(ErrorCode::UnknownServerError);
     };
     for ((_, told), code) in part.into_iter().zip(codes?) {

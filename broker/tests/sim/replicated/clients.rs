@@ -1,5 +1,7 @@
 //! Clients that find leaders by Metadata, at any node, and go on elsewhere when one is silent.
 
+mod table;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,12 +34,17 @@ use crate::client::Client;
 use crate::workload::consumer::joined;
 use crate::workload::{may_pass, pause};
 
+pub(super) use table::Table;
+
 pub(super) const TOPIC: &str = "orders";
+pub(super) const TABLE: &str = "table";
 const GROUP: &str = "readers";
 /// For an answer.
 const PATIENCE: Duration = Duration::from_millis(1_200);
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
+
+type Configs = [(&'static str, &'static str)];
 
 #[derive(Clone)]
 pub(super) struct Shared {
@@ -58,6 +65,11 @@ enum Writer {
     Once,
 }
 
+/// Whether what it has is judged at the end.
+pub(super) fn is_judged(topic: &str) -> bool {
+    [TOPIC, TABLE].contains(&topic)
+}
+
 pub(super) fn writes_once(producer: i64) -> bool {
     producer % 3 == 2
 }
@@ -66,6 +78,7 @@ pub(super) fn writes_once(producer: i64) -> bool {
 struct Routed {
     shared: Shared,
     random: Random,
+    topic: &'static str,
     partition: i32,
     /// To whom it believes to lead, and in which epoch.
     route: Option<(Client, i32)>,
@@ -80,15 +93,14 @@ struct Routed {
 pub(super) async fn run(shared: Shared) {
     let (admin, count) = (Routed::new(&shared, 0, "admin"), shared.ledger.borrow().partitions.len() as i32);
     let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.holders as i16);
-    while !matches!(
-        admin.create(TOPIC, count, factor).await,
-        Some(ErrorCode::None | ErrorCode::TopicAlreadyExists)
-    ) {
-        pause(&admin.random, 100_000).await;
-    }
+    admin.create_surely(TOPIC, (count, factor), admin.plain_configs()).await;
+    table::make(&shared, factor).await;
     let mut all: Vec<LocalBoxFuture<'static, ()>> =
         vec![Box::pin(admin.administer()), Box::pin(Routed::new(&shared, 0, "group").commit())];
     all.push(Box::pin(super::operator::move_partitions(shared.clone())));
+    all.push(Box::pin(super::operator::alter_settings(shared.clone())));
+    all.push(Box::pin(table::write(shared.clone())));
+    all.push(Box::pin(table::elect_uncleanly(shared.clone())));
     for partition in 0..count {
         let client = |name: &str| Routed::new(&shared, partition, name);
         for (writer, kind) in (3 * partition as u32..).zip([Writer::Exact, Writer::Plain, Writer::Once]) {
@@ -129,6 +141,7 @@ pub(super) async fn read_all(shared: Shared) {
         let verdict = ledger.partitions[partition as usize].judge_whole(&ledger.exact, start, &read);
         ledger.judge(partition, verdict);
     }
+    table::judge(&shared).await;
     shared.ledger.borrow_mut().clients = 0;
 }
 
@@ -138,11 +151,18 @@ fn value((writer, number): Stamp) -> Vec<u8> {
     [writer.to_be_bytes(), number.to_be_bytes()].concat().repeat(times)
 }
 
+fn produce_request((topic, index): (&'static str, i32), batch: BatchBuilder, acks: i16) -> ProduceRequest {
+    let partition_data = vec![PartitionProduceData { index, records: Some(batch.build().unwrap()) }];
+    let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }];
+    ProduceRequest { acks, timeout_ms: 10_000, topic_data, ..Default::default() }
+}
+
 impl Routed {
     fn new(shared: &Shared, partition: i32, name: &str) -> Self {
         Self {
             shared: shared.clone(),
             random: Random::new(shared.seed, &format!("{name}-{partition}")),
+            topic: TOPIC,
             partition,
             route: None,
             open: None,
@@ -177,7 +197,8 @@ impl Routed {
     async fn route(&mut self) -> Option<i32> {
         if self.route.is_none() {
             pause(&self.random, 60_000).await;
-            let topics = Some(vec![MetadataRequestTopic { name: Some(TOPIC.into()), ..Default::default() }]);
+            let topics =
+                Some(vec![MetadataRequestTopic { name: Some(self.topic.into()), ..Default::default() }]);
             let answer = self.ask_any(12, &MetadataRequest { topics, ..Default::default() }).await?;
             let partition = answer.topics[0].partitions.get(self.partition as usize)?;
             let brokers = answer.brokers.iter();
@@ -219,6 +240,14 @@ impl Routed {
         Some(answer).filter(|_| self.route.is_some())
     }
 
+    /// The first offset, if it is acknowledged.
+    async fn send(&mut self, ask: &ProduceRequest) -> Option<i64> {
+        self.route().await;
+        let answer =
+            self.ask(12, ask, |answer| answer.responses[0].partition_responses[0].error_code).await?;
+        Some(answer.responses[0].partition_responses[0].base_offset)
+    }
+
     async fn produce(mut self, writer: u32, kind: Writer) {
         let is_exact = kind != Writer::Plain;
         self.shared.ledger.borrow_mut().exact.extend(is_exact.then_some(writer));
@@ -236,25 +265,10 @@ impl Routed {
                     ..NewRecord::default()
                 });
             }
-            let partition_data =
-                vec![PartitionProduceData { index: self.partition, records: Some(batch.build().unwrap()) }];
-            let topic_data =
-                vec![TopicProduceData { name: TOPIC.into(), partition_data, ..Default::default() }];
-            let ask = ProduceRequest {
-                acks: if is_exact { -1 } else { 1 },
-                timeout_ms: 10_000,
-                topic_data,
-                ..Default::default()
-            };
+            let ask = produce_request((TOPIC, self.partition), batch, if is_exact { -1 } else { 1 });
             loop {
-                self.route().await;
-                match self.ask(12, &ask, |answer| answer.responses[0].partition_responses[0].error_code).await
-                {
-                    Some(answer) if is_exact => self.acknowledged(
-                        answer.responses[0].partition_responses[0].base_offset,
-                        (writer, first),
-                        count,
-                    ),
+                match self.send(&ask).await {
+                    Some(base) if is_exact => self.acknowledged(base, (writer, first), count),
                     None if is_exact => continue,
                     _ => {}
                 }
@@ -481,13 +495,30 @@ impl Routed {
         Some(())
     }
 
-    async fn create(&self, name: &str, num_partitions: i32, replication_factor: i16) -> Option<ErrorCode> {
-        let mut configs =
-            vec![CreatableTopicConfig { name: "segment.ms".into(), value: Some("1500".into()) }];
-        if self.shared.ledger.borrow().has_retention {
-            configs
-                .push(CreatableTopicConfig { name: "retention.bytes".into(), value: Some("20000".into()) });
+    fn plain_configs(&self) -> &'static Configs {
+        let all = &[("segment.ms", "1500"), ("retention.bytes", "20000")];
+        if self.shared.ledger.borrow().has_retention { all } else { &all[..1] }
+    }
+
+    async fn create_surely(&self, name: &str, shape: (i32, i16), configs: &Configs) {
+        while !matches!(
+            self.create(name, shape, configs).await,
+            Some(ErrorCode::None | ErrorCode::TopicAlreadyExists)
+        ) {
+            pause(&self.random, 100_000).await;
         }
+    }
+
+    async fn create(
+        &self,
+        name: &str,
+        (num_partitions, replication_factor): (i32, i16),
+        configs: &Configs,
+    ) -> Option<ErrorCode> {
+        let configs = configs
+            .iter()
+            .map(|(name, value)| CreatableTopicConfig { name: (*name).into(), value: Some((*value).into()) })
+            .collect();
         let topic = CreatableTopic {
             name: Str::from(name.to_owned()),
             num_partitions,
@@ -506,9 +537,8 @@ impl Routed {
         for number in (0..).take_while(|_| !self.is_draining()) {
             pause(&self.random, 1_500_000).await;
             let name = format!("other-{number}");
-            if self.create(&name, self.random.range(1..4) as i32, *self.random.pick(&[-1, 1, 2])).await
-                != Some(ErrorCode::None)
-            {
+            let shape = (self.random.range(1..4) as i32, *self.random.pick(&[-1, 1, 2]));
+            if self.create(&name, shape, self.plain_configs()).await != Some(ErrorCode::None) {
                 continue;
             }
             self.count("topics made", 1);

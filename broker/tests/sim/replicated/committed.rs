@@ -33,6 +33,7 @@ struct Has {
     is_last_word: bool,
     mark: Option<LeaderEpoch>,
     start: Offset,
+    committed: Offset,
     flushed: Offset,
     end: Offset,
     epochs: Vec<(LeaderEpoch, Offset)>,
@@ -41,11 +42,20 @@ struct Has {
 impl Has {
     fn of(node: NodeId, log: &Log) -> Self {
         let (start, flushed, end) = (log.start_offset(), log.flushed_offset(), log.end_offset());
-        Self { node, is_last_word: false, mark: log.newest_mark(), start, flushed, end, epochs: log.epochs() }
+        let (mark, committed) = (log.newest_mark(), log.high_watermark());
+        Self { node, is_last_word: false, mark, start, committed, flushed, end, epochs: log.epochs() }
     }
 
     fn epoch_before(&self, end: Offset) -> Option<LeaderEpoch> {
         self.epochs.iter().rfind(|(_, begin)| *begin < end && self.start < end).map(|(epoch, _)| *epoch)
+    }
+
+    /// Below both high watermarks, an offset that the two have from different epochs.
+    fn parts_from(&self, other: &Has) -> Option<Offset> {
+        let (start, end) = (self.start.max(other.start), self.committed.min(other.committed));
+        let begins = self.epochs.iter().chain(&other.epochs).map(|(_, begin)| start.max(*begin));
+        let epoch = |has: &Has, at: Offset| has.epoch_before(Offset(at.0 + 1));
+        begins.filter(|at| *at < end).find(|at| epoch(self, *at) != epoch(other, *at))
     }
 
     fn has(&self, (end, epoch): Point) -> bool {
@@ -99,6 +109,12 @@ impl Committed {
             let point = self.points.get(&id);
             let Some((point, set)) = point.zip(partition.in_sync()) else { continue };
             let members: Vec<&Has> = set.members().iter().filter_map(|log| self.replicas.get(log)).collect();
+            if let Some(at) = members.windows(2).find_map(|pair| pair[0].parts_from(pair[1])) {
+                return Err(format!(
+                    "{}-{} has offset {at} from two epochs: {members:?}",
+                    topic.name, partition.index
+                ));
+            }
             let mark = Some(partition.leader_epoch).filter(|epoch| settled.contains(&(id, *epoch)));
             if let Some(why) = loss(&members, set.members().len().div_ceil(2), (*point, mark)) {
                 return Err(format!(

@@ -12,7 +12,7 @@ use broker::metadata::records::Record;
 use broker::shard::PartitionId;
 use broker::shard::partition::Role;
 use broker::shard::shard::Shard;
-use broker::start::simulated::shards;
+use broker::start::simulated::{beliefs, shards};
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::clients::TOPIC;
@@ -46,7 +46,7 @@ impl Inside {
         let shards = shards();
         for shard in &shards {
             let image = shard.image();
-            let life = image.node(image.local_node()).and_then(|node| Some(node.seat.as_ref()?.reached.life));
+            let life = image.life_of(image.local_node());
             for partition in shard.partitions().iter().filter(|each| each.leadership().role == Role::Leader) {
                 let (epoch, log) = (
                     partition.leadership().epoch.0,
@@ -256,6 +256,11 @@ pub(super) fn describe() -> String {
         }
     }
     lines.join("\n")
+}
+
+/// Whether all shards of a node know that their metadata are current.
+pub(super) fn is_in_touch(node: NodeId) -> bool {
+    beliefs().iter().all(|(shard, trusts, _)| *trusts || shard.image().local_node() != node)
 }
 
 /// Whether the first shard has a topic.

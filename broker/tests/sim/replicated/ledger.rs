@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::clients::Table;
 use crate::checkers::Verdict;
 use crate::history::Counts;
 
@@ -19,6 +20,12 @@ pub(super) struct Ledger {
     pub(super) is_made: bool,
     /// Leaders delete by size, so a partition may start anywhere.
     pub(super) has_retention: bool,
+    /// As it was written.
+    pub(super) table: Table,
+    /// It gets unclean elections.
+    pub(super) table_is_risky: bool,
+    /// Of the newest image that there has been, also on a node that is down.
+    pub(super) version: u64,
     /// No partition is to be moved for now.
     pub(super) holds_still: bool,
     /// All has healed: each client is served once more, and leaves.

@@ -1,5 +1,5 @@
 //! A cluster in the simulator: two to five whole brokers, any of which is killed, cut off, paused, stopped or loses its power, while clients
-//! that follow the leaders produce, consume, delete records, commit positions and make topics. Partitions are moved; nodes come, go, lose their disks
+//! that follow the leaders produce, consume, delete records, keep a compacted table, commit positions and make topics. Partitions are moved; nodes come, go, lose their disks
 //! and get a newer program. Then all heals.
 //!
 //! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many`: so many, from `SIM_FROM` or from the clock.
@@ -31,7 +31,8 @@ const SERVED_WITHIN: Duration = Duration::from_secs(10);
 /// and every replica is in sync and the preferred ones lead within this.
 const AT_REST_WITHIN: Duration = Duration::from_secs(40);
 /// What a batch must have done at least once.
-const MUST_HAPPEN: [&str; 8] = [
+const MUST_HAPPEN: [&str; 9] = [
+    "compacted away",
     "moves",
     "acknowledged",
     "consumed",
@@ -92,7 +93,7 @@ fn a_cluster_gives_one_trace_for_one_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
-const PLANTED: [Planted; 31] = [
+const PLANTED: [Planted; 34] = [
     Planted::AnyMemberLeads,
     Planted::AcceptsAfterAnswer,
     Planted::AnswerBeforeClosing,
@@ -124,6 +125,9 @@ const PLANTED: [Planted; 31] = [
     Planted::ServesBeforeCommit,
     Planted::NumbersTwice,
     Planted::ObserverKeepsLeader,
+    Planted::ReplicaForgetsAlone,
+    Planted::AgreesAlone,
+    Planted::StreamOutlivesNode,
 ];
 
 /// `PLANTED=MarkFirst,CutTooDeep`: only these. `PLANTED_SEEDS=50`: within so many.

@@ -9,11 +9,14 @@ use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use wire::kafka::elect_leaders::ElectLeadersRequest;
+use wire::kafka::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use wire::kafka::remove_raft_voter::RemoveRaftVoterRequest;
 use wire::kafka::unregister_broker::UnregisterBrokerRequest;
 use wire::kafka::{ErrorCode, Request, Uuid};
 
-use super::clients::{Shared, TOPIC};
+use super::clients::{Shared, TOPIC, is_judged};
 use super::inside;
 use crate::client::Client;
 use crate::workload::pause;
@@ -49,8 +52,8 @@ pub(super) async fn move_partitions(shared: Shared) {
         let to = (0..count).map(|_| nodes.remove(random.below(nodes.len() as u64) as usize)).collect();
         let topic = image
             .topics()
-            .filter(|topic| topic.internal || topic.name == TOPIC)
-            .nth(random.below(2) as usize)
+            .filter(|topic| topic.internal || is_judged(&topic.name))
+            .nth(random.below(3) as usize)
             .or(image.topic(TOPIC));
         let Some(topic) = topic else { continue };
         let partition_index = random.below(topic.partitions.len() as u64) as i32;
@@ -67,6 +70,40 @@ pub(super) async fn move_partitions(shared: Shared) {
                 .borrow_mut()
                 .counts
                 .add("moves", u64::from(answer.responses[0].partitions[0].error_code == 0));
+        }
+    }
+}
+
+/// Sets something at any node, and often back again. Afterwards it is so, unless a request that had no answer has come late.
+pub(super) async fn alter_settings(shared: Shared) {
+    const NAME: &str = "file.delete.delay.ms";
+    let (random, mut unanswered, mut values) = (Random::new(shared.seed, "alter"), Vec::new(), [0, 1]);
+    while !shared.ledger.borrow().is_draining {
+        pause(&random, 700_000).await;
+        values.swap(0, 1);
+        let altered = AlterableConfig {
+            name: NAME.into(),
+            value: Some(values[0].to_string().into()),
+            ..Default::default()
+        };
+        let resource =
+            AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs: vec![altered] };
+        let ask = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        // A node that is paused is left with it for a moment, or until it wakes.
+        let patience = *random.pick(&[PATIENCE / 3, PATIENCE / 6]);
+        match reactor::timeout(patience, ask_any(&shared, &random, &ask)).await {
+            Ok(Some(answer)) if answer.responses[0].error_code == 0 => {}
+            _ => {
+                unanswered.extend(values);
+                values = values.map(|value| value + 2);
+                continue;
+            }
+        }
+        let image = inside::newest().filter(|image| image.version() >= shared.ledger.borrow().version);
+        let found = image.and_then(|image| image.topic(TOPIC)?.overrides.get(NAME)?.parse().ok());
+        if found.is_some_and(|found: u32| found != values[0] && !unanswered.contains(&found)) {
+            let why = format!("a setting is {found:?}, and {} was acknowledged", values[0]);
+            shared.ledger.borrow_mut().judge(-1, Err(why));
         }
     }
 }

@@ -96,7 +96,8 @@ fn config(seed: u64, (node, count): (usize, usize), program: Program) -> BrokerC
         ("leader.imbalance.check.interval.seconds", random.range(1..4).to_string()),
         ("min.insync.replicas", random.range(1..3).to_string()),
         ("cluster.repair.after.seconds", random.pick(&[2, 5, 1_800]).to_string()),
-        ("broker.rack", ["a", "b", "c"][node % random.range(1..4) as usize].to_owned()),
+        ("broker.rack", ["a", "b", "c", "d", "e", "f"][node % *random.pick(&[1, 2, 3, 6, 6, 6])].to_owned()),
+        ("log.cleaner.backoff.ms", random.range(100..600).to_string()),
         ("offsets.retention.check.interval.ms", "1000".to_owned()),
         ("log.retention.check.interval.ms", "500".to_owned()),
     ] {
@@ -155,6 +156,7 @@ impl World {
         let ledger = Rc::new(RefCell::new(Ledger {
             partitions,
             has_retention: random.one_in(4),
+            table_is_risky: random.one_in(3),
             ..Ledger::default()
         }));
         let shared = Shared {
@@ -284,7 +286,7 @@ impl World {
             27 if other != machine => {
                 self.sim.set_link(machine, other, Link::Thin(random.range(5_000..200_000)));
             }
-            26 => self.restart_at_once(index),
+            26 | 28 => self.restart_at_once(index),
             13..18 => self.heal_one(index),
             _ => self.heal(),
         }
@@ -369,10 +371,9 @@ impl World {
     /// Where that takes no only copy of what the ledger knows.
     fn lose_disk(&mut self, index: usize) {
         let Some((node, image)) = self.make_whole(index) else { return };
-        if image
-            .partitions()
-            .any(|(topic, each)| (topic.internal || topic.name == clients::TOPIC) && each.is_lost_with(node))
-        {
+        if image.partitions().any(|(topic, each)| {
+            (topic.internal || clients::is_judged(&topic.name)) && each.is_lost_with(node)
+        }) {
             return;
         }
         // Or the voters may be too few to lose one.
@@ -471,7 +472,8 @@ impl World {
 
     fn look(&mut self) {
         let verdict = self.inside.look(&mut self.ledger.borrow_mut().counts);
-        let image = inside::newest();
+        let (image, known) = (inside::newest(), self.ledger.borrow().version);
+        self.ledger.borrow_mut().version = image.as_ref().map_or(0, |image| image.version()).max(known);
         let runs = |node| {
             let is_it = |index: &usize| {
                 image.as_ref().and_then(|image| inside::node_at(image, address(*index))) == Some(node)

@@ -29,7 +29,7 @@ impl World {
             return;
         }
         let has_all = image.partitions().all(|(topic, each)| {
-            topic.name != super::clients::TOPIC
+            !super::clients::is_judged(&topic.name)
                 || each.replicas.iter().any(|own| own.node == number(survivor))
         });
         self.sim.set_cable(self.nodes[survivor].machine, Link::Silent);

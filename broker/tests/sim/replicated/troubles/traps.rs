@@ -18,6 +18,8 @@ pub(super) enum Trap {
     Successor(usize, u64),
     /// This node goes on leading and hears no controller; a member that has seen the closing may be started anew.
     Closing(usize),
+    /// That member is back, and its answer is kept from the controller.
+    Restarted(usize),
 }
 
 impl World {
@@ -40,13 +42,19 @@ impl World {
                 Trap::Successor(index, inside::version())
             }
             _ => {
-                let controller = simulated::controller().and_then(|node| self.index_of(node));
-                if let Some(other) = controller.filter(|other| *other != index) {
-                    self.sim.set_links(machine, self.nodes[other].machine, Link::Silent);
-                }
+                self.cut_from_controller(index);
                 Trap::Closing(index)
             }
         });
+        // Or the next trouble would mostly heal all before it is sprung.
+        self.run_for(Duration::from_secs(self.random.below(3)));
+    }
+
+    fn cut_from_controller(&self, index: usize) {
+        let controller = simulated::controller().and_then(|node| self.index_of(node));
+        if let Some(other) = controller.filter(|other| *other != index) {
+            self.sim.set_links(self.nodes[index].machine, self.nodes[other].machine, Link::Silent);
+        }
     }
 
     fn index_of(&self, node: NodeId) -> Option<usize> {
@@ -61,7 +69,8 @@ impl World {
         let node = match trap {
             Trap::Vote => voter.map(|voter| voter.node),
             Trap::Successor(_, since) => unmarked_leader(since),
-            Trap::Closing(_) => closed_member(),
+            Trap::Closing(_) => closed_member(|node| Some(node) != simulated::controller()),
+            Trap::Restarted(index) => closed_member(|node| self.index_of(node) == Some(index)),
         };
         let Some(index) = node.and_then(|node| self.index_of(node)) else { return };
         self.trap = None;
@@ -71,8 +80,13 @@ impl World {
                 self.sim.set_cable(self.nodes[index].machine, Link::Silent);
                 self.heal_one(former);
             }
-            Trap::Closing(leader) if leader == index || self.random.one_in(2) => {}
-            Trap::Vote | Trap::Closing(_) => self.restart_at_once(index),
+            Trap::Closing(leader) if leader == index || self.random.one_in(3) => {}
+            Trap::Closing(_) => {
+                self.restart_at_once(index);
+                self.trap = Some(Trap::Restarted(index));
+            }
+            Trap::Restarted(_) => self.cut_from_controller(index),
+            Trap::Vote => self.restart_at_once(index),
         }
     }
 }
@@ -91,10 +105,15 @@ fn unmarked_leader(since: u64) -> Option<NodeId> {
     shards().iter().find(has_one).map(|shard| shard.image().local_node())
 }
 
-fn closed_member() -> Option<NodeId> {
+fn closed_member(so: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     shards().iter().find_map(|shard| {
         let image = shard.image();
         let is_closed = |log| image.partition_of(log).is_some_and(|(_, each)| each.leader.is_none());
-        shard.partitions().iter().any(|each| is_closed(each.log.id())).then(|| image.local_node())
+        shard
+            .partitions()
+            .iter()
+            .any(|each| is_closed(each.log.id()))
+            .then(|| image.local_node())
+            .filter(|node| so(*node))
     })
 }
