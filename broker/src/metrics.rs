@@ -106,12 +106,21 @@ reactor::metrics! {
         leaderships: Count => Node Summed "corelane_leaderships_begun_total"
             "times that a replica here was elected; each step of a reassignment is an election too"
             "grows while no node comes or goes: `a node is silent` in the controller's log";
+        elections_us: Count => Node Summed "corelane_elections_seconds_total"
+            "how long these had been without a leader, from when that was known here; divided by their number it is the time of an election"
+            "above a second each: a member's disk is slow, or a node is waited for";
         followers_lag: Level => Node Summed "corelane_followers_lag_records"
             "records that followers lack of the partitions that are led here, those that are down or being filled too"
             "grows while all nodes are up: a follower's disk or network is too slow";
         replicated_bytes: Count => Node Summed "corelane_replication_sent_bytes_total"
             "bytes of batches that were sent to followers"
             "";
+        frames_answered: Count => Node Summed "corelane_replication_frames_total"
+            "frames that followers have answered"
+            "";
+        frames_waited_us: Count => Node Summed "corelane_replication_frames_seconds_total"
+            "how long that took; divided by their number it is the way there and back and a follower's sync"
+            "far above this node's own syncs: a follower's disk or the network is slow";
         replication_waits: Count => Node Summed "corelane_replication_window_waits_total"
             "times that a stream had as much on its way as it may, and waited for its follower"
             "grows while no follower catches up: that one's disk or network is the limit";

@@ -4,7 +4,7 @@
 //! So addresses may change, and a node that cannot be called is told from one that is silent. Streams of shards begin here too, and go to these.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -13,7 +13,7 @@ use std::rc::Rc;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use futures_channel::oneshot;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use reactor::{Instant, LooseStream, Priority, Shutdown, TcpListener, TcpStream};
 use tracing::{info, warn};
 
@@ -43,8 +43,8 @@ pub(super) struct Links {
     versions: RefCell<BTreeMap<NodeId, (u8, Instant)>>,
     /// The newest connection of each.
     callers: RefCell<BTreeMap<Member, Rc<TcpStream>>>,
-    /// Under way, by address.
-    handshakes: RefCell<BTreeMap<IpAddr, usize>>,
+    /// Under way, by address, the oldest first. One ends when its sender is dropped.
+    handshakes: RefCell<BTreeMap<IpAddr, VecDeque<oneshot::Sender<()>>>>,
 }
 
 /// A connection that this node has made.
@@ -249,13 +249,17 @@ impl Links {
         else {
             return;
         };
-        *self.handshakes.borrow_mut().entry(from).or_default() += 1;
+        let ousted = self.begin_handshake(from);
         let links = Rc::clone(self);
         let serve = async move {
-            let greeted = reactor::timeout(HANDSHAKE_WITHIN, links.greet(&stream, has_magic)).await;
-            links.handshakes.borrow_mut().retain(|address, count| {
-                *count -= usize::from(*address == from);
-                *count > 0
+            let greeting = reactor::timeout(HANDSHAKE_WITHIN, links.greet(&stream, has_magic));
+            let greeted = match select(pin!(greeting), ousted).await {
+                Either::Left((greeted, _)) => greeted,
+                Either::Right(_) => return,
+            };
+            links.handshakes.borrow_mut().retain(|_, all| {
+                all.retain(|each| !each.is_canceled());
+                !all.is_empty()
             });
             match greeted {
                 Ok(Ok(Some((from, Purpose::Quorum)))) => links.listen_to(from, Rc::new(stream)).await,
@@ -282,8 +286,18 @@ impl Links {
     /// Strangers leave room for the nodes of the list.
     fn has_room_for(&self, from: IpAddr) -> bool {
         let all = self.handshakes.borrow();
-        all.get(&from).is_none_or(|count| *count < HANDSHAKES_AN_ADDRESS_MAX)
-            && (self.own.is_listed(from) || all.values().sum::<usize>() < HANDSHAKES_MAX)
+        self.own.is_listed(from) || all.values().map(VecDeque::len).sum::<usize>() < HANDSHAKES_MAX
+    }
+
+    /// The oldest gives way: a node is through in a moment, and whoever else has its address must not keep it out by waiting.
+    fn begin_handshake(&self, from: IpAddr) -> oneshot::Receiver<()> {
+        let ((goes_on, ousted), mut all) = (oneshot::channel(), self.handshakes.borrow_mut());
+        let of_address = all.entry(from).or_default();
+        if of_address.len() == HANDSHAKES_AN_ADDRESS_MAX {
+            of_address.pop_front();
+        }
+        of_address.push_back(goes_on);
+        ousted
     }
 
     /// Which member it is, and what he wants; none of who has only asked, or is no peer.

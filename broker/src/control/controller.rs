@@ -28,9 +28,9 @@ use crate::control::command::{Command, Decision, Mode, Outcomes, Refusal, Rules}
 use crate::control::jobs::{Job, Jobs, repeated};
 use crate::control::limits::{
     ELEMENTS_GUESSED_MAX, JOBS_MAX, METADATA_BYTES_MAX, PARTITIONS_PER_REQUEST_MAX, REPLACED_IMAGES_MAX,
-    TOPIC_RESOLVED_WORK, TOPICS_RENEWED_A_STEP, TURN_WORK_MAX,
+    TOPIC_RESOLVED_WORK, TOPICS_RENEWED_A_STEP, TURN_BYTES_MAX, TURN_WORK_MAX,
 };
-use crate::control::metadata_log::{Group, LogError, MetadataLog, Room};
+use crate::control::metadata_log::{Group, LogError, MetadataLog, Room, encode_groups};
 use crate::metadata::image::{MetadataImage, TopicChange};
 use crate::metadata::records::Record;
 use crate::metadata::topic_name;
@@ -303,9 +303,13 @@ impl Working {
 
     /// As much as a turn allows; the requests that are through.
     fn decide(&mut self, jobs: &mut Jobs) -> Vec<Box<dyn Job>> {
-        let mut done = Vec::new();
-        while self.work < TURN_WORK_MAX.get() && !jobs.is_empty() {
+        let (mut done, mut bytes) = (Vec::new(), 0);
+        while self.work < TURN_WORK_MAX.get() && bytes < TURN_BYTES_MAX && !jobs.is_empty() {
+            let before = self.groups.len();
             done.extend(jobs.step(self));
+            if self.config.cluster.is_some() {
+                bytes += encode_groups(&self.groups[before..]).map_or(TURN_BYTES_MAX, |groups| groups.len());
+            }
         }
         done
     }

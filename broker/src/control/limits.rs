@@ -12,6 +12,8 @@ pub const JOBS_MAX: usize = 1_000_000;
 /// Work that is decided, written and synced together before others have their turn; one unit is a partition that is made or
 /// looked at, about a microsecond.
 pub const TURN_WORK_MAX: Knob = Knob::new("TURN_WORK_MAX", 10_000, 1..100);
+/// Bytes of records from which a turn in a cluster takes no more: the controller's heartbeats wait behind them.
+pub const TURN_BYTES_MAX: usize = 128 << 10;
 /// Work that each element of a request counts as, whatever comes of it.
 pub const ELEMENT_WORK: u64 = 10;
 /// Elements that are gone over before the first is decided, to see which come twice, and count as one unit.

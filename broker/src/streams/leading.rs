@@ -40,8 +40,8 @@ pub(super) struct Stream {
     read: RefCell<Option<(Fed, ColdRead)>>,
     read_on: Notify,
     wake: Notify,
-    /// Bytes of each frame that is not done with.
-    unanswered: RefCell<VecDeque<usize>>,
+    /// Bytes of each frame that is not done with, and when it left.
+    unanswered: RefCell<VecDeque<(usize, Instant)>>,
     unanswered_bytes: Cell<usize>,
     /// Since when it waits for a word of the follower.
     pub(super) waits_since: Cell<Option<Instant>>,
@@ -128,7 +128,7 @@ impl Stream {
             if !head.items.is_empty() {
                 head.version = streams.shard.image().version();
                 let bytes = bytes + size_of_val(&head.items[..]);
-                self.unanswered.borrow_mut().push_back(bytes);
+                self.unanswered.borrow_mut().push_back((bytes, reactor::now()));
                 self.unanswered_bytes.set(self.unanswered_bytes.get() + bytes);
                 streams
                     .shard
@@ -209,12 +209,14 @@ impl Stream {
             }
             let was_full = self.unanswered_bytes.get() >= STREAM_WINDOW_BYTES.count();
             for _ in 0..done {
-                let bytes = self
+                let (bytes, sent) = self
                     .unanswered
                     .borrow_mut()
                     .pop_front()
                     .ok_or_else(|| frame::malformed("more frames than were sent"))?;
                 self.unanswered_bytes.set(self.unanswered_bytes.get() - bytes);
+                streams.shard.metrics.frames_answered.add(1);
+                streams.shard.metrics.frames_waited_us.add(sent.elapsed().as_micros() as u64);
             }
             self.waits_since.set((!self.unanswered.borrow().is_empty()).then(reactor::now));
             if was_full || self.may_send_cold() {

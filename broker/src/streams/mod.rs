@@ -101,6 +101,8 @@ struct Replica {
     opened: Cell<Option<(u64, u64, LeaderEpoch)>>,
     /// The last epoch in which it was told to lead.
     begun: Cell<Option<LeaderEpoch>>,
+    /// Since when it knows that nobody leads.
+    closed: Cell<Option<Instant>>,
     /// When it gave way last because it was unwell, and for how long it will not again.
     gave_way: Cell<Option<(Instant, Duration)>>,
     /// Below it a checkpoint has it compacted.
@@ -278,7 +280,7 @@ impl Streams {
         );
         let replica = known.unwrap_or_else(|| {
             let (described, turn) = (RefCell::new(now.clone()), Semaphore::new(1));
-            let (copies_min, opened, begun, gave_way, cleaned, led) = Default::default();
+            let (copies_min, opened, begun, closed, gave_way, cleaned, led) = Default::default();
             let replica = Rc::new(Replica {
                 partition: Rc::clone(partition),
                 described,
@@ -287,6 +289,7 @@ impl Streams {
                 turn,
                 opened,
                 begun,
+                closed,
                 gave_way,
                 cleaned,
                 led,
@@ -298,7 +301,11 @@ impl Streams {
         replica.copies_min.set(copies_min);
         self.end_leading(&replica);
         let Leadership { role, epoch } = partition.leadership();
+        let closed = replica
+            .closed
+            .replace(described.leader.is_none().then(|| replica.closed.get().unwrap_or_else(reactor::now)));
         if role == Role::Leader && replica.begun.replace(Some(epoch)) != Some(epoch) {
+            self.shard.metrics.elections_us.add(closed.map_or(0, |at| at.elapsed().as_micros() as u64));
             led::begin(self, &replica, epoch);
         } else if let Some(led) = self.led(log) {
             led.follow(&replica);

@@ -59,6 +59,11 @@ fn what_a_leader_cannot_read_is_read_from_another() {
     disks[0].set(&[&format!("read {} EIO", first_segment(&nodes[0]))]);
     assert_topic_holds(nodes[1].bootstrap(), TOPIC, 1, &sent);
     nodes[0].await_said("a damaged replica is given up");
+    let mean =
+        |time, count| nodes.iter().map(|node| sum(node, time) / sum(node, count).max(1.0)).sum::<f64>();
+    let election = mean("corelane_elections_seconds_total", "corelane_leaderships_begun_total");
+    let frame = mean("corelane_replication_frames_seconds_total", "corelane_replication_frames_total");
+    assert!([election, frame].iter().all(|seconds| (1e-5..20.0).contains(seconds)), "{election} {frame}");
 }
 
 #[test]

@@ -239,6 +239,21 @@ fn nodes_reach_each_other_when_a_client_has_all_connections() {
 }
 
 #[test]
+fn who_keeps_handshakes_open_from_the_address_of_a_node_does_not_keep_it_out() {
+    let nodes: [Broker; 3] = ready(&[]);
+    let begin = |_| {
+        let mut stream = TcpStream::connect(nodes[0].bootstrap()).unwrap();
+        stream.write_all(&broker::cluster::MAGIC.to_be_bytes()).unwrap();
+        stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        stream
+    };
+    let is_closed = |stream: &mut TcpStream| stream.read_to_end(&mut Vec::new()).is_ok();
+    let mut held: Vec<TcpStream> = (0..=broker::limits::HANDSHAKES_AN_ADDRESS_MAX).map(begin).collect();
+    eventually("the oldest is closed", || is_closed(&mut held[0]));
+    assert!(!is_closed(&mut begin(0)) && !is_closed(held.last_mut().unwrap()));
+}
+
+#[test]
 fn a_node_with_another_secret_is_refused_and_nothing_is_founded() {
     let dir = tempfile::tempdir().unwrap();
     let secret = |node: usize| {
