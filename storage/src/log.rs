@@ -311,9 +311,12 @@ impl Log {
         &self.store.ages
     }
 
-    /// See [`Store::trust_settings_until`](crate::Store::trust_settings_until).
-    pub fn trusts_settings(&self) -> bool {
-        self.store.cleaner.trusts_settings()
+    /// The time by which gets old what a broker has dated in this log; none while [nothing may](crate::Store::trust_settings_until). Where
+    /// that is limited there are other brokers, and it may have been one of these.
+    pub fn time_of_expiry(&self) -> Option<Timestamp> {
+        let (cleaner, ages) = (&self.store.cleaner, &self.store.ages);
+        let is_alone = cleaner.trusted_until.get().is_none();
+        cleaner.trusts_settings().then(|| if is_alone { ages.now() } else { ages.now_for_records() })
     }
 
     /// Drops the oldest segments by `retention.ms` and `retention.bytes`.

@@ -466,6 +466,9 @@ impl ProducerState {
                     Some(own) if own.newest.last_offset > producer.newest.last_offset => {}
                     Some(own) => {
                         let origin = own.origin;
+                        if own.newest.last_offset == producer.newest.last_offset {
+                            producer.seen = own.seen;
+                        }
                         *own = producer;
                         own.origin = origin;
                     }

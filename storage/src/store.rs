@@ -208,7 +208,8 @@ impl Store {
     }
 
     /// For who may miss changes of its logs' settings: after this moment, unless it is moved, retention and compaction remove nothing.
-    pub fn trust_settings_until(&self, until: reactor::Instant) {
+    /// It is given by both clocks: others have vouched for the wall clock as it was, and it may jump.
+    pub fn trust_settings_until(&self, until: (reactor::Instant, Timestamp)) {
         let cleaner = &self.inner().cleaner;
         let has_waited = !cleaner.trusts_settings();
         cleaner.trusted_until.set(Some(until));

@@ -165,7 +165,7 @@ impl GroupHost {
         let monotonic_ms = (reactor::now().as_ns() / 1_000_000) as i64;
         let ages = self.partition.log.ages();
         // What one coordinator forgets is gone on all nodes.
-        let believed_ms = if self.partition.log.trusts_settings() { ages.now().0 } else { 0 };
+        let believed_ms = self.partition.log.time_of_expiry().map_or(0, |now| now.0);
         Now { monotonic_ms, wall_ms: ages.to_date().0, believed_ms }
     }
 

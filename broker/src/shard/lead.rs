@@ -18,6 +18,9 @@ pub struct Grown {
     pub news: Notify,
 }
 
+/// Logs of a shard in which a read has found damage.
+pub type Damaged = RefCell<BTreeSet<LogId>>;
+
 /// Of one leadership.
 pub struct Lead {
     /// Where it tells of its log.

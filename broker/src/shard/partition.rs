@@ -5,7 +5,7 @@
 
 mod offsets;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use storage::{
 use wire::kafka::error_code::ErrorCode;
 
 use super::error_codes::{AppendError, storage_code};
-use super::lead::{Appends, Followers, Lead};
+use super::lead::{Appends, Damaged, Followers, Lead};
 use super::validate::Checked;
 use super::{Acks, PartitionId};
 use crate::config::topic_config::TopicConfig;
@@ -50,6 +50,8 @@ pub struct Partition {
     unreadable: RefCell<Option<Box<Unreadable>>>,
     /// Bytes of its files were not what had been written.
     is_damaged: Cell<bool>,
+    /// Where it says so, if there are other replicas.
+    pub damage_told_to: OnceCell<Rc<Damaged>>,
 }
 
 /// A file that could not be read.
@@ -241,6 +243,7 @@ impl Partition {
             logged: Cell::new(None),
             unreadable: RefCell::new(None),
             is_damaged: Cell::new(false),
+            damage_told_to: OnceCell::new(),
         }
     }
 
@@ -303,6 +306,7 @@ impl Partition {
     /// A read has found damage. Where there are other replicas, one of these leads.
     pub fn note_damage(&self) {
         self.is_damaged.set(true);
+        self.damage_told_to.get().map(|all| all.borrow_mut().insert(self.log.id()));
         self.tell_followers();
     }
 
@@ -633,6 +637,11 @@ impl Partition {
         // As in Kafka: it would take the last records of keys. A coordinator's topic only says that it is compacted.
         if self.log.config().compaction.is_some() && !self.config().deletes() {
             return Err(ErrorCode::PolicyViolation);
+        }
+        // A successor may have more.
+        if !(0..=self.high_watermark()).contains(&offset) && !self.still_leads(self.leadership().epoch).await
+        {
+            return Err(ErrorCode::NotLeaderOrFollower);
         }
         let high_watermark = self.high_watermark();
         let before = if offset == -1 { high_watermark } else { offset };

@@ -166,7 +166,7 @@ pub(super) async fn accept(streams: Rc<Streams>, followed: Receiver<Followed>) {
             let (taking, replying) = (pin!(following.take_all()), pin!(following.reply_to_all()));
             select(
                 select(taking, replying),
-                select(pin!(following.tell_cleaned()), pin!(following.tell_recorded())),
+                select(pin!(following.tell_at_times()), pin!(following.tell_recorded())),
             )
             .await;
         };
@@ -256,9 +256,7 @@ impl Following {
                     Some(Awaited::Nothing(reply))
                 }
             },
-            Order::Open(_)
-                if opened.replica.partition.log.is_offline() && self.streams.may_renew(LogId(item.log)) =>
-            {
+            Order::Open(_) if self.streams.is_unfit(&opened.replica) => {
                 Some(Awaited::Nothing(opened.reply(Some(Reply::Offline))))
             }
             order => Some(self.begin(opened, order)),
@@ -309,9 +307,29 @@ impl Following {
         }
     }
 
-    async fn tell_cleaned(&self) {
+    /// Of those that consumers have read here, or that have led. Each says so once in an opening.
+    async fn tell_damaged(&self) {
+        let (mut from, mut pace) = (LogId(0), Pace::every(PARTITIONS_STEP));
+        loop {
+            let Some(log) = self.streams.damaged.borrow().range(from..).next().copied() else { return };
+            if let Some(replica) = self.streams.replica(log).filter(|replica| self.streams.is_unfit(replica))
+                && let Some(by) = replica.opened.get().filter(|by| by.0 == self.number)
+            {
+                let opened = Opened { replica, by };
+                self.news.borrow_mut().push(opened.reply(Some(Reply::Offline)));
+                opened.replica.opened.set(None);
+                self.has_frame.notify_one();
+            }
+            from = LogId(log.0.saturating_add(1));
+            pace.step().await;
+        }
+    }
+
+    /// What nobody asks for: damage, and how far compaction has come.
+    async fn tell_at_times(&self) {
         loop {
             reactor::sleep(CLEANED_TOLD_EVERY).await;
+            self.tell_damaged().await;
             let (mut from, mut pace) = (LogId(0), Pace::every(PARTITIONS_STEP));
             loop {
                 let next =

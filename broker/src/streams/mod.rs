@@ -24,7 +24,7 @@ use async_channel::Receiver;
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Instant, Priority};
 use storage::StorageError;
-use storage::types::{LeaderEpoch, LogId, Offset};
+use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
 
 use crate::cluster::{self, Followed};
 use crate::config::BrokerConfig;
@@ -32,13 +32,13 @@ use crate::control::ControlClient;
 use crate::control::commands::change_replicas::Asked;
 use crate::ids::{NodeId, ShardId};
 use crate::limits::{
-    ABSTAINS_FOR, DAMAGED_GROUPS_WAIT, GIVES_WAY_AGAIN_AFTER_MAX, METADATA_CHECKED_EVERY,
-    METADATA_TRUSTED_FOR, MOVE_PAUSE_MAX, REPLICAS_LOOKED_AT_EVERY,
+    ABSTAINS_FOR, COPIES_BESIDE_DAMAGED, DAMAGED_GROUPS_WAIT, GIVES_WAY_AGAIN_AFTER_MAX,
+    METADATA_CHECKED_EVERY, METADATA_TRUSTED_FOR, MOVE_PAUSE_MAX, REPLICAS_LOOKED_AT_EVERY,
 };
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition as described;
 use crate::metadata::topic_name::OFFSETS_TOPIC;
-use crate::shard::lead::Grown;
+use crate::shard::lead::{Damaged, Grown};
 use crate::shard::partition::{Leadership, Partition, Role};
 use crate::shard::shard::Shard;
 use leading::Stream;
@@ -60,6 +60,7 @@ pub struct Streams {
     replicas: RefCell<BTreeMap<LogId, Rc<Replica>>>,
     outgoing: RefCell<BTreeMap<Peer, Rc<Stream>>>,
     grown: Rc<Grown>,
+    damaged: Rc<Damaged>,
     /// Leaders that are not at rest, and those of them that cannot wait for the next look.
     watched: RefCell<BTreeSet<LogId>>,
     urgent: RefCell<BTreeSet<LogId>>,
@@ -163,6 +164,7 @@ impl Streams {
             replicas: RefCell::default(),
             outgoing: RefCell::default(),
             grown: Rc::default(),
+            damaged: Rc::default(),
             watched: RefCell::default(),
             urgent: RefCell::default(),
             tend: Notify::new(),
@@ -188,7 +190,7 @@ impl Streams {
         reactor::spawn(Priority::Latency, "streams-ask", tending::ask(Rc::clone(&streams))).detach();
         reactor::spawn(Priority::Latency, "streams-answer", answering::run(Rc::clone(&streams))).detach();
         reactor::spawn(Priority::Background, "streams-cleaned", cleaning::run(Rc::clone(&streams))).detach();
-        streams.shard.store.trust_settings_until(reactor::now());
+        streams.shard.store.trust_settings_until((reactor::now(), Timestamp::NONE));
         reactor::spawn(Priority::Latency, "streams-trust", Rc::clone(&streams).trust_settings()).detach();
         streams
     }
@@ -198,11 +200,12 @@ impl Streams {
     async fn trust_settings(self: Rc<Self>) {
         let (mut newest, mut doubted) = (u64::MAX, None);
         loop {
-            let asked = reactor::now();
+            let (asked, asked_ms) = (reactor::now(), reactor::wall_clock_ms());
             let Some(status) = self.cluster.status().await else { return };
             if status.is_steady && self.shard.image().version() >= newest {
                 self.trusted_until.set(asked + METADATA_TRUSTED_FOR);
-                self.shard.store.trust_settings_until(self.trusted_until.get());
+                let until = Timestamp(asked_ms + METADATA_TRUSTED_FOR.as_millis() as i64);
+                self.shard.store.trust_settings_until((self.trusted_until.get(), until));
             }
             self.controller.set(status.controller);
             self.shard.store.ages().set_behind_others(status.far_ahead_ms.saturating_neg());
@@ -295,6 +298,7 @@ impl Streams {
                 led,
             });
             self.replicas.borrow_mut().insert(log, Rc::clone(&replica));
+            partition.damage_told_to.get_or_init(|| Rc::clone(&self.damaged));
             replica
         });
         replica.described.replace(now);
@@ -324,6 +328,7 @@ impl Streams {
     pub fn forget(&self, log: LogId) {
         let replica = self.replicas.borrow_mut().remove(&log);
         self.compacted.borrow_mut().remove(&log);
+        self.damaged.borrow_mut().remove(&log);
         replica.inspect(|replica| self.end_leading(replica));
     }
 
@@ -382,6 +387,17 @@ impl Streams {
     fn hurry(&self, log: LogId) {
         self.urgent.borrow_mut().insert(log);
         self.tend.notify_one();
+    }
+
+    /// Whether a follower is to be filled anew. One that only has damage goes on while it is needed.
+    fn is_unfit(&self, replica: &Replica) -> bool {
+        let log = &replica.partition.log;
+        let has_others = || {
+            let (image, described) = (self.shard.image(), replica.described.borrow());
+            let others = described.0.replicas.iter().filter(|each| each.log != log.id() && each.in_sync);
+            others.filter(|each| image.is_live(each.node)).count() >= COPIES_BESIDE_DAMAGED
+        };
+        (log.is_offline() && self.may_renew(log.id())) || (replica.partition.is_damaged() && has_others())
     }
 
     /// Not one that was made in this life: on a disk that fails, one would follow the other.

@@ -12,7 +12,9 @@ use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
 use crate::support::faults::Faults;
 use crate::support::figures::sum;
-use crate::support::records::{PATIENCE, Record, assert_topic_holds, client_config, send_all};
+use crate::support::records::{
+    PATIENCE, Record, assert_same, assert_topic_holds, client_config, poll, send_all,
+};
 use crate::{QUICK, TOPIC, ask, ready};
 
 /// One partition, of which each megabyte is a segment.
@@ -64,6 +66,30 @@ fn what_a_leader_cannot_read_is_read_from_another() {
     let election = mean("corelane_elections_seconds_total", "corelane_leaderships_begun_total");
     let frame = mean("corelane_replication_frames_seconds_total", "corelane_replication_frames_total");
     assert!([election, frame].iter().all(|seconds| (1e-5..20.0).contains(seconds)), "{election} {frame}");
+}
+
+#[test]
+fn a_follower_in_which_a_consumer_of_its_rack_finds_damage_is_filled_anew() {
+    let mut nodes: [Broker; 3] = Broker::launch_cluster(|node| vec![format!("broker.rack=rack-{node}")]);
+    nodes.iter().for_each(Broker::wait_ready);
+    let sent = filled_on(&nodes[0], &[1, 2, 3], 300);
+    done(&nodes[0], &["wait"]);
+    eventually("it has all", || stored(&nodes[1]) > 3e5);
+    nodes[1].stop();
+    let segment = first_segment(&nodes[1]);
+    let mut bytes = std::fs::read(&segment).unwrap();
+    bytes[..1_000].fill(0);
+    std::fs::write(&segment, bytes).unwrap();
+    nodes[1].restart();
+    done(&nodes[0], &["wait"]);
+    eventually("it is in touch", || sum(&nodes[1], "corelane_shards_out_of_touch") < 1.0);
+    let settings = [("group.id", "near"), ("enable.auto.commit", "false"), ("client.rack", "rack-1")];
+    let consumer: BaseConsumer = client_config(nodes[0].bootstrap(), &settings).create().unwrap();
+    let mut all = TopicPartitionList::new();
+    all.add_partition_offset(TOPIC, 0, Offset::Offset(0)).unwrap();
+    consumer.assign(&all).unwrap();
+    assert_same(&sent, &poll(&consumer, sent.len()));
+    eventually("it is filled anew", || !std::path::Path::new(&segment).exists());
 }
 
 #[test]

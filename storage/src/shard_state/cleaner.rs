@@ -8,7 +8,7 @@ use reactor::{Instant, SharedFile};
 
 use crate::limits::REPLACED_KEPT_MAX;
 use crate::options::{CleanerConfig, LogConfig};
-use crate::types::{LogId, SegmentId};
+use crate::types::{LogId, SegmentId, Timestamp};
 
 /// See the module.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(crate) struct Cleaner {
     /// Tells its task of the first log, of other settings, and that the store is closed.
     pub(crate) news: Notify,
     /// See [`Store::trust_settings_until`](crate::Store::trust_settings_until).
-    pub(crate) trusted_until: Cell<Option<Instant>>,
+    pub(crate) trusted_until: Cell<Option<(Instant, Timestamp)>>,
     /// Oldest first.
     replaced: RefCell<VecDeque<Replaced>>,
 }
@@ -38,7 +38,9 @@ pub(crate) struct Replaced {
 impl Cleaner {
     /// Whether retention and compaction may remove records now.
     pub(crate) fn trusts_settings(&self) -> bool {
-        self.trusted_until.get().is_none_or(|until| reactor::now() < until)
+        self.trusted_until
+            .get()
+            .is_none_or(|(steady, wall)| reactor::now() < steady && reactor::wall_clock_ms() < wall.0)
     }
 
     pub(crate) fn keep_replaced(&self, new: Replaced) {

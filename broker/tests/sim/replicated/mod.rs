@@ -54,6 +54,8 @@ fn run(seed: u64, planted: Option<Planted>) -> (u64, Counts) {
     world.ledger.borrow_mut().is_draining = true;
     world.run_until(SERVED_WITHIN, "all clients are served", |world| world.ledger.borrow().clients == 0);
     world.run_until(AT_REST_WITHIN, "all replicas are alike", World::are_alike);
+    world.restart_an_idle_node();
+    world.run_until(AT_REST_WITHIN, "all replicas are alike again", World::are_alike);
     world.read_all();
     let version = inside::version();
     world.run_for(Duration::from_secs(2));

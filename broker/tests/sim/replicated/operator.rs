@@ -78,6 +78,8 @@ pub(super) async fn move_partitions(shared: Shared) {
 pub(super) async fn alter_settings(shared: Shared) {
     const NAME: &str = "file.delete.delay.ms";
     let (random, mut unanswered, mut values) = (Random::new(shared.seed, "alter"), Vec::new(), [0, 1]);
+    let mut clients: Vec<Client> =
+        shared.addresses[..shared.holders].iter().map(|address| Client::new(*address, "alter")).collect();
     while !shared.ledger.borrow().is_draining {
         pause(&random, 700_000).await;
         values.swap(0, 1);
@@ -89,11 +91,11 @@ pub(super) async fn alter_settings(shared: Shared) {
         let resource =
             AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs: vec![altered] };
         let ask = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-        // A node that is paused is left with it for a moment, or until it wakes.
-        let patience = *random.pick(&[PATIENCE / 3, PATIENCE / 6]);
-        match reactor::timeout(patience, ask_any(&shared, &random, &ask)).await {
-            Ok(Some(answer)) if answer.responses[0].error_code == 0 => {}
+        let client = &mut clients[random.below(shared.holders as u64) as usize];
+        match reactor::timeout(PATIENCE / 4, client.ask(0, &ask)).await {
+            Ok(Ok(answer)) if answer.responses[0].error_code == 0 => {}
             _ => {
+                client.close();
                 unanswered.extend(values);
                 values = values.map(|value| value + 2);
                 continue;

@@ -254,7 +254,7 @@ impl World {
     pub(super) fn next_trouble(&mut self) {
         let (random, count) = (&self.random, self.nodes.len() as u64);
         let (index, other) = (random.below(count) as usize, self.nodes[random.below(count) as usize].machine);
-        let (machine, trouble) = (self.nodes[index].machine, random.below(32));
+        let (machine, trouble) = (self.nodes[index].machine, random.below(35));
         tracing::info!(at_ms = reactor::now().as_ns() / 1_000_000, node = index + 1, trouble, "TROUBLE");
         match trouble {
             0..2 => self.end(index, Simulation::kill),
@@ -282,7 +282,12 @@ impl World {
             22 => self.add_node(),
             23 => self.remove_node(index),
             24 => self.lose_disk(index),
-            25 | 29 | 30 => self.set_trap(index),
+            25 | 29 | 30 | 32 => self.set_trap(index),
+            33 => self.let_controller_sleep(),
+            34 => self
+                .years_off
+                .into_iter()
+                .for_each(|wrong| self.sim.set_wall_clock(self.nodes[wrong].machine, 0, 0)),
             27 if other != machine => {
                 self.sim.set_link(machine, other, Link::Thin(random.range(5_000..200_000)));
             }
@@ -312,6 +317,18 @@ impl World {
     fn restart_at_once(&mut self, index: usize) {
         self.end(index, Simulation::power_cut);
         self.start(index);
+    }
+
+    /// Or none. No record comes that would show a connection to be dead.
+    pub(super) fn restart_an_idle_node(&mut self) {
+        let index = self.random.below(self.nodes.len() as u64) as usize;
+        if self.nodes[index].part == Part::Member && self.random.one_in(2) {
+            let life =
+                || inside::newest().and_then(|image| image.life_of(inside::node_at(&image, address(index))?));
+            let before = life();
+            self.restart_at_once(index);
+            self.run_until(super::SERVED_WITHIN, "it is back", |_| life().is_some() && life() != before);
+        }
     }
 
     fn add_node(&mut self) {

@@ -7,6 +7,7 @@ use broker::shard::partition::Role;
 use broker::start::simulated::{self, shards};
 use reactor::sim::{Link, Simulation};
 
+use super::super::clients::TOPIC;
 use super::super::inside;
 use super::{World, address};
 
@@ -37,7 +38,8 @@ impl World {
                     self.sim.set_link(machine, other, Link::Silent);
                 }
                 self.run_for(Duration::from_millis(200));
-                self.end(index, Simulation::kill);
+                // After a kill its kernel would still send them.
+                self.end(index, Simulation::power_cut);
                 self.sim.set_cable(machine, Link::Open);
                 Trap::Successor(index, inside::version())
             }
@@ -47,7 +49,17 @@ impl World {
             }
         });
         // Or the next trouble would mostly heal all before it is sprung.
-        self.run_for(Duration::from_secs(self.random.below(3)));
+        self.run_for(Duration::from_secs(*self.random.pick(&[0, 2, 5])));
+    }
+
+    /// Until the others have gone on without it. What it is sent meanwhile it finds together with word of its successor.
+    pub(super) fn let_controller_sleep(&mut self) {
+        let Some(index) = simulated::controller().and_then(|node| self.index_of(node)) else { return };
+        self.sim.pause(self.nodes[index].machine);
+        self.nodes[index].is_paused = true;
+        self.run_for(Duration::from_millis(self.random.range(1_500..4_000)));
+        self.sim.resume(self.nodes[index].machine);
+        self.nodes[index].is_paused = false;
     }
 
     fn cut_from_controller(&self, index: usize) {
@@ -98,6 +110,7 @@ fn unmarked_leader(since: u64) -> Option<NodeId> {
                 let leadership = each.leadership();
                 leadership.role == Role::Leader
                     && each.log.is_replicated()
+                    && each.log.name().starts_with(TOPIC)
                     && each.log.end_offset().0 > 0
                     && each.log.newest_mark() != Some(leadership.epoch)
             })
