@@ -67,6 +67,8 @@ impl fmt::Debug for Later {
 /// What the cluster's reactor needs of an image beside its seats.
 #[derive(Debug, Default)]
 pub struct Nodes {
+    /// Those that leave, and have no replicas any more.
+    pub drained: Vec<NodeId>,
     /// Those that are not fenced.
     pub live: Vec<NodeId>,
     pub traits: BTreeMap<NodeId, Traits>,

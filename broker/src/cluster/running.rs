@@ -455,6 +455,7 @@ impl Running {
             traits: &self.nodes.traits,
             up: &up,
             long_gone: &long_gone,
+            drained: &self.nodes.drained,
         };
         if let Some(next) = voters::next(self.timed.raft.voters(), seen)
             && self.timed.raft.change_voters(next).is_ok()

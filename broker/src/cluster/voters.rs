@@ -20,19 +20,28 @@ pub(super) struct Seen<'a> {
     /// Those that are registered, and answer.
     pub(super) up: &'a [NodeId],
     pub(super) long_gone: &'a [NodeId],
+    /// Those that leave, and have no replicas any more.
+    pub(super) drained: &'a [NodeId],
 }
 
 /// The next voters, if those are not to stay. Who is lost goes first: with one more, four would need all three that are there.
 pub(super) fn next(
     voters: &Voters,
-    Seen { own, seats, most, traits, up, long_gone }: Seen<'_>,
+    Seen { own, seats, most, traits, up, long_gone, drained }: Seen<'_>,
 ) -> Option<Voters> {
     let told = |node: NodeId| traits.get(&node).and_then(|own| own.votes.or(own.only_votes.then_some(true)));
-    let left = || seats.all.iter().filter(|seat| !seat.is_leaving);
+    // Moves may take hours, in which three voters bear a failure, and the one of two does not.
+    let is_needed = |seat: &Seat| {
+        !drained.contains(&seat.node)
+            && seats.all.iter().filter(|seat| !seat.is_leaving).count() < VOTERS_FOR_FAILOVER
+            && voters.members().iter().any(|voter| Some(voter.disk) == seat.disk)
+    };
+    let counts = |seat: &Seat| !seat.is_leaving || is_needed(seat);
+    let left = || seats.all.iter().filter(|seat| counts(seat));
     let are_too_few = left().count() >= VOTERS_FOR_FAILOVER
         && left().filter(|seat| told(seat.node) != Some(false)).count() < VOTERS_FOR_FAILOVER;
     let wish = |node: NodeId| told(node).filter(|votes| *votes || !are_too_few);
-    let may_vote = |seat: &Seat| !seat.is_leaving && wish(seat.node) != Some(false);
+    let may_vote = |seat: &Seat| counts(seat) && wish(seat.node) != Some(false);
     let stays = |member: &Member| seats.of(member.disk).is_some_and(may_vote);
     let is_wished = |member: &Member| wish(member.node) == Some(true);
     let is_up = |member: Member| up.contains(&member.node) && seats.has(member);
@@ -71,6 +80,7 @@ mod tests {
     use super::*;
 
     /// The voters after each step. Disks have the numbers of their nodes, or 10 more; negative nodes are down, and have long been.
+    /// Who leaves is negative while it has replicas.
     fn steps(voters: &[i32], disks: &[i32], leaving: i32) -> Vec<Vec<u64>> {
         steps_with(voters, (disks, leaving), &[])
     }
@@ -82,7 +92,8 @@ mod tests {
     ) -> Vec<Vec<u64>> {
         let traits = traits.iter().map(|(node, traits)| (NodeId(*node), *traits)).collect();
         let member = |disk: &i32| Member { node: NodeId(disk.abs() % 10), disk: disk.unsigned_abs().into() };
-        let seat = |Member { node, disk }| Seat { is_leaving: node.0 == leaving, ..Seat::new(node, disk) };
+        let seat =
+            |Member { node, disk }| Seat { is_leaving: node.0 == leaving.abs(), ..Seat::new(node, disk) };
         let seats = Seats { version: 1, all: disks.iter().map(member).map(seat).collect() };
         let those = |is_up| {
             disks
@@ -102,6 +113,7 @@ mod tests {
                     traits: &traits,
                     up: &up,
                     long_gone: &long_gone,
+                    drained: &[NodeId(leaving)],
                 },
             )
         };
@@ -115,6 +127,8 @@ mod tests {
         assert_eq!(steps(&[1, 2, 3], &[1, 12, 3], 0), [&[1, 3][..], &[1, 12, 3]], "a lost disk goes first");
         assert_eq!(steps(&[1, 2, 3], &[1, -2, 3, 4], 0), [&[1, 3][..], &[1, 3, 4]]);
         assert_eq!(steps(&[1, 2, 3], &[1, 2, 3], 2), [&[1, 3][..], &[1]]);
+        assert!(steps(&[1, 2, 3], &[1, 2, 3], -2).is_empty(), "it votes until it has no replicas");
+        assert_eq!(steps(&[1, 2, 3], &[1, 2, 3, 4], -2), [&[1, 3][..], &[1, 3, 4]]);
         assert_eq!(steps(&[1], &[1, 2], 1), [&[1, 2][..], &[2]], "the only one hands over");
     }
 

@@ -14,7 +14,7 @@ use reactor::planted::{Planted, planted};
 use tracing::{error, info, warn};
 use wire::kafka::ErrorCode;
 
-use super::{Controller, Proposal, Working, end_if_unknown, rest};
+use super::{Controller, DISK_IS_FULL, Proposal, Working, end_if_unknown, rest};
 use crate::cluster::messages::{Ask, Event, Later, Nodes, Office};
 use crate::cluster::{Client, Unseated, end_unseated};
 use crate::control::command::{Decision, Mode, Refusal};
@@ -276,15 +276,7 @@ impl Member {
         working.take_own(elected);
         (working.room, working.work, self.own.waits_since) = (log.room(), 0, None);
         let done = working.decide(&mut self.jobs);
-        // This turn may be a deposed controller's, and its image old. A client is told only when an entry that nobody else can have written
-        // is committed, also where nothing is to change; but a full disk is kept for changes.
-        if working.has_agreed
-            && (working.room == Room::ForAll || !working.groups.is_empty())
-            && !planted(Planted::AgreesAlone)
-        {
-            working.room = Room::ForAll;
-            working.take_own(Vec::from_iter(self.own.seating.signature(&working.image, after.index)));
-        }
+        let signed = self.sign(&mut working, after);
         let groups = encode_groups(&working.groups).map(Bytes::from);
         self.own.cluster.ask(Ask::Decided {
             after,
@@ -298,11 +290,25 @@ impl Member {
                 let outcome = groups
                     .map(drop)
                     .map_err(|large| Refusal::new(ErrorCode::PolicyViolation, large.to_string()));
-                let done = self.settle(done, &outcome);
+                let done = self.settle(done, &outcome.and(signed));
                 self.controller.answers.add_behind_all(done);
                 Turn::None
             }
         }
+    }
+
+    /// A turn may be a deposed controller's, and its image old. So a client is agreed with only by an entry that nobody else can have written,
+    /// also where nothing is to change; and not where a change would find no room.
+    fn sign(&self, working: &mut Working, after: Point) -> Result<(), Refusal> {
+        if !working.has_agreed || planted(Planted::AgreesAlone) {
+            return Ok(());
+        }
+        if working.room < Room::ForChanges && working.groups.is_empty() {
+            return Err(Refusal::new(ErrorCode::KafkaStorageError, DISK_IS_FULL));
+        }
+        working.room = Room::ForAll;
+        working.take_own(Vec::from_iter(self.own.seating.signature(&working.image, after.index)));
+        Ok(())
     }
 
     /// The first of all also says what the cluster is, and that the other founders are yet to come.
@@ -446,7 +452,14 @@ impl Member {
 
     fn tell_nodes(&self) {
         let image = &self.controller.image;
+        let is_empty = |node: &NodeId| image.partitions().all(|(_, each)| each.replica_on(*node).is_none());
         self.own.cluster.ask(Ask::Nodes(Nodes {
+            drained: image
+                .nodes()
+                .filter(|node| node.is_leaving())
+                .map(|node| node.id)
+                .filter(is_empty)
+                .collect(),
             live: image.nodes().filter(|node| !node.is_fenced).map(|node| node.id).collect(),
             traits: image.nodes().map(|node| (node.id, node.traits)).collect(),
             version: image.cluster_version(),

@@ -145,6 +145,11 @@ pub(super) fn version() -> u64 {
     shards().iter().map(|shard| shard.image().version()).max().unwrap_or(0)
 }
 
+/// The records of that image.
+pub(super) fn state() -> Vec<Record> {
+    newest().map(|image| image.state()).unwrap_or_default()
+}
+
 /// The newest of a partition of the topic that any shard knows.
 pub(super) fn epoch(index: i32) -> i32 {
     let of = |shard: &Shard| Some(shard.image().topic(TOPIC)?.partition(index)?.leader_epoch.0);

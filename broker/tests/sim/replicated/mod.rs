@@ -57,11 +57,12 @@ fn run(seed: u64, planted: Option<Planted>) -> (u64, Counts) {
     world.restart_an_idle_node();
     world.run_until(AT_REST_WITHIN, "all replicas are alike again", World::are_alike);
     world.read_all();
-    let version = inside::version();
+    let (version, state) = (inside::version(), inside::state());
     world.run_for(Duration::from_secs(2));
     assert!(
         inside::version() == version && world.are_alike(),
-        "seed {seed}: metadata change while nothing happens"
+        "seed {seed}: metadata change while nothing happens: {:?}",
+        inside::state().iter().find(|record| !state.contains(record))
     );
     if world.random.one_in(4) {
         world.lose_the_quorum();

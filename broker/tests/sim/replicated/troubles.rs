@@ -325,9 +325,11 @@ impl World {
         if self.nodes[index].part == Part::Member && self.random.one_in(2) {
             let life =
                 || inside::newest().and_then(|image| image.life_of(inside::node_at(&image, address(index))?));
-            let before = life();
+            let (before, was_old) = (life(), self.nodes[index].program.is_old);
             self.restart_at_once(index);
             self.run_until(super::SERVED_WITHIN, "it is back", |_| life().is_some() && life() != before);
+            // It may have been the last with the older program.
+            self.run_for(Duration::from_secs(if was_old { 3 } else { 0 }));
         }
     }
 
