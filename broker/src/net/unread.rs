@@ -203,7 +203,7 @@ async fn send_again(
 pub(super) async fn tell_owner(context: &Rc<Context>, home: Option<Home>, error: io::Error) -> io::Error {
     if let Some(Home { shard, partition, .. }) = home.filter(|_| storage::is_lost(&error)) {
         let note = move |owner: Rc<Context>| async move {
-            drop(owner.shard.partition(partition).inspect(|own| own.note_damage()))
+            owner.shard.partition(partition).inspect(|own| own.note_damage());
         };
         // In a box: it would else be part of every connection.
         let _ = Box::pin(context.on_shard(shard, note)).await;

@@ -1,106 +1,108 @@
 //! A group that commits one offset after the other while the broker dies and comes back.
+//!
+//! It speaks the protocol itself. The crate of librdkafka tells no outcome of a commit that is not waited for, and neither waiting nor
+//! closing ends while one is left for a broker that is gone.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
-use rdkafka::error::KafkaResult;
-use rdkafka::{ClientContext, Offset, TopicPartitionList};
+use wire::kafka::find_coordinator::FindCoordinatorRequest;
+use wire::kafka::header::ResponseHeader;
+use wire::kafka::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use wire::kafka::{Message as _, Reader, Request, frame};
 
-use crate::support::records::client_config;
+use crate::support::admin::eventually;
+use crate::support::records::PATIENCE;
 
-/// How long the answer of a coordinator is waited for.
-const PATIENCE: Duration = Duration::from_secs(30);
+const GROUP: &str = "committer";
 
-/// What was acknowledged, what was tried, and what still waits for its answer.
+/// What was acknowledged, and what was tried.
 pub struct Committer {
-    consumer: Arc<BaseConsumer<Answers>>,
-    topic: String,
+    bootstrap: String,
+    topic: &'static str,
+    connection: Option<TcpStream>,
     tried: i64,
-}
-
-#[derive(Default)]
-struct Answers(Mutex<Answered>);
-
-#[derive(Clone, Copy, Default)]
-struct Answered {
-    count: i64,
-    acked: Option<i64>,
-}
-
-impl ClientContext for Answers {}
-
-impl ConsumerContext for Answers {
-    fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
-        let mut answered = self.0.lock().unwrap();
-        answered.count += 1;
-        if let (Ok(()), Offset::Offset(offset)) = (result, offsets.elements()[0].offset()) {
-            answered.acked = Some(offset);
-        }
-    }
+    acked: i64,
 }
 
 impl Committer {
-    pub fn new(bootstrap: &str, topic: &str, settings: &[(&str, &str)]) -> Self {
-        let mut config = client_config(bootstrap, settings);
-        config
-            .set("group.id", "committer")
-            .set("enable.auto.commit", "false")
-            .set("socket.timeout.ms", "5000");
-        let consumer = Arc::new(config.create_with_context(Answers::default()).unwrap());
-        Self { consumer, topic: topic.to_owned(), tried: 0 }
+    pub fn new(bootstrap: &str, topic: &'static str) -> Self {
+        Self { bootstrap: bootstrap.to_owned(), topic, connection: None, tried: 0, acked: -1 }
     }
 
-    fn answered(&self) -> Answered {
-        *self.consumer.context().0.lock().unwrap()
+    /// None when the broker is away.
+    fn ask<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
+        let mut stream = self.connection.take().or_else(|| TcpStream::connect(&self.bootstrap).ok())?;
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.write_all(&frame::request(version, 0, None, request).into_contiguous()).ok()?;
+        let mut length = [0; frame::LENGTH_BYTES];
+        stream.read_exact(&mut length).ok()?;
+        let mut answer = vec![0; frame::body_len(length, 1 << 20).unwrap()];
+        stream.read_exact(&mut answer).ok()?;
+        self.connection = Some(stream);
+        let mut reader = Reader::new(answer.into());
+        ResponseHeader::decode(&mut reader, R::API_KEY, version).unwrap();
+        Some(R::Response::decode(&mut reader, version).unwrap())
     }
 
-    /// One commit at a time; never blocks for long, whatever became of the broker.
-    pub fn run(&mut self, stop: &AtomicBool) {
-        while !stop.load(Ordering::Relaxed) {
-            if self.answered().count == self.tried {
-                self.tried += 1;
-                let mut list = TopicPartitionList::new();
-                list.add_partition_offset(&self.topic, 0, Offset::Offset(self.tried)).unwrap();
-                self.consumer.commit(&list, CommitMode::Async).unwrap();
-            }
-            let message = self.consumer.poll(Duration::from_millis(2));
-            assert!(message.is_none_or(|m| m.is_err()), "a message without an assignment");
-        }
-    }
-
-    /// The group's offset is the last acknowledged one, or one that was tried after it.
-    pub fn check(&self) {
-        let mut list = TopicPartitionList::new();
-        list.add_partition(&self.topic, 0);
-        let deadline = Instant::now() + PATIENCE;
-        while self.answered().count < self.tried {
-            assert!(Instant::now() < deadline, "commit {} has no answer", self.tried);
-            self.consumer.poll(Duration::from_millis(2));
-        }
-        let committed = loop {
-            match self.consumer.committed_offsets(list.clone(), Duration::from_secs(5)) {
-                Ok(committed) => break committed.find_partition(&self.topic, 0).unwrap().offset(),
-                Err(error) => assert!(Instant::now() < deadline, "committed offsets: {error}"),
-            }
+    /// Whether the next offset is acknowledged.
+    fn commit(&mut self) -> bool {
+        self.tried += 1;
+        let partitions =
+            vec![OffsetCommitRequestPartition { committed_offset: self.tried, ..Default::default() }];
+        let topics =
+            vec![OffsetCommitRequestTopic { name: self.topic.into(), partitions, ..Default::default() }];
+        let request = OffsetCommitRequest {
+            group_id: GROUP.into(),
+            generation_id_or_member_epoch: -1,
+            topics,
+            ..Default::default()
         };
-        let acked = self.answered().acked;
-        match committed {
-            Offset::Offset(offset) => {
-                assert!(offset >= acked.unwrap_or(0), "{offset} is committed, {acked:?} was acknowledged");
-                assert!(offset <= self.tried, "{offset} is committed, {} was the last tried", self.tried);
-            }
-            other => assert_eq!((acked, other), (None, Offset::Invalid), "committed offset"),
+        if self.ask(8, &request).is_some_and(|answer| answer.topics[0].partitions[0].error_code == 0) {
+            self.acked = self.tried;
+        } else {
+            self.ask(3, &FindCoordinatorRequest { key: GROUP.into(), ..Default::default() });
+        }
+        self.acked == self.tried
+    }
+
+    /// So that there is something to lose from the first round on.
+    pub fn begin(&mut self) {
+        eventually("an offset is committed", || self.commit());
+    }
+
+    /// One commit at a time, until the broker goes: a later one would hide that this was lost.
+    pub fn run(&mut self, stop: &AtomicBool) {
+        while !stop.load(Ordering::Relaxed) && self.commit() {
+            std::thread::sleep(Duration::from_millis(2));
         }
     }
-}
 
-impl Drop for Committer {
-    /// librdkafka does not close while a commit waits for a broker that is gone: a test that has failed would hang, and say nothing.
-    fn drop(&mut self) {
-        if self.answered().count < self.tried {
-            std::mem::forget(Arc::clone(&self.consumer));
-        }
+    /// The group's offset is the last acknowledged one, or one that was tried after it; and the group goes on.
+    pub fn check(&mut self) {
+        let topics =
+            Some(vec![OffsetFetchRequestTopic { name: self.topic.into(), partition_indexes: vec![0] }]);
+        let (request, mut found) =
+            (OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() }, None);
+        eventually("the offset is told", || {
+            found = self.ask(7, &request).filter(|answer| answer.error_code == 0);
+            found.is_some()
+        });
+        let (offset, expected) =
+            (found.unwrap().topics[0].partitions[0].committed_offset, self.acked..=self.tried);
+        assert!(
+            expected.contains(&offset),
+            "{offset} is committed; acknowledged and tried were {expected:?}"
+        );
+        self.begin();
+    }
+
+    pub fn acked(&self) -> i64 {
+        self.acked
     }
 }

@@ -134,7 +134,7 @@ impl History {
         let settings =
             [("reconnect.backoff.ms", "20"), ("reconnect.backoff.max.ms", "100"), ("log_level", "2")];
         let admin = client_config(broker.bootstrap(), &settings).create().unwrap();
-        let committer = Committer::new(broker.bootstrap(), "lasting-0", &settings);
+        let committer = Committer::new(broker.bootstrap(), "lasting-0");
         let mut history = Self {
             broker,
             cores,
@@ -152,6 +152,7 @@ impl History {
             let topic = history.create(&format!("lasting-{index}"), partitions, &[index * 2, index * 2 + 1]);
             history.lasting.push(topic);
         }
+        history.committer.begin();
         history
     }
 
@@ -163,8 +164,9 @@ impl History {
             let whole = round % WHOLE_CHECK_EVERY == WHOLE_CHECK_EVERY - 1 || round == rounds - 1;
             self.check(whole);
             println!(
-                "round {round}: {} acknowledged in {} ms, of which the broker was away {}; checked in {} ms",
+                "round {round}: {} acknowledged and offset {} in {} ms, of which the broker was away {}; checked in {} ms",
                 self.acked(),
+                self.committer.acked(),
                 loaded.as_millis(),
                 away,
                 started.elapsed().saturating_sub(loaded).as_millis()

@@ -123,3 +123,51 @@ pub(in crate::control) fn unclean(
             )
         })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::listener::ListenerId;
+    use crate::config::{BrokerConfig, Settings};
+    use crate::ids::NodeId;
+    use crate::metadata::image::Local;
+    use crate::metadata::records::seat::Seat;
+    use crate::metadata::records::{PartitionRecord, Record};
+    use crate::session::Session;
+
+    const TOPIC: Uuid = Uuid([1; 16]);
+    const CLOSED_AT: u64 = 2;
+
+    /// Of three replicas in sync, none of which leads.
+    fn is_forced(live: &[i32], overdue: u64) -> bool {
+        let config = BrokerConfig::new(Settings::default()).unwrap();
+        let mut records = vec![Record::Topic { topic: TOPIC.0, name: "t".to_owned() }];
+        for node in 1..=3 {
+            records.push(Record::Seat(Box::new(Seat::new(NodeId(node), node as u64))));
+            records.push(Record::Life { node, is_live: true });
+        }
+        let partition = |state| Record::Partition { topic: TOPIC.0, index: 0, state: Box::new(state) };
+        records.push(partition(PartitionRecord::new((1..=3).zip(1..), 0)));
+        let empty =
+            MetadataImage::empty(Local { node: NodeId(1), settings: config.settings.clone() }).unwrap();
+        let image = empty.apply(&records).unwrap().image;
+        let mut records = vec![partition(image.partitions().next().unwrap().1.closed(CLOSED_AT).record())];
+        records.extend(
+            (1..=3).filter(|node| !live.contains(node)).map(|node| Record::Life { node, is_live: false }),
+        );
+        let (image, session) =
+            (image.apply(&records).unwrap().image, Session::new(ListenerId(0), ([127, 0, 0, 1], 1).into()));
+        let mut rules = Rules::new(&image, &config, &session, Mode::Apply);
+        !MovePartitions(vec![(TOPIC, 0, Wish::Unclean(overdue))])
+            .decide(&mut rules)
+            .unwrap()
+            .records
+            .is_empty()
+    }
+
+    #[test]
+    fn an_unclean_election_waits_for_an_ordinary_one_that_has_enough_members() {
+        assert!(!is_forced(&[2, 3], CLOSED_AT - 1));
+        assert!(is_forced(&[2, 3], CLOSED_AT) && is_forced(&[3], CLOSED_AT - 1));
+    }
+}

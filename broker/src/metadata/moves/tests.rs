@@ -1,12 +1,8 @@
 use super::*;
-use crate::config::listener::ListenerId;
-use crate::config::{BrokerConfig, Settings};
-use crate::control::command::{Command as _, Mode, Rules};
-use crate::control::commands::move_partitions::{MovePartitions, Wish};
+use crate::config::Settings;
 use crate::metadata::image::Local;
 use crate::metadata::records::PartitionRecord;
 use crate::metadata::records::seat::Seat;
-use crate::session::Session;
 
 const TOPIC: Uuid = Uuid([1; 16]);
 
@@ -158,25 +154,4 @@ fn a_partition_that_has_lost_all_its_disks_goes_on_elsewhere() {
     cluster.change(Partition::clone);
     cluster.set_in_sync(2, true);
     assert_eq!((cluster.replicas(), &cluster.partition().moving), (vec![1, 2], &None));
-}
-
-#[test]
-fn an_unclean_election_waits_for_an_ordinary_one_that_has_enough_members() {
-    let mut cluster = Cluster::with(&[1, 2, 3]);
-    let closed_at = cluster.0.version() + 1;
-    cluster.change(|partition| partition.closed(closed_at));
-    cluster.apply(&[Record::Life { node: 1, is_live: false }]);
-    let config = BrokerConfig::new(Settings::default()).unwrap();
-    let session = Session::new(ListenerId(0), ([127, 0, 0, 1], 1).into());
-    let is_forced = |cluster: &Cluster, overdue| {
-        let mut rules = Rules::new(&cluster.0, &config, &session, Mode::Apply);
-        !MovePartitions(vec![(TOPIC, 0, Wish::Unclean(overdue))])
-            .decide(&mut rules)
-            .unwrap()
-            .records
-            .is_empty()
-    };
-    assert!(!is_forced(&cluster, closed_at - 1) && is_forced(&cluster, closed_at));
-    cluster.apply(&[Record::Life { node: 2, is_live: false }]);
-    assert!(is_forced(&cluster, closed_at - 1));
 }
