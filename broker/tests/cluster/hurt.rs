@@ -82,7 +82,9 @@ fn a_follower_in_which_a_consumer_of_its_rack_finds_damage_is_filled_anew() {
     std::fs::write(&segment, bytes).unwrap();
     nodes[1].restart();
     done(&nodes[0], &["wait"]);
-    eventually("it is in touch", || sum(&nodes[1], "corelane_shards_out_of_touch") < 1.0);
+    eventually("all are in touch", || {
+        nodes.iter().all(|node| sum(node, "corelane_shards_out_of_touch") < 1.0)
+    });
     let settings = [("group.id", "near"), ("enable.auto.commit", "false"), ("client.rack", "rack-1")];
     let consumer: BaseConsumer = client_config(nodes[0].bootstrap(), &settings).create().unwrap();
     let mut all = TopicPartitionList::new();

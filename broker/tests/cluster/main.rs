@@ -248,7 +248,7 @@ fn who_keeps_handshakes_open_from_the_address_of_a_node_does_not_keep_it_out() {
         stream
     };
     let is_closed = |stream: &mut TcpStream| stream.read_to_end(&mut Vec::new()).is_ok();
-    let mut held: Vec<TcpStream> = (0..=broker::limits::HANDSHAKES_AN_ADDRESS_MAX).map(begin).collect();
+    let mut held: Vec<TcpStream> = (0..2 * broker::limits::HANDSHAKES_AN_ADDRESS_MAX).map(begin).collect();
     eventually("the oldest is closed", || is_closed(&mut held[0]));
     assert!(!is_closed(&mut begin(0)) && !is_closed(held.last_mut().unwrap()));
 }
