@@ -165,6 +165,7 @@ async fn restore(reader: &Routed, client: &mut Client) -> Table {
             ));
             return table;
         }
+        let before = next;
         for batch in Batches::new(joined(&answer.records)).map_while(Result::ok) {
             let records = Records::new(&batch, usize::MAX).unwrap().map(Result::unwrap);
             for record in records.filter(|record| record.offset >= next) {
@@ -178,6 +179,11 @@ async fn restore(reader: &Routed, client: &mut Client) -> Table {
             }
             next = batch.header.next_offset();
         }
+        assert!(
+            next > before || next >= answer.high_watermark,
+            "the table is not read on at {} from {next}: {answer:?}",
+            client.address
+        );
         if next >= answer.high_watermark {
             reader.count("compacted away", next as usize - seen);
             return table;
