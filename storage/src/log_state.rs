@@ -482,6 +482,8 @@ impl LogCore {
     /// How far of a segment is durable, in the ring or in the file.
     pub(crate) fn flushed_bytes(&self, segment: &Segment) -> u64 {
         match segment.id.cmp(&self.flushed_at.segment) {
+            // A compacted one may have taken the place of that, under a later name.
+            _ if segment.is_finished() => segment.bytes,
             std::cmp::Ordering::Less => segment.bytes,
             std::cmp::Ordering::Equal => self.flushed_at.position,
             std::cmp::Ordering::Greater => 0,
