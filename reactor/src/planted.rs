@@ -160,6 +160,12 @@ pub enum Planted {
     AgreesAlone,
     /// A leader keeps an idle stream to a machine that was started anew.
     StreamOutlivesNode,
+    /// Retention goes on for the rest of its lease when the wall clock has jumped.
+    LeaseOutlivesJump,
+    /// A leader says that it has deleted up to the end without asking whether it still leads.
+    DeletesUnasked,
+    /// A compacted segment counts as not flushed, for its name is later than that of the last one that was.
+    FlushedByName,
     /// A producer waits on when the leadership has ended, and is answered for whatever is at his offset.
     WaitsOverCut,
     /// A voter has forgotten its vote after a restart.

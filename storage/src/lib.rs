@@ -71,7 +71,7 @@ pub use options::{
     Catalog, CleanerConfig, Compaction, Direct, Known, LogConfig, LogSpec, Purpose, Replicas, Retention,
     StoreOptions, SyncChoice,
 };
-pub use read::reader::{Read, ReadPart, ReadPlace};
+pub use read::parts::{Read, ReadPart, ReadPlace};
 pub use read::time_search::TimestampedRecord;
 pub use recovery::{RecoveryReport, append_bytes_max};
 pub use retention::{Dropped, Limit};

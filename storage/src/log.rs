@@ -19,7 +19,7 @@ use crate::log_state::leader_epochs::EpochEnd;
 use crate::log_state::watch::Watch;
 use crate::options::LogConfig;
 use crate::producer_state::{ActiveProducer, ProducerExpiry};
-use crate::read::reader::{Read, ReadPlace};
+use crate::read::parts::{Read, ReadPlace};
 use crate::read::time_search::TimestampedRecord;
 use crate::retention::Dropped;
 use crate::shard_state::ended_segments;

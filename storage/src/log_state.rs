@@ -483,7 +483,7 @@ impl LogCore {
     pub(crate) fn flushed_bytes(&self, segment: &Segment) -> u64 {
         match segment.id.cmp(&self.flushed_at.segment) {
             // A compacted one may have taken the place of that, under a later name.
-            _ if segment.is_finished() => segment.bytes,
+            _ if segment.is_finished() && !planted(Planted::FlushedByName) => segment.bytes,
             std::cmp::Ordering::Less => segment.bytes,
             std::cmp::Ordering::Equal => self.flushed_at.position,
             std::cmp::Ordering::Greater => 0,

@@ -34,7 +34,14 @@ impl Partition {
     /// How many copies `min.insync.replicas` can ask for.
     pub fn copies(&self) -> usize {
         let counted = self.replicas.iter().filter(|replica| !replica.growing).count();
-        self.moving.as_ref().map_or(counted, |moving| counted.min(moving.to.len()))
+        self.kept().map_or(counted, |kept| counted.min(kept))
+    }
+
+    /// How many replicas a move keeps. They become fewer only when all new ones have come: these may never.
+    fn kept(&self) -> Option<usize> {
+        let Move { from, to } = self.moving.as_deref()?;
+        let have_come = to.iter().all(|node| self.replica_on(*node).is_some_and(|replica| !replica.growing));
+        Some(if have_come { to.len() } else { to.len().max(from.len()) })
     }
 
     /// Whether a move takes this replica away, now or later.
@@ -42,9 +49,9 @@ impl Partition {
         self.moving.as_ref().is_some_and(|moving| !moving.to.contains(&replica.node))
     }
 
-    /// The one whose turn it is to go: as many stay as the partition is to have. The leader goes last.
+    /// The one whose turn it is to go: as many stay as are [kept](Self::kept). The leader goes last.
     pub fn leaving(&self) -> Option<&Replica> {
-        let wanted = self.moving.as_ref()?.to.len();
+        let wanted = self.kept()?;
         let count = |so: fn(&Replica) -> bool| self.replicas.iter().filter(|replica| so(replica)).count();
         let (members, counted) = (count(|replica| replica.in_sync), count(|replica| !replica.growing));
         let may_go = |replica: &&Replica| {

@@ -1,5 +1,6 @@
 //! What goes wrong with an append or in storage, as Kafka's codes and in words for clients: the one place that says so.
 
+use storage::types::{LeaderEpoch, Sequence};
 use storage::{StageError, StorageError};
 use wire::kafka::error_code::ErrorCode;
 
@@ -10,6 +11,13 @@ pub enum AppendError {
     NotLeader,
     /// A batch of its producer before this one was refused.
     BehindRefused,
+    /// It is out of order, if this shard still leads: [`Partition::settle`](super::partition::Partition::settle) finds that out.
+    GapInDoubt {
+        /// In which the log was asked.
+        epoch: LeaderEpoch,
+        /// What it wants next.
+        expected: Sequence,
+    },
     /// The producer is not known, and one of its batches before this may have been refused; or its id is none for clients.
     UnknownProducer,
     /// The log would need a new file for it, and the file system has few inodes left.
@@ -29,7 +37,7 @@ impl AppendError {
     /// The code that Kafka answers in this case.
     pub fn code(&self) -> ErrorCode {
         match self {
-            AppendError::NotLeader => ErrorCode::NotLeaderOrFollower,
+            AppendError::NotLeader | AppendError::GapInDoubt { .. } => ErrorCode::NotLeaderOrFollower,
             AppendError::BehindRefused => ErrorCode::OutOfOrderSequenceNumber,
             AppendError::UnknownProducer => ErrorCode::UnknownProducerId,
             AppendError::FewInodes => ErrorCode::KafkaStorageError,
@@ -45,7 +53,8 @@ impl AppendError {
         use StageError::{InvalidProducerEpoch, OtherRecords, OutOfOrderSequence};
         matches!(
             self,
-            AppendError::Stage(OutOfOrderSequence { .. } | InvalidProducerEpoch { .. } | OtherRecords)
+            AppendError::GapInDoubt { .. }
+                | AppendError::Stage(OutOfOrderSequence { .. } | InvalidProducerEpoch { .. } | OtherRecords)
         )
     }
 
@@ -65,6 +74,7 @@ impl AppendError {
         !matches!(
             self,
             AppendError::NotLeader
+                | AppendError::GapInDoubt { .. }
                 | AppendError::BehindRefused
                 | AppendError::UnknownProducer
                 | AppendError::TooFewReplicas { .. }
@@ -84,6 +94,7 @@ impl AppendError {
             AppendError::Storage(error) => Some(error.to_string()),
             AppendError::FewInodes => Some(FEW_INODES.to_owned()),
             AppendError::NotLeader
+            | AppendError::GapInDoubt { .. }
             | AppendError::BehindRefused
             | AppendError::UnknownProducer
             | AppendError::TooFewReplicas { .. } => None,
@@ -147,7 +158,7 @@ pub fn storage_code(error: &StorageError) -> ErrorCode {
 
 #[cfg(test)]
 mod tests {
-    use storage::types::{ProducerEpoch, Sequence};
+    use storage::types::ProducerEpoch;
 
     use super::*;
 
@@ -156,6 +167,7 @@ mod tests {
         for error in [
             AppendError::NotLeader,
             AppendError::BehindRefused,
+            AppendError::GapInDoubt { epoch: LeaderEpoch(1), expected: Sequence::ZERO },
             AppendError::UnknownProducer,
             AppendError::FewInodes,
             AppendError::Stage(StageError::OutOfOrderSequence { expected: Sequence::ZERO }),

@@ -41,6 +41,8 @@ pub struct Lead {
     pub doubts: Cell<u64>,
     /// After so many of those, enough replicas have said that they follow this one: no election can have been held without one of them.
     pub confirmed: Cell<u64>,
+    /// Nobody waits for so many any more.
+    pub overdue: Cell<u64>,
     /// The nodes of members that miss less than a second.
     pub close_behind: RefCell<Vec<NodeId>>,
     /// Consumers were sent to followers, which are to hear of the high watermark at once.

@@ -4,19 +4,18 @@
 //! which with one replica is the flushed offset, and no longer than the leadership lasts in which he began.
 
 mod offsets;
+mod reads;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use reactor::Priority;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    Append, Log, LogConfig, Origin, Purpose, Read, ReadError, ReadPart, ReadPlace, Source, StageError,
-    Staged, StorageError, Store, Ticket, Watch, Weight,
+    Append, Log, LogConfig, Origin, Purpose, Source, StageError, Staged, Store, Ticket, Watch, Weight,
 };
 use wire::kafka::error_code::ErrorCode;
 
@@ -25,9 +24,9 @@ use super::lead::{Appends, Damaged, Followers, Lead};
 use super::validate::Checked;
 use super::{Acks, PartitionId};
 use crate::config::topic_config::TopicConfig;
-use crate::ids::NodeId;
 use crate::limits;
 pub use offsets::{Edge, Found, OffsetQuery};
+pub use reads::{Near, ReadOutcome, ReadSpec};
 
 /// A partition owned by this shard.
 pub struct Partition {
@@ -128,97 +127,6 @@ pub struct Appended {
     purpose: Purpose,
     /// In another one the same offsets may be another's records.
     epoch: LeaderEpoch,
-}
-
-/// What a fetch asks of one partition.
-#[derive(Debug, Clone, Copy)]
-pub struct ReadSpec {
-    /// Which partition.
-    pub id: PartitionId,
-    /// First offset wanted.
-    pub from: i64,
-    /// Leader epoch that the client knows, or -1.
-    pub current_leader_epoch: i32,
-    /// Epoch of the last record that the client has, or -1.
-    pub last_fetched_epoch: i32,
-    /// Bytes wanted at most.
-    pub bytes_max: usize,
-    /// Who reads.
-    pub reader: Origin,
-    /// Whether he has a replica in his rack.
-    pub near: Near,
-}
-
-/// A replica in a consumer's rack that does not lead (KIP-392).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Near {
-    /// There is none, or the leader is as near.
-    None,
-    /// He is sent there, if that is not behind.
-    On(NodeId),
-    /// This one.
-    Here,
-}
-
-/// What a read of one partition gave.
-#[derive(Debug, Clone)]
-pub struct ReadOutcome {
-    /// `None` when the rest counts.
-    pub error: ErrorCode,
-    /// First offset that is not shown yet.
-    pub high_watermark: i64,
-    /// First offset that is kept.
-    pub log_start_offset: i64,
-    /// Epoch and end offset where the client's log and this one part (KIP-595).
-    pub diverging: Option<(i32, i64)>,
-    /// The node to which the consumer is to go.
-    pub nearer: Option<NodeId>,
-    /// The records.
-    pub parts: Vec<ReadPart>,
-    /// Bytes of the records.
-    pub bytes: usize,
-    /// Bytes of the first batch.
-    pub first_bytes: usize,
-    /// Where they begin in the log.
-    pub at: Option<ReadPlace>,
-    /// There is more than there was room for beside other partitions.
-    pub cut: bool,
-}
-
-impl ReadOutcome {
-    /// Nothing but an error.
-    pub fn failed(error: ErrorCode) -> ReadOutcome {
-        ReadOutcome {
-            error,
-            high_watermark: -1,
-            log_start_offset: -1,
-            diverging: None,
-            nearer: None,
-            parts: Vec::new(),
-            bytes: 0,
-            first_bytes: 0,
-            at: None,
-            cut: false,
-        }
-    }
-
-    /// Keeps of the records only how many bytes they are, until they are read again: they lie in buffers that others want.
-    pub fn let_go(&mut self) {
-        if self.bytes > 0 {
-            self.parts = Vec::new();
-        }
-    }
-
-    /// Whether there are records that were let go.
-    pub fn lacks_records(&self) -> bool {
-        self.bytes > 0 && self.parts.is_empty()
-    }
-
-    /// Gives the records up again: there is no room for them.
-    pub fn leave_out(&mut self) {
-        self.parts = Vec::new();
-        (self.bytes, self.at, self.cut) = (0, None, true);
-    }
 }
 
 impl Partition {
@@ -367,7 +275,7 @@ impl Partition {
 
     /// As its leader: waits for room, then fixes the offsets of a batch and puts it on its way to the disk.
     pub async fn append(&self, batch: &Checked, by: Appender) -> Result<Appended, AppendError> {
-        while self.lead_is(|lead| lead.appends.get() == Appends::Held) {
+        while self.holds_appends() {
             self.moved.notified().await;
         }
         let (Leadership { role: Role::Leader, epoch }, false) =
@@ -384,13 +292,15 @@ impl Partition {
         let staged = self.log.append(append, Source::Leader { epoch }).await;
         // Also of a refusal: another replica may do better.
         self.tell_followers();
-        // What is missing may have been refused a moment ago, between two leaderships, and be about to come again. Told that it is out of
-        // order, librdkafka numbers anew what it was refused, also a batch that was kept. In a box: it would else be part of every connection.
-        if matches!(staged, Err(StageError::OutOfOrderSequence { .. }))
-            && (self.changed.get().is_some_and(|at| at.elapsed() < limits::GAPS_PASS_WITHIN)
-                || (self.log.is_replicated() && !Box::pin(self.still_leads(epoch)).await))
-        {
-            return Err(AppendError::NotLeader);
+        if let Err(StageError::OutOfOrderSequence { expected }) = staged {
+            // What is missing may have been refused a moment ago, between two leaderships, and be about to come again. Told that it is out of
+            // order, librdkafka numbers anew what it was refused, also a batch that was kept.
+            if self.changed.get().is_some_and(|at| at.elapsed() < limits::GAPS_PASS_WITHIN) {
+                return Err(AppendError::NotLeader);
+            }
+            if self.log.is_replicated() {
+                return Err(AppendError::GapInDoubt { epoch, expected });
+            }
         }
         let Staged { base_offset, last_offset, repeated, ticket } =
             staged.map_err(|error| self.refused(error))?;
@@ -408,6 +318,22 @@ impl Partition {
         })
     }
 
+    /// Whether an [append](Self::append) would wait for more than room.
+    pub fn holds_appends(&self) -> bool {
+        self.lead_is(|lead| lead.appends.get() == Appends::Held)
+    }
+
+    /// What a client is told of an append that has failed. That may wait for the followers, so no other's append must wait for it.
+    pub async fn settle(&self, error: AppendError) -> AppendError {
+        let AppendError::GapInDoubt { epoch, expected } = error else { return error };
+        // In a box: it would else be part of every connection.
+        if Box::pin(self.still_leads(epoch)).await {
+            AppendError::Stage(StageError::OutOfOrderSequence { expected })
+        } else {
+            AppendError::NotLeader
+        }
+    }
+
     /// Asks the followers whether another has been elected. Who has not heard of his successor lacks what that one has taken, and must
     /// not tell a producer that a batch is missing, nor a consumer that an offset is: clients give up upon that, or begin anew.
     pub async fn still_leads(&self, epoch: LeaderEpoch) -> bool {
@@ -416,12 +342,17 @@ impl Partition {
         let doubt = lead.doubts.get() + 1;
         lead.doubts.set(doubt);
         self.tell_followers();
+        // Else each who asks would wait as long, and a request may ask many times.
+        if lead.confirmed.get() < lead.overdue.get() {
+            return false;
+        }
         let answered = async {
             while leads() && lead.confirmed.get() < doubt {
                 self.moved.notified().await;
             }
         };
         let _ = reactor::timeout(crate::limits::HELD_MAX, answered).await;
+        lead.overdue.set(lead.overdue.get().max(doubt));
         lead.confirmed.get() >= doubt
     }
 
@@ -492,68 +423,6 @@ impl Partition {
         Err(AppendError::NotLeader)
     }
 
-    /// Reads from `spec.from` up to the high watermark.
-    pub async fn read(&self, spec: &ReadSpec, bytes_max: usize) -> ReadOutcome {
-        let Leadership { role, epoch } = self.leadership();
-        // With the mark it has all of earlier epochs. What else is wrong with a request is for its leader to say.
-        let follows =
-            (spec.near, role) == (Near::Here, Role::Follower) && self.log.newest_mark() == Some(epoch);
-        match self.check_epoch(spec.current_leader_epoch) {
-            Err(ErrorCode::NotLeaderOrFollower) if follows => {}
-            Err(code) => return ReadOutcome::failed(code),
-            Ok(()) => {}
-        }
-        let (empty, Bounds { log_start, high_watermark, end, .. }) = (self.nothing(), self.bounds());
-        let (diverging, is_outside) = (self.diverging(spec), !(log_start..=end).contains(&Offset(spec.from)));
-        let may_miss = spec.from >= high_watermark.0 && self.lead_is(|lead| lead.is_in_doubt.get());
-        if may_miss || (follows && (diverging.is_some() || is_outside)) {
-            return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
-        }
-        if diverging.is_some() {
-            return ReadOutcome { diverging, ..empty };
-        }
-        if is_outside {
-            // In a box: it would else be part of every connection.
-            let is_sure = spec.from <= end.0 || Box::pin(self.still_leads(epoch)).await;
-            return ReadOutcome::failed(if is_sure {
-                ErrorCode::OffsetOutOfRange
-            } else {
-                ErrorCode::NotLeaderOrFollower
-            });
-        }
-        if let Near::On(node) = spec.near
-            && self.lead_is(|lead| lead.sends_reader_to(node))
-        {
-            return ReadOutcome { nearer: Some(node), ..empty };
-        }
-        if spec.from >= high_watermark.0 || bytes_max == 0 {
-            return empty;
-        }
-        let log = self.log.on_behalf_of(spec.reader);
-        match log.read(Offset(spec.from), bytes_max, high_watermark).await {
-            Ok(Read { parts, bytes, first_bytes, at, more }) => {
-                ReadOutcome { cut: more && bytes < spec.bytes_max, parts, bytes, first_bytes, at, ..empty }
-            }
-            // There will be descriptors when others have their answers.
-            Err(ReadError::Storage(cause)) if cause.is_shortage() => empty,
-            Err(error) => ReadOutcome::failed(self.read_failed(&error, spec.from)),
-        }
-    }
-
-    /// Its bounds, and no records.
-    fn nothing(&self) -> ReadOutcome {
-        ReadOutcome {
-            high_watermark: self.high_watermark(),
-            log_start_offset: self.log_start_offset(),
-            ..ReadOutcome::failed(ErrorCode::None)
-        }
-    }
-
-    /// What is said when its records would take too long: there are some.
-    pub fn left_out(&self) -> ReadOutcome {
-        ReadOutcome { cut: true, ..self.nothing() }
-    }
-
     /// Whether a client that knows `epoch` as the leader's may go on: only with the leader.
     pub fn check_epoch(&self, epoch: i32) -> Result<(), ErrorCode> {
         let own = self.leadership();
@@ -567,25 +436,6 @@ impl Partition {
         }
     }
 
-    fn diverging(&self, spec: &ReadSpec) -> Option<(i32, i64)> {
-        if spec.last_fetched_epoch < 0 {
-            return None;
-        }
-        let (epoch, end) = self.epoch_end(spec.last_fetched_epoch);
-        let parted = end < spec.from || epoch < spec.last_fetched_epoch;
-        (epoch >= 0 && parted).then_some((epoch, end))
-    }
-}
-
-/// Says what could not be read of a log, and where consumers can go on.
-async fn log_damage(log: Log, index: i32, offset: i64, cause: StorageError) {
-    // Without descriptors nobody knows. It is said again while somebody asks for these records.
-    let next = log.next_readable(Offset(offset)).await.ok();
-    let read_on = next.map(|next| format!("--partition {index} --from {next}"));
-    tracing::error!(partition = %log.name(), offset, %cause, read_on, "read failed");
-}
-
-impl Partition {
     /// The file or folder of the partition that has failed: it is offline, or could not be read lately and was not repaired since.
     pub fn failed_file(&self) -> Option<PathBuf> {
         let offline = self.log.is_offline();
@@ -597,29 +447,6 @@ impl Partition {
         });
         let file = lately.map(|failed| failed.file.clone());
         file.or_else(|| offline.then(|| self.log.folder()))
-    }
-
-    fn read_failed(&self, error: &ReadError, offset: i64) -> ErrorCode {
-        match error {
-            ReadError::Gone => ErrorCode::NotLeaderOrFollower,
-            ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            // The file may be sound.
-            ReadError::Storage(cause) if cause.is_shortage() => storage_code(cause),
-            ReadError::Storage(cause) => {
-                if cause.is_damage() {
-                    self.note_damage();
-                }
-                *self.unreadable.borrow_mut() = cause.path().map(|file| {
-                    let (at, offline) = (reactor::now(), self.log.is_offline());
-                    Box::new(Unreadable { at, file: file.to_path_buf(), offset, offline })
-                });
-                if self.logs_now() {
-                    let logging = log_damage(self.log.clone(), self.id.index, offset, cause.clone());
-                    reactor::spawn(Priority::Background, "damage", logging).detach();
-                }
-                storage_code(cause)
-            }
-        }
     }
 
     /// Whether it is time to say again that the disk fails: clients ask again and again.
@@ -639,7 +466,9 @@ impl Partition {
             return Err(ErrorCode::PolicyViolation);
         }
         // A successor may have more.
-        if !(0..=self.high_watermark()).contains(&offset) && !self.still_leads(self.leadership().epoch).await
+        if !(0..=self.high_watermark()).contains(&offset)
+            && !planted(Planted::DeletesUnasked)
+            && !self.still_leads(self.leadership().epoch).await
         {
             return Err(ErrorCode::NotLeaderOrFollower);
         }

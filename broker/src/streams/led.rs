@@ -121,6 +121,7 @@ pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderE
         start: Cell::new(Offset::ZERO),
         doubts: Cell::new(0),
         confirmed: Cell::new(0),
+        overdue: Cell::new(0),
         close_behind: RefCell::default(),
         has_sent_readers: Cell::new(false),
     });

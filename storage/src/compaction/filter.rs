@@ -176,7 +176,7 @@ impl Filter {
         }
     }
 
-    /// The batch that was judged last, with the records that stay; none if it would be too large for consumers.
+    /// The batch that was judged last, with the records that stay; none if it would be too large for consumers, or for followers.
     pub(super) async fn rewrite(
         &self,
         header: &BatchHeader,
@@ -185,7 +185,11 @@ impl Filter {
     ) -> Result<Option<(BatchHeader, Vec<u8>)>, BatchError> {
         let mut rewriter = Rewriter::new(batch, header, BATCH_BYTES_MAX, horizon.map(|at| at.0))?;
         // Its client may have compressed with a window of 128 MiB, and a megabyte would become a hundred.
-        let limit = (2 * header.size).clamp(COMPACTION_GROWS_TO_BYTES, BATCH_BYTES_MAX);
+        let mut limit = (2 * header.size).clamp(COMPACTION_GROWS_TO_BYTES, BATCH_BYTES_MAX);
+        // A replica that is filled takes it through its commit log.
+        if self.rules.is_replicated {
+            limit = limit.min(self.log.store.commit.append_max().max(header.size));
+        }
         let mut unpacking = Unpacking::new(&self.log, header);
         let mut index = 0;
         let mut stays = |_| {

@@ -9,7 +9,7 @@ use crate::error::{ReadError, StorageError};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK, CHECK_BYTES, COMPACTION_IO_BLOCKS};
 use crate::log_state::segment::Segment;
 use crate::options::Direct;
-use crate::read::reader::ReadPlace;
+use crate::read::parts::ReadPlace;
 use crate::segments::segment_reader::SegmentReader;
 use crate::shard_state::cold_segments::{Way, segment_path};
 use crate::types::{Offset, SegmentId};

@@ -568,3 +568,19 @@ fn a_client_without_memory_goes_on_above_the_watermark_with_the_producers_that_i
             && state.has_room_above(&next(6), Purpose::Coordination)
     );
 }
+
+#[test]
+fn a_producer_of_the_leader_is_dated_anew_unless_the_replica_has_its_last_batch() {
+    let (mut leader, mut replica, later) = (state(), state(), Timestamp(NOW.0 + HOUR_MS as i64));
+    for (offset, batch) in (0..).zip([of(1, 0), of(2, 0), of(2, 1), of(3, 0)]) {
+        leader.record(&batch, Offset(offset), Timestamp(0));
+        if offset < 2 {
+            replica.record(&batch, Offset(offset), NOW);
+        }
+    }
+    for part in leader.parts(Offset(4), 1 << 20) {
+        replica.adopt(&part, Offset(4), Offset(4), later).unwrap();
+    }
+    assert_eq!(expire(&mut replica, later, HOUR_MS), 1);
+    assert_eq!([1, 2, 3].map(|id| replica.knows(ProducerId(id))), [false, true, true]);
+}

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 
+use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use reactor::{Instant, SharedFile};
 
@@ -38,9 +39,10 @@ pub(crate) struct Replaced {
 impl Cleaner {
     /// Whether retention and compaction may remove records now.
     pub(crate) fn trusts_settings(&self) -> bool {
-        self.trusted_until
-            .get()
-            .is_none_or(|(steady, wall)| reactor::now() < steady && reactor::wall_clock_ms() < wall.0)
+        self.trusted_until.get().is_none_or(|(steady, wall)| {
+            reactor::now() < steady
+                && (reactor::wall_clock_ms() < wall.0 || planted(Planted::LeaseOutlivesJump))
+        })
     }
 
     pub(crate) fn keep_replaced(&self, new: Replaced) {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use reactor::planted::Planted;
 use reactor::sim::{MachineId, Options, Simulation};
 use reactor::{File, OpenOptions, sleep};
 use storage::limits::{ENDED_UNWRITTEN_MAX, SEGMENT_ENDED_FROM_BYTES, SEGMENT_OPEN_MS_MIN};
@@ -404,6 +405,53 @@ fn below_the_reserve_more_logs_are_compacted_than_segments_may_end_at_a_time() {
                 cleaned(&log).await;
                 assert_eq!(offsets(&log).await, [1]);
             }
+        });
+    });
+}
+
+/// The last commit then ends in a segment that compaction replaces, and none follows.
+#[test]
+fn a_segment_that_has_ended_before_its_last_batch_was_flushed_is_read_when_it_is_compacted() {
+    for is_planted in [false, true] {
+        on_machines(|simulation, machine| {
+            if is_planted {
+                simulation.plant(Planted::FlushedByName);
+            }
+            on(simulation, machine, || async move {
+                let (store, _) = open(here(), &[]).await;
+                let (log, batch) =
+                    (store.create_log(table(1, EAGER)).unwrap(), keyed(0..10, Some(10), Codec::None));
+                append(&store, &log, &batch).await;
+                sleep(Duration::from_secs(1)).await;
+                stage_admitted(&store, &log, &batch).await;
+                store.set_cleaner(Some(CLEANER));
+                cleaned(&log).await;
+                let read = log.read(Offset(10), 10_000, Offset::MAX).await.unwrap();
+                assert_eq!(read.is_empty(), is_planted);
+            });
+        });
+    }
+}
+
+/// Tombstones grow when their timestamps count from a horizon.
+#[test]
+fn a_replica_lets_no_batch_grow_beyond_what_a_follower_takes() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            let (most, config) = (store.append_bytes_max(), table(1, EAGER).config);
+            let [alone, replica] = [(1, Replicas::One), (2, Replicas::Several)].map(|(id, replicas)| {
+                store.create_log(spec_with(id, LogConfig { replicas, ..config.clone() })).unwrap()
+            });
+            let batch = keyed(0..most as u64 * 2 / 35, None, Codec::None);
+            append(&store, &alone, &batch).await;
+            append(&store, &replica, &batch).await;
+            replica.advance_high_watermark(replica.end_offset());
+            replica.set_cleaned_everywhere(replica.end_offset());
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&alone).await;
+            until(|| store.stats().uncleanable_logs == 1).await;
+            assert!(alone.size_bytes() > most as u64 && replica.size_bytes() == batch.len() as u64);
         });
     });
 }

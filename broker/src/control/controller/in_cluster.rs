@@ -276,7 +276,7 @@ impl Member {
         working.take_own(elected);
         (working.room, working.work, self.own.waits_since) = (log.room(), 0, None);
         let done = working.decide(&mut self.jobs);
-        let signed = self.sign(&mut working, after);
+        let signed = working.sign(|image| self.own.seating.signature(image, after.index));
         let groups = encode_groups(&working.groups).map(Bytes::from);
         self.own.cluster.ask(Ask::Decided {
             after,
@@ -295,20 +295,6 @@ impl Member {
                 Turn::None
             }
         }
-    }
-
-    /// A turn may be a deposed controller's, and its image old. So a client is agreed with only by an entry that nobody else can have written,
-    /// also where nothing is to change; and not where a change would find no room.
-    fn sign(&self, working: &mut Working, after: Point) -> Result<(), Refusal> {
-        if !working.has_agreed || planted(Planted::AgreesAlone) {
-            return Ok(());
-        }
-        if working.room < Room::ForChanges && working.groups.is_empty() {
-            return Err(Refusal::new(ErrorCode::KafkaStorageError, DISK_IS_FULL));
-        }
-        working.room = Room::ForAll;
-        working.take_own(Vec::from_iter(self.own.seating.signature(&working.image, after.index)));
-        Ok(())
     }
 
     /// The first of all also says what the cluster is, and that the other founders are yet to come.
@@ -542,6 +528,23 @@ impl Member {
 }
 
 impl Working {
+    /// A turn may be a deposed controller's, and its image old. So a client is agreed with only by an entry that nobody else can have written,
+    /// also where nothing is to change; and not where a change would find no room.
+    pub(super) fn sign(
+        &mut self,
+        signature: impl FnOnce(&MetadataImage) -> Option<Record>,
+    ) -> Result<(), Refusal> {
+        if !self.has_agreed || planted(Planted::AgreesAlone) {
+            return Ok(());
+        }
+        if self.room < Room::ForChanges && self.groups.is_empty() {
+            return Err(Refusal::new(ErrorCode::KafkaStorageError, DISK_IS_FULL));
+        }
+        self.room = Room::ForAll;
+        self.take_own(Vec::from_iter(signature(&self.image)));
+        Ok(())
+    }
+
     /// Records that no client has asked for; whether they fit.
     fn take_own(&mut self, records: Vec<Record>) -> bool {
         self.take(Decision { records, answer: () }, Mode::Apply).is_ok()

@@ -116,3 +116,41 @@ fn topics_follow_the_broker_while_the_metadata_log_refuses_other_changes() {
         });
     }
 }
+
+/// A turn of a node of a cluster, on the image of a new folder.
+fn in_a_cluster(room: Room, test: impl FnOnce(&Controller, Working) + 'static) {
+    let simulation = Simulation::new(Options::new(1));
+    simulation.set_knob(&TURN_WORK_MAX, u64::MAX);
+    run(&simulation, simulation.machine(u64::MAX, None), move || async move {
+        let (controller, mut settings) = (open(), Settings::default());
+        settings.set("cluster", "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094", None).unwrap();
+        let config = Arc::new(BrokerConfig::new(settings).unwrap());
+        test(&controller, Working::new(&config, &controller.image, room));
+    });
+}
+
+#[test]
+fn a_turn_of_a_cluster_ends_at_its_bytes() {
+    in_a_cluster(Room::ForAll, |controller, mut working| {
+        let mut jobs = Jobs::default();
+        let _answer = ask(controller, &mut jobs, create((0..2_000).map(|number| format!("{number:0200}"))));
+        assert!(working.decide(&mut jobs).is_empty() && !jobs.is_empty());
+        let bytes = encode_groups(&working.groups).unwrap().len();
+        assert!((TURN_BYTES_MAX..TURN_BYTES_MAX + 4_096).contains(&bytes), "{bytes}");
+    });
+}
+
+#[test]
+fn what_changes_nothing_is_signed_or_refused_on_a_full_disk() {
+    for (room, entries) in [(Room::ForAll, Some(1)), (Room::ForChanges, Some(1)), (Room::ForDeletions, None)]
+    {
+        in_a_cluster(room, move |controller, mut working| {
+            let (mut jobs, mut nothing) = (Jobs::default(), alter_the_broker());
+            nothing[0].change = ConfigChange::Incremental(Vec::new());
+            let _answer = ask(controller, &mut jobs, nothing);
+            assert_eq!((working.decide(&mut jobs).len(), working.groups.len()), (1, 0));
+            let signed = working.sign(|image| Some(Record::Shards { node: image.local_node().0, count: 1 }));
+            assert_eq!(signed.ok().map(|()| working.groups.len()), entries);
+        });
+    }
+}

@@ -249,7 +249,7 @@ impl<'a> Staging<'a> {
             // The refused one may have gone to another node, which has led meanwhile.
             match Box::pin(in_order::is_known(self.context, target, numbered.producer)).await {
                 Some(true) => refused.forget(named(), numbered.producer),
-                Some(false) => return Slot::failed(ErrorCode::OutOfOrderSequenceNumber.into()),
+                Some(false) => return Slot::failed(in_order::behind_refused(self.context).code().into()),
                 None => return Slot::failed(ErrorCode::NotLeaderOrFollower.into()),
             }
         }
@@ -324,7 +324,7 @@ impl<'a> Staging<'a> {
                 count_append(self.context, &checked, appended);
                 Slot::Local { partition, appended }
             }
-            Err(error) => Slot::append_failed(&Failed::of(&partition, error)),
+            Err(error) => Slot::append_failed(&Failed::of(&partition, partition.settle(error).await)),
         }
     }
 

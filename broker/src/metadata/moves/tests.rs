@@ -155,3 +155,21 @@ fn a_partition_that_has_lost_all_its_disks_goes_on_elsewhere() {
     cluster.set_in_sync(2, true);
     assert_eq!((cluster.replicas(), &cluster.partition().moving), (vec![1, 2], &None));
 }
+
+#[test]
+fn replicas_become_fewer_only_when_the_new_ones_have_come() {
+    let mut cluster = Cluster::with(&[1, 2, 3]);
+    cluster.apply(&[Record::Life { node: 4, is_live: false }]);
+    cluster.move_to(&[4]);
+    assert_eq!(
+        (cluster.replicas(), cluster.leaving(), cluster.partition().copies()),
+        (vec![1, 2, 3], None, 3)
+    );
+    cluster.apply(&[Record::Life { node: 4, is_live: true }]);
+    cluster.change(Partition::clone);
+    assert_eq!((cluster.replicas(), cluster.leaving()), (vec![-4, 1, 2, 3], None));
+    cluster.set_in_sync(4, true);
+    assert_eq!((cluster.leaving(), cluster.partition().copies()), (Some(1), 1));
+    (1..=3).for_each(|node| cluster.set_in_sync(node, false));
+    assert_eq!((cluster.replicas(), &cluster.partition().moving), (vec![4], &None));
+}

@@ -151,7 +151,11 @@ fn value((writer, number): Stamp) -> Vec<u8> {
     [writer.to_be_bytes(), number.to_be_bytes()].concat().repeat(times)
 }
 
-fn produce_request((topic, index): (&'static str, i32), batch: BatchBuilder, acks: i16) -> ProduceRequest {
+pub(super) fn produce_request(
+    (topic, index): (&'static str, i32),
+    batch: BatchBuilder,
+    acks: i16,
+) -> ProduceRequest {
     let partition_data = vec![PartitionProduceData { index, records: Some(batch.build().unwrap()) }];
     let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }];
     ProduceRequest { acks, timeout_ms: 10_000, topic_data, ..Default::default() }

@@ -5,6 +5,7 @@
 //! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many`: so many, from `SIM_FROM` or from the clock.
 //! * `SEED=7 cargo test -p broker --test sim one_cluster`: one; with `RUST_LOG=info` also what the brokers log.
 
+mod cases;
 mod clients;
 mod committed;
 mod inside;

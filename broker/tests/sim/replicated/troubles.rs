@@ -70,19 +70,19 @@ enum Part {
     Leaving,
 }
 
-fn address(node: usize) -> SocketAddr {
+pub(super) fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1 + node as u8], 9092).into()
 }
 
 /// What a node is started with beside what its seed says.
 #[derive(Clone, Copy, Default)]
-struct Program {
+pub(super) struct Program {
     is_old: bool,
     is_direct: bool,
     only_votes: bool,
 }
 
-fn config(seed: u64, (node, count): (usize, usize), program: Program) -> BrokerConfig {
+pub(super) fn config(seed: u64, (node, count): (usize, usize), program: Program) -> BrokerConfig {
     let (lone, random) = (Plan::new(seed).config, Random::new(seed, "settings"));
     let mut settings = (*lone.settings).clone();
     let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();

@@ -44,7 +44,7 @@ pub(super) async fn append(
     let from = (sent.origin, sent.stream);
     if (sent.forgot || !refused.is_empty()) && !partition.log.knows_producer(numbered.producer) {
         if refused.stops(from, &numbered) {
-            return Err(AppendError::BehindRefused);
+            return Err(behind_refused(context));
         }
         let is_first = numbered.sequence == Sequence::ZERO;
         if !is_first && (sent.forgot || refused.has_forgotten(sent.origin)) {
@@ -52,12 +52,13 @@ pub(super) async fn append(
         }
     }
     let appended = partition.append(batch, by).await;
-    // As between two leaderships: what came before the refused one may have been kept, and answered with an error too.
-    if matches!(appended, Err(AppendError::Stage(StageError::OutOfOrderSequence { .. })))
-        && partition.log.is_replicated()
+    if matches!(
+        appended,
+        Err(AppendError::GapInDoubt { .. } | AppendError::Stage(StageError::OutOfOrderSequence { .. }))
+    ) && context.streams.is_some()
         && refused.stops(from, &numbered)
     {
-        return Err(AppendError::NotLeader);
+        return Err(behind_refused(context));
     }
     match &appended {
         Ok(_) if refused.is_empty() => {}
@@ -66,6 +67,12 @@ pub(super) async fn append(
         Err(error) => refused.note(from, numbered, (error.code(), sent.too_large)),
     }
     appended
+}
+
+/// In a cluster batches are kept and answered with an error. Told that one is out of order, librdkafka numbers anew all that it was refused,
+/// for any partition, and these would be stored twice.
+pub(super) fn behind_refused(context: &Context) -> AppendError {
+    if context.streams.is_some() { AppendError::NotLeader } else { AppendError::BehindRefused }
 }
 
 /// Whether a partition knows a producer, and so takes nothing behind a batch that is missing. None if it is not led there.

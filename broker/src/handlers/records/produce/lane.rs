@@ -19,6 +19,8 @@ use crate::handlers::Context;
 use crate::handlers::origins::share_of;
 use crate::ids::ShardId;
 use crate::limits;
+use crate::shard::error_codes::AppendError;
+use crate::shard::partition::{Appended, Partition};
 use crate::shard::refused_batches::{Stream, TooLarge};
 use crate::shard::validate::Checked;
 use crate::shard::{Acks, PartitionId};
@@ -93,9 +95,13 @@ pub async fn serve_lane(context: Rc<Context>, calls: Receiver<ProduceCall>) {
         let is_coming_in = |(id, _): &(PartitionId, Checked)| {
             context.shard.partition(*id).is_some_and(|at| at.log.is_coming_in())
         };
+        let is_held = |(id, _): &(PartitionId, Checked)| {
+            context.shard.partition(*id).is_some_and(|at| at.holds_appends())
+        };
         let is_short = call.weight == Weight::Light
             && call.appends.len() <= limits::APPENDS_SHORT
-            && !(context.shard.store.takes_large_batch() && call.appends.iter().any(is_coming_in));
+            && !(context.shard.store.takes_large_batch() && call.appends.iter().any(is_coming_in))
+            && !(context.streams.is_some() && call.appends.iter().any(is_held));
         if is_short && !apart.has(call.connection) {
             stage(&context, call, &mut pace).await;
         } else {
@@ -116,22 +122,21 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
         let sent = Sent { stream, forgot, too_large, origin, weight, acks };
         let Some(partition) = context.shard.partition(id) else {
             in_order::note_refused(context, sent, &checked);
-            staged.push(Err(Failed::NOT_LEADER));
+            staged.push(None);
             continue;
         };
-        staged.push(match in_order::append(context, &partition, &checked, sent).await {
-            Ok(appended) => {
-                count_append(context, &checked, appended);
-                Ok((partition, appended))
-            }
-            Err(error) => Err(Failed::of(&partition, error)),
-        });
+        let appended = in_order::append(context, &partition, &checked, sent).await;
+        staged
+            .push(Some((partition, appended.inspect(|appended| count_append(context, &checked, *appended)))));
     }
     drop(grown);
     if acks == Acks::None {
-        let staged = staged.into_iter();
+        let outcome = |each: Option<(Rc<Partition>, Result<Appended, AppendError>)>| {
+            let (at, appended) = each.ok_or(Failed::NOT_LEADER)?;
+            appended.map(|one| Outcome::of(&at, one)).map_err(|error| Failed::of(&at, error))
+        };
         // A client that has gone away needs to know nothing.
-        let _ = answer.send(staged.map(|each| each.map(|(at, one)| Outcome::of(&at, one))).collect());
+        let _ = answer.send(staged.into_iter().map(outcome).collect());
         return;
     }
     reactor::spawn_for(share_of(origin), Priority::Latency, "produce-wait", async move {
@@ -140,8 +145,9 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
         for append in staged {
             pace.step().await;
             outcomes.push(match append {
-                Ok((partition, appended)) => Outcome::wait(&partition, appended).await,
-                Err(failed) => Err(failed),
+                Some((partition, Ok(appended))) => Outcome::wait(&partition, appended).await,
+                Some((partition, Err(error))) => Err(Failed::of(&partition, partition.settle(error).await)),
+                None => Err(Failed::NOT_LEADER),
             });
         }
         let _ = answer.send(outcomes);

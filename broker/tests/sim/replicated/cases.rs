@@ -1,0 +1,217 @@
+//! What attackers have found and chance does not lead to, step by step: three nodes, one partition, one client.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker::limits::HELD_MAX;
+use broker::start::simulated::{self, Broker};
+use reactor::planted::Planted;
+use reactor::sim::{Link, MachineId, Options, Simulation};
+use reactor::sleep;
+use wire::kafka::ErrorCode;
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
+use wire::kafka::compression::Codec;
+use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use wire::kafka::produce::ProduceRequest;
+
+use super::clients::{TOPIC, produce_request};
+use super::inside;
+use super::troubles::{Program, address, config};
+use crate::client::Client;
+
+const SECOND: Duration = Duration::from_secs(1);
+const SEED: u64 = 1;
+
+type Act = Box<dyn FnOnce(&Simulation, &[MachineId])>;
+
+/// How the client's task gets at the machines, between two steps.
+#[derive(Clone, Default)]
+struct Stage(Rc<RefCell<Option<Act>>>);
+
+impl Stage {
+    async fn act(&self, act: impl FnOnce(&Simulation, &[MachineId]) + 'static) {
+        self.0.replace(Some(Box::new(act)));
+        sleep(Duration::from_micros(1)).await;
+    }
+}
+
+/// Runs a case when the topic is there with these settings.
+fn play<T: 'static>(
+    planted: Option<Planted>,
+    configs: &'static [(&str, &str)],
+    case: impl AsyncFnOnce(Stage) -> T + 'static,
+) -> T {
+    let sim = Simulation::new(Options::new(SEED));
+    planted.inspect(|bug| sim.plant(*bug));
+    simulated::forget_votes();
+    let start = |node| {
+        let machine = sim.machine(4 << 30, None);
+        sim.set_address(machine, address(node).ip());
+        sim.start(machine, move || async move {
+            let _broker =
+                Broker::start(config(SEED, (node, 3), Program::default()), address(node), 2).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        machine
+    };
+    let (machines, client) = ([0, 1, 2].map(start), sim.machine(1 << 20, None));
+    sim.set_address(client, [10, 0, 1, 1].into());
+    let (stage, outcome) = (Stage::default(), Rc::new(RefCell::new(None)));
+    let (its_stage, told) = (stage.clone(), Rc::clone(&outcome));
+    sim.start(client, move || async move {
+        sleep(5 * SECOND).await;
+        create(configs).await;
+        let result = case(its_stage).await;
+        told.replace(Some(result));
+    });
+    let patience = reactor::now() + 120 * SECOND;
+    while outcome.borrow().is_none() {
+        assert!(sim.step() && reactor::now() < patience, "{}", inside::describe());
+        stage.0.take().into_iter().for_each(|act| act(&sim, &machines));
+    }
+    outcome.take().unwrap()
+}
+
+async fn create(configs: &'static [(&str, &str)]) {
+    let config = |(name, value): &(&'static str, &'static str)| CreatableTopicConfig {
+        name: (*name).into(),
+        value: Some((*value).into()),
+    };
+    let topic = CreatableTopic {
+        name: TOPIC.into(),
+        num_partitions: 1,
+        replication_factor: 3,
+        configs: configs.iter().map(config).collect(),
+        ..Default::default()
+    };
+    let ask = CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() };
+    assert_eq!(to(0).ask(7, &ask).await.unwrap().topics[0].error_code, 0);
+    sleep(SECOND).await;
+}
+
+fn to(node: usize) -> Client {
+    Client::new(address(node), "case")
+}
+
+fn leader() -> usize {
+    let image = inside::newest().unwrap();
+    let leading = image.topic(TOPIC).unwrap().partitions[0].leading().unwrap().node;
+    (0..3).find(|node| inside::node_at(&image, address(*node)) == Some(leading)).unwrap()
+}
+
+/// One record of an idempotent producer.
+fn record((id, base_sequence): (i64, i32), acks: i16) -> ProduceRequest {
+    let mut batch = BatchBuilder::new(Codec::None).producer(Producer { id, epoch: 0, base_sequence });
+    batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), value: Some(b"x"), ..NewRecord::default() });
+    produce_request((TOPIC, 0), batch, acks)
+}
+
+async fn produce(client: &mut Client, sequence: i32) -> ErrorCode {
+    send(client, &record((1, sequence), -1)).await
+}
+
+async fn send(client: &mut Client, request: &ProduceRequest) -> ErrorCode {
+    let answer = client.ask(12, request).await.unwrap();
+    ErrorCode::from_code(answer.responses[0].partition_responses[0].error_code).unwrap()
+}
+
+/// Told so, librdkafka numbers anew what it was refused, also what was kept.
+#[test]
+fn a_batch_behind_a_refused_one_is_not_told_that_it_is_out_of_order() {
+    play(None, &[("min.insync.replicas", "3")], async |stage| {
+        let (mut client, follower) = (to(leader()), (leader() + 1) % 3);
+        assert_eq!(produce(&mut client, 0).await, ErrorCode::None);
+        stage.act(move |sim, machines| sim.pause(machines[follower])).await;
+        sleep(4 * SECOND).await;
+        assert_eq!(produce(&mut client, 1).await, ErrorCode::NotEnoughReplicas);
+        // Of a producer that the partition does not know.
+        assert_eq!(send(&mut client, &record((2, 0), -1)).await, ErrorCode::NotEnoughReplicas);
+        assert_eq!(send(&mut client, &record((2, 1), -1)).await, ErrorCode::NotLeaderOrFollower);
+        stage.act(move |sim, machines| sim.resume(machines[follower])).await;
+        sleep(6 * SECOND).await;
+        assert_eq!(produce(&mut to(leader()), 2).await, ErrorCode::OutOfOrderSequenceNumber);
+        assert_eq!(produce(&mut client, 2).await, ErrorCode::NotLeaderOrFollower);
+        assert_eq!([produce(&mut client, 1).await, produce(&mut client, 2).await], [ErrorCode::None; 2]);
+    });
+}
+
+/// By less than an hour, which a node believes of itself.
+#[test]
+fn a_clock_that_jumps_within_the_lease_of_retention_deletes_nothing() {
+    let start_after_jump = |planted| {
+        play(planted, &[("retention.ms", "600000")], async |stage| {
+            let leader = leader();
+            assert_eq!(produce(&mut to(leader), 0).await, ErrorCode::None);
+            sleep(3 * SECOND).await;
+            stage.act(move |sim, machines| sim.set_wall_clock(machines[leader], 1_800_000, 0)).await;
+            sleep(10 * SECOND).await;
+            let all = simulated::shards().into_iter().flat_map(|shard| shard.partitions());
+            all.map(|partition| partition.log_start_offset()).max()
+        })
+    };
+    assert_eq!([None, Some(Planted::LeaseOutlivesJump)].map(start_after_jump), [Some(0), Some(1)]);
+}
+
+#[test]
+fn a_leader_that_has_slept_does_not_say_that_it_has_deleted_all_records() {
+    let is_agreed = |planted| {
+        play(planted, &[], async |stage| {
+            let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }];
+            let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }];
+            let (ask, old) = (DeleteRecordsRequest { topics, timeout_ms: 5_000 }, leader());
+            let mut client = to(old);
+            assert_eq!(produce(&mut client, 0).await, ErrorCode::None);
+            assert_eq!(client.ask(2, &ask).await.unwrap().topics[0].partitions[0].low_watermark, 1);
+            // What it has missed comes later than the request.
+            stage
+                .act(move |sim, machines| {
+                    sim.pause(machines[old]);
+                    (1..3).for_each(|step| {
+                        sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent)
+                    });
+                })
+                .await;
+            sleep(5 * SECOND).await;
+            assert_eq!(produce(&mut to(leader()), 1).await, ErrorCode::None);
+            let id = client.send(2, &ask).await.unwrap();
+            stage.act(move |sim, machines| sim.resume(machines[old])).await;
+            let answer = client.receive::<DeleteRecordsRequest>(2, id).await;
+            answer.is_ok_and(|answer| answer.topics[0].partitions[0].error_code == 0)
+        })
+    };
+    assert_eq!([None, Some(Planted::DeletesUnasked)].map(is_agreed), [false, true]);
+}
+
+/// Connections go to both shards, so some of each kind share the lane to the owner.
+#[test]
+fn batches_whose_leader_cannot_ask_its_followers_keep_nobody_waiting() {
+    play(None, &[("min.insync.replicas", "3")], async |stage| {
+        let leader = leader();
+        assert_eq!(produce(&mut to(leader), 0).await, ErrorCode::None);
+        sleep(5 * SECOND).await;
+        stage.act(move |sim, machines| sim.pause(machines[(leader + 1) % 3])).await;
+        sleep(4 * SECOND).await;
+        let (mut gaps, began) = ([(); 8].map(|()| to(leader)), reactor::now());
+        for client in &mut gaps {
+            for _ in 0..10 {
+                client.send(12, &record((1, 9), 1)).await.unwrap();
+            }
+        }
+        for producer in 2..10 {
+            assert_eq!(send(&mut to(leader), &record((producer, 0), 1)).await, ErrorCode::None);
+        }
+        assert!(began.elapsed() < HELD_MAX, "{:?}", began.elapsed());
+        for client in &mut gaps {
+            for id in 1..=10 {
+                let answer = client.receive::<ProduceRequest>(12, id).await.unwrap();
+                assert_eq!(
+                    answer.responses[0].partition_responses[0].error_code,
+                    ErrorCode::NotLeaderOrFollower.code()
+                );
+            }
+        }
+        assert!(began.elapsed() < 2 * HELD_MAX, "{:?}", began.elapsed());
+    });
+}
