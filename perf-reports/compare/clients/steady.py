@@ -1,4 +1,4 @@
-"""An idempotent librdkafka producer at a rate, until SIGINT: steady.py BOOTSTRAP TOPIC PARTITIONS RATE [SETTING=VALUE...]
+"""An idempotent librdkafka producer at a rate, until SIGTERM: steady.py BOOTSTRAP TOPIC PARTITIONS RATE [SETTING=VALUE...]
 
 Says "ready" when each partition has acknowledged a record, and at the end how long records have waited since they were due, as JSON.
 """
@@ -15,7 +15,7 @@ bootstrap, topic, partitions, rate = sys.argv[1], sys.argv[2], int(sys.argv[3]),
 settings = dict(each.split("=") for each in sys.argv[5:])
 producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "queue.buffering.max.messages": 0, "log_level": 0, **settings})
 waits, errors, ended, value = [], [], [], bytes(1024)
-signal.signal(signal.SIGINT, lambda *_: ended.append(True))
+signal.signal(signal.SIGTERM, lambda *_: ended.append(True))
 
 
 def send(partition, due):
