@@ -548,6 +548,10 @@ pub const FENCED_IN_SYNC: Duration = Duration::from_secs(2);
 pub const UNREACHED_IN_SYNC: Duration = Duration::from_secs(1);
 /// For how long it stands still before producers with `acks=all` are told that replicas are missing.
 pub const REPLICAS_WAITED_FOR: Duration = Duration::from_secs(5);
+/// Batches of a request that are out of order, and for which followers are asked who leads. The others are to come again.
+pub const GAPS_SETTLED_MAX: usize = 4;
+/// For how long a commit of positions waits for replicas, as in Kafka.
+pub const COMMIT_WAITS_MAX: Duration = Duration::from_secs(5);
 /// For how long a leader holds appends back so that its successor has all of them,
 pub const HELD_MAX: Duration = Duration::from_millis(500);
 /// and after how long it tries that again.

@@ -164,6 +164,8 @@ pub enum Planted {
     LeaseOutlivesJump,
     /// A leader says that it has deleted up to the end without asking whether it still leads.
     DeletesUnasked,
+    /// A coordinator tells positions without asking whether it still is one.
+    PositionsUnasked,
     /// A compacted segment counts as not flushed, for its name is later than that of the last one that was.
     FlushedByName,
     /// A producer waits on when the leadership has ended, and is answered for whatever is at his offset.

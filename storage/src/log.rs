@@ -9,6 +9,7 @@
 //! durable; files are unlinked only after a checkpoint that knows of it.
 
 use bytes::Bytes;
+use wire::kafka::record_batch::BatchHeader;
 
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::data_dir::age_clock::AgeClock;
@@ -18,7 +19,7 @@ use crate::log_state::Health;
 use crate::log_state::leader_epochs::EpochEnd;
 use crate::log_state::watch::Watch;
 use crate::options::LogConfig;
-use crate::producer_state::{ActiveProducer, ProducerExpiry};
+use crate::producer_state::{ActiveProducer, ProducerBatch, ProducerCheck, ProducerExpiry};
 use crate::read::parts::{Read, ReadPlace};
 use crate::read::time_search::TimestampedRecord;
 use crate::retention::Dropped;
@@ -268,6 +269,12 @@ impl Log {
     /// Number of producers remembered.
     pub fn producer_count(&self) -> usize {
         self.cell.core.borrow().producers.len()
+    }
+
+    /// Whether a batch would be refused now for its sequence number.
+    pub fn is_out_of_order(&self, header: &BatchHeader) -> bool {
+        let Ok(Some(batch)) = ProducerBatch::of(header, crate::Origin::UNKNOWN) else { return false };
+        matches!(self.cell.core.borrow().producers.check(&batch), ProducerCheck::OutOfOrderSequence { .. })
     }
 
     /// Some of them, ascending by id, behind the last that was told; none after the last.

@@ -289,11 +289,10 @@ impl Running {
             self.clock_told_at = now;
             self.seats.members().for_each(|member| self.tell_uses(member.node));
         }
-        if now >= self.tick_at {
-            self.tick_at = now + QUORUM_HEARTBEAT;
-            if self.events.is_empty() {
-                self.tell(Event::Tick(self.timed.raft.decides().then(|| self.office(Vec::new()))));
-            }
+        // Also early: from then on it is due with the quorum's, and an idle node wakes once for both.
+        self.tick_at = now + QUORUM_HEARTBEAT;
+        if self.events.is_empty() {
+            self.tell(Event::Tick(self.timed.raft.decides().then(|| self.office(Vec::new()))));
         }
     }
 

@@ -118,6 +118,8 @@ pub struct GroupHost {
     loads: Cell<u64>,
     /// The log has what is not in memory and may be had by the next start: it is never shortened.
     keeps_log: Cell<bool>,
+    /// When its followers were last asked who leads, and confirmed it.
+    newest_at: Cell<Option<Instant>>,
 }
 
 impl GroupHost {
@@ -155,6 +157,7 @@ impl GroupHost {
             last_snapshot: Cell::new(None),
             loads: Cell::new(0),
             keeps_log: Cell::new(false),
+            newest_at: Cell::new(None),
         });
         reactor::spawn(Priority::Latency, "group-load", host.clone().run()).detach();
         host
@@ -209,7 +212,15 @@ impl GroupHost {
             groups.note_commit_arrived(&request.group_id, arrived_ns);
             outputs
         };
-        self.ask(step).await.map(Some)
+        let answer = self.begin(step)?;
+        // Its request stays charged meanwhile, and replicas may be away for good.
+        let answer = if self.partition.log.is_replicated() {
+            let within = Box::pin(reactor::timeout(crate::limits::COMMIT_WAITS_MAX, answer));
+            within.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?
+        } else {
+            answer.await
+        };
+        answer.map(Some).map_err(|_| ErrorCode::NotCoordinator)
     }
 
     /// Runs a step whose answer may come later.
@@ -225,11 +236,30 @@ impl GroupHost {
     where
         F: FnOnce(&mut GroupCoordinator<Token>, Token, Now) -> Outputs<Token>,
     {
-        self.check_open()?;
-        if !self.partition.still_leads(self.epoch).await {
-            return Err(ErrorCode::NotCoordinator);
-        }
+        self.check_newest(reactor::now()).await?;
         self.ask(step).await
+    }
+
+    /// Whether no other has been the coordinator up to some moment behind `arrived`. A request that names many groups asks the followers once.
+    pub async fn check_newest(&self, arrived: Instant) -> Result<(), ErrorCode> {
+        self.check_open()?;
+        if self.newest_at.get().is_none_or(|known| known <= arrived) {
+            let asked = reactor::now();
+            if !self.partition.still_leads(self.epoch).await {
+                return Err(ErrorCode::NotCoordinator);
+            }
+            self.newest_at.set(self.newest_at.get().max(Some(asked)));
+        }
+        Ok(())
+    }
+
+    /// Whether it answers by a log that may be cut yet, as it never may.
+    #[cfg(feature = "simulator")]
+    pub fn serves_uncommitted(&self) -> bool {
+        let log = &self.partition.log;
+        let begin = log.epochs().iter().find(|own| own.0 == self.epoch).map_or(log.end_offset(), |own| own.1);
+        let leads = self.partition.leadership().epoch == self.epoch;
+        leads && self.check_open().is_ok() && log.high_watermark() < begin
     }
 
     /// Runs a step now, and gives the place where its answer will be. It may be dropped when nobody wants the answer any more.

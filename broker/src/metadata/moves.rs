@@ -34,14 +34,17 @@ impl Partition {
     /// How many copies `min.insync.replicas` can ask for.
     pub fn copies(&self) -> usize {
         let counted = self.replicas.iter().filter(|replica| !replica.growing).count();
-        self.kept().map_or(counted, |kept| counted.min(kept))
+        self.kept(|replica| replica.in_sync).map_or(counted, |kept| counted.min(kept))
     }
 
-    /// How many replicas a move keeps. They become fewer only when all new ones have come: these may never.
-    fn kept(&self) -> Option<usize> {
+    /// How many replicas a move keeps. They become fewer only when all of its nodes have one that `has_come`: that may be never.
+    fn kept(&self, has_come: fn(&Replica) -> bool) -> Option<usize> {
         let Move { from, to } = self.moving.as_deref()?;
-        let have_come = to.iter().all(|node| self.replica_on(*node).is_some_and(|replica| !replica.growing));
-        Some(if have_come { to.len() } else { to.len().max(from.len()) })
+        Some(match to.iter().filter(|node| self.replica_on(**node).is_some_and(has_come)).count() {
+            0 => usize::MAX,
+            all if all == to.len() => all,
+            _ => to.len().max(from.len()),
+        })
     }
 
     /// Whether a move takes this replica away, now or later.
@@ -49,14 +52,17 @@ impl Partition {
         self.moving.as_ref().is_some_and(|moving| !moving.to.contains(&replica.node))
     }
 
-    /// The one whose turn it is to go: as many stay as are [kept](Self::kept). The leader goes last.
+    /// The one whose turn it is to go: as many stay as a move keeps. The leader goes last.
     pub fn leaving(&self) -> Option<&Replica> {
-        let wanted = self.kept()?;
-        let count = |so: fn(&Replica) -> bool| self.replicas.iter().filter(|replica| so(replica)).count();
-        let (members, counted) = (count(|replica| replica.in_sync), count(|replica| !replica.growing));
+        self.moving.as_ref()?;
+        let are_too_many = |so: fn(&Replica) -> bool| {
+            self.kept(so)
+                .is_some_and(|kept| kept < self.replicas.iter().filter(|replica| so(replica)).count())
+        };
+        let (members, counted) =
+            (are_too_many(|replica| replica.in_sync), are_too_many(|replica| !replica.growing));
         let may_go = |replica: &&Replica| {
-            self.is_left_by(replica)
-                && (replica.growing || wanted < if replica.in_sync { members } else { counted })
+            self.is_left_by(replica) && (replica.growing || if replica.in_sync { members } else { counted })
         };
         self.replicas.iter().filter(may_go).min_by_key(|each| (each.in_sync, self.leader == Some(each.log)))
     }

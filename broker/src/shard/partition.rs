@@ -284,7 +284,7 @@ impl Partition {
             return Err(AppendError::NotLeader);
         };
         let Appender { origin, weight, acks, purpose } = by;
-        if purpose == Purpose::Data && (acks == Acks::All || self.lead_is(|lead| lead.is_in_doubt.get())) {
+        if acks == Acks::All || self.lead_is(|lead| lead.is_in_doubt.get()) {
             self.check_followers(false)?;
         }
         let append =
@@ -323,9 +323,11 @@ impl Partition {
         self.lead_is(|lead| lead.appends.get() == Appends::Held)
     }
 
-    /// What a client is told of an append that has failed. That may wait for the followers, so no other's append must wait for it.
-    pub async fn settle(&self, error: AppendError) -> AppendError {
-        let AppendError::GapInDoubt { epoch, expected } = error else { return error };
+    /// What a client is told of an append that has failed. That may wait for the followers, so no other's append must wait for it; and
+    /// its request has so many times `left`.
+    pub async fn settle(&self, error: AppendError, left: &mut usize) -> AppendError {
+        let (&AppendError::GapInDoubt { epoch, expected }, 1..) = (&error, *left) else { return error };
+        *left -= 1;
         // In a box: it would else be part of every connection.
         if Box::pin(self.still_leads(epoch)).await {
             AppendError::Stage(StageError::OutOfOrderSequence { expected })

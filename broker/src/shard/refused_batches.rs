@@ -180,6 +180,13 @@ impl RefusedBatches {
         true
     }
 
+    /// Whether a batch of this producer was refused, and has not come again.
+    pub fn has_noted(&self, (origin, stream): (Origin, Stream), producer: ProducerId) -> bool {
+        let all = self.by_client.borrow();
+        let known = all.get(&client(origin)).and_then(|known| known.noted.get(&(stream, producer)));
+        known.is_some_and(|known| known.until > reactor::now())
+    }
+
     /// Whether some that were refused lately of this client are not known any more: there were too many.
     pub fn has_forgotten(&self, origin: Origin) -> bool {
         if self.is_empty() || planted(Planted::RefusedOvertaken) {

@@ -46,6 +46,12 @@ pub fn beliefs() -> Vec<(Rc<Shard>, bool, bool)> {
     SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).filter_map(of).collect())
 }
 
+/// Whether a coordinator of groups answers by a log whose end is not committed.
+pub fn serves_uncommitted() -> bool {
+    let serves = |context: Rc<Context>| context.groups.all().iter().any(|host| host.serves_uncommitted());
+    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).any(serves))
+}
+
 /// As some shard knows it.
 pub fn controller() -> Option<crate::ids::NodeId> {
     SHARDS.with_borrow(|shards| {

@@ -186,8 +186,8 @@ impl Filter {
         let mut rewriter = Rewriter::new(batch, header, BATCH_BYTES_MAX, horizon.map(|at| at.0))?;
         // Its client may have compressed with a window of 128 MiB, and a megabyte would become a hundred.
         let mut limit = (2 * header.size).clamp(COMPACTION_GROWS_TO_BYTES, BATCH_BYTES_MAX);
-        // A replica that is filled takes it through its commit log.
-        if self.rules.is_replicated {
+        // A replica that is filled takes it through its commit log; beside other brokers any log may get one.
+        if self.rules.is_replicated || self.log.store.cleaner.trusted_until.get().is_some() {
             limit = limit.min(self.log.store.commit.append_max().max(header.size));
         }
         let mut unpacking = Unpacking::new(&self.log, header);

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use reactor::Pace;
+use reactor::planted::{Planted, planted};
 use wire::kafka::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponseGroup,
     OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
@@ -73,10 +74,10 @@ pub async fn handle(
     let things = asked.unwrap_or(limits::ANSWER_THINGS_MIDDLE);
     let _long = if is_long { request.long_turn(context, things).await? } else { None };
     let known_at = context.shard.image().version();
-    let session = request.session.clone();
+    let (session, arrived) = (request.session.clone(), request.arrived);
     let fetch = move |context: Rc<Context>, group| {
         let session = session.clone();
-        async move { fetch(&context, session, (group, known_at), version).await }
+        async move { fetch(&context, (session, arrived), (group, known_at), version).await }
     };
     let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
     // Until they are encoded the texts are the group's own.
@@ -97,7 +98,7 @@ fn texts_bytes(groups: &[OffsetFetchResponseGroup]) -> usize {
 
 async fn fetch(
     context: &Rc<Context>,
-    session: Session,
+    (session, arrived): (Session, reactor::Instant),
     (asked, known_at): (OffsetFetchRequestGroup, u64),
     version: i16,
 ) -> OffsetFetchResponseGroup {
@@ -105,6 +106,10 @@ async fn fetch(
     let asked_then =
         if version < GROUP_ERRORS_FROM { asked.topics.clone().unwrap_or_default() } else { Vec::new() };
     let fetched = at_home(context, &group_id, move |owner, host| async move {
+        // One that was paused or cut off would send a consumer back to what the group has left behind.
+        if !planted(Planted::PositionsUnasked) {
+            host.check_newest(arrived).await?;
+        }
         at_owner(&owner.shard, &host, &session, (asked, known_at), version).await
     });
     match fetched.await {

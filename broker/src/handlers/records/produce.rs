@@ -207,6 +207,8 @@ struct Staging<'a> {
     calls: Vec<RemoteCall>,
     /// Refused records that may still be named.
     records_named_left: usize,
+    /// See [`Partition::settle`].
+    gaps_left: usize,
     long: RequestChecks<'a>,
 }
 
@@ -226,6 +228,7 @@ impl<'a> Staging<'a> {
             remote_bytes: 0,
             calls: Vec::new(),
             records_named_left: limits::ERRORS_EXPLAINED_MAX,
+            gaps_left: limits::GAPS_SETTLED_MAX,
             long,
         }
     }
@@ -247,7 +250,7 @@ impl<'a> Staging<'a> {
             && refused.stops(named(), &numbered)
         {
             // The refused one may have gone to another node, which has led meanwhile.
-            match Box::pin(in_order::is_known(self.context, target, numbered.producer)).await {
+            match Box::pin(in_order::may_follow(self.context, target, records.as_deref())).await {
                 Some(true) => refused.forget(named(), numbered.producer),
                 Some(false) => return Slot::failed(in_order::behind_refused(self.context).code().into()),
                 None => return Slot::failed(ErrorCode::NotLeaderOrFollower.into()),
@@ -324,7 +327,10 @@ impl<'a> Staging<'a> {
                 count_append(self.context, &checked, appended);
                 Slot::Local { partition, appended }
             }
-            Err(error) => Slot::append_failed(&Failed::of(&partition, partition.settle(error).await)),
+            Err(error) => {
+                let error = partition.settle(error, &mut self.gaps_left).await;
+                Slot::append_failed(&Failed::of(&partition, error))
+            }
         }
     }
 

@@ -173,3 +173,16 @@ fn replicas_become_fewer_only_when_the_new_ones_have_come() {
     (1..=3).for_each(|node| cluster.set_in_sync(node, false));
     assert_eq!((cluster.replicas(), &cluster.partition().moving), (vec![4], &None));
 }
+
+#[test]
+fn no_member_leaves_for_a_replica_that_is_behind_or_for_a_second_target() {
+    let mut cluster = Cluster::with(&[1, 2, 4]);
+    cluster.set_in_sync(4, false);
+    cluster.move_to(&[4]);
+    assert_eq!((cluster.leaving(), cluster.partition().copies()), (None, 3));
+    let mut cluster = Cluster::with(&[1]);
+    cluster.move_to(&[1, 2, 3]);
+    cluster.set_in_sync(2, true);
+    cluster.move_to(&[4]);
+    assert_eq!((cluster.replicas(), cluster.leaving()), (vec![-4, 1, 2], None));
+}

@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::limits::HELD_MAX;
+use broker::limits::{COMMIT_WAITS_MAX, GAPS_SETTLED_MAX, HELD_MAX, REFUSED_BATCHES_KEPT};
+use broker::metadata::topic_name::OFFSETS_TOPIC;
 use broker::start::simulated::{self, Broker};
 use reactor::planted::Planted;
 use reactor::sim::{Link, MachineId, Options, Simulation};
@@ -14,9 +15,13 @@ use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use wire::kafka::find_coordinator::FindCoordinatorRequest;
+use wire::kafka::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use wire::kafka::produce::ProduceRequest;
 
-use super::clients::{TOPIC, produce_request};
+use super::clients::{TOPIC, commit_request, position_request, produce_request};
 use super::inside;
 use super::troubles::{Program, address, config};
 use crate::client::Client;
@@ -101,6 +106,15 @@ fn leader() -> usize {
     (0..3).find(|node| inside::node_at(&image, address(*node)) == Some(leading)).unwrap()
 }
 
+/// As a node says it, when the topic of the groups is made.
+async fn coordinator_by(node: usize) -> usize {
+    let find = FindCoordinatorRequest { key: "readers".into(), ..Default::default() };
+    to(node).ask(3, &find).await.unwrap();
+    sleep(SECOND).await;
+    let host = to(node).ask(3, &find).await.unwrap().host;
+    (0..3).find(|node| address(*node).ip().to_string() == *host).unwrap()
+}
+
 /// One record of an idempotent producer.
 fn record((id, base_sequence): (i64, i32), acks: i16) -> ProduceRequest {
     let mut batch = BatchBuilder::new(Codec::None).producer(Producer { id, epoch: 0, base_sequence });
@@ -169,7 +183,7 @@ fn a_leader_that_has_slept_does_not_say_that_it_has_deleted_all_records() {
                 .act(move |sim, machines| {
                     sim.pause(machines[old]);
                     (1..3).for_each(|step| {
-                        sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent)
+                        sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent);
                     });
                 })
                 .await;
@@ -213,5 +227,122 @@ fn batches_whose_leader_cannot_ask_its_followers_keep_nobody_waiting() {
             }
         }
         assert!(began.elapsed() < 2 * HELD_MAX, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_node_that_has_refused_a_batch_and_leads_now_does_not_say_that_the_next_is_out_of_order() {
+    play(None, &[], async |stage| {
+        let (old, mut clients) = (leader(), [0, 1, 2].map(to));
+        assert_eq!(produce(&mut clients[old], 0).await, ErrorCode::None);
+        for step in 1..3 {
+            assert_eq!(produce(&mut clients[(old + step) % 3], 1).await, ErrorCode::NotLeaderOrFollower);
+        }
+        stage.act(move |sim, machines| sim.pause(machines[old])).await;
+        sleep(10 * SECOND).await;
+        let client = &mut clients[leader()];
+        assert_eq!(produce(client, 2).await, ErrorCode::NotLeaderOrFollower);
+        // Over another connection, as if to another leader.
+        assert_eq!(produce(&mut to(leader()), 1).await, ErrorCode::None);
+        assert_eq!(produce(client, 2).await, ErrorCode::None);
+    });
+}
+
+#[test]
+fn followers_are_asked_a_few_times_for_one_request() {
+    play(None, &[], async |_| {
+        assert_eq!(produce(&mut to(leader()), 0).await, ErrorCode::None);
+        sleep(5 * SECOND).await;
+        let mut ask = record((1, 9), -1);
+        ask.topic_data[0].partition_data = vec![ask.topic_data[0].partition_data[0].clone(); 50];
+        for mut client in [(); 8].map(|()| to(leader())) {
+            let all = client.ask(12, &ask).await.unwrap().responses.remove(0).partition_responses;
+            let count = |code: ErrorCode| all.iter().filter(|each| each.error_code == code.code()).count();
+            let counts = [ErrorCode::OutOfOrderSequenceNumber, ErrorCode::NotLeaderOrFollower].map(count);
+            assert_eq!(counts, [GAPS_SETTLED_MAX, 50 - GAPS_SETTLED_MAX]);
+        }
+    });
+}
+
+#[test]
+fn a_commit_that_lacks_replicas_is_answered() {
+    play(None, &[], async |stage| {
+        let coordinator = coordinator_by(0).await;
+        let config = AlterableConfig {
+            name: "min.insync.replicas".into(),
+            value: Some("3".into()),
+            ..Default::default()
+        };
+        let resource = AlterConfigsResource {
+            resource_type: 2,
+            resource_name: OFFSETS_TOPIC.into(),
+            configs: vec![config],
+        };
+        let alter = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        assert_eq!(to(0).ask(0, &alter).await.unwrap().responses[0].error_code, 0);
+        let commit = async || {
+            let (began, answer) = (reactor::now(), to(coordinator).ask(8, &commit_request(1)).await.unwrap());
+            (
+                ErrorCode::from_code(answer.topics[0].partitions[0].error_code).unwrap(),
+                began.elapsed().as_secs(),
+            )
+        };
+        // Before the follower is known to be away, and afterwards.
+        for (away, waits) in [(Duration::ZERO, COMMIT_WAITS_MAX.as_secs()), (5 * SECOND, 0)] {
+            stage.act(move |sim, machines| sim.pause(machines[(coordinator + 1) % 3])).await;
+            sleep(away).await;
+            assert_eq!(commit().await, (ErrorCode::CoordinatorNotAvailable, waits));
+            stage.act(move |sim, machines| sim.resume(machines[(coordinator + 1) % 3])).await;
+            sleep(10 * SECOND).await;
+            assert_eq!(commit().await, (ErrorCode::None, 0));
+        }
+    });
+}
+
+#[test]
+fn a_coordinator_that_has_slept_does_not_send_a_group_back() {
+    let told = |planted| {
+        play(planted, &[], async |stage| {
+            let commit = async |node, position| {
+                let answer = to(node).ask(8, &commit_request(position)).await.unwrap();
+                assert_eq!(answer.topics[0].partitions[0].error_code, 0);
+            };
+            let old = coordinator_by(0).await;
+            commit(old, 1).await;
+            stage.act(move |sim, machines| sim.pause(machines[old])).await;
+            sleep(10 * SECOND).await;
+            commit(coordinator_by((old + 1) % 3).await, 2).await;
+            let wake = move |sim: &Simulation, machines: &[MachineId]| {
+                (1..3)
+                    .for_each(|step| sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent));
+                sim.resume(machines[old]);
+            };
+            stage.act(wake).await;
+            let answer = to(old).ask(7, &position_request()).await.unwrap();
+            answer.topics.first().map(|topic| topic.partitions[0].committed_offset).ok_or(answer.error_code)
+        })
+    };
+    assert_eq!(
+        [None, Some(Planted::PositionsUnasked)].map(told),
+        [Err(ErrorCode::NotCoordinator.code()), Ok(1)]
+    );
+}
+
+/// The batch before it may be among these. Told that it is unknown, librdkafka would number anew.
+#[test]
+fn an_unknown_producer_is_refused_once_when_refusals_were_forgotten() {
+    play(None, &[], async |_| {
+        let mut client = to(leader());
+        for id in 0..=REFUSED_BATCHES_KEPT.count() as i64 {
+            let mut ask = record((100 + id, 0), -1);
+            ask.topic_data[0].partition_data[0].index = 1;
+            assert_ne!(send(&mut client, &ask).await, ErrorCode::None);
+        }
+        for sequence in 6..8 {
+            assert_eq!(produce(&mut client, sequence).await, ErrorCode::NotLeaderOrFollower);
+        }
+        for sequence in 5..8 {
+            assert_eq!(produce(&mut client, sequence).await, ErrorCode::None);
+        }
     });
 }

@@ -87,6 +87,8 @@ struct Routed {
     /// Of a consumer that reads there.
     rack: Str,
     brokers: BTreeMap<i32, SocketAddr>,
+    /// Who gave no answer when it was last asked as any node. As real clients, it asks another first: a spare machine never answers.
+    silent: Cell<Option<SocketAddr>>,
 }
 
 /// Makes the topic, and lets all clients work until they are served after the healing.
@@ -161,6 +163,22 @@ pub(super) fn produce_request(
     ProduceRequest { acks, timeout_ms: 10_000, topic_data, ..Default::default() }
 }
 
+pub(super) fn commit_request(position: i64) -> OffsetCommitRequest {
+    let partitions = vec![OffsetCommitRequestPartition { committed_offset: position, ..Default::default() }];
+    let topics = vec![OffsetCommitRequestTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+    OffsetCommitRequest {
+        group_id: GROUP.into(),
+        generation_id_or_member_epoch: -1,
+        topics,
+        ..Default::default()
+    }
+}
+
+pub(super) fn position_request() -> OffsetFetchRequest {
+    let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
+    OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() }
+}
+
 impl Routed {
     fn new(shared: &Shared, partition: i32, name: &str) -> Self {
         Self {
@@ -172,6 +190,7 @@ impl Routed {
             open: None,
             rack: Str::default(),
             brokers: BTreeMap::new(),
+            silent: Cell::new(None),
         }
     }
 
@@ -193,8 +212,14 @@ impl Routed {
     }
 
     async fn ask_any<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
-        let mut client = Client::new(*self.random.pick(&self.shared.addresses), "any");
-        reactor::timeout(PATIENCE, client.ask(version, request)).await.ok()?.ok()
+        let mut others = self.shared.addresses.clone();
+        others.retain(|each| self.silent.get() != Some(*each) || self.shared.addresses.len() == 1);
+        let mut client = Client::new(*self.random.pick(&others), "any");
+        let answer = reactor::timeout(PATIENCE, client.ask(version, request)).await;
+        if answer.is_err() {
+            self.silent.set(Some(client.address));
+        }
+        answer.ok()?.ok()
     }
 
     /// The epoch of whom it asks next; none when nobody leads, after a pause.
@@ -446,17 +471,11 @@ impl Routed {
             pause(&self.random, 200_000).await;
             let Some(()) = self.find_coordinator().await else { continue };
             position += 1;
-            let partitions =
-                vec![OffsetCommitRequestPartition { committed_offset: position, ..Default::default() }];
-            let topics =
-                vec![OffsetCommitRequestTopic { name: TOPIC.into(), partitions, ..Default::default() }];
-            let ask = OffsetCommitRequest {
-                group_id: GROUP.into(),
-                generation_id_or_member_epoch: -1,
-                topics,
-                ..Default::default()
-            };
-            if self.ask(8, &ask, |answer| answer.topics[0].partitions[0].error_code).await.is_some() {
+            if self
+                .ask(8, &commit_request(position), |answer| answer.topics[0].partitions[0].error_code)
+                .await
+                .is_some()
+            {
                 (acknowledged, least) = (position, position);
                 self.count("positions", 1);
             } else {
@@ -476,22 +495,14 @@ impl Routed {
     }
 
     async fn position(&mut self) -> Option<i64> {
-        let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
-        let ask = OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() };
+        let ask = position_request();
         self.find_coordinator().await;
         Some(self.ask(7, &ask, |answer| answer.error_code).await?.topics[0].partitions[0].committed_offset)
     }
 
-    /// Of the newest coordinator only; the one before may not know of it. A request that had no answer may have come late.
+    /// Of whoever takes himself for the coordinator. A request that had no answer may have come late.
     async fn check_position(&mut self, least: &mut i64, unanswered: &[i64]) -> Option<()> {
-        self.find_coordinator().await?;
-        let address = self.route.as_ref()?.0.address;
-        let (epoch, _) = inside::coordinator_at(address)?;
         let found = self.position().await?;
-        let (_, has_committed) = inside::coordinator_at(address).filter(|now| now.0 == epoch)?;
-        if !has_committed {
-            self.fail(format!("position {found} is shown from a log whose end is not committed"));
-        }
         if found < *least && !unanswered.contains(&found) {
             self.fail(format!("the group has gone back from {least} to {found}"));
         }

@@ -12,7 +12,7 @@ use broker::metadata::records::Record;
 use broker::shard::PartitionId;
 use broker::shard::partition::Role;
 use broker::shard::shard::Shard;
-use broker::start::simulated::{beliefs, shards};
+use broker::start::simulated::{beliefs, serves_uncommitted, shards};
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::clients::TOPIC;
@@ -80,6 +80,9 @@ impl Inside {
                 }
             }
         }
+        if serves_uncommitted() {
+            return Err("groups are served from a log whose end is not committed".to_owned());
+        }
         self.look_at_followers(&shards)?;
         self.newest.as_ref().map_or(Ok(()), |image| self.committed.look(&shards, image))
     }
@@ -118,7 +121,11 @@ impl Inside {
                 && each.leadership().epoch <= described.leader_epoch
             {
                 let now = (described.leader_epoch, log.end_offset());
-                if before.get(&log.id()).is_some_and(|before| before.0 == now.0 && before.1 < now.1) {
+                // One that was told before to begin anew does so when that is durable, and answers afterwards.
+                let has_records = log.start_offset() < now.1;
+                if has_records
+                    && before.get(&log.id()).is_some_and(|before| before.0 == now.0 && before.1 < now.1)
+                {
                     return Err(format!("log {} has grown during an election: {now:?}", log.id()));
                 }
                 self.closed.insert(log.id(), now);
@@ -154,20 +161,6 @@ pub(super) fn state() -> Vec<Record> {
 pub(super) fn epoch(index: i32) -> i32 {
     let of = |shard: &Shard| Some(shard.image().topic(TOPIC)?.partition(index)?.leader_epoch.0);
     shards().iter().filter_map(|shard| of(shard)).max().unwrap_or(i32::MAX)
-}
-
-/// If the node at an address leads the partition of the group, as the newest image says: its epoch, and whether what it had before is committed.
-pub(super) fn coordinator_at(address: SocketAddr) -> Option<(LeaderEpoch, bool)> {
-    let image = newest()?;
-    let node = node_at(&image, address)?;
-    let all = shards().into_iter().filter(|shard| shard.image().local_node() == node);
-    all.flat_map(|shard| shard.partitions()).find_map(|each| {
-        let (log, (topic, described)) = (&each.log, image.partition_of(each.log.id())?);
-        let epoch = described.leader_epoch;
-        let leads = described.leader == Some(log.id()) && each.leadership().epoch == epoch;
-        let begin = log.epochs().iter().find(|own| own.0 == epoch).map_or(log.end_offset(), |own| own.1);
-        (topic.internal && leads && log.end_offset().0 > 0).then_some((epoch, log.high_watermark() >= begin))
-    })
 }
 
 /// That any shard has.
@@ -216,7 +209,10 @@ pub(super) fn are_alike(nodes: usize, may_forget: &BTreeSet<PartitionId>) -> boo
             && copies.len() == partition.replicas.len()
             && copies.iter().all(|copy| *copy == copies[0] && copy.0 == copy.1)
     };
+    // Those of the groups grow, one after the other, when a node has come.
+    let least = image.staying().count().min(3);
     all.iter().all(|shard| shard.image().version() == version)
+        && image.partitions().all(|(topic, each)| !topic.internal || each.replicas.len() >= least)
         && image.topics().all(|topic| topic.partitions.iter().all(|partition| are_alike(topic.id, partition)))
 }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use storage::types::{ProducerId, Sequence};
 use storage::{Origin, Purpose, StageError, Weight};
 use wire::kafka::error_code::ErrorCode;
+use wire::kafka::record_batch::BatchHeader;
 
 use crate::handlers::Context;
 use crate::shard::Acks;
@@ -48,7 +49,14 @@ pub(super) async fn append(
         }
         let is_first = numbered.sequence == Sequence::ZERO;
         if !is_first && (sent.forgot || refused.has_forgotten(sent.origin)) {
-            return Err(AppendError::UnknownProducer);
+            if context.streams.is_none() {
+                return Err(AppendError::UnknownProducer);
+            }
+            // Upon that too librdkafka would number anew. So it is refused once: its client goes back to the first that is missing.
+            if !refused.has_noted(from, numbered.producer) {
+                refused.note(from, numbered, (ErrorCode::NotLeaderOrFollower, sent.too_large));
+                return Err(AppendError::NotLeader);
+            }
         }
     }
     let appended = partition.append(batch, by).await;
@@ -75,11 +83,18 @@ pub(super) fn behind_refused(context: &Context) -> AppendError {
     if context.streams.is_some() { AppendError::NotLeader } else { AppendError::BehindRefused }
 }
 
-/// Whether a partition knows a producer, and so takes nothing behind a batch that is missing. None if it is not led there.
-pub(super) async fn is_known(context: &Rc<Context>, target: &Target, producer: ProducerId) -> Option<bool> {
-    let id = target.id;
+/// Whether a batch behind a refused one can be left to its partition: that knows the producer, and so takes nothing behind a gap; in a cluster,
+/// where it must not say so, there is none. None if it is not led there.
+pub(super) async fn may_follow(
+    context: &Rc<Context>,
+    target: &Target,
+    records: Option<&[u8]>,
+) -> Option<bool> {
+    let (id, header) = (target.id, BatchHeader::peek(records?).ok()?);
     let look = move |owner: Rc<Context>| async move {
-        owner.shard.partition(id).map(|partition| partition.log.knows_producer(producer))
+        let log = &owner.shard.partition(id)?.log;
+        let is_known = log.knows_producer(ProducerId(header.producer_id));
+        Some(is_known && !(owner.streams.is_some() && log.is_out_of_order(&header)))
     };
     context.on_shard(target.shard, look).await.ok().flatten()
 }

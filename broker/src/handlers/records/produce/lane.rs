@@ -140,13 +140,15 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
         return;
     }
     reactor::spawn_for(share_of(origin), Priority::Latency, "produce-wait", async move {
-        let mut outcomes = Vec::with_capacity(staged.len());
+        let (mut outcomes, mut gaps_left) = (Vec::with_capacity(staged.len()), limits::GAPS_SETTLED_MAX);
         let mut pace = Pace::every(limits::PARTITIONS_STEP);
         for append in staged {
             pace.step().await;
             outcomes.push(match append {
                 Some((partition, Ok(appended))) => Outcome::wait(&partition, appended).await,
-                Some((partition, Err(error))) => Err(Failed::of(&partition, partition.settle(error).await)),
+                Some((partition, Err(error))) => {
+                    Err(Failed::of(&partition, partition.settle(error, &mut gaps_left).await))
+                }
                 None => Err(Failed::NOT_LEADER),
             });
         }
