@@ -12,7 +12,7 @@ from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.structs import OffsetAndMetadata
 
 sys.path.append(str(Path(__file__).parent.parent / "kafka-python"))
-from records import BOOTSTRAP, BROKERS, CODECS, PATIENCE_S, RUN, Checks, Record, compare, numbers, shapes  # noqa: E402
+from records import BOOTSTRAP, BROKERS, CODECS, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, shapes  # noqa: E402
 
 logging.disable(logging.CRITICAL)
 
@@ -46,7 +46,7 @@ class Suite:
         return unique
 
     async def create(self, unique, partitions, configs=None):
-        answer = await self.admin.create_topics([NewTopic(unique, partitions, 1, topic_configs=configs or {})])
+        answer = await self.admin.create_topics([NewTopic(unique, partitions, REPLICAS, topic_configs=configs or {})])
         for _, code, *_ in answer.topic_errors:
             if code:
                 raise errors.for_code(code)

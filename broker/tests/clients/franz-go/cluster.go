@@ -46,7 +46,7 @@ func topic(n string, partitions int32) string {
 
 func topicWith(n string, partitions int32, configs map[string]*string) string {
 	unique := name(n)
-	_, err := admin.CreateTopic(within(patience), partitions, 1, configs, unique)
+	_, err := admin.CreateTopic(within(patience), partitions, -1, configs, unique)
 	must(err, "create "+unique)
 	led(unique, int(partitions))
 	return unique

@@ -98,7 +98,7 @@ func recreate() {
 	_, err := admin.DeleteTopic(within(patience), t)
 	must(err, "delete")
 	for deadline := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
-		if _, err = admin.CreateTopic(within(patience), 1, 1, nil, t); err == nil {
+		if _, err = admin.CreateTopic(within(patience), 1, -1, nil, t); err == nil {
 			break
 		}
 		that(time.Now().Before(deadline), "create again: %v", err)

@@ -8,7 +8,7 @@ from kafka import errors
 from kafka.admin import ConfigResource, ConfigResourceType
 from kafka.structs import OffsetAndMetadata
 
-from records import BOOTSTRAP, BROKERS, CODECS, PATIENCE_S, RUN, Checks, Record, compare, numbers, raises, shapes
+from records import BOOTSTRAP, BROKERS, CODECS, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, raises, shapes
 
 logging.disable(logging.CRITICAL)
 admin = KafkaAdminClient(bootstrap_servers=BOOTSTRAP)
@@ -27,7 +27,7 @@ def eventually(what, holds):
 
 def topic(n, partitions, configs=None):
     unique = name(n)
-    options = {"num_partitions": partitions, "replication_factor": 1, "configs": configs or {}}
+    options = {"num_partitions": partitions, "replication_factor": REPLICAS, "configs": configs or {}}
     admin.create_topics({unique: options}, wait_for_metadata=True)
     return unique
 
@@ -205,7 +205,7 @@ def recreate():
 
     def made_again():
         try:
-            admin.create_topics({t: {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
+            admin.create_topics({t: {"num_partitions": 1, "replication_factor": REPLICAS}}, wait_for_metadata=True)
             return True
         except errors.TopicAlreadyExistsError:
             return False

@@ -36,7 +36,7 @@ async function eventually(what, holds) {
 /** A new topic, led: with acks=0 a record sent before may be lost. */
 async function topic(n, partitions, configEntries = []) {
   const unique = name(n)
-  await admin.createTopics({ topics: [{ topic: unique, numPartitions: partitions, replicationFactor: 1, configEntries }] })
+  await admin.createTopics({ topics: [{ topic: unique, numPartitions: partitions, replicationFactor: Number(process.env.REPLICAS || 1), configEntries }] })
   await led(unique, partitions)
   return unique
 }

@@ -171,7 +171,7 @@ async function consumeChecks() {
     const t = await topic('reborn', 1)
     await fill(t, 20)
     await admin.deleteTopics({ topics: [t] })
-    await eventually('made again', () => admin.createTopics({ topics: [{ topic: t, numPartitions: 1, replicationFactor: 1 }] }))
+    await eventually('made again', () => admin.createTopics({ topics: [{ topic: t, numPartitions: 1 }] }))
     await led(t, 1)
     const { sent } = await fill(t, 4)
     assert.equal(sent[0].offset, '0')

@@ -72,7 +72,12 @@ final class AdminChecks {
         Checks.that(!description.isInternal(), "internal");
         Checks.that(!description.topicId().equals(Uuid.ZERO_UUID), "topic id");
         description.partitions().forEach(p -> {
-            Checks.same(1, p.replicas().size(), "replicas");
+            Checks.same(Cluster.REPLICAS, p.replicas().size(), "replicas");
+            if (Cluster.REPLICAS > 1) {
+                // One of the nodes may be restarting.
+                Checks.that(p.replicas().containsAll(p.isr()) && p.isr().contains(p.leader()), "isr and leader");
+                return;
+            }
             Checks.same(p.replicas(), p.isr(), "isr");
             Checks.same(p.replicas().get(0), p.leader(), "leader");
         });

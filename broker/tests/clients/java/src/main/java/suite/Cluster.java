@@ -73,7 +73,7 @@ final class Cluster {
 
     String topic(String name, int partitions, Map<String, String> configs) throws Exception {
         String unique = name(name);
-        admin.createTopics(List.of(new NewTopic(unique, partitions, (short) 1).configs(configs))).all().get();
+        admin.createTopics(List.of(new NewTopic(unique, partitions, (short) REPLICAS).configs(configs))).all().get();
         return unique;
     }
 
