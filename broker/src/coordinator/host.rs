@@ -246,7 +246,8 @@ impl GroupHost {
         if self.newest_at.get().is_none_or(|known| known <= arrived) {
             let asked = reactor::now();
             if !self.partition.still_leads(self.epoch).await {
-                return Err(ErrorCode::NotCoordinator);
+                // Its followers may only be slow, and librdkafka does not ask again when it is sent away.
+                return self.check_open().and(Err(ErrorCode::CoordinatorLoadInProgress));
             }
             self.newest_at.set(self.newest_at.get().max(Some(asked)));
         }

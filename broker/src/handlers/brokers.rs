@@ -194,8 +194,16 @@ impl Context {
     /// # Errors
     /// It is to be closed.
     pub fn check_in_touch(&self, peer: &Peer) -> Result<(), Refusal> {
-        let is_cut_off = self.streams.as_ref().is_some_and(|streams| streams.is_cut_off());
-        if is_cut_off && peer.opened.elapsed() >= CUT_OFF_ANSWERS_FOR { Err(Refusal::CutOff) } else { Ok(()) }
+        if self.is_cut_off() && peer.opened.elapsed() >= CUT_OFF_ANSWERS_FOR {
+            Err(Refusal::CutOff)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether other nodes may have newer metadata, of which this one does not hear.
+    pub fn is_cut_off(&self) -> bool {
+        self.streams.as_ref().is_some_and(|streams| streams.is_cut_off())
     }
 
     /// Whether this node is cut off from others that may have elected another leader of a partition.

@@ -511,10 +511,15 @@ impl Partition {
         // Not the high watermark: that of a new leader may be behind what was read of the one before.
         let flushed = self.log.flushed_offset().0;
         // The log knows of an epoch only from its first record on.
-        if epoch == self.leadership().epoch.0 {
+        let now = self.leadership().epoch.0;
+        if epoch == now {
             return (epoch, flushed);
         }
         let end = self.log.epoch_end(LeaderEpoch(epoch));
+        if end.epoch == LeaderEpoch::NONE && (0..now).contains(&epoch) {
+            // Nothing of it has come here, nor of a later one.
+            return (self.log.epochs().last().map_or(epoch, |newest| newest.0.0), flushed);
+        }
         (end.epoch.0, end.end.0.min(flushed))
     }
 }

@@ -4,7 +4,8 @@
 //! producer that it does not know it takes any, for it may have forgotten it: so when the first batch is refused (a topic of which this
 //! shard has not heard yet, a disk that is full for a moment, a check that took too long), the second would be taken as the
 //! beginning, and the first has lost its place for good when it comes again. What is noted here stops the second, over the same
-//! connection; over another one, clients begin with the first.
+//! connection; over another one, clients begin with the first. Not so when leaders change: a partition with replicas refuses each beginning
+//! but 0 once, and notes that here.
 //!
 //! What was stopped is missing itself then. When the first comes again and is given up for good, the second has to come next, not the
 //! third.

@@ -40,7 +40,7 @@ fn snapshot(context: &Context, connections: &Connections) -> ShardSnapshot {
         reactor: reactor::stats(),
         store: shard.store.stats(),
         poisoned: shard.store.poisoned(),
-        is_cut_off: context.streams.as_ref().is_some_and(|streams| streams.is_cut_off()),
+        is_cut_off: context.is_cut_off(),
         connections: connections.count() as u64,
         mesh_queued: calls + appends,
         requests: requests(shard),

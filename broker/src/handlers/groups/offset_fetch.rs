@@ -80,6 +80,12 @@ pub async fn handle(
         async move { fetch(&context, (session, arrived), (group, known_at), version).await }
     };
     let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
+    // librdkafka takes such an answer as the last, and its consumer never begins. Without one, all clients look for the coordinator and ask again.
+    let is_sent_away =
+        |group: &OffsetFetchResponseGroup| group.error_code == ErrorCode::NotCoordinator.code();
+    if context.is_cut_off() && fetched.iter().any(is_sent_away) {
+        return Err(Refusal::CutOff);
+    }
     // Until they are encoded the texts are the group's own.
     let has_long_texts = !is_long && texts_bytes(&fetched) > limits::POSITION_TEXTS_SHORT_BYTES;
     let _long = if has_long_texts { request.long_turn(context, things).await? } else { None };

@@ -117,3 +117,15 @@ fn a_new_leader_whose_watermark_is_behind_tells_no_consumer_that_its_log_was_cut
         );
     });
 }
+
+#[test]
+fn an_epoch_of_which_the_leader_has_nothing_ends_with_the_one_before() {
+    with_partition(|partition| async move {
+        append(&partition, Acks::Leader).await.unwrap();
+        partition.set_leadership(leader(3));
+        assert_eq!(
+            [-1, 2, 3, 4].map(|epoch| partition.epoch_end(epoch)),
+            [(-1, -1), (1, 1), (3, 1), (-1, -1)]
+        );
+    });
+}

@@ -328,6 +328,23 @@ fn a_coordinator_that_has_slept_does_not_send_a_group_back() {
     );
 }
 
+/// librdkafka asks again after a closed connection and after that code, and after no other.
+#[test]
+fn a_coordinator_whose_followers_sleep_sends_no_consumer_away_for_good() {
+    play(None, &[], async |stage| {
+        let node = coordinator_by(0).await;
+        to(node).ask(8, &commit_request(1)).await.unwrap();
+        stage.act(move |sim, machines| (1..3).for_each(|step| sim.pause(machines[(node + step) % 3]))).await;
+        let mut told = Vec::new();
+        for _ in 0..50 {
+            told.push(to(node).ask(7, &position_request()).await.ok().map(|answer| answer.error_code));
+            sleep(SECOND / 10).await;
+        }
+        told.dedup();
+        assert_eq!(told, [Some(ErrorCode::CoordinatorLoadInProgress.code()), None]);
+    });
+}
+
 /// The batch before it may be among these. Told that it is unknown, librdkafka would number anew.
 #[test]
 fn an_unknown_producer_is_refused_once_when_refusals_were_forgotten() {
@@ -343,6 +360,37 @@ fn an_unknown_producer_is_refused_once_when_refusals_were_forgotten() {
         }
         for sequence in 5..8 {
             assert_eq!(produce(&mut client, sequence).await, ErrorCode::None);
+        }
+    });
+}
+
+/// librdkafka would report the first as delivered, when the second is.
+#[test]
+fn a_first_batch_that_was_taken_and_cut_is_not_overtaken() {
+    play(None, &[], async |stage| {
+        let (old, mut clients) = (leader(), [0, 1, 2].map(to));
+        let links = async |link| {
+            let set = move |sim: &Simulation, machines: &[MachineId]| {
+                (1..3).for_each(|step| sim.set_links(machines[old], machines[(old + step) % 3], link));
+            };
+            stage.act(set).await;
+        };
+        links(Link::Silent).await;
+        assert_ne!(produce(&mut clients[old], 0).await, ErrorCode::None);
+        sleep(5 * SECOND).await;
+        assert_ne!(leader(), old);
+        links(Link::Open).await;
+        sleep(10 * SECOND).await;
+        let client = &mut clients[leader()];
+        for sequence in 1..3 {
+            assert_eq!(produce(client, sequence).await, ErrorCode::NotLeaderOrFollower);
+        }
+        for sequence in 0..3 {
+            assert_eq!(produce(client, sequence).await, ErrorCode::None);
+        }
+        // One that was forgotten goes on.
+        for code in [ErrorCode::NotLeaderOrFollower, ErrorCode::None] {
+            assert_eq!(send(client, &record((2, 70), -1)).await, code);
         }
     });
 }

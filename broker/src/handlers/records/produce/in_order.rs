@@ -43,12 +43,14 @@ pub(super) async fn append(
     };
     let refused = &context.shard.refused_batches;
     let from = (sent.origin, sent.stream);
-    if (sent.forgot || !refused.is_empty()) && !partition.log.knows_producer(numbered.producer) {
+    // With replicas the batches before it may have been taken and cut, or still wait at another leader: no refusal here tells of them.
+    let may_lack = sent.forgot || partition.log.is_replicated();
+    if (may_lack || !refused.is_empty()) && !partition.log.knows_producer(numbered.producer) {
         if refused.stops(from, &numbered) {
             return Err(behind_refused(context));
         }
         let is_first = numbered.sequence == Sequence::ZERO;
-        if !is_first && (sent.forgot || refused.has_forgotten(sent.origin)) {
+        if !is_first && (may_lack || refused.has_forgotten(sent.origin)) {
             if context.streams.is_none() {
                 return Err(AppendError::UnknownProducer);
             }
