@@ -111,7 +111,11 @@ func configs() {
 }
 
 func logDirs() {
-	t := topic("dirs", 2)
+	// One replica, however many nodes there are.
+	t := name("dirs")
+	_, err := admin.CreateTopic(within(patience), 2, 1, nil, t)
+	must(err, "create "+t)
+	led(t, 2)
 	dirs, err := admin.DescribeAllLogDirs(within(patience), nil)
 	must(err, "log dirs")
 	found := 0
