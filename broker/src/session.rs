@@ -32,6 +32,8 @@ pub enum Principal {
 pub enum Software {
     /// Apache Kafka's own client.
     Java,
+    /// librdkafka, also under the names of Confluent's bindings.
+    Librdkafka,
     /// Any other, and one that has not said.
     #[default]
     Other,
@@ -65,6 +67,10 @@ impl Principal {
 impl Software {
     /// By its name in `ApiVersions` (KIP-511).
     pub fn named(name: &str) -> Self {
-        if name == "apache-kafka-java" { Self::Java } else { Self::Other }
+        match name {
+            "apache-kafka-java" => Self::Java,
+            _ if name.contains("rdkafka") || name.starts_with("confluent-kafka-") => Self::Librdkafka,
+            _ => Self::Other,
+        }
     }
 }

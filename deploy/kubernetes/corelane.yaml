@@ -72,7 +72,7 @@ spec:
           livenessProbe: {httpGet: {path: /health/live, port: admin}, timeoutSeconds: 5}
           readinessProbe: {httpGet: {path: /health/ready, port: admin}, periodSeconds: 2, timeoutSeconds: 5}
           lifecycle:
-            # Ready is not in sync. 1 is "not now"; with any other code this node serves nobody.
+            # Ready is not in sync. 1 is "not now"; with any other code this node serves nobody. Without a controller it waits too: it may still lead.
             preStop:
               exec:
                 command: [sh, -c, 'while corelane cluster may-stop "$CORELANE_NODE_ID"; [ $? = 1 ]; do sleep 2; done']

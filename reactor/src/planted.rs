@@ -166,6 +166,8 @@ pub enum Planted {
     DeletesUnasked,
     /// A coordinator tells positions without asking whether it still is one.
     PositionsUnasked,
+    /// A leader takes any batch for the first of a producer, though one before it may have been cut.
+    BeginsAnywhere,
     /// A compacted segment counts as not flushed, for its name is later than that of the last one that was.
     FlushedByName,
     /// A producer waits on when the leadership has ended, and is answered for whatever is at his offset.

@@ -11,6 +11,7 @@ use super::seen::Seen;
 use super::topic::counted;
 use crate::control::recovery::{self, Recovery};
 use crate::ids::NodeId;
+use crate::metadata::topic_name::OFFSETS_TOPIC;
 use crate::quorum::Point;
 
 /// Begins it; answers where another node is, which can be asked until the end.
@@ -69,12 +70,19 @@ pub(super) fn recover(
     };
     let done =
         reactor::Builder::new("recover").run(locked).map_err(|error| error.to_string()).and_then(|done| done);
-    let Recovery { node, last, others, mut short, mut empty } = done.map_err(CliError::Unwell)?;
-    for all in [&mut short, &mut empty] {
-        all.sort_by_key(|name| name.starts_with("__"));
-    }
+    let Recovery { node, last, others, short, empty } = done.map_err(CliError::Unwell)?;
     for (all, what) in [(&short, "may lack its newest records"), (&empty, "begins anew, empty")] {
-        all.iter().try_for_each(|partition| writeln!(out, "{partition} {what}"))?;
+        let is_of_groups =
+            |name: &&String| name.rsplit_once('-').is_some_and(|(topic, _)| topic == OFFSETS_TOPIC);
+        let (of_groups, of_users): (Vec<_>, Vec<_>) = all.iter().partition(is_of_groups);
+        of_users.iter().try_for_each(|partition| writeln!(out, "{partition} {what}"))?;
+        if !of_groups.is_empty() {
+            writeln!(
+                out,
+                "{OFFSETS_TOPIC}, the positions of groups, {what} in {}",
+                counted(of_groups.len(), "partition")
+            )?;
+        }
     }
     let loss = format!("{} may lack records, {} empty", counted(short.len(), "partition"), empty.len());
     writeln!(

@@ -260,6 +260,11 @@ impl Seen {
         if left <= all / 2 {
             return Some(format!("{left} of {} would be left", counted(all, "voter")));
         }
+        if let Some(those) = self.those(|each| each.replicas.len() == 1 && each.in_sync.contains(&id)) {
+            return Some(format!(
+                "it has the only replica of {those}; `corelane cluster balance --replicas 3` makes more"
+            ));
+        }
         let falls_below =
             |each: &Copies, needed: usize| each.in_sync.contains(&id) && each.in_sync.len() <= needed;
         let unled = self.those(|each| falls_below(each, each.replicas.len().div_ceil(2)));

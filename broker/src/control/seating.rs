@@ -120,7 +120,10 @@ fn admission(image: &MetadataImage, knock: &Knock) -> Result<Vec<Record>, String
     let Some(seats) = image.seats().filter(|seats| seats.of(knock.disk).is_none()) else {
         return Ok(Vec::new());
     };
-    let (seat, mut records) = (seats.wanted_by(knock)?, Vec::new());
+    let (mut seat, mut records) = (seats.wanted_by(knock)?, Vec::new());
+    if knock.node.is_none() && image.node(seat.node).is_none() {
+        seat.node = image.free_number_from(seat.node);
+    }
     if image.node(seat.node).is_none()
         && let Some(clash) = image.hindrance(seat.node, (Traits::default(), NEWEST))
     {

@@ -187,6 +187,8 @@ pub enum Refusal {
     Left,
     /// Who leads is better asked of another node.
     CutOff,
+    /// Told so, this client would not ask again.
+    CoordinatorMoved,
     /// The broker is stopping.
     Stopping,
 }
@@ -203,6 +205,7 @@ impl std::fmt::Display for Refusal {
             Refusal::UnacknowledgedAppendFailed => write!(f, "an append with acks=0 failed"),
             Refusal::Left => write!(f, "the client has gone"),
             Refusal::CutOff => write!(f, "this node is cut off from others, and does not know who leads"),
+            Refusal::CoordinatorMoved => write!(f, "the coordinator of its group has moved"),
             Refusal::Stopping => write!(f, "the broker is stopping"),
         }
     }

@@ -25,6 +25,15 @@ impl Record {
 }
 
 impl MetadataImage {
+    /// The first number from this one on that is not kept for the shards of a node.
+    pub fn free_number_from(&self, mut node: NodeId) -> NodeId {
+        let per_node = IDS_PER_NODE as i32;
+        while self.node(NodeId(node.0 / per_node)).is_some_and(|other| other.traits.is_direct) {
+            node = NodeId((node.0 / per_node + 1) * per_node);
+        }
+        node
+    }
+
     /// Why a node cannot register that is started with these traits, and knows versions up to `newest`.
     pub fn hindrance(&self, node: NodeId, (traits, newest): (Traits, u8)) -> Option<String> {
         // The first to register says which version it is.
@@ -123,6 +132,7 @@ mod tests {
                 Some((NodeId(3001), None))
             ]
         );
+        assert_eq!([3, 2000, 2999].map(|from| image.free_number_from(NodeId(from)).0), [3, 3000, 3000]);
         let hindered = |node, traits| image.hindrance(NodeId(node), (traits, NEWEST)).is_some();
         assert!(hindered(3, DIRECT) && hindered(0, DIRECT) && hindered(2005, Traits::default()));
         assert!(!hindered(1, DIRECT) && !hindered(2, Traits::default()) && !hindered(2005, DIRECT));

@@ -171,7 +171,7 @@ fn refused(context: &Context, peer: SocketAddr, refusal: &Refusal) {
     if matches!(refusal, Refusal::Left) {
         return;
     }
-    if !matches!(refusal, Refusal::CutOff) {
+    if !matches!(refusal, Refusal::CutOff | Refusal::CoordinatorMoved) {
         context.shard.metrics.closed(Closed::Malformed);
     }
     if context.shard.log_pace.allows() {

@@ -175,6 +175,9 @@ impl Node {
         let shards = if phase == Phase::Starting { Vec::new() } else { self.observer.observe().await };
         let published = self.published.borrow().clone();
         let complaints = match phase {
+            Phase::Starting if published.image.seats().is_some() => {
+                vec!["starting: most voters must take this node in, then commit logs are replayed".to_owned()]
+            }
             Phase::Starting => vec!["starting: commit logs are replayed".to_owned()],
             Phase::Stopping => vec!["stopping: requests in flight are answered".to_owned()],
             Phase::Serving => complaints(&shards, &published),

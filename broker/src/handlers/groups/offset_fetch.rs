@@ -18,7 +18,7 @@ use crate::handlers::response::{Response, answer_long, answer_paced};
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::view::{Operation, TopicRef, View};
-use crate::session::Session;
+use crate::session::{Session, Software};
 use crate::shard::shard::Shard;
 
 /// The version from which topics are named by id.
@@ -80,12 +80,7 @@ pub async fn handle(
         async move { fetch(&context, (session, arrived), (group, known_at), version).await }
     };
     let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
-    // librdkafka takes such an answer as the last, and its consumer never begins. Without one, all clients look for the coordinator and ask again.
-    let is_sent_away =
-        |group: &OffsetFetchResponseGroup| group.error_code == ErrorCode::NotCoordinator.code();
-    if context.is_cut_off() && fetched.iter().any(is_sent_away) {
-        return Err(Refusal::CutOff);
-    }
+    check_heeded(context, &request.session, &fetched)?;
     // Until they are encoded the texts are the group's own.
     let has_long_texts = !is_long && texts_bytes(&fetched) > limits::POSITION_TEXTS_SHORT_BYTES;
     let _long = if has_long_texts { request.long_turn(context, things).await? } else { None };
@@ -95,6 +90,24 @@ pub async fn handle(
     } else {
         answer_paced(request, response).await
     }
+}
+
+/// librdkafka takes an answer that sends it elsewhere as the last, and its consumer never begins. Without one, all clients look for the
+/// coordinator and ask again.
+fn check_heeded(
+    context: &Context,
+    session: &Session,
+    groups: &[OffsetFetchResponseGroup],
+) -> Result<(), Refusal> {
+    let has = |code: ErrorCode| groups.iter().any(|group| group.error_code == code.code());
+    if context.is_cut_off() && has(ErrorCode::NotCoordinator) {
+        return Err(Refusal::CutOff);
+    }
+    let gives_up = context.streams.is_some() && session.software == Software::Librdkafka;
+    if gives_up && (has(ErrorCode::NotCoordinator) || has(ErrorCode::CoordinatorNotAvailable)) {
+        return Err(Refusal::CoordinatorMoved);
+    }
+    Ok(())
 }
 
 fn texts_bytes(groups: &[OffsetFetchResponseGroup]) -> usize {

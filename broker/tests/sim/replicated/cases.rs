@@ -11,6 +11,7 @@ use reactor::planted::Planted;
 use reactor::sim::{Link, MachineId, Options, Simulation};
 use reactor::sleep;
 use wire::kafka::ErrorCode;
+use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -18,6 +19,9 @@ use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, 
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use wire::kafka::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use wire::kafka::produce::ProduceRequest;
 
@@ -392,5 +396,45 @@ fn a_first_batch_that_was_taken_and_cut_is_not_overtaken() {
         for code in [ErrorCode::NotLeaderOrFollower, ErrorCode::None] {
             assert_eq!(send(client, &record((2, 70), -1)).await, code);
         }
+    });
+}
+
+#[test]
+fn librdkafka_is_not_told_that_its_coordinator_is_elsewhere() {
+    play(None, &[], async |_| {
+        let other = (coordinator_by(0).await + 1) % 3;
+        let elsewhere = Some(ErrorCode::NotCoordinator.code());
+        for (name, told) in
+            [("apache-kafka-java", elsewhere), ("librdkafka", None), ("confluent-kafka-go", None)]
+        {
+            let (client_software_name, client_software_version) = (name.into(), "1".into());
+            let mut client = to(other);
+            client
+                .ask(3, &ApiVersionsRequest { client_software_name, client_software_version })
+                .await
+                .unwrap();
+            assert_eq!(client.ask(7, &position_request()).await.ok().map(|answer| answer.error_code), told);
+        }
+    });
+}
+
+#[test]
+fn a_leader_that_has_slept_does_not_deny_the_epoch_of_its_successor() {
+    play(None, &[], async |stage| {
+        let (old, leader_epoch) = (leader(), inside::epoch(0) + 1);
+        let partitions =
+            vec![OffsetForLeaderPartition { partition: 0, current_leader_epoch: -1, leader_epoch }];
+        let topics = vec![OffsetForLeaderTopic { topic: TOPIC.into(), partitions }];
+        let ask = OffsetForLeaderEpochRequest { topics, ..Default::default() };
+        let told = async || to(old).ask(4, &ask).await.unwrap().topics[0].partitions[0].error_code;
+        assert_eq!(told().await, 0);
+        stage.act(move |sim, machines| sim.pause(machines[old])).await;
+        sleep(5 * SECOND).await;
+        let wake = move |sim: &Simulation, machines: &[MachineId]| {
+            (1..3).for_each(|step| sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent));
+            sim.resume(machines[old]);
+        };
+        stage.act(wake).await;
+        assert_eq!(told().await, ErrorCode::NotLeaderOrFollower.code());
     });
 }

@@ -41,6 +41,7 @@ pub(super) const TABLE: &str = "table";
 const GROUP: &str = "readers";
 /// For an answer.
 const PATIENCE: Duration = Duration::from_millis(1_200);
+const BEGINNERS_MAX: usize = 40;
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 
@@ -101,6 +102,7 @@ pub(super) async fn run(shared: Shared) {
         vec![Box::pin(admin.administer()), Box::pin(Routed::new(&shared, 0, "group").commit())];
     all.push(Box::pin(super::operator::move_partitions(shared.clone())));
     all.push(Box::pin(super::operator::alter_settings(shared.clone())));
+    all.push(Box::pin(Routed::new(&shared, 0, "beginners").begin_again_and_again()));
     all.push(Box::pin(table::write(shared.clone())));
     all.push(Box::pin(table::elect_uncleanly(shared.clone())));
     for partition in 0..count {
@@ -305,6 +307,33 @@ impl Routed {
             }
             first += count;
             pause(&self.random, *self.random.pick(&[2_000, 30_000, 200_000])).await;
+        }
+    }
+
+    /// Ever new producers, whose second batch is on its way whatever becomes of the first. Had it overtaken, the first would be out of order.
+    async fn begin_again_and_again(mut self) {
+        // Numbers of those that may be forgotten.
+        for writer in (1_001..).step_by(3).take(BEGINNERS_MAX) {
+            let batches = [0, 1].map(|number| {
+                let producer = Producer { id: i64::from(writer), epoch: 0, base_sequence: number as i32 };
+                let (mut batch, value) =
+                    (BatchBuilder::new(Codec::None).producer(producer), value((writer, number)));
+                batch.push(&NewRecord {
+                    timestamp: reactor::wall_clock_ms(),
+                    value: Some(&value),
+                    ..NewRecord::default()
+                });
+                produce_request((TOPIC, self.partition), batch, -1)
+            });
+            let mut bases = [self.send(&batches[0]).await, self.send(&batches[1]).await];
+            while let Some(missing) = bases.iter().position(Option::is_none) {
+                bases[missing] = self.send(&batches[missing]).await;
+            }
+            (0..).zip(bases).for_each(|(number, base)| self.acknowledged(base.unwrap(), (writer, number), 1));
+            if self.is_draining() {
+                return;
+            }
+            pause(&self.random, 1_500_000).await;
         }
     }
 

@@ -97,7 +97,8 @@ fn a_cluster_gives_one_trace_for_one_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
-const PLANTED: [Planted; 34] = [
+const PLANTED: [Planted; 35] = [
+    Planted::BeginsAnywhere,
     Planted::AnyMemberLeads,
     Planted::AcceptsAfterAnswer,
     Planted::AnswerBeforeClosing,

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use reactor::planted::{Planted, planted};
 use storage::types::{ProducerId, Sequence};
 use storage::{Origin, Purpose, StageError, Weight};
 use wire::kafka::error_code::ErrorCode;
@@ -44,7 +45,7 @@ pub(super) async fn append(
     let refused = &context.shard.refused_batches;
     let from = (sent.origin, sent.stream);
     // With replicas the batches before it may have been taken and cut, or still wait at another leader: no refusal here tells of them.
-    let may_lack = sent.forgot || partition.log.is_replicated();
+    let may_lack = sent.forgot || (partition.log.is_replicated() && !planted(Planted::BeginsAnywhere));
     if (may_lack || !refused.is_empty()) && !partition.log.knows_producer(numbered.producer) {
         if refused.stops(from, &numbered) {
             return Err(behind_refused(context));
