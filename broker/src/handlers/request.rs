@@ -82,7 +82,8 @@ impl Incoming {
         *self.origin.get_or_init(|| context.origins.of(self.session.address, client_id()))
     }
 
-    /// The turn to make an answer that tells of about so many things; none if the request has it.
+    /// The turn to make an answer that tells of about so many things; none if the request has it. Nobody waits for the control
+    /// thread with it: in a cluster that may take seconds.
     pub async fn long_turn(&self, context: &Context, things: usize) -> Result<Option<FairTurn>, Refusal> {
         if self.long.is_some() {
             return Ok(None);
@@ -111,6 +112,7 @@ impl Incoming {
 
     /// The control thread, which does what it is asked in the turns of this client.
     pub fn control(&self, context: &Context) -> ControlClient {
+        assert!(self.long.is_none(), "{} would wait with the turn of long answers", self.key);
         context.control.on_behalf_of(self.origin(context), &self.session)
     }
 
@@ -292,8 +294,6 @@ fn has_long_answer(key: ApiKey) -> bool {
             | ApiKey::ListGroups
             | ApiKey::OffsetFetch
             | ApiKey::AlterReplicaLogDirs
-            | ApiKey::ElectLeaders
-            | ApiKey::AlterPartitionReassignments
             | ApiKey::DescribeUserScramCredentials
             | ApiKey::DescribeProducers
             | ApiKey::DescribeTransactions

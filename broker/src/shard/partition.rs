@@ -172,6 +172,11 @@ impl Partition {
         self.leadership.get()
     }
 
+    /// When these took the place of others.
+    pub fn leadership_changed(&self) -> Option<reactor::Instant> {
+        self.changed.get()
+    }
+
     /// Takes another role or epoch; says whether it is another. Whoever waits in the one before is refused, and none of its batches is
     /// staged any more: from now on the log may be cut.
     pub fn set_leadership(&self, now: Leadership) -> bool {

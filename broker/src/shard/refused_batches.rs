@@ -4,7 +4,7 @@
 //! producer that it does not know it takes any, for it may have forgotten it: so when the first batch is refused (a topic of which this
 //! shard has not heard yet, a disk that is full for a moment, a check that took too long), the second would be taken as the
 //! beginning, and the first has lost its place for good when it comes again. What is noted here stops the second, over the same
-//! connection; over another one, clients begin with the first. Not so when leaders change: a partition with replicas refuses each beginning
+//! connection; over another one, clients begin with the first. Not so when leaders change: a node of a cluster refuses each beginning
 //! but 0 once, and notes that here.
 //!
 //! What was stopped is missing itself then. When the first comes again and is given up for good, the second has to come next, not the
@@ -181,11 +181,19 @@ impl RefusedBatches {
         true
     }
 
-    /// Whether a batch of this producer was refused, and has not come again.
-    pub fn has_noted(&self, (origin, stream): (Origin, Stream), producer: ProducerId) -> bool {
+    /// Whether a batch of this producer was refused, after this time if there is one, and has not come again.
+    pub fn has_noted(
+        &self,
+        (origin, stream): (Origin, Stream),
+        producer: ProducerId,
+        after: Option<Instant>,
+    ) -> bool {
         let all = self.by_client.borrow();
         let known = all.get(&client(origin)).and_then(|known| known.noted.get(&(stream, producer)));
-        known.is_some_and(|known| known.until > reactor::now())
+        known.is_some_and(|known| {
+            known.until > reactor::now()
+                && after.is_none_or(|after| known.until > after + REFUSED_BATCHES_KEPT_FOR)
+        })
     }
 
     /// Whether some that were refused lately of this client are not known any more: there were too many.

@@ -25,6 +25,8 @@ use crate::shard::shard::Shard;
 const IDS_FROM: i16 = 10;
 /// The version from which a group can have an error; before, each of its partitions has it.
 const GROUP_ERRORS_FROM: i16 = 2;
+/// Below this version both have: aiokafka does not read that of the group.
+const GROUP_ERRORS_READ_FROM: i16 = 6;
 
 /// Answers an `OffsetFetch` request of any version.
 pub async fn handle(
@@ -80,7 +82,7 @@ pub async fn handle(
         async move { fetch(&context, (session, arrived), (group, known_at), version).await }
     };
     let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
-    check_heeded(context, &request.session, &fetched)?;
+    check_heeded(context, request.session.software, &fetched)?;
     // Until they are encoded the texts are the group's own.
     let has_long_texts = !is_long && texts_bytes(&fetched) > limits::POSITION_TEXTS_SHORT_BYTES;
     let _long = if has_long_texts { request.long_turn(context, things).await? } else { None };
@@ -96,14 +98,14 @@ pub async fn handle(
 /// coordinator and ask again.
 fn check_heeded(
     context: &Context,
-    session: &Session,
+    software: Software,
     groups: &[OffsetFetchResponseGroup],
 ) -> Result<(), Refusal> {
     let has = |code: ErrorCode| groups.iter().any(|group| group.error_code == code.code());
     if context.is_cut_off() && has(ErrorCode::NotCoordinator) {
         return Err(Refusal::CutOff);
     }
-    let gives_up = context.streams.is_some() && session.software == Software::Librdkafka;
+    let gives_up = context.streams.is_some() && software == Software::Librdkafka;
     if gives_up && (has(ErrorCode::NotCoordinator) || has(ErrorCode::CoordinatorNotAvailable)) {
         return Err(Refusal::CoordinatorMoved);
     }
@@ -123,7 +125,7 @@ async fn fetch(
 ) -> OffsetFetchResponseGroup {
     let group_id = asked.group_id.clone();
     let asked_then =
-        if version < GROUP_ERRORS_FROM { asked.topics.clone().unwrap_or_default() } else { Vec::new() };
+        if version < GROUP_ERRORS_READ_FROM { asked.topics.clone().unwrap_or_default() } else { Vec::new() };
     let fetched = at_home(context, &group_id, move |owner, host| async move {
         // One that was paused or cut off would send a consumer back to what the group has left behind.
         if !planted(Planted::PositionsUnasked) {
@@ -134,11 +136,13 @@ async fn fetch(
     match fetched.await {
         Ok(response) => response,
         // Who is told of no error and no position begins at the log's end, and skips what he has not read.
-        Err(code) if version < GROUP_ERRORS_FROM => {
-            let topics = refused(asked_then, code).await;
-            OffsetFetchResponseGroup { group_id, topics, ..Default::default() }
+        Err(code) => {
+            let error_code = if version < GROUP_ERRORS_FROM { 0 } else { code.code() };
+            // At a partition aiokafka gives up upon the first, and looks again upon the second.
+            let is_unled = code == ErrorCode::CoordinatorNotAvailable && error_code != 0;
+            let code = if is_unled { ErrorCode::NotCoordinator } else { code };
+            OffsetFetchResponseGroup { group_id, error_code, topics: refused(asked_then, code).await }
         }
-        Err(code) => OffsetFetchResponseGroup { group_id, error_code: code.code(), ..Default::default() },
     }
 }
 

@@ -12,6 +12,7 @@ use wire::kafka::{ErrorCode, Uuid};
 use super::wishes;
 use crate::control::command;
 use crate::control::commands::move_partitions::Wish;
+use crate::handlers::request::Parked;
 use crate::handlers::response::{Response, answer_long};
 use crate::handlers::sentences::Sentences;
 use crate::handlers::{Context, Incoming, Refusal, paced};
@@ -26,19 +27,15 @@ const UNCLEAN: i8 = 1;
 /// Answers when the leaders are there. Who asks for all partitions hears only of those that needed an election.
 pub async fn handle(
     context: &Rc<Context>,
-    request: &Incoming,
+    request: &mut Incoming,
     body: ElectLeadersRequest,
 ) -> Result<Response, Refusal> {
     let (image, kind) = (context.shard.image(), body.election_type);
-    let all = if body.topic_partitions.is_none() && context.streams.is_some() {
-        image.partition_count()
-    } else {
-        0
-    };
-    let long = request.long_turn(context, all + request.frame_bytes / limits::THING_NAMED_BYTES).await?;
+    let is_of_all = body.topic_partitions.is_none() && context.streams.is_some();
+    let long = if is_of_all { request.long_turn(context, image.partition_count()).await? } else { None };
     let is_known = matches!(kind, PREFERRED | UNCLEAN);
     let (mut results, mut wishes, mut sentences) = (Vec::new(), Vec::new(), Sentences::default());
-    let named = if all > 0 {
+    let named = if is_of_all {
         not_elected(&image, request, kind).await
     } else {
         body.topic_partitions.unwrap_or_default()
@@ -69,13 +66,16 @@ pub async fn handle(
             PartitionResult { partition_id: index, error_code: code.code(), error_message }
         };
         let partition_result = paced::collect(asked.partitions.iter().enumerate().map(result)).await;
-        results.push(ReplicaElectionResult { topic: asked.topic, partition_result });
+        results.push(ReplicaElectionResult { topic: asked.topic.detached(), partition_result });
         reactor::give_way().await;
     }
     // Others have their turns while it waits.
     drop((long, image));
     let deadline = await_ordinary(context, request, &mut wishes).await + patience(body.timeout_ms);
     let outcomes = wishes::propose(context, request, &wishes).await?;
+    let things = results.iter().map(|topic| 1 + topic.partition_result.len()).sum();
+    let parked = request.park_for_disk(context, things);
+    let deadline = if let Parked::No { until } = parked { deadline.min(until) } else { deadline };
     for (((at, place), (topic, index, _)), outcome) in wishes.into_iter().zip(outcomes) {
         let asked = AskedPartition { topic: TopicRef::Id(topic), index, operation: Operation::Describe };
         if let Err(refusal) = async {

@@ -18,7 +18,7 @@ use crate::control::command;
 use crate::control::commands::move_partitions::Wish;
 use crate::control::commands::new_partitions::check_assignment;
 use crate::handlers::brokers::Brokers;
-use crate::handlers::response::{Response, answer_long};
+use crate::handlers::response::{Response, answer_long, answer_paced};
 use crate::handlers::sentences::Sentences;
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
@@ -32,7 +32,6 @@ pub async fn alter(
     request: &Incoming,
     body: AlterPartitionReassignmentsRequest,
 ) -> Result<Response, Refusal> {
-    let _long = request.long_turn(context, request.frame_bytes / limits::THING_NAMED_BYTES).await?;
     let (image, brokers) = (context.shard.image(), context.brokers(request.session.listener));
     let (mut responses, mut sentences) = (Vec::with_capacity(body.topics.len()), Sentences::default());
     let (mut wishes, allow_replication_factor_change) = (Vec::new(), body.allow_replication_factor_change);
@@ -93,7 +92,7 @@ pub async fn alter(
         responses,
         ..Default::default()
     };
-    answer_long(context, request, response).await
+    answer_paced(request, response).await
 }
 
 fn assign(

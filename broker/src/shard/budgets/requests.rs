@@ -104,6 +104,9 @@ impl From<ApiKey> for Of {
             | ApiKey::CreatePartitions
             | ApiKey::AlterConfigs
             | ApiKey::IncrementalAlterConfigs
+            | ApiKey::AlterUserScramCredentials
+            | ApiKey::ElectLeaders
+            | ApiKey::AlterPartitionReassignments
             | ApiKey::AlterClientQuotas => Of::Change,
             _ => Of::Admin,
         }

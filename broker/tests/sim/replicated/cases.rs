@@ -11,15 +11,20 @@ use reactor::planted::Planted;
 use reactor::sim::{Link, MachineId, Options, Simulation};
 use reactor::sleep;
 use wire::kafka::ErrorCode;
+use wire::kafka::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use wire::kafka::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use wire::kafka::list_groups::ListGroupsRequest;
 use wire::kafka::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
@@ -117,6 +122,12 @@ async fn coordinator_by(node: usize) -> usize {
     sleep(SECOND).await;
     let host = to(node).ask(3, &find).await.unwrap().host;
     (0..3).find(|node| address(*node).ip().to_string() == *host).unwrap()
+}
+
+fn move_to(replicas: Vec<i32>) -> AlterPartitionReassignmentsRequest {
+    let partitions = vec![ReassignablePartition { partition_index: 0, replicas: Some(replicas) }];
+    let topics = vec![ReassignableTopic { name: TOPIC.into(), partitions }];
+    AlterPartitionReassignmentsRequest { topics, ..Default::default() }
 }
 
 /// One record of an idempotent producer.
@@ -436,5 +447,76 @@ fn a_leader_that_has_slept_does_not_deny_the_epoch_of_its_successor() {
         };
         stage.act(wake).await;
         assert_eq!(told().await, ErrorCode::NotLeaderOrFollower.code());
+    });
+}
+
+/// aiokafka would find no position, and skip to the end.
+#[test]
+fn who_reads_no_error_of_a_group_finds_it_at_his_partitions() {
+    play(None, &[], async |_| {
+        let mut client = to((coordinator_by(0).await + 1) % 3);
+        for version in 1..=5 {
+            let answer = client.ask(version, &position_request()).await.unwrap();
+            assert_eq!(answer.topics[0].partitions[0].error_code, ErrorCode::NotCoordinator.code());
+        }
+    });
+}
+
+/// Seed 1798440086020 had its first batch refused while the partition went from two replicas to one.
+#[test]
+fn a_first_batch_is_not_overtaken_where_one_replica_is_left() {
+    play(None, &[], async |_| {
+        to(0).ask(0, &move_to(vec![1])).await.unwrap();
+        sleep(20 * SECOND).await;
+        assert!(inside::newest().unwrap().topic(TOPIC).unwrap().partitions[0].is_alone());
+        let mut client = to(leader());
+        for (sequence, code) in
+            [(1, ErrorCode::NotLeaderOrFollower), (0, ErrorCode::None), (1, ErrorCode::None)]
+        {
+            assert_eq!(produce(&mut client, sequence).await, code);
+        }
+    });
+}
+
+/// Eight of each, so that both shards have some.
+#[test]
+fn who_waits_for_the_quorum_keeps_no_long_answer_waiting() {
+    play(None, &[], async |stage| {
+        let (mut order, preferred) = (vec![1, 2, 3], leader());
+        order.rotate_left((preferred + 1) % 3);
+        to(0).ask(0, &move_to(order)).await.unwrap();
+        stage.act(move |sim, machines| (1..3).for_each(|node| sim.pause(machines[node]))).await;
+        let all = vec![TopicPartitions { topic: TOPIC.into(), partitions: (0..1_100).collect() }];
+        let elect = ElectLeadersRequest { topic_partitions: Some(all), ..Default::default() };
+        let mut waiting = [(); 8].map(|()| (to(0), to(0)));
+        for (mover, elector) in &mut waiting {
+            mover.send(0, &move_to(vec![1, 2])).await.unwrap();
+            elector.send(1, &elect).await.unwrap();
+        }
+        sleep(SECOND / 10).await;
+        let began = reactor::now();
+        for mut client in [(); 8].map(|()| to(0)) {
+            client.ask(0, &ListGroupsRequest::default()).await.unwrap();
+        }
+        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_refusal_of_an_earlier_leadership_lets_no_batch_begin() {
+    play(None, &[], async |stage| {
+        let (old, mut client) = (leader(), to(leader()));
+        assert_eq!(produce(&mut client, 1).await, ErrorCode::NotLeaderOrFollower);
+        // Meanwhile its first batch may be taken by anybody, and cut.
+        stage.act(move |sim, machines| sim.pause(machines[old])).await;
+        sleep(5 * SECOND).await;
+        assert_ne!(leader(), old);
+        stage.act(move |sim, machines| sim.resume(machines[old])).await;
+        sleep(20 * SECOND).await;
+        for (sequence, code) in
+            [(1, ErrorCode::NotLeaderOrFollower), (0, ErrorCode::None), (1, ErrorCode::None)]
+        {
+            assert_eq!(produce(&mut client, sequence).await, code);
+        }
     });
 }

@@ -44,8 +44,8 @@ pub(super) async fn append(
     };
     let refused = &context.shard.refused_batches;
     let from = (sent.origin, sent.stream);
-    // With replicas the batches before it may have been taken and cut, or still wait at another leader: no refusal here tells of them.
-    let may_lack = sent.forgot || (partition.log.is_replicated() && !planted(Planted::BeginsAnywhere));
+    // In a cluster, also where one replica is left, the batches before it may have been taken and cut, or still wait at another leader: no refusal here tells of them.
+    let may_lack = sent.forgot || (context.streams.is_some() && !planted(Planted::BeginsAnywhere));
     if (may_lack || !refused.is_empty()) && !partition.log.knows_producer(numbered.producer) {
         if refused.stops(from, &numbered) {
             return Err(behind_refused(context));
@@ -55,8 +55,8 @@ pub(super) async fn append(
             if context.streams.is_none() {
                 return Err(AppendError::UnknownProducer);
             }
-            // Upon that too librdkafka would number anew. So it is refused once: its client goes back to the first that is missing.
-            if !refused.has_noted(from, numbered.producer) {
+            // Upon that too librdkafka would number anew. So it is refused once in each leadership: its client goes back to the first that is missing.
+            if !refused.has_noted(from, numbered.producer, partition.leadership_changed()) {
                 refused.note(from, numbered, (ErrorCode::NotLeaderOrFollower, sent.too_large));
                 return Err(AppendError::NotLeader);
             }
