@@ -1,11 +1,14 @@
 //! The command line of `corelane`. Without a command it serves.
 
+pub mod security;
+
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 
 use crate::config::Sources;
+use security::{SecurityArgs, UserCommand};
 
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (data format {})", env!("CARGO_PKG_VERSION"), storage::FORMAT_VERSION));
@@ -50,11 +53,45 @@ pub enum Command {
     /// Of several nodes: which are up, whether one may stop; balancing, removing and replacing them
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Create, list and delete users, and change their passwords
+    #[command(subcommand)]
+    User(UserCommand),
     /// Ask the admin port whether the broker is alive, or ready
     Health(HealthArgs),
     /// Print docs/configuration.md
     #[command(hide = true)]
     ConfigDocs,
+}
+
+impl Command {
+    /// The cluster that it talks to, if any.
+    pub fn server(&self) -> Option<&ServerArgs> {
+        use ClusterCommand as C;
+        use TopicCommand as T;
+        match self {
+            Self::Serve(_) | Self::Health(_) | Self::ConfigDocs | Self::Cluster(C::Recover { .. }) => None,
+            Self::User(command) => Some(command.server()),
+            Self::Produce(ProduceArgs { server, .. })
+            | Self::Consume(ConsumeArgs { server, .. })
+            | Self::Status(server)
+            | Self::Topic(
+                T::Create { server, .. }
+                | T::List { server, .. }
+                | T::Describe { server, .. }
+                | T::Delete { server, .. },
+            )
+            | Self::Cluster(
+                C::Status(server)
+                | C::Upgrade(server)
+                | C::MayStop { server, .. }
+                | C::Wait { server, .. }
+                | C::Balance { server, .. }
+                | C::Remove { server, .. }
+                | C::Replace { server, .. }
+                | C::Vote { server, .. },
+            ) => Some(server),
+        }
+    }
 }
 
 /// How to serve.
@@ -72,8 +109,9 @@ pub struct ServeArgs {
     /// The data folder [default: ./data]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// The address to listen on [default: 127.0.0.1:9092]
+    /// The address to listen on; SSL:// or SASL_SSL:// before it asks for TLS and a login [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]
+    #[allow(clippy::doc_markdown, reason = "it is shown as it is")]
     pub listen: Option<String>,
     /// All nodes of a cluster, this one too: the same list on each
     #[arg(long, value_name = "HOST[:PORT],...")]
@@ -130,6 +168,9 @@ pub struct ServerArgs {
     )]
     #[arg(visible_alias = "bootstrap-server")]
     pub server: String,
+    /// How to get in.
+    #[command(flatten)]
+    pub security: SecurityArgs,
 }
 
 /// Whom to ask, and what.

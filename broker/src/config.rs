@@ -22,6 +22,7 @@ pub mod operation;
 pub mod properties;
 pub mod resource;
 pub mod running;
+pub mod security;
 pub mod server;
 pub mod store;
 pub mod topic_config;
@@ -36,7 +37,7 @@ use std::sync::Arc;
 
 use definition::{Definition, Invalid};
 use group::GroupSettings;
-use listener::Listener;
+use listener::{Listener, ListenerId, Protocol};
 use log::LogSettings;
 use network::NetworkSettings;
 use operation::OperationSettings;
@@ -48,10 +49,11 @@ use broker_ids::DIRECT_NODE_MAX;
 pub use load::{Loaded, Sources};
 
 /// The tables of broker settings with their titles, in the order of the documentation.
-pub fn sections() -> [(&'static str, &'static [Definition]); 6] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 7] {
     [
         ("Node", server::SERVER),
         ("Connections, requests, fetches", network::NETWORK),
+        ("TLS and logins", security::SECURITY),
         ("Topics and the defaults of their settings", log::LOG),
         ("Consumer groups", group::GROUP),
         ("Storage", store::STORE),
@@ -94,9 +96,18 @@ impl fmt::Display for Source {
 }
 
 /// The values that someone set at start, as texts that passed their checks.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Settings {
     values: BTreeMap<&'static str, (String, Option<Source>)>,
+    /// By what stands between `listener.name.` and the setting, and by that.
+    of_listeners: BTreeMap<(String, &'static str), (String, Option<Source>)>,
+}
+
+/// Some values are secrets.
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.values.keys()).entries(self.of_listeners.keys()).finish()
+    }
 }
 
 impl Settings {
@@ -123,6 +134,9 @@ impl Settings {
         if let Some(definition) = find(name) {
             definition.check(text)?;
             self.values.insert(definition.name, (text.trim().to_owned(), source));
+        } else if let Some((prefix, definition)) = security::prefixed(name) {
+            definition.check(text)?;
+            self.of_listeners.insert((prefix, definition.name), (text.trim().to_owned(), source));
         }
         Ok(())
     }
@@ -210,6 +224,9 @@ impl BrokerConfig {
         })?;
         let listeners = listener::listeners(&server)
             .map_err(|bad| refusal(&settings, bad.setting, &bad.value, &bad.reason))?;
+        settings.check_prefixes(
+            listeners.iter().map(|each| &each.name).chain(&server.controller_listener_names),
+        )?;
         if server.listen == ListenMode::Direct && server.node_id > DIRECT_NODE_MAX {
             let reason = format!("listen=direct numbers the shards of nodes up to {DIRECT_NODE_MAX}");
             return Err(refusal(&settings, "node.id", &server.node_id.to_string(), &reason));
@@ -244,6 +261,14 @@ impl BrokerConfig {
     pub fn connections_max_of(&self, address: IpAddr) -> i32 {
         let own = self.connections_max_by_address.get(&address).copied();
         own.unwrap_or(self.network.max_connections_per_ip)
+    }
+
+    /// Whether another node may come to this listener. Where TLS or logins are in play, to its own alone.
+    pub fn takes_nodes_at(&self, at: ListenerId) -> bool {
+        let is_plain = |id: ListenerId| self.listeners[id.0].protocol == Protocol::Plaintext;
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.listener == at || is_plain(cluster.listener) && is_plain(at))
     }
 
     /// The data folder.
@@ -308,13 +333,21 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_listeners_are_refused_by_name() {
-        let error = with(&[("listeners", "SASL_SSL://127.0.0.1:9093")]).unwrap_err().to_string();
+    fn a_setting_of_a_mechanism_goes_before_that_of_its_listener_and_of_all() {
+        let config = with(&[
+            ("listeners", "SASL_SSL://127.0.0.1:9093,SSL://127.0.0.1:9094"),
+            ("connections.max.reauth.ms", "1"),
+            ("listener.name.sasl_ssl.connections.max.reauth.ms", "2"),
+            ("listener.name.sasl_ssl.scram-sha-256.connections.max.reauth.ms", "3"),
+        ]);
+        let settings = config.unwrap().settings;
+        let of = |(name, mechanism)| settings.of_listener(name, mechanism).read().unwrap().reauth_ms;
         assert_eq!(
-            error,
-            "listeners=SASL_SSL://127.0.0.1:9093 (from --set): SASL_SSL is not supported yet: TLS and SASL are \
-             missing, only PLAINTEXT is built"
+            [("SSL", None), ("SASL_SSL", Some("PLAIN")), ("SASL_SSL", Some("SCRAM-SHA-256"))].map(of),
+            [1, 2, 3]
         );
+        let error = with(&[("listener.name.sssl.ssl.client.auth", "required")]).unwrap_err().to_string();
+        assert!(error.ends_with("there is no listener of this name in listeners"), "{error}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 pub mod args;
+pub mod auth;
 pub mod cli;
 pub mod cluster;
 pub mod config;
@@ -20,3 +21,4 @@ pub mod session;
 pub mod shard;
 pub mod start;
 pub mod streams;
+pub mod transport;

@@ -563,6 +563,35 @@ pub const GIVES_WAY_AGAIN_AFTER_MAX: Duration = Duration::from_secs(300);
 /// Bytes of entries from which one message takes no more.
 pub const QUORUM_APPEND_BYTES: Knob = Knob::new("QUORUM_APPEND_BYTES", 1 << 20, 1..200);
 
+/// For the handshake of TLS and the login together, and for a login that is renewed.
+pub const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+/// A frame of a login: tokens are the longest.
+pub const LOGIN_FRAME_BYTES_MAX: usize = 16 << 10;
+/// Frames of one login.
+pub const LOGIN_FRAMES_MAX: usize = 8;
+/// The name of a user.
+pub const USER_BYTES_MAX: usize = 1 << 10;
+/// What TLS takes in without giving any text for it: a handshake, and later more than the longest record.
+pub const TLS_TEXTLESS_BYTES_MAX: usize = 20 << 10;
+/// What is enciphered or received in one go, and so what a connection keeps whose other end takes nothing.
+pub const TLS_PIECE_BYTES: usize = 64 << 10;
+/// Signatures and hashes of one shard that a side thread has: one is made while the other is on its way.
+pub const ASIDE_CALLS_A_SHARD: usize = 2;
+/// Calls that wait for one such thread, those too for which nobody waits any more.
+pub const ASIDE_CALLS_MAX: usize = 1024;
+/// Shards that share one.
+pub const SHARDS_A_LOGIN_THREAD: usize = 4;
+/// How often the files of certificates and keys are read.
+pub const CERTIFICATES_READ_EVERY: Duration = Duration::from_secs(2);
+/// Such a file, and a set of keys that is fetched.
+pub const KEYS_BYTES_MAX: u64 = 1 << 20;
+/// How often at most tokens with unknown keys have these fetched.
+pub const KEYS_FETCHED_EVERY_MIN: Duration = Duration::from_secs(10);
+/// For that.
+pub const KEYS_FETCHED_WITHIN: Duration = Duration::from_secs(5);
+/// Keys that are tried on a token which names none.
+pub const KEYS_TRIED_MAX: usize = 8;
+
 // What the code takes for granted of these.
 const _: () = {
     assert!(FRAME_TINY_BYTES <= PARKED_LITTLE_BYTES && PARKED_LITTLE_BYTES <= FRAME_SMALL_BYTES);

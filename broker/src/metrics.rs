@@ -74,12 +74,26 @@ pub enum Closed {
     Malformed,
     /// Few descriptors were left, and its address had the most connections.
     Crowd,
+    /// Its handshake of TLS has failed.
+    Handshake,
+    /// Its login has.
+    Login,
+    /// Its login was over, and not renewed.
+    Expired,
 }
 
 impl Closed {
     /// All reasons.
-    pub const ALL: [Closed; 5] =
-        [Closed::ConnectionsPerIpMax, Closed::Idle, Closed::Stuck, Closed::Malformed, Closed::Crowd];
+    pub const ALL: [Closed; 8] = [
+        Closed::ConnectionsPerIpMax,
+        Closed::Idle,
+        Closed::Stuck,
+        Closed::Malformed,
+        Closed::Crowd,
+        Closed::Handshake,
+        Closed::Login,
+        Closed::Expired,
+    ];
 
     /// The reason's label.
     pub fn name(self) -> &'static str {
@@ -89,6 +103,9 @@ impl Closed {
             Closed::Stuck => "stuck",
             Closed::Malformed => "malformed",
             Closed::Crowd => "crowd",
+            Closed::Handshake => "tls",
+            Closed::Login => "login",
+            Closed::Expired => "login_expired",
         }
     }
 }
@@ -133,6 +150,15 @@ reactor::metrics! {
         connections_accepted: Count => Connections Summed "corelane_connections_accepted_total"
             "connections that listeners took"
             "thousands a second: clients that connect for every request";
+        logins: Count => Connections Summed "corelane_logins_total"
+            "logins by SASL that have succeeded, renewed ones too"
+            "";
+        open_listeners: Level => Connections Summed "corelane_listeners_open"
+            "listeners beyond loopback that ask for neither a login nor a certificate"
+            "above 0 in a network that you do not trust: [security.md](security.md)";
+        certificate_days: Level => Connections Summed "corelane_certificate_days_left"
+            "whole days until the first certificate of a listener expires; 0 without TLS"
+            "below 14 with TLS: replace its file";
         accept_throttle_us: Count => Connections Summed "corelane_accept_throttle_seconds_total"
             "how long accepting waited for `max.connections` or `max.connection.creation.rate`"
             "grows when nobody expects it";

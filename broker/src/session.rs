@@ -2,8 +2,10 @@
 //! control thread.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use crate::config::listener::ListenerId;
+use crate::limits::USER_BYTES_MAX;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,11 +20,13 @@ pub struct Session {
     pub software: Software,
 }
 
-/// Whose rights a client has. There is no login yet.
+/// Whose rights a client has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principal {
     /// Kafka's `User:ANONYMOUS`.
     Anonymous,
+    /// Who has proven to have this name.
+    User(Arc<str>),
     /// No client: the broker asks for itself.
     Broker,
 }
@@ -55,10 +59,17 @@ impl Session {
 }
 
 impl Principal {
+    /// A user, if that can be the name of one.
+    pub fn named(name: &str) -> Result<Self, &'static str> {
+        let is_name = (1..=USER_BYTES_MAX).contains(&name.len());
+        is_name.then(|| Self::User(name.into())).ok_or("the name of its user is empty, or too long")
+    }
+
     /// The name of the user, by which it has quotas; the broker has none.
     pub fn user(&self) -> Option<&str> {
         match self {
             Self::Anonymous => Some("ANONYMOUS"),
+            Self::User(name) => Some(name),
             Self::Broker => None,
         }
     }

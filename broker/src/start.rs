@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use reactor::{Builder, JoinHandle};
 
+use crate::auth::gate::Gate;
 use crate::config::BrokerConfig;
 use crate::config::broker_ids::IDS_PER_NODE;
 use crate::config::listener::{Addresses, Listener, ListenerId, overlap};
@@ -81,6 +82,7 @@ impl Broker {
     pub fn check(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
         let addresses = all_addresses(config, shards(config))?;
         check::folders(config)?;
+        Gate::all(config).map_err(StartError::Security)?;
         let mut remarks = Self::doubts(config);
         let copy = config.clone();
         let look = move || async move {
@@ -110,9 +112,13 @@ impl Broker {
         Ok(remarks)
     }
 
-    /// What somebody should hear who asks more than this machine has; one sentence each.
+    /// What somebody should hear who asks more than this machine has, or less of clients than he may think; one sentence each.
     pub fn doubts(config: &BrokerConfig) -> Vec<String> {
+        let gates = Gate::all(config).unwrap_or_default();
         check::doubts(config, shards(config))
+            .into_iter()
+            .chain(gates.iter().flat_map(|gate| gate.doubts.clone()))
+            .collect()
     }
 
     /// What recovery found and how commits are made durable, by shard.

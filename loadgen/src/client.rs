@@ -10,7 +10,6 @@ mod connection;
 mod error;
 mod isolation;
 mod sasl;
-mod scram;
 mod security;
 mod transport;
 

@@ -35,9 +35,6 @@ pub(crate) const CONCURRENT_PAUSE: Duration = Duration::from_millis(20);
 /// Steps of a login: SCRAM has two.
 pub(crate) const LOGIN_STEPS_MAX: usize = 4;
 
-/// Iterations of a SCRAM password hash that a broker may ask for; beyond that it would only waste our time.
-pub(crate) const SCRAM_ITERATIONS_MAX: u32 = 1_000_000;
-
 /// Pause before a broker is tried again.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -88,6 +88,7 @@ pub use free_memory::give_back_free_memory;
 pub use knob::Knob;
 pub use net::{ListenOptions, LooseStream, RecvBuf, Shutdown, TcpListener, TcpStream};
 pub use pool_buffer::{BufferPool, PoolBuffer, ReceiveBuffer};
+pub use side_thread::SideThread;
 pub use stats::{LongPolls, Stats, stats, take_longest_poll};
 pub use task::{
     Awaited, Priority, Standing, Task, awaited, join_share, share, spawn, spawn_as, spawn_for, standing,

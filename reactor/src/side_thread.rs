@@ -1,4 +1,4 @@
-//! Threads of the process for calls that block and that the ring does not have, or has only one at a time.
+//! Threads of the process for calls that block and that the ring does not have, or has only one at a time, and for long computations.
 //!
 //! Each is started by its first call and takes one call after the other. Calls that wait are bounded.
 //!
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
 /// One such thread.
-pub(crate) struct SideThread {
+pub struct SideThread {
     /// Of the thread; also what errors call it.
     name: &'static str,
     waiting_max: usize,
@@ -62,7 +62,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl SideThread {
-    pub(crate) const fn new(name: &'static str, waiting_max: usize) -> Self {
+    /// For which so many calls may wait. Not for a simulation, which has one thread.
+    pub const fn new(name: &'static str, waiting_max: usize) -> Self {
         Self { name, waiting_max, queue: Mutex::new(None) }
     }
 
@@ -70,7 +71,7 @@ impl SideThread {
     ///
     /// # Errors
     /// The call's. `OutOfMemory` when there is no thread for it.
-    pub(crate) async fn call<T: Send + 'static>(
+    pub async fn call<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

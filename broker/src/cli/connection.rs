@@ -1,7 +1,7 @@
 //! One connection to one broker: a request, then its response, in the newest version that both know.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,16 @@ use bytes::Bytes;
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::frame;
 use wire::kafka::header::ResponseHeader;
-use wire::kafka::{Message as _, Reader, Request, Str};
+use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
+use wire::kafka::sasl_handshake::SaslHandshakeRequest;
+use wire::kafka::{ErrorCode, Message as _, Reader, Request, Str};
+use wire::scram::client::Scram;
+use wire::scram::{Hash, printable};
 
+use super::access::{self, Login, Stream};
 use super::error::CliError;
 use super::{interrupt, note};
+use crate::auth::pem;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than any wait that the commands ask a broker for.
@@ -30,7 +36,9 @@ const READ_STEP: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Connection {
     address: String,
-    stream: TcpStream,
+    stream: Stream,
+    /// When the login is to be renewed.
+    renews_at: Option<Instant>,
     correlation_id: i32,
     /// The versions that the broker knows, by key.
     versions: BTreeMap<i16, (i16, i16)>,
@@ -69,18 +77,72 @@ impl Connection {
     fn greet(address: &str, stream: TcpStream, patience: Duration) -> Result<Self, CliError> {
         let unreachable = |error| CliError::Unreachable { address: address.to_owned(), error };
         stream.set_nodelay(true).map_err(unreachable)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT)).map_err(unreachable)?;
+        stream.set_read_timeout(Some(patience)).map_err(unreachable)?;
         stream.set_write_timeout(Some(ANSWER_TIMEOUT)).map_err(unreachable)?;
-        let address = address.to_owned();
-        let mut connection =
-            Self { address, stream, correlation_id: 0, versions: BTreeMap::new(), reason: None, patience };
+        let (stream, address) = (Stream::new(stream, address).map_err(unreachable)?, address.to_owned());
+        let mut connection = Self {
+            address,
+            stream,
+            renews_at: None,
+            correlation_id: 0,
+            versions: BTreeMap::new(),
+            reason: None,
+            patience,
+        };
         // Version 0 is understood by every broker there ever was.
         let response = connection.exchange(&ApiVersionsRequest::default(), 0)?;
         CliError::check(|| "asking for versions".to_owned(), response.error_code, None)?;
         let versions =
             response.api_keys.iter().map(|each| (each.api_key, (each.min_version, each.max_version)));
         connection.versions = versions.collect();
+        connection.log_in()?;
         Ok(connection)
+    }
+
+    /// If the command has a user.
+    fn log_in(&mut self) -> Result<(), CliError> {
+        let Some(Login { mechanism, user, password }) = access::login() else { return Ok(()) };
+        let what = format!("logging in as {user} at {}", self.address);
+        let offered = self.exchange(&SaslHandshakeRequest { mechanism: mechanism.as_str().into() }, 1)?;
+        let why = if offered.error_code == ErrorCode::IllegalSaslState.code() {
+            "this listener has no logins: leave --sasl-user out".to_owned()
+        } else {
+            format!(
+                "--sasl-mechanism must be one of {}",
+                offered.mechanisms.iter().map(Str::as_str).collect::<Vec<_>>().join(", ")
+            )
+        };
+        CliError::check(|| what.clone(), offered.error_code, Some(&why))?;
+        let nonce = printable(&reactor::blocking::random_bytes::<32>()?);
+        let mut scram = Hash::named(mechanism).map(|hash| Scram::new(hash, user, nonce));
+        let mut next = Some(match &scram {
+            Some(scram) => scram.begin(),
+            None if mechanism == "PLAIN" => format!("\0{user}\0{password}"),
+            None => format!("n,,\x01auth=Bearer {password}\x01\x01"),
+        });
+        while let Some(message) = next {
+            let answer = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() })?;
+            CliError::check(|| what.clone(), answer.error_code, answer.error_message.as_deref())?;
+            let heard = match &mut scram {
+                Some(scram) => scram.answer(&answer.auth_bytes, password),
+                None if answer.auth_bytes.is_empty() => Ok(None),
+                None => Err("it refuses the token; its log says why".to_owned()),
+            };
+            next = heard.map_err(|why| CliError::ShutOut(format!("{what}: {why}")))?;
+            let lifetime =
+                u64::try_from(answer.session_lifetime_ms).ok().filter(|ms| *ms > 0 && next.is_none());
+            self.renews_at =
+                lifetime.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms / 2)));
+        }
+        Ok(())
+    }
+
+    /// Asked of a broker that has closed the connection upon its first request: one without logins says that they are out of place.
+    fn wants_login(&self) -> bool {
+        let ask = SaslHandshakeRequest { mechanism: Hash::Sha256.name().into() };
+        let answer = Self::open_within(&self.address, REPORTED_AFTER * 4)
+            .and_then(|mut other| other.exchange(&ask, 1));
+        answer.is_ok_and(|answer| !answer.mechanisms.is_empty())
     }
 
     /// `host:port` of the other side.
@@ -116,7 +178,16 @@ impl Connection {
         max: i16,
     ) -> Result<R::Response, CliError> {
         let version = self.version::<R>(max)?;
-        self.exchange(request, version)
+        self.exchange(request, version).map_err(|error| {
+            let is_first = self.correlation_id == 2 && access::login().is_none();
+            if is_first && error.passes() && self.wants_login() {
+                return CliError::ShutOut(format!(
+                    "{} wants a login: give --sasl-user and --sasl-password-file",
+                    self.address
+                ));
+            }
+            error
+        })
     }
 
     /// The same, and says why it takes long if it does.
@@ -143,6 +214,9 @@ impl Connection {
 
     /// Sends a request that gets no response.
     pub(super) fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<(), CliError> {
+        if self.renews_at.take_if(|at| *at <= Instant::now()).is_some() {
+            self.log_in()?;
+        }
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let client_id = Str::from_static("corelane-cli");
         let frame = frame::request(version, self.correlation_id, Some(&client_id), request).into_contiguous();
@@ -167,11 +241,11 @@ impl Connection {
     }
 
     /// Returns when there is something to read, if only the end.
-    fn wait_for_answer(&self) -> Result<(), CliError> {
+    fn wait_for_answer(&mut self) -> Result<(), CliError> {
         let began = Instant::now();
         let mut reason = self.reason.as_deref();
-        self.stream.set_read_timeout(Some(LOOK_EVERY)).map_err(|error| self.broken(error))?;
-        while let Err(error) = self.stream.peek(&mut [0]) {
+        self.stream.socket().set_read_timeout(Some(LOOK_EVERY)).map_err(|error| self.broken(error))?;
+        while let Err(error) = self.stream.peek() {
             let waited = began.elapsed();
             match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut if waited < self.patience => {}
@@ -187,11 +261,17 @@ impl Connection {
                 note(reason);
             }
         }
-        self.stream.set_read_timeout(Some(ANSWER_TIMEOUT)).map_err(|error| self.broken(error))
+        self.stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT)).map_err(|error| self.broken(error))
     }
 
     fn broken(&self, error: io::Error) -> CliError {
         let error = match error.kind() {
+            io::ErrorKind::InvalidData => {
+                return CliError::ShutOut(format!("no TLS with {}: {}", self.address, pem::in_words(error)));
+            }
+            io::ErrorKind::UnexpectedEof if self.stream.is_handshaking() => {
+                io::Error::new(error.kind(), "it closed the connection: does it speak TLS?")
+            }
             io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "it closed the connection"),
             io::ErrorKind::WouldBlock => {
                 io::Error::new(error.kind(), "it accepted the connection and said nothing")

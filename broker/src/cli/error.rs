@@ -33,6 +33,8 @@ pub enum CliError {
         /// It speaks HTTP.
         http: bool,
     },
+    /// TLS has failed, or the broker wants a login.
+    ShutOut(String),
     /// The broker refused.
     Refused {
         /// What was asked, as the start of a sentence.
@@ -60,7 +62,7 @@ impl CliError {
     /// The number that the process ends with.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::Refused { .. } | Self::Protocol(_) | Self::Unwell(_) | Self::Io(_) => 1,
+            Self::Refused { .. } | Self::Protocol(_) | Self::Unwell(_) | Self::ShutOut(_) | Self::Io(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable { .. } | Self::Advertised { .. } | Self::NotKafka { .. } => 3,
             Self::Interrupted => interrupt::exit_code(),
@@ -118,7 +120,10 @@ impl fmt::Display for CliError {
                  the address in listeners, 127.0.0.1:9092 if nobody changed it"
             ),
             Self::NotKafka { address, http: false } => {
-                write!(f, "what answers at {address} does not speak Kafka's protocol without TLS")
+                write!(
+                    f,
+                    "what answers at {address} does not speak Kafka's protocol without TLS; for TLS give --tls-ca"
+                )
             }
             Self::Refused { what, code, message } => {
                 let known = ErrorCode::from_code(*code);
@@ -129,7 +134,7 @@ impl fmt::Display for CliError {
                 }
             }
             Self::Protocol(what) => write!(f, "the broker's answer makes no sense: {what}"),
-            Self::Unwell(what) | Self::Usage(what) => f.write_str(what),
+            Self::Unwell(what) | Self::ShutOut(what) | Self::Usage(what) => f.write_str(what),
             Self::Interrupted => f.write_str("asked to end"),
             Self::Io(error) => error.fmt(f),
             Self::OutputClosed => f.write_str("standard output is closed"),

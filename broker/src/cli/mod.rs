@@ -1,9 +1,10 @@
 //! The commands that talk to a cluster: topics, produce, consume, status.
 //!
-//! They speak the Kafka protocol over plain blocking sockets, so they work against Kafka too, and show what a client
+//! They speak the Kafka protocol over blocking sockets, so they work against Kafka too, and show what a client
 //! sees. Exit codes: 0 done, 1 refused by the broker or the system, 2 a wrong command line, 3 no broker reached, 130 and 143
 //! after Ctrl-C and SIGTERM.
 
+mod access;
 mod assignment;
 mod balance;
 mod cluster;
@@ -25,6 +26,7 @@ mod retire;
 mod seen;
 mod status;
 mod topic;
+mod user;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -34,7 +36,9 @@ pub use error::CliError;
 
 /// Runs a command that is not serving.
 pub fn run(command: &Command) -> ExitCode {
-    let outcome = match command {
+    let access = command.server().map_or(Ok(()), |server| access::set(&server.security));
+    let outcome = access.and_then(|()| match command {
+        Command::User(command) => user::run(command),
         Command::Serve(_) => Ok(()),
         Command::Topic(command) => topic::run(command),
         Command::Produce(args) => produce::run(args),
@@ -46,7 +50,7 @@ pub fn run(command: &Command) -> ExitCode {
             let page = crate::config::document::markdown();
             std::io::stdout().write_all(page.as_bytes()).map_err(CliError::from)
         }
-    };
+    });
     match outcome {
         // Whoever read our output has had enough of it.
         Ok(()) | Err(CliError::OutputClosed) => ExitCode::SUCCESS,

@@ -8,7 +8,6 @@
 use std::io;
 
 use bytes::{Bytes, BytesMut};
-use reactor::TcpStream;
 use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Error;
@@ -16,12 +15,14 @@ use rkyv::ser::allocator::ArenaHandle;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::transport::Transport;
+
 const PREFIX_BYTES: usize = 12;
 /// More than a usual frame of a stream has.
 const PIECE_BYTES: usize = 3 << 19;
 
 /// Sends one frame.
-pub async fn send<T>(stream: &TcpStream, head: &T, mut body: Vec<Bytes>) -> io::Result<()>
+pub async fn send<T>(stream: &Transport, head: &T, mut body: Vec<Bytes>) -> io::Result<()>
 where
     T: for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Error>>,
 {
@@ -40,7 +41,7 @@ where
 ///
 /// # Errors
 /// `InvalidData` of what is no such frame; the connection is of no use after any.
-pub async fn receive<T>(stream: &TcpStream, bytes_max: usize) -> io::Result<(T, Bytes)>
+pub async fn receive<T>(stream: &Transport, bytes_max: usize) -> io::Result<(T, Bytes)>
 where
     T: Archive,
     T::Archived: for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
@@ -50,7 +51,7 @@ where
 
 /// The same; says whenever more of a long one has come.
 pub async fn receive_telling<T>(
-    stream: &TcpStream,
+    stream: &Transport,
     bytes_max: usize,
     goes_on: impl Fn(),
 ) -> io::Result<(T, Bytes)>
@@ -86,7 +87,7 @@ where
     Ok((rkyv::from_bytes::<T, Error>(&head).map_err(malformed)?, body))
 }
 
-pub(super) async fn exactly(stream: &TcpStream, count: usize) -> io::Result<Bytes> {
+pub(super) async fn exactly(stream: &Transport, count: usize) -> io::Result<Bytes> {
     let (received, bytes) = stream.recv_into(BytesMut::with_capacity(count), count).await;
     if received? == count { Ok(bytes.freeze()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }

@@ -2,13 +2,14 @@
 //!
 //! The caller sends [`MAGIC`] to the port of Kafka's clients → the other a challenge → the caller who he is, what he wants, a challenge of
 //! his own and his proof → the other who he is and his proof, or why not. A proof is HMAC-SHA-256 (RFC 2104) of the secret over the role and both
-//! challenges. Without a secret a caller must come from an address of the list, or of a seat. Nothing is encrypted, and only the beginning is
-//! proven: who can answer at a node's address can pass a handshake on to another, and go on in it.
+//! challenges. Without a secret a caller must come from an address of the list, or of a seat. Where the listener speaks TLS all this is within that, and the proofs
+//! are of that one session. Else nothing is encrypted, and who can answer at a node's address can pass a handshake on to another, and go on in it.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +20,10 @@ use sha2::Sha256;
 use tracing::error;
 
 use super::frame::{self, malformed};
+use crate::auth::aside::Aside;
+use crate::auth::certificates::Certificates;
+use crate::auth::gate::Gate;
+use crate::auth::pem::in_words;
 use crate::config::cluster::ClusterConfig;
 use crate::ids::NodeId;
 use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_WITHIN, HANDSHAKES_MAX, PEER_LOGGED_EVERY};
@@ -26,6 +31,8 @@ use crate::metadata::records::member::{Disk, Founding};
 use crate::metadata::records::seat::{Reached, Seat, Seats};
 use crate::metadata::version;
 use crate::quorum::{Index, Member};
+use crate::transport::Transport;
+use crate::transport::handshake::shake_hands;
 
 /// In place of the length of a Kafka frame, which is never negative.
 pub const MAGIC: i32 = i32::from_be_bytes(*b"\xc0\x1aPR");
@@ -139,6 +146,8 @@ type Welcome = Result<(Identity, Vec<u8>), String>;
 /// This node.
 pub(super) struct Own {
     pub(super) config: Arc<ClusterConfig>,
+    gate: Arc<Gate>,
+    aside: Aside,
     pub(super) identity: RefCell<Identity>,
     /// Of the quorum's log, at the start.
     last_index: Index,
@@ -154,11 +163,18 @@ pub(super) struct Own {
 }
 
 impl Own {
-    pub(super) fn new(config: Arc<ClusterConfig>, identity: RefCell<Identity>, last_index: Index) -> Self {
+    pub(super) fn new(
+        config: Arc<ClusterConfig>,
+        gate: Arc<Gate>,
+        identity: RefCell<Identity>,
+        last_index: Index,
+    ) -> Self {
         let literal = |entry: &String| Some((entry.clone(), vec![entry.parse().ok()?]));
         let addresses = RefCell::new(config.list.iter().filter_map(literal).collect());
         Self {
             config,
+            gate,
+            aside: Aside::of_nodes(),
             identity,
             last_index,
             has_news: Cell::new(true),
@@ -257,7 +273,7 @@ impl Own {
     ///
     /// # Errors
     /// `ConnectionRefused` when no process listens there; `PermissionDenied` when it does not take this one, or is not taken.
-    pub(super) async fn call(&self, entry: &str, purpose: Purpose) -> io::Result<(TcpStream, Identity)> {
+    pub(super) async fn call(&self, entry: &str, purpose: Purpose) -> io::Result<(Transport, Identity)> {
         let addresses = self.look_up(entry).await?;
         let calling = async {
             let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
@@ -267,21 +283,32 @@ impl Own {
                     break;
                 }
             }
-            let stream = connected?;
-            let other = self.say_hello(&stream, purpose).await?;
+            let stream = self.secure(Rc::new(connected?), |own| own.call(entry)).await?;
+            let other = self.say_hello(&stream, purpose).await.map_err(in_words)?;
             Ok((stream, other))
         };
         reactor::timeout(HANDSHAKE_WITHIN, calling).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 
-    async fn say_hello(&self, stream: &TcpStream, purpose: Purpose) -> io::Result<Identity> {
-        stream.set_nodelay(true)?;
+    /// A connection on which nothing was said yet, as the nodes speak.
+    pub(super) async fn secure(
+        &self,
+        socket: Rc<TcpStream>,
+        end: impl FnOnce(&Certificates) -> io::Result<rustls::Connection>,
+    ) -> io::Result<Transport> {
+        socket.set_nodelay(true)?;
+        let Some(own) = &self.gate.certificates else { return Ok(Transport::plain(socket)) };
+        Ok(shake_hands(socket, end(own)?, &self.aside).await?.0)
+    }
+
+    async fn say_hello(&self, stream: &Transport, purpose: Purpose) -> io::Result<Identity> {
         stream.send(vec![Bytes::copy_from_slice(&MAGIC.to_be_bytes())]).await?;
         let first = frame::exactly(stream, 1 + size_of::<Challenge>()).await?;
         if first[0] != VERSION {
             return Err(denied(format!("it speaks version {} to peers, this node {VERSION}", first[0])));
         }
-        let (theirs, challenge) = (&first[1..], reactor::blocking::random_bytes()?);
+        let (theirs, challenge) =
+            (&[&first[1..], &stream.binding()?].concat(), reactor::blocking::random_bytes()?);
         let proof =
             self.proof(b"hello", theirs, &challenge).map(|proof| proof.finalize().into_bytes().to_vec());
         let hello = Hello {
@@ -310,15 +337,15 @@ impl Own {
     /// With somebody who has sent [`MAGIC`]. If he is a peer, `judge` says whether he gets what he wants.
     pub(super) async fn answer<T>(
         &self,
-        stream: &TcpStream,
+        stream: &Transport,
         judge: impl FnOnce(&Identity, Purpose) -> Result<T, String>,
     ) -> io::Result<T> {
-        stream.set_nodelay(true)?;
         let challenge: Challenge = reactor::blocking::random_bytes()?;
         stream.send(vec![[&[VERSION], &challenge[..]].concat().into()]).await?;
+        let challenge = [&challenge[..], &stream.binding()?].concat();
         let (mut hello, body) = frame::receive::<Hello>(stream, HANDSHAKE_BYTES_MAX).await?;
         hello.identity.told = Told::of(&body);
-        let from = stream.peer_addr()?.ip().to_canonical();
+        let from = stream.socket().peer_addr()?.ip().to_canonical();
         let judged = check(self.proof(b"hello", &challenge, &hello.challenge), &hello.proof)
             .and_then(|()| self.check_address(from))
             .and_then(|()| self.check_version(hello.identity.told))

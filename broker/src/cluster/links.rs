@@ -14,12 +14,13 @@ use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
-use reactor::{Instant, LooseStream, Priority, Shutdown, TcpListener, TcpStream};
+use reactor::{Instant, Priority, Shutdown, TcpListener};
 use tracing::{info, warn};
 
 use super::handshake::{Identity, MAGIC, Own, Purpose};
 use super::messages::{Ask, Event, Said};
 use super::{Client, Followed, frame};
+use crate::auth::certificates::Certificates;
 use crate::config::cluster::with_port;
 use crate::ids::{NodeId, ShardId};
 use crate::limits::{
@@ -28,6 +29,7 @@ use crate::limits::{
 };
 use crate::metadata::records::seat::Knock;
 use crate::quorum::Member;
+use crate::transport::{LooseTransport, Transport};
 
 /// See the module.
 pub(super) struct Links {
@@ -42,7 +44,7 @@ pub(super) struct Links {
     /// See [`Self::version_of`].
     versions: RefCell<BTreeMap<NodeId, (u8, Instant)>>,
     /// The newest connection of each.
-    callers: RefCell<BTreeMap<Member, Rc<TcpStream>>>,
+    callers: RefCell<BTreeMap<Member, Rc<Transport>>>,
     /// Under way, by address, the oldest first. One ends when its sender is dropped.
     handshakes: RefCell<BTreeMap<IpAddr, VecDeque<oneshot::Sender<()>>>>,
 }
@@ -97,7 +99,7 @@ impl Links {
             link.messages.close();
         }
         for (_, stream) in self.callers.borrow().iter().filter(|(member, _)| !seats.has(**member)) {
-            let _ = stream.shutdown(Shutdown::Both);
+            let _ = stream.socket().shutdown(Shutdown::Both);
         }
     }
 
@@ -177,7 +179,7 @@ impl Links {
     }
 
     /// Until the connection ends.
-    async fn speak(&self, entry: &str, stream: &TcpStream, to: Member, (life, version): (u64, u8)) {
+    async fn speak(&self, entry: &str, stream: &Transport, to: Member, (life, version): (u64, u8)) {
         let ((messages, waiting), beat) =
             (async_channel::bounded(LINK_MESSAGES_MAX), Rc::new(Cell::new(reactor::now())));
         self.called.borrow_mut().insert(
@@ -212,7 +214,7 @@ impl Links {
         self: &Rc<Self>,
         from: ShardId,
         (node, to): (NodeId, ShardId),
-        reply: oneshot::Sender<LooseStream>,
+        reply: oneshot::Sender<LooseTransport>,
     ) {
         let Some(entry) = self.called.borrow().get(&node).map(|link| link.entry.clone()) else { return };
         let own = Rc::clone(&self.own);
@@ -231,7 +233,7 @@ impl Links {
     pub(super) async fn accept(self: Rc<Self>, listener: Rc<TcpListener>) {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => self.let_in(stream, false),
+                Ok((stream, _)) => self.let_in(Transport::plain(stream.into()), false),
                 Err(error) if error.kind() == io::ErrorKind::NotConnected => return,
                 Err(_) => reactor::sleep(DIAL_PAUSE).await,
             }
@@ -240,8 +242,9 @@ impl Links {
     }
 
     /// Somebody who has sent [`MAGIC`], or may yet.
-    pub(super) fn let_in(self: &Rc<Self>, stream: TcpStream, has_magic: bool) {
+    pub(super) fn let_in(self: &Rc<Self>, mut stream: Transport, has_magic: bool) {
         let Some(from) = stream
+            .socket()
             .peer_addr()
             .ok()
             .map(|address| address.ip().to_canonical())
@@ -252,7 +255,7 @@ impl Links {
         let ousted = self.begin_handshake(from);
         let links = Rc::clone(self);
         let serve = async move {
-            let greeting = reactor::timeout(HANDSHAKE_WITHIN, links.greet(&stream, has_magic));
+            let greeting = reactor::timeout(HANDSHAKE_WITHIN, links.greet(&mut stream, has_magic));
             let greeted = match select(pin!(greeting), ousted).await {
                 Either::Left((greeted, _)) => greeted,
                 Either::Right(_) => return,
@@ -301,9 +304,12 @@ impl Links {
     }
 
     /// Which member it is, and what he wants; none of who has only asked, or is no peer.
-    async fn greet(&self, stream: &TcpStream, has_magic: bool) -> io::Result<Option<(Member, Purpose)>> {
-        if !has_magic && frame::exactly(stream, size_of::<i32>()).await? != MAGIC.to_be_bytes()[..] {
-            return Ok(None);
+    async fn greet(&self, stream: &mut Transport, has_magic: bool) -> io::Result<Option<(Member, Purpose)>> {
+        if !has_magic {
+            *stream = self.own.secure(stream.socket().clone(), Certificates::answer).await?;
+            if frame::exactly(stream, size_of::<i32>()).await? != MAGIC.to_be_bytes()[..] {
+                return Ok(None);
+            }
         }
         self.own.answer(stream, |other, purpose| self.judge(other, purpose)).await
     }
@@ -348,14 +354,14 @@ impl Links {
         Ok(Some((member, purpose)))
     }
 
-    async fn listen_to(&self, from: Member, stream: Rc<TcpStream>) {
+    async fn listen_to(&self, from: Member, stream: Rc<Transport>) {
         // It takes the place of the one before when it is used: a node that has two names for this one calls both.
         let first =
             reactor::timeout(HANDSHAKE_WITHIN, frame::receive::<Said>(&stream, PEER_FRAME_BYTES_MAX)).await;
         let Ok(Ok((said, body))) = first else { return };
         self.client.ask(Ask::Heard { from, said, body });
         if let Some(before) = self.callers.borrow_mut().insert(from, Rc::clone(&stream)) {
-            let _ = before.shutdown(Shutdown::Both);
+            let _ = before.socket().shutdown(Shutdown::Both);
         }
         let is_newest = || self.callers.borrow().get(&from).is_some_and(|newest| Rc::ptr_eq(newest, &stream));
         let listen = async {
@@ -379,7 +385,7 @@ impl Links {
     }
 }
 
-async fn send_all(stream: &TcpStream, waiting: &Receiver<(Said, Bytes)>) {
+async fn send_all(stream: &Transport, waiting: &Receiver<(Said, Bytes)>) {
     while let Ok((said, body)) = waiting.recv().await {
         if frame::send(stream, &said, Vec::from_iter((!body.is_empty()).then_some(body))).await.is_err() {
             return;
@@ -388,10 +394,10 @@ async fn send_all(stream: &TcpStream, waiting: &Receiver<(Said, Bytes)>) {
 }
 
 /// Returns when there are none any more. TCP itself would wait for minutes.
-async fn hear_beats(stream: &TcpStream, last: &Cell<Instant>) {
-    while reactor::timeout(4 * LINK_BEAT, stream.recv())
+async fn hear_beats(stream: &Transport, last: &Cell<Instant>) {
+    while reactor::timeout(4 * LINK_BEAT, stream.recv(|_| {}))
         .await
-        .is_ok_and(|beat| beat.is_ok_and(|beat| !beat.is_empty()))
+        .is_ok_and(|beat| beat.is_ok_and(|bytes| bytes > 0))
     {
         last.set(reactor::now());
     }

@@ -8,13 +8,13 @@ use std::fmt;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
-use reactor::LooseStream;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, ShardId};
 use crate::metadata::records::seat::{Knock, Reached, Seats};
 use crate::metadata::version::Traits;
 use crate::quorum::{Entry, Index, Member, Message, Point, Stored, Term, Write};
+use crate::transport::LooseTransport;
 
 /// To the cluster's reactor.
 #[derive(Debug)]
@@ -24,9 +24,9 @@ pub enum Ask {
     /// The shards listen now.
     Listening,
     /// See [`Client::let_in`](super::Client::let_in).
-    LetIn { stream: LooseStream, has_magic: bool },
+    LetIn { stream: LooseTransport, has_magic: bool },
     /// See [`Client::dial`](super::Client::dial).
-    Dial { from: ShardId, to: (NodeId, ShardId), reply: oneshot::Sender<LooseStream> },
+    Dial { from: ShardId, to: (NodeId, ShardId), reply: oneshot::Sender<LooseTransport> },
     /// See [`Client::answer_elections`](super::Client::answer_elections).
     Answers(Vec<Answered>),
     /// See [`Client::status`](super::Client::status).

@@ -23,14 +23,16 @@ use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
 use async_channel::{Receiver, Sender};
 use futures_channel::oneshot;
-use reactor::{LooseStream, Priority, TcpListener};
+use reactor::{Priority, TcpListener};
 
+use crate::auth::gate::Gate;
 use crate::config::cluster::ClusterConfig;
 use crate::ids::{NodeId, ShardId};
 use crate::limits;
 use crate::metadata::records::member::{Disk, Founding};
 use crate::metadata::records::seat::Seats;
 use crate::quorum::Index;
+use crate::transport::LooseTransport;
 use handshake::{Identity, Own, Told};
 pub use handshake::{MAGIC, Past, Unseated, end_unseated};
 use links::Links;
@@ -43,7 +45,7 @@ pub struct Followed {
     /// Which one.
     pub from: (NodeId, ShardId),
     /// The connection.
-    pub stream: LooseStream,
+    pub stream: LooseTransport,
 }
 
 /// What a node's data folder says of it.
@@ -65,6 +67,7 @@ pub struct Setup {
     last_index: Index,
     /// Where it listens itself until the shards do.
     address: SocketAddr,
+    gate: Arc<Gate>,
     asks: Receiver<Ask>,
     client: Client,
     events: Sender<Event>,
@@ -101,7 +104,7 @@ impl Setup {
     /// Of a process with so many shards, which may have been told its number. `life` is drawn at each start.
     pub fn new(
         config: ClusterConfig,
-        address: SocketAddr,
+        (address, gate): (SocketAddr, Arc<Gate>),
         Folder { disk, past, last_index }: Folder,
         (node, shards, life): (Option<NodeId>, u32, u64),
     ) -> (Self, Ends) {
@@ -117,7 +120,7 @@ impl Setup {
             followed: followed_ends,
             founded: founded_end,
         };
-        (Self { config, identity, last_index, address, asks, client, events, followed, founded }, ends)
+        (Self { config, identity, last_index, address, gate, asks, client, events, followed, founded }, ends)
     }
 }
 
@@ -128,14 +131,14 @@ impl Client {
     }
 
     /// Somebody has come to a listener with [`MAGIC`], and nothing else is read yet; or nothing at all, and there is room for none but a peer.
-    pub fn let_in(&self, stream: LooseStream, has_magic: bool) {
+    pub fn let_in(&self, stream: LooseTransport, has_magic: bool) {
         if self.0.len() < limits::HANDSHAKES_MAX {
             self.ask(Ask::LetIn { stream, has_magic });
         }
     }
 
     /// A connection from a shard of this node to one of another.
-    pub async fn dial(&self, from: ShardId, to: (NodeId, ShardId)) -> Option<LooseStream> {
+    pub async fn dial(&self, from: ShardId, to: (NodeId, ShardId)) -> Option<LooseTransport> {
         let (reply, answer) = oneshot::channel();
         self.ask(Ask::Dial { from, to, reply });
         answer.await.ok()
@@ -180,13 +183,14 @@ impl Client {
 
 /// Lives until [`Client::close`].
 pub async fn run(setup: Setup) {
-    let Setup { config, identity, last_index, address, asks, client, events, followed, founded } = setup;
+    let Setup { config, identity, last_index, address, gate, asks, client, events, followed, founded } =
+        setup;
     let options = reactor::ListenOptions { reuse_port: true, backlog: limits::LISTEN_BACKLOG };
     let listener = match TcpListener::bind(address, &options) {
         Ok(listener) => Rc::new(listener),
         Err(error) => return drop(founded.send(Err(format!("cannot listen on {address}: {error}")))),
     };
-    let own = Rc::new(Own::new(Arc::new(config), RefCell::new(identity), last_index));
+    let own = Rc::new(Own::new(Arc::new(config), gate, RefCell::new(identity), last_index));
     let links = Rc::new(Links::new(Rc::clone(&own), client, followed));
     reactor::spawn(Priority::Latency, "peers-accept", Rc::clone(&links).accept(Rc::clone(&listener)))
         .detach();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
-use reactor::{Instant, TcpListener, TcpStream};
+use reactor::{Instant, TcpListener};
 use tracing::{info, warn};
 
 use super::clocks::Clocks;
@@ -26,6 +26,7 @@ use crate::limits::{
 };
 use crate::metadata::records::seat::{Reached, Seats};
 use crate::quorum::{self, Index, Member, Message, Point, Raft, Term, Timed};
+use crate::transport::Transport;
 
 /// See the module.
 pub(super) struct Running {
@@ -172,7 +173,7 @@ impl Running {
                 self.listener.close();
                 self.tell(Event::Served);
             }
-            Ask::LetIn { stream, has_magic } => self.links.let_in(TcpStream::take_over(stream), has_magic),
+            Ask::LetIn { stream, has_magic } => self.links.let_in(Transport::take_over(stream), has_magic),
             Ask::Dial { from, to, reply } => self.links.dial(from, to, reply),
             Ask::Answers(answers) => self.tell_controller(Said::Answers(answers)),
             Ask::Status(reply) => drop(reply.send(self.status())),

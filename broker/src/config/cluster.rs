@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::traits::{NEWEST, Traits};
-use crate::config::listener::{Listener, ListenerId};
+use crate::config::listener::{Listener, ListenerId, Protocol};
 use crate::config::server::{ListenMode, Replicas, ServerSettings};
 use crate::limits::UPGRADES_AFTER;
 
@@ -79,6 +79,10 @@ impl ClusterConfig {
         }
         if !(2..=NODES_MAX).contains(&list.len()) {
             return Err(("cluster", format!("it names all nodes, this one too: 2 to {NODES_MAX}")));
+        }
+        if listeners[listener.0].protocol != Protocol::Plaintext && server.cluster_secret_file.is_none() {
+            let why = "nodes that meet at a listener with TLS or logins need a secret: else whoever comes from their machines is one of them";
+            return Err(("cluster.secret.file", why.to_owned()));
         }
         let secret = server.cluster_secret_file.as_deref().map(read_secret).transpose();
         if server.cluster_voters.is_multiple_of(2) {

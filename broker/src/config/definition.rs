@@ -24,6 +24,8 @@ pub enum Kind {
     Double,
     /// Texts with commas between them.
     List,
+    /// A text that is never shown.
+    Password,
 }
 
 impl Kind {
@@ -37,6 +39,7 @@ impl Kind {
             Self::Long => 5,
             Self::Double => 6,
             Self::List => 7,
+            Self::Password => 9,
         }
     }
 
@@ -50,6 +53,7 @@ impl Kind {
             Self::Long => "LONG",
             Self::Double => "DOUBLE",
             Self::List => "LIST",
+            Self::Password => "PASSWORD",
         }
     }
 }
@@ -188,7 +192,7 @@ impl Definition {
                 let mut seen = HashSet::new();
                 Some(elements(text).filter(|each| seen.insert(*each)).collect::<Vec<_>>().join(","))
             }
-            Kind::String => None,
+            Kind::String | Kind::Password => None,
         };
         known.unwrap_or_else(|| text.to_owned())
     }
@@ -203,7 +207,7 @@ impl Definition {
             Kind::Short => number(text.parse::<i16>().is_ok()),
             Kind::Long => number(text.parse::<i64>().is_ok()),
             Kind::Double => number(text.parse::<f64>().is_ok_and(f64::is_finite)),
-            Kind::String | Kind::List => Ok(()),
+            Kind::String | Kind::List | Kind::Password => Ok(()),
         }
     }
 
@@ -255,7 +259,7 @@ impl Definition {
             (Kind::Double, _) => "a number".to_owned(),
             (Kind::List, _) => "a list with commas".to_owned(),
             (Kind::String, Check::NotEmpty) => "a text that is not empty".to_owned(),
-            (Kind::String, _) => "a text".to_owned(),
+            (Kind::String | Kind::Password, _) => "a text".to_owned(),
         };
         if self.kind == Kind::Boolean && !self.not_built.is_empty() { "false".to_owned() } else { plain }
     }

@@ -4,11 +4,35 @@
 use std::collections::HashSet;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 
+use crate::config::definition::{Setting as _, choice};
 use crate::config::server::{ListenMode, ServerSettings};
 use crate::ids::ShardId;
 
-/// Kafka's protocols; only the first is built.
-const PROTOCOLS: &[&str] = &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"];
+choice! {
+    /// What a listener speaks.
+    pub enum Protocol {
+        /// Neither TLS nor a login.
+        Plaintext = "PLAINTEXT",
+        /// TLS.
+        Ssl = "SSL",
+        /// A login.
+        SaslPlaintext = "SASL_PLAINTEXT",
+        /// Both.
+        SaslSsl = "SASL_SSL",
+    }
+}
+
+impl Protocol {
+    /// Whether it is encrypted.
+    pub fn has_tls(self) -> bool {
+        matches!(self, Self::Ssl | Self::SaslSsl)
+    }
+
+    /// Whether clients log in.
+    pub fn has_sasl(self) -> bool {
+        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
+    }
+}
 
 /// Names a listener by its place among those of the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +48,8 @@ impl ListenerId {
 pub struct Listener {
     /// The listener's name, such as `PLAINTEXT`.
     pub name: String,
+    /// What it speaks.
+    pub protocol: Protocol,
     /// Where to bind. Port 0 lets the kernel choose.
     pub address: SocketAddr,
     /// The host that clients of this listener are told.
@@ -117,7 +143,7 @@ struct Endpoint {
 /// The listeners of a node, from the texts of its settings.
 ///
 /// # Errors
-/// An address that does not parse or resolve, a name twice, a protocol that is not built, or an advertised
+/// An address that does not parse or resolve, a name twice, a protocol that is not known, or an advertised
 /// listener that does not exist.
 pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, BadListener> {
     let controllers = &settings.controller_listener_names;
@@ -130,7 +156,7 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, BadListener
         if of_controller(&endpoint) {
             continue;
         }
-        check_protocol(&endpoint, &settings.protocol_map)?;
+        let protocol = protocol(&endpoint, &settings.protocol_map)?;
         let matching = advertised.iter().find(|each| each.name == endpoint.name);
         let source = matching.unwrap_or(&endpoint);
         let (advertised_host, advertised_port) = (default_host(&source.host), source.port);
@@ -142,7 +168,7 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, BadListener
             return Err(bad(setting, &source.text, &reason));
         }
         let address = resolve(&endpoint)?;
-        listeners.push(Listener { name: endpoint.name, address, advertised_host, advertised_port });
+        listeners.push(Listener { name: endpoint.name, protocol, address, advertised_host, advertised_port });
     }
     if let Some(stray) = advertised.iter().find(|each| listeners.iter().all(|known| known.name != each.name))
     {
@@ -203,28 +229,21 @@ fn endpoint(text: &str) -> Option<Endpoint> {
     Some(Endpoint { text, name, host: plain.to_owned(), port })
 }
 
-fn check_protocol(endpoint: &Endpoint, map: &[String]) -> Result<(), BadListener> {
+fn protocol(endpoint: &Endpoint, map: &[String]) -> Result<Protocol, BadListener> {
     let protocol = map.iter().find_map(|entry| {
         let (name, protocol) = entry.split_once(':')?;
         name.trim().eq_ignore_ascii_case(&endpoint.name).then(|| protocol.trim())
     });
     let map_setting = "listener.security.protocol.map";
-    match protocol {
-        Some("PLAINTEXT") => Ok(()),
-        Some(known) if PROTOCOLS.contains(&known) => Err(bad(
-            "listeners",
-            &endpoint.text,
-            &format!("{known} is not supported yet: TLS and SASL are missing, only PLAINTEXT is built"),
-        )),
-        Some(other) => Err(bad(map_setting, other, "not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL")),
-        None => {
-            let advice = format!(
-                "no protocol is given for this listener: add {}:PLAINTEXT to {map_setting}",
-                endpoint.name
-            );
-            Err(bad("listeners", &endpoint.text, &advice))
-        }
-    }
+    let Some(word) = protocol else {
+        let advice = format!(
+            "no protocol is given for this listener: add {}:PLAINTEXT to {map_setting}",
+            endpoint.name
+        );
+        return Err(bad("listeners", &endpoint.text, &advice));
+    };
+    Protocol::read(Some(word))
+        .map_err(|_| bad(map_setting, word, &format!("not one of {}", Protocol::WORDS.join(", "))))
 }
 
 /// For an empty host, which listens everywhere, clients are told the machine's name, as Kafka does.

@@ -7,11 +7,22 @@ use std::borrow::Cow;
 use std::path::PathBuf;
 
 use super::operation::OperationSettings;
-use super::{BrokerConfig, ConfigError, Settings, Source, find, properties, sections};
+use super::{BrokerConfig, ConfigError, Settings, Source, find, properties, sections, security};
 use crate::config::definition::Definition;
 
 /// Variables that begin like ours and are no settings.
-const OTHER_VARIABLES: &[&str] = &["CORELANE_CONFIG", "CORELANE_LOG", "CORELANE_BOOTSTRAP"];
+const OTHER_VARIABLES: &[&str] = &[
+    "CORELANE_CONFIG",
+    "CORELANE_LOG",
+    "CORELANE_BOOTSTRAP",
+    "CORELANE_TLS",
+    "CORELANE_TLS_CA",
+    "CORELANE_TLS_CERT",
+    "CORELANE_TLS_KEY",
+    "CORELANE_SASL_USER",
+    "CORELANE_SASL_PASSWORD_FILE",
+    "CORELANE_SASL_MECHANISM",
+];
 
 /// The largest properties file that is read.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -172,7 +183,9 @@ impl Sources {
             }
             let all = sections().into_iter().flat_map(|(_, table)| table);
             let mut all = all.map(|definition| definition.name).chain(KEPT_OF_TOPICS);
-            match all.find(|name| variable_of(name) == *variable) {
+            let of_listener =
+                variable.strip_prefix("CORELANE_").filter(|key| security::prefixed(key).is_some());
+            match all.find(|name| variable_of(name) == *variable).or(of_listener) {
                 Some(name) => gathered.put(name, value, Source::Environment(variable.clone())),
                 None if is_of_a_service(variable, value) => {}
                 None => gathered.unknown.push(format!("environment variable {variable}")),
@@ -245,7 +258,8 @@ impl Gathered {
                 Err(ConfigError(format!("{key}={value} (from {source}): {reason}")))
             };
         }
-        let Some(definition) = find(name) else {
+        let of_listener = security::prefixed(name).map(|(_, definition)| definition);
+        let Some(definition) = find(name).or(of_listener) else {
             if KEPT_OF_TOPICS.contains(&name) {
                 let shown = format!("{key}={} (from {source})", value.trim());
                 return Err(ConfigError(format!(
@@ -257,7 +271,7 @@ impl Gathered {
             list.push(key.to_owned());
             return Ok(());
         };
-        if value.trim().is_empty() && definition.default.is_none() {
+        if value.trim().is_empty() && definition.default.is_none() && of_listener.is_none() {
             return Ok(());
         }
         let shown = format!("{key}={} (from {source})", value.trim());

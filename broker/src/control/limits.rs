@@ -51,6 +51,8 @@ pub const CONFIGURED_GROUP_ID_BYTES_MAX: usize = 1 << 10;
 pub const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 /// Entities that have quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
+/// Users with passwords: 16 MiB of them at most.
+pub const USERS_MAX: usize = 10_000;
 /// The payload of one frame of the metadata log.
 pub const FRAME_BYTES_MAX: usize = 256 << 20;
 /// Records in one frame of a snapshot,

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use wire::kafka::ApiKey;
 use wire::kafka::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use wire::kafka::error_code::ErrorCode;
 
@@ -52,8 +51,7 @@ fn api_keys() -> Vec<ApiVersion> {
         min_version: *row.advertised.start(),
         max_version: *row.advertised.end(),
     };
-    // Whoever does not find it here knows that there is no SASL.
-    table::rows().iter().filter(|row| row.key != ApiKey::SaslHandshake).map(entry).collect()
+    table::rows().iter().map(entry).collect()
 }
 
 /// Name and version of the client's software: letters, digits, dots and hyphens, as Kafka checks them.

@@ -260,6 +260,7 @@ mod tests {
             let bound = Addresses::new(([127, 0, 0, 1], 9092).into(), mode, 3).unwrap();
             let listener = Listener {
                 name: "PLAINTEXT".to_owned(),
+                protocol: crate::config::listener::Protocol::Plaintext,
                 address: bound.shared,
                 advertised_host: "broker.example".to_owned(),
                 advertised_port,

@@ -17,6 +17,8 @@ use reactor::{Pace, Priority, Standing};
 
 use super::records::fetch_sessions::FetchSessions;
 use super::records::produce::ProduceCall;
+use crate::auth::aside::Aside;
+use crate::auth::gate::Gate;
 use crate::config::BrokerConfig;
 use crate::control::ControlClient;
 use crate::coordinator::hosts::GroupHosts;
@@ -64,6 +66,10 @@ pub struct Context {
     pub quota_buckets: QuotaBuckets,
     /// Tells clients apart that make this node remember something.
     pub origins: Origins,
+    /// What each listener asks of its clients.
+    pub gates: Vec<Arc<Gate>>,
+    /// For their signatures and passwords.
+    pub aside: Aside,
 }
 
 /// Whether the broker stops, and those who want to know at once.
@@ -240,6 +246,11 @@ pub struct Call {
 type Work = Box<dyn FnOnce(Rc<Context>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 impl Context {
+    /// That by which a client has come.
+    pub fn gate(&self, peer: &Peer) -> &Gate {
+        &self.gates[peer.session.borrow().listener.0]
+    }
+
     /// Runs `work` on the shard that owns what it touches: in place if that is this one, over the mesh otherwise.
     pub async fn on_shard<T, F, Fut>(self: &Rc<Self>, target: ShardId, work: F) -> Result<T, ShardGone>
     where

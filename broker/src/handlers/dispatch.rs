@@ -19,11 +19,14 @@ use crate::metrics::Metrics;
 use crate::shard::budgets::requests::Charge;
 
 /// What is left of a request when its part that fixes order is done.
+#[expect(clippy::large_enum_variant, reason = "a box would be one more allocation for each request")]
 pub enum Reply {
     /// Appends that are on their way to the disk.
     Produce(ProduceReply),
     /// A request that is yet to run.
     Serial(Serial),
+    /// An answer of a login.
+    Made(Box<Response>),
 }
 
 /// What becomes of a request when its part that fixes order is done.
@@ -81,14 +84,14 @@ pub async fn begin(
 impl Reply {
     /// Whether the requests behind this one wait for it.
     pub fn is_serial(&self) -> bool {
-        matches!(self, Reply::Serial(_))
+        !matches!(self, Reply::Produce(_))
     }
 
     /// Whether the answer needs no more waiting.
     pub fn is_ready(&mut self) -> bool {
         match self {
             Reply::Produce(reply) => reply.is_ready(),
-            Reply::Serial(_) => false,
+            Reply::Serial(_) | Reply::Made(_) => false,
         }
     }
 
@@ -97,6 +100,7 @@ impl Reply {
     pub fn let_go(&mut self) -> usize {
         match self {
             Reply::Produce(reply) => reply.let_go(),
+            Reply::Made(_) => 0,
             Reply::Serial(Serial { request, let_go_bytes, .. }) => {
                 if !std::mem::take(&mut request.charge).is_empty() {
                     *let_go_bytes = request.frame_bytes;
@@ -108,13 +112,12 @@ impl Reply {
 
     /// The answer, when it is due; none to a produce request that wants none. Once only: what it is made from is used up.
     pub async fn finish(&mut self, metrics: &Metrics) -> Result<Option<Response>, Refusal> {
-        let (key, arrived) = match self {
-            Reply::Produce(reply) => (ApiKey::Produce, reply.arrived()),
-            Reply::Serial(serial) => (serial.request.key, serial.request.arrived),
-        };
-        let answer = match self {
-            Reply::Produce(reply) => reply.finish().await?,
-            Reply::Serial(serial) => Some(table::run(&serial.context, &mut serial.request).await?),
+        let (key, arrived, answer) = match self {
+            Reply::Produce(reply) => (ApiKey::Produce, reply.arrived(), reply.finish().await?),
+            Reply::Serial(Serial { context, request, .. }) => {
+                (request.key, request.arrived, Some(table::run(context, request).await?))
+            }
+            Reply::Made(answer) => return Ok(Some(std::mem::take(answer))),
         };
         metrics.answered(key, arrived.elapsed(), answer.as_ref().map(|answer| &answer.errors));
         Ok(answer)

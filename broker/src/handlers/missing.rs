@@ -4,15 +4,13 @@
 //! kafkajs 2.2 and the Java client 4.3, and the sentence reaches the person wherever the client lets it through:
 //! * transactions: `CLUSTER_AUTHORIZATION_FAILED`, the only code that librdkafka takes for final when it looks for the
 //!   coordinator and that does not make Java hide the sentence;
-//! * the newer group protocols: `UNSUPPORTED_VERSION`, what a Kafka broker answers on which they are switched off;
-//! * SASL: `UNSUPPORTED_SASL_MECHANISM` with no mechanism that is enabled.
+//! * the newer group protocols: `UNSUPPORTED_VERSION`, what a Kafka broker answers on which they are switched off.
 
 use std::rc::Rc;
 
 use tracing::info;
 use wire::kafka::ErrorCode;
 use wire::kafka::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use wire::kafka::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use wire::kafka::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::response::{Response, answer};
@@ -27,8 +25,6 @@ pub enum Missing {
     ConsumerProtocol,
     /// KIP-932.
     ShareGroups,
-    /// Logins.
-    Sasl,
 }
 
 impl Missing {
@@ -40,7 +36,6 @@ impl Missing {
                 "The consumer group protocol is not supported by this broker yet: use group.protocol=classic."
             }
             Missing::ShareGroups => "Share groups are not supported by this broker yet.",
-            Missing::Sasl => "SASL is not supported by this broker yet.",
         }
     }
 
@@ -49,7 +44,6 @@ impl Missing {
         match self {
             Missing::Transactions => ErrorCode::ClusterAuthorizationFailed,
             Missing::ConsumerProtocol | Missing::ShareGroups => ErrorCode::UnsupportedVersion,
-            Missing::Sasl => ErrorCode::UnsupportedSaslMechanism,
         }
     }
 
@@ -58,7 +52,6 @@ impl Missing {
             Missing::Transactions => "transactions",
             Missing::ConsumerProtocol => "group.protocol=consumer",
             Missing::ShareGroups => "share groups",
-            Missing::Sasl => "SASL",
         }
     }
 }
@@ -105,14 +98,4 @@ pub async fn share_group_heartbeat(
         ..Default::default()
     };
     answer(request, &body)
-}
-
-/// Answers a `SaslHandshake` request. `ApiVersions` does not name it, by which most clients know; Java's sends it all the same.
-pub async fn sasl_handshake(
-    context: &Rc<Context>,
-    request: &Incoming,
-    _: SaslHandshakeRequest,
-) -> Result<Response, Refusal> {
-    let error_code = refuse(context, request, Missing::Sasl).code();
-    answer(request, &SaslHandshakeResponse { error_code, ..Default::default() })
 }

@@ -14,6 +14,7 @@ pub mod paced;
 pub mod records;
 pub mod request;
 pub mod response;
+pub mod security;
 pub mod sentences;
 pub mod table;
 pub mod throttle;

@@ -7,8 +7,8 @@ use wire::kafka::api_key::ApiKey;
 use wire::kafka::message::Request;
 
 use super::cluster::{
-    acls, alter_configs, alter_replica_log_dirs, client_quotas, describe_cluster, describe_configs,
-    describe_log_dirs, features, list_config_resources, quorum, scram_credentials, voters,
+    alter_configs, alter_replica_log_dirs, client_quotas, describe_cluster, describe_configs,
+    describe_log_dirs, features, list_config_resources, quorum, voters,
 };
 use super::groups::{self, find_coordinator, offset_commit, offset_delete, offset_fetch};
 use super::records::{
@@ -17,6 +17,7 @@ use super::records::{
 };
 use super::request::decode;
 use super::response::Response;
+use super::security::{acls, login, scram_credentials};
 use super::topics::{
     create_partitions, create_topics, delete_topics, describe_topic_partitions, elect_leaders, metadata,
     reassignments,
@@ -76,7 +77,7 @@ table! {
     wire::kafka::sync_group::SyncGroupRequest => groups::sync,
     wire::kafka::describe_groups::DescribeGroupsRequest => groups::describe,
     wire::kafka::list_groups::ListGroupsRequest => groups::list,
-    wire::kafka::sasl_handshake::SaslHandshakeRequest => missing::sasl_handshake,
+    wire::kafka::sasl_handshake::SaslHandshakeRequest => login::stray_handshake,
     wire::kafka::api_versions::ApiVersionsRequest => api_versions::handle,
     wire::kafka::create_topics::CreateTopicsRequest => create_topics::handle,
     wire::kafka::delete_topics::DeleteTopicsRequest => delete_topics::handle,
@@ -90,6 +91,7 @@ table! {
     wire::kafka::alter_configs::AlterConfigsRequest => alter_configs::handle,
     wire::kafka::alter_replica_log_dirs::AlterReplicaLogDirsRequest => alter_replica_log_dirs::handle,
     wire::kafka::describe_log_dirs::DescribeLogDirsRequest => describe_log_dirs::handle,
+    wire::kafka::sasl_authenticate::SaslAuthenticateRequest => login::stray_message,
     wire::kafka::create_partitions::CreatePartitionsRequest => create_partitions::handle,
     wire::kafka::delete_groups::DeleteGroupsRequest => groups::delete,
     wire::kafka::elect_leaders::ElectLeadersRequest => elect_leaders::handle,
@@ -100,6 +102,7 @@ table! {
     wire::kafka::describe_client_quotas::DescribeClientQuotasRequest => client_quotas::describe,
     wire::kafka::alter_client_quotas::AlterClientQuotasRequest => client_quotas::alter,
     wire::kafka::describe_user_scram_credentials::DescribeUserScramCredentialsRequest => scram_credentials::describe,
+    wire::kafka::alter_user_scram_credentials::AlterUserScramCredentialsRequest => scram_credentials::alter,
     wire::kafka::describe_quorum::DescribeQuorumRequest => quorum::describe,
     wire::kafka::update_features::UpdateFeaturesRequest => features::update,
     wire::kafka::describe_cluster::DescribeClusterRequest => describe_cluster::handle,

@@ -246,6 +246,9 @@ impl Building {
             Record::Move { topic, index, from, to } => self.begin_move((Uuid(*topic), *index), from, to)?,
             Record::Version { version } => self.version(*version)?,
             Record::Traits { node, traits } => self.traits(NodeId(*node), *traits)?,
+            Record::User(user) => {
+                self.image.users.apply(user).ok_or_else(|| wrong("a password of no mechanism"))?;
+            }
             Record::Member(_) => return Err(wrong("a member's own record")),
         }
         Ok(())

@@ -3,7 +3,7 @@
 use tracing::level_filters::LevelFilter;
 
 use crate::config;
-use crate::config::definition::{Definition, Scope, Synonym};
+use crate::config::definition::{Definition, Kind, Scope, Synonym};
 use crate::config::group_config::GROUP_CONFIG;
 use crate::config::topic_config::{self, Candidate, ConfigSource, Overrides, TOPIC};
 use crate::ids::NodeId;
@@ -20,7 +20,7 @@ pub struct Described {
     pub source: ConfigSource,
     /// Whether it cannot change while the broker runs.
     pub read_only: bool,
-    /// Whether the value is a secret. None of the settings so far is.
+    /// Whether the value is a secret. Then it is null.
     pub sensitive: bool,
     /// Every place that gives a value, the one that holds first.
     pub synonyms: Vec<DescribedSynonym>,
@@ -150,14 +150,16 @@ fn described(
     definition: &'static Definition,
     value: Option<String>,
     source: ConfigSource,
-    synonyms: Vec<DescribedSynonym>,
+    mut synonyms: Vec<DescribedSynonym>,
 ) -> Described {
+    let sensitive = definition.kind == Kind::Password;
+    synonyms.iter_mut().filter(|_| sensitive).for_each(|each| each.value = None);
     Described {
         name: definition.name,
-        value,
+        value: value.filter(|_| !sensitive),
         source,
         read_only: definition.scope == Scope::ReadOnly,
-        sensitive: false,
+        sensitive,
         synonyms,
         kind: definition.kind.code(),
         documentation: definition.doc.trim(),

@@ -24,6 +24,7 @@ use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
 use crate::metadata::records::seat::{Seat, Seats};
 use crate::metadata::topic_name;
+use crate::metadata::users::Users;
 use crate::metadata::version::{self, Traits};
 
 /// A topic as the image knows it.
@@ -148,6 +149,7 @@ pub struct MetadataImage {
     /// None is empty.
     pub(super) group_overrides: RedBlackTreeMapSync<Str, Overrides>,
     pub(super) client_quotas: Arc<ClientQuotas>,
+    pub(super) users: Users,
     /// The settings of a topic on which none were set.
     pub(super) default_config: Arc<TopicConfig>,
     /// The first of the topics that may not follow the last change of the broker's settings yet, by name.
@@ -201,6 +203,7 @@ impl MetadataImage {
             running: Arc::new(running),
             group_overrides: RedBlackTreeMapSync::new_sync(),
             client_quotas: Arc::default(),
+            users: Users::default(),
             default_config: Arc::new(default_config),
             stale_from: None,
             next_log: LogId(1),
@@ -478,6 +481,11 @@ impl MetadataImage {
     /// The groups that have some, by id.
     pub fn configured_groups(&self) -> impl ExactSizeIterator<Item = (&Str, &Overrides)> {
         self.group_overrides.iter()
+    }
+
+    /// Who may log in with a password.
+    pub fn users(&self) -> &Users {
+        &self.users
     }
 
     /// Quotas of clients.

@@ -14,5 +14,6 @@ pub mod records;
 mod said;
 pub mod state;
 pub mod topic_name;
+pub mod users;
 pub mod version;
 pub mod view;

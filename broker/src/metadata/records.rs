@@ -9,6 +9,7 @@
 
 pub mod member;
 pub mod seat;
+pub mod user;
 mod v1;
 
 use std::fmt;
@@ -182,6 +183,8 @@ pub enum Record {
         /// All of them.
         traits: super::version::Traits,
     },
+    /// The password of a user.
+    User(Box<user::UserRecord>),
 }
 
 impl Record {
@@ -218,6 +221,7 @@ impl Record {
             | Self::Version { .. }
             | Self::Traits { .. }
             | Self::ProducerIds { .. } => 0,
+            Self::User(user) => user.bytes(),
             Self::Seat(seat) => seat.address.len(),
             Self::Member(record) => record.bytes(),
         }

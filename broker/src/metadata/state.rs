@@ -43,6 +43,7 @@ impl MetadataImage {
                 value: Some(value.clone()),
             }));
         }
+        records.extend(self.users.state());
         self.topics().for_each(|topic| topic_records(topic, &mut records));
         records.push(Record::NextLogId { next: self.next_log.0 });
         records.push(Record::ProducerIds { next: self.next_producer_id });

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | 2 | seats and moves. A cluster whose metadata name no version has it |
 //! | 3 | [`Traits`]: nodes that only vote, or whose shards are brokers; voters by hand |
+//! | 4 | users with passwords. A lone node takes it with its first user |
 
 use super::image::{MetadataImage, Node};
 use super::records::Record;
@@ -14,13 +15,19 @@ use crate::ids::NodeId;
 
 /// The first with [`Traits`].
 pub const WITH_TRAITS: u8 = 3;
+/// The first with users.
+pub const WITH_USERS: u8 = 4;
 /// Its name in `ApiVersions` and `UpdateFeatures` (KIP-584).
 pub const FEATURE: &str = "corelane.version";
 
 impl Record {
     /// The oldest version of a cluster that has its kind.
     pub fn version(&self) -> u8 {
-        if matches!(self, Self::Traits { .. }) { WITH_TRAITS } else { OLDEST }
+        match self {
+            Self::Traits { .. } => WITH_TRAITS,
+            Self::User(_) => WITH_USERS,
+            _ => OLDEST,
+        }
     }
 }
 

@@ -26,13 +26,15 @@ use crate::cluster;
 use crate::config::listener::ListenerId;
 use crate::handlers::context::Presence;
 use crate::handlers::response::Response;
+use crate::handlers::security::login::LoggedIn;
 use crate::handlers::{self, Begun, Context, Peer, Refusal, Reply};
 use crate::limits;
 use crate::metrics::Closed;
 use crate::net::connections::{Activity, Connections};
 use crate::net::frame_reader::{FrameError, FrameReader, Head};
-use crate::net::send;
 use crate::net::stranger::Stranger;
+use crate::net::{entrance, send};
+use crate::transport::Transport;
 
 /// What the reader leaves for the writer.
 struct Queue {
@@ -42,6 +44,8 @@ struct Queue {
     /// Produce requests whose answers are not made yet.
     appending: Cell<usize>,
     changed: Notify,
+    /// A frame was read.
+    is_used: Cell<bool>,
     /// The reader has ended: the writer sends what is queued and ends too.
     finished: Cell<bool>,
     /// The writer has ended: nothing more can be answered.
@@ -52,15 +56,21 @@ struct Queue {
     muted_until: Cell<Option<Instant>>,
 }
 
-/// Serves `stream`, which came from an address by a listener, until either side closes it.
+/// Serves `socket`, which came from an address by a listener, until either side closes it.
 pub async fn serve(
     context: Rc<Context>,
-    stream: Rc<TcpStream>,
+    socket: Rc<TcpStream>,
     from: (SocketAddr, ListenerId),
     all: Rc<Connections>,
 ) {
     let _open = context.shard.request_budget.open();
-    let registered = all.register(stream.clone(), from);
+    let registered = all.register(socket.clone(), from);
+    // In a box, as a login is: it would else be part of every connection.
+    let Some(stream) =
+        Box::pin(entrance::open(&context, registered.activity.peer(), socket)).await.map(Rc::new)
+    else {
+        return;
+    };
     let queue = Rc::new(Queue::new());
     let writer = reactor::spawn(
         Priority::Latency,
@@ -75,11 +85,12 @@ pub async fn serve(
     queue.finished.set(true);
     queue.changed.notify_all();
     writer.await;
-    let _ = stream.shutdown(Shutdown::Both);
+    let _ = stream.socket().shutdown(Shutdown::Both);
     context.fetch_sessions.borrow_mut().connection_ended(registered.activity.peer().connection);
 }
 
 /// What the reader works with.
+#[derive(Clone, Copy)]
 struct Reading<'a> {
     context: &'a Rc<Context>,
     queue: &'a Queue,
@@ -87,34 +98,27 @@ struct Reading<'a> {
     all: &'a Connections,
 }
 
-async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
+async fn read(reading: Reading<'_>, stream: &Rc<Transport>) {
     let Reading { context, queue, activity, all } = reading;
     let peer = activity.peer();
-    let share = context.shard.request_budget.share(stream.clone(), peer.address());
+    let share = context.shard.request_budget.share(stream.socket().clone(), peer.address());
     let frame_bytes_max = context.config.network.socket_request_max_bytes as usize;
     let mut reader = FrameReader::new(stream.clone(), share, frame_bytes_max, context.shard.clone());
     // Very many small requests may have come with one receive, and none of them may have to wait.
     let mut pace = Pace::every(limits::FRAMES_STEP);
-    let mut is_first = true;
+    let mut login = None;
+    if !context.gate(peer).offers.is_empty() {
+        match Box::pin(reading.log_in(None, &mut reader, stream)).await {
+            Ok(first) => login = Some(first),
+            Err(error) => return reading.end(stream, &error).await,
+        }
+    }
     loop {
         pace.step().await;
         queue.unmuted_or_left(context, stream, &peer.presence).await;
         let head = match reader.head(|| activity.frame_started()).await {
             Ok(head) => head,
-            // Another node, which waits for an answer before it says more.
-            Err(FrameError::Length(cluster::MAGIC)) if is_first && context.streams.is_some() => {
-                if let Some((streams, loose)) = context.streams.as_ref().zip(stream.give_away().ok()) {
-                    streams.cluster().let_in(loose, true);
-                }
-                return;
-            }
-            Err(error) => {
-                unreadable(context, peer, &error);
-                if let (true, FrameError::Length(length)) = (is_first, &error) {
-                    Stranger::of(*length).answer(stream).await;
-                }
-                return;
-            }
+            Err(error) => return reading.end(stream, &error).await,
         };
         // For its turn, or for memory.
         activity.frame_waits();
@@ -126,11 +130,21 @@ async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
         if queue.broken.get() {
             return;
         }
+        if login.is_some() && head.logs_in() {
+            match Box::pin(reading.log_in(login, &mut reader, stream)).await {
+                Ok(renewed) => login = Some(renewed),
+                Err(error) => return unreadable(context, peer, &error),
+            }
+            continue;
+        }
+        if login.is_some_and(|login| login.is_over()) {
+            return entrance::turn_away(context, peer, Closed::Expired, "it has not renewed its login");
+        }
         let frame = match reader.rest(head, activity).await {
             Ok(frame) => frame,
             Err(error) => return unreadable(context, peer, &error),
         };
-        is_first = false;
+        queue.is_used.set(true);
         if all.is_stopping() {
             return;
         }
@@ -149,6 +163,39 @@ async fn read(reading: Reading<'_>, stream: &Rc<TcpStream>) {
                 refused(context, peer.address(), &refusal);
                 return;
             }
+        }
+    }
+}
+
+impl<'a> Reading<'a> {
+    async fn log_in(
+        self,
+        before: Option<LoggedIn<'a>>,
+        reader: &mut FrameReader,
+        stream: &Transport,
+    ) -> Result<LoggedIn<'a>, FrameError> {
+        let Self { context, queue, activity, .. } = self;
+        let say = async |answer| {
+            queue.is_used.set(true);
+            activity.frame_read();
+            queue.push(Reply::Made(Box::new(answer)));
+            queue.wait_until(|| queue.may_go_on(false)).await;
+        };
+        entrance::log_in((context, activity.peer()), before, (reader, stream.socket()), say).await
+    }
+
+    /// No frame comes. In place of the first there may be another protocol.
+    async fn end(self, stream: &Transport, error: &FrameError) {
+        let (context, peer) = (self.context, self.activity.peer());
+        let (&FrameError::Length(length), false) = (error, self.queue.is_used.get()) else {
+            return unreadable(context, peer, error);
+        };
+        if length != cluster::MAGIC || !context.config.takes_nodes_at(peer.session.borrow().listener) {
+            unreadable(context, peer, error);
+            Box::pin(Stranger::of(length).answer(stream)).await;
+        } else if let Some((streams, loose)) = context.streams.as_ref().zip(stream.give_away().ok()) {
+            // Another node, which waits for an answer before it says more.
+            streams.cluster().let_in(loose, true);
         }
     }
 }
@@ -179,7 +226,7 @@ fn refused(context: &Context, peer: SocketAddr, refusal: &Refusal) {
     }
 }
 
-async fn write(context: Rc<Context>, stream: Rc<TcpStream>, queue: Rc<Queue>, activity: Rc<Activity>) {
+async fn write(context: Rc<Context>, stream: Rc<Transport>, queue: Rc<Queue>, activity: Rc<Activity>) {
     let metrics = &context.shard.metrics;
     let (peer, presence) = (activity.peer().address(), &activity.peer().presence);
     let mut answers: Vec<Response> = Vec::new();
@@ -234,11 +281,12 @@ async fn write(context: Rc<Context>, stream: Rc<TcpStream>, queue: Rc<Queue>, ac
         }
     }
     queue.fail();
+    stream.say_goodbye().await;
     if open && context.stopping.has_begun() {
         activity.delivered().await;
     }
     // The reader may sit in a receive: this ends it.
-    let _ = stream.shutdown(Shutdown::Both);
+    let _ = stream.socket().shutdown(Shutdown::Both);
 }
 
 impl Queue {
@@ -248,6 +296,7 @@ impl Queue {
             serial: Cell::new(0),
             appending: Cell::new(0),
             changed: Notify::new(),
+            is_used: Cell::new(false),
             finished: Cell::new(false),
             broken: Cell::new(false),
             share: Cell::new(reactor::share()),
@@ -264,14 +313,14 @@ impl Queue {
     /// Waits until the next request may be read. The client is not received from meanwhile, so it is asked whether it is there. If
     /// it is gone, and the kernel holds so much of it that its end cannot arrive, an answer finds that out: a request that only
     /// waits is answered early when others have been kept behind it for [`limits::WAITS_BESIDE_MORE`].
-    async fn wait_for_turn(&self, stream: &TcpStream, presence: &Presence, head: Head) {
+    async fn wait_for_turn(&self, stream: &Transport, presence: &Presence, head: Head) {
         let mut turn = pin!(self.wait_until(|| self.may_go_on(head.runs_ahead())));
         if !head.may_be_outdated()
             && reactor::timeout(limits::LEFT_LOOKED_FOR_AFTER, turn.as_mut()).await.is_ok()
         {
             return;
         }
-        let mut left = pin!(stream.peer_left());
+        let mut left = pin!(stream.socket().peer_left());
         let first = select(turn.as_mut(), left.as_mut());
         match reactor::timeout(limits::WAITS_BESIDE_MORE, first).await {
             Ok(Either::Left(_)) => return,
@@ -303,12 +352,12 @@ impl Queue {
 
     /// Waits until the client may go on. It is not received from meanwhile, so it is asked whether it is there: who has gone, or is told
     /// to end, keeps nothing here. What it has sent before is served at once, and counted.
-    async fn unmuted_or_left(&self, context: &Context, stream: &TcpStream, presence: &Presence) {
+    async fn unmuted_or_left(&self, context: &Context, stream: &Transport, presence: &Presence) {
         if self.muted_until.get().is_none() {
             return;
         }
         let unmuted = pin!(self.unmuted(context, presence));
-        if let Either::Right(_) = select(unmuted, pin!(stream.peer_left())).await {
+        if let Either::Right(_) = select(unmuted, pin!(stream.socket().peer_left())).await {
             presence.leave();
         }
     }

@@ -9,7 +9,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use reactor::{PoolBuffer, TcpStream};
+use reactor::PoolBuffer;
 use wire::kafka::ApiKey;
 
 use crate::limits;
@@ -17,6 +17,7 @@ use crate::net::connections::Activity;
 use crate::net::pending::Pending;
 use crate::shard::budgets::requests::{Charge, Of, Share};
 use crate::shard::shard::Shard;
+use crate::transport::Transport;
 
 /// A frame without its length prefix, and the memory it is charged with until it is dropped.
 pub struct Frame {
@@ -59,6 +60,11 @@ impl Head {
         self.key == Some(ApiKey::OffsetCommit)
     }
 
+    /// Whether it begins a login.
+    pub fn logs_in(&self) -> bool {
+        self.key == Some(ApiKey::SaslHandshake)
+    }
+
     /// Whether it begins before the requests before it are answered.
     pub fn runs_ahead(&self) -> bool {
         self.key == Some(ApiKey::Produce)
@@ -78,7 +84,7 @@ pub enum FrameError {
 
 /// Reads frames of one connection.
 pub struct FrameReader {
-    stream: Rc<TcpStream>,
+    stream: Rc<Transport>,
     /// Bytes that arrived behind the last frame.
     pending: Pending,
     /// The same, behind a large frame: never empty, and then nothing is pending.
@@ -90,7 +96,7 @@ pub struct FrameReader {
 
 impl FrameReader {
     /// `frame_bytes_max` is `socket.request.max.bytes`.
-    pub fn new(stream: Rc<TcpStream>, share: Share, frame_bytes_max: usize, shard: Rc<Shard>) -> FrameReader {
+    pub fn new(stream: Rc<Transport>, share: Share, frame_bytes_max: usize, shard: Rc<Shard>) -> FrameReader {
         FrameReader { stream, pending: Pending::default(), block: None, frame_bytes_max, share, shard }
     }
 
@@ -110,6 +116,15 @@ impl FrameReader {
             }
             self.receive_some().await?;
         }
+    }
+
+    /// The next frame, of a login: it is small, and charged to nobody.
+    pub async fn uncharged(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
+        assert!(bytes_max <= limits::FRAME_SMALL_BYTES);
+        let usual = std::mem::replace(&mut self.frame_bytes_max, bytes_max);
+        let head = self.head(|| {}).await;
+        self.frame_bytes_max = usual;
+        self.arrived(head?.len).ok_or(FrameError::Closed)
     }
 
     /// The frame that begins so. `activity`, which waits, is told when the client is waited for.
@@ -223,9 +238,13 @@ impl FrameReader {
     }
 
     async fn receive_some(&mut self) -> Result<(), FrameError> {
-        let received = self.stream.recv().await.map_err(FrameError::Io)?;
-        if !received.is_empty() {
-            self.pending.extend_from_slice(&received);
+        if self
+            .stream
+            .recv(|received| self.pending.extend_from_slice(received))
+            .await
+            .map_err(FrameError::Io)?
+            > 0
+        {
             return Ok(());
         }
         if self.pending.is_empty() {

@@ -20,6 +20,7 @@ use crate::net::admission::{self, Admitted, Pace};
 use crate::net::connection;
 use crate::net::connections::{Activity, Connections};
 use crate::net::neighbour;
+use crate::transport::Transport;
 
 /// Finds out whether the addresses are free, and which port "any" is. The shards' own listeners share their port, so
 /// without this a second broker would quietly take half of the first one's connections.
@@ -116,7 +117,7 @@ async fn serve(
     if let Some(_admitted) = admitted.from(peer.ip()).await {
         connection::serve(context, stream, (peer, listener), connections).await;
     } else {
-        pass_to_cluster(&context, &stream);
+        pass_to_cluster(&context, listener, stream);
         context.shard.metrics.closed(Closed::ConnectionsPerIpMax);
         if context.shard.log_pace.allows() {
             info!(%peer, "connection closed: its address has as many as max.connections.per.ip allows");
@@ -196,9 +197,10 @@ async fn admit(
 }
 
 /// Limits of connections are for clients. Whoever is no node is closed there.
-fn pass_to_cluster(context: &Context, stream: &TcpStream) {
+fn pass_to_cluster(context: &Context, listener: ListenerId, stream: Rc<TcpStream>) {
     if let Some(streams) = &context.streams
-        && let Ok(loose) = stream.give_away()
+        && context.config.takes_nodes_at(listener)
+        && let Ok(loose) = Transport::plain(stream).give_away()
     {
         streams.cluster().let_in(loose, false);
     }
@@ -231,7 +233,7 @@ pub async fn accept(
                     if context.shard.log_pace.allows() {
                         info!(%peer, "connection closed unless it is a node's: max.connections or its rate is reached");
                     }
-                    pass_to_cluster(&context, &stream);
+                    pass_to_cluster(&context, id, stream.into());
                     reactor::give_way().await;
                     continue;
                 };

@@ -3,6 +3,7 @@
 pub mod admission;
 pub mod connection;
 pub mod connections;
+mod entrance;
 pub mod frame_reader;
 pub mod listener;
 mod neighbour;

@@ -6,6 +6,8 @@ use std::ops::Deref;
 use bytes::{Buf, Bytes, BytesMut};
 use wire::kafka::ApiKey;
 
+use crate::limits::FRAME_SMALL_BYTES;
+
 /// See the module.
 #[derive(Default)]
 pub(super) struct Pending {
@@ -16,6 +18,12 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn extend_from_slice(&mut self, arrived: &[u8]) {
+        let (needed, whole) = (self.bytes.len() + arrived.len(), 4 + FRAME_SMALL_BYTES);
+        // Doubled, it might take twice what any frame here needs.
+        if !self.bytes.is_empty() && needed > self.bytes.capacity().max(whole / 2) && needed <= whole {
+            let before = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(whole));
+            self.bytes.extend_from_slice(&before);
+        }
         self.bytes.extend_from_slice(arrived);
     }
 

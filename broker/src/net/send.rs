@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
+use reactor::Elapsed;
 use reactor::limits::SEND_PARTS_MAX;
 use reactor::sync::{Permit, Semaphore};
-use reactor::{Elapsed, TcpStream};
 
 use crate::handlers::Context;
 use crate::handlers::cluster::settings_left::SettingsLeft;
@@ -24,6 +24,7 @@ use crate::limits;
 use crate::net::unread;
 use crate::shard::budgets::bulk;
 use crate::shard::budgets::memory::UnreadAnswer;
+use crate::transport::Transport;
 
 /// What is still to be sent.
 #[derive(Default)]
@@ -49,7 +50,7 @@ pub(super) struct Rest {
 /// client takes nothing, `let_go` is called again and again: it gives back what waits behind them, and says what that keeps.
 pub async fn send_all(
     context: &Rc<Context>,
-    (stream, peer): (&Rc<TcpStream>, SocketAddr),
+    (stream, peer): (&Transport, SocketAddr),
     responses: &mut Vec<Response>,
     let_go: impl Fn() -> usize,
 ) -> std::io::Result<u64> {
@@ -97,8 +98,11 @@ pub async fn send_all(
         }
         // Others wait for work, and must not for this client.
         if at_work.take_if(|since| full || since.elapsed() >= limits::SENT_AS_WORK_MAX).is_some() {
-            rest.counted =
-                Some(context.shard.memory.answers.take_slowly(stream, peer, rest.bytes_beside_records()));
+            rest.counted = Some(context.shard.memory.answers.take_slowly(
+                stream.socket(),
+                peer,
+                rest.bytes_beside_records(),
+            ));
             rest.kept = None;
         }
         if full {
@@ -143,16 +147,17 @@ impl Rest {
     async fn taken(
         &mut self,
         context: &Context,
-        (stream, peer): (&Rc<TcpStream>, SocketAddr),
+        (stream, peer): (&Transport, SocketAddr),
         patience: Duration,
     ) -> Result<std::io::Result<()>, Elapsed> {
-        let mut writable = pin!(reactor::timeout(patience, stream.writable()));
+        let mut writable = pin!(reactor::timeout(patience, stream.socket().writable()));
         if !self.made.is_empty() {
             let wanted = pin!(context.shard.made_answers.wanted());
             if let Either::Left((writable, _)) = select(writable.as_mut(), wanted).await {
                 return writable;
             }
-            self.counted = Some(context.shard.memory.answers.take_slowly(stream, peer, self.own_bytes()));
+            self.counted =
+                Some(context.shard.memory.answers.take_slowly(stream.socket(), peer, self.own_bytes()));
             self.made.clear();
         }
         let writable = writable.await?;

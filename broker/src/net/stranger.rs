@@ -4,7 +4,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use reactor::TcpStream;
+
+use crate::transport::Transport;
 
 const HTTP_ANSWER: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
      This port speaks Kafka's protocol. Metrics and health are on the admin port: see the setting admin.listener, \
@@ -32,7 +33,7 @@ impl Stranger {
     }
 
     /// Answers who can understand it. Only for a connection on which nothing was sent yet.
-    pub(super) async fn answer(self, stream: &TcpStream) {
+    pub(super) async fn answer(self, stream: &Transport) {
         if self == Self::Http {
             // Whoever has gone needs no answer.
             let _ = stream.send(vec![Bytes::from_static(HTTP_ANSWER.as_bytes())]).await;
@@ -44,8 +45,8 @@ impl fmt::Display for Stranger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Http => "HTTP: metrics and health are on the admin port",
-            Self::Tls => "TLS: it is not built yet, clients need security.protocol=PLAINTEXT",
-            Self::Peer => "that of a cluster's nodes, and this one was started without --cluster",
+            Self::Tls => "TLS, and this listener does not",
+            Self::Peer => "that of a cluster's nodes, and this one was started without --cluster, or meets them at another listener",
             Self::Unknown => "unknown",
         })
     }

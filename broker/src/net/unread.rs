@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::{Buf as _, Bytes};
+use reactor::SharedFile;
 use reactor::limits::SEND_PARTS_MAX;
-use reactor::{SharedFile, TcpStream};
 
 use super::send::Rest;
 use crate::handlers::Context;
@@ -19,6 +19,7 @@ use crate::handlers::response::{Home, Part};
 use crate::limits;
 use crate::shard::budgets::bulk;
 use crate::shard::budgets::part_lists::AtLeast;
+use crate::transport::Transport;
 
 /// A piece of an answer that holds nothing that is shared.
 enum Piece {
@@ -39,31 +40,31 @@ enum Piece {
 /// Sends the rest of an answer at the client's pace; how many bytes the whole answer had.
 pub(super) async fn send(
     context: &Rc<Context>,
-    (stream, peer): (&Rc<TcpStream>, SocketAddr),
+    (stream, peer): (&Transport, SocketAddr),
     mut rest: Rest,
     let_go: impl Fn() -> usize,
 ) -> io::Result<u64> {
-    let mut total = rest.sent;
-    let is_begun = total > 0;
-    let mut later = rest.later.take();
+    let (mut total, is_begun, mut later) = (rest.sent, rest.sent > 0, rest.later.take());
     if let Some(later) = &mut later {
         later.let_go();
     }
-    let kept_bytes = later.as_ref().map_or(0, |later| later.kept_bytes());
+    let kept_bytes = later.as_ref().map_or(0, |later| later.kept_bytes()) + stream.unsent_bytes_max();
     let pieces = pieces(rest);
     let own_bytes = pieces.iter().map(|piece| if let Piece::Own(bytes) = piece { bytes.len() } else { 0 });
     let own_bytes = own_bytes.sum::<usize>() + pieces.capacity() * size_of::<Piece>() + kept_bytes;
     // Who was not waited for yet may well take it.
     let answers = &context.shard.memory.answers;
     let unread = if is_begun {
-        answers.leave(stream, peer, own_bytes)
+        answers.leave(stream.socket(), peer, own_bytes)
     } else {
-        answers.take_slowly(stream, peer, own_bytes)
+        answers.take_slowly(stream.socket(), peer, own_bytes)
     };
     let writable = async || {
         loop {
             unread.keeps_behind(let_go());
-            if let Ok(writable) = reactor::timeout(limits::UNREAD_LOOKED_AT_EVERY, stream.writable()).await {
+            if let Ok(writable) =
+                reactor::timeout(limits::UNREAD_LOOKED_AT_EVERY, stream.socket().writable()).await
+            {
                 unread.taken();
                 return writable;
             }
@@ -149,7 +150,7 @@ fn pieces(rest: Rest) -> Vec<Piece> {
 /// Sends of a range of records what the client takes now; how many bytes. Their home remembers what was looked at.
 async fn send_again(
     context: &Rc<Context>,
-    stream: &TcpStream,
+    stream: &Transport,
     home: &mut Home,
     range: std::ops::Range<u64>,
 ) -> io::Result<u64> {

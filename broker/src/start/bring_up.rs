@@ -10,6 +10,7 @@ use storage::DataDir;
 use super::error::StartError;
 use super::on_shard::{Recovered, ShardSetup};
 use super::{check, joining, layout};
+use crate::auth::gate::Gate;
 use crate::cluster::{self, messages::Ask};
 use crate::config::BrokerConfig;
 use crate::config::broker_ids::BrokerIds;
@@ -85,6 +86,8 @@ pub(super) async fn bring_up(
     shards: u32,
     threads: &mut impl Threads,
 ) -> Result<Up, StartError> {
+    let gates = Gate::all(&config).map_err(StartError::Security)?;
+    gates.iter().try_for_each(Gate::keep_fresh).map_err(StartError::Reactor)?;
     let mut data_dir = take_folders(&mut config).await?;
     let dir = data_dir.path().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {
@@ -93,7 +96,8 @@ pub(super) async fn bring_up(
             return Err(ControlError::Cluster(text.to_owned()).into());
         }
         let (config, control, joined) =
-            joining::join(config, &dir, (&addresses, shards), |setup| threads.start_cluster(setup)).await?;
+            joining::join(config, &dir, (&addresses, &gates, shards), |setup| threads.start_cluster(setup))
+                .await?;
         (config, control, Some(joined))
     } else {
         let config = Arc::new(config);
@@ -102,7 +106,8 @@ pub(super) async fn bring_up(
         (config, Control::open(loaded)?, None)
     };
     let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
-    let (mut setups, stops, steps) = shard_setups(&config, &data_dir, &mut control, &addresses, shards)?;
+    let (mut setups, stops, steps) =
+        shard_setups(&config, &data_dir, &mut control, (&addresses, &gates), shards)?;
     threads.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.registered(&mut setups).await?;
@@ -140,7 +145,7 @@ fn shard_setups(
     config: &Arc<BrokerConfig>,
     data_dir: &DataDir,
     control: &mut Control,
-    addresses: &[Addresses],
+    (addresses, gates): (&[Addresses], &[Arc<Gate>]),
     count: u32,
 ) -> Result<Shards, StartError> {
     let (recovered_tx, recovered) = bounded(count as usize);
@@ -170,6 +175,7 @@ fn shard_setups(
             lane,
             addresses: addresses_of(addresses, ShardId(index)),
             brokers: brokers.clone(),
+            gates: gates.to_vec(),
             commit_marks: Arc::clone(&commit_marks),
             claims: Arc::clone(&claims),
             origins,

@@ -50,6 +50,8 @@ pub enum StartError {
         /// What the kernel said.
         error: io::Error,
     },
+    /// A certificate, a key or a way to log in cannot be used.
+    Security(crate::config::ConfigError),
     /// A thread or its ring could not be made.
     Reactor(io::Error),
     /// The data folder, a commit log or a segment.
@@ -78,6 +80,7 @@ impl StartError {
             StartError::NoPorts { .. }
             | StartError::Folder { .. }
             | StartError::OfKafka(_)
+            | StartError::Security(_)
             | StartError::Overlap { .. }
             | StartError::Control(ControlError::OtherNode { .. } | ControlError::Cluster(_)) => true,
             StartError::Listen { error, .. }
@@ -148,6 +151,7 @@ impl fmt::Display for StartError {
                  admin.listener=host:port, or admin.listener=none"
             ),
             StartError::Reactor(error) => write!(f, "cannot start a shard: {error}"),
+            StartError::Security(error) => error.fmt(f),
             StartError::Storage(error) => write!(f, "{error}"),
             StartError::NoData(path) => write!(
                 f,
@@ -184,6 +188,7 @@ impl std::error::Error for StartError {
             | StartError::Overlap { .. }
             | StartError::NoData(_)
             | StartError::OfKafka(_)
+            | StartError::Security(_)
             | StartError::ShardEnded => None,
         }
     }

@@ -11,6 +11,7 @@ use tracing::warn;
 
 use super::error::StartError;
 use super::on_shard::ShardSetup;
+use crate::auth::gate::Gate;
 use crate::cluster::{self, Ends, Folder, Followed};
 use crate::config::BrokerConfig;
 use crate::config::listener::Addresses;
@@ -36,7 +37,7 @@ pub(super) struct Joined {
 pub(super) async fn join(
     mut config: BrokerConfig,
     dir: &Path,
-    (addresses, wanted): (&[Addresses], u32),
+    (addresses, gates, wanted): (&[Addresses], &[Arc<Gate>], u32),
     start: impl FnOnce(cluster::Setup) -> Result<(), StartError>,
 ) -> Result<(Arc<BrokerConfig>, Control, Joined), StartError> {
     let Some(of_cluster) = config.cluster.clone() else { unreachable!("it is of a cluster") };
@@ -44,10 +45,11 @@ pub(super) async fn join(
     let mut membership = Membership::open(dir, wanted)?;
     let told = config.settings.explicit("node.id").map(|_| NodeId(config.server.node_id));
     let (address, life) = (addresses[of_cluster.listener.0].shared, reactor::random_u64());
+    let gate = gates[of_cluster.listener.0].clone();
     let folder =
         Folder { disk: membership.disk, past: membership.past.clone(), last_index: membership.last_index() };
     let (setup, Ends { client, events, followed, founded }) =
-        cluster::Setup::new(of_cluster, address, folder, (told, wanted, life));
+        cluster::Setup::new(of_cluster, (address, gate), folder, (told, wanted, life));
     start(setup)?;
     let founded = founded.await.map_err(|_| StartError::ShardEnded)?.map_err(ControlError::Cluster)?;
     let node = membership.join(founded, told)?.0;

@@ -6,7 +6,7 @@ use async_channel::Receiver;
 
 use crate::handlers::Context;
 use crate::limits::{STALL_LOGGED_EVERY, STALL_LOGGED_FROM};
-use crate::metrics::{Ask, BudgetSnapshot, MemoryUse, ShardSnapshot};
+use crate::metrics::{Ask, BudgetSnapshot, MemoryUse, Metrics, ShardSnapshot};
 use crate::net::connections::Connections;
 use crate::shard::shard::Shard;
 
@@ -32,6 +32,15 @@ pub(super) async fn log_stalls(context: Rc<Context>) {
 
 fn snapshot(context: &Context, connections: &Connections) -> ShardSnapshot {
     let shard = &context.shard;
+    // Those of the node are added up like all others.
+    if shard.index.index() == 0 {
+        let Metrics { open_listeners, certificate_days, .. } = &shard.metrics;
+        open_listeners
+            .change(open_listeners.get(), context.gates.iter().filter(|gate| gate.is_open).count() as u64);
+        let left =
+            context.gates.iter().filter_map(|gate| Some(gate.certificates.as_ref()?.seconds_left() / 86_400));
+        certificate_days.change(certificate_days.get(), left.min().unwrap_or(0));
+    }
     let queued = |lengths: &mut dyn Iterator<Item = usize>| lengths.sum::<usize>() as u64;
     let calls = queued(&mut context.lane.incoming().iter().map(Receiver::len));
     let appends = queued(&mut context.produce_lane.incoming().iter().map(Receiver::len));

@@ -18,6 +18,8 @@ use tracing::{error, info, warn};
 
 use super::error::StartError;
 use super::{layout, observe, producer_expiry, replicas};
+use crate::auth::aside::Aside;
+use crate::auth::gate::Gate;
 use crate::cluster::{self, Followed};
 use crate::config::BrokerConfig;
 use crate::config::listener::ListenerId;
@@ -59,6 +61,7 @@ pub(super) struct ShardSetup {
     pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
     /// By listener.
     pub(super) brokers: Vec<Brokers>,
+    pub(super) gates: Vec<Arc<Gate>>,
     pub(super) commit_marks: Arc<CommitMarks>,
     pub(super) claims: Arc<DiskClaims>,
     pub(super) origins: Origins,
@@ -183,6 +186,8 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
         advertised_brokers: setup.brokers.clone(),
         quota_buckets: QuotaBuckets::default(),
         origins: setup.origins,
+        gates: setup.gates.clone(),
+        aside: Aside::of_shard(setup.index),
         stopping: Stopping::default(),
     });
     replicas::take_all(&context, image).await;

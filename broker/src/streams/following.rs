@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::select;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
-use reactor::{Pace, Priority, Shutdown, Task, TcpStream};
+use reactor::{Pace, Priority, Shutdown, Task};
 use storage::types::{LeaderEpoch, LogId, Offset};
 use storage::{Append, Purpose, Source, StageError, StorageError};
 use tracing::warn;
@@ -23,11 +23,12 @@ use super::{Replica, Streams};
 use crate::cluster::{Followed, frame};
 use crate::limits::{CLEANED_TOLD_EVERY, IMAGE_WAITED_FOR, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX};
 use crate::shard::partition::Role;
+use crate::transport::Transport;
 
 /// One connection.
 struct Following {
     streams: Rc<Streams>,
-    connection: Rc<TcpStream>,
+    connection: Rc<Transport>,
     number: u64,
     /// Frames that are read and not done with: as many as the leader's window has.
     frames: RefCell<VecDeque<Vec<Awaited>>>,
@@ -141,13 +142,13 @@ impl Opened {
 
 /// Serves the streams that come to this shard; of each leading shard the newest.
 pub(super) async fn accept(streams: Rc<Streams>, followed: Receiver<Followed>) {
-    let mut newest: BTreeMap<_, std::rc::Weak<TcpStream>> = BTreeMap::new();
+    let mut newest: BTreeMap<_, std::rc::Weak<Transport>> = BTreeMap::new();
     while let Ok(Followed { from, stream }) = followed.recv().await {
-        let connection = Rc::new(TcpStream::take_over(stream));
+        let connection = Rc::new(Transport::take_over(stream));
         if let Some(before) =
             newest.insert(from, Rc::downgrade(&connection)).and_then(|before| before.upgrade())
         {
-            let _ = before.shutdown(Shutdown::Both);
+            let _ = before.socket().shutdown(Shutdown::Both);
         }
         let (streams, number) = (Rc::clone(&streams), streams.next_number());
         let following = Following {

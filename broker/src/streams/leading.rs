@@ -13,7 +13,7 @@ use futures_util::future::select;
 use indexmap::IndexSet;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
-use reactor::{Instant, Pace, Priority, TcpStream};
+use reactor::{Instant, Pace, Priority};
 use storage::types::{LogId, Offset};
 
 use super::feeding::{self, ColdRead, Frame, Left};
@@ -24,6 +24,7 @@ use crate::cluster::frame;
 use crate::limits::{
     DIAL_PAUSE, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX, STREAM_COLD_ONE_IN, STREAM_WINDOW_BYTES,
 };
+use crate::transport::Transport;
 
 type Fed = (Rc<Led>, Rc<Copy>);
 
@@ -117,7 +118,7 @@ impl Stream {
         self.copies.borrow().get(&log).cloned()
     }
 
-    async fn send_all(&self, streams: &Streams, connection: &TcpStream) -> io::Result<()> {
+    async fn send_all(&self, streams: &Streams, connection: &Transport) -> io::Result<()> {
         loop {
             let has_room = self.unanswered_bytes.get() < STREAM_WINDOW_BYTES.count();
             if !has_room || (self.due.borrow().order.is_empty() && !self.may_send_cold()) {
@@ -189,7 +190,7 @@ impl Stream {
         }
     }
 
-    async fn hear_all(&self, streams: &Streams, connection: &TcpStream) -> io::Result<()> {
+    async fn hear_all(&self, streams: &Streams, connection: &Transport) -> io::Result<()> {
         loop {
             let (Up { done, items }, _) = frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
             let mut pace = Pace::every(PARTITIONS_STEP);
@@ -234,7 +235,7 @@ async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
         if let Some(connection) =
             if is_live { streams.cluster.dial(streams.shard.index, peer).await } else { None }
         {
-            let connection = TcpStream::take_over(connection);
+            let connection = Transport::take_over(connection);
             stream.open_since.set(Some(reactor::now()));
             stream.for_each(|_, copy| stream.offer(copy.log)).await;
             let (sending, hearing) =

@@ -11,6 +11,7 @@ use wire::kafka::alter_partition_reassignments::{
 use wire::kafka::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
+use wire::kafka::alter_user_scram_credentials::AlterUserScramCredentialsRequest;
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::batch_builder::{BatchBuilder, Producer};
 use wire::kafka::compression::Codec;
@@ -135,6 +136,10 @@ fn what_one_node_has_nothing_of_is_answered_as_by_kafka() {
         |_, answer| {
             answer.results.sort_by_key(|result| result.user.clone());
         },
+    );
+    client.is_answered_as_by_kafka::<AlterUserScramCredentialsRequest>(
+        "alter_user_scram_credentials",
+        |_, _| {},
     );
     client.is_answered_as_by_kafka::<DescribeTransactionsRequest>("describe_transactions", |_, _| {});
     client.is_answered_as_by_kafka::<ListTransactionsRequest>("list_transactions", |asked, answer| {

@@ -117,8 +117,8 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
 const FLOORS: [&[&str]; 12] = [
     &["lib", "ids", "metrics"],
     &["config", "limits"],
-    &["session", "quorum", "replication"],
-    &["metadata"],
+    &["auth", "session", "quorum", "replication"],
+    &["metadata", "transport"],
     &["cluster"],
     &["args", "control"],
     &["cli", "shard"],

@@ -4,8 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use ring::rand::{SecureRandom as _, SystemRandom};
-
-use super::scram::{Hash, Scram};
+use wire::scram::Hash;
+use wire::scram::client::Scram;
 
 /// How a client proves who it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

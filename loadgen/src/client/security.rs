@@ -55,8 +55,7 @@ impl Tls {
             let added = roots.add(certificate);
             added.map_err(|error| cannot_use(ca, &error))?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| cannot_use(ca, &error))?.with_root_certificates(roots);
         let config = match own {
             None => builder.with_no_client_auth(),
@@ -73,6 +72,11 @@ impl Tls {
         };
         Ok(Self { config: Arc::new(config), name: name.map(parse).transpose()? })
     }
+}
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange: decision 0026")]
+pub(super) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientError> {

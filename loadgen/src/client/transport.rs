@@ -235,7 +235,7 @@ mod tests {
 
     /// Greets one client and gives back what it sends, `LARGE` bytes at a time, until it goes.
     fn echo() -> (SocketAddr, JoinHandle<()>) {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::client::security::provider();
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let chain =

@@ -149,10 +149,10 @@ class Corelane(Broker):
     def __init__(self, work, port, binary, options=()):
         super().__init__(work, port)
         self.binary, self.options = str(pathlib.Path(binary).resolve()), list(options)
+        self.listen = f"127.0.0.1:{port}"
 
     def command(self):
-        address = f"127.0.0.1:{self.port}"
-        where = ["--data", str(self.data), "--listen", address, "--set", "admin.listener=none"]
+        where = ["--data", str(self.data), "--listen", self.listen, "--set", "admin.listener=none"]
         return [self.binary, *where, *self.options]
 
     def version(self):

@@ -170,6 +170,12 @@ impl Resource<'_> {
     }
 
     fn definition(&self, name: &str) -> Result<&'static Definition, Refusal> {
+        if matches!(self, Self::Broker(_)) && name.starts_with("listener.name.") {
+            let text = format!(
+                "Cannot update these configs dynamically: [{name}]. For new certificates replace their files."
+            );
+            return Err(Refusal::new(ErrorCode::InvalidRequest, text));
+        }
         let (kind, found) = match self {
             Self::Topic(_) => ("topic", topic_config::find(name)),
             Self::Broker(_) => ("broker", config::find(name)),

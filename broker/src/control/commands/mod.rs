@@ -2,6 +2,7 @@
 
 pub mod alter_client_quotas;
 pub mod alter_configs;
+pub mod alter_user;
 pub mod change_cluster;
 pub mod change_replicas;
 pub mod create_partitions;

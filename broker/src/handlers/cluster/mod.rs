@@ -1,6 +1,5 @@
 //! Requests about brokers, their disks, settings, quotas and users.
 
-pub mod acls;
 pub mod alter_configs;
 pub mod alter_replica_log_dirs;
 pub mod client_quotas;
@@ -10,6 +9,5 @@ pub mod describe_log_dirs;
 pub mod features;
 pub mod list_config_resources;
 pub mod quorum;
-pub mod scram_credentials;
 pub mod settings_left;
 pub mod voters;

@@ -15,12 +15,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use reactor::metrics::Level;
 use reactor::sync::{Sender, oneshot};
-use reactor::{PoolBuffer, Priority, TcpStream};
+use reactor::{PoolBuffer, Priority};
 use storage::Origin;
 use storage::fair_line::FairLine;
 
 use super::requests::Share;
 use crate::limits;
+use crate::transport::Transport;
 
 /// The places of a shard, of sends or of receives.
 #[derive(Default)]
@@ -109,7 +110,7 @@ impl Places {
     /// Receives behind what `buffer` holds until so many bytes have come, or the client sends no more. How many came.
     pub async fn receive(
         self: &Rc<Self>,
-        (stream, share): (&TcpStream, &Share),
+        (stream, share): (&Transport, &Share),
         buffer: PoolBuffer,
         bytes: usize,
     ) -> (io::Result<usize>, PoolBuffer) {
@@ -127,7 +128,7 @@ impl Places {
     /// for all who wait for it.
     async fn receive_what_is_there(
         self: &Rc<Self>,
-        (stream, share): (&TcpStream, &Share),
+        (stream, share): (&Transport, &Share),
         mut buffer: PoolBuffer,
         bytes: usize,
     ) -> (io::Result<usize>, PoolBuffer) {

@@ -12,7 +12,7 @@ from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.structs import OffsetAndMetadata
 
 sys.path.append(str(Path(__file__).parent.parent / "kafka-python"))
-from records import BOOTSTRAP, BROKERS, CODECS, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, shapes  # noqa: E402
+from records import BROKERS, CODECS, CONNECT, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, shapes  # noqa: E402
 
 logging.disable(logging.CRITICAL)
 
@@ -225,7 +225,7 @@ class Suite:
 async def send(t, records, **config):
     """Sends and fills in the offsets that the broker answered."""
     config = {"linger_ms": 5, "max_request_size": 8_000_000, **config}
-    producer = AIOKafkaProducer(bootstrap_servers=BOOTSTRAP, **config)
+    producer = AIOKafkaProducer(**CONNECT, **config)
     await producer.start()
     try:
         futures = [
@@ -242,7 +242,7 @@ async def send(t, records, **config):
 
 def consumer(**config):
     config = {"auto_offset_reset": "earliest", "enable_auto_commit": False, "fetch_max_wait_ms": 50, **config}
-    return AIOKafkaConsumer(bootstrap_servers=BOOTSTRAP, **config)
+    return AIOKafkaConsumer(**CONNECT, **config)
 
 
 async def member(t, group, **config):
@@ -295,7 +295,7 @@ async def settle(what, *wanted):
 
 async def main():
     checks = Checks()
-    admin = AIOKafkaAdminClient(bootstrap_servers=BOOTSTRAP)
+    admin = AIOKafkaAdminClient(**CONNECT)
     await admin.start()
     suite = Suite(admin)
     await checks.run_async("describe cluster", suite.describe_cluster)

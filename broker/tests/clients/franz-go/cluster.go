@@ -5,11 +5,13 @@ import (
 	"context"
 	"fmt"
 	"math/rand"
+	"os"
 	"strconv"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 const patience = 20 * time.Second
@@ -32,6 +34,10 @@ func client(opts ...kgo.Opt) *kgo.Client {
 		kgo.SeedBrokers(bootstrap), kgo.FetchMaxWait(50 * time.Millisecond), kgo.ProducerBatchMaxBytes(8 << 20),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(100_000),
 		kgo.MetadataMinAge(50 * time.Millisecond), kgo.MetadataMaxAge(time.Second),
+	}
+	if file := os.Getenv("CA_FILE"); file != "" {
+		must(os.Setenv("SSL_CERT_FILE", file), "trust")
+		base = append(base, kgo.DialTLS(), kgo.SASL(scram.Auth{User: "suite", Pass: "secret"}.AsSha512Mechanism()))
 	}
 	c, err := kgo.NewClient(append(base, opts...)...)
 	must(err, "client")

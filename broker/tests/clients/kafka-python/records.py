@@ -1,6 +1,7 @@
 """Checks that print a line each, and records compared to the last byte; shared with the aiokafka suite."""
 
 import os
+import ssl
 import sys
 import time
 import traceback
@@ -8,6 +9,10 @@ from dataclasses import dataclass, field
 
 PATIENCE_S = 20
 BOOTSTRAP = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("BOOTSTRAP", "127.0.0.1:9092")
+CONNECT = {"bootstrap_servers": BOOTSTRAP}
+if "CA_FILE" in os.environ:
+    CONNECT |= {"security_protocol": "SASL_SSL", "ssl_context": ssl.create_default_context(cafile=os.environ["CA_FILE"])}
+    CONNECT |= {"sasl_mechanism": "SCRAM-SHA-256", "sasl_plain_username": "suite", "sasl_plain_password": "secret"}
 # How many brokers the cluster has.
 BROKERS = int(os.environ.get("BROKERS", "1"))
 REPLICAS = int(os.environ.get("REPLICAS", "1"))

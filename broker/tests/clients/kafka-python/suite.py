@@ -8,10 +8,10 @@ from kafka import errors
 from kafka.admin import ConfigResource, ConfigResourceType
 from kafka.structs import OffsetAndMetadata
 
-from records import BOOTSTRAP, BROKERS, CODECS, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, raises, shapes
+from records import BROKERS, CODECS, CONNECT, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, raises, shapes
 
 logging.disable(logging.CRITICAL)
-admin = KafkaAdminClient(bootstrap_servers=BOOTSTRAP)
+admin = KafkaAdminClient(**CONNECT)
 
 
 def name(n):
@@ -35,7 +35,7 @@ def topic(n, partitions, configs=None):
 def send(t, records, **config):
     """Sends and fills in the offsets that the broker answered."""
     config = {"linger_ms": 5, "max_request_size": 8_000_000, **config}
-    producer = KafkaProducer(bootstrap_servers=BOOTSTRAP, **config)
+    producer = KafkaProducer(**CONNECT, **config)
     try:
         futures = [
             producer.send(t, r.value, r.key, r.headers or None, r.partition, r.timestamp) for r in records
@@ -51,7 +51,7 @@ def send(t, records, **config):
 
 def consumer(**config):
     config = {"auto_offset_reset": "earliest", "enable_auto_commit": False, "fetch_max_wait_ms": 50, **config}
-    return KafkaConsumer(bootstrap_servers=BOOTSTRAP, **config)
+    return KafkaConsumer(**CONNECT, **config)
 
 
 def record_of(m):
@@ -149,7 +149,7 @@ def many_small():
 
 def placement():
     t = topic("placement", 7)
-    producer = KafkaProducer(bootstrap_servers=BOOTSTRAP)
+    producer = KafkaProducer(**CONNECT)
     futures = [producer.send(t, b"x", b"user-%d" % (i % 30)) for i in range(300)]
     producer.close()
     answered = [f.get(PATIENCE_S).partition for f in futures]

@@ -16,6 +16,10 @@ CompressionCodecs[CompressionTypes.Snappy] = snappy
 const kafka = new Kafka({
   clientId: 'kafkajs-suite',
   brokers: [broker],
+  ...(process.env.CA_FILE && {
+    ssl: { ca: require('fs').readFileSync(process.env.CA_FILE) },
+    sasl: { mechanism: 'scram-sha-256', username: 'suite', password: 'secret' },
+  }),
   logLevel: logLevel.NOTHING,
   retry: { initialRetryTime: 50, retries: 12 },
 })

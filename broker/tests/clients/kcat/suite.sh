@@ -5,6 +5,8 @@ cd "$(dirname "$0")"
 source ../checks.sh
 
 K=(timeout 25 kcat -b "$BOOTSTRAP" -X broker.address.family=v4 -q)
+[ -z "${CA_FILE:-}" ] ||
+    K+=(-X security.protocol=SASL_SSL -X "ssl.ca.location=$CA_FILE" -X sasl.mechanism=SCRAM-SHA-512 -X sasl.username=suite -X sasl.password=secret)
 
 topic() { echo "kcat-$1-$RUN"; }
 

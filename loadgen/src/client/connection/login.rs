@@ -122,8 +122,11 @@ async fn log_in(shared: &Rc<Shared>, login: &Login) -> Result<Option<Duration>, 
     let mechanism = Str::from_static(login.mechanism.name());
     let offered = shared.call(&SaslHandshakeRequest { mechanism }).await?;
     if offered.error_code != 0 {
+        if offered.mechanisms.is_empty() {
+            return Err(failed("it offers no login".to_owned()));
+        }
         let known: Vec<&str> = offered.mechanisms.iter().map(Str::as_str).collect();
-        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        let known = known.join(", ");
         return Err(failed(format!("it does not offer {}, but {known}", login.mechanism.name())));
     }
     let mut exchange = login.begin();

@@ -43,6 +43,11 @@ def security():
         ask("DeleteAcls", version, {"filters": [wanted, wanted]})
     for users in (None, [], ["a"], ["a", "b", "a", ""]):
         ask("DescribeUserScramCredentials", 0, {"users": users and [{"name": name} for name in users]})
+    gone = {"name": "a", "mechanism": 1}
+    new = {**gone, "iterations": 4096, "salt": b"salt", "saltedPassword": bytes(32)}
+    wrong = [([], [{**new, **field}]) for field in ({"name": ""}, {"mechanism": 0}, {"iterations": 4095}, {"iterations": 16385})]
+    for deletions, upsertions in (*wrong, ([], []), ([gone], []), ([], [new]), ([gone], [new]), ([gone], [])):
+        ask("AlterUserScramCredentials", 0, {"deletions": deletions, "upsertions": upsertions})
 
 
 def replicas():

@@ -46,6 +46,11 @@ final class Cluster {
     Map<String, Object> config(Map<String, Object> extra) {
         Map<String, Object> config = new HashMap<>();
         config.put("bootstrap.servers", bootstrap);
+        if (System.getenv("CA_FILE") != null) {
+            config.putAll(Map.of("security.protocol", "SASL_SSL", "ssl.truststore.type", "PEM",
+                "ssl.truststore.location", System.getenv("CA_FILE"), "sasl.mechanism", "SCRAM-SHA-512", "sasl.jaas.config",
+                "org.apache.kafka.common.security.scram.ScramLoginModule required username=suite password=secret;"));
+        }
         config.put("request.timeout.ms", 15000);
         config.put("default.api.timeout.ms", 20000);
         config.putAll(extra);

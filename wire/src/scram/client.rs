@@ -1,49 +1,19 @@
-//! SCRAM, the client's side (RFC 5802, and RFC 7677 for SHA-256): proves that it knows the password without sending it, and asks
-//! the same proof of the broker. A state machine: the broker's messages in, ours out.
+//! The client's side. A state machine: the broker's messages in, ours out.
 
 use std::num::NonZeroU32;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ring::{digest, hmac, pbkdf2};
+use subtle::ConstantTimeEq as _;
 
+use super::{Credential, Hash};
 use crate::limits::SCRAM_ITERATIONS_MAX;
 
 /// The header that says: no channel binding (`n,,`), in base64.
 const NO_BINDING: &str = "biws";
 
-/// The hash that a mechanism is built on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hash {
-    Sha256,
-    Sha512,
-}
-
-impl Hash {
-    fn hmac(self) -> hmac::Algorithm {
-        match self {
-            Self::Sha256 => hmac::HMAC_SHA256,
-            Self::Sha512 => hmac::HMAC_SHA512,
-        }
-    }
-
-    fn pbkdf2(self) -> pbkdf2::Algorithm {
-        match self {
-            Self::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
-            Self::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
-        }
-    }
-
-    fn digest(self) -> &'static digest::Algorithm {
-        match self {
-            Self::Sha256 => &digest::SHA256,
-            Self::Sha512 => &digest::SHA512,
-        }
-    }
-}
-
 /// The exchange so far.
-pub(crate) struct Scram {
+pub struct Scram {
     hash: Hash,
     /// `n=USER,r=NONCE`.
     first: String,
@@ -54,35 +24,35 @@ pub(crate) struct Scram {
 enum State {
     /// The salt is due.
     Salt,
-    /// The broker's proof is due: this text, signed with this key.
-    Proof { key: hmac::Key, signed: String },
+    /// The broker's proof is due: this.
+    Proof(Vec<u8>),
 }
 
 impl Scram {
     /// `nonce` is chance in printable letters without a comma.
-    pub(crate) fn new(hash: Hash, user: &str, nonce: String) -> Self {
+    pub fn new(hash: Hash, user: &str, nonce: String) -> Self {
         // The two letters that mean something in these messages.
         let user = user.replace('=', "=3D").replace(',', "=2C");
         Self { hash, first: format!("n={user},r={nonce}"), nonce, state: State::Salt }
     }
 
     /// The message that begins.
-    pub(crate) fn begin(&self) -> String {
+    pub fn begin(&self) -> String {
         format!("n,,{}", self.first)
     }
 
     /// The answer to a message of the broker; `None` at the end, when it has proven to know the password too.
-    pub(crate) fn answer(&mut self, message: &[u8], password: &str) -> Result<Option<String>, String> {
+    pub fn answer(&mut self, message: &[u8], password: &str) -> Result<Option<String>, String> {
         let message = std::str::from_utf8(message).map_err(|_| "it sent a message that is no text")?;
         if let Some(refusal) = attribute(message, 'e') {
             return Err(format!("it refused the proof: {refusal}"));
         }
         match &self.state {
             State::Salt => self.prove(message, password).map(Some),
-            State::Proof { key, signed } => {
+            State::Proof(due) => {
                 let proof = attribute(message, 'v').and_then(|proof| BASE64.decode(proof).ok());
                 let proof = proof.ok_or("it sent no proof of its own")?;
-                let proven = hmac::verify(key, signed.as_bytes(), &proof).is_ok();
+                let proven = bool::from(due.ct_eq(&proof));
                 if proven { Ok(None) } else { Err("it does not know the password itself".to_owned()) }
             }
         }
@@ -99,18 +69,12 @@ impl Scram {
         let iterations = iterations.filter(|count| count.get() <= SCRAM_ITERATIONS_MAX);
         let iterations = iterations.ok_or("it sent no number of iterations that could be meant")?;
 
-        let mut salted = vec![0; self.hash.digest().output_len()];
-        pbkdf2::derive(self.hash.pbkdf2(), iterations, &salt, password.as_bytes(), &mut salted);
-        let salted = hmac::Key::new(self.hash.hmac(), &salted);
-        let client_key = hmac::sign(&salted, b"Client Key");
-        let stored_key = digest::digest(self.hash.digest(), client_key.as_ref());
+        let salted = self.hash.salted(password, (&salt, iterations));
+        let credential = Credential::new(self.hash, (&salt, iterations), &salted);
         let without_proof = format!("c={NO_BINDING},r={nonce}");
         let signed = format!("{},{message},{without_proof}", self.first);
-        let signature = hmac::sign(&hmac::Key::new(self.hash.hmac(), stored_key.as_ref()), signed.as_bytes());
-        let proof: Vec<u8> =
-            client_key.as_ref().iter().zip(signature.as_ref()).map(|(key, mask)| key ^ mask).collect();
-        let server_key = hmac::sign(&salted, b"Server Key");
-        self.state = State::Proof { key: hmac::Key::new(self.hash.hmac(), server_key.as_ref()), signed };
+        let proof = credential.masked(&self.hash.client_key(&salted), &signed);
+        self.state = State::Proof(self.hash.sign(&credential.server_key, &signed));
         Ok(format!("{without_proof},p={}", BASE64.encode(proof)))
     }
 }

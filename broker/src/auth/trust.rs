@@ -1,0 +1,112 @@
+//! Whom the calling end of TLS believes: a node that calls another, and the command line.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_cert::Certificate;
+use x509_cert::der::Decode as _;
+
+/// Whether a certificate must have the name that is called.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Names {
+    /// It must.
+    Checked,
+    /// An empty `ssl.endpoint.identification.algorithm`.
+    Any,
+}
+
+/// A certificate is believed if one of the trusted ones vouches for it or, as by OpenSSL and Java, if it is one of them.
+#[derive(Debug)]
+pub struct Trust {
+    trusted: Vec<CertificateDer<'static>>,
+    roots: RootCertStore,
+    names: Names,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Trust {
+    /// In these; else in those of the system.
+    pub fn new(trusted: Option<Vec<CertificateDer<'static>>>, names: Names) -> Arc<Self> {
+        let (trusted, mut roots) = (trusted.unwrap_or_else(of_system), RootCertStore::empty());
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let algorithms = provider().signature_verification_algorithms;
+        Arc::new(Self { trusted, roots, names, algorithms })
+    }
+}
+
+/// The cryptography of all TLS.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange: decision 0026")]
+pub fn provider() -> crypto::CryptoProvider {
+    crypto::ring::default_provider()
+}
+
+/// Those of `SSL_CERT_FILE` and `SSL_CERT_DIR`, or where the distribution keeps them.
+pub fn of_system() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
+}
+
+/// The host of `host:port`.
+pub fn name_of(address: &str) -> std::io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)
+}
+
+/// From when until when a certificate holds, in seconds since 1970.
+pub(super) fn validity(certificate: &[u8]) -> Option<std::ops::RangeInclusive<u64>> {
+    let validity = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
+    Some(validity.not_before.to_unix_duration().as_secs()..=validity.not_after.to_unix_duration().as_secs())
+}
+
+impl ServerCertVerifier for Trust {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(own)?;
+        if !(self.trusted.contains(own) && validity(own).is_some_and(|times| times.contains(&now.as_secs())))
+        {
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                between,
+                now,
+                self.algorithms.all,
+            )?;
+        }
+        if self.names == Names::Checked {
+            verify_server_name(&parsed, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, own, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, own, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

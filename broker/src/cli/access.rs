@@ -1,0 +1,131 @@
+//! TLS and the login of a command: the same for all of its connections.
+
+use std::io::{self, BufRead as _, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+use super::error::CliError;
+use crate::args::security::SecurityArgs;
+use crate::auth::pem;
+use crate::auth::trust::{self, Names, Trust};
+
+static ACCESS: OnceLock<Access> = OnceLock::new();
+
+struct Access {
+    tls: Option<Arc<ClientConfig>>,
+    login: Option<Login>,
+}
+
+pub(super) struct Login {
+    pub(super) mechanism: String,
+    pub(super) user: String,
+    pub(super) password: String,
+}
+
+/// A socket, with TLS if the command speaks that.
+#[derive(Debug)]
+pub(super) enum Stream {
+    Plain(TcpStream),
+    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
+}
+
+/// Reads the files, before the first connection.
+pub(super) fn set(args: &SecurityArgs) -> Result<(), CliError> {
+    let tls =
+        (args.tls || args.tls_ca.is_some() || args.tls_cert.is_some()).then(|| tls(args)).transpose()?;
+    let login = match (&args.sasl_user, &args.sasl_password_file) {
+        (Some(user), Some(file)) => Some(Login {
+            mechanism: args.sasl_mechanism.clone(),
+            user: user.clone(),
+            password: password(file)?,
+        }),
+        _ => None,
+    };
+    ACCESS.get_or_init(|| Access { tls, login });
+    Ok(())
+}
+
+pub(super) fn login() -> Option<&'static Login> {
+    ACCESS.get()?.login.as_ref()
+}
+
+/// The first line of a file.
+pub(super) fn password(file: &Path) -> Result<String, CliError> {
+    let first = std::fs::File::open(file)
+        .and_then(|file| io::BufReader::new(file.take(1 << 16)).lines().next().transpose());
+    let first = first.map_err(|error| cannot_use(file, &error.to_string()))?;
+    first
+        .filter(|line| !line.is_empty())
+        .ok_or_else(|| cannot_use(file, "it has no password in its first line"))
+}
+
+fn tls(args: &SecurityArgs) -> Result<Arc<ClientConfig>, CliError> {
+    let trusted = args.tls_ca.as_deref().map(|file| parsed(file, pem::certificates)).transpose()?;
+    let builder = ClientConfig::builder_with_provider(trust::provider().into());
+    let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(Trust::new(trusted, Names::Checked));
+    let Some(own) = &args.tls_cert else { return Ok(builder.with_no_client_auth().into()) };
+    let (chain, key) =
+        (parsed(own, pem::certificates)?, parsed(args.tls_key.as_ref().unwrap_or(own), pem::key)?);
+    builder
+        .with_client_auth_cert(chain, key)
+        .map(Arc::new)
+        .map_err(|error| cannot_use(own, &pem::explain(&error)))
+}
+
+fn parsed<T>(file: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<T, CliError> {
+    pem::read(file).and_then(|text| parse(&text)).map_err(|why| cannot_use(file, &why))
+}
+
+fn cannot_use(file: &Path, why: &str) -> CliError {
+    CliError::Usage(format!("cannot use {}: {why}", file.display()))
+}
+
+impl Stream {
+    /// The handshake comes with the first write.
+    pub(super) fn new(socket: TcpStream, address: &str) -> io::Result<Self> {
+        let Some(config) = ACCESS.get().and_then(|access| access.tls.clone()) else {
+            return Ok(Self::Plain(socket));
+        };
+        let connection = ClientConnection::new(config, trust::name_of(address)?).map_err(io::Error::other)?;
+        Ok(Self::Tls(Box::new(StreamOwned::new(connection, socket))))
+    }
+
+    pub(super) fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => &stream.sock,
+        }
+    }
+
+    pub(super) fn is_handshaking(&self) -> bool {
+        matches!(self, Self::Tls(stream) if stream.conn.is_handshaking())
+    }
+
+    /// Waits for something to read, if only the end.
+    pub(super) fn peek(&mut self) -> io::Result<()> {
+        match self {
+            Self::Plain(socket) => socket.peek(&mut [0]).map(drop),
+            Self::Tls(stream) => stream.fill_buf().map(drop),
+        }
+    }
+
+    pub(super) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Plain(socket) => socket.write_all(bytes),
+            Self::Tls(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
+        }
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(socket) => socket.read(buffer),
+            Self::Tls(stream) => stream.read(buffer),
+        }
+    }
+}

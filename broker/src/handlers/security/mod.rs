@@ -1,0 +1,6 @@
+//! Logins, users and their rights.
+
+pub mod acls;
+mod exchange;
+pub mod login;
+pub mod scram_credentials;
