@@ -565,8 +565,14 @@ pub const QUORUM_APPEND_BYTES: Knob = Knob::new("QUORUM_APPEND_BYTES", 1 << 20, 
 
 /// For the handshake of TLS and the login together, and for a login that is renewed.
 pub const LOGIN_WITHIN: Duration = Duration::from_secs(10);
-/// A frame of a login: tokens are the longest.
-pub const LOGIN_FRAME_BYTES_MAX: usize = 16 << 10;
+/// Who has not got in after so long gives way when `max.connections` is reached.
+pub const STRANGER_GIVES_WAY_AFTER: Duration = Duration::from_secs(1);
+/// A frame of a login,
+pub const LOGIN_FRAME_BYTES_MAX: usize = 4 << 10;
+/// and one with a token.
+pub const TOKEN_FRAME_BYTES_MAX: usize = 16 << 10;
+/// Certificates behind the own one of the other end. Every order of them may be tried.
+pub const INTERMEDIATES_MAX: usize = 5;
 /// Frames of one login.
 pub const LOGIN_FRAMES_MAX: usize = 8;
 /// The name of a user.

@@ -63,6 +63,8 @@ pub struct StoreOptions {
     /// Whether this shard must have been here before, once any log was issued: a folder without its checkpoint is
     /// refused then.
     pub known: Known,
+    /// Other nodes count on what it has had, so nobody is told how to go on without that.
+    pub is_of_a_cluster: bool,
     /// Past the page cache or not.
     pub direct: Direct,
     /// How commits are made durable.
@@ -101,6 +103,7 @@ impl StoreOptions {
             tail_bytes: 64 << 20,
             free_bytes_min: 64 << 20,
             known: Known::Perhaps,
+            is_of_a_cluster: false,
             direct: Direct::Required,
             sync: SyncChoice::Auto,
             producer_bytes_max: PRODUCER_BYTES_MAX,

@@ -489,11 +489,14 @@ async fn refuse_older_copy(
         return Ok(());
     }
     let (first, note) = (chain.sequence + 1, reached::path_of(options));
+    let way_on = if options.is_of_a_cluster {
+        "remove no file, or the other nodes may lose these records too: start this one on empty folders, and run `corelane cluster replace`".to_owned()
+    } else {
+        format!("a start may go on without these records when {} is removed", note.display())
+    };
     let what = format!(
         "commits {first} to {reached} were acknowledged and are missing: this commit log is an older copy of the one that the data \
-         folder was used with last, or its disk has lost them. If they cannot be \
-         had back, a start may go on without these records when {} is removed",
-        note.display()
+         folder was used with last, or its disk has lost them. If they cannot be had back, {way_on}"
     );
     Err(StorageError::corrupt(options.ring_dir(), what))
 }

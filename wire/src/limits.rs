@@ -3,7 +3,7 @@
 /// Iterations of a SCRAM password hash that a broker may ask of a client; beyond that it would only waste its time.
 pub const SCRAM_ITERATIONS_MAX: u32 = 1_000_000;
 /// A client's message of SCRAM.
-pub const SCRAM_MESSAGE_BYTES_MAX: usize = 4 << 10;
+pub const SCRAM_MESSAGE_BYTES_MAX: usize = 2 << 10;
 
 /// Heap that the arrays of one decoded message may take, in bytes.
 ///

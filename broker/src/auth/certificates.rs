@@ -2,6 +2,7 @@
 //! on, and what cannot be used leaves the old in place.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,7 +14,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 
 use super::mapping_rules::MappingRules;
-use super::trust::{self, Names, Trust};
+use super::trust::{self, Names, ShortChains, Trust};
 use super::{distinguished_name, pem};
 use crate::config::security::{ClientAuth, Fault, Password, SecuritySettings};
 
@@ -31,8 +32,8 @@ struct InUse {
     texts: Texts,
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
-    /// In seconds since 1970.
-    ends_at: u64,
+    /// When all of the chain hold, in seconds since 1970.
+    holds: Range<u64>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -66,13 +67,13 @@ impl Certificates {
         }
         let new = InUse::of(&self.settings, texts, self.is_of_nodes)?;
         if new.seconds_left() == 0 && old.seconds_left() > 0 {
-            return Err((new.texts.chain.0, "the certificate has expired".to_owned()));
+            return Err((new.texts.chain.0, "a certificate has expired, or does not hold yet".to_owned()));
         }
         *self.in_use.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
         Ok(true)
     }
 
-    /// Until the certificate expires.
+    /// Until the first of the chain expires; none before all hold.
     pub fn seconds_left(&self) -> u64 {
         self.in_use().seconds_left()
     }
@@ -167,8 +168,10 @@ impl InUse {
             // A session that is resumed again and again would outlive its certificate.
             (server.session_storage, server.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
         }
-        let ends_at = trust::validity(&chain[0]).map(|times| *times.end());
-        let ends_at = ends_at.ok_or((texts.chain.0, "the certificate cannot be read".to_owned()))?;
+        let holds = chain.iter().try_fold(0..u64::MAX, |all, each| {
+            trust::validity(each).map(|own| all.start.max(own.start)..all.end.min(own.end))
+        });
+        let holds = holds.ok_or((texts.chain.0, "the certificate cannot be read".to_owned()))?;
         let client = || {
             let names = if settings.identification.is_empty() { Names::Any } else { Names::Checked };
             let builder = ClientConfig::builder_with_provider(provider)
@@ -178,11 +181,12 @@ impl InUse {
             builder.with_client_auth_cert(chain, key).map(Arc::new).map_err(unusable)
         };
         let client = is_of_nodes.then(client).transpose()?;
-        Ok(Self { texts, server: Arc::new(server), client, ends_at })
+        Ok(Self { texts, server: Arc::new(server), client, holds })
     }
 
     fn seconds_left(&self) -> u64 {
-        self.ends_at.saturating_sub(rustls::pki_types::UnixTime::now().as_secs())
+        let now = rustls::pki_types::UnixTime::now().as_secs();
+        if self.holds.contains(&now) { self.holds.end - now } else { 0 }
     }
 }
 
@@ -207,7 +211,7 @@ fn verifier(
         ClientAuth::Required => builder.build(),
     };
     // Never those of the system: they vouch for anybody.
-    built.map_err(|_| {
+    built.map(|inner| Arc::new(ShortChains(inner)) as _).map_err(|_| {
         (
             "ssl.client.auth",
             "it needs the certificates that vouch for clients, in ssl.truststore.location".to_owned(),

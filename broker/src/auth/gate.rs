@@ -107,7 +107,9 @@ impl Gate {
         let certificates = protocol.has_tls().then(|| Certificates::open(settings, is_of_nodes)).transpose();
         let certificates = certificates.map_err(|fault| own.refusal(fault))?;
         if certificates.as_ref().is_some_and(|own| own.seconds_left() == 0) {
-            doubts.push(format!("the certificate of {name} has expired: clients will refuse it"));
+            doubts.push(format!(
+                "a certificate of {name} has expired, or does not hold yet: clients will refuse it"
+            ));
         }
         Ok(Self { listener: name.clone(), certificates, offers, failure_delay, is_open, doubts })
     }

@@ -38,6 +38,7 @@ impl KeySource {
     pub(super) fn open(url: &str, fetched_every: Duration) -> Result<Self, String> {
         let keys = match url.split_once(':') {
             Some(("file", _)) => fetch(url)?,
+            Some((_, rest)) if rest.contains('@') => return Err("clients can read this setting: it must have no password".to_owned()),
             Some(("https" | "http", _)) => KeySet::default(),
             _ => return Err("OAUTHBEARER needs the keys that sign tokens, at an address that begins with https:, http: or file:".to_owned()),
         };
@@ -54,7 +55,7 @@ impl KeySource {
         lock(&self.keys).clone()
     }
 
-    /// A token names a key that is not among them: fetches them, unless that has just been done.
+    /// A token is signed by none of them: fetches them, unless that has just been done.
     pub async fn miss(self: Arc<Self>) {
         let fetching = THREAD.call(move || {
             self.fetch_after(KEYS_FETCHED_EVERY_MIN);
@@ -113,16 +114,15 @@ impl KeySet {
         Ok(Self(all.iter().filter(|key| key["use"].is_null() || key["use"] == "sig").cloned().collect()))
     }
 
-    /// Whether one of them has made this signature; none if there is no key that a token with this header may mean.
-    pub(super) fn has_signed(&self, header: &Value, message: &[u8], signature: &[u8]) -> Option<bool> {
+    /// Whether one of them has made this signature, of a token with this header.
+    pub(super) fn has_signed(&self, header: &Value, message: &[u8], signature: &[u8]) -> bool {
         let is_meant = |key: &&Value| header["kid"].is_null() || key["kid"] == header["kid"];
-        let mut meant = self.0.iter().filter(is_meant).take(KEYS_TRIED_MAX).peekable();
-        meant.peek()?;
+        let mut meant = self.0.iter().filter(is_meant).take(KEYS_TRIED_MAX);
         let algorithm = header["alg"].as_str().unwrap_or_default();
-        Some(meant.any(|key| {
+        meant.any(|key| {
             (key["alg"].is_null() || key["alg"] == algorithm)
                 && verify(key, algorithm, message, signature).is_some()
-        }))
+        })
     }
 }
 

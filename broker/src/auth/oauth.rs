@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::key_set::KeySet;
 
 /// Why a token is refused that newer keys may have signed.
-pub const UNKNOWN_KEY: &str = "its token names a key that is not known";
+pub const UNKNOWN_KEY: &str = "the signature of its token is of no key that is known";
 
 /// What a token must say.
 pub struct Expected {
@@ -76,8 +76,8 @@ fn claims(token: &str, keys: &KeySet) -> Result<Value, &'static str> {
     if !header["crit"].is_null() || signature.is_empty() {
         return Err(malformed);
     }
-    let holds = keys.has_signed(&header, signed.as_bytes(), &bytes(signature)?).ok_or(UNKNOWN_KEY)?;
-    if holds { json(claims) } else { Err("the signature of its token does not hold") }
+    let holds = keys.has_signed(&header, signed.as_bytes(), &bytes(signature)?);
+    if holds { json(claims) } else { Err(UNKNOWN_KEY) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Whom the calling end of TLS believes: a node that calls another, and the command line.
+//! Whom the calling end of TLS believes: a node that calls another, and the command line. And how long a chain either end looks at.
 
 use std::sync::Arc;
 
@@ -7,9 +7,12 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
+
+use crate::limits::INTERMEDIATES_MAX;
 
 /// Whether a certificate must have the name that is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,9 +60,9 @@ pub fn name_of(address: &str) -> std::io::Result<ServerName<'static>> {
 }
 
 /// From when until when a certificate holds, in seconds since 1970.
-pub(super) fn validity(certificate: &[u8]) -> Option<std::ops::RangeInclusive<u64>> {
+pub(super) fn validity(certificate: &[u8]) -> Option<std::ops::Range<u64>> {
     let validity = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
-    Some(validity.not_before.to_unix_duration().as_secs()..=validity.not_after.to_unix_duration().as_secs())
+    Some(validity.not_before.to_unix_duration().as_secs()..validity.not_after.to_unix_duration().as_secs())
 }
 
 impl ServerCertVerifier for Trust {
@@ -71,6 +74,7 @@ impl ServerCertVerifier for Trust {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        check_length(between)?;
         let parsed = ParsedCertificate::try_from(own)?;
         if !(self.trusted.contains(own) && validity(own).is_some_and(|times| times.contains(&now.as_secs())))
         {
@@ -108,5 +112,61 @@ impl ServerCertVerifier for Trust {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+/// Nine that name each other, among thousands of a byte, have taken 13 seconds.
+fn check_length(between: &[CertificateDer<'_>]) -> Result<(), Error> {
+    if between.len() > INTERMEDIATES_MAX {
+        return Err(Error::General(format!(
+            "it has more than {INTERMEDIATES_MAX} certificates behind its own"
+        )));
+    }
+    Ok(())
+}
+
+/// Judges clients as another does, but for long chains.
+#[derive(Debug)]
+pub(super) struct ShortChains(pub(super) Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for ShortChains {
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        check_length(between)?;
+        self.0.verify_client_cert(own, between, now)
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.0.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, own, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, own, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
     }
 }

@@ -6,6 +6,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use wire::kafka::describe_log_dirs::DescribeLogDirsRequest;
 use wire::kafka::describe_quorum::{
     DescribeQuorumRequest, QuorumPartition, QuorumPartitionResult, QuorumTopic,
 };
@@ -15,6 +16,7 @@ use wire::kafka::{Str, Uuid};
 
 use super::cluster::{Cluster, Missing};
 use super::connection::Connection;
+use super::damage;
 use super::error::CliError;
 use super::topic::{RESOURCE_TOPIC, SOURCE_TOPIC, counted};
 use crate::config::broker_ids::IDS_PER_NODE;
@@ -48,6 +50,8 @@ pub(super) struct Node {
     answers: bool,
     is_leaving: bool,
     lacks_disk: bool,
+    /// Its disk is full or has failed. Idle partitions still have it in their sets.
+    takes_nothing: bool,
     /// It has answered this command, and knows a controller.
     pub(super) is_up: bool,
     pub(super) is_voter: bool,
@@ -94,11 +98,14 @@ impl Seen {
             let Entry::Vacant(node) = self.nodes.entry(id) else { continue };
             let node = node.insert(Node::default());
             (node.address, node.rack) = (Some(address.clone()), broker.rack.as_deref().map(str::to_owned));
-            let Some(quorum) =
-                Connection::open_within(&address, ANSWER_WITHIN).ok().as_mut().and_then(quorum_at)
-            else {
-                continue;
-            };
+            let Ok(mut connection) = Connection::open_within(&address, ANSWER_WITHIN) else { continue };
+            let Some(quorum) = quorum_at(&mut connection) else { continue };
+            let folders = connection
+                .call(&DescribeLogDirsRequest { topics: Some(Vec::new()) })
+                .unwrap_or_default()
+                .results;
+            node.takes_nothing =
+                folders.iter().any(|each| each.error_code != 0 && !damage::is_part(each, &folders));
             (node.answers, node.is_up) = (true, quorum.leader_id >= 0);
             self.controller =
                 self.controller.or((quorum.leader_id >= 0).then(|| self.node(quorum.leader_id)));
@@ -246,6 +253,10 @@ impl Seen {
         say("nobody leads", &|each| each.leader < 0)
             .or_else(|| say("acks=all is refused by", &|each| each.in_sync.len() < each.least))
             .or_else(down)
+            .or_else(|| {
+                let (id, _) = self.nodes.iter().find(|(_, node)| node.takes_nothing)?;
+                Some(format!("node {id} takes no records: `corelane status` says why"))
+            })
             .or_else(|| say("not all replicas are in sync of", &|each| each.in_sync.len() < each.wanted))
     }
 
@@ -265,8 +276,11 @@ impl Seen {
                 "it has the only replica of {those}; `corelane cluster balance --replicas 3` makes more"
             ));
         }
-        let falls_below =
-            |each: &Copies, needed: usize| each.in_sync.contains(&id) && each.in_sync.len() <= needed;
+        let stays =
+            |other: &&i32| **other != id && self.nodes.get(other).is_some_and(|node| !node.takes_nothing);
+        let falls_below = |each: &Copies, needed: usize| {
+            each.in_sync.contains(&id) && each.in_sync.iter().filter(stays).count() < needed
+        };
         let unled = self.those(|each| falls_below(each, each.replicas.len().div_ceil(2)));
         let refusing = || self.those(|each| falls_below(each, each.least));
         unled
@@ -381,5 +395,9 @@ mod tests {
         assert_eq!(may(&[], (3, &[3, 4, 5], 3)), [1, 2]);
         assert_eq!(may(&[], (2, &[4, 5], 1)), [1, 2, 3, 4, 5]);
         assert_eq!(may(&[], (1, &[4], 1)), [1, 2, 3, 5], "the only copy");
+        let mut failed = seen(&[], (3, &[3, 4, 5], 1));
+        failed.nodes.get_mut(&5).unwrap().takes_nothing = true;
+        assert_eq!([4, 5].map(|id| failed.against_stopping(id).is_none()), [false, true]);
+        assert!(failed.lacks().unwrap().starts_with("node 5 takes no records"));
     }
 }

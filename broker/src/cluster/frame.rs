@@ -6,6 +6,7 @@
 //! What is in a body has checksums of its own. No byte behind a frame is received with it, so a connection can go to another reactor then.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
@@ -18,8 +19,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::transport::Transport;
 
 const PREFIX_BYTES: usize = 12;
-/// More than a usual frame of a stream has.
-const PIECE_BYTES: usize = 3 << 19;
+/// Comes in time over a thin link too.
+const PIECE_BYTES: usize = 32 << 10;
+/// Longer than a usual frame of a stream takes.
+const TOLD_EVERY: Duration = Duration::from_millis(100);
 
 /// Sends one frame.
 pub async fn send<T>(stream: &Transport, head: &T, mut body: Vec<Bytes>) -> io::Result<()>
@@ -49,7 +52,7 @@ where
     receive_telling(stream, bytes_max, || {}).await
 }
 
-/// The same; says whenever more of a long one has come.
+/// The same; says now and then that more of a slow one has come.
 pub async fn receive_telling<T>(
     stream: &Transport,
     bytes_max: usize,
@@ -66,6 +69,7 @@ where
         return Err(malformed(format!("a frame of {head_bytes} and {body_bytes} bytes")));
     }
     let (mut body, count) = (BytesMut::with_capacity(head_bytes + body_bytes), head_bytes + body_bytes);
+    let mut told = reactor::now();
     loop {
         let wanted = (count - body.len()).min(PIECE_BYTES);
         let received;
@@ -76,7 +80,10 @@ where
         if body.len() == count {
             break;
         }
-        goes_on();
+        if told.elapsed() >= TOLD_EVERY {
+            told = reactor::now();
+            goes_on();
+        }
     }
     let mut body = body.freeze();
     let mut head = AlignedVec::<16>::with_capacity(head_bytes);

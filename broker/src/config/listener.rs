@@ -236,10 +236,10 @@ fn protocol(endpoint: &Endpoint, map: &[String]) -> Result<Protocol, BadListener
     });
     let map_setting = "listener.security.protocol.map";
     let Some(word) = protocol else {
-        let advice = format!(
-            "no protocol is given for this listener: add {}:PLAINTEXT to {map_setting}",
-            endpoint.name
-        );
+        let (name, likely) =
+            (&endpoint.name, Protocol::read(Some(&endpoint.name)).unwrap_or(Protocol::Plaintext));
+        let advice =
+            format!("no protocol is given for this listener: add {name}:{} to {map_setting}", likely.word());
         return Err(bad("listeners", &endpoint.text, &advice));
     };
     Protocol::read(Some(word))

@@ -248,6 +248,7 @@ impl Gathered {
         let name = match key {
             "log.dir" => "log.dirs",
             "broker.id" => "node.id",
+            "security.inter.broker.protocol" if value.trim() != "PLAINTEXT" => "inter.broker.listener.name",
             other => other,
         };
         if let Some((_, reason)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
@@ -265,6 +266,20 @@ impl Gathered {
                 return Err(ConfigError(format!(
                     "{shown}: this is a setting of topics; for all of them say log.{name}"
                 )));
+            }
+            if name.contains("client.auth")
+                || name.ends_with("jwt.validator.class") && !value.contains("org.apache.kafka.")
+            {
+                return Err(ConfigError(format!(
+                    "{key} (from {source}): there is no such setting, and whom it is to keep out would get in"
+                )));
+            }
+            // The lines of a key in PEM, where backslashes are missing.
+            if !key.contains('.')
+                && key.contains(|char: char| char.is_ascii_uppercase() || "+/".contains(char))
+            {
+                self.unknown.push(format!("in {source}"));
+                return Ok(());
             }
             let ignored = IGNORED.iter().any(|pattern| matches(pattern, name));
             let list = if ignored { &mut self.ignored } else { &mut self.unknown };

@@ -52,11 +52,11 @@ settings! {
         "ssl.endpoint.identification.algorithm" => identification: String = Some("https");
         /// How clients may log in: SCRAM-SHA-256, SCRAM-SHA-512, PLAIN, OAUTHBEARER.
         "sasl.enabled.mechanisms" => mechanisms: Vec<String> = Some("SCRAM-SHA-256,SCRAM-SHA-512");
-        /// Users of PLAIN beside those of SCRAM, as Kafka takes them: PlainLoginModule required user_alice="secret";
+        /// Users of PLAIN beside those of SCRAM, in Kafka's form: PlainLoginModule required user_alice="secret"; names one.
         "sasl.jaas.config" => jaas: Option<Password> = None;
         /// Where the keys are that sign tokens: https:, http: or file:.
         "sasl.oauthbearer.jwks.endpoint.url" => keys_url: Option<String> = None;
-        /// How often they are fetched; also when a token names an unknown one, every ten seconds at most.
+        /// How often they are fetched; also when a token is signed by another, every ten seconds at most.
         "sasl.oauthbearer.jwks.endpoint.refresh.ms" => keys_refresh_ms: u64 = Some("3600000"), check: Check::AtLeast(0);
         /// What a token must have as iss.
         "sasl.oauthbearer.expected.issuer" => issuer: Option<String> = None;
@@ -186,8 +186,9 @@ impl OfListener<'_> {
     /// With the value, unless that is a secret or may be one in the wrong place.
     pub fn refusal(&self, (name, reason): Fault) -> ConfigError {
         let value = self.text(name).unwrap_or_default();
-        let is_secret =
-            super::find(name).is_some_and(|each| each.kind == Kind::Password) || value.contains("-----");
+        let is_secret = super::find(name).is_some_and(|each| each.kind == Kind::Password)
+            || value.contains("-----")
+            || value.contains("://") && value.contains('@');
         let source = self.own(name).map_or(self.settings.source(name), |(_, source)| source.as_ref());
         let source = source.map_or_else(|| "default".to_owned(), ToString::to_string);
         ConfigError(format!(

@@ -93,7 +93,7 @@ impl fmt::Display for LogError {
             Self::Corrupt(path, what) => {
                 write!(
                     f,
-                    "{} is corrupt, {what}; restore it from a copy, nothing was changed",
+                    "{} is corrupt, {what}; restore it from a copy, nothing was changed (in a cluster never: replace the disk of this node)",
                     path.display()
                 )
             }

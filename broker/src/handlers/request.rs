@@ -274,7 +274,7 @@ fn will_be_work(context: &Context, request: &Incoming) -> bool {
 }
 
 /// Waits for room for what a request that does not produce is taken apart into.
-async fn begin_work(context: &Context, request: &mut Incoming, bytes: usize) -> Result<(), Refusal> {
+pub async fn begin_work(context: &Context, request: &mut Incoming, bytes: usize) -> Result<(), Refusal> {
     let (kind, origin) = (Of::from(request.key), request.origin(context));
     if kind == Of::Change {
         request.change = Some(request.in_turn(context.shard.large_changes.begin(origin)).await?);

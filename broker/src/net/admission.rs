@@ -74,7 +74,7 @@ impl Drop for Admitted {
 }
 
 /// Waits until the node has room for one more connection.
-pub async fn enter(context: &Rc<Context>) -> Admitted {
+pub async fn enter(context: &Rc<Context>, make_room: impl AsyncFn()) -> Admitted {
     let max = context.config.network.max_connections;
     if max == UNLIMITED {
         return Admitted { context: context.clone(), in_total: false, from: None };
@@ -86,6 +86,7 @@ pub async fn enter(context: &Rc<Context>) -> Admitted {
             count_wait(context, started.elapsed());
             return Admitted { context: context.clone(), in_total: true, from: None };
         }
+        make_room().await;
         reactor::sleep(LOOK_AGAIN).await;
     }
 }

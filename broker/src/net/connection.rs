@@ -65,6 +65,7 @@ pub async fn serve(
 ) {
     let _open = context.shard.request_budget.open();
     let registered = all.register(socket.clone(), from);
+    all.note_stranger(registered.activity.peer());
     // In a box, as a login is: it would else be part of every connection.
     let Some(stream) =
         Box::pin(entrance::open(&context, registered.activity.peer(), socket)).await.map(Rc::new)
@@ -113,6 +114,7 @@ async fn read(reading: Reading<'_>, stream: &Rc<Transport>) {
             Err(error) => return reading.end(stream, &error).await,
         }
     }
+    all.note_known(peer);
     loop {
         pace.step().await;
         queue.unmuted_or_left(context, stream, &peer.presence).await;

@@ -1,7 +1,7 @@
 //! The connections of one shard: counted, and closed when idle or stuck inside a frame.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -123,6 +123,8 @@ struct Given {
 #[derive(Default)]
 pub struct Connections {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
+    /// Those whose handshake or login is not over.
+    strangers: RefCell<BTreeSet<u64>>,
     /// How many each address has, by [`network`].
     of_networks: RefCell<BTreeMap<u64, usize>>,
     /// How many may still connect although few descriptors are left: as many were closed for them.
@@ -148,6 +150,7 @@ pub struct Registered {
 impl Drop for Registered {
     fn drop(&mut self) {
         self.all.open.borrow_mut().remove(&self.id);
+        self.all.note_known(&self.activity.peer);
         let network = network(self.activity.peer.address().ip());
         let mut of_networks = self.all.of_networks.borrow_mut();
         if let Some(count) = of_networks.get_mut(&network) {
@@ -189,6 +192,33 @@ impl Connections {
         drop(open);
         *self.of_networks.borrow_mut().entry(network(address.ip())).or_default() += 1;
         Registered { all: self.clone(), id, activity }
+    }
+
+    /// Its client has yet to show who he is.
+    pub fn note_stranger(&self, peer: &Peer) {
+        self.strangers.borrow_mut().insert(peer.connection);
+    }
+
+    /// He has.
+    pub fn note_known(&self, peer: &Peer) {
+        self.strangers.borrow_mut().remove(&peer.connection);
+    }
+
+    /// Closes the older half of the strangers, as far as they have been there for so long. Gives how many.
+    pub async fn close_strangers(&self, age: Duration, mut closed: impl FnMut(&Activity)) -> usize {
+        let most = self.strangers.borrow().len().div_ceil(2).min(limits::CLOSED_FOR_OTHERS_MAX);
+        for count in 0..most {
+            let oldest = self.strangers.borrow().first().and_then(|id| self.open.borrow().get(id).cloned());
+            let Some(oldest) = oldest.filter(|oldest| oldest.peer.opened.elapsed() >= age) else {
+                return count;
+            };
+            self.note_known(&oldest.peer);
+            if oldest.close() {
+                closed(&oldest);
+            }
+            reactor::give_way().await;
+        }
+        most
     }
 
     /// How many are open.
@@ -319,6 +349,10 @@ impl Connections {
     /// Closes connections of the address that has the most here, if it has `crowd` of them, or if it is clear without that where the
     /// descriptors are: in the connections of many addresses. Gives how many.
     pub async fn close_for_others(&self, crowd: usize, mut closed: impl FnMut(&Activity)) -> usize {
+        // Many strangers go before anybody who is known, from however many addresses they come.
+        if self.strangers.borrow().len() > self.count() / limits::CROWD_FROM_ONE_IN as usize + 1 {
+            return self.close_strangers(Duration::ZERO, closed).await;
+        }
         let most = self.of_networks.borrow().iter().max_by_key(|(_, count)| **count).map(|(a, b)| (*a, *b));
         let are_here = self.count() >= crowd.saturating_mul(limits::CROWDS_HERE_FROM);
         let crowd = if are_here { crowd.min(2) } else { crowd };

@@ -10,7 +10,7 @@ use tracing::info;
 use crate::handlers::response::Response;
 use crate::handlers::security::login::{LoggedIn, Login, Refused};
 use crate::handlers::{Context, Peer};
-use crate::limits::{LOGIN_FRAME_BYTES_MAX, LOGIN_FRAMES_MAX, LOGIN_WITHIN};
+use crate::limits::{LOGIN_FRAMES_MAX, LOGIN_WITHIN};
 use crate::metrics::Closed;
 use crate::net::frame_reader::{FrameError, FrameReader};
 use crate::session::Principal;
@@ -54,8 +54,16 @@ pub(super) async fn log_in<'a>(
 ) -> Result<LoggedIn<'a>, FrameError> {
     let (mut login, mut why) = (Login::new(context, peer, before), None);
     let talk = async {
-        for _ in 0..LOGIN_FRAMES_MAX {
-            match login.hear(reader.uncharged(LOGIN_FRAME_BYTES_MAX).await?).await {
+        for count in 0..LOGIN_FRAMES_MAX {
+            let most = login.frame_bytes_max();
+            let heard = match reader.uncharged(most).await {
+                // The first may be of another protocol.
+                Err(FrameError::Length(bytes)) if count > 0 => {
+                    Err(format!("its message has {bytes} bytes, and may have {most}").into())
+                }
+                frame => login.hear(frame?).await,
+            };
+            match heard {
                 Ok((answer, done)) => {
                     say(answer).await;
                     if let Some(done) = done {

@@ -121,10 +121,20 @@ impl FrameReader {
     /// The next frame, of a login: it is small, and charged to nobody.
     pub async fn uncharged(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
         assert!(bytes_max <= limits::FRAME_SMALL_BYTES);
-        let usual = std::mem::replace(&mut self.frame_bytes_max, bytes_max);
-        let head = self.head(|| {}).await;
-        self.frame_bytes_max = usual;
-        self.arrived(head?.len).ok_or(FrameError::Closed)
+        if let Some(block) = self.block.take() {
+            self.pending.extend_from_slice(&block);
+        }
+        let before = self.stream.socket().moved_bytes();
+        loop {
+            if let Some(frame) = Head::of(&self.pending, bytes_max)?.and_then(|head| self.arrived(head.len)) {
+                return Ok(frame);
+            }
+            // Between its bytes TLS may be given other work without end.
+            if self.stream.socket().moved_bytes() - before > 2 * limits::FRAME_SMALL_BYTES as u64 {
+                return Err(FrameError::Io(std::io::ErrorKind::InvalidData.into()));
+            }
+            self.receive_some().await?;
+        }
     }
 
     /// The frame that begins so. `activity`, which waits, is told when the client is waited for.

@@ -138,7 +138,7 @@ fn closed_for_others(context: &Context, activity: &Activity) {
     context.shard.metrics.closed(Closed::Crowd);
     if context.shard.log_pace.allows() {
         let peer = activity.peer().address();
-        info!(%peer, "connection closed: few descriptors are left, and its address has the most connections");
+        info!(%peer, "connection closed: little room is left, and it has not logged in or its address has the most connections");
     }
 }
 
@@ -184,16 +184,27 @@ async fn has_room(context: &Rc<Context>, connections: &Connections) -> bool {
 async fn admit(
     context: &Rc<Context>,
     listener: ListenerId,
-    pace: Option<&Pace>,
+    (pace, connections): (Option<&Pace>, &Connections),
 ) -> Option<(Admitted, Duration)> {
+    let make_room = async || {
+        connections
+            .close_strangers(limits::STRANGER_GIVES_WAY_AFTER, |activity| {
+                closed_for_others(context, activity);
+            })
+            .await;
+    };
     if context.config.cluster.as_ref().is_some_and(|cluster| cluster.listener == listener) {
         let wait = pace.map_or(Some(Duration::ZERO), |pace| pace.book(reactor::now()))?;
-        return Some((admission::enter_now(context).await?, wait));
+        let admitted = admission::enter_now(context).await;
+        if admitted.is_none() {
+            make_room().await;
+        }
+        return Some((admitted?, wait));
     }
     if let Some(pace) = pace {
         pace.next(context).await;
     }
-    Some((admission::enter(context).await, Duration::ZERO))
+    Some((admission::enter(context, make_room).await, Duration::ZERO))
 }
 
 /// Limits of connections are for clients. Whoever is no node is closed there.
@@ -229,7 +240,7 @@ pub async fn accept(
                 connections.takes_room();
                 let metrics = &context.shard.metrics;
                 metrics.connections_accepted.add(1);
-                let Some(admitted) = admit(&context, id, pace.as_ref().as_ref()).await else {
+                let Some(admitted) = admit(&context, id, (pace.as_ref().as_ref(), &connections)).await else {
                     if context.shard.log_pace.allows() {
                         info!(%peer, "connection closed unless it is a node's: max.connections or its rate is reached");
                     }

@@ -8,14 +8,17 @@ mod reads;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures_util::future::select;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    Append, Log, LogConfig, Origin, Purpose, Source, StageError, Staged, Store, Ticket, Watch, Weight,
+    Append, Log, LogConfig, Origin, Purpose, Source, StageError, Staged, StorageError, Store, Ticket, Watch,
+    Weight,
 };
 use wire::kafka::error_code::ErrorCode;
 
@@ -381,7 +384,12 @@ impl Partition {
 
     /// Waits for what the append's `acks` ask: this node's disk, or the high watermark too. A retry waits as its original does.
     pub async fn acknowledged(&self, appended: Appended) -> Result<(), AppendError> {
-        let durable = self.log.durable(appended.ticket).await;
+        let durable = if self.log.is_replicated() {
+            // In a box, as below.
+            Box::pin(self.durable_while_leading(appended)).await
+        } else {
+            self.log.durable(appended.ticket).await
+        };
         if self.leadership() != (Leadership { role: Role::Leader, epoch: appended.epoch }) {
             return Err(AppendError::NotLeader);
         }
@@ -396,6 +404,20 @@ impl Partition {
             .await;
         }
         Ok(())
+    }
+
+    /// A disk that hangs keeps no producer from the next leader.
+    async fn durable_while_leading(
+        &self,
+        Appended { ticket, epoch, .. }: Appended,
+    ) -> Result<(), StorageError> {
+        let ended = async {
+            while self.leadership() == (Leadership { role: Role::Leader, epoch }) {
+                self.moved.notified().await;
+            }
+            Err(StorageError::Fenced)
+        };
+        select(pin!(self.log.durable(ticket)), pin!(ended)).await.factor_first().0
     }
 
     /// Whether [`Self::acknowledged`] is known to return at once.

@@ -181,15 +181,18 @@ impl RefusedBatches {
         true
     }
 
-    /// Whether a batch of this producer was refused, after this time if there is one, and has not come again.
+    /// Whether a batch of the same producer and epoch was refused, after this time if there is one, and has not come again.
     pub fn has_noted(
         &self,
         (origin, stream): (Origin, Stream),
-        producer: ProducerId,
+        batch: &Numbered,
         after: Option<Instant>,
     ) -> bool {
         let all = self.by_client.borrow();
-        let known = all.get(&client(origin)).and_then(|known| known.noted.get(&(stream, producer)));
+        let known = all
+            .get(&client(origin))
+            .and_then(|known| known.noted.get(&(stream, batch.producer)))
+            .filter(|known| known.batch.epoch == batch.epoch);
         known.is_some_and(|known| {
             known.until > reactor::now()
                 && after.is_none_or(|after| known.until > after + REFUSED_BATCHES_KEPT_FOR)

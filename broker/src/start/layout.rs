@@ -117,8 +117,9 @@ pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<Log
 
 /// What a shard's storage is told.
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
-    let (has_served, config) = (config.has_served, &config.store);
+    let (has_served, is_of_a_cluster, config) = (config.has_served, config.cluster.is_some(), &config.store);
     StoreOptions {
+        is_of_a_cluster,
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
         commit_log_bytes: config.commit_log_bytes,
         dirty_bytes: config.dirty_bytes,

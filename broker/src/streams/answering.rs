@@ -21,12 +21,18 @@ pub(super) async fn run(streams: Rc<Streams>) {
             let _ = reactor::timeout(ANSWERED_AGAIN_AFTER, streams.answer.notified()).await;
         }
         let (mut answers, mut last, mut pace) = (Vec::new(), Bound::Unbounded, Pace::every(PARTITIONS_STEP));
+        // A disk that hangs keeps back the answers of those that wait for it, and no others.
+        let until = reactor::now() + ANSWERED_AGAIN_AFTER;
         loop {
             let next = streams.leaderless.borrow().range((last, Bound::Unbounded)).next().copied();
             let Some(log) = next else { break };
             last = Bound::Excluded(log);
             match streams.replica(log).filter(|replica| replica.described.borrow().0.leader.is_none()) {
-                Some(replica) => answers.push(answer(&streams, &replica).await),
+                Some(replica) => {
+                    answers.extend(
+                        reactor::timeout(until.since(reactor::now()), answer(&streams, &replica)).await,
+                    );
+                }
                 None => drop(streams.leaderless.borrow_mut().remove(&log)),
             }
             if answers.len() == PARTITIONS_A_CHANGE.count() {

@@ -1,6 +1,7 @@
 //! One leadership of a partition with followers: its mark, what each follower has, and what follows from that for clients.
 
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tracing::warn;
 
 use super::{Peer, Replica, Streams, leading};
 use crate::control::commands::change_replicas::Asked;
-use crate::limits::UNREACHED_IN_SYNC;
+use crate::limits::{REPLICAS_WAITED_FOR, UNREACHED_IN_SYNC};
 use crate::replication::feed::Feed;
 use crate::replication::in_sync::InSync;
 use crate::replication::leader::{Leader, Synced};
@@ -129,8 +130,22 @@ pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderE
     streams.shard.metrics.leaderships.add(u64::from(epoch.0 > 0));
     let (streams, replica) = (Rc::clone(streams), Rc::clone(replica));
     let marking = async move {
+        let give_way = || {
+            let has_others =
+                replica.described.borrow().0.in_sync().is_some_and(|set| set.members().len() > 1);
+            if replica.is(Role::Leader, epoch) && has_others && replica.gives_way() {
+                streams.ask_for(replica.partition.log.id(), Asked::Close(epoch));
+            }
+        };
         loop {
-            let marked = mark(&replica, epoch, start_min).await;
+            let mut marking = pin!(mark(&replica, epoch, start_min));
+            let marked = loop {
+                if let Ok(marked) = reactor::timeout(REPLICAS_WAITED_FOR, marking.as_mut()).await {
+                    break marked;
+                }
+                // Its disk hangs, and nobody tends a leadership without a mark.
+                give_way();
+            };
             if !replica.is(Role::Leader, epoch) {
                 return;
             }
@@ -144,11 +159,7 @@ pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderE
                 Err(_) => {}
             }
             reactor::sleep(UNREACHED_IN_SYNC).await;
-            if replica.described.borrow().0.in_sync().is_some_and(|set| set.members().len() > 1)
-                && replica.gives_way()
-            {
-                streams.ask_for(replica.partition.log.id(), Asked::Close(epoch));
-            }
+            give_way();
         }
     };
     reactor::spawn(Priority::Latency, "mark", marking).detach();

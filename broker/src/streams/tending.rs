@@ -203,10 +203,17 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
     let members = set.members().len();
     let is_given_up =
         |log: &LogId| *log != led.partition.log.id() && all.iter().all(|seen| seen.copy.log != *log);
+    // Who reaches none of several that are up is likely the one to blame, and has the time to give way before he goes on alone.
+    let is_unreached = |seen: &Seen<'_>| {
+        seen.fenced_for.is_none() && !seen.is_fed && seen.open_for <= Some(STREAM_SILENCE + UNREACHED_IN_SYNC)
+    };
+    let is_to_blame = members > 2 && all.iter().filter(|seen| seen.is_member).all(is_unreached);
+    let patience =
+        UNREACHED_IN_SYNC + if is_to_blame { REPLICAS_WAITED_FOR + STREAM_SILENCE } else { Duration::ZERO };
     let goes = |seen: &&Seen<'_>| {
         // Of two both are needed.
         let is_gone = seen.fenced_for.is_some_and(|fenced_for| fenced_for >= FENCED_IN_SYNC || members == 2);
-        let hinders = stands_for.min(seen.behind_for) >= UNREACHED_IN_SYNC && !seen.is_fed;
+        let hinders = stands_for.min(seen.behind_for) >= patience && !seen.is_fed;
         seen.is_member
             && (is_gone
                 || hinders

@@ -12,6 +12,7 @@ use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
 use crate::support::faults::Faults;
 use crate::support::figures::sum;
+use crate::support::mounts;
 use crate::support::records::{
     PATIENCE, Record, assert_same, assert_topic_holds, client_config, poll, send_all,
 };
@@ -167,4 +168,39 @@ fn a_coordinator_that_has_slept_does_not_say_that_a_position_is_deleted() {
     eventually("it is fenced", || sum(second, "corelane_nodes_fenced") > 0.0);
     commit(&member(second), 0..1, "");
     assert_ne!(delete(&|| first.thaw()), Some(0));
+}
+
+/// A file system that can be frozen.
+struct OwnDisk(tempfile::TempDir);
+
+impl OwnDisk {
+    fn new() -> Result<Self, String> {
+        let (image, disk) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
+        image.as_file().set_len(4 << 30).unwrap();
+        mounts::make_ext4(image.path(), &[])?;
+        mounts::mount(image.path(), disk.path()).map(|()| Self(disk))
+    }
+}
+
+impl Drop for OwnDisk {
+    fn drop(&mut self) {
+        let _ = mounts::run("fsfreeze", &["--unfreeze"], &[self.0.path()]);
+        let _ = mounts::run("umount", &["--lazy"], &[self.0.path()]);
+    }
+}
+
+#[test]
+fn a_leader_whose_mark_hangs_gives_way() {
+    let disk = match OwnDisk::new() {
+        Ok(disk) => disk,
+        Err(why) => return assert!(std::env::var_os("REQUIRE_LOOP").is_none(), "{why}"),
+    };
+    let own = format!("commit.log.dir={}/logs", disk.0.path().display());
+    let nodes: [Broker; 3] = Broker::launch_cluster(|node| Vec::from_iter((node == 0).then(|| own.clone())));
+    // It thaws before they are killed.
+    let frozen = disk;
+    nodes.iter().for_each(Broker::wait_ready);
+    mounts::run("fsfreeze", &["--freeze"], &[frozen.0.path()]).unwrap();
+    let sent = filled_on(&nodes[1], &[1, 2, 3], 10);
+    assert_topic_holds(nodes[1].bootstrap(), TOPIC, 1, &sent);
 }

@@ -120,6 +120,7 @@ class Logins(Case):
 
         def stall():
             talk = Talk(node)
+            talk.choose("OAUTHBEARER")
             talk.socket.sendall(sized(bytes(16384))[:-1])
             return talk
 
@@ -132,6 +133,19 @@ class Logins(Case):
         begun, silent = time.monotonic(), socket.create_connection(("127.0.0.1", node.ports["SSL"]), 30)
         self.assertEqual({talk.exchange() for talk in all} | {silent.recv(1)}, {None, b""})
         self.assertTrue(9.9 < time.monotonic() - begun < 15 and known.is_served())
+
+    def test_strangers_make_room_before_those_who_have_logged_in(self):
+        for settings, descriptors in (({}, 1024), ({"max.connections": 400}, 4096)):
+            self.addCleanup((node := Node(settings)).end)
+            node.broker.start(["prlimit", f"--nofile={descriptors}"])
+            known, address = [Talk(node) for _ in range(60)], ("127.0.0.1", node.ports["SASL_SSL"])
+            self.assertEqual({talk.plain() for talk in known}, {IN})
+            strangers = [socket.create_connection(address, 30, (f"127.0.1.{1 + number % 100}", 0)) for number in range(1200)]
+            begun = time.monotonic()
+            self.assertEqual((Talk(node).plain(), {talk.is_served() for talk in known}), (IN, {True}))
+            self.assertLess(time.monotonic() - begun, 9)
+            for each in strangers:
+                each.close()
 
     def test_a_storm_of_passwords_waits_for_itself(self):
         node = self.started({"connection.failed.authentication.delay.ms": 0})

@@ -37,6 +37,8 @@ class Tls(Case):
         node = self.started({**MUTUAL, "ssl.principal.mapping.rules": "RULE:^CN=(a.*),O=shop$/$1/"})
         all = (certificate("ann", CA, key="rsa:2048"), None, certificate("anna", SIGNER), certificate("bob", CA))
         self.assertEqual([Talk(node, "SSL", own).is_served() for own in all], [True, False, False, False])
+        chains = [file(f"chain-{count}.pem", all[0].read_text() + TRUSTED.read_text() * count) for count in (5, 6)]
+        self.assertEqual([Talk(node, "SSL", own).is_served() for own in chains], [True, False])
 
     def test_new_certificates_hold_without_a_restart_and_broken_ones_do_not(self):
         node = self.started({"ssl.keystore.location": file("changing.pem", OWN.read_text())})
@@ -83,6 +85,9 @@ class Tls(Case):
             ({"sasl.enabled.mechanisms": "GSSAPI"}, "none of PLAIN"),
             ({"sasl.oauthbearer.jwks.endpoint.url": None}, "needs the keys"),
             ({"listener.name.sasl_ssl.plain.sasl.jaas.config": f'user_a="{SECRET}"'}, "[hidden]"),
+            ({"listener.name.ssl.client.auth": "required"}, "would get in"),
+            ({"sasl.oauthbearer.jwks.endpoint.url": f"https://a:{SECRET}@127.0.0.1/"}, "no password"),
+            ({"ssl.keystore.key": f"-----BEGIN PRIVATE KEY-----\nMII{SECRET}"}, "no private key"),
             ({"principal.builder.class": "shop.Builder"}, "no class of Java"),
             ({"cluster": "a,b,c", "inter.broker.listener.name": "SASL_SSL"}, "need a secret"),
         ):

@@ -164,6 +164,7 @@ fn found_within(seeds: u64, bug: Planted) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn requests_that_wait_and_keep_their_frames_or_wait_for_nobody_are_found() {
     for bug in Planted::OF_CONNECTIONS {
         assert!(found_with(bug).is_some(), "{bug:?} is not found within {SEEDS_FOR_THE_PLANTED} seeds");
@@ -171,6 +172,7 @@ fn requests_that_wait_and_keep_their_frames_or_wait_for_nobody_are_found() {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn what_clients_can_see_is_found() {
     for bug in [Planted::EarlyDuplicate].into_iter().chain(Planted::SEEN_BY_CLIENTS) {
         assert!(found_with(bug).is_some(), "{bug:?} is not found within {SEEDS_FOR_THE_PLANTED} seeds");

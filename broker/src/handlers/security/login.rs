@@ -14,9 +14,10 @@ use wire::kafka::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use wire::kafka::{ApiKey, ErrorCode, Request};
 
 use super::exchange::{Exchange, Failure, Step};
-use crate::auth::gate::{Gate, Offer};
+use crate::auth::gate::{Gate, Mechanism, Offer};
 use crate::handlers::response::{Response, answer};
 use crate::handlers::{Context, Incoming, Peer, Refusal, api_versions};
+use crate::limits::{LOGIN_FRAME_BYTES_MAX, TOKEN_FRAME_BYTES_MAX};
 use crate::metrics::ErrorCounts;
 use crate::session::Principal;
 use crate::shard::budgets::requests::Charge;
@@ -72,6 +73,12 @@ impl<'a> Login<'a> {
     /// Why its token was refused, of a client that has been told so and may just leave.
     pub fn refusal(&self) -> Option<&'static str> {
         if let Some((_, Exchange::Receipt(reason))) = self.chosen { Some(reason) } else { None }
+    }
+
+    /// Of the next frame.
+    pub fn frame_bytes_max(&self) -> usize {
+        let is_token = matches!(self.chosen, Some((_, Exchange::First(Mechanism::Bearer(..)))));
+        if is_token { TOKEN_FRAME_BYTES_MAX } else { LOGIN_FRAME_BYTES_MAX }
     }
 
     /// The next frame.

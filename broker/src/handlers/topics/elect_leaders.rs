@@ -12,7 +12,7 @@ use wire::kafka::{ErrorCode, Uuid};
 use super::wishes;
 use crate::control::command;
 use crate::control::commands::move_partitions::Wish;
-use crate::handlers::request::Parked;
+use crate::handlers::request::{Parked, begin_work};
 use crate::handlers::response::{Response, answer_long};
 use crate::handlers::sentences::Sentences;
 use crate::handlers::{Context, Incoming, Refusal, paced};
@@ -30,9 +30,11 @@ pub async fn handle(
     request: &mut Incoming,
     body: ElectLeadersRequest,
 ) -> Result<Response, Refusal> {
-    let (image, kind) = (context.shard.image(), body.election_type);
     let is_of_all = body.topic_partitions.is_none() && context.streams.is_some();
-    let long = if is_of_all { request.long_turn(context, image.partition_count()).await? } else { None };
+    if is_of_all {
+        count_as_all(context, request).await?;
+    }
+    let (image, kind) = (context.shard.image(), body.election_type);
     let is_known = matches!(kind, PREFERRED | UNCLEAN);
     let (mut results, mut wishes, mut sentences) = (Vec::new(), Vec::new(), Sentences::default());
     let named = if is_of_all {
@@ -69,8 +71,7 @@ pub async fn handle(
         results.push(ReplicaElectionResult { topic: asked.topic.detached(), partition_result });
         reactor::give_way().await;
     }
-    // Others have their turns while it waits.
-    drop((long, image));
+    drop(image);
     let deadline = await_ordinary(context, request, &mut wishes).await + patience(body.timeout_ms);
     let outcomes = wishes::propose(context, request, &wishes).await?;
     let things = results.iter().map(|topic| 1 + topic.partition_result.len()).sum();
@@ -96,6 +97,13 @@ pub async fn handle(
         ..Default::default()
     };
     answer_long(context, request, response).await
+}
+
+/// A few bytes have asked for as much as naming all partitions would.
+async fn count_as_all(context: &Context, request: &mut Incoming) -> Result<(), Refusal> {
+    (request.work, request.change) = (None, None);
+    let bytes = context.shard.image().partition_count() * limits::PARKED_NAMED_BYTES;
+    begin_work(context, request, bytes.max(1)).await
 }
 
 fn patience(timeout_ms: i32) -> Duration {

@@ -56,7 +56,7 @@ pub(super) async fn append(
                 return Err(AppendError::UnknownProducer);
             }
             // Upon that too librdkafka would number anew. So it is refused once in each leadership: its client goes back to the first that is missing.
-            if !refused.has_noted(from, numbered.producer, partition.leadership_changed()) {
+            if !refused.has_noted(from, &numbered, partition.leadership_changed()) {
                 refused.note(from, numbered, (ErrorCode::NotLeaderOrFollower, sent.too_large));
                 return Err(AppendError::NotLeader);
             }
