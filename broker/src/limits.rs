@@ -472,6 +472,8 @@ pub const METADATA_CHECKED_EVERY: Duration = Duration::from_millis(250);
 pub const METADATA_TRUSTED_FOR: Duration = Duration::from_secs(3);
 /// How often the same trouble with a peer is logged.
 pub const PEER_LOGGED_EVERY: Duration = Duration::from_secs(10);
+/// How fast a change of metadata is sent again and again that may have been lost.
+pub const REPEATED_BYTES_A_MS: usize = 250;
 /// For how long a node has the turn to change metadata while others want it.
 pub const TURN_KEPT_MAX: Duration = Duration::from_millis(500);
 /// For how long a change waits for its turn, and then for its commit.

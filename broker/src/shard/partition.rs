@@ -8,17 +8,16 @@ mod reads;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::path::PathBuf;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    Append, Log, LogConfig, Origin, Purpose, Source, StageError, Staged, StorageError, Store, Ticket, Watch,
-    Weight,
+    Append, Log, LogConfig, Origin, Purpose, Source, StageError, Staged, Store, Ticket, Watch, Weight,
 };
 use wire::kafka::error_code::ErrorCode;
 
@@ -297,9 +296,12 @@ impl Partition {
         }
         let append =
             Append { bytes: &batch.bytes, header: &batch.header, sent: &batch.sent, purpose, origin, weight };
-        let staged = self.log.append(append, Source::Leader { epoch }).await;
+        let staged = self
+            .while_leading((epoch, purpose), pin!(self.log.append(append, Source::Leader { epoch })))
+            .await;
         // Also of a refusal: another replica may do better.
         self.tell_followers();
+        let staged = staged?;
         if let Err(StageError::OutOfOrderSequence { expected }) = staged {
             // What is missing may have been refused a moment ago, between two leaderships, and be about to come again. Told that it is out of
             // order, librdkafka numbers anew what it was refused, also a batch that was kept.
@@ -384,12 +386,9 @@ impl Partition {
 
     /// Waits for what the append's `acks` ask: this node's disk, or the high watermark too. A retry waits as its original does.
     pub async fn acknowledged(&self, appended: Appended) -> Result<(), AppendError> {
-        let durable = if self.log.is_replicated() {
-            // In a box, as below.
-            Box::pin(self.durable_while_leading(appended)).await
-        } else {
-            self.log.durable(appended.ticket).await
-        };
+        let durable = self
+            .while_leading((appended.epoch, appended.purpose), pin!(self.log.durable(appended.ticket)))
+            .await?;
         if self.leadership() != (Leadership { role: Role::Leader, epoch: appended.epoch }) {
             return Err(AppendError::NotLeader);
         }
@@ -406,18 +405,25 @@ impl Partition {
         Ok(())
     }
 
-    /// A disk that hangs keeps no producer from the next leader.
-    async fn durable_while_leading(
+    /// Waits for the disk, which may hang: no longer than the leadership lasts, or for a producer is beyond doubt.
+    async fn while_leading<T>(
         &self,
-        Appended { ticket, epoch, .. }: Appended,
-    ) -> Result<(), StorageError> {
+        (epoch, purpose): (LeaderEpoch, Purpose),
+        awaited: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<T, AppendError> {
+        if !self.log.is_replicated() {
+            return Ok(awaited.await);
+        }
         let ended = async {
-            while self.leadership() == (Leadership { role: Role::Leader, epoch }) {
+            let is_doubted = || purpose == Purpose::Data && self.lead_is(|lead| lead.is_in_doubt.get());
+            while self.leadership() == (Leadership { role: Role::Leader, epoch }) && !is_doubted() {
                 self.moved.notified().await;
             }
-            Err(StorageError::Fenced)
         };
-        select(pin!(self.log.durable(ticket)), pin!(ended)).await.factor_first().0
+        match select(awaited, pin!(ended)).await {
+            Either::Left((given, _)) => Ok(given),
+            Either::Right(_) => Err(AppendError::NotLeader),
+        }
     }
 
     /// Whether [`Self::acknowledged`] is known to return at once.

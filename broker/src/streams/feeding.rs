@@ -252,7 +252,7 @@ pub(super) fn add_cold(
         .map_while(Result::ok)
         .take_while(|batch| batch.header.next_offset() <= offsets.end.0);
     let whole: Vec<Batch> = whole.collect();
-    if let Some(batch) = whole.iter().find(|batch| batch.header.verify_crc(&batch.bytes).is_err()) {
+    if let Some(batch) = first_damaged(&whole, offsets.start, led.partition.leadership().epoch.0) {
         if streams.shard.log_pace.allows() {
             let error = format!("the batch at offset {} is damaged", batch.header.base_offset);
             warn!(partition = %led.partition.log.name(), %error, "records cannot be read for a follower");
@@ -291,6 +291,20 @@ pub(super) fn add_cold(
     } else {
         close(streams, led, copy);
     }
+}
+
+/// Of batches that were read from an offset on, by a leader of this epoch. No checksum covers their offsets and epochs.
+fn first_damaged(all: &[Batch], from: Offset, newest_epoch: i32) -> Option<&Batch> {
+    let (mut next, mut epochs) = (None, i32::MIN..=newest_epoch);
+    all.iter().find(|Batch { header, bytes }| {
+        let follows = next.map_or(header.next_offset() > from.0, |next| next == header.base_offset);
+        // A hole may have none.
+        let has_epoch = !header.is_hole() || header.partition_leader_epoch >= 0;
+        let fits = !has_epoch || epochs.contains(&header.partition_leader_epoch);
+        (next, epochs) =
+            (Some(header.next_offset()), header.partition_leader_epoch.max(*epochs.start())..=newest_epoch);
+        !follows || !fits || header.verify_crc(bytes).is_err()
+    })
 }
 
 /// It is opened again after a pause, which grows while that is in vain.
@@ -425,4 +439,23 @@ fn parting(led: &Led, copy: &Copy, (start, end): (i64, i64), epochs: &[(i32, i64
         Parting::Cut(at) if at < follower.end && planted(Planted::CutTooDeep) => Parting::Begin(own.start),
         parting => parting,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_and_epochs_that_cannot_be_are_damage() {
+        let damaged = |three: [(i64, i32); 3]| {
+            let bytes = three.map(|(base, epoch)| hole(base, 1, epoch)).concat();
+            let all: Vec<Batch> = Batches::new(bytes.into()).map(Result::unwrap).collect();
+            first_damaged(&all, Offset(11), 5).map(|batch| batch.header.base_offset)
+        };
+        assert_eq!(damaged([(10, 3), (12, -1), (14, 5)]), None);
+        assert_eq!(damaged([(8, 3), (12, 3), (14, 3)]), Some(8));
+        assert_eq!(damaged([(10, 3), (12, 3), (6, 3)]), Some(6));
+        assert_eq!(damaged([(10, 3), (12, 7), (14, 7)]), Some(12));
+        assert_eq!(damaged([(10, 3), (12, -1), (14, 2)]), Some(14));
+    }
 }

@@ -217,7 +217,7 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
         seen.is_member
             && (is_gone
                 || hinders
-                || seen.behind_for >= streams.lag_max
+                || (seen.behind_for >= streams.lag_max && !is_to_blame)
                 || leaves(seen)
                 || seen.copy.is_offline.get())
     };

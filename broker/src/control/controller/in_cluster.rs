@@ -26,7 +26,7 @@ use crate::control::membership::{Who, groups_of, image_of, local, own};
 use crate::control::metadata_log::{LogError, Room, decode_groups, encode_groups, frames};
 use crate::control::seating::Seating;
 use crate::ids::NodeId;
-use crate::limits::{CHANGE_WAITED_FOR, QUORUM_SILENCE};
+use crate::limits::{CHANGE_WAITED_FOR, QUORUM_SILENCE, REPEATED_BYTES_A_MS};
 use crate::metadata::image::{Inconsistent, MetadataImage};
 use crate::metadata::records::Record;
 use crate::metadata::records::member::{Founder, MemberRecord};
@@ -71,6 +71,8 @@ struct Decided {
     done: Vec<Box<dyn Job>>,
     registers: bool,
     at: Instant,
+    /// When it was sent last.
+    sent: Instant,
 }
 
 impl std::fmt::Debug for InCluster {
@@ -284,7 +286,8 @@ impl Member {
         });
         match groups {
             Ok(groups) if !groups.is_empty() => {
-                Turn::Decided(Decided { after, groups, done, registers, at: reactor::now() })
+                let at = reactor::now();
+                Turn::Decided(Decided { after, groups, done, registers, at, sent: at })
             }
             groups => {
                 let outcome = groups
@@ -342,9 +345,12 @@ impl Member {
                     late("Most nodes have not confirmed the change in time. It may happen yet, or not.");
                 self.settle(done, &Err(unknown)).into_iter().for_each(Job::answer);
             }
-            Turn::Decided(decided) => {
-                // It may have been lost. It can be taken only once.
-                if decided.at.elapsed() >= QUORUM_SILENCE {
+            Turn::Decided(mut decided) => {
+                // It may have been lost. It can be taken only once. A large one may still be on its way, and heartbeats wait behind each copy.
+                let has_gone =
+                    decided.sent.elapsed().as_millis() as usize >= decided.groups.len() / REPEATED_BYTES_A_MS;
+                if decided.at.elapsed() >= QUORUM_SILENCE && has_gone {
+                    decided.sent = reactor::now();
                     self.own
                         .cluster
                         .ask(Ask::Decided { after: decided.after, groups: Some(decided.groups.clone()) });
