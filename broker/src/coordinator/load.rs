@@ -12,7 +12,7 @@ use reactor::Pace;
 use storage::types::Offset;
 use storage::{Log, ReadError, StorageError, first_readable};
 use tracing::error;
-use wire::kafka::record_batch::Batches;
+use wire::kafka::record_batch::{Batch, Batches};
 
 use super::group::records::{self, PassedOver, Record};
 
@@ -94,7 +94,7 @@ pub(super) async fn read(
         };
         let before = at;
         for batch in Batches::new(bytes) {
-            let Ok(batch) = batch else { break };
+            let Some(batch) = batch.ok().filter(|batch| is_sound(log, batch, at)) else { break };
             let (records, passed_over) = records::decode_batch(&batch);
             if let Some(passed_over) = passed_over {
                 contents.pass_over(log, &passed_over);
@@ -108,7 +108,7 @@ pub(super) async fn read(
             reactor::give_way().await;
         }
         if at <= before {
-            let cause = "there is no batch".to_owned();
+            let cause = "there is no sound batch".to_owned();
             contents.is_damaged = true;
             contents.pass_over(log, &PassedOver { offset: before.0, records: 1, cause });
             at = Offset(before.0 + 1);
@@ -120,6 +120,13 @@ pub(super) async fn read(
         error!(%partition, places, "many group records could not be read");
     }
     Ok(contents)
+}
+
+/// The storage checks bytes only when they are first read, and what is loaded here becomes the next snapshot of every replica.
+/// The CRC does not cover the offset; a replicated log has no gaps.
+fn is_sound(log: &Log, Batch { header, bytes }: &Batch, at: Offset) -> bool {
+    let is_in_place = !log.is_replicated() || (header.base_offset..header.next_offset()).contains(&at.0);
+    is_in_place && header.verify_crc(bytes).is_ok()
 }
 
 impl Contents {

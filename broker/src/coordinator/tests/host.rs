@@ -588,3 +588,36 @@ fn a_host_ends_with_its_leadership_and_the_next_serves_when_the_log_is_committed
     };
     Builder::new("test").run(run).unwrap();
 }
+
+#[test]
+fn a_position_that_is_damaged_after_its_first_read_is_not_loaded() {
+    const POSITION: i64 = 0x0012_3456_789a;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_path_buf();
+    let write = async move {
+        let host = open(&partitions(&path, 1).await[0]).await;
+        for position in [1, POSITION, 3] {
+            commit_many(&host, 2, position).await;
+        }
+    };
+    Builder::new("test").run(|| write).unwrap();
+    let path = dir.path().to_path_buf();
+    let damage = async move {
+        write_back(&path, 1).await;
+        let partition = partitions(&path, 1).await.remove(0);
+        let read = async || {
+            let contents = load::read(&partition.log, load::Unread::Awaited, drop).await.unwrap();
+            (contents.records, contents.is_damaged)
+        };
+        assert_eq!(read().await, (6, false));
+        let within = |dir| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        let mut files = within(path.join("topics")).flat_map(within);
+        let segment = files.find(|file| file.extension().is_some_and(|it| it == "log")).unwrap();
+        let mut bytes = std::fs::read(&segment).unwrap();
+        let at = bytes.windows(8).position(|it| it == POSITION.to_be_bytes()).unwrap();
+        bytes[at + 5] ^= 1;
+        std::fs::write(segment, bytes).unwrap();
+        assert_eq!(read().await, (4, true));
+    };
+    Builder::new("test").run(|| damage).unwrap();
+}
