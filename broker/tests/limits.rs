@@ -687,7 +687,7 @@ fn answers_of_makers<R: Request>(version: i16, request_of: impl Fn(usize) -> R) 
     let mut honest = connect(&broker);
     assert!(is_served(&mut honest));
     // The control thread makes the first topics, and does nothing else meanwhile.
-    faults.set(&["sync */metadata/*.log* BUSY=4000 times=1"]);
+    faults.set(&["sync */metadata/*.log* HELD=4000 times=1"]);
     let received = || figures::sum(&broker, "corelane_received_bytes_total");
     let all = received() + (makers.len() * making(10).len()) as f64;
     for (stream, client) in makers.iter_mut().zip(10..) {

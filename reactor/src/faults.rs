@@ -14,7 +14,8 @@
 //! Operations are `open`, `read`, `write`, `sync`, `allocate`, `rename` and `unlink`; in a path `*` stands for any
 //! characters, `/` among them. The first rule that fits decides. A failed write writes nothing. The write before a failed
 //! sync is made, as on a disk whose cache did not reach the platter. `BUSY` lets the operation pass after it has kept the core
-//! busy for so many milliseconds, as a loop without a yield would. Every fault is said on stderr.
+//! busy for so many milliseconds, as a loop without a yield would; `HELD` after its thread has slept so long.
+//! Every fault is said on stderr.
 
 use std::io;
 use std::path::Path;
@@ -112,6 +113,7 @@ mod rules {
         Fail(i32),
         /// It passes, after the calling thread has used its core for so long.
         Busy(Duration),
+        Held(Duration),
     }
 
     /// Inode, length and time of the file as last read: a replaced file differs.
@@ -144,6 +146,11 @@ mod rules {
                 drop(rules);
                 let begin = sys::thread_cpu_ns();
                 while u128::from(sys::thread_cpu_ns() - begin) < time.as_nanos() {}
+                Ok(())
+            }
+            Some(Effect::Held(time)) => {
+                drop(rules);
+                std::thread::sleep(time);
                 Ok(())
             }
             Some(Effect::Fail(errno)) => {
@@ -201,9 +208,10 @@ mod rules {
         let (Some(path), Some(effect)) = (words.next(), words.next()) else {
             panic!("a fault rule needs operation, path and errno: {line}");
         };
-        let effect = match effect.strip_prefix("BUSY=").map(str::parse) {
-            Some(Ok(ms)) => Effect::Busy(Duration::from_millis(ms)),
-            Some(Err(_)) => panic!("not a number of milliseconds in a fault rule: {effect}"),
+        let effect = match effect.split_once('=').map(|(kind, ms)| (kind, ms.parse())) {
+            Some(("BUSY", Ok(ms))) => Effect::Busy(Duration::from_millis(ms)),
+            Some(("HELD", Ok(ms))) => Effect::Held(Duration::from_millis(ms)),
+            Some(_) => panic!("not BUSY or HELD with milliseconds in a fault rule: {effect}"),
             None => Effect::Fail(number_of(effect)),
         };
         let mut rule = Rule { operation, path: path.to_owned(), effect, after: 0, times: u64::MAX };
