@@ -106,6 +106,18 @@ impl Session {
         }
     }
 
+    /// rustls keeps the room for a long record, 32 KiB, until it is asked to read again.
+    fn shrink(&mut self) {
+        struct NothingYet;
+        impl io::Read for NothingYet {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+        }
+        // Any other error than this one comes again with the next bytes.
+        let _ = self.connection.read_tls(&mut NothingYet);
+    }
+
     fn give_ahead(&mut self, buffer: &mut PoolBuffer) {
         let count = self.ahead.len().min(room(buffer));
         buffer.extend_from_slice(&self.ahead[..count]);
@@ -145,7 +157,9 @@ impl Tls {
     pub(super) async fn recv(&self, socket: &TcpStream) -> io::Result<BytesMut> {
         while !self.is_readable() {
             let received = socket.recv().await?;
-            self.session()?.take_in(&received)?;
+            let mut session = self.session()?;
+            session.take_in(&received)?;
+            session.shrink();
         }
         Ok(std::mem::take(&mut self.session()?.ahead))
     }
