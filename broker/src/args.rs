@@ -1,5 +1,6 @@
 //! The command line of `corelane`. Without a command it serves.
 
+pub mod acl;
 pub mod security;
 
 use std::path::PathBuf;
@@ -56,6 +57,9 @@ pub enum Command {
     /// Create, list and delete users, and change their passwords
     #[command(subcommand)]
     User(UserCommand),
+    /// Say what users may do: allow, deny, list and delete ACLs
+    #[command(subcommand)]
+    Acl(acl::AclCommand),
     /// Ask the admin port whether the broker is alive, or ready
     Health(HealthArgs),
     /// Print docs/configuration.md
@@ -70,6 +74,7 @@ impl Command {
         use TopicCommand as T;
         match self {
             Self::Serve(_) | Self::Health(_) | Self::ConfigDocs | Self::Cluster(C::Recover { .. }) => None,
+            Self::Acl(command) => Some(command.server()),
             Self::User(command) => Some(command.server()),
             Self::Produce(ProduceArgs { server, .. })
             | Self::Consume(ConsumeArgs { server, .. })

@@ -8,6 +8,7 @@
 //! [`Settings`] keeps the texts and where each came from, for `DescribeConfigs` and for the defaults of topics.
 //! [`BrokerConfig`] holds the typed values that code reads; [`running`] those that may have changed since the start.
 
+pub mod authorizer;
 pub mod broker_ids;
 pub mod cluster;
 pub mod definition;
@@ -49,11 +50,12 @@ use broker_ids::DIRECT_NODE_MAX;
 pub use load::{Loaded, Sources};
 
 /// The tables of broker settings with their titles, in the order of the documentation.
-pub fn sections() -> [(&'static str, &'static [Definition]); 7] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 8] {
     [
         ("Node", server::SERVER),
         ("Connections, requests, fetches", network::NETWORK),
         ("TLS and logins", security::SECURITY),
+        ("ACLs", authorizer::AUTHORIZER),
         ("Topics and the defaults of their settings", log::LOG),
         ("Consumer groups", group::GROUP),
         ("Storage", store::STORE),
@@ -231,6 +233,8 @@ impl BrokerConfig {
             let reason = format!("listen=direct numbers the shards of nodes up to {DIRECT_NODE_MAX}");
             return Err(refusal(&settings, "node.id", &server.node_id.to_string(), &reason));
         }
+        authorizer::Authorizer::of(&settings)
+            .map_err(|(name, reason)| refusal(&settings, name, settings.text(name).unwrap_or(""), &reason))?;
         let cluster = cluster::ClusterConfig::of(&server, &listeners)
             .map_err(|(name, reason)| refusal(&settings, name, settings.text(name).unwrap_or(""), &reason))?;
         Ok(Self {

@@ -579,6 +579,16 @@ pub const INTERMEDIATES_MAX: usize = 5;
 pub const LOGIN_FRAMES_MAX: usize = 8;
 /// The name of a user.
 pub const USER_BYTES_MAX: usize = 1 << 10;
+/// Pairs of a client and a topic whose rights a thread remembers.
+pub const RIGHTS_REMEMBERED: usize = 2048;
+/// Within this time the audit log tells of the same thing once, and then how often it came again;
+pub const AUDIT_PERIOD: Duration = Duration::from_secs(10);
+/// of so many users for each thread,
+pub const AUDIT_USERS_MAX: usize = 50;
+/// of so many things for each of these,
+pub const AUDIT_LINES_A_USER: usize = 20;
+/// and with so many bytes of each name.
+pub const AUDIT_NAME_BYTES: usize = 256;
 /// What TLS takes in without giving any text for it: a handshake, and later more than the longest record.
 pub const TLS_TEXTLESS_BYTES_MAX: usize = 20 << 10;
 /// What is enciphered or received in one go, and so what a connection keeps whose other end takes nothing.

@@ -94,7 +94,12 @@ impl Gate {
             && !protocol.has_sasl()
             && !(protocol.has_tls() && settings.client_auth == ClientAuth::Required);
         if is_open {
-            doubts.push(format!("whoever reaches {address} may read, write and delete everything: docs/security.md says how to ask for a login"));
+            let has_acls = config.settings.text("authorizer.class.name").is_some();
+            let may =
+                if has_acls { "do what User:ANONYMOUS may" } else { "read, write and delete everything" };
+            doubts.push(format!(
+                "whoever reaches {address} may {may}: docs/security.md says how to ask for a login"
+            ));
         }
         if is_reached
             && !protocol.has_tls()

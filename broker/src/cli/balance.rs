@@ -100,6 +100,7 @@ pub(super) fn begin(
 pub(super) fn elect(server: &str) -> Result<(), CliError> {
     let answer = Connection::open(server)?
         .call(&ElectLeadersRequest { topic_partitions: None, ..Default::default() })?;
+    CliError::check(|| "electing leaders".to_owned(), answer.error_code, None)?;
     for topic in &answer.replica_election_results {
         for each in topic
             .partition_result

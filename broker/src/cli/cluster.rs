@@ -131,7 +131,9 @@ impl Cluster {
         if !connection.knows::<DescribeLogDirsRequest>() {
             return Ok(Vec::new());
         }
-        Ok(connection.call(&DescribeLogDirsRequest { topics: None })?.results)
+        let answer = connection.call(&DescribeLogDirsRequest { topics: None })?;
+        CliError::check(|| format!("the folders of broker {node}"), answer.error_code, None)?;
+        Ok(answer.results)
     }
 
     /// Drops every connection and connects anew to the broker that the command line named.

@@ -5,6 +5,7 @@
 //! after Ctrl-C and SIGTERM.
 
 mod access;
+mod acl;
 mod assignment;
 mod balance;
 mod cluster;
@@ -23,6 +24,7 @@ mod patience;
 mod place;
 mod produce;
 mod retire;
+mod rights;
 mod seen;
 mod status;
 mod topic;
@@ -39,6 +41,7 @@ pub fn run(command: &Command) -> ExitCode {
     let access = command.server().map_or(Ok(()), |server| access::set(&server.security));
     let outcome = access.and_then(|()| match command {
         Command::User(command) => user::run(command),
+        Command::Acl(command) => acl::run(command),
         Command::Serve(_) => Ok(()),
         Command::Topic(command) => topic::run(command),
         Command::Produce(args) => produce::run(args),

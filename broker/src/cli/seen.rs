@@ -18,6 +18,7 @@ use super::cluster::{Cluster, Missing};
 use super::connection::Connection;
 use super::damage;
 use super::error::CliError;
+use super::rights;
 use super::topic::{RESOURCE_TOPIC, SOURCE_TOPIC, counted};
 use crate::config::broker_ids::IDS_PER_NODE;
 use crate::metadata::version;
@@ -141,12 +142,14 @@ impl Seen {
         let moving = cluster
             .bootstrap()
             .call(&ListPartitionReassignmentsRequest { topics: None, ..Default::default() })?;
+        rights::check(moving.error_code)?;
         let moving = moving.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|each| ((&*topic.name, each.partition_index), each))
         });
         let moving: BTreeMap<_, _> = moving.collect();
         seen.moving = moving.len();
         let metadata = cluster.metadata(None, Missing::Refuse)?;
+        rights::check_none_hidden(&mut cluster, &metadata.topics)?;
         metadata.cluster_id.as_deref().unwrap_or("without an id").clone_into(&mut seen.id);
         let live: BTreeSet<i32> = metadata.brokers.iter().map(|broker| seen.node(broker.node_id)).collect();
         for (id, node) in &mut seen.nodes {
@@ -352,6 +355,7 @@ fn copies_min(
     let is_internal =
         |name: &Str| topics.iter().any(|topic| topic.is_internal && topic.name.as_ref() == Some(name));
     let results = cluster.bootstrap().call(&request)?.results;
+    results.iter().try_for_each(|result| rights::check(result.error_code))?;
     let found = results.iter().filter_map(|result| {
         let name = &result.resource_name;
         let config = result

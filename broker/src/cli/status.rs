@@ -79,7 +79,14 @@ fn print_broker(
 ) -> Result<Vec<String>, CliError> {
     let (id, host, port) = (broker.node_id, &*broker.host, broker.port);
     let settings = Settings::of(cluster, id)?;
-    let folders = cluster.folders(id)?;
+    let folders = match cluster.folders(id) {
+        // Any user may see that it gets in, and what is there for it.
+        Err(refused @ CliError::Refused { .. }) => {
+            note(&refused.to_string());
+            Vec::new()
+        }
+        other => other?,
+    };
     let rack = broker.rack.as_deref().map_or_else(String::new, |rack| format!(", rack {rack}"));
     let controller = if id == controller { ", controller" } else { "" };
     let shards = settings.shards.map_or_else(String::new, |count| format!(", {}", counted(count, "shard")));

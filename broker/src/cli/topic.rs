@@ -175,6 +175,10 @@ fn own_settings(
     }
     let response = cluster.bootstrap().call(&request)?;
     let result = response.results.first().ok_or_else(|| CliError::Protocol("no settings".to_owned()))?;
+    if result.error_code == wire::kafka::ErrorCode::TopicAuthorizationFailed.code() {
+        super::note("this user may not see the settings of the topic");
+        return Ok(Vec::new());
+    }
     CliError::check(|| "describing settings".to_owned(), result.error_code, result.error_message.as_deref())?;
     let own = result.configs.iter().filter(|config| config.config_source == SOURCE_TOPIC);
     Ok(own

@@ -88,7 +88,6 @@ pub static IGNORED: &[&str] = &[
     "socket.receive.buffer.bytes",
     "socket.send.buffer.bytes",
     "ssl.*",
-    "super.users",
     "telemetry.*",
     "transaction.*",
     "transactional.id.expiration.ms",
@@ -98,10 +97,7 @@ pub static IGNORED: &[&str] = &[
 
 /// Keys that protect data or promise something that is missing: refused whatever the value, unless it is empty or
 /// `false`.
-static REFUSED: &[(&str, &str)] = &[
-    ("authorizer.class.name", "access control is not built yet, every client may do everything"),
-    ("remote.log.storage.system.enable", "tiered storage is not built yet"),
-];
+static REFUSED: &[(&str, &str)] = &[("remote.log.storage.system.enable", "tiered storage is not built yet")];
 
 /// Those that ask for several nodes.
 static REPLICAS: &[&str] =
@@ -136,7 +132,8 @@ impl Sources {
     /// A file that cannot be read, or a value that is not allowed.
     pub fn load(&self) -> Result<Loaded, ConfigError> {
         let gathered = self.gather();
-        let warnings = gathered.warnings();
+        let mut warnings = gathered.warnings();
+        warnings.extend(super::authorizer::doubt(&gathered.settings).map(str::to_owned));
         match gathered.refusal {
             Some(refusal) => Err(refusal),
             None => Ok(Loaded { config: BrokerConfig::new(gathered.settings)?, warnings }),
@@ -268,6 +265,7 @@ impl Gathered {
                 )));
             }
             if name.contains("client.auth")
+                || name.starts_with("authorizer.")
                 || name.ends_with("jwt.validator.class") && !value.contains("org.apache.kafka.")
             {
                 return Err(ConfigError(format!(
@@ -447,7 +445,8 @@ mod tests {
         assert!(set("durability=memory").ends_with("it comes with queues, use fsync; allowed: one of fsync"));
         assert!(set("record.validation=none").ends_with("allowed: one of full, header"));
         assert!(set("cores").starts_with("--set cores: write it as key=value"));
-        assert!(set("authorizer.class.name=x.Y").contains("access control is not built yet"));
+        assert!(set("authorizer.class.name=x.Y").contains("no class of Java"));
+        assert!(set("authorizer.class=StandardAuthorizer").contains("would get in"));
     }
 
     #[test]

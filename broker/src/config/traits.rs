@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The oldest version of a cluster with which this program works.
 pub const OLDEST: u8 = 2;
 /// The newest that it knows.
-pub const NEWEST: u8 = 4;
+pub const NEWEST: u8 = 5;
 
 /// In what a node of a cluster differs from others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

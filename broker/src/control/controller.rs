@@ -22,7 +22,6 @@ use tracing::{error, info};
 use wire::kafka::ErrorCode;
 
 use crate::config::BrokerConfig;
-use crate::control::ImageUpdate;
 use crate::control::admin::Published;
 use crate::control::command::{Command, Decision, Mode, Outcomes, Refusal, Rules};
 use crate::control::jobs::{Job, Jobs, repeated};
@@ -31,6 +30,8 @@ use crate::control::limits::{
     TOPIC_RESOLVED_WORK, TOPICS_RENEWED_A_STEP, TURN_BYTES_MAX, TURN_WORK_MAX,
 };
 use crate::control::metadata_log::{Group, LogError, MetadataLog, Room, encode_groups};
+use crate::control::{ImageUpdate, audited};
+use crate::metadata::acls::audit;
 use crate::metadata::image::{MetadataImage, TopicChange};
 use crate::metadata::records::Record;
 use crate::metadata::topic_name;
@@ -51,6 +52,13 @@ impl Proposal {
     ) -> (Self, Receiver<Outcomes<C::Answer>>) {
         let (reply, answer) = async_channel::bounded(1);
         let mut partitions_left = PARTITIONS_PER_REQUEST_MAX;
+        let client = session.clone();
+        let tell = move |(answer, changes): (C::Answer, Vec<String>)| {
+            for change in changes {
+                audit::changed(&client, &change);
+            }
+            answer
+        };
         let decide = move |working: &mut Working, (command, is_repeated): (C, bool)| {
             if let Some(refusal) = &working.refusal {
                 return Err(refusal.clone());
@@ -63,9 +71,13 @@ impl Proposal {
             let decided = command.decide(&mut rules);
             partitions_left = rules.partitions_left;
             working.work += rules.work;
-            let answer = working.take(decided?, mode)?;
+            let (decided, image) = (decided?, &working.image);
+            let is_audited =
+                mode == Mode::Apply && image.acls().are_enforced() && session.principal.user().is_some();
+            let changes = if is_audited { audited::changes(image, &decided.records) } else { Vec::new() };
+            let answer = working.take(decided, mode)?;
             working.has_agreed |= mode == Mode::Apply && C::IS_OF_CLIENT;
-            Ok(answer)
+            Ok((answer, changes))
         };
         let admit = move |jobs: &mut Jobs, image: &MetadataImage| {
             let work = all.iter().take(ELEMENTS_GUESSED_MAX).map(|command| command.work(image, mode)).sum();
@@ -74,7 +86,9 @@ impl Proposal {
                 all.into_iter().zip(twice)
             };
             // A client that went away needs no answer.
-            jobs.add((origin, work), begin, decide, move |outcomes| drop(reply.try_send(outcomes)));
+            jobs.add((origin, work), begin, decide, move |outcomes| {
+                drop(reply.try_send(outcomes.into_iter().map(|outcome| outcome.map(&tell)).collect()));
+            });
         };
         (Self(Box::new(admit)), answer)
     }

@@ -53,6 +53,16 @@ pub const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 /// Users with passwords: 16 MiB of them at most.
 pub const USERS_MAX: usize = 10_000;
+/// Bytes of all ACLs as `Acl::bytes` counts them: 100,000 with texts of 39 bytes. One answer tells them all.
+pub const ACLS_BYTES_MAX: usize = 16 << 20;
+/// Of those that one filter deletes, which are one group of records.
+pub const ACLS_DELETED_BYTES_MAX: usize = 2 << 20;
+/// Of the resource's name, the principal and the host of one together.
+pub const ACL_TEXT_BYTES_MAX: usize = 4 << 10;
+/// ACLs of one principal on one name, which differ by host and operation: a look-up goes through them.
+pub const ACLS_ALIKE_MAX: usize = 1_000;
+/// ACLs that are held against a filter as one unit of work.
+pub const ACLS_FILTERED_A_UNIT: u64 = 10;
 /// The payload of one frame of the metadata log.
 pub const FRAME_BYTES_MAX: usize = 256 << 20;
 /// Records in one frame of a snapshot,

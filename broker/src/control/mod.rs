@@ -7,6 +7,7 @@
 //! asked, decided and answered: [`command`], and one file each in [`commands`]; their order and durability: `controller`.
 
 pub mod admin;
+mod audited;
 pub mod command;
 pub mod commands;
 mod controller;
@@ -39,6 +40,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use crate::config::BrokerConfig;
 use crate::ids::{NodeId, ShardId};
+use crate::metadata::acls::audit;
 use crate::metadata::image::{Inconsistent, Local, MetadataImage, TopicChange};
 use crate::metadata::records::{EndpointRecord, Record};
 use crate::metrics::Ask;
@@ -329,7 +331,9 @@ impl ControlThread {
             .name("control".to_owned())
             .spawn(move || {
                 reactor::process::let_reactors_go_first();
+                runtime.spawn(audit::keep(tokio::time::sleep, tokio::task::yield_now));
                 runtime.block_on(control.serve());
+                runtime.block_on(audit::end_period(tokio::task::yield_now));
             })
             .map_err(ControlError::Io)?;
         Ok(Self { client, phase, thread, admin })

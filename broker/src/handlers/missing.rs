@@ -15,6 +15,7 @@ use wire::kafka::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupH
 
 use super::response::{Response, answer};
 use super::{Context, Incoming, Refusal};
+use crate::metadata::view::Access;
 
 /// Something that is not built yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,8 +90,14 @@ pub async fn consumer_group_heartbeat(
 pub async fn share_group_heartbeat(
     context: &Rc<Context>,
     request: &Incoming,
-    _: ShareGroupHeartbeatRequest,
+    body: ShareGroupHeartbeatRequest,
 ) -> Result<Response, Refusal> {
+    if let Err(code) = request.may_group(context, &body.group_id, Access::Read) {
+        return answer(
+            request,
+            &ShareGroupHeartbeatResponse { error_code: code.code(), ..Default::default() },
+        );
+    }
     let missing = Missing::ShareGroups;
     let body = ShareGroupHeartbeatResponse {
         error_code: refuse(context, request, missing).code(),

@@ -13,11 +13,12 @@ use storage::fair_line::Keeps;
 use storage::fair_turns::FairTurn;
 use wire::kafka::api_key::ApiKey;
 use wire::kafka::header::RequestHeader;
-use wire::kafka::{DecodeError, Message, Reader, Str};
+use wire::kafka::{DecodeError, ErrorCode, Message, Reader, Str};
 
 use super::context::{Context, Peer};
 use crate::control::ControlClient;
 use crate::limits;
+use crate::metadata::view::Access;
 use crate::session::Session;
 use crate::shard::budgets::memory::Held;
 use crate::shard::budgets::requests::{Charge, Of};
@@ -80,6 +81,14 @@ impl Incoming {
     pub fn origin(&self, context: &Context) -> Origin {
         let client_id = || self.header.client_id.as_deref().unwrap_or("");
         *self.origin.get_or_init(|| context.origins.of(self.session.address, client_id()))
+    }
+
+    /// Whether its client may do this with a group, by the ACLs that hold now.
+    pub fn may_group(&self, context: &Context, id: &str, access: Access) -> Result<(), ErrorCode> {
+        context
+            .shard
+            .with_view(&self.session, |view| view.may_group(id, access))
+            .map_err(|denied| denied.code)
     }
 
     /// The turn to make an answer that tells of about so many things; none if the request has it. Nobody waits for the control

@@ -17,7 +17,7 @@ use super::records::{
 };
 use super::request::decode;
 use super::response::Response;
-use super::security::{acls, login, scram_credentials};
+use super::security::{acls, login, operators, scram_credentials};
 use super::topics::{
     create_partitions, create_topics, delete_topics, describe_topic_partitions, elect_leaders, metadata,
     reassignments,
@@ -54,6 +54,9 @@ macro_rules! table {
             let version = request.header.api_version;
             if request.key == ApiKey::ApiVersions && !speaks(request.key, version) {
                 return Ok(api_versions::unsupported(request));
+            }
+            if let Err(denied) = operators::check(context, request) {
+                return Box::pin(operators::refuse(context, request, denied)).await;
             }
             $(if request.key == <$request as Request>::API_KEY {
                 let body: $request = decode(context, request).await?;

@@ -249,6 +249,8 @@ impl Building {
             Record::User(user) => {
                 self.image.users.apply(user).ok_or_else(|| wrong("a password of no mechanism"))?;
             }
+            Record::Acl(acl) => self.image.acls.add(acl).map_err(wrong)?,
+            Record::RemoveAcl(acl) => self.image.acls.remove(acl).map_err(wrong)?,
             Record::Member(_) => return Err(wrong("a member's own record")),
         }
         Ok(())

@@ -13,12 +13,14 @@ use storage::types::LogId;
 use wire::kafka::{Str, Uuid};
 
 use crate::config::Settings;
+use crate::config::authorizer::Authorizer;
 use crate::config::broker_ids::BrokerIds;
 use crate::config::definition::Setting as _;
 use crate::config::running::RunningSettings;
 use crate::config::server::ListenMode;
 use crate::config::topic_config::{Layers, Overrides, TopicConfig};
 use crate::ids::{NodeId, Place, ShardId};
+use crate::metadata::acls::Acls;
 use crate::metadata::client_quotas::ClientQuotas;
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
@@ -150,6 +152,7 @@ pub struct MetadataImage {
     pub(super) group_overrides: RedBlackTreeMapSync<Str, Overrides>,
     pub(super) client_quotas: Arc<ClientQuotas>,
     pub(super) users: Users,
+    pub(super) acls: Acls,
     /// The settings of a topic on which none were set.
     pub(super) default_config: Arc<TopicConfig>,
     /// The first of the topics that may not follow the last change of the broker's settings yet, by name.
@@ -187,6 +190,7 @@ impl MetadataImage {
         let layers = Layers { topic: &none, node: &none, cluster: &none, started: &local.settings };
         let default_config = layers.resolve().map_err(|invalid| Inconsistent(invalid.to_string()))?;
         let running = RunningSettings::of(layers).map_err(|invalid| Inconsistent(invalid.to_string()))?;
+        let authorizer = Authorizer::of(&local.settings).map_err(|(_, reason)| Inconsistent(reason))?;
         Ok(Self {
             version: 0,
             local,
@@ -204,6 +208,7 @@ impl MetadataImage {
             group_overrides: RedBlackTreeMapSync::new_sync(),
             client_quotas: Arc::default(),
             users: Users::default(),
+            acls: Acls::new(authorizer),
             default_config: Arc::new(default_config),
             stale_from: None,
             next_log: LogId(1),
@@ -486,6 +491,11 @@ impl MetadataImage {
     /// Who may log in with a password.
     pub fn users(&self) -> &Users {
         &self.users
+    }
+
+    /// Who may do what.
+    pub fn acls(&self) -> &Acls {
+        &self.acls
     }
 
     /// Quotas of clients.

@@ -3,6 +3,7 @@
 //! [`records`] are the ordered, durable facts; an [`image::MetadataImage`] is what they add up to at one version.
 //! Shards read images and nothing else. Decisions about new records are the control plane's.
 
+pub mod acls;
 pub mod apply;
 pub mod client_quotas;
 pub mod describe;

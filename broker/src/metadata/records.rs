@@ -7,6 +7,7 @@
 // rkyv's derive declares types of its own, without documentation.
 #![allow(missing_docs)]
 
+pub mod acl;
 pub mod member;
 pub mod seat;
 pub mod user;
@@ -185,6 +186,10 @@ pub enum Record {
     },
     /// The password of a user.
     User(Box<user::UserRecord>),
+    /// A rule of access that was not there.
+    Acl(Box<acl::Acl>),
+    /// One that was is gone.
+    RemoveAcl(Box<acl::Acl>),
 }
 
 impl Record {
@@ -222,6 +227,7 @@ impl Record {
             | Self::Traits { .. }
             | Self::ProducerIds { .. } => 0,
             Self::User(user) => user.bytes(),
+            Self::Acl(acl) | Self::RemoveAcl(acl) => acl.text_bytes(),
             Self::Seat(seat) => seat.address.len(),
             Self::Member(record) => record.bytes(),
         }

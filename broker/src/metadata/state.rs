@@ -44,6 +44,7 @@ impl MetadataImage {
             }));
         }
         records.extend(self.users.state());
+        records.extend(self.acls.of(None).map(|acl| Record::Acl(Box::new(acl.as_ref().clone()))));
         self.topics().for_each(|topic| topic_records(topic, &mut records));
         records.push(Record::NextLogId { next: self.next_log.0 });
         records.push(Record::ProducerIds { next: self.next_producer_id });

@@ -6,6 +6,7 @@
 //! | 2 | seats and moves. A cluster whose metadata name no version has it |
 //! | 3 | [`Traits`]: nodes that only vote, or whose shards are brokers; voters by hand |
 //! | 4 | users with passwords. A lone node takes it with its first user |
+//! | 5 | ACLs. A lone node takes it with its first ACL |
 
 use super::image::{MetadataImage, Node};
 use super::records::Record;
@@ -17,6 +18,8 @@ use crate::ids::NodeId;
 pub const WITH_TRAITS: u8 = 3;
 /// The first with users.
 pub const WITH_USERS: u8 = 4;
+/// The first with ACLs.
+pub const WITH_ACLS: u8 = 5;
 /// Its name in `ApiVersions` and `UpdateFeatures` (KIP-584).
 pub const FEATURE: &str = "corelane.version";
 
@@ -26,6 +29,7 @@ impl Record {
         match self {
             Self::Traits { .. } => WITH_TRAITS,
             Self::User(_) => WITH_USERS,
+            Self::Acl(_) | Self::RemoveAcl(_) => WITH_ACLS,
             _ => OLDEST,
         }
     }

@@ -29,9 +29,10 @@ use crate::config::running::RunningSettings;
 use crate::config::topic_config::TopicConfig;
 use crate::ids::ShardId;
 use crate::limits::{self, Budgets};
+use crate::metadata::acls::Edition;
 use crate::metadata::client_quotas::{Allowed, Quota};
 use crate::metadata::image::{MetadataImage, Owner};
-use crate::metadata::view::AskedPartition;
+use crate::metadata::view::{AskedPartition, View};
 use crate::metrics::Metrics;
 use crate::session::Session;
 
@@ -128,6 +129,16 @@ impl Shard {
     /// The last image that was applied.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.image.borrow().clone()
+    }
+
+    /// A look at it for a client, which does not touch the count that all shards share.
+    pub fn with_view<T>(&self, session: &Session, look: impl FnOnce(View<'_>) -> T) -> T {
+        look(self.image.borrow().seen_by(session))
+    }
+
+    /// That of its ACLs.
+    pub fn acl_edition(&self) -> Edition {
+        self.image.borrow().acls().edition()
     }
 
     /// Whether there is a topic of this id; without an id, one of this name.

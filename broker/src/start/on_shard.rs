@@ -33,6 +33,7 @@ use crate::handlers::records::fetch_sessions::FetchSessions;
 use crate::handlers::records::produce::{self, ProduceCall};
 use crate::ids::ShardId;
 use crate::limits;
+use crate::metadata::acls::audit;
 use crate::metadata::image::{MetadataImage, Owner};
 use crate::metadata::topic_name::OFFSETS_TOPIC;
 use crate::metrics::Ask;
@@ -110,6 +111,10 @@ pub(super) async fn run(setup: ShardSetup) {
     reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
     reactor::spawn(Priority::Background, "retention", retention(context.clone())).detach();
     reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
+    if context.shard.image().acls().are_enforced() {
+        reactor::spawn(Priority::Background, "audit", audit::keep(reactor::sleep, reactor::give_way))
+            .detach();
+    }
     // The main thread ends the start when any shard fails; then these queues close and the shard ends too.
     if listen.recv().await.is_err() {
         return;
@@ -135,6 +140,7 @@ pub(super) async fn run(setup: ShardSetup) {
         streams.hand_over().await;
     }
     shut_down(&context, &listeners, &connections).await;
+    audit::end_period(reactor::give_way).await;
 }
 
 type Listeners = Vec<(ListenerId, Rc<TcpListener>)>;

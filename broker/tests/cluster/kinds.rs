@@ -47,10 +47,10 @@ fn programs_change_node_by_node_and_back_until_the_cluster_is_upgraded() {
     }
     let status = done(&nodes[0], &["status"]);
     assert!(
-        status.contains("nodes, version 2") && status.matches("knows version 4").count() == 3,
+        status.contains("nodes, version 2") && status.matches("knows version 5").count() == 3,
         "{status}"
     );
-    assert!(done(&nodes[2], &["upgrade"]).contains("has version 4"));
+    assert!(done(&nodes[2], &["upgrade"]).contains("has version 5"));
     assert!(done(&nodes[0], &["upgrade"]).contains("nothing to do"));
     let refusal = install(&mut nodes[1], true).unwrap_err();
     assert!(before.is_some() || refusal.contains("needs a newer program"), "{refusal}");

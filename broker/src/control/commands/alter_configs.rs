@@ -17,7 +17,7 @@ use crate::control::limits::{
 use crate::ids::NodeId;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::records::Record;
-use crate::metadata::view::{Denied, Operation, TopicRef};
+use crate::metadata::view::{Access, Denied, Operation, TopicRef};
 
 /// The number of topics among resource types.
 pub const RESOURCE_TOPIC: i8 = ResourceType::Topic as i8;
@@ -113,7 +113,9 @@ enum Resource<'a> {
 fn find<'a>(rules: &Rules<'a>, alter: &'a AlterConfigs) -> Result<Resource<'a>, Refusal> {
     let name = alter.resource_name.as_str();
     let invalid = |text: String| Err(Refusal::new(ErrorCode::InvalidRequest, text));
-    match ResourceType::of_code(alter.resource_type) {
+    let kind = ResourceType::of_code(alter.resource_type);
+    rules.view().may_settings(kind, name, Access::AlterConfigs)?;
+    match kind {
         Some(ResourceType::Topic) => match rules.view().find(TopicRef::Name(name), Operation::Configure) {
             Ok(topic) => Ok(Resource::Topic(topic)),
             Err(Denied { code: code @ ErrorCode::UnknownTopicOrPartition, .. }) => {

@@ -6,7 +6,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use crate::control::command::{Command, Decided, Decision, Refusal, Rules};
 use crate::metadata::records::Record;
-use crate::metadata::view::{Operation, TopicRef};
+use crate::metadata::view::{Access, Operation, TopicRef};
 
 /// A topic to be deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -47,7 +47,14 @@ impl Command for DeleteTopic {
             Self::Name(name) => TopicRef::Name(name),
             Self::Id(id) => TopicRef::Id(*id),
         };
-        let topic = rules.view().find(named, Operation::Delete)?;
+        // As in Kafka, though its documentation does not name this right.
+        let of_all = rules.view().quietly().may_cluster(Access::Delete);
+        let view = if of_all.is_ok() { rules.image.seen_by_operator() } else { rules.view() };
+        if let Self::Name(_) = self {
+            // Who may know that there is none is told so.
+            view.find(named, Operation::Describe)?;
+        }
+        let topic = view.find(named, Operation::Delete)?;
         let records = vec![Record::RemoveTopic { topic: topic.id.0 }];
         Ok(Decision { records, answer: DeletedTopic { id: topic.id, name: topic.name.clone() } })
     }

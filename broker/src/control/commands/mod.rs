@@ -1,5 +1,6 @@
 //! One file a [command](super::command). Codes and sentences are those of Kafka's controller.
 
+pub mod alter_acls;
 pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_user;

@@ -44,7 +44,8 @@ impl Command for MovePartitions {
     }
 
     fn decide(&self, rules: &mut Rules<'_>) -> Decided<Outcomes<()>> {
-        let (mut changes, mut seen, view) = (Changes::new(rules.image), BTreeSet::new(), rules.view());
+        let (mut changes, mut seen, view) =
+            (Changes::new(rules.image), BTreeSet::new(), rules.image.seen_by_operator());
         let mut forced = Vec::new();
         let one = |(topic, index, wish): &(Uuid, i32, Wish)| {
             let asked =

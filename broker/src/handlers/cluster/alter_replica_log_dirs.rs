@@ -32,7 +32,7 @@ pub async fn handle(
                     index: *index,
                     operation: Operation::Describe,
                 };
-                let code = if is_own { presence(context, request, asked) } else { ErrorCode::LogDirNotFound };
+                let code = if is_own { presence(context, asked) } else { ErrorCode::LogDirNotFound };
                 AlterReplicaLogDirPartitionResult { partition_index: *index, error_code: code.code() }
             };
             let partitions = paced::collect(topic.partitions.iter().map(outcome)).await;
@@ -47,9 +47,9 @@ pub async fn handle(
 }
 
 /// Whether the broker that is asked has a replica.
-fn presence(context: &Context, request: &Incoming, asked: AskedPartition<'_>) -> ErrorCode {
+fn presence(context: &Context, asked: AskedPartition<'_>) -> ErrorCode {
     let image = context.shard.image();
-    match image.seen_by(&request.session).find_partition(asked) {
+    match image.seen_by_operator().find_partition(asked) {
         Ok((_, partition)) => match partition.replica_on(image.local_node()) {
             Some(replica) if context.answers_for(image.shard_of(replica)) => ErrorCode::None,
             _ => ErrorCode::ReplicaNotAvailable,

@@ -7,7 +7,6 @@ use wire::kafka::describe_cluster::{DescribeClusterBroker, DescribeClusterReques
 use wire::kafka::error_code::ErrorCode;
 
 use crate::handlers::response::{Response, answer};
-use crate::handlers::topics::metadata::CLUSTER_OPERATIONS;
 use crate::handlers::{Context, Incoming, Refusal};
 
 /// Endpoints of brokers; the other kind, controllers, has no port of its own here.
@@ -46,7 +45,7 @@ pub async fn handle(
         ..Default::default()
     };
     if body.include_cluster_authorized_operations {
-        answered.cluster_authorized_operations = CLUSTER_OPERATIONS;
+        answered.cluster_authorized_operations = image.seen_by(&request.session).cluster_operations();
     }
     answer(request, &answered)
 }

@@ -26,7 +26,7 @@ use crate::limits;
 use crate::metadata::describe::{self, Described};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic_name;
-use crate::metadata::view::{Operation, TopicRef, View};
+use crate::metadata::view::{Access, Operation, TopicRef, View};
 use crate::metrics::ErrorCounts;
 use crate::session::Session;
 
@@ -189,7 +189,10 @@ impl Describer {
         let keys = resource.configuration_keys.as_deref().unwrap_or_default();
         let name = resource.resource_name.as_str();
         let invalid = |text: String| Err((ErrorCode::InvalidRequest, text));
-        let entries = match ResourceType::of_code(resource.resource_type) {
+        let kind = ResourceType::of_code(resource.resource_type);
+        let allowed = image.seen_by(&self.session).may_settings(kind, name, Access::DescribeConfigs);
+        allowed.map_err(|denied| (denied.code, denied.message.to_owned()))?;
+        let entries = match kind {
             Some(ResourceType::Topic) => {
                 let overrides = topic(image.seen_by(&self.session), name)?.clone();
                 if keys.is_empty() {

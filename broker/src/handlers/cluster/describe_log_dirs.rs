@@ -28,7 +28,7 @@ pub async fn handle(
     request: &Incoming,
     body: DescribeLogDirsRequest,
 ) -> Result<Response, Refusal> {
-    let wanted = wanted(context, request, &body).await;
+    let wanted = wanted(context, &body).await;
     let things = context.shard.image().partition_count();
     let _long = request.long_turn(context, things).await?;
     let folders = context.shards_of_broker().map(|shard| {
@@ -45,9 +45,8 @@ pub async fn handle(
     let (sizes, failed): (Vec<_>, Vec<_>) = partitions.into_iter().unzip();
     let mut topics: BTreeMap<Str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     let image = context.shard.image();
-    let find = |id: PartitionId| {
-        image.seen_by(&request.session).find(TopicRef::Id(id.topic), Operation::Describe).ok()
-    };
+    let find =
+        |id: PartitionId| image.seen_by_operator().find(TopicRef::Id(id.topic), Operation::Describe).ok();
     let is_wanted = |id: &PartitionId| wanted.as_ref().is_none_or(|wanted| wanted.contains(id));
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
     for (id, bytes) in sizes.into_iter().flatten() {
@@ -105,14 +104,10 @@ fn failed_folder(file: &Path, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogD
 }
 
 /// The partitions asked for, of topics that there are; `None` for all.
-async fn wanted(
-    context: &Context,
-    request: &Incoming,
-    body: &DescribeLogDirsRequest,
-) -> Option<HashSet<PartitionId>> {
+async fn wanted(context: &Context, body: &DescribeLogDirsRequest) -> Option<HashSet<PartitionId>> {
     let topics = body.topics.as_ref()?;
     let image = context.shard.image();
-    let view = image.seen_by(&request.session);
+    let view = image.seen_by_operator();
     // A table that grows goes through all that it has.
     let mut wanted = HashSet::with_capacity(topics.iter().map(|topic| topic.partitions.len()).sum());
     let mut pace = Pace::every(limits::PARTITIONS_STEP);

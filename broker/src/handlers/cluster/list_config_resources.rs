@@ -44,7 +44,7 @@ pub async fn handle(
         }
     }
     if is_wanted(ResourceType::Topic) {
-        let topics = image.seen_by(&request.session).all_from("");
+        let topics = image.seen_by_operator().all_from("").flatten();
         paced::each(topics, |topic| tell(ResourceType::Topic, topic.name.clone())).await;
     }
     answer_long(context, request, ListConfigResourcesResponse { config_resources, ..Default::default() })

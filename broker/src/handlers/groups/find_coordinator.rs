@@ -14,6 +14,7 @@ use crate::handlers::topics::auto_create;
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::topic_name::OFFSETS_TOPIC;
+use crate::metadata::view::Access;
 use crate::shard::budgets::memory::Held;
 
 const GROUP: i8 = 0;
@@ -32,7 +33,9 @@ pub async fn handle(
     let request = &*request;
     let ready = check(context, request, body.key_type);
     let coordinator = |key: Str| {
-        let found = ready.and_then(|()| find(context, request, &key));
+        let found = check_rights(context, request, body.key_type, &key)
+            .and(ready)
+            .and_then(|()| find(context, request, &key));
         coordinator(key, found)
     };
     if request.header.api_version >= 4 {
@@ -96,6 +99,15 @@ fn find(context: &Context, request: &Incoming, group: &str) -> Result<Broker, Fa
     home.filter(|home| !context.may_be_replaced(home))
         .and_then(|home| context.brokers(request.session.listener).of_leader(&image, home))
         .ok_or(NOT_AVAILABLE)
+}
+
+fn check_rights(context: &Context, request: &Incoming, key_type: i8, key: &str) -> Result<(), Failure> {
+    let allowed = context.shard.with_view(&request.session, |view| match key_type {
+        GROUP => view.may_group(key, Access::Describe),
+        TRANSACTION => view.may_transact(key, Access::Describe),
+        _ => view.may_cluster(Access::ClusterAction),
+    });
+    allowed.map_err(|denied| (denied.code, denied.message))
 }
 
 fn coordinator(key: Str, found: Result<Broker, Failure>) -> Coordinator {

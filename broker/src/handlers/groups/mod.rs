@@ -32,9 +32,7 @@ use crate::coordinator::{
 use crate::ids::ShardId;
 use crate::limits;
 use crate::metadata::image::Owner;
-
-/// What an unsecured broker allows on a group: read, describe, delete, describe and alter configs.
-const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
+use crate::metadata::view::{Access, Resource};
 
 /// Which partition of `__consumer_offsets` keeps a group, and its owner.
 pub fn home(context: &Context, group: &str) -> Result<(ShardId, i32), ErrorCode> {
@@ -149,6 +147,7 @@ async fn ask_and_wait<F>(
 where
     F: FnOnce(&mut GroupCoordinator<Token>, Token, Now) -> Outputs<Token> + Send + 'static,
 {
+    request.may_group(context, group, Access::Read)?;
     let (begun, has_begun) = oneshot::channel::<()>();
     let (_wanted, unwanted) = oneshot::channel::<()>();
     let asked = with_host(context, group, move |host| async move {
@@ -167,7 +166,8 @@ where
     request.header.client_id = None;
     let _held = request.park(context, limits::PARKED_LITTLE_BYTES);
     match select(asked, pin!(request.peer.presence.left())).await {
-        Either::Left((answered, _)) => answered,
+        // Its right may have gone meanwhile.
+        Either::Left((answered, _)) => request.may_group(context, group, Access::Read).and(answered),
         Either::Right(_) => Err(ErrorCode::NotCoordinator),
     }
 }
@@ -272,6 +272,9 @@ pub async fn heartbeat(
     request: &Incoming,
     body: HeartbeatRequest,
 ) -> Result<Response, Refusal> {
+    if let Err(code) = request.may_group(context, &body.group_id, Access::Read) {
+        return answer(request, &HeartbeatResponse { error_code: code.code(), ..Default::default() });
+    }
     let group = body.group_id.clone();
     let beat = with_host(context, &group, move |host| async move {
         host.look(|groups, now| groups.heartbeat(&body, now))
@@ -290,6 +293,10 @@ pub async fn leave(
     request: &Incoming,
     mut body: LeaveGroupRequest,
 ) -> Result<Response, Refusal> {
+    if let Err(code) = request.may_group(context, &body.group_id, Access::Read) {
+        paced::each(body.members, drop).await;
+        return answer(request, &LeaveGroupResponse { error_code: code.code(), ..Default::default() });
+    }
     let mut members = std::mem::take(&mut body.members);
     let mut all = Vec::with_capacity(members.len());
     loop {
@@ -332,6 +339,22 @@ async fn each_once(names: Vec<Str>) -> Vec<Str> {
     once
 }
 
+/// What is asked of groups that the client may describe, and what of others.
+pub async fn describable<A>(
+    context: &Context,
+    request: &Incoming,
+    asked: Vec<A>,
+    group: fn(&A) -> &str,
+) -> (Vec<A>, Vec<A>) {
+    let (mut allowed, mut denied) = (Vec::with_capacity(asked.len()), Vec::new());
+    paced::each(asked, |one| match request.may_group(context, group(&one), Access::Describe) {
+        Ok(()) => allowed.push(one),
+        Err(_) => denied.push(one),
+    })
+    .await;
+    (allowed, denied)
+}
+
 /// Answers a `DescribeGroups` request.
 pub async fn describe(
     context: &Rc<Context>,
@@ -340,23 +363,32 @@ pub async fn describe(
 ) -> Result<Response, Refusal> {
     let version = request.header.api_version;
     let _long = request.long_turn(context, body.groups.len()).await?;
-    let with_operations = body.include_authorized_operations;
     let describe = move |context: Rc<Context>, group: Str| async move {
         let id = group.clone();
         let asked = with_host(&context, &id, move |host| async move {
             host.look(|groups, _| groups.describe(version, &group))
         });
-        let mut described = asked.await.unwrap_or_else(|code| DescribedGroup {
+        asked.await.unwrap_or_else(|code| DescribedGroup {
             error_code: code.code(),
             group_id: id,
             ..Default::default()
-        });
-        if with_operations && described.error_code == 0 {
-            described.authorized_operations = GROUP_OPERATIONS;
-        }
-        described
+        })
     };
-    let groups = at_homes(context, each_once(body.groups).await, Str::as_str, describe).await?;
+    let (allowed, denied) = describable(context, request, each_once(body.groups).await, Str::as_str).await;
+    let mut groups = at_homes(context, allowed, Str::as_str, describe).await?;
+    paced::each(&mut groups, |group| {
+        if body.include_authorized_operations && group.error_code == 0 {
+            group.authorized_operations = context
+                .shard
+                .with_view(&request.session, |view| view.operations(Resource::Group, &group.group_id));
+        }
+    })
+    .await;
+    let error_code = ErrorCode::GroupAuthorizationFailed.code();
+    paced::each(denied, |group_id| {
+        groups.push(DescribedGroup { error_code, group_id, ..Default::default() })
+    })
+    .await;
     answer_long(context, request, DescribeGroupsResponse { groups, ..Default::default() }).await
 }
 
@@ -388,6 +420,17 @@ pub async fn list(
             Ok(groups) => response.groups.extend(groups),
             Err(code) => response.error_code = code.code(),
         }
+    }
+    if context.shard.with_view(&request.session, |view| view.quietly().may_cluster(Access::Describe)).is_err()
+    {
+        let image = context.shard.image();
+        let view = image.seen_by(&request.session).quietly();
+        paced::each(std::mem::take(&mut response.groups), |group| {
+            response
+                .groups
+                .extend(view.may_group(&group.group_id, Access::Describe).is_ok().then_some(group));
+        })
+        .await;
     }
     answer_long(context, request, response).await
 }
@@ -425,6 +468,9 @@ pub async fn delete(
     let parked = &request.park_for_disk(context, groups.len());
     let request = &*request;
     let delete = |group: Str| async move {
+        if let Err(code) = request.may_group(context, &group, Access::Delete) {
+            return vec![DeletableGroupResult { group_id: group, error_code: code.code() }];
+        }
         let (caller, names) = (caller(context, request), vec![group.clone()]);
         let step = move |groups: &mut GroupCoordinator<Token>, token, now| {
             groups.delete_groups(&caller, &names, token, now)
@@ -432,7 +478,14 @@ pub async fn delete(
         // Upon this one clients ask again.
         let busy = Err(ErrorCode::CoordinatorLoadInProgress);
         match if parked.is_over() { busy } else { ask(context, &group, step).await } {
-            Ok(Reply::DeleteGroups(results)) => results,
+            Ok(Reply::DeleteGroups(results)) => {
+                if results.iter().all(|result| result.error_code == 0) {
+                    context.shard.with_view(&request.session, |view| {
+                        view.note_deletion("deleted", (Resource::Group, &group))
+                    });
+                }
+                results
+            }
             // Nobody has committed yet, so there is no such group.
             Err(ErrorCode::CoordinatorNotAvailable) if no_offsets_topic(context) => {
                 vec![DeletableGroupResult { group_id: group, error_code: ErrorCode::GroupIdNotFound.code() }]

@@ -17,9 +17,9 @@ use super::{at_home, caller, code_of};
 use crate::coordinator::host::Positions;
 use crate::coordinator::{Reply, log_bytes};
 use crate::handlers::response::{Response, answer_paced};
-use crate::handlers::{Context, Incoming, Refusal};
+use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
-use crate::metadata::view::{Operation, TopicRef};
+use crate::metadata::view::{Access, Operation, TopicRef};
 use crate::session::Session;
 
 /// The version from which topics are named by id.
@@ -34,6 +34,9 @@ pub async fn handle(
     request: &Incoming,
     mut body: OffsetCommitRequest,
 ) -> Result<Response, Refusal> {
+    if let Err(code) = request.may_group(context, &body.group_id, Access::Read) {
+        return answer_paced(request, refused(body, code).await).await;
+    }
     let by_id = request.header.api_version >= IDS_FROM;
     let asked = body.topics.clone();
     // Of a partition that is named several times the last position counts.
@@ -55,6 +58,24 @@ pub async fn handle(
         reactor::give_way().await;
     }
     answer_paced(request, OffsetCommitResponse { topics, ..Default::default() }).await
+}
+
+/// One code for every partition.
+async fn refused(body: OffsetCommitRequest, code: ErrorCode) -> OffsetCommitResponse {
+    let mut topics = Vec::with_capacity(body.topics.len());
+    for OffsetCommitRequestTopic { name, topic_id, partitions } in body.topics {
+        let partitions = partitions.into_iter().map(|each| OffsetCommitResponsePartition {
+            partition_index: each.partition_index,
+            error_code: code.code(),
+        });
+        topics.push(OffsetCommitResponseTopic {
+            name,
+            topic_id,
+            partitions: paced::collect(partitions).await,
+        });
+        reactor::give_way().await;
+    }
+    OffsetCommitResponse { topics, ..Default::default() }
 }
 
 /// The topics in parts that a coordinator takes in one go each: so many positions, or fewer with long texts.
@@ -149,7 +170,7 @@ async fn known_part(
     named: &mut HashSet<(Uuid, i32)>,
 ) -> Option<OffsetCommitRequestTopic> {
     let image = context.shard.image();
-    let known = image.seen_by(session).find(named_as(&topic, by_id), Operation::Read).ok()?;
+    let known = image.seen_by(session).quietly().find(named_as(&topic, by_id), Operation::Read).ok()?;
     topic.name = known.name.clone();
     topic.topic_id = known.id;
     let mut pace = Pace::every(limits::PARTITIONS_STEP);

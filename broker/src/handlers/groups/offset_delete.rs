@@ -15,7 +15,7 @@ use crate::coordinator::{GroupCoordinator, Reply};
 use crate::handlers::response::{Response, answer, answer_paced};
 use crate::handlers::{Context, Incoming, Parked, Refusal, paced};
 use crate::limits;
-use crate::metadata::view::{Operation, TopicRef, View};
+use crate::metadata::view::{Access, Operation, Resource, TopicRef, View};
 
 /// Answers an `OffsetDelete` request. Partitions that do not exist are refused here; the rest goes to the coordinator.
 pub async fn handle(
@@ -65,6 +65,7 @@ async fn delete_all(
     group: &Str,
     topics: &mut [OffsetDeleteResponseTopic],
 ) -> Result<(), ErrorCode> {
+    request.may_group(context, group, Access::Delete)?;
     if group.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
@@ -109,7 +110,13 @@ async fn delete(
     let Reply::OffsetDelete(codes) = asked.await? else {
         return Err(ErrorCode::UnknownServerError);
     };
-    for ((_, told), code) in part.into_iter().zip(codes?) {
+    let codes = codes?;
+    if codes.contains(&ErrorCode::None) {
+        context.shard.with_view(&request.session, |view| {
+            view.note_deletion("deleted positions", (Resource::Group, group))
+        });
+    }
+    for ((_, told), code) in part.into_iter().zip(codes) {
         told.error_code = code.code();
     }
     Ok(())

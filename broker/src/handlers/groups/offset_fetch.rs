@@ -17,7 +17,7 @@ use crate::coordinator::{fetch_groups, fetch_response};
 use crate::handlers::response::{Response, answer_long, answer_paced};
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
-use crate::metadata::view::{Operation, TopicRef, View};
+use crate::metadata::view::{Access, Denied, Operation, TopicRef, View};
 use crate::session::{Session, Software};
 use crate::shard::shard::Shard;
 
@@ -126,6 +126,7 @@ async fn fetch(
     let group_id = asked.group_id.clone();
     let asked_then =
         if version < GROUP_ERRORS_READ_FROM { asked.topics.clone().unwrap_or_default() } else { Vec::new() };
+    let allowed = context.shard.with_view(&session, |view| view.may_group(&group_id, Access::Describe));
     let fetched = at_home(context, &group_id, move |owner, host| async move {
         // One that was paused or cut off would send a consumer back to what the group has left behind.
         if !planted(Planted::PositionsUnasked) {
@@ -133,6 +134,10 @@ async fn fetch(
         }
         at_owner(&owner.shard, &host, &session, (asked, known_at), version).await
     });
+    let fetched = async move {
+        allowed.map_err(|denied| denied.code)?;
+        fetched.await
+    };
     match fetched.await {
         Ok(response) => response,
         // Who is told of no error and no position begins at the log's end, and skips what he has not read.
@@ -158,15 +163,19 @@ async fn at_owner(
 ) -> Result<OffsetFetchResponseGroup, ErrorCode> {
     shard.image_since(known_at).await;
     let (by_id, image) = (version >= IDS_FROM, shard.image());
-    let (view, mut unknown) = (image.seen_by(session), Vec::new());
+    let (view, mut unknown, mut denied) = (image.seen_by(session), Vec::new(), Vec::new());
     if let Some(topics) = asked.topics.take() {
         let mut known = Vec::with_capacity(topics.len());
         paced::each(topics, |mut topic| {
-            if !by_id {
+            let named = if by_id { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) };
+            let found = view.find(named, Operation::Describe);
+            if found.err() == Some(Denied::TOPIC) {
+                denied.push(topic);
+            } else if !by_id {
                 // Of a topic that was deleted and made again the positions before mean nothing.
                 topic.topic_id = id_of(view, &topic.name);
                 known.push(topic);
-            } else if let Ok(found) = view.find(TopicRef::Id(topic.topic_id), Operation::Describe) {
+            } else if let Ok(found) = found {
                 topic.name = found.name.clone();
                 known.push(topic);
             } else {
@@ -183,6 +192,7 @@ async fn at_owner(
         response.topics = paced::collect(topics.filter(|topic| !topic.topic_id.is_zero())).await;
     }
     response.topics.extend(refused(unknown, ErrorCode::UnknownTopicId).await);
+    response.topics.extend(refused(denied, Denied::TOPIC.code).await);
     Ok(response)
 }
 
@@ -224,6 +234,10 @@ async fn in_steps(
     for topic in topics {
         let OffsetFetchRequestTopics { name, partition_indexes, mut topic_id, .. } = topic;
         if wants_all {
+            if view.quietly().may(&name, Operation::Describe).is_err() {
+                pace.step().await;
+                continue;
+            }
             topic_id = id_of(view, &name);
         }
         let partitions = Vec::with_capacity(partition_indexes.len());

@@ -17,7 +17,7 @@ use super::fan_out;
 use super::partitions::on_partition;
 use crate::handlers::response::{Response, answer_paced};
 use crate::handlers::{Context, Incoming, Refusal, paced};
-use crate::metadata::view::{AskedPartition, Operation, TopicRef};
+use crate::metadata::view::{AskedPartition, Operation, Resource, TopicRef};
 
 /// Answers a `DeleteRecords` request.
 pub async fn handle(
@@ -68,6 +68,9 @@ async fn delete(
         partition.delete_records(offset).await
     });
     let log_start = moved.await?;
+    context
+        .shard
+        .with_view(&request.session, |view| view.note_deletion("deleted records", (Resource::Topic, topic)));
     if context.shard.log_pace.allows() {
         let client = request.session.address;
         info!(%client, %topic, partition = index, log_start, "a client has deleted records");

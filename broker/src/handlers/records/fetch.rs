@@ -31,11 +31,11 @@ use super::racks::Rack;
 use crate::handlers::brokers::{Broker, Elsewhere, Leader};
 use crate::handlers::context::Presence;
 use crate::handlers::response::{Home, Kept, Records, Response};
-use crate::handlers::{Context, Incoming, Refusal, throttle};
+use crate::handlers::{Context, Incoming, Refusal, paced, throttle};
 use crate::ids::ShardId;
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
-use crate::metadata::view::{AskedPartition, Operation, TopicRef};
+use crate::metadata::view::{AskedPartition, Denied, Operation, TopicRef};
 use crate::shard::partition::{Near, ReadOutcome, ReadSpec};
 use crate::shard::reading::{Gathered, MayRead, Wanted};
 
@@ -74,7 +74,7 @@ pub async fn handle(
     let Some(kept) = keep(context, request, &mut plan).await else {
         return Ok(held_back(context, request, plan, Duration::ZERO));
     };
-    let mut items = Vec::with_capacity(plan.partitions.len());
+    let (mut items, acls) = (Vec::with_capacity(plan.partitions.len()), context.shard.acl_edition());
     let (mut pace, reader) = (Pace::every(32), request.origin(context));
     for (key, spec) in &plan.partitions {
         items.push(resolve(context, (request, reader, rack.as_ref()), key, spec));
@@ -102,7 +102,10 @@ pub async fn handle(
         let reading = pin!(poll(context, presence, &items, wanted));
         presence.unless_left(limits::LEFT_READ_MAX, reading).await
     };
-    let outcomes = if let Some(read) = read { read } else { unread(&items).await };
+    let mut outcomes = if let Some(read) = read { read } else { unread(&items).await };
+    if acls != context.shard.acl_edition() {
+        Box::pin(withhold(context, request, &items, &mut outcomes)).await;
+    }
     let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
     let throttle = throttle::charge(context, Quota::ConsumerByteRate, request, bytes).await;
     let throttle = if refused && bytes == 0 { throttle.max(limits::NOT_PARKED_PAUSE) } else { throttle };
@@ -111,6 +114,21 @@ pub async fn handle(
     drop_in_steps(items).await;
     (answer.throttle, answer.kept) = (throttle, Some(kept));
     Ok(answer)
+}
+
+/// ACLs have changed while it waited: nobody gets records that have come after his right has gone.
+async fn withhold(context: &Context, request: &Incoming, items: &[Item], outcomes: &mut [ReadOutcome]) {
+    let image = context.shard.image();
+    let view = image.seen_by(&request.session);
+    paced::each(items.iter().zip(outcomes), |(item, outcome)| {
+        if let Ok((_, spec)) = &item.target
+            && let Err(denied) = view.find(TopicRef::Id(spec.id.topic), Operation::Read)
+        {
+            // One that was deleted meanwhile is asked for again.
+            *outcome = if denied == Denied::TOPIC { ReadOutcome::failed(denied.code) } else { item.unread() };
+        }
+    })
+    .await;
 }
 
 /// It may name tens of thousands of topics.

@@ -15,6 +15,7 @@ use wire::kafka::init_producer_id::{InitProducerIdRequest, InitProducerIdRespons
 use crate::handlers::missing::{self, Missing};
 use crate::handlers::response::{Response, answer};
 use crate::handlers::{Context, Incoming, Refusal};
+use crate::metadata::view::Access;
 
 /// Set in all ids that are drawn: no broker that counts comes this far.
 const DRAWN: i64 = 1 << 62;
@@ -25,12 +26,41 @@ fn fresh_id() -> io::Result<i64> {
     Ok(i64::from_be_bytes(bytes) & i64::MAX | DRAWN)
 }
 
+/// Without a transactional id it is enough that the client may write some topic (KIP-679).
+async fn check_rights(
+    context: &Context,
+    request: &Incoming,
+    transactional_id: Option<&str>,
+) -> Result<(), ErrorCode> {
+    let image = context.shard.image();
+    let view = image.seen_by(&request.session);
+    if let Some(id) = transactional_id {
+        return view.may_transact(id, Access::Write).map_err(|denied| denied.code);
+    }
+    for may_write in image.acls().writes_some_topic(&request.session) {
+        if may_write {
+            return Ok(());
+        }
+        reactor::give_way().await;
+    }
+    view.may_cluster(Access::IdempotentWrite).map_err(|denied| denied.code)
+}
+
 /// Answers with a fresh id in epoch 0.
 pub async fn handle(
     context: &Rc<Context>,
     request: &Incoming,
     body: InitProducerIdRequest,
 ) -> Result<Response, Refusal> {
+    if let Err(code) = Box::pin(check_rights(context, request, body.transactional_id.as_deref())).await {
+        let refused = InitProducerIdResponse {
+            error_code: code.code(),
+            producer_id: -1,
+            producer_epoch: -1,
+            ..Default::default()
+        };
+        return answer(request, &refused);
+    }
     // Either both of id and epoch are given or none (KIP-360); a producer that is not transactional gets a new id.
     let consistent = (body.producer_id == -1) == (body.producer_epoch == -1);
     let id = match body.transactional_id {

@@ -114,7 +114,7 @@ async fn edges(
         let OffsetQuery::Edge(edge) = query(asked.timestamp, version)? else {
             return Err(ErrorCode::UnknownServerError);
         };
-        let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Read };
+        let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Describe };
         let target = context.resolve(&request.session, wanted).map_err(|elsewhere| elsewhere.code)?;
         Ok((target, (asked.current_leader_epoch, edge)))
     };
@@ -156,7 +156,7 @@ impl Asked<'_> {
         if is_search(query) && reactor::now() >= self.until.get() {
             return Err(ErrorCode::RequestTimedOut);
         }
-        let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Read };
+        let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Describe };
         // When this is given up, the owner of the partition ends its search.
         let (_waits, has_left) = oneshot::channel::<()>();
         let session = &self.request.session;

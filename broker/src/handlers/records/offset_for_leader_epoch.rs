@@ -14,7 +14,8 @@ use super::partitions::{known, on_partition};
 use crate::handlers::response::{Response, answer_paced};
 use crate::handlers::{Context, Incoming, Refusal};
 use crate::limits::{GAPS_SETTLED_MAX, PARTITIONS_STEP};
-use crate::metadata::view::{AskedPartition, Operation, TopicRef};
+use crate::metadata::view::{Access, AskedPartition, Operation, TopicRef};
+use crate::session::Session;
 use crate::shard::partition::Partition;
 
 /// Of an epoch that the log does not have.
@@ -26,9 +27,12 @@ pub async fn handle(
     request: &Incoming,
     body: OffsetForLeaderEpochRequest,
 ) -> Result<Response, Refusal> {
+    // Who has the right of Kafka's followers needs none on topics.
+    let as_broker =
+        context.shard.with_view(&request.session, |view| view.quietly().may_cluster(Access::ClusterAction));
+    let session = if as_broker.is_ok() { &Session::OWN } else { &request.session };
     let place = |topic: &Str, asked: &OffsetForLeaderPartition| {
-        let target =
-            context.resolve(&request.session, wanted(topic, asked)).map_err(|elsewhere| elsewhere.code)?;
+        let target = context.resolve(session, wanted(topic, asked)).map_err(|elsewhere| elsewhere.code)?;
         Ok((target, (asked.current_leader_epoch, asked.leader_epoch)))
     };
     let asked = body
@@ -52,7 +56,7 @@ pub async fn handle(
                 None => {
                     doubts_left -= 1;
                     let wanted = wanted(&topic.topic, asked);
-                    Box::pin(on_partition(context, &request.session, wanted, no_later_epoch)).await
+                    Box::pin(on_partition(context, session, wanted, no_later_epoch)).await
                 }
             };
             let (error, (leader_epoch, end_offset)) =
@@ -72,7 +76,7 @@ pub async fn handle(
 }
 
 fn wanted<'a>(topic: &'a str, asked: &OffsetForLeaderPartition) -> AskedPartition<'a> {
-    AskedPartition { topic: TopicRef::Name(topic), index: asked.partition, operation: Operation::Read }
+    AskedPartition { topic: TopicRef::Name(topic), index: asked.partition, operation: Operation::Describe }
 }
 
 /// It may be that of a successor of whom this leader has not heard. Told that there is none, a consumer gives up its position.

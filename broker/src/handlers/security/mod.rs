@@ -3,4 +3,5 @@
 pub mod acls;
 mod exchange;
 pub mod login;
+pub mod operators;
 pub mod scram_credentials;

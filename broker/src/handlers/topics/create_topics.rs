@@ -13,6 +13,7 @@ use crate::handlers::response::{Response, answer, answer_long};
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::describe;
+use crate::metadata::view::Operation;
 
 /// Answers a `CreateTopics` request.
 pub async fn handle(
@@ -34,7 +35,7 @@ pub async fn handle(
     let mut topics = Vec::with_capacity(names.len());
     for (name, outcome) in names.into_iter().zip(outcomes) {
         topics.push(match outcome {
-            Ok(created) => made(context, created),
+            Ok(created) => made(context, request, created),
             Err(refusal) => refused(name, refusal),
         });
         // Else in one go: of a crowd thousands would be half made at a time, and charged to nothing.
@@ -60,8 +61,20 @@ fn new_topic(topic: CreatableTopic) -> CreateTopic {
     }
 }
 
-fn made(context: &Context, created: CreatedTopic) -> CreatableTopicResult {
-    let mut entries = describe::topic(&context.shard.image(), &created.overrides);
+fn made(context: &Context, request: &Incoming, created: CreatedTopic) -> CreatableTopicResult {
+    let image = context.shard.image();
+    if let Err(denied) =
+        image.seen_by(&request.session).quietly().may(&created.name, Operation::DescribeConfigs)
+    {
+        return CreatableTopicResult {
+            name: created.name,
+            topic_id: created.id,
+            topic_config_error_code: denied.code.code(),
+            configs: Some(Vec::new()),
+            ..Default::default()
+        };
+    }
+    let mut entries = describe::topic(&image, &created.overrides);
     entries.sort_unstable_by_key(|entry| entry.name);
     let configs = entries.into_iter().map(|entry| CreatableTopicConfigs {
         name: Str::from_static(entry.name),

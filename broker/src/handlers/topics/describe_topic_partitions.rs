@@ -12,14 +12,13 @@ use wire::kafka::describe_topic_partitions::{
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::{Str, Uuid};
 
-use super::metadata::TOPIC_OPERATIONS;
 use crate::handlers::brokers::Brokers;
 use crate::handlers::response::{Response, answer_long, answer_paced};
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
-use crate::metadata::view::{Operation, TopicRef, View};
+use crate::metadata::view::{Denied, Operation, Resource, TopicRef, View};
 
 /// Partitions in one page at most, as Kafka's `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
@@ -52,11 +51,15 @@ pub async fn handle(
             next_cursor = Some(Cursor { topic_name: name, partition_index: from });
             break;
         }
-        let Ok(topic) = view.find(TopicRef::Name(&name), Operation::Describe) else {
-            topics.push(unknown(name));
-            continue;
+        let topic = match view.find(TopicRef::Name(&name), Operation::Describe) {
+            Ok(topic) => topic,
+            Err(denied) => {
+                topics.push(if denied == Denied::TOPIC { failed(name, denied.code) } else { unknown(name) });
+                continue;
+            }
         };
-        let described = describe(context.brokers(request.session.listener), &image, topic, from, left);
+        let mut described = describe(context.brokers(request.session.listener), &image, topic, from, left);
+        described.topic_authorized_operations = view.operations(Resource::Topic, &name);
         left -= described.partitions.len();
         let reached = from + described.partitions.len() as i32;
         topics.push(described);
@@ -76,12 +79,16 @@ pub async fn handle(
 /// What is asked for, in order, from the cursor on.
 async fn names(view: View<'_>, body: &DescribeTopicPartitionsRequest) -> Vec<Str> {
     let from = body.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
-    if body.topics.is_empty() {
-        // No page holds more topics than partitions.
-        return view.all_from(from).take(PAGE_MAX as usize + 1).map(|topic| topic.name.clone()).collect();
-    }
     let mut names = BTreeSet::new();
     let mut pace = Pace::every(limits::PARTITIONS_STEP);
+    for topic in view.all_from(from).take_while(|_| body.topics.is_empty()) {
+        names.extend(topic.map(|topic| topic.name.clone()));
+        // No page holds more topics than partitions.
+        if names.len() > PAGE_MAX as usize {
+            break;
+        }
+        pace.step().await;
+    }
     for topic in body.topics.iter().filter(|topic| topic.name.as_str() >= from) {
         names.insert(topic.name.clone());
         pace.step().await;
@@ -120,7 +127,7 @@ fn describe(
         topic_id: topic.id,
         is_internal: topic.internal,
         partitions: partitions.map(|each| partition(brokers, image, each)).collect(),
-        topic_authorized_operations: TOPIC_OPERATIONS,
+        ..Default::default()
     }
 }
 

@@ -37,14 +37,11 @@ pub async fn handle(
     let (image, kind) = (context.shard.image(), body.election_type);
     let is_known = matches!(kind, PREFERRED | UNCLEAN);
     let (mut results, mut wishes, mut sentences) = (Vec::new(), Vec::new(), Sentences::default());
-    let named = if is_of_all {
-        not_elected(&image, request, kind).await
-    } else {
-        body.topic_partitions.unwrap_or_default()
-    };
+    let named =
+        if is_of_all { not_elected(&image, kind).await } else { body.topic_partitions.unwrap_or_default() };
     for (at, asked) in named.into_iter().enumerate() {
         let name = &asked.topic;
-        let topic = image.seen_by(&request.session).find(TopicRef::Name(name), Operation::Describe);
+        let topic = image.seen_by_operator().find(TopicRef::Name(name), Operation::Describe);
         let result = |(place, &index): (usize, &i32)| {
             let (code, error_message) = match topic.map(|topic| topic.partition(index)) {
                 _ if !is_known => {
@@ -72,7 +69,7 @@ pub async fn handle(
         reactor::give_way().await;
     }
     drop(image);
-    let deadline = await_ordinary(context, request, &mut wishes).await + patience(body.timeout_ms);
+    let deadline = await_ordinary(context, &mut wishes).await + patience(body.timeout_ms);
     let outcomes = wishes::propose(context, request, &wishes).await?;
     let things = results.iter().map(|topic| 1 + topic.partition_result.len()).sum();
     let parked = request.park_for_disk(context, things);
@@ -81,7 +78,7 @@ pub async fn handle(
         let asked = AskedPartition { topic: TopicRef::Id(topic), index, operation: Operation::Describe };
         if let Err(refusal) = async {
             outcome?;
-            elected(context, (request, asked), kind, deadline).await
+            elected(context, asked, kind, deadline).await
         }
         .await
         {
@@ -111,11 +108,7 @@ fn patience(timeout_ms: i32) -> Duration {
 }
 
 /// Elections that enough members are up for lose nothing, so they have their time before an unclean one. Answers the time afterwards.
-async fn await_ordinary<T>(
-    context: &Context,
-    request: &Incoming,
-    wishes: &mut [(T, (Uuid, i32, Wish))],
-) -> reactor::Instant {
+async fn await_ordinary<T>(context: &Context, wishes: &mut [(T, (Uuid, i32, Wish))]) -> reactor::Instant {
     let (version, deadline) = (context.shard.image().version(), reactor::now() + limits::LEADERS_WAITED_FOR);
     for (_, (topic, index, wish)) in wishes {
         let Wish::Unclean(overdue) = wish else { break };
@@ -123,10 +116,10 @@ async fn await_ordinary<T>(
             AskedPartition { topic: TopicRef::Id(*topic), index: *index, operation: Operation::Describe };
         let may_elect = {
             let image = context.shard.image();
-            let found = image.seen_by(&request.session).find_partition(asked);
+            let found = image.seen_by_operator().find_partition(asked);
             found.is_ok_and(|(_, partition)| partition.can_elect(|replica| image.is_live(replica.node)))
         };
-        if may_elect && elected(context, (request, asked), UNCLEAN, deadline).await.is_err() {
+        if may_elect && elected(context, asked, UNCLEAN, deadline).await.is_err() {
             *overdue = version;
         }
         reactor::give_way().await;
@@ -134,9 +127,9 @@ async fn await_ordinary<T>(
     reactor::now()
 }
 
-async fn not_elected(image: &MetadataImage, request: &Incoming, kind: i8) -> Vec<TopicPartitions> {
+async fn not_elected(image: &MetadataImage, kind: i8) -> Vec<TopicPartitions> {
     let mut all = Vec::new();
-    for topic in image.seen_by(&request.session).all_from("") {
+    for topic in image.seen_by_operator().all_from("").flatten() {
         let mut partitions = Vec::new();
         let note =
             |each: &Partition| partitions.extend((!is_elected(image, each, kind)).then_some(each.index));
@@ -165,14 +158,14 @@ fn refusal(image: &MetadataImage, partition: &Partition, kind: i8) -> Option<(Er
 
 async fn elected(
     context: &Context,
-    (request, asked): (&Incoming, AskedPartition<'_>),
+    asked: AskedPartition<'_>,
     kind: i8,
     deadline: reactor::Instant,
 ) -> Result<(), command::Refusal> {
     loop {
         let version = {
             let image = context.shard.image();
-            if is_elected(&image, image.seen_by(&request.session).find_partition(asked)?.1, kind) {
+            if is_elected(&image, image.seen_by_operator().find_partition(asked)?.1, kind) {
                 return Ok(());
             }
             image.version()

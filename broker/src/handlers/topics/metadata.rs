@@ -19,16 +19,10 @@ use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
-use crate::metadata::view::{Operation, TopicRef, View};
+use crate::metadata::view::{Denied, Operation, Resource, TopicRef, View};
 use crate::session::Session;
 use crate::shard::PartitionId;
 use crate::shard::budgets::memory::Held;
-
-/// All operations on a topic that an unsecured broker allows: read, write, create, delete, alter, describe,
-/// describe and alter configs, as bits by the number of the operation (KIP-430).
-pub const TOPIC_OPERATIONS: i32 = 1 << 3 | 1 << 4 | 1 << 5 | 1 << 6 | 1 << 7 | 1 << 8 | 1 << 10 | 1 << 11;
-/// All operations on the cluster.
-pub const CLUSTER_OPERATIONS: i32 = 1 << 5 | 1 << 7 | 1 << 8 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 12;
 
 /// Answers from the shard's image.
 pub async fn handle(
@@ -73,7 +67,11 @@ pub async fn handle(
             if partitions > limits::ANSWER_PARTITIONS_SHORT {
                 long = request.long_turn(context, partitions).await?;
             }
-            (each_once(context, &request.session, asked).await, parked)
+            let creates = body.allow_auto_topic_creation && context.config.log.auto_create_topics;
+            (
+                each_once(context, &request.session, asked, creates.then_some(Operation::CreateOnUse)).await,
+                parked,
+            )
         }
     };
     let image = context.shard.image();
@@ -85,12 +83,16 @@ pub async fn handle(
         ..Default::default()
     };
     if body.include_topic_authorized_operations {
-        for topic in answered.topics.iter_mut().filter(|topic| topic.error_code == 0) {
-            topic.topic_authorized_operations = TOPIC_OPERATIONS;
-        }
+        paced::each(&mut answered.topics, |topic| {
+            if let (0, Some(name)) = (topic.error_code, &topic.name) {
+                topic.topic_authorized_operations =
+                    image.seen_by(&request.session).operations(Resource::Topic, name);
+            }
+        })
+        .await;
     }
     if body.include_cluster_authorized_operations {
-        answered.cluster_authorized_operations = CLUSTER_OPERATIONS;
+        answered.cluster_authorized_operations = image.seen_by(&request.session).cluster_operations();
     }
     if long.is_some() {
         answer_long(context, request, answered).await
@@ -156,6 +158,7 @@ async fn each_once(
     context: &Context,
     session: &Session,
     asked: &[MetadataRequestTopic],
+    if_missing: Option<Operation>,
 ) -> Vec<MetadataResponseTopic> {
     let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
     let mut seen = HashSet::with_capacity(asked.len());
@@ -166,7 +169,7 @@ async fn each_once(
         if seen.insert((id, asked.name.clone().filter(|_| id.is_zero()))) {
             topics.push(match found {
                 Some(topic) => describe(brokers, &image, topic).await,
-                None => absent(asked),
+                None => absent(image.seen_by(session), asked, if_missing),
             });
         }
         reactor::give_way().await;
@@ -179,7 +182,9 @@ async fn all_topics(context: &Context, session: &Session) -> Vec<MetadataRespons
     let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
     let mut topics = Vec::with_capacity(image.topic_count());
     for topic in image.seen_by(session).all_from("") {
-        topics.push(describe(brokers, &image, topic).await);
+        if let Some(topic) = topic {
+            topics.push(describe(brokers, &image, topic).await);
+        }
         reactor::give_way().await;
     }
     topics
@@ -196,12 +201,27 @@ fn find<'a>(view: View<'a>, asked: &MetadataRequestTopic) -> Option<&'a Arc<Topi
     } else {
         TopicRef::Id(asked.topic_id)
     };
-    view.find(topic, Operation::Describe).ok()
+    view.quietly().find(topic, Operation::Describe).ok()
 }
 
-fn absent(asked: &MetadataRequestTopic) -> MetadataResponseTopic {
+/// Of a topic that is not there, or not for this client.
+fn absent(
+    view: View<'_>,
+    asked: &MetadataRequestTopic,
+    if_missing: Option<Operation>,
+) -> MetadataResponseTopic {
+    let is_denied = |name| {
+        [Operation::Describe]
+            .into_iter()
+            .chain(if_missing)
+            .any(|each| view.may(name, each) == Err(Denied::TOPIC))
+    };
     let (code, name) = match &asked.name {
-        _ if !asked.topic_id.is_zero() => (ErrorCode::UnknownTopicId, None),
+        _ if !asked.topic_id.is_zero() => {
+            let denied = view.find(TopicRef::Id(asked.topic_id), Operation::Describe).err();
+            (denied.map_or(ErrorCode::UnknownTopicId, |denied| denied.code), None)
+        }
+        Some(name) if is_denied(name) => (Denied::TOPIC.code, Some(name.clone())),
         Some(name) => (unknown_name(name), Some(name.clone())),
         None => (ErrorCode::UnknownServerError, None),
     };

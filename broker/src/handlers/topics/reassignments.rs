@@ -37,7 +37,7 @@ pub async fn alter(
     let (mut wishes, allow_replication_factor_change) = (Vec::new(), body.allow_replication_factor_change);
     for (at, asked) in body.topics.into_iter().enumerate() {
         let name = &asked.name;
-        let topic = image.seen_by(&request.session).find(TopicRef::Name(name), Operation::Describe);
+        let topic = image.seen_by_operator().find(TopicRef::Name(name), Operation::Describe);
         let result = |(place, ReassignablePartition { partition_index: index, replicas })| {
             let mut wish = |wish| {
                 wishes.extend(topic.map(|topic| ((at, place), (topic.id, index, wish))));
@@ -124,7 +124,7 @@ pub async fn list(
         request.frame_bytes / limits::THING_NAMED_BYTES
     };
     let _long = request.long_turn(context, looked_at).await?;
-    let (view, mut topics) = (image.seen_by(&request.session), Vec::new());
+    let (view, mut topics) = (image.seen_by_operator(), Vec::new());
     let mut add = async |topic: &Topic, indexes: &mut dyn Iterator<Item = i32>| {
         let mut partitions = Vec::new();
         paced::each(indexes, |index| {
@@ -136,7 +136,9 @@ pub async fn list(
                 .then(|| OngoingTopicReassignment { name: topic.name.clone(), partitions }),
         );
     };
-    for topic in view.all_from("").take_while(|_| body.topics.is_none() && context.streams.is_some()) {
+    for topic in
+        view.all_from("").flatten().take_while(|_| body.topics.is_none() && context.streams.is_some())
+    {
         add(topic, &mut (0..topic.partitions.len() as i32)).await;
         reactor::give_way().await;
     }
