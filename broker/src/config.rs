@@ -28,6 +28,7 @@ pub mod server;
 pub mod store;
 pub mod topic_config;
 pub mod traits;
+pub mod transaction;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -44,13 +45,14 @@ use network::NetworkSettings;
 use operation::OperationSettings;
 use server::{ListenMode, ServerSettings};
 use store::StoreSettings;
+use transaction::TransactionSettings;
 
 use broker_ids::DIRECT_NODE_MAX;
 
 pub use load::{Loaded, Sources};
 
 /// The tables of broker settings with their titles, in the order of the documentation.
-pub fn sections() -> [(&'static str, &'static [Definition]); 8] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 9] {
     [
         ("Node", server::SERVER),
         ("Connections, requests, fetches", network::NETWORK),
@@ -58,6 +60,7 @@ pub fn sections() -> [(&'static str, &'static [Definition]); 8] {
         ("ACLs", authorizer::AUTHORIZER),
         ("Topics and the defaults of their settings", log::LOG),
         ("Consumer groups", group::GROUP),
+        ("Transactions", transaction::TRANSACTION),
         ("Storage", store::STORE),
         ("Operation", operation::OPERATION),
     ]
@@ -167,6 +170,8 @@ pub struct BrokerConfig {
     pub log: LogSettings,
     /// Consumer groups.
     pub group: GroupSettings,
+    /// Transactions.
+    pub transaction: TransactionSettings,
     /// Storage.
     pub store: StoreSettings,
     /// Metrics, health and log lines.
@@ -201,6 +206,7 @@ impl BrokerConfig {
             .explicit("default.replication.factor")
             .map_or(log::REPLICAS, |_| log.default_replication_factor);
         log.default_replication_factor = if server.cluster.is_empty() { 1 } else { wanted };
+        let transaction = TransactionSettings::read(lookup).map_err(wrong)?;
         let group = GroupSettings::read(lookup).map_err(wrong)?;
         let store = StoreSettings::read(lookup).map_err(wrong)?;
         let operation = OperationSettings::read(lookup).map_err(wrong)?;
@@ -244,6 +250,7 @@ impl BrokerConfig {
             network,
             log,
             group,
+            transaction,
             store,
             operation,
             admin_address,

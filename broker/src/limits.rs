@@ -649,7 +649,8 @@ mod tests {
         let frame_bytes_max = config.network.socket_request_max_bytes as u64;
         let positions = coordinator::limits::PENDING_BYTES_MAX as u64;
         let clients = Budgets::default().total_bytes(frame_bytes_max) + positions + INDEXES_BYTES;
-        let remembered = config.group.bytes_max + config.store.producer_state_bytes;
+        let remembered =
+            config.group.bytes_max + config.transaction.bytes_max + config.store.producer_state_bytes;
         // Buffers, and batches that are unpacked or compressed anew.
         let shard = config.store.tail_bytes + config.store.dirty_bytes + 66 * MIB + remembered + clients;
         let all = 60_000_000 + 2 * shard;

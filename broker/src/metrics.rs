@@ -144,6 +144,21 @@ reactor::metrics! {
         replication_refusals: Count => Node Summed "corelane_replication_reopenings_total"
             "times that a follower has refused, or could not be given, what was next, and was opened anew"
             "grows steadily: `a replica cannot follow its leader` in its log, or `records cannot be read for a follower` here";
+        transactions_open: Level => Requests Summed "corelane_transactions_open"
+            "transactions that are coordinated here and not complete"
+            "stays above the number of producers: markers do not get through ([transactions.md](transactions.md))";
+        transactions_committed: Count => Requests Summed "corelane_transactions_committed_total"
+            "transactions that were committed, with all their markers"
+            "";
+        transactions_aborted: Count => Requests Summed "corelane_transactions_aborted_total"
+            "those that were aborted"
+            "";
+        transactions_timed_out: Count => Requests Summed "corelane_transactions_timed_out_total"
+            "those that were aborted because their time was over; `read_committed` consumers have waited for so long"
+            "grows: producers die, or `transaction.timeout.ms` is too short";
+        transactions_bytes: Level => Requests ByShard "corelane_transactions_bytes"
+            "memory of the transactional ids of a `shard`"
+            "above a fifth of `transactions.bytes`: idle ids are forgotten early";
         fetches_parked: Level => Requests Summed "corelane_fetches_parked"
             "fetches that wait for records"
             "";

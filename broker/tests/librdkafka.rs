@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rdkafka::admin::{NewPartitions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::RDKafkaErrorCode;
-use rdkafka::producer::{BaseProducer, Producer as _};
+use rdkafka::producer::Producer as _;
 use rdkafka::{Offset, TopicPartitionList};
 use support::Broker;
 use support::admin::{Admin, eventually, unique};
@@ -389,11 +389,6 @@ fn partitions_of(consumer: &BaseConsumer) -> BTreeSet<i32> {
 fn what_is_not_built_is_refused_at_once_and_by_name() {
     let broker = Broker::spawn(&[]);
     let began = Instant::now();
-    let settings = [("transactional.id", "a-transaction"), ("client.id", "asks-too-much")];
-    let producer: BaseProducer = client_config(broker.bootstrap(), &settings).create().unwrap();
-    let refused = producer.init_transactions(PATIENCE).unwrap_err().to_string();
-    assert!(refused.contains("Transactions are not supported by this broker yet"), "{refused}");
-
     let settings = [("group.protocol", "consumer"), ("group.id", "a-group"), ("client.id", "asks-too-much")];
     let consumer: BaseConsumer = client_config(broker.bootstrap(), &settings).create().unwrap();
     consumer.subscribe(&["any"]).unwrap();
@@ -404,6 +399,5 @@ fn what_is_not_built_is_refused_at_once_and_by_name() {
         assert!(began.elapsed() < PATIENCE, "silence");
     };
     assert!(began.elapsed() < Duration::from_secs(5), "{refused} after {:?}", began.elapsed());
-    broker.await_said("client asked for transactions, not supported yet");
     broker.await_said("client asked for group.protocol=consumer, not supported yet");
 }

@@ -196,6 +196,14 @@ fn connections_are_held_by_the_broker_and_come_and_go() {
 }
 
 #[test]
+fn what_is_committed_is_read_and_nothing_that_is_aborted() {
+    let (loadgen, broker) = (Loadgen::new(), Broker::spawn(&[]));
+    let line = "verify --partitions 4 --threads 2 --records 2000 --transactional-id-prefix t --transaction-every 20 --abort-share 0.3";
+    let run = loadgen.run(&broker, line);
+    assert!(run.count("records_aborted") > 0, "{}", run.stdout);
+}
+
+#[test]
 fn what_cannot_be_run_is_said_in_one_sentence() {
     let (loadgen, broker) = (Loadgen::new(), Broker::spawn(&[]));
     loadgen.refused("127.0.0.1:1", "produce --partitions 1", "cannot connect to 127.0.0.1:1");
@@ -206,8 +214,6 @@ fn what_cannot_be_run_is_said_in_one_sentence() {
     );
     loadgen.refused(broker.bootstrap(), "produce --topic nowhere", "give --partitions to create it");
     // What the broker does not offer.
-    let line = "verify --topic t --partitions 1 --transactional-id-prefix t";
-    loadgen.refused(broker.bootstrap(), line, "does not offer transactions");
     loadgen.write("password", "secret\n");
     loadgen.write("nobody.pem", NOBODY);
     let line = "produce --sasl-mechanism PLAIN --sasl-user alice --sasl-password-file password";

@@ -152,6 +152,24 @@ pub enum Planted {
     SyncedBeforeRefusal,
     /// A new coordinator serves what it has read before that is committed.
     ServesBeforeCommit,
+    /// A transaction stays ended whose marker is cut away.
+    CutMarkerEnds,
+    /// The last stable offset rises when a marker is staged.
+    StableAtStaging,
+    /// Compaction lets the key of an aborted record replace older ones.
+    AbortedKeyCounts,
+    /// Markers are sent before the decision is committed.
+    MarkersBeforePrepare,
+    /// A transaction is complete when its markers were tried once.
+    CompleteBeforeMarkers,
+    /// The first batch of a transaction is taken without asking its coordinator.
+    BeginsUnasked,
+    /// A marker ends whatever its producer has open.
+    LateMarkerCounts,
+    /// A log of positions is shortened over an open transaction.
+    StartPassesTransaction,
+    /// A producer whose epochs have run out keeps its id.
+    EpochWraps,
     /// A recovery goes on counting where the survivor was.
     NumbersTwice,
     /// A node without a vote never finds that its controller is gone.

@@ -12,6 +12,7 @@ use crate::commit_log::admission::Promise;
 use crate::commit_log::{DurableWith, Incoming};
 use crate::error::{StageError, StorageError};
 use crate::limits::FILES_KEPT;
+use crate::log_state::transactions::Role;
 use crate::log_state::{Arriving, Health, LogCore};
 use crate::options::Purpose;
 use crate::producer_state::{DuplicateBatch, ProducerBatch, ProducerCheck};
@@ -112,8 +113,21 @@ impl Log {
     /// # Errors
     /// Any but [`StageError::Full`].
     pub async fn append(&self, append: Append<'_>, source: Source) -> Result<Staged, StageError> {
+        self.append_if(append, source, || true).await
+    }
+
+    /// The same if a transaction still `is_as_thought`, which is asked in the poll that stages the batch.
+    pub async fn append_if(
+        &self,
+        append: Append<'_>,
+        source: Source,
+        is_as_thought: impl Fn() -> bool,
+    ) -> Result<Staged, StageError> {
         let commit = &self.store.commit;
         let staged = loop {
+            if !is_as_thought() {
+                return Err(StageError::OtherTransaction);
+            }
             match self.try_append(append, source) {
                 Err(StageError::Full) => {
                     let of = (append.origin, append.weight);
@@ -173,6 +187,7 @@ impl Log {
             max_timestamp: Timestamp(header.max_timestamp),
             epoch,
             producer,
+            transactional: Role::of(header, append.bytes),
             may_age: self.store.ended.has_room(),
         };
         self.stage(&append, &arriving)
@@ -268,14 +283,24 @@ fn judge(
     if !batch.has_sequence() && append.purpose == Purpose::Data {
         return Err(StageError::Invalid);
     }
+    let attributes = append.header.attributes;
     let is_replicated = core.config.replicas == crate::Replicas::Several;
     let checked = match core.producers.check_content(batch, append.sent) {
         ProducerCheck::NoRoom if is_replicated && core.producers.has_room_beside_followed(batch) => {
             ProducerCheck::Ok
         }
+        // It is not remembered.
+        ProducerCheck::NoRoom if attributes.is_control() => ProducerCheck::Ok,
         checked => checked,
     };
+    let open =
+        core.transactions.as_ref().and_then(|all| all.open(batch.id)).filter(|_| !attributes.is_control());
     match checked {
+        ProducerCheck::Ok
+            if open.is_some_and(|open| !attributes.is_transactional() || open.epoch != batch.epoch) =>
+        {
+            Err(StageError::InsideTransaction)
+        }
         ProducerCheck::Ok if core.producers.has_room_above(batch, append.purpose) => Ok(None),
         ProducerCheck::Ok => Err(StageError::Uncommitted),
         ProducerCheck::Duplicate(original) => Ok(Some(original)),

@@ -23,6 +23,7 @@ use crate::limits::{
 };
 use crate::log_state::{Cutting, Health, Listed, LogCell, LogCore, Salvage};
 use crate::producer_state::Parts;
+use crate::segments::aborted_file;
 use crate::shard_state::StoreInner;
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::space::{Reserve, with_reserves};
@@ -85,6 +86,11 @@ async fn write_one(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), StorageErro
     if goal != Goal::Unlink {
         inner.commit.set_synced();
     }
+    let mut pace = Pace::every(LOGS_STEP);
+    for cell in cells.iter() {
+        aborted_file::write_due(inner, cell).await;
+        pace.step().await;
+    }
     if let Err(error) = sync_dirs(inner).await {
         // Nothing was synced in vain: there was no descriptor to do it with.
         if error.wants_descriptors() {
@@ -126,6 +132,7 @@ async fn clean_up(inner: &Rc<StoreInner>, cells: &[Rc<LogCell>]) -> Result<(), S
         if let Err(error) = unlink_doomed(inner, cell, &mut unlinks).await {
             tracing::warn!(%error, "an old segment stays");
         }
+        aborted_file::unlink_doomed(inner, cell).await;
         result = result.and(forget_salvage(inner, cell).await);
     }
     inner.unlink_at.set(None);

@@ -244,6 +244,10 @@ pub enum StageError {
     OtherRecords,
     /// Its producer is new to the log, and its client has no memory left by which retries would be known.
     ProducersFull,
+    /// Its producer has a transaction open to which it does not belong (Kafka: `INVALID_TXN_STATE`).
+    InsideTransaction,
+    /// The transaction that it was meant for has ended, or was not seen to begin.
+    OtherTransaction,
 }
 
 impl fmt::Display for StageError {
@@ -262,6 +266,8 @@ impl fmt::Display for StageError {
             Self::OutOfOrderSequence { expected } => write!(f, "the next sequence is {expected}"),
             Self::InvalidProducerEpoch { current } => write!(f, "the producer has epoch {current}"),
             Self::OtherRecords => f.write_str("other records have these sequences"),
+            Self::InsideTransaction => f.write_str("the producer has another transaction open"),
+            Self::OtherTransaction => f.write_str("the partition is not known to be in the transaction"),
             Self::ProducersFull => f.write_str("the client has too many producers"),
         }
     }

@@ -66,6 +66,7 @@ pub use error::{ReadError, StageError, StorageError, is_lost};
 pub use folder_check::check_folders;
 pub use hand_over::{begin_move, place_anew};
 pub use log_state::leader_epochs::EpochEnd;
+pub use log_state::transactions::{EndedTransaction, OpenTransaction};
 pub use log_state::watch::Watch;
 pub use options::{
     Catalog, CleanerConfig, Compaction, Direct, Known, LogConfig, LogSpec, Purpose, Replicas, Retention,

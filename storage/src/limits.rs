@@ -214,6 +214,10 @@ pub const SINGLE_BATCHES_FINER: u32 = 1024;
 pub const CHECKPOINT_FRAME_BYTES: Knob = Knob::new("CHECKPOINT_FRAME_BYTES", 256 << 10, 100..5_000);
 /// Bytes of one checkpoint frame that is believed when read.
 pub const CHECKPOINT_FRAME_BYTES_MAX: usize = 512 << 20;
+/// Aborted transactions of one log, 32 bytes each, from which a checkpoint moves them from memory to a file.
+pub const ABORTED_A_FILE_MIN: Knob = Knob::new("ABORTED_A_FILE_MIN", 256, 1..5);
+/// Those of one such file, and that are gone through in one go.
+pub const ABORTED_A_FILE_MAX: usize = 4_096;
 /// Bytes of the newest checkpoint that a start writes again at a time.
 pub const CHECKPOINT_AGAIN_BYTES: usize = 1 << 20;
 /// Deltas may outgrow the snapshot they follow by this much before a new one is written.

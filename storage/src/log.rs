@@ -336,9 +336,11 @@ impl Log {
         let mut from = Some(0);
         while let Some(at) = from {
             let gone = {
-                let mut core = self.cell.core.borrow_mut();
+                let core = &mut *self.cell.core.borrow_mut();
                 let before = core.producers.len();
-                from = core.producers.expire(expiry, at);
+                let is_in_transaction =
+                    |id| core.transactions.as_ref().is_some_and(|all| all.open(id).is_some());
+                from = core.producers.expire_but(expiry, at, is_in_transaction);
                 let gone = before - core.producers.len();
                 core.changed |= gone > 0;
                 gone

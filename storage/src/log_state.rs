@@ -11,6 +11,7 @@ pub(crate) mod segment;
 pub(crate) mod stored_bytes;
 pub(crate) mod tail;
 pub(crate) mod time_index;
+pub(crate) mod transactions;
 pub(crate) mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -37,6 +38,7 @@ use segment::{Arrival, Segment};
 use stored_bytes::StoredBytes;
 use tail::{Chunk, Place, Tail};
 use time_index::TimeIndex;
+use transactions::{Role, Transactions};
 use watch::Watcher;
 
 /// A log as its shard holds it.
@@ -129,6 +131,7 @@ pub(crate) struct LogCore {
     /// The highest epoch that was ever marked here, whatever was cut since.
     pub(crate) newest_mark: LeaderEpoch,
     pub(crate) producers: ProducerState,
+    pub(crate) transactions: Option<Box<Transactions>>,
     /// Of the shard, for unfinished segments.
     index_memory: Rc<IndexBudget>,
     pub(crate) health: Health,
@@ -164,6 +167,7 @@ pub(crate) struct Arriving {
     pub(crate) max_timestamp: Timestamp,
     pub(crate) epoch: LeaderEpoch,
     pub(crate) producer: Option<ProducerBatch>,
+    pub(crate) transactional: Option<Role>,
     /// It may end a segment for its age.
     pub(crate) may_age: bool,
 }
@@ -261,6 +265,7 @@ impl LogCore {
             epochs: LeaderEpochs::new(),
             newest_mark: LeaderEpoch::NONE,
             producers: ProducerState::new(budget),
+            transactions: None,
             index_memory,
             health: Health::Serving,
             salvage: Salvage::No,
@@ -421,8 +426,14 @@ impl LogCore {
         {
             self.epochs.assign(arriving.epoch, base_offset);
         }
+        if let (Some(role), Some(producer)) = (arriving.transactional, &arriving.producer) {
+            self.note_transactional(producer, role);
+        }
+        let is_marker = matches!(arriving.transactional, Some(Role::Marker(_)));
         match (&arriving.producer, self.high_watermark) {
             (None, _) => {}
+            // No client would be charged for it.
+            (Some(producer), _) if is_marker && !self.producers.knows(producer.id) => {}
             (Some(producer), None) => self.producers.record(producer, base_offset, arrival.now),
             (Some(producer), Some(_)) => self.producers.record_above(producer, base_offset, arrival.now),
         }
@@ -562,6 +573,7 @@ impl LogCore {
         }
         self.tail.truncate(at);
         self.producers.truncate(to);
+        self.transactions.iter_mut().for_each(|all| all.truncate(to));
         self.forget_cleaned(to);
         self.high_watermark = self.high_watermark.map(|before| before.min(to));
         self.go_on_in(next, at.segment.base);
@@ -576,6 +588,7 @@ impl LogCore {
         self.tail.clear();
         self.epochs = LeaderEpochs::new();
         self.producers.clear();
+        self.transactions.iter_mut().for_each(|all| all.truncate(Offset::ZERO));
         self.forget_cleaned(Offset::ZERO);
         (self.start, self.start_staged) = (start, start);
         self.high_watermark = self.high_watermark.map(|_| start);

@@ -241,7 +241,10 @@ impl ProducerState {
             // Who has no room takes over none of others: these would make as many again.
             let before = producer.origin;
             let is_own = || before.client() == batch.origin.client();
-            if before != batch.origin && (is_own() || self.budget.has_room(batch.origin)) {
+            if before != batch.origin
+                && batch.has_sequence()
+                && (is_own() || self.budget.has_room(batch.origin))
+            {
                 producer.origin = batch.origin;
                 self.budget.forget(before);
                 self.budget.remember(batch.origin, 1);
@@ -338,13 +341,23 @@ impl ProducerState {
     /// Forgets some idle producers, as [`ProducerExpiry`] says. Begins at 0; answers where the next step does, `None` after the
     /// last.
     pub fn expire(&mut self, expiry: &ProducerExpiry, from: usize) -> Option<usize> {
+        self.expire_but(expiry, from, |_| false)
+    }
+
+    /// The same, but for some.
+    pub(crate) fn expire_but(
+        &mut self,
+        expiry: &ProducerExpiry,
+        from: usize,
+        stays: impl Fn(ProducerId) -> bool,
+    ) -> Option<usize> {
         if self.is_empty() {
             return None;
         }
         let mut early = 0;
         let next = self.change(|producers, budget| {
             producers.retain_from(from, |id, producer| {
-                let kept = id.is_own() || expiry.keeps(producer);
+                let kept = id.is_own() || expiry.keeps(producer) || stays(id);
                 if !kept {
                     early += u64::from(!expiry.is_due(producer));
                     budget.forget(producer.origin);

@@ -3,3 +3,4 @@
 pub(crate) mod parts;
 pub(crate) mod reader;
 pub(crate) mod time_search;
+pub(crate) mod transactions;

@@ -131,6 +131,8 @@ pub(super) enum Purpose {
     Quorum,
     /// To feed one of its shards.
     Stream { from: u32, to: u32 },
+    /// To ask one of its shards about transactions. Since version 5.
+    Calls { from: u32, to: u32 },
 }
 
 #[derive(Archive, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use reactor::{Instant, Priority, Shutdown, TcpListener};
 use tracing::{info, warn};
 
 use super::handshake::{Identity, MAGIC, Own, Purpose};
-use super::messages::{Ask, Event, Said};
+use super::messages::{Ask, Event, Line, Said};
 use super::{Client, Followed, frame};
 use crate::auth::certificates::Certificates;
 use crate::config::cluster::with_port;
@@ -214,12 +214,16 @@ impl Links {
         self: &Rc<Self>,
         from: ShardId,
         (node, to): (NodeId, ShardId),
+        line: Line,
         reply: oneshot::Sender<LooseTransport>,
     ) {
         let Some(entry) = self.called.borrow().get(&node).map(|link| link.entry.clone()) else { return };
         let own = Rc::clone(&self.own);
+        let (from, to) = (from.0, to.0);
+        let purpose =
+            if line == Line::Calls { Purpose::Calls { from, to } } else { Purpose::Stream { from, to } };
         let calling = async move {
-            if let Ok((stream, other)) = own.call(&entry, Purpose::Stream { from: from.0, to: to.0 }).await
+            if let Ok((stream, other)) = own.call(&entry, purpose).await
                 && own.member(&other).is_ok_and(|member| member.is_some_and(|member| member.node == node))
                 && let Ok(stream) = stream.give_away()
             {
@@ -266,9 +270,14 @@ impl Links {
             });
             match greeted {
                 Ok(Ok(Some((from, Purpose::Quorum)))) => links.listen_to(from, Rc::new(stream)).await,
-                Ok(Ok(Some((member, Purpose::Stream { from, to })))) => {
+                Ok(Ok(Some((
+                    member,
+                    purpose @ (Purpose::Stream { from, to } | Purpose::Calls { from, to }),
+                )))) => {
+                    let line =
+                        if matches!(purpose, Purpose::Calls { .. }) { Line::Calls } else { Line::Stream };
                     if let (Some(shard), Ok(stream)) = (links.followed.get(to as usize), stream.give_away()) {
-                        let _ = shard.try_send(Followed { from: (member.node, ShardId(from)), stream });
+                        let _ = shard.try_send(Followed { from: (member.node, ShardId(from)), stream, line });
                     }
                 }
                 Ok(Err(error))

@@ -26,7 +26,7 @@ pub enum Ask {
     /// See [`Client::let_in`](super::Client::let_in).
     LetIn { stream: LooseTransport, has_magic: bool },
     /// See [`Client::dial`](super::Client::dial).
-    Dial { from: ShardId, to: (NodeId, ShardId), reply: oneshot::Sender<LooseTransport> },
+    Dial { from: ShardId, to: (NodeId, ShardId), line: Line, reply: oneshot::Sender<LooseTransport> },
     /// See [`Client::answer_elections`](super::Client::answer_elections).
     Answers(Vec<Answered>),
     /// See [`Client::status`](super::Client::status).
@@ -53,6 +53,15 @@ pub enum Ask {
     Heard { from: Member, said: Said, body: Bytes },
     /// A connection to it was made, or refused.
     Link { to: Member, is_refused: bool },
+}
+
+/// What a connection between two shards is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Line {
+    /// Records, from a leader.
+    Stream,
+    /// Questions, which must not wait behind these.
+    Calls,
 }
 
 /// What is to be done at its time.

@@ -36,7 +36,7 @@ use crate::transport::LooseTransport;
 use handshake::{Identity, Own, Told};
 pub use handshake::{MAGIC, Past, Unseated, end_unseated};
 use links::Links;
-use messages::{Answered, Ask, Event, Status};
+use messages::{Answered, Ask, Event, Line, Status};
 use running::Running;
 
 /// A stream from a shard of another node, whose handshake is over.
@@ -46,6 +46,8 @@ pub struct Followed {
     pub from: (NodeId, ShardId),
     /// The connection.
     pub stream: LooseTransport,
+    /// What for.
+    pub line: Line,
 }
 
 /// What a node's data folder says of it.
@@ -138,9 +140,9 @@ impl Client {
     }
 
     /// A connection from a shard of this node to one of another.
-    pub async fn dial(&self, from: ShardId, to: (NodeId, ShardId)) -> Option<LooseTransport> {
+    pub async fn dial(&self, from: ShardId, to: (NodeId, ShardId), line: Line) -> Option<LooseTransport> {
         let (reply, answer) = oneshot::channel();
-        self.ask(Ask::Dial { from, to, reply });
+        self.ask(Ask::Dial { from, to, line, reply });
         answer.await.ok()
     }
 

@@ -174,7 +174,7 @@ impl Running {
                 self.tell(Event::Served);
             }
             Ask::LetIn { stream, has_magic } => self.links.let_in(Transport::take_over(stream), has_magic),
-            Ask::Dial { from, to, reply } => self.links.dial(from, to, reply),
+            Ask::Dial { from, to, line, reply } => self.links.dial(from, to, line, reply),
             Ask::Answers(answers) => self.tell_controller(Said::Answers(answers)),
             Ask::Status(reply) => drop(reply.send(self.status())),
             Ask::Synced => {

@@ -90,7 +90,6 @@ pub static IGNORED: &[&str] = &[
     "ssl.*",
     "telemetry.*",
     "transaction.*",
-    "transactional.id.expiration.ms",
     "unstable.*",
     "zookeeper.*",
 ];

@@ -12,10 +12,10 @@ use crate::config::BrokerConfig;
 use crate::ids::NodeId;
 use crate::limits::{DUTIES_EVERY, PARTITIONS_A_CHANGE, UNCLEAN_AFTER};
 use crate::metadata::image::{MetadataImage, Node, Topic};
+use crate::metadata::internal_topic;
 use crate::metadata::moves::Changes;
 use crate::metadata::partition::Partition;
 use crate::metadata::records::Record;
-use crate::metadata::topic_name::OFFSETS_TOPIC;
 
 /// See the module. All partitions are looked at, so only when something has changed, and not too often.
 #[derive(Default)]
@@ -139,8 +139,7 @@ fn better_target(
             office.long_gone.contains(node) && !image.is_live(*node) && image.serving(partition).is_some();
         is_gone || takes_none(node)
     };
-    let least =
-        if topic.name == OFFSETS_TOPIC { config.group.offsets_topic_replication_factor as usize } else { 0 };
+    let least = internal_topic::shape(&topic.name, config).map_or(0, |(_, replicas)| replicas as usize);
     if partition.moving.is_none()
         && partition.replicas.len() >= least
         && !partition.replicas.iter().any(|each| goes(&each.node))

@@ -10,6 +10,7 @@
 //! What the log has of groups whose home is another partition is set apart until it is brought there ([`crate::coordinator::group::strays`]).
 
 mod shortening;
+mod transactions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -37,7 +38,7 @@ use super::group::strays::{Place, Strays};
 use super::group::topics_of_positions::TopicsOfPositions;
 use super::hosts::Shared;
 use super::limits;
-use super::load::{self, Contents, Unread};
+use super::load::{self, Contents, LOAD_AGAIN, Unread};
 use super::{
     Append, AppendId, Caller, GroupCoordinator, Now, Outputs, Record, Reply, RoomWanted, Walked, log_bytes,
     partition_of,
@@ -52,8 +53,6 @@ use crate::shard::validate::Checked;
 /// Names a request that is answered later.
 pub type Token = oneshot::Sender<Reply>;
 
-/// How long a log that cannot be read is left alone before it is tried again.
-const LOAD_AGAIN: Duration = Duration::from_secs(10);
 /// Timers that are due are looked at again after this long when a tick could not run them all.
 const TICK_AGAIN: Duration = Duration::from_millis(1);
 
@@ -120,6 +119,7 @@ pub struct GroupHost {
     keeps_log: Cell<bool>,
     /// When its followers were last asked who leads, and confirmed it.
     newest_at: Cell<Option<Instant>>,
+    writers: transactions::Writers,
 }
 
 impl GroupHost {
@@ -158,6 +158,7 @@ impl GroupHost {
             loads: Cell::new(0),
             keeps_log: Cell::new(false),
             newest_at: Cell::new(None),
+            writers: transactions::Writers::default(),
         });
         reactor::spawn(Priority::Latency, "group-load", host.clone().run()).detach();
         host
@@ -403,7 +404,7 @@ impl GroupHost {
         };
         let is_damaged_replica = contents.is_damaged && self.partition.log.is_replicated();
         if is_damaged_replica {
-            self.give_way().await;
+            load::give_way(&self.partition, || self.is_gone()).await;
         }
         self.shared.settling.done().await;
         // What was read may be cut until it is committed, and then nobody must have heard of it.
@@ -439,15 +440,6 @@ impl GroupHost {
             info!(partition = %self.partition.log.name(), records, passed_over, "groups loaded");
         }
         true
-    }
-
-    /// Another replica has what this one could not read. Returns when that leads, or has had its time.
-    async fn give_way(&self) {
-        self.partition.note_damage();
-        let began = reactor::now();
-        while !self.is_gone() && began.elapsed() < crate::limits::DAMAGED_GROUPS_WAIT {
-            reactor::sleep(crate::limits::REPLICAS_LOOKED_AT_EVERY).await;
-        }
     }
 
     fn note_looked(&self) {
@@ -563,7 +555,7 @@ impl GroupHost {
             }
         };
         let log = self.partition.log.with_uncommitted();
-        let contents = load::read(&log, unread, take).await?;
+        let contents = load::read(&log, unread, |batch| self.decode(batch), take).await?;
         Ok((contents, here.map(TopicsOfPositions::unsaid).unwrap_or_default()))
     }
 

@@ -1,4 +1,4 @@
-//! Reads the log of a partition of `__consumer_offsets`.
+//! Reads the log of a coordinator.
 //!
 //! What cannot be read there is passed over and told of, for the groups around it are none the worse: a record that no
 //! coordinator wrote, a batch that does not unpack, bytes that the disk has damaged. Only a log that is gone, or offline as a
@@ -14,8 +14,12 @@ use storage::{Log, ReadError, StorageError, first_readable};
 use tracing::error;
 use wire::kafka::record_batch::{Batch, Batches};
 
-use super::group::records::{self, PassedOver, Record};
+use super::group::records::PassedOver;
+use crate::limits::{DAMAGED_GROUPS_WAIT, REPLICAS_LOOKED_AT_EVERY};
+use crate::shard::partition::Partition;
 
+/// How long a log that cannot be read is left alone before it is tried again.
+pub(super) const LOAD_AGAIN: Duration = Duration::from_secs(10);
 /// Bytes read of the log at a time.
 const LOAD_BYTES: usize = 1 << 20;
 /// Records that are taken before the clock is looked at.
@@ -66,9 +70,10 @@ enum Failure {
 ///
 /// # Errors
 /// There is no log to read.
-pub(super) async fn read(
+pub(super) async fn read<Record>(
     log: &Log,
     unread: Unread,
+    decode: impl Fn(&Batch) -> (Vec<Record>, Option<PassedOver>),
     mut take: impl FnMut(Record),
 ) -> Result<Contents, String> {
     let (mut contents, mut pace) = (Contents::default(), Pace::every(RECORDS_STEP));
@@ -95,7 +100,7 @@ pub(super) async fn read(
         let before = at;
         for batch in Batches::new(bytes) {
             let Some(batch) = batch.ok().filter(|batch| is_sound(log, batch, at)) else { break };
-            let (records, passed_over) = records::decode_batch(&batch);
+            let (records, passed_over) = decode(&batch);
             if let Some(passed_over) = passed_over {
                 contents.pass_over(log, &passed_over);
             }
@@ -120,6 +125,18 @@ pub(super) async fn read(
         error!(%partition, places, "many group records could not be read");
     }
     Ok(contents)
+}
+
+/// Another replica, if there is one, has what this one could not read. Returns when that leads, or has had its time.
+pub(super) async fn give_way(partition: &Partition, is_gone: impl Fn() -> bool) {
+    if !partition.log.is_replicated() {
+        return;
+    }
+    partition.note_damage();
+    let began = reactor::now();
+    while !is_gone() && began.elapsed() < DAMAGED_GROUPS_WAIT {
+        reactor::sleep(REPLICAS_LOOKED_AT_EVERY).await;
+    }
 }
 
 /// The storage checks bytes only when they are first read, and what is loaded here becomes the next snapshot of every replica.

@@ -1,4 +1,4 @@
-//! Coordinators: the state machines behind internal topics. For now the one of classic groups and their positions.
+//! Coordinators: the state machines behind internal topics. That of groups and their positions, and that of each [`transaction`].
 //!
 //! A [`GroupCoordinator`] holds the groups of one partition of `__consumer_offsets`; it lives on the shard that owns the
 //! partition. It is pure: requests, results of appends and the passing of time go in, [`Outputs`] come out. It never
@@ -28,7 +28,9 @@ pub mod host;
 pub mod hosts;
 pub mod limits;
 mod load;
+pub mod producer_ids;
 mod timers;
+pub mod transaction;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -22,6 +22,7 @@ use crate::auth::gate::Gate;
 use crate::config::BrokerConfig;
 use crate::control::ControlClient;
 use crate::coordinator::hosts::GroupHosts;
+use crate::coordinator::transaction::hosts::TransactionHosts;
 use crate::handlers::brokers::Brokers;
 use crate::handlers::origins::Origins;
 use crate::ids::ShardId;
@@ -50,6 +51,8 @@ pub struct Context {
     pub streams: Option<Rc<Streams>>,
     /// Group coordinators of the `__consumer_offsets` partitions that this shard owns.
     pub groups: GroupHosts,
+    /// The same of `__transaction_state`.
+    pub transactions: TransactionHosts,
     /// Incremental fetch sessions of connections on this shard (KIP-227).
     pub fetch_sessions: RefCell<FetchSessions>,
     /// Set when the broker stops: nothing is waited for any more that only time would bring.

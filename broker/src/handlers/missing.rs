@@ -20,7 +20,7 @@ use crate::metadata::view::Access;
 /// Something that is not built yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missing {
-    /// KIP-98.
+    /// KIP-98, while the cluster may have nodes that do not know them.
     Transactions,
     /// `group.protocol=consumer`, KIP-848.
     ConsumerProtocol,
@@ -32,7 +32,9 @@ impl Missing {
     /// What the client is told beside the code.
     pub fn sentence(self) -> &'static str {
         match self {
-            Missing::Transactions => "Transactions are not supported by this broker yet.",
+            Missing::Transactions => {
+                "Transactions need version 5 of the cluster: run `corelane cluster upgrade`."
+            }
             Missing::ConsumerProtocol => {
                 "The consumer group protocol is not supported by this broker yet: use group.protocol=classic."
             }

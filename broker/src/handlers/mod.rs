@@ -19,6 +19,7 @@ pub mod sentences;
 pub mod table;
 pub mod throttle;
 pub mod topics;
+pub mod transactions;
 
 pub use context::{Context, Peer};
 pub use dispatch::{Begun, Reply, begin};

@@ -11,10 +11,7 @@ use super::cluster::{
     describe_log_dirs, features, list_config_resources, quorum, voters,
 };
 use super::groups::{self, find_coordinator, offset_commit, offset_delete, offset_fetch};
-use super::records::{
-    delete_records, describe_producers, fetch, init_producer_id, list_offsets, offset_for_leader_epoch,
-    transactions,
-};
+use super::records::{delete_records, describe_producers, fetch, list_offsets, offset_for_leader_epoch};
 use super::request::decode;
 use super::response::Response;
 use super::security::{acls, login, operators, scram_credentials};
@@ -23,7 +20,7 @@ use super::topics::{
     reassignments,
 };
 use super::{Context, Incoming, Refusal};
-use super::{api_versions, missing};
+use super::{api_versions, missing, transactions};
 
 /// One row: an API, the versions that are spoken, and whether `ApiVersions` names it.
 pub struct Row {
@@ -85,8 +82,13 @@ table! {
     wire::kafka::create_topics::CreateTopicsRequest => create_topics::handle,
     wire::kafka::delete_topics::DeleteTopicsRequest => delete_topics::handle,
     wire::kafka::delete_records::DeleteRecordsRequest => delete_records::handle,
-    wire::kafka::init_producer_id::InitProducerIdRequest => init_producer_id::handle,
+    wire::kafka::init_producer_id::InitProducerIdRequest => transactions::producer::init,
     wire::kafka::offset_for_leader_epoch::OffsetForLeaderEpochRequest => offset_for_leader_epoch::handle,
+    wire::kafka::add_partitions_to_txn::AddPartitionsToTxnRequest => transactions::producer::add_partitions,
+    wire::kafka::add_offsets_to_txn::AddOffsetsToTxnRequest => transactions::producer::add_offsets,
+    wire::kafka::end_txn::EndTxnRequest => transactions::producer::end,
+    wire::kafka::write_txn_markers::WriteTxnMarkersRequest => transactions::write_markers::handle,
+    wire::kafka::txn_offset_commit::TxnOffsetCommitRequest => transactions::offsets::handle,
     wire::kafka::describe_acls::DescribeAclsRequest => acls::describe,
     wire::kafka::create_acls::CreateAclsRequest => acls::create,
     wire::kafka::delete_acls::DeleteAclsRequest => acls::delete,
@@ -111,8 +113,8 @@ table! {
     wire::kafka::describe_cluster::DescribeClusterRequest => describe_cluster::handle,
     wire::kafka::describe_producers::DescribeProducersRequest => describe_producers::handle,
     wire::kafka::unregister_broker::UnregisterBrokerRequest => quorum::unregister,
-    wire::kafka::describe_transactions::DescribeTransactionsRequest => transactions::describe,
-    wire::kafka::list_transactions::ListTransactionsRequest => transactions::list,
+    wire::kafka::describe_transactions::DescribeTransactionsRequest => transactions::describe::describe,
+    wire::kafka::list_transactions::ListTransactionsRequest => transactions::describe::list,
     wire::kafka::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest => missing::consumer_group_heartbeat,
     wire::kafka::list_config_resources::ListConfigResourcesRequest => list_config_resources::handle,
     wire::kafka::describe_topic_partitions::DescribeTopicPartitionsRequest => describe_topic_partitions::handle,

@@ -394,6 +394,11 @@ impl MetadataImage {
         self.by_name.get(topic_name::OFFSETS_TOPIC)
     }
 
+    /// `__transaction_state`, when it is made and all nodes know what a transaction is.
+    pub fn transactions_topic(&self) -> Option<&Arc<Topic>> {
+        self.by_name.get(topic_name::TRANSACTIONS_TOPIC).filter(|_| self.has_transactions())
+    }
+
     /// All topics, by name.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.ordered.values()

@@ -9,8 +9,9 @@
 
 use reactor::planted::{Planted, planted};
 
-use super::topic_name::{self, OFFSETS_TOPIC};
+use super::topic_name::{self, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use super::view::Operation;
+use crate::config::BrokerConfig;
 
 /// Whether clients may do this with a topic of this name. All refusals have the code `INVALID_TOPIC_EXCEPTION`.
 ///
@@ -23,12 +24,12 @@ pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static st
     match operation {
         // Its coordinator keeps what it needs whatever the settings are, and takes the number of partitions as it is.
         Operation::Describe | Operation::DescribeConfigs | Operation::Read | Operation::Configure => Ok(()),
-        Operation::Create | Operation::CreateOnUse if topic == OFFSETS_TOPIC => Ok(()),
+        Operation::Create | Operation::CreateOnUse if topic_name::is_coordinated(topic) => Ok(()),
         Operation::Create | Operation::CreateOnUse => {
             Err("The coordinator of this internal topic is not built yet.")
         }
         // Earlier versions let clients make these, and nothing is kept there.
-        Operation::Delete if topic != OFFSETS_TOPIC => Ok(()),
+        Operation::Delete if !topic_name::is_coordinated(topic) => Ok(()),
         Operation::Write if planted(Planted::ClientsWriteOffsets) => Ok(()),
         Operation::Write => Err("Cannot append to an internal topic: its coordinator keeps its state there."),
         Operation::Trim => Err("Cannot delete records of an internal topic: its coordinator needs them."),
@@ -42,18 +43,30 @@ pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static st
     }
 }
 
-/// Partitions that `__consumer_offsets` may have whatever is set: Kafka's default.
+/// Partitions and replicas that are set for the topic of a coordinator.
+pub fn shape(topic: &str, config: &BrokerConfig) -> Option<(i32, i16)> {
+    match topic {
+        OFFSETS_TOPIC => {
+            Some((config.group.offsets_topic_partitions, config.group.offsets_topic_replication_factor))
+        }
+        TRANSACTIONS_TOPIC => Some((config.transaction.partitions, config.transaction.replication_factor)),
+        _ => None,
+    }
+}
+
+/// Partitions that the topic of a coordinator may have whatever is set: Kafka's default.
 const OFFSETS_PARTITIONS_USUAL: i32 = 50;
 
-/// Whether a topic of this name may be made with so many partitions, where `offsets.topic.num.partitions` is as `configured`. Nobody can
+/// Whether a topic of this name may be made with so many partitions, where their number is as `configured`. Nobody can
 /// take back what is asked here, and each partition of a coordinator keeps some megabytes of the disk.
 ///
 /// # Errors
 /// A sentence for the client; the code is `POLICY_VIOLATION`.
 pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Result<(), String> {
     let most = configured.max(OFFSETS_PARTITIONS_USUAL);
-    if topic == OFFSETS_TOPIC && partitions > most as usize {
-        return Err(format!("{topic} may have {most} partitions at most: see offsets.topic.num.partitions."));
+    if topic_name::is_coordinated(topic) && partitions > most as usize {
+        let of = if topic == OFFSETS_TOPIC { "offsets.topic" } else { "transaction.state.log" };
+        return Err(format!("{topic} may have {most} partitions at most: see {of}.num.partitions."));
     }
     Ok(())
 }
@@ -79,11 +92,11 @@ mod tests {
             assert!([Read, Configure].iter().all(|allowed| check(topic, *allowed).is_ok()));
             assert!([Write, Trim, Grow].iter().all(|refused| check(topic, *refused).is_err()));
         }
-        assert!([Create, CreateOnUse].iter().all(|made| check("__consumer_offsets", *made).is_ok()));
-        assert!(check("__consumer_offsets", Delete).is_err());
-        for unused in ["__transaction_state", "__share_group_state"] {
-            assert!([Create, CreateOnUse].iter().all(|made| check(unused, *made).is_err()));
-            assert!(check(unused, Delete).is_ok());
+        for (topic, is_used) in
+            [("__consumer_offsets", true), ("__transaction_state", true), ("__share_group_state", false)]
+        {
+            assert!([Create, CreateOnUse].iter().all(|made| check(topic, *made).is_ok() == is_used));
+            assert_eq!(check(topic, Delete).is_err(), is_used);
         }
         assert!([Write, Trim, Grow, Delete].iter().all(|any| check("orders", *any).is_ok()));
     }

@@ -15,6 +15,11 @@ pub fn is_internal(name: &str) -> bool {
     matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_TOPIC)
 }
 
+/// Whether a coordinator keeps its state there.
+pub fn is_coordinated(name: &str) -> bool {
+    matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC)
+}
+
 /// The topic of the broker for which this name may be taken, without being it.
 pub fn colliding_internal(name: &str) -> Option<&'static str> {
     let all = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC];

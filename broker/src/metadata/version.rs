@@ -22,6 +22,8 @@ pub const WITH_USERS: u8 = 4;
 pub const WITH_ACLS: u8 = 5;
 /// Its name in `ApiVersions` and `UpdateFeatures` (KIP-584).
 pub const FEATURE: &str = "corelane.version";
+/// The first with transactions: a replica that knew none would show aborted records.
+pub const WITH_TRANSACTIONS: u8 = 5;
 
 impl Record {
     /// The oldest version of a cluster that has its kind.
@@ -36,6 +38,11 @@ impl Record {
 }
 
 impl MetadataImage {
+    /// Whether there may be transactions.
+    pub fn has_transactions(&self) -> bool {
+        self.cluster_version() >= WITH_TRANSACTIONS || self.nodes().all(|node| node.seat.is_none())
+    }
+
     /// The first number from this one on that is not kept for the shards of a node.
     pub fn free_number_from(&self, mut node: NodeId) -> NodeId {
         let per_node = IDS_PER_NODE as i32;

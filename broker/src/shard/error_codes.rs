@@ -126,7 +126,9 @@ fn stage_code(error: &StageError) -> ErrorCode {
         StageError::Gone | StageError::Fenced | StageError::NotAtEnd { .. } => ErrorCode::NotLeaderOrFollower,
         StageError::TooLarge { .. } => ErrorCode::MessageTooLarge,
         StageError::Invalid => ErrorCode::InvalidRecord,
-        StageError::Uncommitted => ErrorCode::NotEnoughReplicas,
+        StageError::InsideTransaction => ErrorCode::InvalidTxnState,
+        // Clients send it again, and then its coordinator is asked.
+        StageError::Uncommitted | StageError::OtherTransaction => ErrorCode::NotEnoughReplicas,
         StageError::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
         StageError::InvalidProducerEpoch { .. } => ErrorCode::InvalidProducerEpoch,
         // The one upon which Java, librdkafka and franz-go all begin anew by themselves, when they know the log's start.

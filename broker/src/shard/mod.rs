@@ -10,6 +10,7 @@ pub mod reading;
 pub mod refused_batches;
 #[expect(clippy::module_inception, reason = "the file that holds the struct Shard")]
 pub mod shard;
+pub mod transactions;
 pub mod turn;
 pub mod validate;
 

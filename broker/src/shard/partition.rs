@@ -3,10 +3,12 @@
 //! Whoever waits, for an acknowledgement, for records or for a log to be committed, waits here and not in storage: on the high watermark,
 //! which with one replica is the flushed offset, and no longer than the leadership lasts in which he began.
 
+mod admissions;
 mod offsets;
 mod reads;
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -23,12 +25,14 @@ use wire::kafka::error_code::ErrorCode;
 
 use super::error_codes::{AppendError, storage_code};
 use super::lead::{Appends, Damaged, Followers, Lead};
+use super::transactions::Writer;
 use super::validate::Checked;
 use super::{Acks, PartitionId};
 use crate::config::topic_config::TopicConfig;
 use crate::limits;
+pub use admissions::Asking;
 pub use offsets::{Edge, Found, OffsetQuery};
-pub use reads::{Near, ReadOutcome, ReadSpec};
+pub use reads::{Isolation, Near, ReadOutcome, ReadSpec};
 
 /// A partition owned by this shard.
 pub struct Partition {
@@ -45,6 +49,8 @@ pub struct Partition {
     lead: RefCell<Option<Rc<Lead>>>,
     /// The high watermark was moved, or the leadership has ended.
     moved: Notify,
+    /// By producer id.
+    admissions: RefCell<BTreeMap<i64, admissions::Admission>>,
     /// When a failing disk was told of last.
     logged: Cell<Option<reactor::Instant>>,
     /// What could not be read last.
@@ -90,7 +96,7 @@ pub struct Leadership {
 pub struct Bounds {
     /// The first that is kept.
     pub log_start: Offset,
-    /// Below it no transaction is open. There are none yet.
+    /// Below it no transaction is open.
     pub last_stable: Offset,
     /// Below it everything is committed; consumers see no more.
     pub high_watermark: Offset,
@@ -150,6 +156,7 @@ impl Partition {
             changed: Cell::new(None),
             lead: RefCell::new(None),
             moved: Notify::new(),
+            admissions: RefCell::default(),
             logged: Cell::new(None),
             unreadable: RefCell::new(None),
             is_damaged: Cell::new(false),
@@ -193,6 +200,7 @@ impl Partition {
         );
         self.log.fence(LeaderEpoch(now.epoch.0.saturating_add(i32::from(now.role == Role::Left))));
         self.lead.take();
+        self.admissions.take();
         self.changed.set(Some(reactor::now()));
         self.moved.notify_all();
         true
@@ -255,7 +263,7 @@ impl Partition {
         let (log, high_watermark) = (&self.log, self.log.high_watermark());
         let (log_start, flushed, end) = (log.start_offset(), log.flushed_offset(), log.end_offset());
         assert!(log_start <= high_watermark && high_watermark <= flushed && flushed <= end);
-        Bounds { log_start, last_stable: high_watermark, high_watermark, flushed, end }
+        Bounds { log_start, last_stable: log.last_stable_offset(), high_watermark, flushed, end }
     }
 
     /// First offset that is kept.
@@ -281,7 +289,20 @@ impl Partition {
     }
 
     /// As its leader: waits for room, then fixes the offsets of a batch and puts it on its way to the disk.
-    pub async fn append(&self, batch: &Checked, by: Appender) -> Result<Appended, AppendError> {
+    pub fn append(
+        &self,
+        batch: &Checked,
+        by: Appender,
+    ) -> impl Future<Output = Result<Appended, AppendError>> {
+        self.append_if(batch, by, move || Writer::of(&batch.header).is_none_or(|writer| self.admits(writer)))
+    }
+
+    async fn append_if(
+        &self,
+        batch: &Checked,
+        by: Appender,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Appended, AppendError> {
         while self.holds_appends() {
             self.moved.notified().await;
         }
@@ -297,7 +318,10 @@ impl Partition {
         let append =
             Append { bytes: &batch.bytes, header: &batch.header, sent: &batch.sent, purpose, origin, weight };
         let staged = self
-            .while_leading((epoch, purpose), pin!(self.log.append(append, Source::Leader { epoch })))
+            .while_leading(
+                (epoch, purpose),
+                pin!(self.log.append_if(append, Source::Leader { epoch }, is_wanted)),
+            )
             .await;
         // Also of a refusal: another replica may do better.
         self.tell_followers();

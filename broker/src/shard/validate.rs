@@ -96,8 +96,6 @@ pub enum Reason {
         /// `max.message.bytes`
         max: i32,
     },
-    /// It belongs to a transaction.
-    Transactional,
     /// Others are checked first, for too long.
     Crowded,
     /// It breaks a rule as a whole.
@@ -150,7 +148,6 @@ impl fmt::Display for Reason {
                 f,
                 "The record batch size is {bytes} bytes which exceeds the maximum configured value of {max}."
             ),
-            Reason::Transactional => f.write_str("Transactions are not supported by this broker yet."),
             Reason::Crowded => f.write_str("Too many large batches are waiting to be checked"),
             Reason::Batch(rule) => batch_rule(*rule, f),
             Reason::Records(_) => f.write_str("One or more records have been rejected"),
@@ -181,10 +178,6 @@ pub async fn check<'a>(
         return Err(too_large(batch.bytes.len(), config));
     }
     crc_of(&batch.bytes).await.finish(&batch.header).map_err(|error| malformed(&error))?;
-    // Behind the checksum: this ends a client, and one whose bit has flipped on the way only has to send again.
-    if batch.header.attributes.is_transactional() {
-        return Err(Rejection::new(ErrorCode::TransactionalIdAuthorizationFailed, Reason::Transactional));
-    }
     // One batch that nobody can read would stop the compaction of its partition.
     let depth = if depth == Depth::Header && config.is_compacted() { Depth::Records } else { depth };
     let accepted = match depth {

@@ -22,7 +22,7 @@ use crate::limits;
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
 use crate::metadata::records::LogKind;
-use crate::metadata::topic_name::OFFSETS_TOPIC;
+use crate::metadata::topic_name::is_coordinated;
 
 /// Loads the metadata for so many shards, and gets the data folder ready to be handed over to them. Where the disk does not take
 /// what that needs, the node keeps the number of shards that it has.
@@ -159,7 +159,7 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     // Without "delete" in the policy nothing goes for its age or size. -1 is "without bound".
     let bound = |most: i64| u64::try_from(most).ok().filter(|_| config.deletes());
     // The coordinator deletes what a snapshot replaces; positions of a quiet group are old and hold all the same.
-    let keeps = topic.name == OFFSETS_TOPIC;
+    let keeps = is_coordinated(&topic.name);
     // Of positions each batch is found by itself, also behind one that is damaged.
     let (index_interval, index_max) = if keeps {
         (0, limits::OFFSETS_INDEX_BYTES)

@@ -25,12 +25,14 @@ use crate::config::BrokerConfig;
 use crate::config::listener::ListenerId;
 use crate::control::{ControlClient, ImageUpdate};
 use crate::coordinator::hosts::{self, GroupHosts};
+use crate::coordinator::transaction::hosts::TransactionHosts;
 use crate::coordinator::{GroupPolicy, Record, partition_of};
 use crate::handlers::brokers::Brokers;
 use crate::handlers::context::{self, Call, Context, Stopping};
 use crate::handlers::origins::Origins;
 use crate::handlers::records::fetch_sessions::FetchSessions;
 use crate::handlers::records::produce::{self, ProduceCall};
+use crate::handlers::transactions::{calls, markers};
 use crate::ids::ShardId;
 use crate::limits;
 use crate::metadata::acls::audit;
@@ -175,6 +177,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
         .map(|cluster| Streams::start(Rc::clone(&shard), config, setup.control.clone(), cluster));
     let context = Rc::new(Context {
         streams,
+        transactions: TransactionHosts::new(Rc::clone(&shard), &config.transaction),
         groups: GroupHosts::new(hosts::Shared::new(
             GroupPolicy::from(&config.group),
             config.group.bytes_max as usize,
@@ -276,6 +279,8 @@ async fn retention(context: Rc<Context>) {
 }
 
 fn serve_lanes(context: &Rc<Context>) {
+    reactor::spawn(Priority::Latency, "markers", markers::send_all(context.clone())).detach();
+    reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
     for calls in context.produce_lane.incoming() {
         reactor::spawn(
             Priority::Latency,
@@ -314,6 +319,7 @@ async fn shut_down(context: &Rc<Context>, listeners: &Listeners, connections: &C
     context.stopping.begin();
     connections.stop_reading();
     context.groups.stop_all();
+    context.transactions.stop_all();
     let deadline = reactor::now() + Duration::from_secs(limits::STOP_GRACE_SECONDS);
     while connections.any_served() && reactor::now() < deadline {
         reactor::sleep(limits::STOP_STEP).await;

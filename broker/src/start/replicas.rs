@@ -1,5 +1,5 @@
 //! A shard follows the image: it takes the replicas that are placed on it, gives each its role and its settings, drops what has left,
-//! and hosts the groups of the partitions of `__consumer_offsets` that it leads.
+//! and hosts the coordinators of the internal partitions that it leads.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,11 +14,12 @@ use super::layout;
 use crate::control::ImageUpdate;
 use crate::coordinator::Added;
 use crate::coordinator::hosts::GroupHosts;
+use crate::coordinator::transaction::hosts::TransactionHosts;
 use crate::handlers::context::Context;
 use crate::limits;
 use crate::metadata::image::{MetadataImage, Topic, TopicChange};
 use crate::metadata::partition::{self as described, Replica};
-use crate::metadata::topic_name::OFFSETS_TOPIC;
+use crate::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_coordinated};
 use crate::shard::PartitionId;
 use crate::shard::partition::{Leadership, Partition, Role};
 use crate::shard::shard::Shard;
@@ -29,17 +30,28 @@ use crate::streams::Streams;
 struct Here<'a> {
     shard: &'a Shard,
     groups: &'a GroupHosts,
+    transactions: &'a TransactionHosts,
     streams: Option<&'a Rc<Streams>>,
     /// `offsets.topic.num.partitions`.
     offsets_partitions: i32,
 }
 
 impl<'a> Here<'a> {
+    /// The leadership of a partition has ended, and with it what was coordinated there.
+    fn stop_hosting(self, topic: &Topic, index: i32) {
+        match topic.name.as_str() {
+            OFFSETS_TOPIC => self.groups.stop(index),
+            TRANSACTIONS_TOPIC => self.transactions.stop(index),
+            _ => {}
+        }
+    }
+
     fn of(context: &'a Context) -> Self {
         let offsets_partitions = context.config.group.offsets_topic_partitions;
         Self {
             shard: &context.shard,
             groups: &context.groups,
+            transactions: &context.transactions,
             streams: context.streams.as_ref(),
             offsets_partitions,
         }
@@ -54,8 +66,8 @@ pub(super) async fn take_all(context: &Context, image: &Arc<MetadataImage>) {
         take(here, image, topic).await;
     }
     // They read their logs when nothing else is left to do of the start.
-    if let Some(topic) = image.topic(OFFSETS_TOPIC) {
-        host_groups(here, image, topic, Some(image));
+    for topic in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].iter().filter_map(|name| image.topic(name)) {
+        host(here, image, topic, Some(image));
     }
 }
 
@@ -83,12 +95,12 @@ async fn apply(here: Here<'_>, image: &Arc<MetadataImage>, change: &TopicChange)
     match change {
         TopicChange::Created(topic) => {
             take(here, image, topic).await;
-            host_groups(here, image, topic, None);
+            host(here, image, topic, None);
         }
         TopicChange::Changed { before, after } => {
             drop_left(here, image, before, Some(after)).await;
             take(here, image, after).await;
-            host_groups(here, image, after, Some(image));
+            host(here, image, after, Some(image));
         }
         TopicChange::Removed(topic) => drop_left(here, image, topic, None).await,
     }
@@ -109,8 +121,8 @@ async fn take(here: Here<'_>, image: &MetadataImage, topic: &Topic) {
             let is_deaf = planted(Planted::AcceptsAfterAnswer)
                 && partition.leader.is_none()
                 && known.leadership().role == Role::Follower;
-            if !is_deaf && known.set_leadership(leadership) && topic.name == OFFSETS_TOPIC {
-                here.groups.stop(partition.index);
+            if !is_deaf && known.set_leadership(leadership) {
+                here.stop_hosting(topic, partition.index);
             }
             known.set_config(topic.config.clone(), layout::log_config(topic, partition));
         } else {
@@ -158,9 +170,7 @@ async fn drop_left(here: Here<'_>, image: &MetadataImage, before: &Topic, after:
         let now = after.and_then(|after| after.partition(partition.index));
         let log_here = |partition| Some(image.replica_at(partition, shard.index)?.log);
         if log_here(partition).is_some_and(|log| now.and_then(log_here) != Some(log)) {
-            if before.name == OFFSETS_TOPIC {
-                here.groups.stop(partition.index);
-            }
+            here.stop_hosting(before, partition.index);
             shard.remove(PartitionId { topic: before.id, index: partition.index });
             here.streams.zip(log_here(partition)).inspect(|(streams, log)| streams.forget(*log));
         }
@@ -183,10 +193,10 @@ async fn remove_files(gone: Vec<Retired>) {
     }
 }
 
-/// Begins to coordinate the groups of the partitions that this shard leads, if the topic is `__consumer_offsets`; with the `topics`
+/// Begins to coordinate the groups or transactions of the partitions that this shard leads, if the topic keeps any; with the `topics`
 /// that there are, when their logs may have something from before.
-fn host_groups(here: Here<'_>, image: &MetadataImage, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
-    if topic.name != OFFSETS_TOPIC {
+fn host(here: Here<'_>, image: &MetadataImage, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
+    if !is_coordinated(&topic.name) {
         return;
     }
     let count_of_new = usize::try_from(here.offsets_partitions).unwrap_or(0);
@@ -200,7 +210,11 @@ fn host_groups(here: Here<'_>, image: &MetadataImage, topic: &Topic, topics: Opt
         here.shard.partition(PartitionId { topic: topic.id, index: partition.index })
     });
     for partition in placed.filter(|partition| partition.leadership().role == Role::Leader) {
-        here.groups.take(&partition, all, topics.cloned());
+        if topic.name == OFFSETS_TOPIC {
+            here.groups.take(&partition, all, topics.cloned());
+        } else {
+            here.transactions.take(&partition, image.version());
+        }
     }
 }
 
@@ -237,9 +251,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let run = move || async move {
-            let shard = shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await;
+            let shard = Rc::new(shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await);
+            let config = crate::config::BrokerConfig::new((**shard.image().settings()).clone()).unwrap();
             let groups = GroupHosts::new(Shared::new(GroupPolicy::default(), 1 << 20, 0, None));
-            let here = Here { streams: None, shard: &shard, groups: &groups, offsets_partitions: 1 };
+            let transactions = &TransactionHosts::new(Rc::clone(&shard), &config.transaction);
+            let here =
+                Here { transactions, streams: None, shard: &shard, groups: &groups, offsets_partitions: 1 };
             let is = |role, epoch| Leadership { role, epoch: LeaderEpoch(epoch) };
 
             follow(here, &[(1, 1)], 0).await;

@@ -20,6 +20,7 @@ use wire::kafka::record_batch::Batches;
 
 use super::items::{Down, Item, Order, Reply, Up};
 use super::{Replica, Streams};
+use crate::cluster::messages::Line;
 use crate::cluster::{Followed, frame};
 use crate::limits::{CLEANED_TOLD_EVERY, IMAGE_WAITED_FOR, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX};
 use crate::shard::partition::Role;
@@ -94,10 +95,12 @@ impl Opened {
                 }
                 return Ok(Reply::Started(log.delete_records(Offset(start)).await?.0));
             }
-            // Only an unclean election cuts there. It may have removed older records for those that go now.
+            // Only an unclean election cuts there. It may have removed older records for those that go now, and has forgotten what markers there have ended.
             Order::Cut(at)
                 if Offset(at) < log.high_watermark()
-                    && (log.config().compaction.is_some() || log.cleaned_up_to().0 > 0) =>
+                    && (log.config().compaction.is_some()
+                        || log.cleaned_up_to().0 > 0
+                        || log.has_had_transactions()) =>
             {
                 log.begin_at(log.start_offset().min(Offset(at)), epoch).await?;
             }
@@ -143,12 +146,17 @@ impl Opened {
 /// Serves the streams that come to this shard; of each leading shard the newest.
 pub(super) async fn accept(streams: Rc<Streams>, followed: Receiver<Followed>) {
     let mut newest: BTreeMap<_, std::rc::Weak<Transport>> = BTreeMap::new();
-    while let Ok(Followed { from, stream }) = followed.recv().await {
+    while let Ok(Followed { from, stream, line }) = followed.recv().await {
         let connection = Rc::new(Transport::take_over(stream));
         if let Some(before) =
-            newest.insert(from, Rc::downgrade(&connection)).and_then(|before| before.upgrade())
+            newest.insert((from, line), Rc::downgrade(&connection)).and_then(|before| before.upgrade())
         {
             let _ = before.socket().shutdown(Shutdown::Both);
+        }
+        if line == Line::Calls {
+            reactor::spawn(Priority::Latency, "calls-serve", Rc::clone(&streams).serve_calls(connection))
+                .detach();
+            continue;
         }
         let (streams, number) = (Rc::clone(&streams), streams.next_number());
         let following = Following {

@@ -21,6 +21,7 @@ use super::items::{Reply, Up};
 use super::led::{Copy, Led, State};
 use super::{Peer, Streams};
 use crate::cluster::frame;
+use crate::cluster::messages;
 use crate::limits::{
     DIAL_PAUSE, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX, STREAM_COLD_ONE_IN, STREAM_WINDOW_BYTES,
 };
@@ -232,9 +233,11 @@ async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
     while !stream.copies.borrow().is_empty() {
         let is_live = streams.shard.image().is_live(peer.0);
         stream.life.set(streams.shard.image().life_of(peer.0));
-        if let Some(connection) =
-            if is_live { streams.cluster.dial(streams.shard.index, peer).await } else { None }
-        {
+        if let Some(connection) = if is_live {
+            streams.cluster.dial(streams.shard.index, peer, messages::Line::Stream).await
+        } else {
+            None
+        } {
             let connection = Transport::take_over(connection);
             stream.open_since.set(Some(reactor::now()));
             stream.for_each(|_, copy| stream.offer(copy.log)).await;

@@ -5,6 +5,7 @@
 //! those that are not at rest, [`answering`] answers elections, and [`cleaning`] tells how far compaction has come. An idle partition costs nothing. Decision 0023.
 
 mod answering;
+pub mod calls;
 mod cleaning;
 mod cut_off;
 mod failover;
@@ -37,7 +38,7 @@ use crate::limits::{
 };
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition as described;
-use crate::metadata::topic_name::OFFSETS_TOPIC;
+use crate::metadata::topic_name::is_coordinated;
 use crate::shard::lead::{Damaged, Grown};
 use crate::shard::partition::{Leadership, Partition, Role};
 use crate::shard::shard::Shard;
@@ -85,6 +86,7 @@ pub struct Streams {
     controller: Cell<Option<NodeId>>,
     recent: failover::Recent,
     cut_off: cut_off::CutOff,
+    calls: calls::Calls,
 }
 
 /// One of this shard.
@@ -94,7 +96,7 @@ struct Replica {
     described: RefCell<(described::Partition, Vec<Peer>)>,
     /// `min.insync.replicas`, or the number of replicas if that is less.
     copies_min: Cell<usize>,
-    /// Of `__consumer_offsets`.
+    /// Of a coordinator.
     is_internal: bool,
     /// One at a time: a cut, a mark, another start, and whoever says what the log has.
     turn: Semaphore,
@@ -181,6 +183,7 @@ impl Streams {
             controller: Cell::new(None),
             recent: failover::Recent::default(),
             cut_off: cut_off::CutOff::default(),
+            calls: calls::Calls::default(),
         });
         streams.recent.note(streams.shard.image().version());
         reactor::spawn(Priority::Latency, "streams-accept", following::accept(Rc::clone(&streams), followed))
@@ -256,7 +259,7 @@ impl Streams {
         image: &MetadataImage,
         (topic, described): (&Topic, &described::Partition),
     ) {
-        let (log, is_internal) = (partition.log.id(), topic.name == OFFSETS_TOPIC);
+        let (log, is_internal) = (partition.log.id(), is_coordinated(&topic.name));
         // With a broker's default of 2 and one copy left, no group could be loaded, and nobody would consume.
         let is_asked = !is_internal || topic.overrides.contains_key("min.insync.replicas");
         let copies_min = if is_asked { topic.config.min_insync_replicas.max(1) as usize } else { 1 }

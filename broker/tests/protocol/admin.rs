@@ -142,12 +142,7 @@ fn what_one_node_has_nothing_of_is_answered_as_by_kafka() {
         |_, _| {},
     );
     client.is_answered_as_by_kafka::<DescribeTransactionsRequest>("describe_transactions", |_, _| {});
-    client.is_answered_as_by_kafka::<ListTransactionsRequest>("list_transactions", |asked, answer| {
-        // A pattern is not read.
-        if asked.transactional_id_pattern.is_some() {
-            answer.error_code = 0;
-        }
-    });
+    client.is_answered_as_by_kafka::<ListTransactionsRequest>("list_transactions", |_, _| {});
     client.is_answered_as_by_kafka::<ElectLeadersRequest>("elect_leaders", |asked, answer| {
         let is_told = |partitions: &[_]| asked.topic_partitions.is_some() || !partitions.is_empty();
         answer.replica_election_results.retain(|topic| is_told(&topic.partition_result));

@@ -36,7 +36,7 @@ pub(super) fn of(core: &LogCore, ages: &AgeClock) -> Option<Due> {
     let mut due = Due { is_late: false, dirty_millionths: 0, dirty_bytes: 0, bytes: 0, segments: 0 };
     for segment in core.segments.range(..core.segments.len() - 1) {
         let is_dirty = segment.next_offset > clean_below;
-        if segment.next_offset > core.committed() || (is_dirty && is_young(segment, &config, now)) {
+        if segment.next_offset > core.last_stable() || (is_dirty && is_young(segment, &config, now)) {
             break;
         }
         due.segments += 1;

@@ -5,6 +5,8 @@
 //! * The pass whose map has a tombstone gives its batch a delete horizon (KIP-534); a pass after that time removes it. Where there are other
 //!   replicas it is the first pass after all of them have cleaned there: until then a reader may get an older record from one of these.
 //! * The log's last record stays until another follows, as on a Kafka, which leaves its last segment alone: programs read until they have it.
+//! * Records of aborted transactions go. Those of committed ones become plain records, which need no marker; so that goes in a later pass,
+//!   when every replica has cleaned there, and none can get the records without it.
 //! * What lies below the log start goes.
 
 use reactor::planted::{Planted, planted};
@@ -13,6 +15,7 @@ use wire::kafka::record_batch::{BatchError, BatchHeader, HEADER_LEN};
 
 use super::key_map::KeyMap;
 use super::keys::{Keyed, Keys};
+use super::source::Source;
 use super::work::{Unpacking, crc_of};
 use crate::limits::{BATCH_BYTES_MAX, COMPACTION_GROWS_TO_BYTES, COMPACTION_STEP_BYTES};
 use crate::shard_state::handle::Log;
@@ -103,13 +106,23 @@ impl Filter {
         }
     }
 
-    pub(super) async fn judge(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<Verdict, BatchError> {
+    /// Of the batch that a source is at.
+    pub(super) async fn judge(
+        &mut self,
+        header: &BatchHeader,
+        source: &Source<'_>,
+    ) -> Result<Verdict, BatchError> {
+        let (batch, rules) = (source.batch(), &self.rules);
         let (next_offset, end) = (header.next_offset(), self.map.range().end);
-        if header.is_hole() || next_offset <= self.rules.log_start {
+        if header.is_hole() || next_offset <= rules.log_start || source.is_aborted(header) {
             return Ok(Verdict::Goes);
         }
         if header.base_offset >= end {
             return Ok(Verdict::Stays);
+        }
+        if header.attributes.is_control() {
+            let goes = next_offset <= rules.cleaned_everywhere && header.base_offset != rules.last;
+            return Ok(if goes { Verdict::Goes } else { Verdict::Stays });
         }
         if header.last_offset_delta < COMPACTION_STEP_BYTES.get() as i32
             && let Some(all) = self.map.are_all_replaced(header.base_offset..next_offset)

@@ -87,7 +87,9 @@ impl<'a> Output<'a> {
     pub(super) async fn push(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), StorageError> {
         self.end_hole().await?;
         assert!(header.base_offset == self.next_offset && header.size == batch.len());
-        self.add(batch, header.last_offset(), header.max_timestamp).await
+        self.index(batch.len(), header.last_offset(), header.max_timestamp);
+        self.add(&header.to_bytes()).await?;
+        self.add(&batch[HEADER_LEN..]).await
     }
 
     async fn end_hole(&mut self) -> Result<(), StorageError> {
@@ -97,22 +99,18 @@ impl<'a> Output<'a> {
             return Ok(());
         }
         let batch: [u8; HEADER_LEN] = hole(self.next_offset, (below - 1 - self.next_offset) as i32, epoch);
-        self.add(&batch, below - 1, NO_TIMESTAMP).await
+        self.index(batch.len(), below - 1, NO_TIMESTAMP);
+        self.add(&batch).await
     }
 
     fn bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
-    async fn add(
-        &mut self,
-        mut batch: &[u8],
-        last_offset: i64,
-        max_timestamp: i64,
-    ) -> Result<(), StorageError> {
+    fn index(&mut self, bytes: usize, last_offset: i64, max_timestamp: i64) {
         // Batches may have grown beyond what an index can say. These are found by a walk.
         if let Some(indexed) =
-            IndexedBatch::new(self.id.base, Offset(last_offset), Position(self.bytes()), batch.len() as u32)
+            IndexedBatch::new(self.id.base, Offset(last_offset), Position(self.bytes()), bytes as u32)
         {
             self.times.observe(Timestamp(max_timestamp), indexed.last_relative_offset);
             if self.offsets.append(indexed, self.interval_bytes) {
@@ -120,6 +118,9 @@ impl<'a> Output<'a> {
             }
         }
         self.next_offset = last_offset + 1;
+    }
+
+    async fn add(&mut self, mut batch: &[u8]) -> Result<(), StorageError> {
         while !batch.is_empty() {
             let (now, later) =
                 batch.split_at(batch.len().min(self.buffer_bytes - self.buffer.len()).min(CHECK_BYTES));

@@ -1,6 +1,7 @@
 //! One pass over one log.
 
 use reactor::planted::{Planted, planted};
+use wire::kafka::record_batch::BatchHeader;
 
 use super::due;
 use super::filter::{Filter, Rules, Verdict};
@@ -123,7 +124,8 @@ impl Pass {
             while let Some(header) =
                 source.next().await?.filter(|header| header.base_offset < filter.range().end)
             {
-                if header.next_offset() > from {
+                let is_aborted = source.is_aborted(&header) && !planted(Planted::AbortedKeyCounts);
+                if header.next_offset() > from && !header.attributes.is_control() && !is_aborted {
                     filter.learn(&header, source.batch()).await.map_err(|error| source.damaged(&error))?;
                 }
             }
@@ -139,10 +141,10 @@ impl Pass {
         }
         while let Some(header) = source.next().await?.filter(|header| header.base_offset < filter.range().end)
         {
-            match filter.judge(&header, source.batch()).await.map_err(|error| source.damaged(&error))? {
-                Verdict::Stays => {}
+            match filter.judge(&header, &source).await.map_err(|error| source.damaged(&error))? {
+                Verdict::Stays if plain(&header) == header => {}
                 Verdict::Goes if header.is_hole() => {}
-                Verdict::Goes | Verdict::Changes { .. } => return Ok(true),
+                Verdict::Stays | Verdict::Goes | Verdict::Changes { .. } => return Ok(true),
             }
         }
         Ok(false)
@@ -168,14 +170,16 @@ impl Pass {
                     output.leave_out(header.base_offset, epoch).await?;
                 }
                 let staying =
-                    match filter.judge(&header, batch).await.map_err(|error| source.damaged(&error))? {
-                        Verdict::Stays => output.push(&header, batch).await.map(|()| header.record_count)?,
+                    match filter.judge(&header, &source).await.map_err(|error| source.damaged(&error))? {
+                        Verdict::Stays => {
+                            output.push(&plain(&header), batch).await.map(|()| header.record_count)?
+                        }
                         Verdict::Goes => output.leave_out(header.next_offset(), epoch).await.map(|()| 0)?,
                         Verdict::Changes { horizon } => {
                             let new = filter.rewrite(&header, batch, horizon).await;
                             let new = new.map_err(|error| source.damaged(&error))?;
                             let (header, batch) = new.ok_or_else(|| source.refused(GROWS))?;
-                            output.push(&header, &batch).await.map(|()| header.record_count)?
+                            output.push(&plain(&header), &batch).await.map(|()| header.record_count)?
                         }
                     };
                 removed += u64::try_from(header.record_count - staying).unwrap_or(0);
@@ -274,6 +278,15 @@ impl Drop for Pass {
             inner.note_doomed(cell);
         }
     }
+}
+
+/// The header of a batch that stays: if it is of a transaction, that has committed.
+fn plain(own: &BatchHeader) -> BatchHeader {
+    if !own.attributes.is_transactional() || own.attributes.is_control() {
+        return *own;
+    }
+    let header = BatchHeader { attributes: own.attributes.without_transaction(), ..*own };
+    BatchHeader { crc: crate::crc::crc_with(&header, own), ..header }
 }
 
 /// So many of the first segments, as many together as one may hold.

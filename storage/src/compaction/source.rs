@@ -6,10 +6,11 @@ use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
 
 use super::work::{Work, crc_of};
 use crate::error::{ReadError, StorageError};
-use crate::limits::{BATCH_BYTES_MAX, BLOCK, CHECK_BYTES, COMPACTION_IO_BLOCKS};
+use crate::limits::{ABORTED_A_FILE_MIN, BATCH_BYTES_MAX, BLOCK, CHECK_BYTES, COMPACTION_IO_BLOCKS};
 use crate::log_state::segment::Segment;
 use crate::options::Direct;
 use crate::read::parts::ReadPlace;
+use crate::read::transactions::Aborted;
 use crate::segments::segment_reader::SegmentReader;
 use crate::shard_state::cold_segments::{Way, segment_path};
 use crate::types::{Offset, SegmentId};
@@ -45,6 +46,8 @@ pub(super) struct Source<'a> {
     position: u64,
     expected: Option<i64>,
     from: Offset,
+    /// Those around that batch, by producer.
+    aborted: Aborted,
 }
 
 impl<'a> Source<'a> {
@@ -79,6 +82,7 @@ impl<'a> Source<'a> {
             position,
             expected: (position == 0).then_some(old.id.base.0),
             from,
+            aborted: Aborted::default(),
         })
     }
 
@@ -110,8 +114,10 @@ impl<'a> Source<'a> {
         self.bring(header.size).await?;
         (self.position, self.expected) = (self.position + header.size as u64, Some(header.next_offset()));
         crc_of(self.batch()).await.finish(&header).map_err(|error| self.damaged(&error))?;
-        if header.attributes.is_transactional() || header.attributes.is_control() {
-            return Err(self.refused("a batch of a transaction, which this version cannot compact"));
+        if header.attributes.is_transactional() && header.base_offset >= self.aborted.up_to {
+            let range = Offset(header.base_offset)..self.old.next_offset;
+            self.aborted = self.work.log.aborted(range, ABORTED_A_FILE_MIN.count()).await?;
+            self.aborted.all.sort_unstable_by_key(|one| (one.producer, one.marker));
         }
         Ok(Some(header))
     }
@@ -119,6 +125,14 @@ impl<'a> Source<'a> {
     /// The bytes of the batch that it is at.
     pub(super) fn batch(&self) -> &[u8] {
         &self.here()[..(self.position - self.last) as usize]
+    }
+
+    /// Whether that batch has records of an aborted transaction.
+    pub(super) fn is_aborted(&self, header: &BatchHeader) -> bool {
+        let (all, at) = (&self.aborted.all, header.base_offset);
+        let next = all.get(all.partition_point(|one| (one.producer, one.marker) <= (header.producer_id, at)));
+        header.attributes.is_transactional()
+            && next.is_some_and(|one| one.producer == header.producer_id && one.first <= at)
     }
 
     /// What is wrong with that batch.

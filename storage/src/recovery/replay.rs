@@ -19,6 +19,7 @@ use crate::data_dir::age_clock::Moment;
 use crate::log_state::index_budget::IndexBudget;
 use crate::log_state::segment::Segment;
 use crate::log_state::tail::{Chunk, Edges, Place};
+use crate::log_state::transactions::Role;
 use crate::log_state::{Arriving, LogCore, Salvage};
 use crate::options::{Catalog, LogConfig};
 use crate::producer_state::{ProducerBatch, ProducerBudget};
@@ -374,6 +375,7 @@ impl Partial {
         let producer = ProducerBatch::of(&header, Origin::UNKNOWN).ok().flatten();
         let arriving = Arriving {
             may_age: false,
+            transactional: Role::of(&header, payload),
             bytes: u64::from(first.total),
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),

@@ -18,3 +18,4 @@ mod replicas;
 mod shared_sync;
 mod support;
 mod times;
+mod transactions;

@@ -40,6 +40,8 @@ messages! {
         topic_id: Uuid [4+ tag 0 ignorable],
         /// Ours: the expiry in versions that have none in Kafka, which passes it over. Far from the tags that Kafka gives out.
         expire_timestamp_tagged: i64 [4+ tag 10000 ignorable] = -1,
+        /// Ours: orders a position within a transaction, and those that are written beside it. The higher came later.
+        rank: i64 [4+ tag 10001 ignorable],
     }
 
     /// A generation of a classic group.

@@ -28,6 +28,7 @@ mod record_source;
 pub mod record_validation;
 pub mod record_walk;
 
+pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;
 pub mod add_raft_voter;
 pub mod alter_client_quotas;
@@ -70,6 +71,7 @@ pub mod list_groups;
 pub mod list_offsets;
 pub mod list_partition_reassignments;
 pub mod list_transactions;
+pub mod marker;
 pub mod metadata;
 pub mod offset_commit;
 pub mod offset_delete;
@@ -81,8 +83,11 @@ pub mod sasl_authenticate;
 pub mod sasl_handshake;
 pub mod share_group_heartbeat;
 pub mod sync_group;
+pub mod transaction_state;
+pub mod txn_offset_commit;
 pub mod unregister_broker;
 pub mod update_features;
+pub mod write_txn_markers;
 
 pub use api_key::ApiKey;
 pub use error_code::ErrorCode;

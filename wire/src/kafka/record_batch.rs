@@ -235,6 +235,12 @@ impl Attributes {
         Self(self.0 | Self::TRANSACTIONAL)
     }
 
+    /// The same outside of any transaction.
+    #[must_use]
+    pub fn without_transaction(self) -> Self {
+        Self(self.0 & !Self(0).transactional().0)
+    }
+
     /// The same as control batch.
     #[must_use]
     pub fn control(self) -> Self {

@@ -8,6 +8,7 @@ use wire::kafka::Request;
 #[macro_export]
 macro_rules! for_each_api {
     ($each:ident) => {
+        $each!(add_offsets_to_txn AddOffsetsToTxnRequest AddOffsetsToTxnResponse);
         $each!(add_partitions_to_txn AddPartitionsToTxnRequest AddPartitionsToTxnResponse);
         $each!(add_raft_voter AddRaftVoterRequest AddRaftVoterResponse);
         $each!(alter_client_quotas AlterClientQuotasRequest AlterClientQuotasResponse);
@@ -60,6 +61,8 @@ macro_rules! for_each_api {
         $each!(sasl_handshake SaslHandshakeRequest SaslHandshakeResponse);
         $each!(share_group_heartbeat ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse);
         $each!(sync_group SyncGroupRequest SyncGroupResponse);
+        $each!(txn_offset_commit TxnOffsetCommitRequest TxnOffsetCommitResponse);
+        $each!(write_txn_markers WriteTxnMarkersRequest WriteTxnMarkersResponse);
         $each!(unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse);
         $each!(update_features UpdateFeaturesRequest UpdateFeaturesResponse);
     };

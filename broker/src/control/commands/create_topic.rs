@@ -95,8 +95,12 @@ pub(super) fn create(rules: &mut Rules<'_>, topic: &CreateTopic) -> Decided<Crea
         return Err(Refusal::new(ErrorCode::InvalidTopicException, text));
     }
     let replicas = replicas(rules, topic)?;
-    internal_topic::check_partitions(name, replicas.len(), rules.config.group.offsets_topic_partitions)
-        .map_err(|text| Refusal::new(ErrorCode::PolicyViolation, text))?;
+    internal_topic::check_partitions(
+        name,
+        replicas.len(),
+        internal_topic::shape(name, rules.config).unwrap_or_default().0,
+    )
+    .map_err(|text| Refusal::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(rules, topic)?;
     let id = fresh_id(rules.image)?;
     rules.partitions_left -= replicas.len();

@@ -9,7 +9,7 @@ use super::create_topic::{CreateTopic, CreatedTopic, create};
 use crate::config::BrokerConfig;
 use crate::control::command::{Command, Decided, Decision, Refusal, Rules};
 use crate::metadata::image::Topic;
-use crate::metadata::topic_name;
+use crate::metadata::internal_topic;
 use crate::metadata::view::{Operation, TopicRef};
 
 /// A topic of this name is to be there.
@@ -38,18 +38,8 @@ impl Command for EnsureTopic {
 
 /// Default settings, or those of the broker's own topics.
 fn automatic(config: &BrokerConfig, name: &Str) -> CreateTopic {
-    let group = &config.group;
-    if name.as_str() == topic_name::OFFSETS_TOPIC {
-        let text = |value: String| Some(Str::from(value));
-        return CreateTopic {
-            name: name.detached(),
-            partitions: group.offsets_topic_partitions,
-            replication_factor: group.offsets_topic_replication_factor,
-            configs: vec![(Str::from("segment.bytes"), text(group.offsets_topic_segment_bytes.to_string()))],
-            ..CreateTopic::default()
-        };
-    }
-    CreateTopic { name: name.detached(), partitions: -1, replication_factor: -1, ..CreateTopic::default() }
+    let (partitions, replication_factor) = internal_topic::shape(name, config).unwrap_or((-1, -1));
+    CreateTopic { name: name.detached(), partitions, replication_factor, ..CreateTopic::default() }
 }
 
 /// The answer for a topic that is there already.

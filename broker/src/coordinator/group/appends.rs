@@ -35,6 +35,8 @@ pub(super) enum After<T> {
     Group(Box<Written>),
     /// Positions.
     OffsetCommit { token: T, response: OffsetCommitResponse },
+    /// Those of a transaction that has committed.
+    Settled(T),
     /// Positions that are deleted on request.
     OffsetDelete { token: T, codes: Vec<ErrorCode> },
     /// Groups that are deleted on request.
@@ -147,7 +149,7 @@ impl<T> Drop for Appends<T> {
 }
 
 /// What a client is told when the log refused.
-pub(super) fn client_error(log_error: ErrorCode) -> ErrorCode {
+pub(crate) fn client_error(log_error: ErrorCode) -> ErrorCode {
     match log_error {
         // After an error of storage Kafka sends clients away, for another broker takes over. Here the same one serves again when
         // its disk does.

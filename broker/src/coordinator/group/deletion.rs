@@ -50,6 +50,9 @@ impl<T> GroupCoordinator<T> {
     }
 
     fn check_deletable(&self, caller: &Caller, name: &str) -> Result<(), ErrorCode> {
+        if self.unstable.of(name).next().is_some() {
+            return Err(ErrorCode::NonEmptyGroup);
+        }
         self.check_appends(caller.origin, 0)?;
         match self.groups.get(name).map(ClassicGroup::state) {
             Some(GroupState::Empty) => Ok(()),

@@ -61,6 +61,8 @@ pub enum Reply {
     Leave(LeaveGroupResponse),
     /// To `OffsetCommit`.
     OffsetCommit(OffsetCommitResponse),
+    /// Whether positions of a transaction count now.
+    Settled(Result<(), ErrorCode>),
     /// To `OffsetDelete`: the outcome for each partition, or why the group refuses all.
     OffsetDelete(Result<Vec<ErrorCode>, ErrorCode>),
     /// To `DeleteGroups`: this coordinator's part of the answer.

@@ -20,6 +20,7 @@ use super::policy::GroupPolicy;
 use super::records::Record;
 use super::snapshot::Growth;
 use super::sweep::{Sweep, TopicsNow};
+use super::unstable::Unstable;
 use crate::coordinator::limits;
 use crate::limits::POSITIONS_STEP;
 
@@ -35,6 +36,7 @@ pub struct GroupCoordinator<T> {
     pub(super) groups: Groups<T>,
     pub(super) offsets: Offsets,
     pub(super) sweep: Sweep,
+    pub(super) unstable: Unstable,
     pub(crate) growth: Growth,
     pub(super) fx: Effects<T>,
 }
@@ -56,6 +58,7 @@ impl<T> GroupCoordinator<T> {
             groups: Groups::new(memory),
             offsets: Offsets::new(memory),
             sweep: Sweep::default(),
+            unstable: Unstable::new(memory),
             growth: Growth::default(),
             fx: Effects::new(policy, MemberIds::new(seed), memory),
         }
@@ -77,6 +80,7 @@ impl<T> GroupCoordinator<T> {
 
     /// Takes in a record of the log, in the log's order, before [`Self::loaded`].
     pub fn replay(&mut self, record: Record) {
+        self.unstable.note_rank(&record);
         self.growth.appended += record.weight();
         match record {
             Record::Group(id, Some(value)) => {
@@ -126,6 +130,7 @@ impl<T> GroupCoordinator<T> {
                 After::OffsetCommit { token, response } => {
                     self.offsets_written(&finished.records, token, response, Err(error));
                 }
+                After::Settled(token) => self.fx.reply(token, Reply::Settled(Err(error))),
                 After::OffsetDelete { token, codes } => self.offsets_deleted(token, codes, Err(error)),
                 After::DeleteGroups(deletion) => self.give_up_deletion(*deletion, error),
                 After::Group(_) | After::Sweep { .. } => {}
@@ -135,6 +140,7 @@ impl<T> GroupCoordinator<T> {
         self.groups.clear();
         self.offsets = Offsets::new(self.fx.members.memory());
         self.sweep = Sweep::default();
+        self.unstable = Unstable::new(self.fx.members.memory());
         self.growth = Growth::default();
         self.fx.forget();
         outputs
@@ -333,6 +339,7 @@ impl<T> GroupCoordinator<T> {
             After::OffsetCommit { token, response } => {
                 self.offsets_written(&records, token, response, result);
             }
+            After::Settled(token) => self.fx.reply(token, Reply::Settled(result)),
             After::OffsetDelete { token, codes } => self.offsets_deleted(token, codes, result),
             After::DeleteGroups(deletion) => self.deletion_written(*deletion, result),
             After::Sweep { groups } => {

@@ -19,4 +19,5 @@ pub(super) mod snapshot;
 pub(super) mod strays;
 pub(super) mod sweep;
 pub(super) mod topics_of_positions;
+pub(super) mod unstable;
 pub(super) mod walk;

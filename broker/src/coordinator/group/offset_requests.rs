@@ -70,7 +70,11 @@ impl<T> GroupCoordinator<T> {
         self.groups.get(group_id).is_some_and(|group| group.newest_commit_ns > arrived_ns)
     }
 
-    fn check_commit(&mut self, caller: &Caller, request: &OffsetCommitRequest) -> Result<(), ErrorCode> {
+    pub(super) fn check_commit(
+        &mut self,
+        caller: &Caller,
+        request: &OffsetCommitRequest,
+    ) -> Result<(), ErrorCode> {
         self.check_appends(caller.origin, pending_bytes(request))?;
         match self.groups.get(&request.group_id) {
             Some(group) => group.check_commit(request),
@@ -83,7 +87,7 @@ impl<T> GroupCoordinator<T> {
         }
     }
 
-    fn accept_positions(
+    pub(super) fn accept_positions(
         &mut self,
         origin: Origin,
         group: &Str,
@@ -117,6 +121,7 @@ impl<T> GroupCoordinator<T> {
                             .unwrap_or_default(),
                         commit_timestamp: now_ms,
                         expire_timestamp,
+                        rank: self.unstable.rank_beside(&key),
                         topic_id: topic.topic_id,
                         ..OffsetCommitValue::default()
                     };
@@ -194,8 +199,7 @@ impl<T> GroupCoordinator<T> {
     }
 
     /// `OffsetFetch` of one topic for one group, from what is durable. Of a topic that was deleted and made again under the same
-    /// name, positions with the old id are not given to who asks with the new one. There are no transactions yet, so every
-    /// position is stable.
+    /// name, positions with the old id are not given to who asks with the new one.
     pub fn positions(&self, group_id: &str, topic: &OffsetFetchRequestTopics) -> OffsetFetchResponseTopics {
         positions_in(self.durable(group_id), topic)
     }
@@ -221,7 +225,7 @@ impl<T> GroupCoordinator<T> {
 }
 
 /// What the records of all its positions take on their way to the log.
-fn pending_bytes(request: &OffsetCommitRequest) -> usize {
+pub(super) fn pending_bytes(request: &OffsetCommitRequest) -> usize {
     records_bytes(request, limits::PENDING_RECORD_BYTES)
 }
 

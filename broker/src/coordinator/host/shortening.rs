@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use futures_channel::oneshot;
 use reactor::Priority;
+use reactor::planted::{Planted, planted};
 use storage::types::Offset;
 use storage::{Origin, Weight};
 use tracing::warn;
@@ -57,7 +58,13 @@ impl GroupHost {
         let cut = match before {
             Ok(None) => Ok(None),
             Ok(Some(Snapshot { start, mark })) => {
-                let deleted = self.partition.delete_records(start.0).await;
+                // No snapshot has the positions of open transactions.
+                let stable = if planted(Planted::StartPassesTransaction) {
+                    start
+                } else {
+                    self.partition.log.last_stable_offset()
+                };
+                let deleted = self.partition.delete_records(start.min(stable).0).await;
                 deleted
                     .map(|_| Some(mark))
                     .map_err(|code| warn!(%partition, ?code, "log of groups not shortened"))

@@ -467,7 +467,14 @@ fn an_older_form_also_stays_when_no_life_is_long_enough_for_two_snapshots() {
 async fn assert_each_is_there_twice(partition: &Partition, positions: usize) {
     let mut times = BTreeMap::new();
     let count = |record: Record| *times.entry(record.encode().0).or_insert(0) += 1;
-    load::read(&partition.log, load::Unread::Awaited, count).await.unwrap();
+    load::read(
+        &partition.log,
+        load::Unread::Awaited,
+        crate::coordinator::group::records::decode_batch,
+        count,
+    )
+    .await
+    .unwrap();
     assert_eq!(times.len(), positions);
     let once = times.values().filter(|times| **times < 2).count();
     assert_eq!(once, 0, "of {positions}");
@@ -606,7 +613,14 @@ fn a_position_that_is_damaged_after_its_first_read_is_not_loaded() {
         write_back(&path, 1).await;
         let partition = partitions(&path, 1).await.remove(0);
         let read = async || {
-            let contents = load::read(&partition.log, load::Unread::Awaited, drop).await.unwrap();
+            let contents = load::read(
+                &partition.log,
+                load::Unread::Awaited,
+                crate::coordinator::group::records::decode_batch,
+                drop,
+            )
+            .await
+            .unwrap();
             (contents.records, contents.is_damaged)
         };
         assert_eq!(read().await, (6, false));

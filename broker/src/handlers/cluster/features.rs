@@ -27,12 +27,16 @@ struct Feature {
     level: i16,
 }
 
-const FEATURES: [Feature; 2] = [
+const FEATURES: [Feature; 3] = [
     // 0: the voters never change (KIP-853).
     Feature { name: "kraft.version", lowest: 0, level: 0 },
     // That of Kafka 4.3, whose request versions are spoken, and the oldest that it knows.
     Feature { name: "metadata.version", lowest: 7, level: 30 },
+    TRANSACTIONS,
 ];
+
+/// KIP-890.
+const TRANSACTIONS: Feature = Feature { name: "transaction.version", lowest: 0, level: 2 };
 
 /// The first version of `ApiVersions` whose clients bear a lowest level of 0 (KIP-1022).
 const LEVEL_0_FROM: i16 = 4;
@@ -66,7 +70,12 @@ pub fn finalized(context: &Context) -> Vec<FinalizedFeatureKey> {
         max_version_level: feature.level,
         min_version_level: feature.level,
     };
-    own.iter().chain(&FEATURES).filter(|feature| feature.level > 0).map(key).collect()
+    own.iter()
+        .chain(&FEATURES)
+        .filter(|feature| feature.name != TRANSACTIONS.name || context.shard.image().has_transactions())
+        .filter(|feature| feature.level > 0)
+        .map(key)
+        .collect()
 }
 
 /// Answers an `UpdateFeatures` request: all or nothing.

@@ -1,4 +1,4 @@
-//! `FindCoordinator`: the broker that answers for the shard of a group. Makes `__consumer_offsets` on first use.
+//! `FindCoordinator`: the broker that answers for the shard of a group or a transactional id. Makes their topics on first use.
 
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ use crate::handlers::response::{Response, answer, answer_paced};
 use crate::handlers::topics::auto_create;
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
-use crate::metadata::topic_name::OFFSETS_TOPIC;
+use crate::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::metadata::view::Access;
 use crate::shard::budgets::memory::Held;
 
@@ -21,21 +21,28 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
-/// Answers for groups.
+/// Answers for groups and transactions.
 pub async fn handle(
     context: &Rc<Context>,
     request: &mut Incoming,
     mut body: FindCoordinatorRequest,
 ) -> Result<Response, Refusal> {
     context.check_in_touch(&request.peer)?;
-    let is_first = body.key_type == GROUP && context.shard.image().offsets_topic().is_none();
+    let is_first = {
+        let image = context.shard.image();
+        match body.key_type {
+            GROUP => image.offsets_topic().is_none(),
+            TRANSACTION => image.transactions_topic().is_none() && image.has_transactions(),
+            _ => false,
+        }
+    };
     let _parked = if is_first { make_topic(context, request, &mut body).await } else { None };
     let request = &*request;
     let ready = check(context, request, body.key_type);
     let coordinator = |key: Str| {
         let found = check_rights(context, request, body.key_type, &key)
             .and(ready)
-            .and_then(|()| find(context, request, &key));
+            .and_then(|()| find(context, request, body.key_type, &key));
         coordinator(key, found)
     };
     if request.header.api_version >= 4 {
@@ -62,7 +69,7 @@ type Failure = (ErrorCode, &'static str);
 
 const NOT_AVAILABLE: Failure = (ErrorCode::CoordinatorNotAvailable, "The coordinator is not available.");
 
-/// Makes `__consumer_offsets`. Who waits for that keeps nobody waiting who only asks: the request gives back all but the keys. Where
+/// Makes their topic. Who waits for that keeps nobody waiting who only asks: the request gives back all but the keys. Where
 /// there is no room for these nothing is made, and the client asks again.
 async fn make_topic(
     context: &Context,
@@ -75,15 +82,16 @@ async fn make_topic(
         paced::each(&mut body.coordinator_keys, |key| *key = key.detached()).await;
     }
     let parked = request.park(context, keeps)?;
-    auto_create::ensure(context, &context.control, vec![Str::from_static(OFFSETS_TOPIC)]).await;
+    let name = if body.key_type == GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
+    auto_create::ensure(context, &context.control, vec![Str::from_static(name)]).await;
     Some(parked)
 }
 
 /// Whether there are coordinators of this type.
 fn check(context: &Context, request: &Incoming, key_type: i8) -> Result<(), Failure> {
     let missing = match key_type {
-        GROUP if context.shard.image().offsets_topic().is_some() => return Ok(()),
-        GROUP => return Err(NOT_AVAILABLE),
+        GROUP => return Ok(()),
+        TRANSACTION if context.shard.image().has_transactions() => return Ok(()),
         TRANSACTION => Missing::Transactions,
         SHARE => Missing::ShareGroups,
         _ => return Err((ErrorCode::InvalidRequest, "Unknown coordinator key type.")),
@@ -91,11 +99,11 @@ fn check(context: &Context, request: &Incoming, key_type: i8) -> Result<(), Fail
     Err((missing::refuse(context, request, missing), missing.sentence()))
 }
 
-fn find(context: &Context, request: &Incoming, group: &str) -> Result<Broker, Failure> {
+fn find(context: &Context, request: &Incoming, key_type: i8, key: &str) -> Result<Broker, Failure> {
     let image = context.shard.image();
-    let home = image
-        .offsets_topic()
-        .and_then(|topic| topic.partition(partition_of(group, topic.partitions.len() as u32) as i32));
+    let topic = if key_type == GROUP { image.offsets_topic() } else { image.transactions_topic() };
+    let home =
+        topic.and_then(|topic| topic.partition(partition_of(key, topic.partitions.len() as u32) as i32));
     home.filter(|home| !context.may_be_replaced(home))
         .and_then(|home| context.brokers(request.session.listener).of_leader(&image, home))
         .ok_or(NOT_AVAILABLE)

@@ -17,10 +17,12 @@ use super::{at_home, caller, code_of};
 use crate::coordinator::host::Positions;
 use crate::coordinator::{Reply, log_bytes};
 use crate::handlers::response::{Response, answer_paced};
+use crate::handlers::transactions::offsets;
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::view::{Access, Operation, TopicRef};
 use crate::session::Session;
+use crate::shard::transactions::Within;
 
 /// The version from which topics are named by id.
 const IDS_FROM: i16 = 10;
@@ -32,11 +34,25 @@ type Codes = HashMap<(Str, Uuid), HashMap<i32, i16>>;
 pub async fn handle(
     context: &Rc<Context>,
     request: &Incoming,
-    mut body: OffsetCommitRequest,
+    body: OffsetCommitRequest,
 ) -> Result<Response, Refusal> {
-    if let Err(code) = request.may_group(context, &body.group_id, Access::Read) {
-        return answer_paced(request, refused(body, code).await).await;
-    }
+    let topics = decide(context, request, body, Ok(None)).await?;
+    answer_paced(request, OffsetCommitResponse { topics, ..Default::default() }).await
+}
+
+/// What becomes of positions, which may be `within` a transaction, or be refused for that.
+pub async fn decide(
+    context: &Rc<Context>,
+    request: &Incoming,
+    mut body: OffsetCommitRequest,
+    within: Result<Option<Within>, ErrorCode>,
+) -> Result<Vec<OffsetCommitResponseTopic>, Refusal> {
+    let within = match within
+        .and_then(|within| request.may_group(context, &body.group_id, Access::Read).map(|()| within))
+    {
+        Ok(within) => within,
+        Err(code) => return Ok(refused(body, code).await.topics),
+    };
     let by_id = request.header.api_version >= IDS_FROM;
     let asked = body.topics.clone();
     // Of a partition that is named several times the last position counts.
@@ -50,14 +66,14 @@ pub async fn handle(
     let mut codes = Codes::new();
     for topics in in_parts(&body.group_id, known) {
         let part = OffsetCommitRequest { topics, ..body.clone() };
-        commit(context, request, part, by_id, &mut codes).await?;
+        commit(context, request, part, within.clone(), by_id, &mut codes).await?;
     }
     let mut topics = Vec::with_capacity(asked.len());
     for topic in asked {
         topics.push(outcome(context, &request.session, topic, by_id, &codes).await);
         reactor::give_way().await;
     }
-    answer_paced(request, OffsetCommitResponse { topics, ..Default::default() }).await
+    Ok(topics)
 }
 
 /// One code for every partition.
@@ -113,6 +129,7 @@ async fn commit(
     context: &Rc<Context>,
     request: &Incoming,
     body: OffsetCommitRequest,
+    within: Option<Within>,
     by_id: bool,
     codes: &mut Codes,
 ) -> Result<(), Refusal> {
@@ -127,7 +144,10 @@ async fn commit(
     let positions = Positions { request: body, known_at, arrived, weight };
     let (wanted, unwanted) = oneshot::channel();
     let asked = pin!(at_home(context, &group, move |owner, host| async move {
-        host.commit(&owner.shard, &caller, positions, unwanted).await
+        match within {
+            None => host.commit(&owner.shard, &caller, positions, unwanted).await,
+            Some(within) => Box::pin(offsets::hold(&owner, &host, within, caller, positions)).await.map(Some),
+        }
     }));
     let answered = match request.peer.presence.while_here(wanted, asked).await {
         Ok(None) => return Err(Refusal::Left),

@@ -19,6 +19,7 @@ use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::view::{Access, Denied, Operation, TopicRef, View};
 use crate::session::{Session, Software};
+use crate::shard::partition::Isolation;
 use crate::shard::shard::Shard;
 
 /// The version from which topics are named by id.
@@ -35,6 +36,7 @@ pub async fn handle(
     body: OffsetFetchRequest,
 ) -> Result<Response, Refusal> {
     let version = request.header.api_version;
+    let isolation = Isolation::from_wire(body.require_stable.into());
     let mut groups = fetch_groups(version, body);
     // Each group and each partition is answered once, however often it is named.
     let mut seen = HashSet::with_capacity(groups.len());
@@ -79,7 +81,7 @@ pub async fn handle(
     let (session, arrived) = (request.session.clone(), request.arrived);
     let fetch = move |context: Rc<Context>, group| {
         let session = session.clone();
-        async move { fetch(&context, (session, arrived), (group, known_at), version).await }
+        async move { fetch(&context, (session, arrived), (group, known_at), (version, isolation)).await }
     };
     let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
     check_heeded(context, request.session.software, &fetched)?;
@@ -121,7 +123,7 @@ async fn fetch(
     context: &Rc<Context>,
     (session, arrived): (Session, reactor::Instant),
     (asked, known_at): (OffsetFetchRequestGroup, u64),
-    version: i16,
+    (version, isolation): (i16, Isolation),
 ) -> OffsetFetchResponseGroup {
     let group_id = asked.group_id.clone();
     let asked_then =
@@ -132,7 +134,7 @@ async fn fetch(
         if !planted(Planted::PositionsUnasked) {
             host.check_newest(arrived).await?;
         }
-        at_owner(&owner.shard, &host, &session, (asked, known_at), version).await
+        at_owner(&owner.shard, &host, &session, (asked, known_at), (version, isolation)).await
     });
     let fetched = async move {
         allowed.map_err(|denied| denied.code)?;
@@ -159,7 +161,7 @@ async fn at_owner(
     host: &Rc<GroupHost>,
     session: &Session,
     (mut asked, known_at): (OffsetFetchRequestGroup, u64),
-    version: i16,
+    (version, isolation): (i16, Isolation),
 ) -> Result<OffsetFetchResponseGroup, ErrorCode> {
     shard.image_since(known_at).await;
     let (by_id, image) = (version >= IDS_FROM, shard.image());
@@ -185,7 +187,7 @@ async fn at_owner(
         .await;
         asked.topics = Some(known);
     }
-    let mut response = in_steps(host, asked, view).await?;
+    let mut response = in_steps(host, asked, view, isolation).await?;
     if by_id {
         // A topic that was deleted since has no id by which it could be named.
         let topics = std::mem::take(&mut response.topics).into_iter();
@@ -222,6 +224,7 @@ async fn in_steps(
     host: &Rc<GroupHost>,
     asked: OffsetFetchRequestGroup,
     view: View<'_>,
+    isolation: Isolation,
 ) -> Result<OffsetFetchResponseGroup, ErrorCode> {
     let OffsetFetchRequestGroup { group_id, topics, .. } = asked;
     let wants_all = topics.is_none();
@@ -248,10 +251,15 @@ async fn in_steps(
                 topic_id,
                 partition_indexes: some.to_vec(),
             };
-            let positions = host.look(|groups, _| groups.positions(&group_id, &asked))?;
+            let positions = host.look(|groups, _| match isolation {
+                Isolation::Uncommitted => groups.positions(&group_id, &asked),
+                Isolation::Committed => groups.stable_positions(&group_id, &asked),
+            })?;
             // Of all without what was forgotten meanwhile, or was of a topic before.
             let told = positions.partitions.into_iter();
-            answered.partitions.extend(told.filter(|position| !wants_all || position.committed_offset != -1));
+            answered.partitions.extend(told.filter(|position| {
+                !wants_all || position.committed_offset != -1 || position.error_code != 0
+            }));
             reactor::give_way().await;
         }
         if !answered.partitions.is_empty() || !wants_all {
@@ -302,7 +310,10 @@ mod tests {
             let told = async |topics: Option<OffsetFetchRequestTopics>, known_at| {
                 let topics = topics.map(|topic| vec![topic]);
                 let asked = OffsetFetchRequestGroup { group_id: "g".into(), topics, ..Default::default() };
-                let told = at_owner(&shard, &host, &Session::OWN, (asked, known_at), 9).await.unwrap();
+                let told =
+                    at_owner(&shard, &host, &Session::OWN, (asked, known_at), (9, Isolation::Uncommitted))
+                        .await
+                        .unwrap();
                 told.topics.iter().map(|topic| topic.partitions[0].committed_offset).collect::<Vec<_>>()
             };
             let named = || {

@@ -113,7 +113,7 @@ async fn producers_of(partition: &Partition) -> Vec<ProducerState> {
         last_sequence: producer.last_sequence.0,
         last_timestamp: producer.last_timestamp.0,
         coordinator_epoch: -1,
-        current_txn_start_offset: -1,
+        current_txn_start_offset: partition.log.open_transaction(producer.id).map_or(-1, |open| open.first.0),
     };
     let mut all: Vec<ProducerState> = Vec::with_capacity(partition.log.producer_count());
     loop {

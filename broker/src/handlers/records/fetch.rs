@@ -36,7 +36,7 @@ use crate::ids::ShardId;
 use crate::limits;
 use crate::metadata::client_quotas::Quota;
 use crate::metadata::view::{AskedPartition, Denied, Operation, TopicRef};
-use crate::shard::partition::{Near, ReadOutcome, ReadSpec};
+use crate::shard::partition::{Isolation, Near, ReadOutcome, ReadSpec};
 use crate::shard::reading::{Gathered, MayRead, Wanted};
 
 /// The first versions whose answer names the leader of a partition, and where it listens.
@@ -58,6 +58,7 @@ pub async fn handle(
     let connection = request.peer.connection;
     let plan = FetchSessions::plan(&context.fetch_sessions, &body, version, connection).await;
     let FetchRequest { max_wait_ms, min_bytes, max_bytes, isolation_level, .. } = body;
+    let isolation = Isolation::from_wire(isolation_level);
     let rack = Rack::of(context, &body.rack_id);
     drop_request(body).await;
     let mut plan = match plan {
@@ -77,7 +78,7 @@ pub async fn handle(
     let (mut items, acls) = (Vec::with_capacity(plan.partitions.len()), context.shard.acl_edition());
     let (mut pace, reader) = (Pace::every(32), request.origin(context));
     for (key, spec) in &plan.partitions {
-        items.push(resolve(context, (request, reader, rack.as_ref()), key, spec));
+        items.push(resolve(context, (request, reader, rack.as_ref()), key, spec, isolation));
         pace.step().await;
     }
     let mut bytes_max = (max_bytes.max(0) as usize).min(context.config.network.fetch_max_bytes as usize);
@@ -109,7 +110,6 @@ pub async fn handle(
     let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
     let throttle = throttle::charge(context, Quota::ConsumerByteRate, request, bytes).await;
     let throttle = if refused && bytes == 0 { throttle.max(limits::NOT_PARKED_PAUSE) } else { throttle };
-    let isolation = Isolation::from_wire(isolation_level);
     let mut answer = answer(context, request, plan, (isolation, throttle), (&items, outcomes)).await;
     drop_in_steps(items).await;
     (answer.throttle, answer.kept) = (throttle, Some(kept));
@@ -171,24 +171,12 @@ async fn keep(context: &Context, request: &mut Incoming, plan: &mut Plan) -> Opt
     request.in_turn(work).await.ok().map(Kept::Work)
 }
 
-/// What a consumer wants to see of transactions (KIP-98).
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Isolation {
-    Uncommitted,
-    Committed,
-}
-
-impl Isolation {
-    fn from_wire(level: i8) -> Isolation {
-        if level == 1 { Isolation::Committed } else { Isolation::Uncommitted }
-    }
-}
-
 fn resolve(
     context: &Context,
     (request, reader, rack): (&Incoming, Origin, Option<&Rack>),
     key: &FetchKey,
     spec: &FetchSpec,
+    isolation: Isolation,
 ) -> Item {
     let by_id = request.header.api_version >= 13;
     let topic = if by_id { TopicRef::Id(key.topic_id) } else { TopicRef::Name(&key.name) };
@@ -200,6 +188,7 @@ fn resolve(
     );
     let target = target.map(|(id, shard, near)| {
         let read = ReadSpec {
+            isolation,
             id,
             near,
             from: spec.fetch_offset,
@@ -527,10 +516,10 @@ fn partition_data(
         partition_index: key.partition,
         error_code: outcome.error.code(),
         high_watermark: outcome.high_watermark,
-        last_stable_offset: outcome.high_watermark,
+        last_stable_offset: outcome.last_stable_offset,
         log_start_offset: outcome.log_start_offset,
         diverging_epoch: diverging_epoch.unwrap_or_default(),
-        aborted_transactions: (failed || isolation == Isolation::Committed).then(Vec::new),
+        aborted_transactions: (failed || isolation == Isolation::Committed).then(|| outcome.aborted.into()),
         records,
         ..Default::default()
     }

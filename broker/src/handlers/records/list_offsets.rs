@@ -22,7 +22,7 @@ use crate::handlers::response::{Response, answer_paced};
 use crate::handlers::{Context, Incoming, Parked, Refusal, paced};
 use crate::limits;
 use crate::metadata::view::{AskedPartition, Operation, TopicRef};
-use crate::shard::partition::{Edge, Found, OffsetQuery, Partition};
+use crate::shard::partition::{Edge, Found, Isolation, OffsetQuery, Partition};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -43,6 +43,7 @@ pub async fn handle(
     mut body: ListOffsetsRequest,
 ) -> Result<Response, Refusal> {
     let version = request.header.api_version;
+    let isolation = Isolation::from_wire(body.isolation_level);
     let by_time = |asked: &ListOffsetsPartition| query(asked.timestamp, version).is_ok_and(is_search);
     let searches = body.topics.iter().flat_map(|topic| &topic.partitions).any(by_time);
     if searches && request.is_large() {
@@ -50,7 +51,7 @@ pub async fn handle(
     }
     let (topics, repeated) = repeated(&body.topics).await;
     if !searches {
-        let topics = edges(context, request, &topics, &repeated).await;
+        let topics = edges(context, request, &topics, &repeated, isolation).await;
         return answer_paced(request, ListOffsetsResponse { topics, ..Default::default() }).await;
     }
     let partitions: usize = body.topics.iter().map(|topic| topic.partitions.len()).sum();
@@ -58,7 +59,8 @@ pub async fn handle(
     let patience =
         if matches!(parked, Parked::Yes(_)) { limits::SEARCH_MAX } else { limits::SEARCH_MAX_SHORT };
     let until = Cell::new(reactor::now() + patience);
-    let asked = &Asked { context, request, reader: request.origin(context), topics, repeated, until };
+    let asked =
+        &Asked { context, request, reader: request.origin(context), topics, repeated, until, isolation };
     let mut topics = Vec::with_capacity(body.topics.len());
     for (number, topic) in &asked.topics {
         let partitions =
@@ -104,6 +106,7 @@ async fn edges(
     request: &Incoming,
     topics: &[(u32, &ListOffsetsTopic)],
     repeated: &HashSet<(u32, i32)>,
+    isolation: Isolation,
 ) -> Vec<ListOffsetsTopicResponse> {
     let version = request.header.api_version;
     let place = |number: u32, topic: &Str, asked: &ListOffsetsPartition| {
@@ -116,14 +119,14 @@ async fn edges(
         };
         let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Describe };
         let target = context.resolve(&request.session, wanted).map_err(|elsewhere| elsewhere.code)?;
-        Ok((target, (asked.current_leader_epoch, edge)))
+        Ok((target, (asked.current_leader_epoch, edge, isolation)))
     };
     let asked = topics.iter().flat_map(|(number, topic)| {
         topic.partitions.iter().map(move |partition| place(*number, &topic.name, partition))
     });
-    let look = |partition: &Partition, (epoch, edge): (i32, Edge)| {
+    let look = |partition: &Partition, (epoch, edge, isolation): (i32, Edge, Isolation)| {
         partition.check_epoch(epoch)?;
-        partition.edge(edge)
+        partition.edge(edge, isolation)
     };
     let mut found = known(context, asked, look).await.into_iter();
     let mut answers = Vec::with_capacity(topics.len());
@@ -141,6 +144,7 @@ struct Asked<'a> {
     context: &'a Rc<Context>,
     request: &'a Incoming,
     reader: Origin,
+    isolation: Isolation,
     /// With their numbers.
     topics: Vec<(u32, &'a ListOffsetsTopic)>,
     /// By number of the topic.
@@ -159,10 +163,10 @@ impl Asked<'_> {
         let wanted = AskedPartition { topic: TopicRef::Name(topic), index, operation: Operation::Describe };
         // When this is given up, the owner of the partition ends its search.
         let (_waits, has_left) = oneshot::channel::<()>();
-        let session = &self.request.session;
+        let (session, isolation) = (&self.request.session, self.isolation);
         let found = pin!(on_partition(self.context, session, wanted, move |partition| async move {
             partition.check_epoch(epoch)?;
-            match select(pin!(partition.find(query, reader)), has_left).await {
+            match select(pin!(partition.find(query, isolation, reader)), has_left).await {
                 Either::Left((found, _)) => found,
                 Either::Right(_) => Err(ErrorCode::NetworkException),
             }

@@ -29,6 +29,7 @@ use crate::config::store::RecordValidation;
 use crate::handlers::brokers::{Broker, Elsewhere, Leader};
 use crate::handlers::request::decode;
 use crate::handlers::response::Response;
+use crate::handlers::transactions::admission::Admitted;
 use crate::handlers::{Context, Incoming, Refusal, throttle};
 use crate::ids::ShardId;
 use crate::limits;
@@ -145,6 +146,10 @@ pub async fn begin(
     let body: ProduceRequest = decode(context, request).await?;
     let acks = Acks::from_wire(body.acks);
     let mut staging = Staging::new(context, acks, request);
+    if let Some(id) = &body.transactional_id {
+        // In a box: it would else be part of every connection.
+        staging.admitted = Box::pin(Admitted::of(context, request, id, &body)).await;
+    }
     let mut topics = Vec::with_capacity(body.topic_data.len());
     let is_large = request.is_large();
     let mut kept_bytes = body.topic_data.len() * size_of::<TopicSlots>();
@@ -210,6 +215,7 @@ struct Staging<'a> {
     /// See [`Partition::settle`].
     gaps_left: usize,
     long: RequestChecks<'a>,
+    admitted: Admitted,
 }
 
 impl<'a> Staging<'a> {
@@ -229,6 +235,7 @@ impl<'a> Staging<'a> {
             calls: Vec::new(),
             records_named_left: limits::ERRORS_EXPLAINED_MAX,
             gaps_left: limits::GAPS_SETTLED_MAX,
+            admitted: Admitted::default(),
             long,
         }
     }
@@ -308,6 +315,9 @@ impl<'a> Staging<'a> {
             Ok(checked) => checked,
             Err(rejection) => return self.rejected(target, rejection).await,
         };
+        if let Err(code) = self.admitted.check(&checked.header, target.shard) {
+            return Slot::failed(code.into());
+        }
         if target.shard != self.context.shard.index {
             let slot = self.defer(target.shard, (target.id, checked), grown);
             if self.remote_bytes >= limits::PRODUCE_CALL_BYTES {

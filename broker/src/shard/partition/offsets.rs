@@ -4,7 +4,7 @@ use storage::Origin;
 use storage::types::{Offset, Timestamp};
 use wire::kafka::ErrorCode;
 
-use super::Partition;
+use super::{Isolation, Partition};
 
 /// What `ListOffsets` asks of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,19 +46,24 @@ impl Found {
 
 impl Partition {
     /// One edge of the log, as consumers see it.
-    pub fn edge(&self, edge: Edge) -> Result<Found, ErrorCode> {
+    pub fn edge(&self, edge: Edge, isolation: Isolation) -> Result<Found, ErrorCode> {
         match edge {
-            Edge::Latest => self.check_settled().map(|()| self.at(self.high_watermark())),
+            Edge::Latest => self.check_settled().map(|()| self.at(self.end_for(isolation).0)),
             Edge::Earliest => Ok(self.at(self.log_start_offset())),
             Edge::Nothing => Ok(Found::NOTHING),
         }
     }
 
     /// Answers one query of `ListOffsets`, in the turns of who asks; consumers see nothing at or above the high watermark.
-    pub async fn find(&self, query: OffsetQuery, reader: Origin) -> Result<Found, ErrorCode> {
-        let bound = Offset(self.high_watermark());
+    pub async fn find(
+        &self,
+        query: OffsetQuery,
+        isolation: Isolation,
+        reader: Origin,
+    ) -> Result<Found, ErrorCode> {
+        let bound = self.end_for(isolation);
         let by_time = match query {
-            OffsetQuery::Edge(edge) => return self.edge(edge),
+            OffsetQuery::Edge(edge) => return self.edge(edge, isolation),
             _ if self.check_settled().is_err() => return Err(ErrorCode::OffsetNotAvailable),
             OffsetQuery::MaxTimestamp => self.log.on_behalf_of(reader).max_timestamp(bound).await,
             OffsetQuery::AtOrAfter(time) => {

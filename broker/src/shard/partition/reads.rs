@@ -4,6 +4,7 @@ use reactor::Priority;
 use storage::types::Offset;
 use storage::{Log, Origin, Read, ReadError, ReadPart, ReadPlace, StorageError};
 use wire::kafka::error_code::ErrorCode;
+use wire::kafka::fetch::AbortedTransaction;
 
 use super::{Bounds, Leadership, Partition, Role, Unreadable};
 use crate::ids::NodeId;
@@ -27,6 +28,24 @@ pub struct ReadSpec {
     pub reader: Origin,
     /// Whether he has a replica in his rack.
     pub near: Near,
+    /// How far he reads.
+    pub isolation: Isolation,
+}
+
+/// What a consumer wants to see of transactions (KIP-98).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Isolation {
+    /// All below the high watermark.
+    Uncommitted,
+    /// What is below the last stable offset, and which of that is aborted.
+    Committed,
+}
+
+impl Isolation {
+    /// From the protocol's number.
+    pub fn from_wire(level: i8) -> Isolation {
+        if level == 1 { Isolation::Committed } else { Isolation::Uncommitted }
+    }
 }
 
 /// A replica in a consumer's rack that does not lead (KIP-392).
@@ -47,6 +66,10 @@ pub struct ReadOutcome {
     pub error: ErrorCode,
     /// First offset that is not shown yet.
     pub high_watermark: i64,
+    /// The same for who reads what is committed.
+    pub last_stable_offset: i64,
+    /// For him, those among the records.
+    pub aborted: Box<[AbortedTransaction]>,
     /// First offset that is kept.
     pub log_start_offset: i64,
     /// Epoch and end offset where the client's log and this one part (KIP-595).
@@ -71,6 +94,8 @@ impl ReadOutcome {
         ReadOutcome {
             error,
             high_watermark: -1,
+            last_stable_offset: -1,
+            aborted: Box::default(),
             log_start_offset: -1,
             diverging: None,
             nearer: None,
@@ -85,7 +110,7 @@ impl ReadOutcome {
     /// Keeps of the records only how many bytes they are, until they are read again: they lie in buffers that others want.
     pub fn let_go(&mut self) {
         if self.bytes > 0 {
-            self.parts = Vec::new();
+            (self.parts, self.aborted) = Default::default();
         }
     }
 
@@ -96,7 +121,7 @@ impl ReadOutcome {
 
     /// Gives the records up again: there is no room for them.
     pub fn leave_out(&mut self) {
-        self.parts = Vec::new();
+        (self.parts, self.aborted) = Default::default();
         (self.bytes, self.at, self.cut) = (0, None, true);
     }
 }
@@ -137,13 +162,30 @@ impl Partition {
         {
             return ReadOutcome { nearer: Some(node), ..empty };
         }
-        if spec.from >= high_watermark.0 || bytes_max == 0 {
+        if spec.from >= self.end_for(spec.isolation).0 || bytes_max == 0 {
             return empty;
         }
         let log = self.log.on_behalf_of(spec.reader);
-        match log.read(Offset(spec.from), bytes_max, high_watermark).await {
-            Ok(Read { parts, bytes, first_bytes, at, more }) => {
-                ReadOutcome { cut: more && bytes < spec.bytes_max, parts, bytes, first_bytes, at, ..empty }
+        let read = if spec.isolation == Isolation::Committed && log.has_had_transactions() {
+            Box::pin(log.read_committed(Offset(spec.from), bytes_max)).await
+        } else {
+            log.read(Offset(spec.from), bytes_max, high_watermark).await.map(|read| (read, Vec::new()))
+        };
+        match read {
+            Ok((Read { parts, bytes, first_bytes, at, more }, aborted)) => {
+                let aborted = aborted
+                    .iter()
+                    .map(|one| AbortedTransaction { producer_id: one.producer, first_offset: one.first })
+                    .collect();
+                ReadOutcome {
+                    aborted,
+                    cut: more && bytes < spec.bytes_max,
+                    parts,
+                    bytes,
+                    first_bytes,
+                    at,
+                    ..empty
+                }
             }
             // There will be descriptors when others have their answers.
             Err(ReadError::Storage(cause)) if cause.is_shortage() => empty,
@@ -151,10 +193,19 @@ impl Partition {
         }
     }
 
+    /// The first offset that a consumer does not see.
+    pub(super) fn end_for(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::Uncommitted => self.log.high_watermark(),
+            Isolation::Committed => self.log.last_stable_offset(),
+        }
+    }
+
     /// Its bounds, and no records.
     fn nothing(&self) -> ReadOutcome {
         ReadOutcome {
             high_watermark: self.high_watermark(),
+            last_stable_offset: self.log.last_stable_offset().0,
             log_start_offset: self.log_start_offset(),
             ..ReadOutcome::failed(ErrorCode::None)
         }

@@ -49,6 +49,7 @@ async fn append(partition: &Partition, acks: Acks) -> Result<Appended, AppendErr
 async fn read(partition: &Partition, current_leader_epoch: i32) -> ReadOutcome {
     let (id, reader) = (partition.id, Origin::UNKNOWN);
     let spec = ReadSpec {
+        isolation: super::Isolation::Uncommitted,
         near: Near::None,
         id,
         from: 0,

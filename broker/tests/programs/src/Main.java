@@ -14,6 +14,8 @@ public final class Main {
                 case "registry" -> new Registry(cluster).run();
                 case "consoles" -> new Consoles(cluster).run();
                 case "tools" -> new Tools(cluster).run();
+                case "transactions" -> new Transactions(cluster).run();
+                case "exactly-once" -> new Streams(cluster).runExactlyOnce();
                 case "connect" -> new Connect(cluster).run();
                 case "streams" -> new Streams(cluster).run();
                 case "mirror" -> new Mirror(new Cluster(told("source")), cluster).run();

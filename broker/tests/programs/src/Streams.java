@@ -65,6 +65,44 @@ final class Streams {
         });
     }
 
+    /** With transactions it may be killed at any time, and so may the broker: each word's count rises by one from record to record. */
+    void runExactlyOnce() throws Exception {
+        cluster.create("text", 2, "");
+        cluster.create("counts", 1, "");
+        TopicPartition out = new TopicPartition("counts", 0);
+        for (int life = 0; life < 4; life++) {
+            application = new Child("count-" + life, WordCount.class.getName(), cluster.bootstrap, "exactly_once_v2");
+            for (boolean isBroker : List.of(true, false)) {
+                check((isBroker ? "the broker" : "the application") + " is killed while words are counted", () -> {
+                    long before = cluster.offset(out, OffsetSpec.latest());
+                    write("word", 1000);
+                    eventually(() -> that(cluster.offset(out, OffsetSpec.latest()) > before + 100, "nothing is counted"));
+                    if (isBroker) {
+                        cluster.killAndStart();
+                    } else {
+                        application.kill();
+                    }
+                });
+            }
+            cluster.alter(CHANGELOG, "segment.ms=1000 " + Cluster.EAGER);
+        }
+        check("each word was counted once", () -> {
+            application = new Child("count-last", WordCount.class.getName(), cluster.bootstrap, "exactly_once_v2");
+            Map<String, Long> counts = new TreeMap<>();
+            try (var reader = cluster.consumer("isolation.level=read_committed max.poll.records=1000000")) {
+                reader.assign(List.of(out));
+                eventually(() -> {
+                    for (var each : reader.poll(java.time.Duration.ofSeconds(1))) {
+                        always(counts.merge(each.key(), 1L, Long::sum) == Long.parseLong(each.value()), "out of turn: " + each);
+                    }
+                    same(model, counts, "counts");
+                });
+            }
+            OUT.println("     " + (cluster.read("counts").size() - wordCount) + " counts were aborted");
+            Transcript.say("words", wordCount);
+        });
+    }
+
     /** Lines of 20 out of 500 words. */
     private void write(String kind, int lineCount) throws Exception {
         List<ProducerRecord<String, String>> lines = new ArrayList<>();

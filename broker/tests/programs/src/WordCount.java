@@ -17,6 +17,7 @@ public final class WordCount implements StateRestoreListener {
         // Without a cache each count is a record of the changelog.
         settings.putAll(Cluster.settings("application.id=count bootstrap.servers=" + arguments[0] + " state.dir=state "
             + "commit.interval.ms=500 repartition.purge.interval.ms=500 statestore.cache.max.bytes=0 session.timeout.ms=10000"));
+        settings.put("processing.guarantee", arguments.length > 1 ? arguments[1] : "at_least_once");
         settings.put("default.key.serde", Serdes.StringSerde.class);
         settings.put("default.value.serde", Serdes.StringSerde.class);
         StreamsBuilder builder = new StreamsBuilder();

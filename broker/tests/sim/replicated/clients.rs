@@ -1,5 +1,6 @@
 //! Clients that find leaders by Metadata, at any node, and go on elsewhere when one is silent.
 
+pub(super) mod copiers;
 mod table;
 
 use std::cell::{Cell, RefCell};
@@ -68,7 +69,7 @@ enum Writer {
 
 /// Whether what it has is judged at the end.
 pub(super) fn is_judged(topic: &str) -> bool {
-    [TOPIC, TABLE].contains(&topic)
+    [TOPIC, TABLE, copiers::JOURNAL, copiers::TOTALS].contains(&topic)
 }
 
 pub(super) fn writes_once(producer: i64) -> bool {
@@ -90,6 +91,8 @@ struct Routed {
     brokers: BTreeMap<i32, SocketAddr>,
     /// Who gave no answer when it was last asked as any node. As real clients, it asks another first: a spare machine never answers.
     silent: Cell<Option<SocketAddr>>,
+    /// How many it has made to coordinators.
+    connections: u32,
 }
 
 /// Makes the topic, and lets all clients work until they are served after the healing.
@@ -98,6 +101,9 @@ pub(super) async fn run(shared: Shared) {
     let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.holders as i16);
     admin.create_surely(TOPIC, (count, factor), admin.plain_configs()).await;
     table::make(&shared, factor).await;
+    if shared.seed.is_multiple_of(2) {
+        reactor::spawn(reactor::Priority::Latency, "copiers", copiers::run(shared.clone())).detach();
+    }
     let mut all: Vec<LocalBoxFuture<'static, ()>> =
         vec![Box::pin(admin.administer()), Box::pin(Routed::new(&shared, 0, "group").commit())];
     all.push(Box::pin(super::operator::move_partitions(shared.clone())));
@@ -193,6 +199,7 @@ impl Routed {
             rack: Str::default(),
             brokers: BTreeMap::new(),
             silent: Cell::new(None),
+            connections: 0,
         }
     }
 
@@ -479,10 +486,16 @@ impl Routed {
     }
 
     async fn find_coordinator(&mut self) -> Option<()> {
+        self.find(0, GROUP).await
+    }
+
+    async fn find(&mut self, key_type: i8, key: &str) -> Option<()> {
         if self.route.is_none() {
+            self.connections += 1;
             pause(&self.random, 60_000).await;
-            let found =
-                self.ask_any(3, &FindCoordinatorRequest { key: GROUP.into(), ..Default::default() }).await?;
+            let found = self
+                .ask_any(3, &FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() })
+                .await?;
             self.route =
                 Some((Client::new(SocketAddr::new(found.host.parse().ok()?, found.port as u16), "group"), 0));
         }

@@ -31,6 +31,8 @@ pub(super) struct Ledger {
     /// All has healed: each client is served once more, and leaves.
     pub(super) is_draining: bool,
     pub(super) clients: u32,
+    /// Transactions go on, or are not judged yet.
+    pub(super) is_copying: bool,
     pub(super) counts: Counts,
     pub(super) broken: Option<String>,
 }

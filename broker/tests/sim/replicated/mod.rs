@@ -1,5 +1,5 @@
 //! A cluster in the simulator: two to five whole brokers, any of which is killed, cut off, paused, stopped or loses its power, while clients
-//! that follow the leaders produce, consume, delete records, keep a compacted table, commit positions and make topics. Partitions are moved; nodes come, go, lose their disks
+//! that follow the leaders produce, consume, delete records, keep a compacted table, commit positions, make topics and, with even seeds, run transactions. Partitions are moved; nodes come, go, lose their disks
 //! and get a newer program. Then all heals.
 //!
 //! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many`: so many, from `SIM_FROM` or from the clock.
@@ -12,6 +12,7 @@ mod inside;
 mod ledger;
 mod operator;
 mod stale;
+mod transactions;
 mod troubles;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -54,6 +55,7 @@ fn run(seed: u64, planted: Option<Planted>) -> (u64, Counts) {
     world.heal();
     world.ledger.borrow_mut().is_draining = true;
     world.run_until(SERVED_WITHIN, "all clients are served", |world| world.ledger.borrow().clients == 0);
+    world.run_until(AT_REST_WITHIN, "all transactions end", |world| !world.ledger.borrow().is_copying);
     world.run_until(AT_REST_WITHIN, "all replicas are alike", World::are_alike);
     world.restart_an_idle_node();
     world.run_until(AT_REST_WITHIN, "all replicas are alike again", World::are_alike);
@@ -97,7 +99,11 @@ fn a_cluster_gives_one_trace_for_one_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
-const PLANTED: [Planted; 35] = [
+const PLANTED: [Planted; 39] = [
+    Planted::CutMarkerEnds,
+    Planted::CompleteBeforeMarkers,
+    Planted::LateMarkerCounts,
+    Planted::StableAtStaging,
     Planted::BeginsAnywhere,
     Planted::AnyMemberLeads,
     Planted::AcceptsAfterAnswer,

@@ -99,6 +99,7 @@ pub(super) fn config(seed: u64, (node, count): (usize, usize), program: Program)
         ("broker.rack", ["a", "b", "c", "d", "e", "f"][node % *random.pick(&[1, 2, 3, 6, 6, 6])].to_owned()),
         ("log.cleaner.backoff.ms", random.range(100..600).to_string()),
         ("offsets.retention.check.interval.ms", "1000".to_owned()),
+        ("transaction.state.log.num.partitions", "2".to_owned()),
         ("log.retention.check.interval.ms", "500".to_owned()),
     ] {
         settings.set(name, &value, None).expect("a setting");

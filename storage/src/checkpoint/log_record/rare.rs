@@ -7,6 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::corrupt::Corrupt;
 use crate::log_state::LogCore;
+use crate::log_state::transactions::Transactions;
 use crate::producer_state::AboveRecord;
 use crate::types::{LeaderEpoch, Offset, SegmentId, Timestamp};
 
@@ -23,7 +24,7 @@ pub(crate) struct Rare {
     pub(crate) being_made: Vec<SegmentName>,
     /// Below it compaction has been. Forgetting that costs a pass.
     pub(crate) cleaned_up_to: Option<i64>,
-    /// Aborted transactions that no `.txnindex` has yet. Who forgot them would show their records as committed.
+    /// Always empty: they have become a part.
     pub(crate) aborted: Vec<Aborted>,
     pub(crate) parts: Vec<Part>,
 }
@@ -46,6 +47,8 @@ pub(crate) struct Aborted {
 
 /// The part that has the time from which the tombstones of a compacted log may go: milliseconds, 8 bytes, little endian.
 const HORIZON: u32 = 1;
+/// The part that has [`Transactions`]. Who skipped it would show aborted records as committed.
+const TRANSACTIONS: u32 = 2;
 
 /// One numbered part.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -86,6 +89,11 @@ impl Rare {
             };
             rare.parts.extend(cleaning.horizon.map(part));
         }
+        rare.parts.extend(core.transactions.as_ref().map(|all| Part {
+            number: TRANSACTIONS,
+            may_be_skipped: false,
+            bytes: all.encode(),
+        }));
         (rare != Self::default()).then(|| Box::new(rare))
     }
 
@@ -98,7 +106,8 @@ impl Rare {
     /// Gives it to a log that has its segments. What is `above` is for the producers to take, when they have the rest.
     pub(crate) fn restore(&self, core: &mut LogCore) -> Result<(), Corrupt> {
         let corrupt = |entry, why| Err(Corrupt { what: "log record", entry, why });
-        if let Some(part) = self.parts.iter().find(|part| !part.may_be_skipped) {
+        if let Some(part) = self.parts.iter().find(|part| !part.may_be_skipped && part.number != TRANSACTIONS)
+        {
             return corrupt(
                 part.number as usize,
                 "a newer version of corelane wrote this part, which this one cannot read",
@@ -117,6 +126,12 @@ impl Rare {
             core.high_watermark = Some(high_watermark);
         } else if !self.above.is_empty() {
             return corrupt(0, "batches above no high watermark");
+        }
+        if let Some(part) = self.parts.iter().find(|part| part.number == TRANSACTIONS) {
+            let Some(all) = Transactions::decode(&part.bytes, core.end) else {
+                return corrupt(0, "transactions do not fit the log");
+            };
+            core.transactions = Some(Box::new(all));
         }
         core.newest_mark = self.newest_mark.map_or(LeaderEpoch::NONE, LeaderEpoch);
         core.doomed.extend(self.being_made.iter().map(SegmentId::from));

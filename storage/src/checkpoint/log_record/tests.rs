@@ -17,6 +17,7 @@ fn core() -> LogCore {
 fn append(core: &mut LogCore, count: usize) {
     for _ in 0..count {
         let arriving = Arriving {
+            transactional: None,
             may_age: false,
             bytes: 100,
             last_offset_delta: 0,

@@ -1,0 +1,213 @@
+//! Positions within transactions (KIP-98, KIP-447).
+//!
+//! They are *held* from the decision on, and whoever asks for stable positions is told to wait. When the transaction commits they are written
+//! once more, as plain records, before its marker. So a replay and a snapshot know plain records only.
+//!
+//! Of two positions in a partition the one counts that was written later, not the one whose transaction ends later. A snapshot writes old
+//! ones anew, so offsets do not tell that: a position that is held, or written beside one, has a rising `rank` in its record.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::rc::Rc;
+
+use storage::Origin;
+use wire::kafka::consumer_offsets::OffsetCommitValue;
+use wire::kafka::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+use wire::kafka::offset_fetch::{OffsetFetchRequestTopics, OffsetFetchResponseTopics};
+use wire::kafka::{ErrorCode, Str};
+
+use super::appends::After;
+use super::effects::{Caller, Now, Outputs, Reply};
+use super::group_coordinator::GroupCoordinator;
+use super::memory::{GroupMemory, Held};
+use super::offset_requests::pending_bytes;
+use super::records::{OffsetKey, Record};
+use crate::limits::POSITIONS_STEP;
+
+/// The version of `OffsetCommit` whose rules hold.
+const AS_COMMIT_VERSION: i16 = 9;
+
+/// Those of one coordinator.
+#[derive(Debug)]
+pub(super) struct Unstable {
+    /// The oldest first, with who is charged.
+    by_producer: BTreeMap<i64, Vec<(Record, Origin)>>,
+    counts: BTreeMap<OffsetKey, u32>,
+    /// The highest that there is.
+    rank: i64,
+    held: Held,
+}
+
+impl Unstable {
+    pub(super) fn new(memory: &Rc<GroupMemory>) -> Self {
+        Self { by_producer: BTreeMap::new(), counts: BTreeMap::new(), rank: 0, held: Held::nothing(memory) }
+    }
+
+    /// That of a position that is written now.
+    pub(super) fn rank_beside(&mut self, key: &OffsetKey) -> i64 {
+        if self.counts.contains_key(key) { self.next_rank() } else { 0 }
+    }
+
+    /// The log has this record.
+    pub(super) fn note_rank(&mut self, record: &Record) {
+        self.rank = self.rank.max(position(record).map_or(0, |(_, value)| value.rank));
+    }
+
+    /// The partitions in which a group has some.
+    pub(super) fn of(&self, group: &str) -> impl Iterator<Item = &OffsetKey> {
+        let first = OffsetKey { group: group.into(), topic: Str::default(), partition: i32::MIN };
+        self.counts.range(first..).map(|(key, _)| key).take_while(move |key| key.group.as_str() == group)
+    }
+
+    fn next_rank(&mut self) -> i64 {
+        self.rank = self.rank.saturating_add(1);
+        self.rank
+    }
+
+    fn push(&mut self, producer: i64, record: &Record, origin: Origin) {
+        let Some((key, _)) = position(record) else { return };
+        *self.counts.entry(key.clone()).or_default() += 1;
+        self.held.take(origin, record.pending_bytes());
+        self.by_producer.entry(producer).or_default().push((record.clone(), origin));
+    }
+
+    fn pop(&mut self, producer: i64) -> Option<OffsetKey> {
+        let all = self.by_producer.get_mut(&producer)?;
+        let (record, origin) = all.pop()?;
+        if all.is_empty() {
+            self.by_producer.remove(&producer);
+        }
+        self.held.give_back(origin, record.pending_bytes());
+        let key = position(&record)?.0.clone();
+        match self.counts.entry(key.clone()) {
+            Entry::Occupied(count) if *count.get() == 1 => _ = count.remove(),
+            count => *count.or_default() -= 1,
+        }
+        Some(key)
+    }
+}
+
+impl<T> GroupCoordinator<T> {
+    /// `TxnOffsetCommit`: the answer, for when these records are committed in a batch of the transaction. If the log refuses them they
+    /// are to be [released](Self::release).
+    pub fn hold(
+        &mut self,
+        producer: i64,
+        caller: &Caller,
+        request: &OffsetCommitRequest,
+        now: Now,
+    ) -> Result<(OffsetCommitResponse, Vec<Record>), ErrorCode> {
+        self.fx.now = now;
+        let names_nobody = request.generation_id_or_member_epoch < 0
+            && request.member_id.is_empty()
+            && request.group_instance_id.is_none();
+        match self.check_commit(&Caller { api_version: AS_COMMIT_VERSION, ..caller.clone() }, request) {
+            // Producers from before KIP-447 name no member, and none can take part in a rebalance.
+            Err(ErrorCode::UnknownMemberId) if names_nobody => {}
+            Ok(()) | Err(ErrorCode::RebalanceInProgress) => {}
+            Err(ErrorCode::GroupIdNotFound | ErrorCode::StaleMemberEpoch) => {
+                return Err(ErrorCode::IllegalGeneration);
+            }
+            Err(code) => return Err(code),
+        }
+        if !self.fx.members.memory().lets_grow(caller.origin, pending_bytes(request)) {
+            return Err(ErrorCode::InvalidCommitOffsetSize);
+        }
+        let group = request.group_id.detached();
+        self.groups.get_or_make(&group, caller.origin, now.wall_ms);
+        let (response, mut records) = self.accept_positions(caller.origin, &group, request);
+        for record in &mut records {
+            if let Record::Offset(_, Some(value)) = record {
+                value.rank = self.unstable.next_rank();
+            }
+            self.unstable.push(producer, record, caller.origin);
+            self.growth.add(record.weight());
+        }
+        self.drop_if_void(&group);
+        Ok((response, records))
+    }
+
+    /// The log that is read has these of a transaction that is open.
+    pub fn hold_again(&mut self, producer: i64, records: &[Record]) {
+        for record in records {
+            let Some((key, value)) = position(record) else { continue };
+            self.offsets.begin(key, &value.metadata, Origin::UNKNOWN);
+            self.unstable.note_rank(record);
+            self.unstable.push(producer, record, Origin::UNKNOWN);
+        }
+    }
+
+    /// How many it has of this producer.
+    pub fn held_count(&self, producer: i64) -> usize {
+        self.unstable.by_producer.get(&producer).map_or(0, Vec::len)
+    }
+
+    /// As [`Self::positions`], but `UNSTABLE_OFFSET_COMMIT` where a transaction has one.
+    pub fn stable_positions(
+        &self,
+        group: &Str,
+        topic: &OffsetFetchRequestTopics,
+    ) -> OffsetFetchResponseTopics {
+        let (mut all, mut key) = (
+            self.positions(group, topic),
+            OffsetKey { group: group.clone(), topic: topic.name.clone(), partition: 0 },
+        );
+        for one in &mut all.partitions {
+            key.partition = one.partition_index;
+            if self.unstable.counts.contains_key(&key) {
+                (one.committed_offset, one.committed_leader_epoch, one.metadata) =
+                    (-1, -1, Some(Str::default()));
+                one.error_code = ErrorCode::UnstableOffsetCommit.code();
+            }
+        }
+        all
+    }
+
+    /// The transaction has committed: lets [`POSITIONS_STEP`] of its positions count. They stay held until its marker is committed, so
+    /// that what comes meanwhile has a rank, and to do this twice changes nothing.
+    pub fn settle_some(&mut self, producer: i64, skipped: usize, token: T, now: Now) -> Outputs<T> {
+        self.fx.now = now;
+        let held = self.unstable.by_producer.get(&producer).map_or(&[][..], Vec::as_slice);
+        let some = held.iter().skip(skipped).take(POSITIONS_STEP).filter_map(|(record, _)| position(record));
+        let mut newest: BTreeMap<_, _> = some.collect();
+        newest.retain(|key, value| {
+            let settled =
+                self.offsets.group(&key.group).and_then(|group| group.get(&key.topic, key.partition));
+            settled.is_none_or(|settled| settled.rank < value.rank)
+        });
+        // The log may refuse a later one that is on its way: that is waited for.
+        let mut coming =
+            self.fx.appends.records(None).filter_map(position).filter(|(_, value)| value.rank > 0);
+        let must_wait = coming.any(|(key, later)| newest.get(key).is_some_and(|own| own.rank < later.rank));
+        drop(coming);
+        if must_wait || newest.is_empty() {
+            self.fx.reply(
+                token,
+                Reply::Settled(if must_wait { Err(ErrorCode::ConcurrentTransactions) } else { Ok(()) }),
+            );
+        } else {
+            let records =
+                newest.into_iter().map(|(key, value)| Record::Offset(key.clone(), Some(value.clone())));
+            self.fx.append(Origin::UNKNOWN, records.collect(), After::Settled(token));
+        }
+        self.fx.take_outputs()
+    }
+
+    /// Forgets the newest so many of a producer.
+    pub fn release(&mut self, producer: i64, count: usize) {
+        for _ in 0..count {
+            let Some(key) = self.unstable.pop(producer) else { return };
+            self.offsets.end(&key);
+            self.drop_if_void(&key.group);
+        }
+    }
+
+    /// The log has a batch that says nothing more.
+    pub fn note_marker(&mut self) {
+        self.growth.add(1);
+    }
+}
+
+fn position(record: &Record) -> Option<(&OffsetKey, &OffsetCommitValue)> {
+    if let Record::Offset(key, Some(value)) = record { Some((key, value)) } else { None }
+}

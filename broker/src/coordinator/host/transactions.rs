@@ -1,0 +1,161 @@
+//! Brings [positions within transactions](crate::coordinator::group::unstable) and their markers into the log.
+//!
+//! These batches change nothing that a snapshot has, so they need not stand in line with the others; but one thing at a time is done for a
+//! producer. All runs in tasks of its own, which go on when nobody waits.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use reactor::Priority;
+use reactor::sync::Notify;
+use storage::types::ProducerId;
+use wire::kafka::ErrorCode;
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
+use wire::kafka::compression::Codec;
+use wire::kafka::record_batch::{Batch, NO_SEQUENCE};
+
+use super::{GroupHost, Positions};
+use crate::coordinator::group::appends::client_error;
+use crate::coordinator::group::records::{self, PassedOver};
+use crate::coordinator::transaction::limits::PARKED_MAX;
+use crate::coordinator::{Caller, Record, Reply, log_bytes};
+use crate::limits::{COMMIT_WAITS_MAX, POSITIONS_STEP};
+use crate::shard::PartitionId;
+use crate::shard::transactions::{Marked, Marker, Seen, Writer};
+
+/// Upon this clients ask again.
+const AGAIN: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+
+/// The producers for which something is being done.
+#[derive(Default)]
+pub(super) struct Writers {
+    busy: RefCell<BTreeSet<i64>>,
+    freed: Notify,
+}
+
+impl GroupHost {
+    /// Its partition.
+    pub fn id(&self) -> PartitionId {
+        self.partition.id
+    }
+
+    /// `TxnOffsetCommit` of a writer whom the partition admits.
+    pub async fn commit_within(
+        self: &Rc<Self>,
+        writer: Writer,
+        caller: Caller,
+        positions: Positions,
+    ) -> Result<Reply, ErrorCode> {
+        let (host, Positions { request, weight, .. }) = (Rc::clone(self), positions);
+        let _turn = self.turn(weight, log_bytes(&request)).await;
+        let commit = async move {
+            let (partition, load) = (&host.partition, host.loads.get());
+            if !partition.admits(writer) {
+                return Err(AGAIN);
+            }
+            let (response, held) =
+                host.look(|groups, now| groups.hold(writer.id, &caller, &request, now))??;
+            if held.is_empty() {
+                return Ok(Reply::OffsetCommit(response));
+            }
+            let producer = Producer { id: writer.id, epoch: writer.epoch, base_sequence: NO_SEQUENCE };
+            let (mut builder, timestamp) =
+                (BatchBuilder::new(Codec::None).producer(producer).transactional(), reactor::wall_clock_ms());
+            for (key, value) in held.iter().map(Record::encode) {
+                builder.push(&NewRecord {
+                    timestamp,
+                    key: Some(&key),
+                    value: value.as_deref(),
+                    headers: &[],
+                });
+            }
+            let staged = partition
+                .append_own(builder.build(), || host.check_load(load).is_ok() && partition.admits(writer))
+                .await;
+            if staged.is_err() && host.check_load(load).is_ok() {
+                host.coordinator.borrow_mut().release(writer.id, held.len());
+            }
+            host.wait(Some(staged.map_err(|error| client_error(error.code()))?))
+                .await
+                .map_err(client_error)?;
+            Ok(Reply::OffsetCommit(response))
+        };
+        reactor::timeout(COMMIT_WAITS_MAX, self.alone(writer, commit))
+            .await
+            .unwrap_or(Err(ErrorCode::CoordinatorNotAvailable))
+    }
+
+    /// Ends a transaction: its positions count, or are forgotten; then the marker.
+    pub async fn mark(self: &Rc<Self>, marker: Marker, sure_of: Option<Seen>) -> Marked {
+        let (host, producer) = (Rc::clone(self), marker.writer.id);
+        let end = async move {
+            let (partition, load) = (&host.partition, host.loads.get());
+            if let Err(unsure) = partition.check_marker(&marker, sure_of) {
+                return Ok(unsure);
+            }
+            let held = || host.look(|groups, _| groups.held_count(producer));
+            for skipped in (0..if marker.commits { held()? } else { 0 }).step_by(POSITIONS_STEP) {
+                let written =
+                    host.ask(|groups, token, now| groups.settle_some(producer, skipped, token, now)).await?;
+                if written != Reply::Settled(Ok(())) {
+                    return Err(AGAIN);
+                }
+
+                reactor::give_way().await;
+            }
+            host.check_load(load)?;
+            let marked = partition.marked(partition.stage_marker(&marker, sure_of).await).await;
+            while marked == Marked::Committed && held()? > 0 {
+                host.coordinator.borrow_mut().release(producer, POSITIONS_STEP);
+                reactor::give_way().await;
+            }
+            host.coordinator.borrow_mut().note_marker();
+            host.shorten_when_due();
+            Ok(marked)
+        };
+        self.alone(marker.writer, end).await.unwrap_or_else(|code| Marked::Failed(code.code()))
+    }
+
+    /// The records of a batch that count as they are. Those of an open transaction are held; those of one that has committed follow once more.
+    pub(super) fn decode(&self, batch: &Batch) -> (Vec<Record>, Option<PassedOver>) {
+        let header = &batch.header;
+        if !header.attributes.is_transactional() {
+            return records::decode_batch(batch);
+        }
+        let open = self.partition.log.open_transaction(ProducerId(header.producer_id));
+        if open.is_none_or(|open| header.base_offset < open.first.0) {
+            self.coordinator.borrow_mut().note_marker();
+            return (Vec::new(), None);
+        }
+        let (held, passed_over) = records::decode_batch(batch);
+        self.coordinator.borrow_mut().hold_again(header.producer_id, &held);
+        (Vec::new(), passed_over)
+    }
+
+    /// Whether it serves, and has not read its log anew.
+    fn check_load(&self, load: u64) -> Result<(), ErrorCode> {
+        self.check_open().and(if self.loads.get() == load { Ok(()) } else { Err(AGAIN) })
+    }
+
+    async fn alone<T: 'static>(
+        self: &Rc<Self>,
+        writer: Writer,
+        work: impl Future<Output = Result<T, ErrorCode>> + 'static,
+    ) -> Result<T, ErrorCode> {
+        let turn = async {
+            while !self.writers.busy.borrow_mut().insert(writer.id) {
+                self.writers.freed.notified().await;
+            }
+        };
+        reactor::timeout(PARKED_MAX, turn).await.map_err(|_| AGAIN)?;
+        let (host, work) = (Rc::clone(self), Box::pin(work));
+        let work = async move {
+            let done = work.await;
+            host.writers.busy.borrow_mut().remove(&writer.id);
+            host.writers.freed.notify_all();
+            done
+        };
+        reactor::spawn(Priority::Latency, "group-transaction", work).await
+    }
+}

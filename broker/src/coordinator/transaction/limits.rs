@@ -1,0 +1,34 @@
+//! Named bounds of transactions.
+
+use std::time::Duration;
+
+/// Bytes of a transactional id; a longer one is an invalid request. Kafka's own bound is that of its strings.
+pub const ID_BYTES_MAX: usize = 4_096;
+/// Memory of an id without its text.
+pub const ID_BYTES: usize = 352;
+/// That of a topic in a transaction, without its name.
+pub const TOPIC_BYTES: usize = 192;
+/// That of a partition.
+pub const PARTITION_BYTES: usize = 24;
+/// Memory of one transaction, which is written whole at each change: 20,000 partitions, or 2,000 topics. More is `POLICY_VIOLATION`.
+pub const TRANSACTION_BYTES_MAX: usize = 512 << 10;
+/// Ids that are looked at in one go.
+pub const IDS_STEP: usize = 200;
+/// Who comes back while markers are written waits so long, and is then told `CONCURRENT_TRANSACTIONS`.
+pub const PARKED_MAX: Duration = Duration::from_millis(500);
+/// A batch waits so long for its coordinator, and the requests behind it with it. Then its client sends it again.
+pub const ADMITTED_WITHIN: Duration = Duration::from_secs(1);
+/// Transactions of a shard whose markers are on their way at a time.
+pub const ENDING_MAX: u64 = 1_024;
+/// The first and the longest pause before markers are sent again.
+pub const MARKED_AGAIN_AFTER: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// Who waits for a marker looks so often whether another leads by now.
+pub const LEADER_LOOKED_AT_EVERY: Duration = Duration::from_millis(200);
+/// Markers that have not got through for so long are told of.
+pub const ENDING_LOGGED_AFTER: Duration = Duration::from_secs(30);
+/// Idle ids are looked for so often.
+pub const SWEEP_EVERY_MS: i64 = 60_000;
+/// No id is forgotten for want of memory that was used within so long.
+pub const KEPT_MS_MIN: i64 = 3_600_000;
+/// A time-out that the log has refused is tried again after so long.
+pub const TIMEOUT_AGAIN_MS: i64 = 500;

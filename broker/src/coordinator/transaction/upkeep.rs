@@ -1,0 +1,214 @@
+//! What a coordinator of transactions does by itself: it reads its log, aborts what is overdue, forgets idle ids, and keeps the log short.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use storage::Origin;
+use storage::types::Offset;
+use tracing::{error, info};
+use wire::kafka::{ErrorCode, Str};
+
+use super::host::{Kept, TransactionHost, monotonic_ms};
+use super::limits::{ID_BYTES, KEPT_MS_MIN, SWEEP_EVERY_MS, TIMEOUT_AGAIN_MS};
+use super::records::{self, Record};
+use super::state::Ask;
+use crate::coordinator::limits::{LOADS_AWAITED, SNAPSHOT_APPENDED_MIN};
+use crate::coordinator::load::{self, LOAD_AGAIN, Unread};
+
+/// When so many thousandths of the memory are used, ids are forgotten earlier; from the second on as early as any. One client alone gets 375.
+const CROWDED: (i64, i64) = (200, 350);
+/// But not those of an address that holds less than one part in so many.
+const LITTLE_ONE_IN: usize = 64;
+
+impl TransactionHost {
+    /// From the image of this version, which has all topics that the coordinator before knew, until it is stopped.
+    pub(super) async fn live(self: Rc<Self>, version: u64) {
+        self.shared.shard.image_since(version).await;
+        if let Some(is_whole) = self.load().await {
+            self.open().await;
+            join(self.keep_time(), self.keep_short(is_whole)).await;
+        }
+        self.forget_all().await;
+    }
+
+    /// Whether the log has become much longer than what it says.
+    pub(super) fn wants_snapshot(&self) -> bool {
+        self.appended_bytes.get() >= self.worth_a_snapshot()
+    }
+
+    fn worth_a_snapshot(&self) -> usize {
+        2 * self.live_bytes.get().max(2 * SNAPSHOT_APPENDED_MIN.count() * ID_BYTES)
+    }
+
+    /// Whether memory has all that the log may ever give; `None` when it is stopped.
+    async fn load(&self) -> Option<bool> {
+        let (log, mut tries) = (&self.partition.log, 0);
+        while !self.is_gone() {
+            tries += 1;
+            let unread = if tries <= LOADS_AWAITED { Unread::Awaited } else { Unread::GivenUp };
+            let take = |(id, state): Record| _ = self.put(&id, state.map(|state| (state, Origin::UNKNOWN)));
+            let read = match self.committed(log.end_offset()).await {
+                Ok(()) => load::read(&log.with_uncommitted(), unread, records::decode_batch, take).await,
+                Err(_) => Err("its end is not durable".to_owned()),
+            };
+            match read {
+                _ if self.is_gone() => break,
+                Ok(contents) if !contents.is_damaged => return Some(true),
+                Ok(contents) => {
+                    load::give_way(&self.partition, || self.is_gone()).await;
+                    if !self.is_gone() {
+                        error!(partition = %log.name(), "transactions are loaded from a damaged log: some may hang, or end in part");
+                    }
+                    return Some(!contents.is_unsure && !log.is_replicated());
+                }
+                Err(cause) => {
+                    error!(partition = %log.name(), %cause, "transactions not loaded: their producers cannot work")
+                }
+            }
+            self.closed.set(Some(ErrorCode::CoordinatorNotAvailable));
+            if tries > 1 && log.is_replicated() {
+                self.partition.note_damage();
+            }
+            self.forget_all().await;
+            reactor::sleep(LOAD_AGAIN).await;
+        }
+        None
+    }
+
+    /// Takes up what is open, before any request.
+    async fn open(self: &Rc<Self>) {
+        let (_turn, mut after) = (self.turn.acquire(1).await, None);
+        if self.is_gone() {
+            return;
+        }
+        self.closed.set(None);
+        let take_up = |id: &Str, Kept { state, .. }: &Kept| {
+            let timeout_ms = i64::from(state.timeout_ms);
+            self.enter(
+                id,
+                state.status,
+                timeout_ms - self.now_ms().saturating_sub(state.began_ms).clamp(0, timeout_ms),
+            );
+        };
+        while self.walk(&mut after, take_up) {
+            reactor::give_way().await;
+        }
+        self.changed.notify_all();
+    }
+
+    async fn forget_all(&self) {
+        let first = || self.ids.borrow().keys().next().cloned();
+        while let Some(id) = first() {
+            self.put(&id, None);
+            reactor::give_way().await;
+        }
+    }
+
+    async fn keep_time(self: &Rc<Self>) {
+        let every_ms = self.shared.expiration_ms.clamp(TIMEOUT_AGAIN_MS, SWEEP_EVERY_MS);
+        let mut sweeps_at_ms = monotonic_ms() + every_ms;
+        while !self.is_gone() {
+            self.looks_at_ms
+                .set(self.timeouts.borrow().next().map_or(sweeps_at_ms, |next| next.min(sweeps_at_ms)));
+            if let left @ 1.. = self.looks_at_ms.get() - monotonic_ms() {
+                let _ =
+                    reactor::timeout(Duration::from_millis(left as u64), self.has_upkeep.notified()).await;
+            } else if self.looks_at_ms.get() == sweeps_at_ms {
+                // What the log refuses is found again by the next.
+                let _ = self.sweep().await;
+                sweeps_at_ms = monotonic_ms() + every_ms;
+            } else {
+                self.time_out().await;
+                reactor::give_way().await;
+            }
+        }
+    }
+
+    async fn time_out(self: &Rc<Self>) {
+        // First: by then the id may have another transaction.
+        let _turn = self.turn.acquire(1).await;
+        let Some(id) = self.timeouts.borrow_mut().take_due(monotonic_ms()) else { return };
+        if self.step(&id, &Ask::TimeOut, Origin::UNKNOWN).await.is_err() {
+            return self.timeouts.borrow_mut().set(id, monotonic_ms() + TIMEOUT_AGAIN_MS);
+        }
+        self.shared.shard.metrics.transactions_timed_out.add(1);
+        if self.shared.shard.log_pace.allows() {
+            info!(transactional_id = ?id.as_str(), "a transaction is aborted: its time is over");
+        }
+    }
+
+    async fn sweep(&self) -> Result<(), ErrorCode> {
+        let (mut after, longest_ms) = (None, self.shared.expiration_ms);
+        // As at the beginning, so that it does not matter who comes first.
+        let memory = self.shared.memory.clone();
+        let kept_ms = |origin| {
+            let used = if memory.held_by_address(origin) < memory.limit() / LITTLE_ONE_IN {
+                0
+            } else {
+                memory.used()
+            };
+            let crowding = ((used * 1000 / memory.limit()) as i64).clamp(CROWDED.0, CROWDED.1) - CROWDED.0;
+            longest_ms - (longest_ms - KEPT_MS_MIN).max(0) * crowding / (CROWDED.1 - CROWDED.0)
+        };
+        while let Some(now) = self.partition.log.time_of_expiry() {
+            let (turn, mut idle) = (self.turn.acquire(1).await, Vec::new());
+            let is_idle = |kept: &Kept| {
+                !kept.state.status.is_open()
+                    && now.0.saturating_sub(kept.state.changed_ms) >= kept_ms(kept.origin)
+            };
+            if !self.walk(&mut after, |id, kept| idle.extend(is_idle(kept).then(|| id.clone()))) {
+                break;
+            }
+            if !idle.is_empty() {
+                self.stage(records::batch(idle.iter().map(|id| (id, None)), self.now_ms())).await?;
+                for id in &idle {
+                    self.put(id, None);
+                }
+            }
+            drop(turn);
+            reactor::give_way().await;
+        }
+        Ok(())
+    }
+
+    /// Writes all ids once more, and lets the log start where that was done the time before: so it has each twice.
+    async fn keep_short(&self, is_whole: bool) {
+        // Lives may be too short for two snapshots; what a log usually has is no reason for one.
+        let (mut before, usual) = (None, 3 * self.worth_a_snapshot());
+        let mut owed = if self.appended_bytes.take() > usual { 2_u8 } else { 0 };
+        while !self.is_gone() {
+            if owed == 0 && !self.wants_snapshot() {
+                self.has_upkeep.notified().await;
+                continue;
+            }
+            owed = owed.saturating_sub(1);
+            self.appended_bytes.set(0);
+            // The next makes up for one that fails.
+            if is_whole
+                && let Ok(start) = self.snapshot().await
+                && let Some(before) = before.replace(start)
+            {
+                let _ = self.partition.delete_records(before.0).await;
+            }
+        }
+    }
+
+    /// Where it begins, when it is committed.
+    async fn snapshot(&self) -> Result<Offset, ErrorCode> {
+        let (log, mut after) = (&self.partition.log, None);
+        log.end_segment().await;
+        let start = log.end_offset();
+        loop {
+            self.committed(log.end_offset()).await?;
+            let (turn, mut some) = (self.turn.acquire(1).await, Vec::new());
+            if !self.walk(&mut after, |id, kept| some.push((id.clone(), kept.state.clone()))) {
+                drop(turn);
+                // With the tombstones of those that it has not met.
+                return self.committed(log.end_offset()).await.map(|()| start);
+            }
+            self.stage(records::batch(some.iter().map(|(id, state)| (id, Some(state))), self.now_ms()))
+                .await?;
+        }
+    }
+}

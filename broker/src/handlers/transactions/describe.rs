@@ -1,0 +1,171 @@
+//! `ListTransactions` and `DescribeTransactions` (KIP-664, KIP-994, KIP-1152).
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use indexmap::IndexSet;
+use wire::kafka::describe_transactions::{
+    self as described, DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData,
+};
+use wire::kafka::list_transactions::{self as listed, ListTransactionsRequest, ListTransactionsResponse};
+use wire::kafka::{ErrorCode, Str};
+
+use super::{at_home, check_id};
+use crate::coordinator::transaction::limits::ID_BYTES;
+use crate::coordinator::transaction::state::{Status, Transaction};
+use crate::handlers::response::{Response, answer, answer_long};
+use crate::handlers::{Context, Incoming, Refusal, paced};
+use crate::metadata::view::{Access, Operation};
+
+/// States that Kafka has a name for, and in which no transaction is ever seen.
+const UNSEEN: [&str; 2] = ["Dead", "PrepareEpochFence"];
+
+/// Which are listed.
+struct Filter {
+    /// By [`Status::number`].
+    states: [bool; Status::ALL.len()],
+    producers: BTreeSet<i64>,
+    longer_ms: i64,
+}
+
+/// Answers a `ListTransactions` request: every shard lists what it coordinates, if it is not a broker of its own.
+pub async fn list(
+    context: &Rc<Context>,
+    request: &Incoming,
+    body: ListTransactionsRequest,
+) -> Result<Response, Refusal> {
+    // Shards have about as many each.
+    let ids = context.transactions.used_bytes() / ID_BYTES * context.shards_of_broker().count();
+    let _long = request.long_turn(context, ids + body.state_filters.len()).await?;
+    let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
+    let Ok(pattern) = pattern.map(|pattern| regex::Regex::new(&format!("^(?:{pattern})$"))).transpose()
+    else {
+        return answer(
+            request,
+            &ListTransactionsResponse {
+                error_code: ErrorCode::InvalidRegularExpression.code(),
+                ..Default::default()
+            },
+        );
+    };
+    let mut filter = Filter {
+        states: [body.state_filters.is_empty(); _],
+        producers: BTreeSet::new(),
+        longer_ms: body.duration_filter,
+    };
+    let mut unknown = IndexSet::with_capacity(body.state_filters.len());
+    paced::each(body.state_filters, |state| {
+        match Status::ALL.iter().position(|(_, name)| *name == state.as_str()) {
+            Some(number) => filter.states[number] = true,
+            None => unknown.extend(Some(state).filter(|state| !UNSEEN.contains(&state.as_str()))),
+        }
+    })
+    .await;
+    paced::each(body.producer_id_filters, |id| _ = filter.producers.insert(id)).await;
+    let filter = Arc::new(filter);
+    let lists = context.shards_of_broker().map(|shard| {
+        let filter = Arc::clone(&filter);
+        context.on_shard(shard, move |owner| async move { filter.apply(&owner).await })
+    });
+    let mut response = ListTransactionsResponse {
+        unknown_state_filters: paced::collect(unknown.into_iter()).await,
+        ..Default::default()
+    };
+    for listed in join_all(lists).await {
+        let listed = listed.unwrap_or(Err(ErrorCode::CoordinatorNotAvailable));
+        for one in listed.inspect_err(|code| response.error_code = code.code()).unwrap_or_default() {
+            let id = &one.transactional_id;
+            if context
+                .shard
+                .with_view(&request.session, |view| view.quietly().may_transact(id, Access::Describe))
+                .is_ok()
+                && pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
+            {
+                response.transaction_states.push(one);
+            }
+            reactor::give_way().await;
+        }
+    }
+    answer_long(context, request, response).await
+}
+
+/// Answers a `DescribeTransactions` request. An id that is found is told once, however often it is named.
+pub async fn describe(
+    context: &Rc<Context>,
+    request: &Incoming,
+    body: DescribeTransactionsRequest,
+) -> Result<Response, Refusal> {
+    let _long = request.long_turn(context, body.transactional_ids.len()).await?;
+    let (mut transaction_states, mut told) =
+        (Vec::with_capacity(body.transactional_ids.len()), BTreeSet::new());
+    for transactional_id in body.transactional_ids {
+        reactor::give_way().await;
+        if told.contains(&transactional_id) {
+            continue;
+        }
+        let found = find(context, request, &transactional_id)
+            .await
+            .inspect(|_| _ = told.insert(transactional_id.clone()));
+        let found = found.unwrap_or_else(|code| described::TransactionState {
+            error_code: code.code(),
+            ..Default::default()
+        });
+        transaction_states.push(described::TransactionState { transactional_id, ..found });
+    }
+    answer_long(context, request, DescribeTransactionsResponse { transaction_states, ..Default::default() })
+        .await
+}
+
+async fn find(
+    context: &Rc<Context>,
+    request: &Incoming,
+    id: &Str,
+) -> Result<described::TransactionState, ErrorCode> {
+    check_id(context, request, id, Access::Describe)?;
+    let (image, own, unknown) = (context.shard.image(), id.clone(), ErrorCode::TransactionalIdNotFound);
+    image.transactions_topic().ok_or(unknown)?;
+    let state = at_home(context, id, move |host| async move { host.describe(&own) }).await?.ok_or(unknown)?;
+    let seen = state.partitions.into_iter().filter(|(topic, _)| {
+        image.seen_by(&request.session).quietly().may(topic, Operation::Describe).is_ok()
+    });
+    Ok(described::TransactionState {
+        transaction_state: name_of(state.status),
+        transaction_timeout_ms: state.timeout_ms,
+        transaction_start_time_ms: state.began_ms,
+        producer_id: state.writer.id,
+        producer_epoch: state.writer.epoch,
+        topics: paced::collect(
+            seen.map(|(topic, all)| TopicData { topic, partitions: all.into_iter().collect() }),
+        )
+        .await,
+        ..Default::default()
+    })
+}
+
+impl Filter {
+    async fn apply(&self, owner: &Context) -> Result<Vec<listed::TransactionState>, ErrorCode> {
+        let (mut all, now_ms) = (Vec::new(), owner.shard.store.ages().to_date().0);
+        let mut note = |id: &Str, state: &Transaction| {
+            if self.states[state.status.number()]
+                && (self.producers.is_empty() || self.producers.contains(&state.writer.id))
+                && (self.longer_ms < 0 || now_ms.saturating_sub(state.began_ms) > self.longer_ms)
+            {
+                all.push(listed::TransactionState {
+                    transactional_id: id.clone(),
+                    producer_id: state.writer.id,
+                    transaction_state: name_of(state.status),
+                });
+            }
+        };
+        for host in owner.transactions.all() {
+            host.list(&mut note).await.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
+        }
+        Ok(all)
+    }
+}
+
+fn name_of(status: Status) -> Str {
+    Str::from_static(Status::ALL[status.number()].1)
+}

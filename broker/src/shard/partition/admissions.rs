@@ -1,0 +1,158 @@
+//! Which transactions may begin in a partition, and which markers may end one. In memory, for one leadership.
+//!
+//! **None begins that nobody will end.** The leader notes that it is [asking](Asking), then hears from the coordinator that the transaction
+//! has the partition; so its marker comes after that note, and takes the admission away, or keeps it from being made.
+//!
+//! **No marker ends a later transaction.** One is written if its stamp is above that of the admission. Of a transaction that has begun under
+//! another leadership there is none: then the coordinator is told what is open, makes sure that it has no successor, and sends it again.
+
+use std::collections::btree_map::Entry;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use reactor::planted::{Planted, planted};
+use storage::types::ProducerId;
+use storage::{Origin, Purpose, StageError, Weight};
+use wire::kafka::marker::Outcome;
+use wire::kafka::record_batch::{BatchError, BatchHeader};
+
+use super::{Appended, Appender, Leadership, Partition};
+use crate::shard::Acks;
+use crate::shard::error_codes::AppendError;
+use crate::shard::transactions::{Marked, Marker, Seen, Stamp, Writer};
+use crate::shard::validate::Checked;
+
+/// Of one producer. There are as many as questions on their way, and partitions that coordinators have memory for.
+#[derive(Default)]
+pub(super) struct Admission {
+    asking: u32,
+    /// Of the newest marker since it is there.
+    marked: Stamp,
+    admitted: Option<(Stamp, i16)>,
+}
+
+/// A question to a coordinator is on its way.
+pub struct Asking {
+    partition: Rc<Partition>,
+    leadership: Leadership,
+    writer: Writer,
+}
+
+impl Partition {
+    /// Whether a transactional batch would be taken now.
+    pub fn admits(&self, writer: Writer) -> bool {
+        self.log.open_transaction(ProducerId(writer.id)).is_some_and(|open| open.epoch.0 == writer.epoch)
+            || self.admitted(writer).is_some_and(|(_, epoch)| epoch == writer.epoch)
+    }
+
+    /// Before the coordinator is asked.
+    pub fn ask_for(self: Rc<Self>, writer: Writer) -> Asking {
+        self.admissions.borrow_mut().entry(writer.id).or_default().asking += 1;
+        Asking { leadership: self.leadership(), partition: self, writer }
+    }
+
+    /// What it has of a producer now.
+    pub fn seen(&self, writer: Writer) -> Seen {
+        Seen {
+            leader_epoch: self.leadership().epoch.0,
+            first_offset: self.log.open_transaction(ProducerId(writer.id)).map(|open| open.first.0),
+            admitted: self.admitted(writer).map(|(stamp, _)| stamp),
+        }
+    }
+
+    /// Whether a marker would end no other transaction than its own.
+    pub fn check_marker(&self, marker: &Marker, sure_of: Option<Seen>) -> Result<(), Marked> {
+        let seen = self.seen(marker.writer);
+        let is_due = seen.admitted.map_or(seen.first_offset.is_none(), |stamp| stamp < marker.stamp);
+        if is_due || sure_of == Some(seen) || planted(Planted::LateMarkerCounts) {
+            Ok(())
+        } else {
+            Err(Marked::Unsure(seen))
+        }
+    }
+
+    /// Stages a marker, if that is so.
+    pub async fn stage_marker(&self, marker: &Marker, sure_of: Option<Seen>) -> Result<Appended, Marked> {
+        self.check_marker(marker, sure_of)?;
+        let Marker { writer, commits, coordinator_epoch, stamp } = *marker;
+        let batch = Outcome::from_wire(commits).marker(
+            (writer.id, writer.epoch),
+            coordinator_epoch,
+            self.log.ages().to_date().0,
+        );
+        let appended = self.append_own(batch, || self.check_marker(marker, sure_of).is_ok()).await;
+        if matches!(appended, Ok(_) | Err(AppendError::Stage(StageError::InvalidProducerEpoch { .. }))) {
+            self.change_admission(writer, |admission| {
+                (admission.marked, admission.admitted) = (admission.marked.max(stamp), None)
+            });
+        }
+        appended.map_err(|error| Marked::Failed(error.code().code()))
+    }
+
+    /// Waits for what becomes of that.
+    pub async fn marked(&self, staged: Result<Appended, Marked>) -> Marked {
+        match staged {
+            Ok(appended) => self
+                .acknowledged(appended)
+                .await
+                .map_or_else(|error| Marked::Failed(error.code().code()), |()| Marked::Committed),
+            Err(marked) => marked,
+        }
+    }
+
+    /// Stages a small batch that a coordinator has made, also on a full disk, if it `is_wanted` then.
+    pub async fn append_own(
+        &self,
+        batch: Result<Bytes, BatchError>,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Appended, AppendError> {
+        let parsed = batch.and_then(|bytes| Ok((BatchHeader::parse(&bytes)?, bytes)));
+        let (header, bytes) = parsed.map_err(|_| AppendError::Stage(StageError::Invalid))?;
+        let by = Appender {
+            origin: Origin::UNKNOWN,
+            weight: Weight::Light,
+            acks: Acks::All,
+            purpose: Purpose::Coordination,
+        };
+        self.append_if(&Checked { bytes, header, sent: header, append_time_ms: -1 }, by, is_wanted).await
+    }
+
+    fn admitted(&self, writer: Writer) -> Option<(Stamp, i16)> {
+        self.admissions.borrow().get(&writer.id)?.admitted
+    }
+
+    fn change_admission(&self, writer: Writer, change: impl FnOnce(&mut Admission)) {
+        let mut all = self.admissions.borrow_mut();
+        let Entry::Occupied(mut admission) = all.entry(writer.id) else { return };
+        change(admission.get_mut());
+        if admission.get().asking == 0 && admission.get().admitted.is_none() {
+            admission.remove();
+        }
+        if all.is_empty() {
+            // Gives its node back.
+            all.clear();
+        }
+    }
+}
+
+impl Asking {
+    /// The transaction had the partition as of this stamp.
+    pub fn admit(self, stamp: Stamp) {
+        self.change(|admission| {
+            admission.admitted =
+                admission.admitted.max((admission.marked < stamp).then_some((stamp, self.writer.epoch)))
+        });
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Admission)) {
+        if self.partition.leadership() == self.leadership {
+            self.partition.change_admission(self.writer, change);
+        }
+    }
+}
+
+impl Drop for Asking {
+    fn drop(&mut self) {
+        self.change(|admission| admission.asking -= 1);
+    }
+}

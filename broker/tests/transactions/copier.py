@@ -1,0 +1,26 @@
+"""Copies one partition of `in` to `out` exactly once, and aborts now and then: copier.py SERVERS PARTITION"""
+
+import random
+import sys
+
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+servers, index = sys.argv[1], int(sys.argv[2])
+common = {"bootstrap.servers": servers, "reconnect.backoff.max.ms": 300, "log_level": 2}
+producer = Producer(common | {"transactional.id": f"copier-{index}", "sticky.partitioning.linger.ms": 0})
+producer.init_transactions()
+consumer = Consumer(common | {"group.id": f"copier-{index}", "enable.auto.commit": False, "auto.offset.reset": "earliest"})
+consumer.assign([TopicPartition("in", index)])
+while True:
+    records = [each for each in consumer.consume(10, 0.05) if not each.error()]
+    while records:
+        producer.begin_transaction()
+        for each in records:
+            producer.produce("out", each.value(), each.key())
+        producer.send_offsets_to_transaction([TopicPartition("in", index, records[-1].offset() + 1)], consumer.consumer_group_metadata())
+        if random.random() < 0.2:
+            producer.flush()
+            producer.abort_transaction()
+        else:
+            producer.commit_transaction()
+            records = []
