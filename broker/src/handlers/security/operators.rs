@@ -20,7 +20,7 @@ use crate::metadata::view::{Access, Denied};
 macro_rules! of_operators {
     (
         whole { $($key:ident needs $access:ident => $module:ident::$response:ident $(with $message:ident)?,)+ }
-        by element { $($each_key:ident needs $each_access:ident => $refuse:path,)+ }
+        by element { $($each_key:ident needs $each_access:ident => $refuse:path $(, by $version:ident)?;)+ }
     ) => {
         /// Whether a request may go to its handler.
         pub fn check(context: &Context, request: &Incoming) -> Result<(), Denied> {
@@ -42,7 +42,7 @@ macro_rules! of_operators {
                 }),)+
                 $(ApiKey::$each_key => {
                     let body = decode(context, request).await?;
-                    let response = $refuse(body, denied).await;
+                    let response = $refuse(body, denied $(, request.header.$version)?).await;
                     if request.long.is_some() {
                         answer_long(context, request, response).await
                     } else {
@@ -75,18 +75,19 @@ of_operators! {
         RemoveRaftVoter needs Alter => remove_raft_voter::RemoveRaftVoterResponse with error_message,
     }
     by element {
-        CreateAcls needs Alter => acls::none_created,
-        DeleteAcls needs Alter => acls::none_deleted,
-        ElectLeaders needs Alter => none_elected,
-        AlterReplicaLogDirs needs Alter => none_moved,
-        AlterUserScramCredentials needs Alter => no_user_altered,
-        AlterClientQuotas needs AlterConfigs => no_quota_altered,
+        CreateAcls needs Alter => acls::none_created;
+        DeleteAcls needs Alter => acls::none_deleted;
+        ElectLeaders needs Alter => none_elected, by api_version;
+        AlterReplicaLogDirs needs Alter => none_moved;
+        AlterUserScramCredentials needs Alter => no_user_altered;
+        AlterClientQuotas needs AlterConfigs => no_quota_altered;
     }
 }
 
 async fn none_elected(
     body: elect_leaders::ElectLeadersRequest,
     denied: Denied,
+    version: i16,
 ) -> elect_leaders::ElectLeadersResponse {
     let (error_code, mut replica_election_results) = (denied.code.code(), Vec::new());
     for asked in body.topic_partitions.unwrap_or_default() {
@@ -97,6 +98,8 @@ async fn none_elected(
             .push(elect_leaders::ReplicaElectionResult { topic: asked.topic, partition_result });
         reactor::give_way().await;
     }
+    // The first version has no code for the whole.
+    let error_code = if version == 0 { 0 } else { error_code };
     elect_leaders::ElectLeadersResponse { error_code, replica_election_results, ..Default::default() }
 }
 
