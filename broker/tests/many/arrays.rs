@@ -1,7 +1,8 @@
 //! Whether a request can hold a core: each API gets the longest arrays that it takes, one after the other, with short names and
 //! with the longest, and the reactors say whose task had a core for too long.
 //!
-//! `MANY=full API=OffsetFetch cargo test -p broker --test many arrays -- --nocapture` tries one of them.
+//! `MANY=full API=OffsetFetch cargo test -p broker --test many arrays -- --nocapture` tries one of them. With `ACLS=open` there is an
+//! authorizer that allows everything, with `ACLS=closed` one that allows nothing.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -68,8 +69,13 @@ fn throw(broker: &Broker, request: &[u8]) -> usize {
 #[test]
 fn arrays_as_long_as_they_may_be_hold_no_core() {
     let (bytes, most) = if crate::scale().judged { FULL } else { SMALL };
-    let broker = Broker::spawn(&["cores=2"]);
-    create(&mut Client::connect(&broker), &["t0".to_owned()], 100);
+    let is_open = std::env::var("ACLS").ok().map(|how| how == "open");
+    let open = is_open.map(|is_open| format!("allow.everyone.if.no.acl.found={is_open}"));
+    let acls = open.iter().flat_map(|open| ["authorizer.class.name=StandardAuthorizer", open]);
+    let broker = Broker::spawn(&acls.chain(["cores=2"]).collect::<Vec<_>>());
+    if is_open != Some(false) {
+        create(&mut Client::connect(&broker), &["t0".to_owned()], 100);
+    }
     let mut before = Look::at(&broker).stalls();
     let mut failed = Vec::new();
     for (key, version, make) in requests() {

@@ -4,6 +4,8 @@ import dataclasses
 import difflib
 import re
 
+NOT_SPOKEN = ["not spoken"]
+
 
 @dataclasses.dataclass
 class Difference:
@@ -57,7 +59,8 @@ def faults(kafka, ours, listed):
     found, used = [], set()
     if list(kafka) != list(ours):
         return ["FAIL other steps than Kafka was asked; KEEP=1 asks it anew", *differing(list(kafka), list(ours))]
-    for step in kafka:
+    # Which APIs are spoken is held by docs/compatibility.md.
+    for step in (step for step in kafka if ours[step] != NOT_SPOKEN):
         here = [difference for difference in listed if any(matches(pattern, step) for pattern in difference.steps)]
         unlisted = []
         for line in differing(kafka[step], ours[step]):

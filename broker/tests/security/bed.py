@@ -23,7 +23,7 @@ WORK = pathlib.Path(tempfile.mkdtemp(prefix="security-"))
 atexit.register(shutil.rmtree, WORK)
 SECRET = "pl4nted-secret"
 PROTOCOLS = ("PLAINTEXT", None, "SSL", "SASL_PLAINTEXT", "SASL_SSL")
-PORTS = itertools.count(12000 + os.getpid() % 20 * 300, 6)
+PORTS = itertools.count(int(os.environ.get("FIRST_PORT", 12000 + os.getpid() % 20 * 300)), 6)
 
 
 def openssl(*words, given=None):
@@ -133,7 +133,7 @@ class Node:
             self.broker.set_up()
         else:
             self.broker = brokers.Corelane(WORK, port, BINARY)
-            lines += f"log.dirs={self.broker.data}\nadmin.listener=127.0.0.1:{port + 5}\ncores=2\nstorage.volatile=true\nlog.level=debug\n"
+            lines += f"log.dirs={self.broker.data}\nadmin.listener=127.0.0.1:{port + 5}\ncores={more.get('cores', 2)}\nstorage.volatile=true\nlog.level=debug\n"
             self.options = ["--config", file(f"{port}.properties", lines)]
             self.broker.command = lambda: [BINARY, *self.options]
 
@@ -168,3 +168,13 @@ class Case(unittest.TestCase):
     def started(self, settings):
         self.addCleanup((node := Node(settings)).end)
         return node.start()
+
+    def three(self, settings, of_last):
+        ports = [free_port() for _ in range(3)]
+        shared = {"cluster": ",".join(f"127.0.0.1:{port + 4}" for port in ports), "cluster.secret.file": file("secret", SECRET * 2)}
+        shared |= {"inter.broker.listener.name": "SASL_SSL", "min.insync.replicas": 2, **settings}
+        nodes = [Node(shared | own, port) for port, own in zip(ports, ({}, {}, of_last))]
+        for node in nodes:
+            self.addCleanup(node.end)
+            node.broker.spawn()
+        return nodes

@@ -6,7 +6,7 @@ import ssl
 import struct
 import time
 
-from bed import CA, OWN, PASSWORD, SECRET, SIGNER, TRUSTED, WORK, Case, Node, certificate, command, eventually, file, free_port, openssl
+from bed import CA, OWN, PASSWORD, SECRET, SIGNER, TRUSTED, WORK, Case, Node, certificate, command, eventually, file, openssl
 from confluent_kafka import admin
 from talk import Talk, request, text
 
@@ -97,16 +97,6 @@ class Tls(Case):
 
 
 class Nodes(Case):
-    def three(self, settings, of_last):
-        ports = [free_port() for _ in range(3)]
-        shared = {"cluster": ",".join(f"127.0.0.1:{port + 4}" for port in ports), "cluster.secret.file": file("secret", SECRET * 2)}
-        shared |= {"inter.broker.listener.name": "SASL_SSL", "min.insync.replicas": 2, **settings}
-        nodes = [Node(shared | own, port) for port, own in zip(ports, ({}, {}, of_last))]
-        for node in nodes:
-            self.addCleanup(node.end)
-            node.broker.spawn()
-        return nodes
-
     def test_nodes_replicate_records_and_users_within_mutual_tls(self):
         nodes = self.three({"listener.name.sasl_ssl.ssl.client.auth": "required"}, {})
         nodes[0].do("cluster", "wait")

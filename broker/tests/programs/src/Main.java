@@ -16,6 +16,8 @@ public final class Main {
                 case "tools" -> new Tools(cluster).run();
                 case "transactions" -> new Transactions(cluster).run();
                 case "exactly-once" -> new Streams(cluster).runExactlyOnce();
+                case "acls" -> new Acls(cluster).run();
+                case "rights" -> new Rights(cluster).run();
                 case "connect" -> new Connect(cluster).run();
                 case "streams" -> new Streams(cluster).run();
                 case "mirror" -> new Mirror(new Cluster(told("source")), cluster).run();
