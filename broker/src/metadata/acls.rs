@@ -128,7 +128,7 @@ impl Acls {
     pub fn writes_some_topic<'a>(&'a self, session: &'a Session) -> impl Iterator<Item = bool> {
         let may_write = |name: &str| self.rights(session, Resource::Topic, name).has(Access::Write);
         let own = session.principal.user().into_iter().flat_map(|user| self.of_user(user));
-        let named = own.flat_map(Patterns::values).flat_map(|rules| rules.first());
+        let named = own.flat_map(Patterns::values).filter_map(|rules| rules.first());
         // No topic has a 0 in its name, so it stands for those of which nothing more is said.
         std::iter::once(may_write("\0")).chain(named.map(move |Rule { acl, .. }| {
             match (acl.resource, acl.pattern) {

@@ -386,7 +386,7 @@ pub async fn describe(
     .await;
     let error_code = ErrorCode::GroupAuthorizationFailed.code();
     paced::each(denied, |group_id| {
-        groups.push(DescribedGroup { error_code, group_id, ..Default::default() })
+        groups.push(DescribedGroup { error_code, group_id, ..Default::default() });
     })
     .await;
     answer_long(context, request, DescribeGroupsResponse { groups, ..Default::default() }).await
@@ -481,7 +481,7 @@ pub async fn delete(
             Ok(Reply::DeleteGroups(results)) => {
                 if results.iter().all(|result| result.error_code == 0) {
                     context.shard.with_view(&request.session, |view| {
-                        view.note_deletion("deleted", (Resource::Group, &group))
+                        view.note_deletion("deleted", (Resource::Group, &group));
                     });
                 }
                 results

@@ -113,7 +113,7 @@ async fn delete(
     let codes = codes?;
     if codes.contains(&ErrorCode::None) {
         context.shard.with_view(&request.session, |view| {
-            view.note_deletion("deleted positions", (Resource::Group, group))
+            view.note_deletion("deleted positions", (Resource::Group, group));
         });
     }
     for ((_, told), code) in part.into_iter().zip(codes) {
