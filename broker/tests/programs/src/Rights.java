@@ -31,7 +31,7 @@ final class Rights {
         new TreeMap<>(Map.of("TOPIC", "t-", "GROUP", "g-", "TRANSACTIONAL_ID", "x-", "CLUSTER", "kafka-cluster"));
     private static final String PASSES = "passes";
 
-    private record Line(String name, ApiKeys api, int[] versions, List<String> needs, String request, String shown) {}
+    private record Line(String name, ApiKeys api, int[] versions, List<String> needs, String request, String shown, String only) {}
 
     private final Cluster cluster;
     private final Talk ann = new Talk();
@@ -55,7 +55,7 @@ final class Rights {
         }
         prepare();
         List<Line> asked = lines.stream().filter(line -> line.versions.length > 0).toList();
-        checkNeeds(asked, faults);
+        checkNeeds(asked.stream().filter(line -> line.only == null || line.only.equals(Main.told("broker"))).toList(), faults);
         Map<Line, List<String>> said = new HashMap<>();
         survey(asked, said, ALLOW, List.of());
         survey(asked, said, DENY, NAMES.keySet().stream().map(type -> type + " ALL").toList());
@@ -80,7 +80,7 @@ final class Rights {
             versions = versions.filter(each -> each >= Integer.parseInt(range.group(1)) && each <= Integer.parseInt(range.group(2)));
         }
         List<String> needs = parts.get(1).isEmpty() ? List.of() : List.of(parts.get(1).split(", "));
-        return new Line(parts.get(0), api, versions.toArray(), needs, parts.get(2), more.getOrDefault("shows", ""));
+        return new Line(parts.get(0), api, versions.toArray(), needs, parts.get(2), more.getOrDefault("shows", ""), more.get("only"));
     }
 
     private boolean speaks(ApiKeys api) {
