@@ -10,7 +10,7 @@ use crate::config::broker_ids::BrokerIds;
 use crate::config::listener::{Addresses, Listener, ListenerId};
 use crate::ids::{NodeId, ShardId};
 use crate::limits::CUT_OFF_ANSWERS_FOR;
-use crate::metadata::image::{MetadataImage, Owner};
+use crate::metadata::image::{MetadataImage, Node, Owner};
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::view::AskedPartition;
 use crate::session::Session;
@@ -90,19 +90,26 @@ impl Brokers {
 
     /// All of them, and those of the other nodes that are live.
     pub fn all(&self, image: &MetadataImage) -> Vec<Broker> {
+        self.all_of(image, |node| !node.is_fenced)
+    }
+
+    /// All of them, and those of some other nodes.
+    pub fn all_of(&self, image: &MetadataImage, is_told: impl Fn(&Node) -> bool) -> Vec<Broker> {
         let mut all: Vec<Broker> =
             (0..self.ports.len() as u32).map(|shard| self.of_shard(image, ShardId(shard))).collect();
-        all.extend(image.nodes().filter(|node| node.id != image.local_node()).flat_map(|node| {
-            let brokers = if node.traits.is_direct { node.shards } else { 1 };
-            (0..brokers).filter_map(|shard| self.of_node(image, node.id, ShardId(shard)))
-        }));
+        all.extend(image.nodes().filter(|node| node.id != image.local_node() && is_told(node)).flat_map(
+            |node| {
+                let brokers = if node.traits.is_direct { node.shards } else { 1 };
+                (0..brokers).filter_map(|shard| self.of_node(image, node.id, ShardId(shard)))
+            },
+        ));
         all.sort_by_key(|broker| broker.id);
         all
     }
 
-    /// That for a shard of another node, if this is live and has the listener.
+    /// That for a shard of another node, if this has the listener.
     fn of_node(&self, image: &MetadataImage, id: NodeId, shard: ShardId) -> Option<Broker> {
-        let (node, ids) = (image.node(id).filter(|node| !node.is_fenced)?, image.broker_ids(id));
+        let (node, ids) = (image.node(id)?, image.broker_ids(id));
         let endpoint = node.endpoints.iter().find(|endpoint| endpoint.listener == self.listener)?;
         Some(Broker {
             id: ids.of(id, shard),

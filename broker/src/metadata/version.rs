@@ -6,7 +6,7 @@
 //! | 2 | seats and moves. A cluster whose metadata name no version has it |
 //! | 3 | [`Traits`]: nodes that only vote, or whose shards are brokers; voters by hand |
 //! | 4 | users with passwords. A lone node takes it with its first user |
-//! | 5 | ACLs. A lone node takes it with its first ACL |
+//! | 5 | ACLs, transactions. A lone node takes it with its first ACL |
 
 use super::image::{MetadataImage, Node};
 use super::records::Record;

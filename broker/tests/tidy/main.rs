@@ -307,7 +307,7 @@ fn every_log_line_at_warn_or_above_has_fields_and_is_explained() {
 }
 
 /// Lines of the data plane that need no pace, by what bounds them.
-const LINES_BOUNDED_OTHERWISE: [&str; 20] = [
+const LINES_BOUNDED_OTHERWISE: [&str; 22] = [
     // The pace itself, one a second.
     "lines that clients caused were left out",
     // Once, or with a pause of its own.
@@ -319,6 +319,8 @@ const LINES_BOUNDED_OTHERWISE: [&str; 20] = [
     "records not deleted",
     // With each time that a partition's groups are loaded, or written once more.
     "groups not loaded: their consumers cannot work",
+    "transactions not loaded: their producers cannot work",
+    "transactions are loaded from a damaged log: some may hang, or end in part",
     "groups loaded",
     "groups brought home",
     "groups that belong to another partition stay here too",

@@ -12,7 +12,7 @@ producer.init_transactions()
 consumer = Consumer(common | {"group.id": f"copier-{index}", "enable.auto.commit": False, "auto.offset.reset": "earliest"})
 consumer.assign([TopicPartition("in", index)])
 while True:
-    records = [each for each in consumer.consume(10, 0.05) if not each.error()]
+    records = [each for each in consumer.consume(10, 0.05) if not each.error() or print(each.error(), file=sys.stderr)]
     while records:
         producer.begin_transaction()
         for each in records:

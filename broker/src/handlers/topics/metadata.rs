@@ -21,6 +21,7 @@ use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition::Partition;
 use crate::metadata::view::{Denied, Operation, Resource, TopicRef, View};
 use crate::session::Session;
+use crate::session::Software;
 use crate::shard::PartitionId;
 use crate::shard::budgets::memory::Held;
 
@@ -32,6 +33,7 @@ pub async fn handle(
 ) -> Result<Response, Refusal> {
     context.check_in_touch(&request.peer)?;
     let version = request.header.api_version;
+    let names_topics = body.topics.as_ref().is_some_and(|topics| !topics.is_empty());
     let mut asked = body.topics.filter(|topics| version > 0 || !topics.is_empty());
     if (10..12).contains(&version)
         && asked.iter().flatten().any(|topic| topic.name.is_none() || !topic.topic_id.is_zero())
@@ -75,8 +77,16 @@ pub async fn handle(
         }
     };
     let image = context.shard.image();
+    // librdkafka since 2.10 waits for ever with the positions of a transaction when their coordinator has left this list (its issue 5511).
+    let keeps_fenced = request.session.software == Software::Librdkafka
+        && names_topics
+        && image.transactions_topic().is_some();
     let mut answered = MetadataResponse {
-        brokers: brokers.all(&image).into_iter().map(advertised).collect(),
+        brokers: brokers
+            .all_of(&image, |node| keeps_fenced || !node.is_fenced)
+            .into_iter()
+            .map(advertised)
+            .collect(),
         cluster_id: Some(image.cluster_id().clone()),
         controller_id: context.controller(&image),
         topics,

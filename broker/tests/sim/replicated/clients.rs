@@ -101,9 +101,10 @@ pub(super) async fn run(shared: Shared) {
     let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.holders as i16);
     admin.create_surely(TOPIC, (count, factor), admin.plain_configs()).await;
     table::make(&shared, factor).await;
-    if shared.seed.is_multiple_of(2) {
-        reactor::spawn(reactor::Priority::Latency, "copiers", copiers::run(shared.clone())).detach();
-    }
+    let copiers = shared
+        .seed
+        .is_multiple_of(2)
+        .then(|| reactor::spawn(reactor::Priority::Latency, "copiers", copiers::run(shared.clone())));
     let mut all: Vec<LocalBoxFuture<'static, ()>> =
         vec![Box::pin(admin.administer()), Box::pin(Routed::new(&shared, 0, "group").commit())];
     all.push(Box::pin(super::operator::move_partitions(shared.clone())));
@@ -124,6 +125,7 @@ pub(super) async fn run(shared: Shared) {
     join_all(all.into_iter().map(|client| reactor::spawn(reactor::Priority::Latency, "client", client)))
         .await;
     shared.ledger.borrow_mut().clients = 0;
+    join_all(copiers).await;
 }
 
 /// Reads and judges every partition.
