@@ -233,7 +233,10 @@ impl Copier {
             self.write(place).await?;
         }
         self.between().await?;
-        self.end(!self.one_in(3)).await
+        // Who asks again would make good a decision that was lost.
+        let patience =
+            Duration::from_millis(if self.one_in(2) { self.group.random.range(1..300) } else { 1_000_000 });
+        reactor::timeout(patience, self.end(!self.one_in(3))).await.unwrap_or(Err(End::Died))
     }
 
     async fn end(&mut self, committed: bool) -> Result<(), End> {
