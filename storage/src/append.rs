@@ -290,7 +290,7 @@ fn judge(
             ProducerCheck::Ok
         }
         // It is not remembered.
-        ProducerCheck::NoRoom if attributes.is_control() => ProducerCheck::Ok,
+        ProducerCheck::NoRoom if attributes.is_transactional() && !batch.has_sequence() => ProducerCheck::Ok,
         checked => checked,
     };
     let open =

@@ -429,11 +429,12 @@ impl LogCore {
         if let (Some(role), Some(producer)) = (arriving.transactional, &arriving.producer) {
             self.note_transactional(producer, role);
         }
-        let is_marker = matches!(arriving.transactional, Some(Role::Marker(_)));
+        let is_of_coordinator =
+            |batch: &ProducerBatch| arriving.transactional.is_some() && !batch.has_sequence();
         match (&arriving.producer, self.high_watermark) {
             (None, _) => {}
             // No client would be charged for it.
-            (Some(producer), _) if is_marker && !self.producers.knows(producer.id) => {}
+            (Some(producer), _) if is_of_coordinator(producer) && !self.producers.knows(producer.id) => {}
             (Some(producer), None) => self.producers.record(producer, base_offset, arrival.now),
             (Some(producer), Some(_)) => self.producers.record_above(producer, base_offset, arrival.now),
         }

@@ -40,6 +40,16 @@ impl Origin {
         Self((u32::from(address) << PLACE_BITS | u32::from(name)) << PLACE_BITS)
     }
 
+    /// For another node. There the same client is somebody else as well, so he has a share for each node.
+    pub fn to_bits(self) -> u32 {
+        self.0
+    }
+
+    /// See [`Self::to_bits`].
+    pub fn from_bits(bits: u32) -> Self {
+        Self(bits % (1 << (KINDS * PLACE_BITS)))
+    }
+
     /// Numbers for the client's name at its address, and for the address. Two in a thousand have the same.
     pub fn client(self) -> (usize, usize) {
         (self.place(1), self.place(2))

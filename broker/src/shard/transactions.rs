@@ -35,6 +35,8 @@ pub struct Within {
     pub transactional_id: String,
     pub writer: Writer,
     pub protocol: Protocol,
+    /// Who is charged if nobody is yet ([`storage::Origin::to_bits`]).
+    pub origin: u32,
 }
 
 /// To a coordinator: are these partitions in the transaction? By the second protocol they are added.

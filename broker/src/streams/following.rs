@@ -120,7 +120,6 @@ impl Opened {
 
     /// Stages them; the offset behind them.
     async fn append(&self, bytes: Bytes) -> Result<Offset, StageError> {
-        let purpose = if self.replica.is_internal { Purpose::Coordination } else { Purpose::Data };
         let (mut batches, mut end, mut pace) = (Batches::new(bytes), None, Pace::every(1));
         for batch in batches.by_ref() {
             let batch = batch
@@ -130,6 +129,9 @@ impl Opened {
             if !self.holds() {
                 return Err(StageError::Fenced);
             }
+            // A transaction ends on a full disk too.
+            let is_own = self.replica.is_internal || batch.header.attributes.is_control();
+            let purpose = if is_own { Purpose::Coordination } else { Purpose::Data };
             let source = Source::Follower { base: Offset(batch.header.base_offset), epoch: self.by.2 };
             self.replica
                 .partition

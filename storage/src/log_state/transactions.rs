@@ -93,6 +93,11 @@ impl Transactions {
             .map(|(first, epoch)| OpenTransaction { first: Offset(*first), epoch: ProducerEpoch(*epoch) })
     }
 
+    pub(crate) fn next_open(&self, after: Option<ProducerId>) -> Option<ProducerId> {
+        let from = after.map_or(Some(0), |id| id.0.checked_add(1))?;
+        self.open.range(from..).next().map(|(id, _)| ProducerId(*id))
+    }
+
     fn begin(&mut self, producer: i64, (first, epoch): (i64, i16)) {
         self.open.entry(producer).or_insert_with(|| {
             self.firsts.insert(first);

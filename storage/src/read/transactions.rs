@@ -35,6 +35,12 @@ impl Log {
         self.cell.core.borrow().transactions.as_ref()?.open(id)
     }
 
+    /// The next producer that has one, by id.
+    pub fn next_open_transaction(&self, after: Option<ProducerId>) -> Option<(ProducerId, OpenTransaction)> {
+        let id = self.cell.core.borrow().transactions.as_ref()?.next_open(after)?;
+        Some((id, self.open_transaction(id)?))
+    }
+
     /// Whether it has ever had one. Then a [cut](Self::truncate) below the high watermark does not give its state as it was there.
     pub fn has_had_transactions(&self) -> bool {
         self.cell.core.borrow().transactions.is_some()
@@ -51,7 +57,12 @@ impl Log {
         let (cleaned, stable) = (|| self.cell.core.borrow().cleaned_up_to(), self.last_stable_offset());
         loop {
             let before = cleaned();
-            let Aborted { all, up_to } = self.aborted(from..stable, count).await?;
+            let Aborted { mut all, up_to } = self.aborted(from..stable, count).await?;
+            // kafkajs takes them for sorted so.
+            all.sort_unstable_by_key(|one| one.first);
+            let told = all.partition_point(|one| one.first <= from.0) + count;
+            let up_to = all.get(told).map_or(up_to, |next| next.first.min(up_to));
+            all.truncate(told);
             let read = crate::read::reader::read(self, from, max_bytes, Offset(up_to)).await?;
             // Else markers of some may be gone by now.
             if cleaned() == before {

@@ -67,15 +67,22 @@ pub(crate) async fn unlink_doomed(inner: &StoreInner, cell: &LogCell) {
 pub(crate) async fn read(dir: &Path, filed: Filed) -> Result<Vec<EndedTransaction>, StorageError> {
     let (path, length) =
         (path(dir, filed.number), (filed.count as usize).min(ABORTED_A_FILE_MAX) * ENTRY_BYTES);
-    let file =
-        File::open(&path, &OpenOptions::new().read(true)).await.map_err(StorageError::io("open", &path))?;
+    let lost = || {
+        StorageError::corrupt(
+            &path,
+            format!(
+                "it is not known which transactions were aborted from offset {} to {}",
+                filed.first, filed.below
+            ),
+        )
+    };
+    let file = match File::open(&path, &OpenOptions::new().read(true)).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(lost()),
+        opened => opened.map_err(StorageError::io("open", &path))?,
+    };
     let (read, bytes) = file.read_at(BytesMut::with_capacity(length), length, 0).await;
     if read.map_err(StorageError::io("read", &path))? != length || crc32c::crc32c(&bytes) != filed.crc {
-        let lost = format!(
-            "it is not known which transactions were aborted from offset {} to {}",
-            filed.first, filed.below
-        );
-        return Err(StorageError::corrupt(path, lost));
+        return Err(lost());
     }
     let entry = |mut one: &[u8]| EndedTransaction {
         producer: one.get_i64(),

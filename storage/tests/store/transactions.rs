@@ -70,7 +70,7 @@ async fn found(log: &Log, max_bytes: usize) -> (i64, Vec<i64>) {
     while next < log.last_stable_offset().0 {
         let ((read, mut listed), mut aborting) =
             (log.read_committed(Offset(next), max_bytes).await.unwrap(), BTreeSet::new());
-        assert!(!read.is_empty());
+        assert!(!read.is_empty() && listed.is_sorted_by_key(|one| one.first) && log.producer_count() == 0);
         for header in
             Batches::new(read.into_bytes().await.unwrap()).map_while(Result::ok).map(|batch| batch.header)
         {

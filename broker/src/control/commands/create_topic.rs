@@ -207,6 +207,10 @@ fn new_overrides(rules: &Rules<'_>, topic: &CreateTopic) -> Result<Overrides, Re
         for (name, value) in [("cleanup.policy", "compact"), ("compression.type", "producer")] {
             overrides.insert(name.to_owned(), value.to_owned());
         }
+        if topic.name == topic_name::TRANSACTIONS_TOPIC {
+            // A decision that is lost tears transactions in topics that have never allowed a loss.
+            overrides.insert("unclean.leader.election.enable".to_owned(), "false".to_owned());
+        }
         let bytes = rules.config.group.offsets_topic_segment_bytes;
         overrides.insert("segment.bytes".to_owned(), bytes.to_string());
     }

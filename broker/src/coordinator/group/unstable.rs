@@ -110,7 +110,12 @@ impl<T> GroupCoordinator<T> {
             }
             Err(code) => return Err(code),
         }
-        if !self.fx.members.memory().lets_grow(caller.origin, pending_bytes(request)) {
+        if !self
+            .fx
+            .members
+            .memory()
+            .lets_grow(caller.origin, if self.has_kept_room(request) { 0 } else { pending_bytes(request) })
+        {
             return Err(ErrorCode::InvalidCommitOffsetSize);
         }
         let group = request.group_id.detached();
@@ -125,6 +130,20 @@ impl<T> GroupCoordinator<T> {
         }
         self.drop_if_void(&group);
         Ok((response, records))
+    }
+
+    /// What a group has is never refused: each of its positions may be held once, whatever memory is left.
+    fn has_kept_room(&self, request: &OffsetCommitRequest) -> bool {
+        request.topics.iter().all(|topic| {
+            topic.partitions.iter().all(|one| {
+                let key = OffsetKey {
+                    group: request.group_id.clone(),
+                    topic: topic.name.clone(),
+                    partition: one.partition_index,
+                };
+                self.offsets.charge(&key).is_some() && !self.unstable.counts.contains_key(&key)
+            })
+        })
     }
 
     /// The log that is read has these of a transaction that is open.

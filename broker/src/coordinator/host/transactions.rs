@@ -105,7 +105,7 @@ impl GroupHost {
                 reactor::give_way().await;
             }
             host.check_load(load)?;
-            let marked = partition.marked(partition.stage_marker(&marker, sure_of).await).await;
+            let marked = partition.mark(&marker, sure_of).await;
             while marked == Marked::Committed && held()? > 0 {
                 host.coordinator.borrow_mut().release(producer, POSITIONS_STEP);
                 reactor::give_way().await;

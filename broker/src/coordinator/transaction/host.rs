@@ -303,8 +303,7 @@ impl TransactionHost {
         };
         let holds_little = memory.held_by_address(origin) + more <= limit / 16;
         let spared = if holds_little { memory.held_by_address(Origin::UNKNOWN) } else { 0 };
-        let is_inherited = origin == Origin::UNKNOWN && memory.used() + more <= 4 * limit;
-        if more == 0 || is_inherited || memory.allow(origin, more, open + spared) {
+        if more == 0 || memory.allow(origin, more, open + spared) {
             return Ok(origin);
         }
         if self.shared.shard.log_pace.allows() {

@@ -10,7 +10,7 @@ pub const ID_BYTES: usize = 352;
 pub const TOPIC_BYTES: usize = 192;
 /// That of a partition.
 pub const PARTITION_BYTES: usize = 24;
-/// Memory of one transaction, which is written whole at each change: 20,000 partitions, or 2,000 topics. More is `POLICY_VIOLATION`.
+/// Memory of one transaction, which is written whole at each change: 20,000 partitions, or 1,000 topics. More is `POLICY_VIOLATION`.
 pub const TRANSACTION_BYTES_MAX: usize = 512 << 10;
 /// Ids that are looked at in one go.
 pub const IDS_STEP: usize = 200;
@@ -20,6 +20,8 @@ pub const PARKED_MAX: Duration = Duration::from_millis(500);
 pub const ADMITTED_WITHIN: Duration = Duration::from_secs(1);
 /// Transactions of a shard whose markers are on their way at a time.
 pub const ENDING_MAX: u64 = 1_024;
+/// Markers of one transaction that a leader waits for at a time.
+pub const MARKERS_AT_ONCE: usize = 128;
 /// The first and the longest pause before markers are sent again.
 pub const MARKED_AGAIN_AFTER: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 /// Who waits for a marker looks so often whether another leads by now.

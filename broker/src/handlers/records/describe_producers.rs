@@ -7,7 +7,7 @@ use std::rc::Rc;
 use futures_util::future::join_all;
 use reactor::Pace;
 use storage::producer_state::ActiveProducer;
-use storage::types::ProducerId;
+use storage::types::{ProducerId, Sequence, Timestamp};
 use wire::kafka::ErrorCode;
 use wire::kafka::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicRequest,
@@ -119,9 +119,23 @@ async fn producers_of(partition: &Partition) -> Vec<ProducerState> {
     loop {
         let next = partition.log.producers_behind(all.last().map(|last| ProducerId(last.producer_id)));
         if next.is_empty() {
-            return all;
+            break;
         }
         all.extend(next.into_iter().map(told));
         reactor::give_way().await;
     }
+    // Who has only positions there is not remembered beyond his transaction.
+    let mut after = None;
+    while let Some((id, open)) = partition.log.next_open_transaction(after) {
+        let producer = ActiveProducer {
+            id,
+            epoch: open.epoch,
+            last_sequence: Sequence::NONE,
+            last_timestamp: Timestamp::NONE,
+        };
+        all.extend((!partition.log.knows_producer(id)).then(|| told(producer)));
+        after = Some(id);
+        reactor::give_way().await;
+    }
+    all
 }

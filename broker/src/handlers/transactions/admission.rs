@@ -68,6 +68,7 @@ impl Admitted {
         let Some(writer) = writer else { return Self::default() };
         let asked = by_shard.into_iter().map(|(shard, partitions)| async move {
             let within = Within {
+                origin: request.origin(context).to_bits(),
                 transactional_id: id.to_owned(),
                 writer,
                 protocol: Protocol::of(version, SECOND_FROM),
@@ -154,6 +155,7 @@ pub(super) async fn decide(
         Protocol::First => Ask::Verify(within.writer, wanted),
         Protocol::Second => Ask::Add(within.writer, wanted, Protocol::Second),
     };
-    let decided = reactor::timeout(ADMITTED_WITHIN, host.ask(&id, &ask, Origin::UNKNOWN)).await;
+    let decided =
+        reactor::timeout(ADMITTED_WITHIN, host.ask(&id, &ask, Origin::from_bits(within.origin))).await;
     decided.unwrap_or(Err(ErrorCode::CoordinatorNotAvailable)).map(|(_, stamp)| stamp)
 }

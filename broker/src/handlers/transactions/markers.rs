@@ -14,7 +14,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 use super::calls::{Leader, call, leader_of};
 use crate::coordinator::transaction::hosts::Decided;
 use crate::coordinator::transaction::limits::{
-    ENDING_LOGGED_AFTER, ENDING_MAX, LEADER_LOOKED_AT_EVERY, MARKED_AGAIN_AFTER,
+    ENDING_LOGGED_AFTER, ENDING_MAX, LEADER_LOOKED_AT_EVERY, MARKED_AGAIN_AFTER, MARKERS_AT_ONCE,
 };
 use crate::handlers::{Context, paced};
 use crate::metadata::image::MetadataImage;
@@ -44,25 +44,21 @@ pub async fn send_all(context: Rc<Context>) {
     }
 }
 
-/// On their leader: stages all, then waits for them.
+/// On their leader, many in one commit.
 pub(super) async fn write(owner: &Context, Mark { marker, partitions }: Mark) -> Vec<Marked> {
     let of_groups = owner.shard.image().offsets_topic().map(|topic| topic.id);
-    let (mut outcomes, mut staged, mut hosted) = (vec![ELSEWHERE; partitions.len()], Vec::new(), Vec::new());
-    for (place, (topic, index, sure_of)) in partitions.into_iter().enumerate() {
-        if Some(Uuid(topic)) == of_groups {
-            hosted.extend(
-                owner.groups.get(index).map(|host| async move { (place, host.mark(marker, sure_of).await) }),
-            );
-        } else if let Some(partition) = owner.shard.partition(PartitionId { topic: Uuid(topic), index }) {
-            staged.push((place, partition.stage_marker(&marker, sure_of).await, partition));
-        }
-        reactor::give_way().await;
-    }
-    for (place, marked) in join_all(hosted).await {
-        outcomes[place] = marked;
-    }
-    for (place, staged, partition) in staged {
-        outcomes[place] = partition.marked(staged).await;
+    let mark = |&(topic, index, sure_of)| async move {
+        Some(if Some(Uuid(topic)) == of_groups {
+            Box::pin(owner.groups.get(index)?.mark(marker, sure_of)).await
+        } else {
+            owner.shard.partition(PartitionId { topic: Uuid(topic), index })?.mark(&marker, sure_of).await
+        })
+    };
+    let mut outcomes = Vec::with_capacity(partitions.len());
+    for some in partitions.chunks(MARKERS_AT_ONCE) {
+        outcomes.extend(
+            join_all(some.iter().map(mark)).await.into_iter().map(|marked| marked.unwrap_or(ELSEWHERE)),
+        );
         reactor::give_way().await;
     }
     outcomes

@@ -39,6 +39,7 @@ pub async fn handle(
         ..
     } = body;
     let within = check_id(context, request, &transactional_id, Access::Write).map(|()| Within {
+        origin: request.origin(context).to_bits(),
         transactional_id: transactional_id.to_string(),
         writer: Writer { id: body.producer_id, epoch: body.producer_epoch },
         protocol: Protocol::of(request.header.api_version, SECOND_FROM),

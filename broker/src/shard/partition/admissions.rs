@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use reactor::planted::{Planted, planted};
-use storage::types::ProducerId;
+use storage::types::{Offset, ProducerId};
 use storage::{Origin, Purpose, StageError, Weight};
 use wire::kafka::marker::Outcome;
 use wire::kafka::record_batch::{BatchError, BatchHeader};
@@ -71,33 +71,42 @@ impl Partition {
         }
     }
 
-    /// Stages a marker, if that is so.
-    pub async fn stage_marker(&self, marker: &Marker, sure_of: Option<Seen>) -> Result<Appended, Marked> {
-        self.check_marker(marker, sure_of)?;
+    /// Writes a marker, if that is so, and waits until it is committed. None is written where nothing is open: markers go onto a full disk,
+    /// so there must not be more of them than batches.
+    pub async fn mark(&self, marker: &Marker, sure_of: Option<Seen>) -> Marked {
+        if let Err(unsure) = self.check_marker(marker, sure_of) {
+            return unsure;
+        }
         let Marker { writer, commits, coordinator_epoch, stamp } = *marker;
-        let batch = Outcome::from_wire(commits).marker(
-            (writer.id, writer.epoch),
-            coordinator_epoch,
-            self.log.ages().to_date().0,
-        );
-        let appended = self.append_own(batch, || self.check_marker(marker, sure_of).is_ok()).await;
-        if matches!(appended, Ok(_) | Err(AppendError::Stage(StageError::InvalidProducerEpoch { .. }))) {
+        let close = || {
             self.change_admission(writer, |admission| {
                 (admission.marked, admission.admitted) = (admission.marked.max(stamp), None)
-            });
-        }
-        appended.map_err(|error| Marked::Failed(error.code().code()))
+            })
+        };
+        let marked = async {
+            if self.seen(writer).first_offset.is_none() {
+                close();
+                return self.stands().await;
+            }
+            let batch = Outcome::from_wire(commits).marker(
+                (writer.id, writer.epoch),
+                coordinator_epoch,
+                self.log.ages().to_date().0,
+            );
+            let appended = self.append_own(batch, || self.check_marker(marker, sure_of).is_ok()).await?;
+            close();
+            self.acknowledged(appended).await
+        };
+        marked.await.map_or_else(|error| Marked::Failed(error.code().code()), |()| Marked::Committed)
     }
 
-    /// Waits for what becomes of that.
-    pub async fn marked(&self, staged: Result<Appended, Marked>) -> Marked {
-        match staged {
-            Ok(appended) => self
-                .acknowledged(appended)
-                .await
-                .map_or_else(|error| Marked::Failed(error.code().code()), |()| Marked::Committed),
-            Err(marked) => marked,
-        }
+    /// Waits until no leader can have less than this log has now, or more of an earlier time.
+    async fn stands(&self) -> Result<(), AppendError> {
+        let (epoch, end) = (self.leadership().epoch, self.log.end_offset());
+        self.check_settled().map_err(|_| AppendError::NotLeader)?;
+        self.log.flushed_above(Offset(end.0 - 1)).await.map_err(AppendError::Storage)?;
+        self.committed(end, epoch).await?;
+        if self.still_leads(epoch).await { Ok(()) } else { Err(AppendError::NotLeader) }
     }
 
     /// Stages a small batch that a coordinator has made, also on a full disk, if it `is_wanted` then.

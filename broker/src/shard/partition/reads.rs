@@ -253,6 +253,9 @@ impl Partition {
 async fn log_damage(log: Log, index: i32, offset: i64, cause: StorageError) {
     // Without descriptors nobody knows. It is said again while somebody asks for these records.
     let next = log.next_readable(Offset(offset)).await.ok();
+    // Then the records are sound, and the cause says how far it is not known whether they count.
+    let next = next
+        .filter(|_| cause.path().and_then(|path| path.extension()).is_none_or(|ending| ending != "txnindex"));
     let read_on = next.map(|next| format!("--partition {index} --from {next}"));
     tracing::error!(partition = %log.name(), offset, %cause, read_on, "read failed");
 }

@@ -13,6 +13,7 @@ from schema import Schemas
 # The APIs that the crate speaks.
 SPOKEN = {0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 26, 32, 33, 35, 36, 37, 42, 44, 60, 68, 75, 76}
 SPOKEN |= {29, 30, 31, 34, 43, 45, 46, 47, 50, 51, 55, 57, 61, 64, 65, 66, 74, 80, 81}
+SPOKEN |= {25, 27, 28}
 CLIENT_FRAME_MAX = 2500
 PROBE_FRAME_MAX = 12000
 
