@@ -17,6 +17,7 @@ macro_rules! for_each_api {
         $each!(alter_replica_log_dirs AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse);
         $each!(alter_user_scram_credentials AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse);
         $each!(api_versions ApiVersionsRequest ApiVersionsResponse);
+        $each!(consumer_group_describe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse);
         $each!(consumer_group_heartbeat ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse);
         $each!(create_acls CreateAclsRequest CreateAclsResponse);
         $each!(create_partitions CreatePartitionsRequest CreatePartitionsResponse);

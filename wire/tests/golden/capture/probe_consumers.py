@@ -1,0 +1,19 @@
+"""As probe.py, for ConsumerGroupDescribe. usage: probe_consumers.py CLIENTS_JAR PORT"""
+
+import sys
+import time
+
+from client import Connection
+from schema import Schemas
+
+NAME = "golden-probe-described"
+call = Connection(Schemas(sys.argv[1]), int(sys.argv[2])).call
+call("CreateTopics", 7, {"topics": [{"name": NAME, "numPartitions": 2, "replicationFactor": 1}], "timeoutMs": 5000})
+member = {"groupId": NAME, "memberId": "member", "instanceId": "instance", "rackId": "r1", "rebalanceTimeoutMs": 10000}
+for _ in range(60):
+    call("FindCoordinator", 4, {"coordinatorKeys": [NAME]})
+    if call("ConsumerGroupHeartbeat", 1, {**member, "subscribedTopicNames": [NAME], "topicPartitions": []})["ErrorCode"] == 0:
+        break
+    time.sleep(0.5)
+for version in (0, 1):
+    print(call("ConsumerGroupDescribe", version, {"groupIds": [NAME, "golden-none"], "includeAuthorizedOperations": version == 1}))
