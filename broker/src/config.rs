@@ -222,6 +222,10 @@ impl BrokerConfig {
             let reason = "must not be above group.max.session.timeout.ms";
             return Err(refusal(&settings, "group.min.session.timeout.ms", &value, reason));
         }
+        if let Err((name, reason)) = group.check_consumers() {
+            let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
+            return Err(refusal(&settings, name, settings.text(name).unwrap_or_default(), &reason));
+        }
         if !group.protocols.iter().any(|protocol| protocol == group::CLASSIC) {
             let reason = "the classic protocol cannot be left out";
             return Err(refusal(&settings, "group.coordinator.rebalance.protocols", "", reason));

@@ -386,8 +386,8 @@ fn partitions_of(consumer: &BaseConsumer) -> BTreeSet<i32> {
 
 /// What is missing must not look like a broker that is slow.
 #[test]
-fn what_is_not_built_is_refused_at_once_and_by_name() {
-    let broker = Broker::spawn(&[]);
+fn a_protocol_that_is_switched_off_is_refused_at_once_and_by_name() {
+    let broker = Broker::spawn(&["group.coordinator.rebalance.protocols=classic"]);
     let began = Instant::now();
     let settings = [("group.protocol", "consumer"), ("group.id", "a-group"), ("client.id", "asks-too-much")];
     let consumer: BaseConsumer = client_config(broker.bootstrap(), &settings).create().unwrap();
@@ -399,5 +399,5 @@ fn what_is_not_built_is_refused_at_once_and_by_name() {
         assert!(began.elapsed() < PATIENCE, "silence");
     };
     assert!(began.elapsed() < Duration::from_secs(5), "{refused} after {:?}", began.elapsed());
-    broker.await_said("client asked for group.protocol=consumer, not supported yet");
+    broker.await_said("leaves out the consumer protocol");
 }

@@ -67,8 +67,8 @@ what to look at when changing: [operations.md](operations.md#two-ways-to-listen)
 ";
 
 const GROUPS_FOOT: &str = "
-These are of the newer group protocols, which are not built. They are checked, kept and told; on a classic group they have no
-effect, as in Kafka.
+`consumer.*` hold for groups of the [consumer protocol](groups.md). Share and streams groups are not built: theirs are checked, kept
+and told. None has an effect on a classic group, as in Kafka.
 ";
 
 /// The page.

@@ -1,7 +1,7 @@
-//! The settings of one group (KIP-848, KIP-932, KIP-1071), within the ranges that a Kafka has on which nobody has set others.
+//! The settings of one group (KIP-848, KIP-932, KIP-1071).
 //!
-//! All are of the newer group protocols, which are not built. They are checked, kept and told, and do to a classic group what they do
-//! to it in Kafka: nothing.
+//! Those of consumer groups have their defaults and ranges from the broker's `group.consumer.*`. Share and streams groups are not built:
+//! theirs are checked by Kafka's default ranges, kept and told. None does anything to a classic group.
 
 use crate::config::definition::{Check, Definition, Invalid, Kind, Scope};
 
@@ -10,12 +10,12 @@ const OFFSET_RESET: &str = "share.auto.offset.reset";
 /// The table.
 #[rustfmt::skip]
 pub static GROUP_CONFIG: &[Definition] = &[
-    of_group("consumer.session.timeout.ms", Kind::Int, "45000", Check::Between(45_000, 60_000),
-        "How long a member may be silent."),
-    of_group("consumer.heartbeat.interval.ms", Kind::Int, "5000", Check::Between(5_000, 15_000),
-        "How often members are told to speak."),
-    of_group("consumer.assignment.interval.ms", Kind::Int, "1000", Check::Between(0, 15_000),
-        "The shortest time between two assignments."),
+    of_group("consumer.session.timeout.ms", Kind::Int, "45000", Check::AtLeast(1),
+        "How long a member may be silent. Default and range: group.consumer.*."),
+    of_group("consumer.heartbeat.interval.ms", Kind::Int, "5000", Check::AtLeast(1),
+        "How often members are told to speak. Default and range: group.consumer.*."),
+    of_group("consumer.assignment.interval.ms", Kind::Int, "1000", Check::AtLeast(0),
+        "The shortest time between two assignments. Default and range: group.consumer.*."),
     of_group("share.session.timeout.ms", Kind::Int, "45000", Check::Between(45_000, 60_000),
         "How long a member may be silent."),
     of_group("share.heartbeat.interval.ms", Kind::Int, "5000", Check::Between(5_000, 15_000),

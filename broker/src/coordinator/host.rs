@@ -9,6 +9,7 @@
 //!
 //! What the log has of groups whose home is another partition is set apart until it is brought there ([`crate::coordinator::group::strays`]).
 
+mod consumer_jobs;
 mod shortening;
 mod transactions;
 
@@ -330,6 +331,9 @@ impl GroupHost {
             let appends = outputs.appends.into_iter().map(|append| Work::Append(append, promise.take()));
             self.work.borrow_mut().extend(appends);
             self.work_added.notify_all();
+        }
+        for job in outputs.jobs {
+            reactor::spawn(Priority::Background, "group-job", self.clone().do_job(job)).detach();
         }
         for wanted in outputs.rooms {
             reactor::spawn(Priority::Latency, "group-room", self.clone().give_room(wanted)).detach();

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use storage::fair_turns::FairTurns;
 use wire::kafka::{ErrorCode, Uuid};
 
+use super::group::consumer::Catalog;
 use super::group::strays::{Added, Place, Settling};
 use super::host::GroupHost;
+use super::jobs::Jobs;
 use super::{GroupMemory, GroupPolicy, Record, TopicsNow, limits};
 use crate::metadata::image::MetadataImage;
 use crate::shard::partition::Partition;
@@ -20,6 +22,7 @@ pub struct Shared {
     pub(super) policy: GroupPolicy,
     pub(super) memory: Rc<GroupMemory>,
     pub(super) settling: Settling,
+    pub(super) jobs: Jobs,
     /// What those who send much may have on its way to the disk ([`GroupHost::turn`]).
     pub(super) heavy: Rc<FairTurns>,
     /// Which knows the topics.
@@ -29,6 +32,10 @@ pub struct Shared {
 impl TopicsNow for Shard {
     fn has(&self, name: &str, id: &Uuid) -> bool {
         self.has_topic(name, id)
+    }
+
+    fn catalog(&self) -> Arc<dyn Catalog> {
+        self.image()
     }
 }
 
@@ -40,6 +47,7 @@ impl Shared {
             policy,
             memory: GroupMemory::new(bytes_max),
             settling: Settling::new(shards),
+            jobs: Jobs::new(),
             heavy: FairTurns::new(limits::HEAVY_POSITIONS_BYTES),
             shard,
         })
@@ -91,6 +99,11 @@ impl GroupHosts {
     /// Groups of all hosts.
     pub fn group_count(&self) -> usize {
         self.hosts.borrow().values().map(|host| host.group_count()).sum()
+    }
+
+    /// Where their long work is done.
+    pub fn jobs(&self) -> &Jobs {
+        &self.shared.jobs
     }
 
     /// Memory of all hosts.

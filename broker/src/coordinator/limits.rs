@@ -110,3 +110,65 @@ pub const BATCH_OUTPUT_BYTES_MAX: usize = 64 << 20;
 
 /// A new member that waits in `JoinGroup` is taken for dead after this long; it is expected to retry. Kafka's constant.
 pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
+
+// ---- consumer groups (KIP-848) ----
+
+/// Topics that one member may name; their bytes are bounded by [`SUBSCRIPTIONS_BYTES_MAX`].
+pub const NAMED_TOPICS_MAX: usize = 10_000;
+
+/// Partitions that a member may claim beyond those that it was given. A longer list is not read.
+pub const FOREIGN_PARTITIONS_MAX: usize = 1_000;
+
+/// Bytes of all that a classic member of a consumer group says, and what its lists may take when they are read.
+pub const CLASSIC_TERMS_BYTES_MAX: usize = 256 << 10;
+/// See [`CLASSIC_TERMS_BYTES_MAX`].
+pub const CLASSIC_LISTS_BYTES_MAX: usize = 512 << 10;
+
+/// A group of more classic members stays a consumer group: its record would not share a batch with its tombstones.
+pub const DOWNGRADED_MEMBERS_MAX: usize = 500;
+
+/// Memory of a group's changes and answers that wait for the log, from which members are told to come back.
+pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
+
+/// What the log has refused is offered again after this long.
+pub const WRITE_AGAIN_MS: i64 = 500;
+
+/// A member that waits for targets or for others is told to ask again after this long.
+pub const HEARTBEAT_SOON_MS: i32 = 500;
+
+/// Work of a plan that is done within a heartbeat, as a pace counts it: some hundred partitions.
+pub const PLAN_AT_ONCE_WORK: Knob = Knob::new("PLAN_AT_ONCE_WORK", 256 << 10, 1..4_000);
+
+/// Names in all different subscriptions of a group. With more it gets no new targets.
+pub const PLANNED_NAMES_MAX: usize = 500_000;
+
+/// Looks for a member with fewer partitions, after which `uniform` leaves it as even as it has become.
+pub const EVENING_LOOKS_MAX: usize = 20_000_000;
+
+/// Targets that come into force in one go.
+pub const TARGETS_A_STEP: Knob = Knob::new("TARGETS_A_STEP", 128, 1..3);
+
+/// A timer of a consumer group counts as so many of [`MEMBERS_A_STEP`].
+pub const TIMER_AS_MEMBERS: usize = 10;
+
+/// Different expressions in one group.
+pub const EXPRESSIONS_PER_GROUP_MAX: usize = 100;
+
+/// Bytes of an expression,
+pub const EXPRESSION_BYTES_MAX: usize = 8 << 10;
+/// its depth,
+pub const EXPRESSION_DEPTH_MAX: u32 = 50;
+/// and its bytes when it is compiled.
+pub const COMPILED_BYTES_MAX: usize = 512 << 10;
+
+/// Bytes of the names that one expression matches, with four more for each. They are one record.
+pub const MATCHED_BYTES_MAX: usize = 1_000_000;
+
+/// How long one expression is held against the topics before it is given up.
+pub const MATCH_MS_MAX: u64 = 2_000;
+
+/// And how long it is left alone afterwards. Kafka's constant.
+pub const MATCH_AGAIN_MS: i64 = 10_000;
+
+/// Calls that wait for a thread of expressions: one of each shard, and those whose clients have left.
+pub const EXPRESSION_CALLS_MAX: usize = 1_024;

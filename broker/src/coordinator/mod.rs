@@ -18,6 +18,7 @@
 //! snapshot  when coordinator.wants_snapshot(): remember the log's end as `start`; coordinator.snapshot_begins();
 //!           parts = coordinator.snapshot(after, max, unstaged) until `next` is None, each staged as soon as it is taken
 //!           and awaited, requests served in between; then move the log start to the `start` before; coordinator.snapshot_ends(its mark)
+//! job       in its turn: coordinator.planning(&job).run() → planned(…), or an expression on a side thread → matched(…)
 //! move      carry_out(coordinator.unload(ErrorCode::NotCoordinator))
 //! ```
 //! Promises: every token is answered exactly once; positions are answered and seen only when durable; what is in memory
@@ -26,6 +27,7 @@
 pub mod group;
 pub mod host;
 pub mod hosts;
+pub mod jobs;
 pub mod limits;
 mod load;
 pub mod producer_ids;

@@ -4,13 +4,12 @@
 //! kafkajs 2.2 and the Java client 4.3, and the sentence reaches the person wherever the client lets it through:
 //! * transactions: `CLUSTER_AUTHORIZATION_FAILED`, the only code that librdkafka takes for final when it looks for the
 //!   coordinator and that does not make Java hide the sentence;
-//! * the newer group protocols: `UNSUPPORTED_VERSION`, what a Kafka broker answers on which they are switched off.
+//! * share groups: `UNSUPPORTED_VERSION`, what a Kafka broker answers on which they are switched off.
 
 use std::rc::Rc;
 
 use tracing::info;
 use wire::kafka::ErrorCode;
-use wire::kafka::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use wire::kafka::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::response::{Response, answer};
@@ -22,8 +21,6 @@ use crate::metadata::view::Access;
 pub enum Missing {
     /// KIP-98, while the cluster may have nodes that do not know them.
     Transactions,
-    /// `group.protocol=consumer`, KIP-848.
-    ConsumerProtocol,
     /// KIP-932.
     ShareGroups,
 }
@@ -35,9 +32,6 @@ impl Missing {
             Missing::Transactions => {
                 "Transactions need version 5 of the cluster: run `corelane cluster upgrade`."
             }
-            Missing::ConsumerProtocol => {
-                "The consumer group protocol is not supported by this broker yet: use group.protocol=classic."
-            }
             Missing::ShareGroups => "Share groups are not supported by this broker yet.",
         }
     }
@@ -46,14 +40,13 @@ impl Missing {
     fn code(self) -> ErrorCode {
         match self {
             Missing::Transactions => ErrorCode::ClusterAuthorizationFailed,
-            Missing::ConsumerProtocol | Missing::ShareGroups => ErrorCode::UnsupportedVersion,
+            Missing::ShareGroups => ErrorCode::UnsupportedVersion,
         }
     }
 
     fn name(self) -> &'static str {
         match self {
             Missing::Transactions => "transactions",
-            Missing::ConsumerProtocol => "group.protocol=consumer",
             Missing::ShareGroups => "share groups",
         }
     }
@@ -72,21 +65,6 @@ pub fn refuse(context: &Context, request: &Incoming, missing: Missing) -> ErrorC
 
 /// Of a client id in a log line.
 const CLIENT_CHARS_SHOWN: usize = 100;
-
-/// Answers a `ConsumerGroupHeartbeat` request, with which a member of the newer protocol begins.
-pub async fn consumer_group_heartbeat(
-    context: &Rc<Context>,
-    request: &Incoming,
-    _: ConsumerGroupHeartbeatRequest,
-) -> Result<Response, Refusal> {
-    let missing = Missing::ConsumerProtocol;
-    let body = ConsumerGroupHeartbeatResponse {
-        error_code: refuse(context, request, missing).code(),
-        error_message: Some(missing.sentence().into()),
-        ..Default::default()
-    };
-    answer(request, &body)
-}
 
 /// Answers a `ShareGroupHeartbeat` request, with which a member of a share group begins.
 pub async fn share_group_heartbeat(

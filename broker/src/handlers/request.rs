@@ -300,6 +300,7 @@ fn has_long_answer(key: ApiKey) -> bool {
             | ApiKey::DescribeLogDirs
             | ApiKey::DescribeTopicPartitions
             | ApiKey::DescribeGroups
+            | ApiKey::ConsumerGroupDescribe
             | ApiKey::ListGroups
             | ApiKey::OffsetFetch
             | ApiKey::AlterReplicaLogDirs

@@ -123,9 +123,17 @@ pub fn group(image: &MetadataImage, id: &str) -> Vec<Described> {
         let name = definition.name;
         let given = |source, text: &str| DescribedSynonym { name, value: Some(text.to_owned()), source };
         let own = overrides.and_then(|all| all.get(name)).map(|text| given(ConfigSource::Group, text));
-        let default = given(ConfigSource::Default, definition.default.unwrap_or_default());
-        let first = own.as_ref().unwrap_or(&default).clone();
-        described(definition, first.value, first.source, own.into_iter().chain([default]).collect())
+        let of_broker = config::find(&format!("group.{name}")).unwrap_or(definition);
+        let inherited = |source, text| DescribedSynonym { name: of_broker.name, ..given(source, text) };
+        let set = image.settings().explicit(of_broker.name).map(|text| inherited(ConfigSource::Static, text));
+        let default = inherited(ConfigSource::Default, definition.default.unwrap_or_default());
+        let first = own.as_ref().or(set.as_ref()).unwrap_or(&default).clone();
+        described(
+            definition,
+            first.value,
+            first.source,
+            own.into_iter().chain(set).chain([default]).collect(),
+        )
     };
     GROUP_CONFIG.iter().map(describe).collect()
 }

@@ -6,7 +6,7 @@
 //! | 2 | seats and moves. A cluster whose metadata name no version has it |
 //! | 3 | [`Traits`]: nodes that only vote, or whose shards are brokers; voters by hand |
 //! | 4 | users with passwords. A lone node takes it with its first user |
-//! | 5 | ACLs, transactions. A lone node takes it with its first ACL |
+//! | 5 | ACLs, transactions, consumer groups. A lone node takes it with its first ACL |
 
 use super::image::{MetadataImage, Node};
 use super::records::Record;
@@ -14,6 +14,8 @@ use crate::config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 pub use crate::config::traits::{NEWEST, OLDEST, Traits};
 use crate::ids::NodeId;
 
+/// The first with consumer groups (KIP-848): an older coordinator would forget their members.
+pub const WITH_CONSUMER_GROUPS: u8 = 5;
 /// The first with [`Traits`].
 pub const WITH_TRAITS: u8 = 3;
 /// The first with users.

@@ -202,13 +202,15 @@ fn no_feature_is_claimed_by_which_clients_choose_a_protocol() {
     let request =
         ApiVersionsRequest { client_software_name: "a".into(), client_software_version: "1".into() };
     let mut client = Client::new();
-    for (version, supported) in [(3, &["metadata.version"][..]), (4, &["kraft.version", "metadata.version"])]
-    {
+    for (version, supported) in [
+        (3, &["metadata.version"][..]),
+        (4, &["group.version", "kraft.version", "metadata.version", "transaction.version"]),
+    ] {
         let answer = client.ask(version, &request);
         assert_eq!(answer.supported_features.iter().map(|each| &*each.name).collect::<Vec<_>>(), supported);
         let finalized: Vec<_> =
             answer.finalized_features.iter().map(|each| (&*each.name, each.max_version_level)).collect();
-        assert_eq!(finalized, [("metadata.version", 30)]);
+        assert_eq!(finalized, [("group.version", 1), ("metadata.version", 30), ("transaction.version", 2)]);
     }
 }
 

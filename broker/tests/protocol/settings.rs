@@ -122,7 +122,7 @@ fn what_cannot_change_is_refused_and_told_as_read_only() {
 fn settings_of_a_group_are_checked_kept_and_listed() {
     const SESSION: &str = "consumer.session.timeout.ms";
     let mut client = Client::alone(&[]);
-    let beyond = format!("Invalid value 60001 for configuration {SESSION}: Value must be no more than 60000");
+    let beyond = format!("{SESSION} must be less than or equal to group.consumer.max.session.timeout.ms");
     assert_eq!(client.alter(GROUP, "g", SESSION, Some("60001")), (40, beyond));
     assert_eq!(
         client.alter(GROUP, "g", "nope", Some("1")),
@@ -133,7 +133,7 @@ fn settings_of_a_group_are_checked_kept_and_listed() {
     assert_eq!(client.alter(GROUP, &"g".repeat(1025), SESSION, Some("50000")).0, 42);
     assert_eq!(client.alter(GROUP, "g", SESSION, Some("50000")).0, 0);
     let mut client = client.restarted();
-    let places = [format!("8 {SESSION}=50000"), format!("5 {SESSION}=45000")];
+    let places = [format!("8 {SESSION}=50000"), format!("5 group.{SESSION}=45000")];
     assert_eq!(client.places(GROUP, "g", SESSION), places);
     assert_eq!(client.places(GROUP, "another", SESSION), places[1..]);
     let groups = ListConfigResourcesRequest { resource_types: vec![GROUP] };

@@ -11,7 +11,7 @@ use wire::kafka::{ApiKey, Message as _, Reader};
 use super::root;
 
 /// Spoken only so that clients give up at once (`broker/src/handlers/missing.rs`).
-const REFUSED: [ApiKey; 2] = [ApiKey::ConsumerGroupHeartbeat, ApiKey::ShareGroupHeartbeat];
+const REFUSED: [ApiKey; 1] = [ApiKey::ShareGroupHeartbeat];
 
 fn kafkas_versions() -> ApiVersionsResponse {
     let text = fs::read_to_string(root().join("wire/tests/golden/kafka-4.3.1/api_versions.txt")).unwrap();

@@ -88,6 +88,10 @@ impl Command for AlterConfigs {
                 resource.check(name, value)?;
             }
         }
+        if matches!(resource, Resource::Group(_)) {
+            let checked = rules.config.group.check_timings(|name| then.get(name)?.trim().parse().ok());
+            checked.map_err(|(name, why)| Refusal::new(ErrorCode::InvalidConfig, format!("{name} {why}")))?;
+        }
         // What an earlier version has taken stands in the way of no other change.
         if matches!(resource, Resource::Topic(_))
             && let Err(text) = topic_config::check_together(&then)

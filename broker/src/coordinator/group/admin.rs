@@ -14,8 +14,9 @@ const CLASSIC: &str = "classic";
 impl<T> GroupCoordinator<T> {
     /// One group as `DescribeGroups` shows it. Authorised operations are the caller's to fill in.
     pub fn describe(&self, api_version: i16, group_id: &Str) -> DescribedGroup {
+        let is_classic = !self.consumers.has(group_id);
         match self.groups.get(group_id) {
-            Some(group) if group.state() != GroupState::Dead => group.describe(),
+            Some(group) if is_classic && group.state() != GroupState::Dead => group.describe(),
             _ => {
                 let absent = DescribedGroup {
                     group_id: group_id.clone(),
@@ -25,9 +26,10 @@ impl<T> GroupCoordinator<T> {
                 if api_version < DESCRIBE_NOT_FOUND_FROM {
                     return absent;
                 }
+                let why = if is_classic { "not found" } else { "is not a classic group" };
                 DescribedGroup {
                     error_code: ErrorCode::GroupIdNotFound.code(),
-                    error_message: Some(format!("Group {group_id} not found.").into()),
+                    error_message: Some(format!("Group {group_id} {why}.").into()),
                     ..absent
                 }
             }
@@ -39,18 +41,19 @@ impl<T> GroupCoordinator<T> {
         let allows = |filter: &[Str], name: &str| {
             filter.is_empty() || filter.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(name))
         };
-        if !allows(&request.types_filter, CLASSIC) {
-            return Vec::new();
-        }
         let groups = self.groups.values().filter(|group| group.state() != GroupState::Dead);
-        groups
-            .filter(|group| allows(&request.states_filter, group.state().name()))
-            .map(|group| ListedGroup {
+        let listed = groups.map(|group| match self.consumers.get(group.id()) {
+            Some(consumers) => consumers.listed(),
+            None => ListedGroup {
                 group_id: group.id().clone(),
                 protocol_type: group.protocol_type().cloned().unwrap_or_default(),
-                group_state: group.state().name().into(),
-                group_type: CLASSIC.into(),
-            })
+                group_state: Str::from_static(group.state().name()),
+                group_type: Str::from_static(CLASSIC),
+            },
+        });
+        listed
+            .filter(|group| allows(&request.types_filter, &group.group_type))
+            .filter(|group| allows(&request.states_filter, &group.group_state))
             .collect()
     }
 }

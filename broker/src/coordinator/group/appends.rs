@@ -33,6 +33,8 @@ pub struct Append {
 pub(super) enum After<T> {
     /// A group as it is now.
     Group(Box<Written>),
+    /// Changes of this consumer group.
+    Consumer(Str),
     /// Positions.
     OffsetCommit { token: T, response: OffsetCommitResponse },
     /// Those of a transaction that has committed.

@@ -55,7 +55,7 @@ impl<T> GroupCoordinator<T> {
         }
         self.check_appends(caller.origin, 0)?;
         match self.groups.get(name).map(ClassicGroup::state) {
-            Some(GroupState::Empty) => Ok(()),
+            Some(GroupState::Empty) if !self.consumers.is_in_use(name) => Ok(()),
             None | Some(GroupState::Dead) => Err(ErrorCode::GroupIdNotFound),
             Some(_) => Err(ErrorCode::NonEmptyGroup),
         }
@@ -74,6 +74,7 @@ impl<T> GroupCoordinator<T> {
                     break;
                 }
             }
+            records.extend(self.consumers.tombstones(id));
             records.push(Record::Group(id.clone(), None));
             deletion.going.extend(deletion.left.pop_front());
         }
@@ -116,6 +117,7 @@ impl<T> GroupCoordinator<T> {
             if result.is_ok() {
                 group.discard(&mut self.fx);
                 self.groups.remove(id);
+                self.consumers.remove(id, &mut self.fx);
             } else {
                 group.enter(GroupState::Empty, self.fx.now.wall_ms);
                 group.write_next(&mut self.fx);

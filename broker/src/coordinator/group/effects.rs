@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::Origin;
+use wire::kafka::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use wire::kafka::consumer_offsets::GroupMetadataValue;
 use wire::kafka::delete_groups::DeletableGroupResult;
 use wire::kafka::heartbeat::HeartbeatResponse;
@@ -16,6 +17,7 @@ use wire::kafka::sync_group::SyncGroupResponse;
 use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{After, Append, Appends};
+use super::consumer::{Job, Timer};
 use super::member_ids::MemberIds;
 use super::memory::{GroupMemory, Held};
 use super::policy::GroupPolicy;
@@ -57,6 +59,8 @@ pub enum Reply {
     Sync(SyncGroupResponse),
     /// To `Heartbeat`.
     Heartbeat(HeartbeatResponse),
+    /// To `ConsumerGroupHeartbeat`.
+    ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
     /// To `LeaveGroup`.
     Leave(LeaveGroupResponse),
     /// To `OffsetCommit`.
@@ -82,6 +86,8 @@ pub struct Outputs<T> {
     pub appends: Vec<Append>,
     /// Large records that wait for room in the log. Each must be answered with `room_given`.
     pub rooms: Vec<RoomWanted>,
+    /// Long work of consumer groups.
+    pub jobs: Vec<Job>,
     /// What nobody needs any more, and takes long to free.
     pub outdated: Vec<Arc<GroupMetadataValue>>,
 }
@@ -99,7 +105,13 @@ pub struct RoomWanted {
 
 impl<T> Default for Outputs<T> {
     fn default() -> Self {
-        Self { replies: Vec::new(), appends: Vec::new(), rooms: Vec::new(), outdated: Vec::new() }
+        Self {
+            replies: Vec::new(),
+            appends: Vec::new(),
+            rooms: Vec::new(),
+            jobs: Vec::new(),
+            outdated: Vec::new(),
+        }
     }
 }
 
@@ -114,6 +126,8 @@ pub(super) enum TimerKey {
     Sync(Str),
     /// The group has rested since its last record.
     Write(Str),
+    /// One of this consumer group.
+    Consumer(Str, Timer),
     /// Look for positions that may be forgotten.
     Sweep,
     /// More appends have their result than are carried out in one go.
@@ -285,6 +299,11 @@ impl<T> Effects<T> {
     pub(super) fn append(&mut self, origin: Origin, records: Vec<Record>, after: After<T>) {
         let append = self.appends.push(origin, records, after);
         self.out.appends.push(append);
+    }
+
+    /// Has long work done.
+    pub(super) fn give_out(&mut self, job: Job) {
+        self.out.jobs.push(job);
     }
 
     /// Has room waited for.

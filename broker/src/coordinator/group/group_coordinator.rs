@@ -11,6 +11,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{After, AppendId, AppendResult, Finished};
 use super::classic::{ClassicGroup, GroupState, Joiner, join_refusal, sync_error};
+use super::consumer::ConsumerGroups;
 use super::effects::{Caller, Effects, Now, Outputs, Reply, RoomWanted, TimerKey};
 use super::groups::Groups;
 use super::member_ids::MemberIds;
@@ -34,6 +35,8 @@ pub struct GroupCoordinator<T> {
     /// Without them nobody knows which topics are gone.
     pub(super) topics: Option<Rc<dyn TopicsNow>>,
     pub(super) groups: Groups<T>,
+    /// Each has an empty one in `groups` too.
+    pub(crate) consumers: ConsumerGroups<T>,
     pub(super) offsets: Offsets,
     pub(super) sweep: Sweep,
     pub(super) unstable: Unstable,
@@ -56,6 +59,7 @@ impl<T> GroupCoordinator<T> {
         Self {
             topics: None,
             groups: Groups::new(memory),
+            consumers: ConsumerGroups::new(),
             offsets: Offsets::new(memory),
             sweep: Sweep::default(),
             unstable: Unstable::new(memory),
@@ -85,10 +89,18 @@ impl<T> GroupCoordinator<T> {
         match record {
             Record::Group(id, Some(value)) => {
                 self.drop_group(&id);
+                self.consumers.remove(&id, &mut self.fx);
                 let group = ClassicGroup::from_value(id, value, &mut self.fx);
                 self.groups.insert(group);
             }
             Record::Group(id, None) => self.drop_group(&id),
+            Record::Consumer(id, entry) => {
+                // A group is of the kind of its last record, also where tombstones are lost.
+                if !entry.is_tombstone() {
+                    self.drop_group(&id);
+                }
+                self.replay_entry(&id, entry);
+            }
             Record::Offset(key, value) => self.offsets.apply(&key, value),
         }
     }
@@ -103,6 +115,7 @@ impl<T> GroupCoordinator<T> {
     pub fn loaded(&mut self, now: Now) -> Outputs<T> {
         self.fx.now = now;
         self.forget_usual_growth();
+        self.consumers_loaded();
         let simple: Vec<Str> =
             self.offsets.group_ids().filter(|id| !self.groups.contains_key(*id)).cloned().collect();
         for id in simple {
@@ -124,6 +137,7 @@ impl<T> GroupCoordinator<T> {
         for group in self.groups.values_mut() {
             group.unload(error, &mut self.fx);
         }
+        self.consumers.unload(error, &mut self.fx);
         self.fx.answer_all_members();
         for finished in self.fx.appends.take_all(error) {
             match finished.after {
@@ -133,7 +147,7 @@ impl<T> GroupCoordinator<T> {
                 After::Settled(token) => self.fx.reply(token, Reply::Settled(Err(error))),
                 After::OffsetDelete { token, codes } => self.offsets_deleted(token, codes, Err(error)),
                 After::DeleteGroups(deletion) => self.give_up_deletion(*deletion, error),
-                After::Group(_) | After::Sweep { .. } => {}
+                After::Group(_) | After::Consumer(_) | After::Sweep { .. } => {}
             }
         }
         let outputs = self.fx.take_outputs();
@@ -162,11 +176,20 @@ impl<T> GroupCoordinator<T> {
             self.fx.reply(token, Reply::Join(refusal));
             return self.fx.take_outputs();
         }
+        if self.is_of_consumers(&request.group_id) {
+            self.step(&request.group_id, caller.origin).classic_join(caller, request, token);
+            return self.fx.take_outputs();
+        }
         let joiner = Joiner::new(caller, request, token);
         let id = request.group_id.detached();
         self.groups.get_or_make(&id, caller.origin, now.wall_ms).join(joiner, &mut self.fx);
         self.drop_if_void(&id);
         self.fx.take_outputs()
+    }
+
+    /// Whether it is a consumer group, and is not being deleted.
+    fn is_of_consumers(&self, id: &str) -> bool {
+        self.consumers.has(id) && self.groups.get(id).is_some_and(|group| group.state() != GroupState::Dead)
     }
 
     fn check_join(&mut self, caller: &Caller, request: &JoinGroupRequest) -> Result<(), ErrorCode> {
@@ -228,6 +251,9 @@ impl<T> GroupCoordinator<T> {
         self.fx.now = now;
         match check_sync(caller, request) {
             Err(error) => self.fx.reply(token, Reply::Sync(sync_error(error))),
+            Ok(()) if self.is_of_consumers(&request.group_id) => {
+                self.step(&request.group_id, caller.origin).classic_sync(request, token);
+            }
             Ok(()) => match self.groups.get_mut(&request.group_id) {
                 Some(group) => group.sync(request, token, &mut self.fx),
                 None => self.fx.reply(token, Reply::Sync(sync_error(ErrorCode::UnknownMemberId))),
@@ -241,6 +267,8 @@ impl<T> GroupCoordinator<T> {
         self.fx.now = now;
         let outcome = if request.group_id.is_empty() {
             Err(ErrorCode::InvalidGroupId)
+        } else if self.is_of_consumers(&request.group_id) {
+            self.step(&request.group_id, Origin::UNKNOWN).classic_heartbeat(request)
         } else if let Some(group) = self.groups.get_mut(&request.group_id) {
             group.heartbeat(request, &mut self.fx)
         } else {
@@ -254,8 +282,13 @@ impl<T> GroupCoordinator<T> {
     pub fn leave(&mut self, caller: &Caller, request: &LeaveGroupRequest, token: T, now: Now) -> Outputs<T> {
         self.fx.now = now;
         let outcome = self.leave_outcome(caller, request);
+        let has_left = outcome.iter().flatten().any(|member| member.error_code == 0);
         let response = leave_response(caller.api_version, outcome);
-        self.fx.reply(token, Reply::Leave(response));
+        if has_left && self.is_of_consumers(&request.group_id) {
+            self.step(&request.group_id, caller.origin).answer(token, Reply::Leave(response));
+        } else {
+            self.fx.reply(token, Reply::Leave(response));
+        }
         self.drop_if_void(&request.group_id);
         self.fx.take_outputs()
     }
@@ -270,6 +303,9 @@ impl<T> GroupCoordinator<T> {
         }
         let alone = [MemberIdentity { member_id: request.member_id.clone(), ..MemberIdentity::default() }];
         let leaving = if caller.api_version < LEAVE_BATCH_FROM { &alone[..] } else { &request.members };
+        if self.is_of_consumers(&request.group_id) {
+            return self.step(&request.group_id, caller.origin).classic_leave(leaving);
+        }
         match self.groups.get_mut(&request.group_id) {
             None => Ok(leaving.iter().map(unknown_member).collect()),
             Some(group) if group.state() == GroupState::Dead => Err(ErrorCode::CoordinatorNotAvailable),
@@ -279,7 +315,8 @@ impl<T> GroupCoordinator<T> {
 
     /// A group that was made for a request that then did not enter leaves no trace.
     pub(super) fn drop_if_void(&mut self, id: &str) {
-        if self.groups.get(id).is_some_and(ClassicGroup::is_void) && self.offsets.group(id).is_none() {
+        let is_void = self.groups.get(id).is_some_and(ClassicGroup::is_void) && !self.consumers.has(id);
+        if is_void && self.offsets.group(id).is_none() {
             self.groups.remove(id);
         }
     }
@@ -314,6 +351,8 @@ impl<T> GroupCoordinator<T> {
         self.growth.add(records.iter().map(Record::weight).sum());
         for record in records {
             match record {
+                // Its journal knows.
+                Record::Consumer(..) => {}
                 Record::Group(id, value) => {
                     let before = self.groups.persist(id, value.clone());
                     self.fx.free(before);
@@ -331,6 +370,7 @@ impl<T> GroupCoordinator<T> {
     fn carry_out(&mut self, finished: Finished<T>) {
         let Finished { records, after, result } = finished;
         match after {
+            After::Consumer(group) => self.entries_written(&group, result),
             After::Group(written) => {
                 if let Some(group) = self.groups.get_mut(&written.group) {
                     group.written(*written, result, &mut self.fx);
@@ -390,6 +430,7 @@ impl<T> GroupCoordinator<T> {
                         group.write_rested(&mut self.fx);
                     }
                 }
+                TimerKey::Consumer(group, timer) => self.consumer_timer_ended(&group, timer),
                 TimerKey::Sweep => {
                     self.sweep_step();
                     break;

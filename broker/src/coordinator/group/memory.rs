@@ -187,6 +187,10 @@ impl Held {
         &self.memory
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn take(&mut self, origin: Origin, bytes: usize) {
         if bytes > 0 {
             *self.by_origin.entry(origin).or_default() += bytes;

@@ -1,8 +1,11 @@
-//! Groups and their positions: the pure [`GroupCoordinator`](super::GroupCoordinator), and in [`classic`] the protocol of their members.
+//! Groups and their positions: the pure [`GroupCoordinator`](super::GroupCoordinator), and in [`classic`] and [`consumer`] the
+//! protocols of their members.
 
 pub(super) mod admin;
 pub(super) mod appends;
+pub mod assignor;
 pub(super) mod classic;
+pub mod consumer;
 pub(super) mod deletion;
 pub(super) mod effects;
 pub(super) mod group_coordinator;

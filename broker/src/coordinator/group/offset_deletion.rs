@@ -45,7 +45,8 @@ impl<T> GroupCoordinator<T> {
         }
         let mut records = Vec::new();
         let forget = |(topic, partition): &(Str, i32)| {
-            if has_members && group.is_subscribed_to(topic) {
+            let is_wanted = self.consumers.get(id).is_some_and(|group| group.is_subscribed_to(topic));
+            if is_wanted || (has_members && group.is_subscribed_to(topic)) {
                 return ErrorCode::GroupSubscribedToTopic;
             }
             let key = OffsetKey { group: group.id().clone(), topic: topic.clone(), partition: *partition };

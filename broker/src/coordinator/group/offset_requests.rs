@@ -77,7 +77,11 @@ impl<T> GroupCoordinator<T> {
     ) -> Result<(), ErrorCode> {
         self.check_appends(caller.origin, pending_bytes(request))?;
         match self.groups.get(&request.group_id) {
-            Some(group) => group.check_commit(request),
+            Some(group) => match self.consumers.get(group.id()).filter(|_| group.state() != GroupState::Dead)
+            {
+                Some(consumers) => consumers.check_commit(request, caller.api_version),
+                None => group.check_commit(request),
+            },
             None if request.generation_id_or_member_epoch >= 0 => {
                 let not_found = caller.api_version >= COMMIT_NOT_FOUND_FROM;
                 Err(if not_found { ErrorCode::GroupIdNotFound } else { ErrorCode::IllegalGeneration })

@@ -1,5 +1,6 @@
 //! What an operator may set of groups and offsets, in the coordinator's units.
 
+use super::consumer::ConsumerPolicy;
 use crate::config::group::GroupSettings;
 
 use crate::coordinator::limits;
@@ -23,6 +24,8 @@ pub struct GroupPolicy {
     pub offsets_sweep_interval_ms: i64,
     /// The longest text that may be attached to a position, in UTF-16 units as Kafka counts.
     pub offset_metadata_max: usize,
+    /// Of groups of the consumer protocol.
+    pub consumer: ConsumerPolicy,
 }
 
 impl Default for GroupPolicy {
@@ -37,6 +40,7 @@ impl Default for GroupPolicy {
             offsets_retention_ms: 7 * 24 * 60 * 60 * 1000,
             offsets_sweep_interval_ms: 600_000,
             offset_metadata_max: 4_096,
+            consumer: ConsumerPolicy::default(),
         }
     }
 }
@@ -52,6 +56,7 @@ impl From<&GroupSettings> for GroupPolicy {
             offsets_retention_ms: i64::from(settings.offsets_retention_minutes) * 60_000,
             offsets_sweep_interval_ms: settings.offsets_retention_check_interval_ms.max(1),
             offset_metadata_max: usize::try_from(settings.offset_metadata_max_bytes).unwrap_or(0),
+            consumer: settings.into(),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Record::encode`] writes what Kafka 4.3.1 writes, but for a position with a retention of its own: there Kafka falls back to a
 //! version that does not say of which topic it is, and believes it of the next topic with that name. [`Record::decode`] reads every
-//! version Kafka ever wrote. A record of another kind (the newer group protocols) is not ours: it decodes to `None` and is left where
+//! version Kafka ever wrote. A record of another kind (share and streams groups) is not ours: it decodes to `None` and is left where
 //! it is.
 //! [`next_batch`] packs records into record batches for the log, [`decode_batch`] unpacks one.
 
@@ -14,6 +14,7 @@ use futures_util::FutureExt as _;
 use reactor::planted::{Planted, planted};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
+use wire::kafka::consumer_group_records::Subject;
 use wire::kafka::consumer_offsets::{
     GroupMetadataKey, GroupMetadataValue, Key, MemberMetadata, OffsetCommitKey, OffsetCommitValue,
     decode_value, encode_value, encode_value_paced,
@@ -23,6 +24,7 @@ use wire::kafka::record::Records;
 use wire::kafka::record_batch::{Batch, BatchError};
 use wire::kafka::{DecodeError, Str};
 
+use super::consumer::Entry;
 use crate::coordinator::limits;
 
 /// What a member takes in a record without its texts and what it says.
@@ -51,13 +53,15 @@ impl OffsetKey {
     }
 }
 
-/// A record of a classic group or of a position. No value deletes what the key names.
+/// A record of a group or of a position. No value deletes what the key names.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
     /// A generation of a group. It may have thousands of members, so it is shared.
     Group(Str, Option<Arc<GroupMetadataValue>>),
     /// A position.
     Offset(OffsetKey, Option<OffsetCommitValue>),
+    /// A part of a consumer group.
+    Consumer(Str, Entry),
 }
 
 /// Records of a log that cannot be read: the first of them, how many, and why.
@@ -75,9 +79,14 @@ impl Record {
     /// The group it is about.
     pub fn group(&self) -> &Str {
         match self {
-            Self::Group(group, _) => group,
+            Self::Group(group, _) | Self::Consumer(group, _) => group,
             Self::Offset(key, _) => &key.group,
         }
+    }
+
+    /// What it says of a consumer group.
+    pub fn entry(&self) -> Option<&Entry> {
+        if let Self::Consumer(_, entry) = self { Some(entry) } else { None }
     }
 
     /// How many short records it stands for in the log: one more for each 128 bytes that somebody has said in it, what members
@@ -87,6 +96,7 @@ impl Record {
             Self::Group(_, value) => group_weight(value.as_deref()),
             Self::Offset(key, Some(value)) => position_weight(key, value),
             Self::Offset(_, None) => weight_of(0),
+            Self::Consumer(group, entry) => entry_weight(group, entry),
         }
     }
 
@@ -98,7 +108,7 @@ impl Record {
     /// Bytes that it takes on its way to the log, without what members of a group have said.
     pub fn pending_bytes(&self) -> usize {
         let texts = match self {
-            Self::Group(id, _) => id.len(),
+            Self::Group(id, _) | Self::Consumer(id, _) => id.len(),
             Self::Offset(key, value) => {
                 key.text_bytes() + value.as_ref().map_or(0, |value| value.metadata.len())
             }
@@ -107,7 +117,7 @@ impl Record {
     }
 
     /// A group that takes long to write, and about how many bytes that are.
-    fn long_group(&self) -> Option<(&GroupMetadataValue, usize)> {
+    pub(super) fn long_group(&self) -> Option<(&GroupMetadataValue, usize)> {
         let Self::Group(_, Some(value)) = self else { return None };
         let bytes = value.members.iter().map(member_bytes).sum();
         (bytes > limits::RECORD_SHORT_BYTES).then_some((value, bytes))
@@ -116,6 +126,7 @@ impl Record {
     /// The record's key and value.
     pub fn encode(&self) -> (Bytes, Option<Bytes>) {
         match self {
+            Self::Consumer(group, entry) => (entry.subject().encode(group), entry.encode()),
             Self::Group(group, value) => (
                 Key::GroupMetadata(GroupMetadataKey { group: group.clone() }).encode(),
                 value.as_ref().map(|value| encode_value(&**value, GROUP_METADATA_VERSION)),
@@ -130,10 +141,10 @@ impl Record {
         }
     }
 
-    /// Reads a record; `None` when it is of a kind that is not a classic group's. What is returned holds no part of the
+    /// Reads a record; `None` when it is of a kind that is not ours. What is returned holds no part of the
     /// buffer it came from.
     pub fn decode(key: Bytes, value: Option<Bytes>) -> Result<Option<Self>, DecodeError> {
-        Ok(match Key::decode(key)? {
+        Ok(match Key::decode(key.clone())? {
             Key::GroupMetadata(key) => {
                 let value = value.map(decode_value::<GroupMetadataValue>).transpose()?;
                 Some(Self::Group(key.group.detached(), value.map(detached_group).map(Arc::new)))
@@ -147,7 +158,10 @@ impl Record {
                 };
                 Some(Self::Offset(key, value))
             }
-            Key::Other(_) => None,
+            Key::Other(_) => match Subject::decode(key)? {
+                Some((group, subject)) => Some(Self::Consumer(group, Entry::decode(subject, value)?)),
+                None => None,
+            },
         })
     }
 }
@@ -232,6 +246,11 @@ pub(super) fn group_weight(value: Option<&GroupMetadataValue>) -> u64 {
     weight_of(value.map_or(0, |value| value.members.iter().map(member_bytes).sum()))
 }
 
+/// [`Record::weight`] of a part of a consumer group.
+pub(super) fn entry_weight(group: &str, entry: &Entry) -> u64 {
+    weight_of(group.len() + entry.log_bytes())
+}
+
 /// [`Record::weight`] of a position's record.
 pub(super) fn position_weight(key: &OffsetKey, value: &OffsetCommitValue) -> u64 {
     weight_of(key.text_bytes() + value.metadata.len())
@@ -293,7 +312,7 @@ pub(crate) fn batches(mut records: &[Record], wall_ms: i64) -> Result<Vec<Bytes>
     Ok(done)
 }
 
-/// The records of a batch that are a classic group's, in order, and those that cannot be read, if there are any. Control
+/// The records of a batch that are ours, in order, and those that cannot be read, if there are any. Control
 /// batches have none.
 pub fn decode_batch(batch: &Batch) -> (Vec<Record>, Option<PassedOver>) {
     let (mut records, mut passed_over) = (Vec::new(), None);
@@ -477,7 +496,7 @@ mod tests {
 
     #[test]
     fn a_record_of_another_kind_is_passed_over_and_a_broken_one_is_an_error() {
-        assert_eq!(Record::decode(Bytes::from_static(&[0, 3, 0, 1, b'g']), None).unwrap(), None);
+        assert_eq!(Record::decode(Bytes::from_static(&[0, 11, 0, 1, b'g']), None).unwrap(), None);
         assert!(Record::decode(Bytes::from_static(&[0, 2, 0, 9, b'g']), None).is_err());
         assert!(
             Record::decode(Bytes::from_static(&[0, 2, 0, 1, b'g']), Some(Bytes::from_static(&[0, 9])))

@@ -60,7 +60,7 @@ pub struct SnapshotPart {
 impl<T> GroupCoordinator<T> {
     /// What the durable records weigh that a snapshot would have; as many as there are when all are short.
     pub fn live_weight(&self) -> u64 {
-        self.groups.weight() + self.offsets.weight()
+        self.groups.weight() + self.consumers.weight() + self.offsets.weight()
     }
 
     /// The log that is read has this record, whatever becomes of it.
@@ -145,10 +145,10 @@ impl<T> GroupCoordinator<T> {
             let begun = after.filter(|walked| walked.group == *id);
             let own = group.persisted.as_ref().filter(|_| begun.is_none());
             let own = own.map(|value| Record::Group(id.clone(), Some(value.clone())));
+            let own = own.into_iter().chain(self.consumers.records_behind(id, begun));
             let place = begun.and_then(|walked| walked.position.as_ref());
             let offsets = self.offsets.group(id).into_iter();
-            for record in own.into_iter().chain(offsets.flat_map(|offsets| offsets.records_behind(id, place)))
-            {
+            for record in own.chain(offsets.flat_map(|offsets| offsets.records_behind(id, place))) {
                 weight += record.weight();
                 next = (weight >= weight_max).then(|| Walked::to(&record));
                 records.push(record);

@@ -86,6 +86,8 @@ impl Strays {
     /// Takes in the next record of the log.
     pub(crate) fn replay(&mut self, record: Record) {
         let (about, live) = match &record {
+            // Since there are such groups no partitions can be added.
+            Record::Consumer(..) => return,
             Record::Group(id, value) => ((id.clone(), None), value.is_some()),
             Record::Offset(key, value) => ((key.group.clone(), Some(key.clone())), value.is_some()),
         };
@@ -113,6 +115,7 @@ impl Strays {
     pub(crate) fn tombstones(&self) -> Vec<Record> {
         let tombstone = |record: &Record| match record {
             Record::Group(id, _) => Record::Group(id.clone(), None),
+            Record::Consumer(id, entry) => Record::Consumer(id.clone(), entry.tombstone()),
             Record::Offset(key, _) => Record::Offset(key.clone(), None),
         };
         self.0.values().map(tombstone).collect()
@@ -141,6 +144,7 @@ impl<T> GroupCoordinator<T> {
     /// What is known by now of what a record is about.
     pub(crate) fn known(&self, about: &Record) -> Record {
         match about {
+            Record::Consumer(..) => unreachable!("no consumer group is a stray"),
             Record::Group(id, _) => {
                 let group = self.groups.get(id);
                 Record::Group(id.clone(), group.and_then(|group| group.persisted.clone()))

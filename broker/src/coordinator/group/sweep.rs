@@ -5,6 +5,7 @@
 //! wait for one another ([`limits::SWEEP_DELETED_MS`]). Positions with a newer one on its way to the log are left for the next time.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use storage::Origin;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
@@ -12,6 +13,7 @@ use wire::kafka::{Str, Uuid};
 
 use super::appends::{After, AppendResult};
 use super::classic::{ClassicGroup, GroupState};
+use super::consumer::Catalog;
 use super::effects::{Now, TimerKey};
 use super::group_coordinator::GroupCoordinator;
 use super::offsets::GroupOffsets;
@@ -23,6 +25,9 @@ use crate::coordinator::limits;
 pub trait TopicsNow {
     /// Whether there is a topic of this id; without an id, one of this name.
     fn has(&self, name: &str, id: &Uuid) -> bool;
+
+    /// All of them, as they are now.
+    fn catalog(&self) -> Arc<dyn Catalog>;
 }
 
 /// How far the sweep is.
@@ -101,7 +106,7 @@ impl<T> GroupCoordinator<T> {
             let begun = after.filter(|walked| walked.group == id).and_then(|walked| walked.position);
             step.left -= 1;
             let position = self.sweep_group(&id, begun, &mut step);
-            after = Some(Walked { group: id, position });
+            after = Some(Walked { group: id, position, entry: None });
             if step.left == 0 {
                 break;
             }
@@ -151,9 +156,13 @@ impl<T> GroupCoordinator<T> {
     fn sweep_group(&mut self, id: &Str, place: Option<(Str, i32)>, step: &mut Step) -> Option<(Str, i32)> {
         let group = self.groups.get(id).filter(|group| group.state() != GroupState::Dead)?;
         let (now_ms, retention_ms) = (self.sweep.begun_ms, self.fx.policy.offsets_retention_ms);
-        let topics = self.topics.as_deref();
+        let (topics, consumers) = (self.topics.as_deref(), self.consumers.get(id));
         let forget = |topic: &Str, value: &OffsetCommitValue| {
-            is_gone(topics, topic, value) || is_expired(group, topic, value, (now_ms, retention_ms))
+            is_gone(topics, topic, value)
+                || match consumers {
+                    Some(consumers) => consumers.is_expired(topic, value, (now_ms, retention_ms)),
+                    None => is_expired(group, topic, value, (now_ms, retention_ms)),
+                }
         };
         let (offsets, said) = (self.offsets.group(id), step.records.len());
         let positions = offsets.into_iter().flat_map(|offsets| offsets.settled_behind(place.as_ref()));
@@ -169,10 +178,12 @@ impl<T> GroupCoordinator<T> {
         let last = last.map(|(topic, partition)| (topic.clone(), partition));
         // What earlier steps have forgotten is not there any more.
         let nothing_left = offsets.map_or(0, GroupOffsets::count) == step.records.len() - said;
-        if nothing_left && group.state() == GroupState::Empty && !group.has_pending_members() {
+        let is_empty = group.state() == GroupState::Empty && !self.consumers.is_in_use(id);
+        if nothing_left && is_empty && !group.has_pending_members() {
             if let Some(group) = self.groups.get_mut(id) {
                 group.enter(GroupState::Dead, self.fx.now.wall_ms);
             }
+            step.records.extend(self.consumers.tombstones(id));
             step.records.push(Record::Group(id.clone(), None));
             step.dead.push(id.clone());
         }

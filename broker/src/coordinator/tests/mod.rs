@@ -1,6 +1,7 @@
 //! The coordinator by scenario, in virtual time, against a log that is a vector.
 
 mod admin;
+mod consumers;
 mod failures;
 pub(crate) mod host;
 mod join;

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::Origin;
@@ -18,6 +19,7 @@ use wire::kafka::offset_fetch::{
 use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
+use crate::coordinator::group::consumer::Catalog;
 use crate::coordinator::{
     Append, Caller, GroupCoordinator, GroupMemory, GroupPolicy, Now, Outputs, Record, Reply, RoomWanted,
     TopicsNow,
@@ -41,6 +43,10 @@ struct Deleted(RefCell<BTreeSet<(Str, Uuid)>>);
 impl TopicsNow for Deleted {
     fn has(&self, name: &str, id: &Uuid) -> bool {
         !self.0.borrow().iter().any(|gone| *gone.0 == *name && (id.is_zero() || gone.1 == *id))
+    }
+
+    fn catalog(&self) -> Arc<dyn Catalog> {
+        Arc::new(())
     }
 }
 

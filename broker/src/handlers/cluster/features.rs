@@ -15,6 +15,7 @@ use wire::kafka::{ErrorCode, Str};
 use crate::cluster::messages::Status;
 use crate::control::command::Mode;
 use crate::control::commands::change_cluster::ChangeCluster;
+use crate::handlers::groups::consumers;
 use crate::handlers::response::{Response, answer, answer_paced};
 use crate::handlers::sentences::Sentences;
 use crate::handlers::{Context, Incoming, Refusal, paced};
@@ -27,7 +28,8 @@ struct Feature {
     level: i16,
 }
 
-const FEATURES: [Feature; 3] = [
+const FEATURES: [Feature; 4] = [
+    GROUPS,
     // 0: the voters never change (KIP-853).
     Feature { name: "kraft.version", lowest: 0, level: 0 },
     // That of Kafka 4.3, whose request versions are spoken, and the oldest that it knows.
@@ -35,6 +37,8 @@ const FEATURES: [Feature; 3] = [
     TRANSACTIONS,
 ];
 
+/// KIP-848.
+const GROUPS: Feature = Feature { name: "group.version", lowest: 0, level: 1 };
 /// KIP-890.
 const TRANSACTIONS: Feature = Feature { name: "transaction.version", lowest: 0, level: 2 };
 
@@ -73,6 +77,7 @@ pub fn finalized(context: &Context) -> Vec<FinalizedFeatureKey> {
     own.iter()
         .chain(&FEATURES)
         .filter(|feature| feature.name != TRANSACTIONS.name || context.shard.image().has_transactions())
+        .filter(|feature| feature.name != GROUPS.name || consumers::check_served(context).is_ok())
         .filter(|feature| feature.level > 0)
         .map(key)
         .collect()

@@ -1,6 +1,7 @@
-//! Classic consumer groups: each request goes to the shard that owns the group's partition of
+//! Groups: each request goes to the shard that owns the group's partition of
 //! `__consumer_offsets`, and is decided there by the group's coordinator.
 
+pub mod consumers;
 pub mod find_coordinator;
 pub mod offset_commit;
 pub mod offset_delete;
@@ -25,6 +26,7 @@ use wire::kafka::{ErrorCode, Message, Str};
 use super::records::fan_out;
 use super::response::{Response, answer, answer_long, answer_paced};
 use super::{Context, Incoming, Refusal, paced};
+use crate::coordinator::group::consumer;
 use crate::coordinator::host::{GroupHost, Token};
 use crate::coordinator::{
     Caller, GroupCoordinator, GroupState, Now, Outputs, Reply, join_refusal, partition_of,
@@ -443,6 +445,7 @@ async fn known_states(filter: Vec<Str>) -> Vec<Str> {
         let state = GroupState::ALL
             .iter()
             .map(|state| state.name())
+            .chain(consumer::STATES)
             .find(|name| wanted.trim().eq_ignore_ascii_case(name));
         if let Some(name) = state.filter(|name| !known.contains(&Str::from(*name))) {
             known.push(Str::from(name));

@@ -134,6 +134,7 @@ async fn fetch(
         if !planted(Planted::PositionsUnasked) {
             host.check_newest(arrived).await?;
         }
+        host.look(|groups, _| groups.check_fetch(&asked))??;
         at_owner(&owner.shard, &host, &session, (asked, known_at), (version, isolation)).await
     });
     let fetched = async move {

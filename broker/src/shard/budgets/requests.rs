@@ -91,12 +91,13 @@ impl From<ApiKey> for Of {
     fn from(key: ApiKey) -> Of {
         match key {
             ApiKey::Produce | ApiKey::OffsetCommit | ApiKey::LeaveGroup => Of::Append,
-            // The last two wait for other members, and give up before what they hold.
+            // The last three wait for the log or for other members, and give up before what they hold.
             ApiKey::Fetch
             | ApiKey::ListOffsets
             | ApiKey::Heartbeat
             | ApiKey::ApiVersions
             | ApiKey::OffsetForLeaderEpoch
+            | ApiKey::ConsumerGroupHeartbeat
             | ApiKey::JoinGroup
             | ApiKey::SyncGroup => Of::Other,
             ApiKey::CreateTopics

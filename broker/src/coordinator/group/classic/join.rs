@@ -17,7 +17,7 @@ use crate::coordinator::group::memory::{ASSIGNMENT_BYTES, MEMBER_BYTES, PENDING_
 use crate::coordinator::limits;
 
 /// The first version whose dynamic members must come back with the id they are given (KIP-394).
-const MEMBER_ID_REQUIRED_FROM: i16 = 4;
+pub(crate) const MEMBER_ID_REQUIRED_FROM: i16 = 4;
 /// The first version in which a static leader is told that its assignment still stands (KIP-814).
 const SKIP_ASSIGNMENT_FROM: i16 = 9;
 

@@ -28,6 +28,8 @@ mod writing;
 
 pub use state::{GroupState, join_refusal};
 
-pub(super) use join::Joiner;
+pub(super) use join::{Joiner, MEMBER_ID_REQUIRED_FROM};
+pub(super) use member::Member;
 pub(super) use state::{ClassicGroup, sync_error};
+pub(super) use subscription::{CONSUMER, Topics};
 pub(super) use writing::Written;

@@ -210,6 +210,19 @@ impl<T> ClassicGroup<T> {
         self.members.len()
     }
 
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member<T>> {
+        self.members.values()
+    }
+
+    pub(crate) fn generation(&self) -> i32 {
+        self.generation
+    }
+
+    /// Whether a record of it is on its way to the log.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writing.is_some()
+    }
+
     pub(crate) fn has_pending_members(&self) -> bool {
         !self.pending_join.is_empty()
     }

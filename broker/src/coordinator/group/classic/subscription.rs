@@ -5,13 +5,15 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use wire::kafka::Str;
+
 use crate::coordinator::limits;
 
 /// The protocol type of consumers; the metadata of other types is not looked at.
 pub(crate) const CONSUMER: &str = "consumer";
 
 /// Names of topics, in hardly more memory than members named them in: a set of short ones would take twenty times that.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Topics {
     /// One behind the other, in order.
     names: Box<str>,
@@ -20,7 +22,11 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    fn of(all: &BTreeSet<&str>) -> Topics {
+    pub(crate) fn named(names: &[Str]) -> Topics {
+        Topics::of(&names.iter().map(Str::as_str).collect())
+    }
+
+    pub(crate) fn of(all: &BTreeSet<&str>) -> Topics {
         let starts = all.iter().scan(0, |at, name| Some(std::mem::replace(at, *at + name.len() as u32)));
         Topics { starts: starts.collect(), names: all.iter().copied().collect() }
     }
@@ -37,6 +43,20 @@ impl Topics {
             }
         }
         false
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.starts.len()
+    }
+
+    /// In order.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        let ends = self.starts.iter().skip(1).map(|end| *end as usize).chain([self.names.len()]);
+        self.starts.iter().zip(ends).map(|(start, end)| &self.names[*start as usize..end])
+    }
+
+    pub(crate) fn to_list(&self) -> Vec<Str> {
+        self.names().map(Str::from).collect()
     }
 
     /// Of memory.

@@ -1,0 +1,82 @@
+//! Where the long work of consumer groups is done: plans on the shard, with pauses; expressions on threads of their own. A shard does one
+//! of each kind at a time, and clients take turns.
+
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use reactor::SideThread;
+use storage::Origin;
+use storage::fair_turns::FairTurns;
+use wire::kafka::{ErrorCode, Str};
+
+use super::group::consumer::{Matched, Refused, Unmatched, expression};
+use super::limits;
+use crate::session::Session;
+use crate::shard::shard::Shard;
+
+/// Two, so that no heartbeat waits while all topics are gone over.
+static COMPILES: SideThread = SideThread::new("regex-compile", limits::EXPRESSION_CALLS_MAX);
+static MATCHES: SideThread = SideThread::new("regex-match", limits::EXPRESSION_CALLS_MAX);
+
+/// The turns of one shard.
+pub struct Jobs {
+    pub(super) plans: Rc<FairTurns>,
+    compiles: Rc<FairTurns>,
+    matches: Rc<FairTurns>,
+}
+
+impl Jobs {
+    pub(super) fn new() -> Self {
+        Self { plans: FairTurns::new(1), compiles: FairTurns::new(1), matches: FairTurns::new(1) }
+    }
+
+    /// Whether members may subscribe by this expression.
+    pub async fn check(&self, origin: Origin, text: Str) -> Result<(), Refused> {
+        let _turn = self.compiles.take(origin).await;
+        let compiled = aside(&COMPILES, move |_| expression::compile(&text).map(drop)).await;
+        let invalid = |why| {
+            Refused::new(
+                ErrorCode::InvalidRegularExpression,
+                format!("The regular expression is not valid: {why}."),
+            )
+        };
+        compiled.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?.map_err(invalid)
+    }
+
+    /// Among the topics that the client may know of; not if it `is_wanted` no more when its turn has come.
+    pub(super) async fn matching(
+        &self,
+        shard: &Shard,
+        (origin, session): (Origin, Session),
+        text: Str,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Matched, Unmatched> {
+        let _turn = self.matches.take(origin).await;
+        if !is_wanted() {
+            return Err(Unmatched::NotNow);
+        }
+        let image = shard.image();
+        let work = move |began: Instant| {
+            let names = image.seen_by(&session).all_from("").flatten().map(|topic| topic.name.as_str());
+            expression::matching(&text, image.version(), names, || {
+                began.elapsed() > Duration::from_millis(limits::MATCH_MS_MAX)
+            })
+        };
+        aside(&MATCHES, work).await.unwrap_or(Err(Unmatched::NotNow))
+    }
+}
+
+/// The thread shares its core with a shard, so it rests for as long as it has worked.
+async fn aside<T: Send + 'static>(
+    thread: &SideThread,
+    work: impl FnOnce(Instant) -> T + Send + 'static,
+) -> io::Result<T> {
+    let call = move || {
+        let began = Instant::now();
+        let result = work(began);
+        std::thread::sleep(began.elapsed());
+        Ok(result)
+    };
+    thread.call(call).await
+}
