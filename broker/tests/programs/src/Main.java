@@ -11,6 +11,8 @@ public final class Main {
             Cluster cluster = new Cluster(told("bootstrap"));
             switch (arguments[0]) {
                 case "compacted" -> new Compacted(cluster).run();
+                case "heartbeats" -> new Heartbeats(cluster).run();
+                case "groups" -> new Groups(cluster).run();
                 case "registry" -> new Registry(cluster).run();
                 case "consoles" -> new Consoles(cluster).run();
                 case "tools" -> new Tools(cluster).run();
