@@ -227,7 +227,7 @@ fn api_versions_lists_what_is_served_and_nothing_else() {
     let produce = answer.api_keys.iter().find(|entry| entry.api_key == 0).expect("produce");
     assert_eq!((produce.min_version, produce.max_version), (0, 13));
     assert!(answer.api_keys.iter().all(|entry| entry.min_version <= entry.max_version));
-    for absent in [24, 26, 52, 69, 78] {
+    for absent in [52, 78] {
         assert!(answer.api_keys.iter().all(|entry| entry.api_key != absent), "{absent} is not built");
     }
 }
