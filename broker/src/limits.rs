@@ -575,6 +575,8 @@ pub const LOGIN_FRAME_BYTES_MAX: usize = 4 << 10;
 pub const TOKEN_FRAME_BYTES_MAX: usize = 16 << 10;
 /// Certificates behind the own one of the other end. Every order of them may be tried.
 pub const INTERMEDIATES_MAX: usize = 5;
+/// For so long after the end of its login a request may still be coming, or wait for records.
+pub const LOGIN_OUTLIVED_BY: Duration = Duration::from_secs(10);
 /// Frames of one login.
 pub const LOGIN_FRAMES_MAX: usize = 8;
 /// The name of a user.
@@ -654,7 +656,7 @@ mod tests {
         // Buffers, and batches that are unpacked or compressed anew.
         let shard = config.store.tail_bytes + config.store.dirty_bytes + 66 * MIB + remembered + clients;
         let all = 60_000_000 + 2 * shard;
-        assert!(all < 1_050_000_000, "{all}");
+        assert!(all < 1_085_000_000, "{all}");
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md");
         let page = std::fs::read_to_string(page).unwrap();
         let formula = format!("producer.state.bytes + {} MiB)", (clients - frame_bytes_max) / MIB);

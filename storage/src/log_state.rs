@@ -377,6 +377,9 @@ impl LogCore {
         if self.active().must_roll(&arrival, &self.config) {
             self.roll();
         }
+        if arriving.transactional.is_some() {
+            self.forget_ended();
+        }
         Some(self.apply(arriving, arrival))
     }
 

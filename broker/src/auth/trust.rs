@@ -122,7 +122,18 @@ fn check_length(between: &[CertificateDer<'_>]) -> Result<(), Error> {
             "it has more than {INTERMEDIATES_MAX} certificates behind its own"
         )));
     }
-    Ok(())
+    // Five with the name of the authority make hundreds of paths, each with a signature to check. One may be cross-signed.
+    let names: Vec<_> = between
+        .iter()
+        .map(|each| Certificate::from_der(each).ok().map(|each| each.tbs_certificate.subject))
+        .collect();
+    let repeated =
+        names.iter().enumerate().filter(|(place, name)| name.is_none() || names[..*place].contains(name));
+    if repeated.count() > 1 {
+        Err(Error::General("the certificates behind its own repeat their names".to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 /// Judges clients as another does, but for long chains.

@@ -44,6 +44,31 @@ impl Jobs {
         compiled.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?.map_err(invalid)
     }
 
+    /// Those things whose names match, for who lists them.
+    pub async fn filter<T: Send + 'static>(
+        &self,
+        origin: Origin,
+        text: Str,
+        all: Vec<T>,
+        name: fn(&T) -> &str,
+    ) -> Result<Vec<T>, ErrorCode> {
+        let _turn = self.matches.take(origin).await;
+        let work = move |began: Instant| {
+            let (expression, mut kept) = (expression::compile(&text).ok()?, Vec::new());
+            for one in all {
+                if began.elapsed() > Duration::from_millis(limits::MATCH_MS_MAX) {
+                    return None;
+                }
+                kept.extend(expression.is_match(name(&one).as_bytes()).then_some(one));
+            }
+            Some(kept)
+        };
+        aside(&MATCHES, work)
+            .await
+            .map_err(|_| ErrorCode::CoordinatorLoadInProgress)?
+            .ok_or(ErrorCode::InvalidRegularExpression)
+    }
+
     /// Among the topics that the client may know of; not if it `is_wanted` no more when its turn has come.
     pub(super) async fn matching(
         &self,

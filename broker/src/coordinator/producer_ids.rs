@@ -13,6 +13,20 @@ use crate::shard::shard::Shard;
 /// Set in all ids that are drawn: no broker that counts comes this far.
 const DRAWN: i64 = 1 << 62;
 
+/// The highest bits of those of transactional producers, which nobody may use without a right to their transactional id.
+const TRANSACTIONAL: i64 = 0b0_0101;
+const TRANSACTIONAL_SHIFT: u32 = 59;
+
+/// One of 2^59.
+pub fn draw_transactional(shard: &Shard) -> Result<i64, ErrorCode> {
+    draw(shard).map(|id| (id % (1 << TRANSACTIONAL_SHIFT)) | (TRANSACTIONAL << TRANSACTIONAL_SHIFT))
+}
+
+/// Whether it is one of these.
+pub fn is_transactional(id: i64) -> bool {
+    id >> TRANSACTIONAL_SHIFT == TRANSACTIONAL
+}
+
 /// One of 2^62.
 pub fn draw(shard: &Shard) -> Result<i64, ErrorCode> {
     fresh_id().map_err(|cause| {

@@ -228,11 +228,19 @@ pub struct Peer {
     pub opened: reactor::Instant,
     /// For how long it may be let wait.
     pub presence: Presence,
+    /// If its login ends.
+    pub served_until: Cell<Option<Instant>>,
     /// What is known of it by now; a request has that of the time when it came.
     pub session: RefCell<Session>,
 }
 
 impl Peer {
+    /// When a wait of so long is over, or its login.
+    pub fn deadline(&self, wait: Duration) -> Instant {
+        let deadline = reactor::now() + wait;
+        self.served_until.get().map_or(deadline, |until| until.min(deadline))
+    }
+
     /// The client's end of the connection.
     pub fn address(&self) -> SocketAddr {
         self.session.borrow().address

@@ -146,6 +146,10 @@ async fn read(reading: Reading<'_>, stream: &Rc<Transport>) {
             Ok(frame) => frame,
             Err(error) => return unreadable(context, peer, &error),
         };
+        peer.served_until.set(login.and_then(|login| login.serves_until()));
+        if peer.served_until.get().is_some_and(|until| reactor::now() >= until) {
+            return entrance::turn_away(context, peer, Closed::Expired, "its request has outlived its login");
+        }
         queue.is_used.set(true);
         if all.is_stopping() {
             return;

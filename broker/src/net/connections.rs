@@ -174,6 +174,7 @@ impl Connections {
         let activity = Rc::new(Activity {
             stream,
             peer: Rc::new(Peer {
+                served_until: Cell::new(None),
                 opened: reactor::now(),
                 connection: id,
                 presence: Presence::default(),

@@ -8,8 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
@@ -65,7 +66,7 @@ pub(super) fn begin(operation: Option<&OperationSettings>) -> (Manner, Result<()
     // A line that cannot be written, on a full disk or to a pipe that nobody reads, is lost. It must not be complained
     // about on standard error: that ends the process. Nor may it be waited for.
     let lines = tracing_subscriber::fmt().log_internal_errors(false);
-    let lines = lines.with_env_filter(filter).with_writer(stderr);
+    let lines = lines.with_env_filter(filter).with_writer(stderr).fmt_fields(OneLine);
     // Only a second start in one process, as in a test, finds a subscriber in place.
     let _ = match (format, reader) {
         (LogFormat::Text, Reader::Terminal) => {
@@ -119,6 +120,23 @@ pub(super) fn filter(level: &str) -> Result<EnvFilter, String> {
         ));
     }
     EnvFilter::try_new(level).map_err(|error| format!("log.level={level}: {error}"))
+}
+
+/// Fields with their control characters escaped: clients choose names that are logged, and must not be able to write a line.
+struct OneLine;
+
+impl<'writer> FormatFields<'writer> for OneLine {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        text.chars().try_for_each(|char| {
+            if char.is_control() {
+                write!(writer, "{}", char.escape_default())
+            } else {
+                writer.write_char(char)
+            }
+        })
+    }
 }
 
 /// Time, level, message and fields. Modules are of interest to those who look for a bug.

@@ -30,7 +30,7 @@ use super::validate::Checked;
 use super::{Acks, PartitionId};
 use crate::config::topic_config::TopicConfig;
 use crate::limits;
-pub use admissions::Asking;
+pub use admissions::{Asking, IdDigest};
 pub use offsets::{Edge, Found, OffsetQuery};
 pub use reads::{Isolation, Near, ReadOutcome, ReadSpec};
 

@@ -24,7 +24,7 @@ use wire::kafka::record_batch::BatchHeader;
 use super::PartitionId;
 use crate::ids::ShardId;
 use crate::limits::{REFUSED_BATCHES_KEPT, REFUSED_BATCHES_KEPT_FOR};
-use crate::metadata::view::AskedPartition;
+use crate::metadata::view::{AskedPartition, TopicRef};
 use crate::session::Software;
 
 /// What one connection sends to one partition.
@@ -46,7 +46,10 @@ impl Stream {
 
     /// To what the client named, which may not be known here yet.
     pub fn named(partition: AskedPartition<'_>, (shard, connection): (ShardId, u64)) -> Stream {
-        Stream { shard, connection, partition: hash(&(partition.topic, partition.index)) }
+        // A request may have one name of 32 KiB for 100,000 partitions. No topic has so long a one.
+        let topic = Some(partition.topic)
+            .filter(|topic| !matches!(topic, TopicRef::Name(name) if name.len() > usize::from(u8::MAX)));
+        Stream { shard, connection, partition: hash(&(topic, partition.index)) }
     }
 }
 

@@ -176,12 +176,19 @@ impl Transactions {
 impl LogCore {
     /// Notes a batch at the log's end.
     pub(super) fn note_transactional(&mut self, batch: &ProducerBatch, role: Role) {
-        let committed = self.committed();
         let all = self.transactions.get_or_insert_default();
-        all.ended.drain(..all.first_uncommitted(committed));
         match role {
             Role::Records => all.begin(batch.id.0, (self.end.0, batch.epoch.0)),
             Role::Marker(outcome) => all.end(batch.id.0, self.end.0, outcome),
+        }
+    }
+
+    /// Forgets what markers have ended that no cut will take. Never in a replay: a log that is alone now may have had other replicas then.
+    pub(crate) fn forget_ended(&mut self) {
+        let committed = self.committed();
+        if let Some(all) = &mut self.transactions {
+            all.ended.drain(..all.first_uncommitted(committed));
+            all.ended.shrink_to(4 * (all.ended.len() + 1));
         }
     }
 

@@ -96,6 +96,7 @@ pub(crate) async fn read(dir: &Path, filed: Filed) -> Result<Vec<EndedTransactio
 /// The name and the entries of the next file, if there are enough that no cut will take.
 fn due(cell: &LogCell) -> Option<(u64, Vec<EndedTransaction>)> {
     let core = &mut *cell.core.borrow_mut();
+    core.forget_ended();
     let (from, committed) = (core.aborted_from(), core.committed());
     let all = core.transactions.as_mut().filter(|_| core.health == Health::Serving)?;
     core.changed |= all.forget_below(from);

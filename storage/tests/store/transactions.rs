@@ -124,3 +124,23 @@ fn readers_get_what_is_committed_over_cuts_crashes_and_files_and_never_guess() {
         assert!(files(&log).is_empty());
     });
 }
+
+#[test]
+fn a_cut_marker_ends_nothing_when_its_log_is_replayed_as_the_only_replica() {
+    let dir = folder();
+    let (first, second) = (options(dir.path()), options(dir.path()));
+    run(move || async move {
+        let (store, _) = open(first, &[replica()]).await;
+        let log = store.create_log(replica()).unwrap();
+        for batch in [(1, None), (1, Some(Outcome::Abort)), (2, None)] {
+            write(&log, batch).await;
+        }
+        log.truncate(Offset(1), LeaderEpoch(0)).await.unwrap();
+        write(&log, (1, Some(Outcome::Abort))).await;
+        log.flushed_above(Offset(1)).await.unwrap();
+    });
+    run(move || async move {
+        let (store, _) = open(second, &[spec(1)]).await;
+        assert_eq!(found(&store.create_log(spec(1)).unwrap(), 1 << 20).await, (2, Vec::new()));
+    });
+}

@@ -196,7 +196,8 @@ impl TransactionHost {
         origin: Origin,
     ) -> Result<bool, ErrorCode> {
         self.check_open()?;
-        let fresh_id = self.fresh_id.get().map_or_else(|| producer_ids::draw(&self.shared.shard), Ok)?;
+        let fresh_id =
+            self.fresh_id.get().map_or_else(|| producer_ids::draw_transactional(&self.shared.shard), Ok)?;
         let given = Given { now_ms: self.now_ms(), fresh_id };
         let (next, outcome) = match decide(self.ids.borrow().get(id).map(|kept| &kept.state), ask, given)? {
             Step::Stays => return Ok(false),

@@ -63,7 +63,7 @@ impl TransactionHost {
                     return Some(!contents.is_unsure && !log.is_replicated());
                 }
                 Err(cause) => {
-                    error!(partition = %log.name(), %cause, "transactions not loaded: their producers cannot work")
+                    error!(partition = %log.name(), %cause, "transactions not loaded: their producers cannot work");
                 }
             }
             self.closed.set(Some(ErrorCode::CoordinatorNotAvailable));

@@ -89,7 +89,7 @@ pub async fn handle(
     let mut wanted = Wanted {
         bytes_min: (min_bytes.max(0) as usize).min(bytes_max),
         bytes_max,
-        deadline: reactor::now() + Duration::from_millis(max_wait_ms.max(0) as u64),
+        deadline: request.peer.deadline(Duration::from_millis(max_wait_ms.max(0) as u64)),
         old_until: None,
     };
     let refused = matches!(kept, Kept::Work(_));

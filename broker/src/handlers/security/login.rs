@@ -58,6 +58,11 @@ impl<T: std::fmt::Display> From<T> for Refused {
 }
 
 impl LoggedIn<'_> {
+    /// What was begun to be asked in time may take until then.
+    pub fn serves_until(&self) -> Option<Instant> {
+        self.ends.map(|ends| ends + crate::limits::LOGIN_OUTLIVED_BY)
+    }
+
     /// Whether nothing more may be asked without another login.
     pub fn is_over(&self) -> bool {
         self.ends.is_some_and(|ends| reactor::now() >= ends)

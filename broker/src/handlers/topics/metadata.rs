@@ -77,16 +77,8 @@ pub async fn handle(
         }
     };
     let image = context.shard.image();
-    // librdkafka since 2.10 waits for ever with the positions of a transaction when their coordinator has left this list (its issue 5511).
-    let keeps_fenced = request.session.software == Software::Librdkafka
-        && names_topics
-        && image.transactions_topic().is_some();
     let mut answered = MetadataResponse {
-        brokers: brokers
-            .all_of(&image, |node| keeps_fenced || !node.is_fenced)
-            .into_iter()
-            .map(advertised)
-            .collect(),
+        brokers: told_brokers(context, request, names_topics).into_iter().map(advertised).collect(),
         cluster_id: Some(image.cluster_id().clone()),
         controller_id: context.controller(&image),
         topics,
@@ -198,6 +190,14 @@ async fn all_topics(context: &Context, session: &Session) -> Vec<MetadataRespons
         reactor::give_way().await;
     }
     topics
+}
+
+/// librdkafka since 2.10 waits for ever with the positions of a transaction when their coordinator has left this list (its issue 5511).
+fn told_brokers(context: &Context, request: &Incoming, names_topics: bool) -> Vec<Broker> {
+    let (image, session) = (context.shard.image(), &request.session);
+    let keeps_fenced =
+        session.software == Software::Librdkafka && names_topics && image.transactions_topic().is_some();
+    context.brokers(session.listener).all_of(&image, |node| keeps_fenced || !node.is_fenced)
 }
 
 fn advertised(Broker { id, host, port, rack }: Broker) -> MetadataResponseBroker {

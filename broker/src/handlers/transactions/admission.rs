@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 use reactor::planted::{Planted, planted};
+use sha2::{Digest as _, Sha256};
 use storage::Origin;
 use wire::kafka::produce::ProduceRequest;
 use wire::kafka::record_batch::BatchHeader;
@@ -13,6 +14,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::calls::{call, leader_of};
 use super::{check_id, home};
+use crate::coordinator::producer_ids;
 use crate::coordinator::transaction::limits::{ADMITTED_WITHIN, PARTITION_BYTES, TRANSACTION_BYTES_MAX};
 use crate::coordinator::transaction::state::{Ask, Partitions};
 use crate::handlers::{Context, Incoming, paced};
@@ -89,7 +91,14 @@ impl Admitted {
 
     /// Of a batch whose checksum holds: these codes end a client, and one whose bit has flipped on the way only has to send again.
     pub fn check(&self, header: &BatchHeader, leader: ShardId) -> Result<(), ErrorCode> {
-        let Some(writer) = Writer::of(header) else { return Ok(()) };
+        let Some(writer) = Writer::of(header) else {
+            // With a high epoch it would shut the producer out for good.
+            return if producer_ids::is_transactional(header.producer_id) {
+                Err(ErrorCode::InvalidTxnState)
+            } else {
+                Ok(())
+            };
+        };
         if self.writer.ok_or(ErrorCode::TransactionalIdAuthorizationFailed)? != writer {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
@@ -100,9 +109,10 @@ impl Admitted {
 /// On their leader. Whether a batch is taken is looked at again when it is staged.
 pub async fn admit(owner: &Rc<Context>, within: Within, ids: Vec<PartitionId>) -> Result<(), ErrorCode> {
     let (image, mut asking, mut partitions) = (owner.shard.image(), Vec::new(), Vec::new());
+    let name = Sha256::digest(&within.transactional_id).into();
     paced::each(ids, |id| {
         if let Some(partition) =
-            owner.shard.partition(id).filter(|partition| !partition.admits(within.writer))
+            owner.shard.partition(id).filter(|partition| !partition.admits_as(within.writer, &name))
             && let Ok(topic) = image.seen_by(&Session::OWN).find(TopicRef::Id(id.topic), Operation::Describe)
         {
             asking.push(partition.ask_for(within.writer));
@@ -122,7 +132,7 @@ pub async fn admit(owner: &Rc<Context>, within: Within, ids: Vec<PartitionId>) -
     } else {
         Box::pin(ask_coordinator(owner, Admit { within, partitions })).await
     };
-    paced::each(asking, |one| _ = stamp.map(|stamp| one.admit(stamp))).await;
+    paced::each(asking, |one| _ = stamp.map(|stamp| one.admit(stamp, name))).await;
     stamp.map(drop)
 }
 

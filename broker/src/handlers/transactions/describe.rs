@@ -15,7 +15,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::{at_home, check_id};
 use crate::coordinator::transaction::limits::ID_BYTES;
 use crate::coordinator::transaction::state::{Status, Transaction};
-use crate::handlers::response::{Response, answer, answer_long};
+use crate::handlers::response::{Response, answer_long};
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::metadata::view::{Access, Operation};
 
@@ -39,17 +39,6 @@ pub async fn list(
     // Shards have about as many each.
     let ids = context.transactions.used_bytes() / ID_BYTES * context.shards_of_broker().count();
     let _long = request.long_turn(context, ids + body.state_filters.len()).await?;
-    let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
-    let Ok(pattern) = pattern.map(|pattern| regex::Regex::new(&format!("^(?:{pattern})$"))).transpose()
-    else {
-        return answer(
-            request,
-            &ListTransactionsResponse {
-                error_code: ErrorCode::InvalidRegularExpression.code(),
-                ..Default::default()
-            },
-        );
-    };
     let mut filter = Filter {
         states: [body.state_filters.is_empty(); _],
         producers: BTreeSet::new(),
@@ -81,11 +70,22 @@ pub async fn list(
                 .shard
                 .with_view(&request.session, |view| view.quietly().may_transact(id, Access::Describe))
                 .is_ok()
-                && pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
             {
                 response.transaction_states.push(one);
             }
             reactor::give_way().await;
+        }
+    }
+    if let Some(pattern) = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty()) {
+        let (all, origin) = (std::mem::take(&mut response.transaction_states), request.origin(context));
+        match request
+            .in_turn(Box::pin(
+                context.groups.jobs().filter(origin, pattern, all, |one| &one.transactional_id),
+            ))
+            .await?
+        {
+            Ok(kept) => response.transaction_states = kept,
+            Err(code) => response.error_code = code.code(),
         }
     }
     answer_long(context, request, response).await

@@ -4,7 +4,7 @@
 //! has the partition; so its marker comes after that note, and takes the admission away, or keeps it from being made.
 //!
 //! **No marker ends a later transaction.** One is written if its stamp is above that of the admission. Of a transaction that has begun under
-//! another leadership there is none: then the coordinator is told what is open, makes sure that it has no successor, and sends it again.
+//! another leadership there may be none: then the coordinator is told what is open, makes sure that it has no successor, and sends it again.
 
 use std::collections::btree_map::Entry;
 use std::rc::Rc;
@@ -29,7 +29,12 @@ pub(super) struct Admission {
     /// Of the newest marker since it is there.
     marked: Stamp,
     admitted: Option<(Stamp, i16)>,
+    /// Of the transactional id that the coordinator has confirmed.
+    name: IdDigest,
 }
+
+/// The SHA-256 of a transactional id.
+pub type IdDigest = [u8; 32];
 
 /// A question to a coordinator is on its way.
 pub struct Asking {
@@ -41,8 +46,14 @@ pub struct Asking {
 impl Partition {
     /// Whether a transactional batch would be taken now.
     pub fn admits(&self, writer: Writer) -> bool {
-        self.log.open_transaction(ProducerId(writer.id)).is_some_and(|open| open.epoch.0 == writer.epoch)
-            || self.admitted(writer).is_some_and(|(_, epoch)| epoch == writer.epoch)
+        self.admitted(writer).is_some_and(|(_, epoch)| epoch == writer.epoch)
+    }
+
+    /// Whether that is known to be the producer of this transactional id. Rights are to ids, and every reader knows the numbers of a writer.
+    pub fn admits_as(&self, writer: Writer, name: &IdDigest) -> bool {
+        self.admissions.borrow().get(&writer.id).is_some_and(|one| {
+            one.name == *name && one.admitted.is_some_and(|(_, epoch)| epoch == writer.epoch)
+        })
     }
 
     /// Before the coordinator is asked.
@@ -80,8 +91,8 @@ impl Partition {
         let Marker { writer, commits, coordinator_epoch, stamp } = *marker;
         let close = || {
             self.change_admission(writer, |admission| {
-                (admission.marked, admission.admitted) = (admission.marked.max(stamp), None)
-            })
+                (admission.marked, admission.admitted) = (admission.marked.max(stamp), None);
+            });
         };
         let marked = async {
             if self.seen(writer).first_offset.is_none() {
@@ -146,10 +157,11 @@ impl Partition {
 
 impl Asking {
     /// The transaction had the partition as of this stamp.
-    pub fn admit(self, stamp: Stamp) {
+    pub fn admit(self, stamp: Stamp, name: IdDigest) {
         self.change(|admission| {
             admission.admitted =
-                admission.admitted.max((admission.marked < stamp).then_some((stamp, self.writer.epoch)))
+                admission.admitted.max((admission.marked < stamp).then_some((stamp, self.writer.epoch)));
+            admission.name = name;
         });
     }
 

@@ -179,6 +179,8 @@ final class Transactions {
         Transcript.say("a plain batch inside", writer.send("any", "odd", MemoryRecords.withIdempotentRecords(Compression.NONE, writer.id, writer.epoch, 1, record)));
         Transcript.say("no transactional id", writer.send("any", null, writer.batch()));
         Transcript.say("another's transactional id", writer.send("read", "first", writer.batch()));
+        Transcript.say("another's transactional id, where it is open", writer.send("any", "first", writer.batch()));
+        Transcript.say("a plain batch elsewhere", writer.send("read", null, MemoryRecords.withIdempotentRecords(Compression.NONE, writer.id, (short) 99, 0, record)));
         Transcript.say("a marker", writer.send("any", "odd",
             MemoryRecords.withEndTransactionMarker(writer.id, writer.epoch, new EndTransactionMarker(ControlRecordType.COMMIT, 0))));
         cluster.create("brief", 1, "");

@@ -425,7 +425,7 @@ impl Reader {
                 Some(Outcome::Abort) => _ = aborting.remove(&header.producer_id),
                 Some(Outcome::Commit) => {}
                 None if header.attributes.is_transactional() && aborting.contains(&header.producer_id) => {
-                    self.client.count("aborted records passed", 1)
+                    self.client.count("aborted records passed", 1);
                 }
                 None => {
                     let values = Records::new(&batch, usize::MAX)
