@@ -158,6 +158,8 @@ pub const EXPRESSIONS_PER_GROUP_MAX: usize = 100;
 pub const EXPRESSION_BYTES_MAX: usize = 8 << 10;
 /// its depth,
 pub const EXPRESSION_DEPTH_MAX: u32 = 50;
+/// Its groups that capture, which only named ones do: matching takes memory for each of them in each state, a gigabyte for 4,000.
+pub const NAMED_GROUPS_MAX: usize = 8;
 /// and its bytes when it is compiled.
 pub const COMPILED_BYTES_MAX: usize = 512 << 10;
 

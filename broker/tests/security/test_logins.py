@@ -147,6 +147,12 @@ class Logins(Case):
             for each in strangers:
                 each.close()
 
+    def test_a_client_cannot_write_a_line_of_the_log(self):
+        node, name = self.started({}), b"x\nforged"
+        # It asks for the coordinator of a share group.
+        Talk(node, "PLAINTEXT").exchange(sized(b"\0\x0a\0\1\0\0\0\1\0" + bytes([len(name)]) + name + b"\0\1g\2"))
+        self.assertIn("x\\nforged", node.said())
+
     def test_a_storm_of_passwords_waits_for_itself(self):
         node = self.started({"connection.failed.authentication.delay.ms": 0})
         storm, other = [Talk(node, "SASL_PLAINTEXT") for _ in range(1500)], Talk(node, "SASL_PLAINTEXT", source="127.0.0.2")

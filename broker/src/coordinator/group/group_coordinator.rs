@@ -126,6 +126,10 @@ impl<T> GroupCoordinator<T> {
             group.restart_all_sessions(fx);
             if group.member_count() > fx.policy.members_max {
                 group.prepare_rebalance("the group is larger than is allowed now", fx);
+            } else if group.member_count() > 0
+                && group.persisted.as_ref().is_some_and(|value| value.leader.is_none())
+            {
+                group.prepare_rebalance("no member knows that it leads", fx);
             }
         }
         fx.after(fx.policy.offsets_sweep_interval_ms, TimerKey::Sweep);

@@ -365,6 +365,10 @@ impl Session {
         // All at once: to take one out moves those behind it.
         let mut stays = stays.into_iter();
         self.partitions.retain(|_, _| stays.next().unwrap_or(true));
+        // It is charged by what it has, not by what it has had.
+        if self.partitions.capacity() > 2 * self.partitions.len() + 4 {
+            self.partitions.shrink_to_fit();
+        }
         self.partitions.len() <= limits::FETCH_SESSION_PARTITIONS_MAX
             && self.held.change(weight(self.partitions.keys()))
     }
@@ -517,6 +521,18 @@ mod tests {
             assert_eq!(begin(&mut all, 1, 1, 1_000), 0, "it does not take them back");
             assert_eq!(begin(&mut all, 3, 1, 1_000), 25, "another client at the first");
             assert_eq!(all.sessions.len(), 100);
+        };
+        reactor::Builder::new("test").run(test).unwrap();
+    }
+
+    #[test]
+    fn a_session_keeps_no_room_for_what_it_has_forgotten() {
+        let test = || async {
+            let held = Memory::new(&Budgets::default()).sessions.hold_anyway(0);
+            let partitions = IndexMap::with_capacity(60_000);
+            let mut session = Session { held, partitions, first: 0, why_first: WhyFirst::AsBefore };
+            assert!(session.update(&FetchRequest::default(), Vec::new()).await);
+            assert_eq!(session.partitions.capacity(), 0);
         };
         reactor::Builder::new("test").run(test).unwrap();
     }

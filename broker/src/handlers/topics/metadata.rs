@@ -40,7 +40,6 @@ pub async fn handle(
     {
         return answer_paced(request, refused(asked.into_iter().flatten()).await).await;
     }
-    let brokers = context.brokers(request.session.listener);
     // Held until the answer is encoded.
     let mut long = None;
     let (topics, _parked) = match &mut asked {

@@ -20,6 +20,7 @@ public final class Main {
                 case "exactly-once" -> new Streams(cluster).runExactlyOnce();
                 case "acls" -> new Acls(cluster).run();
                 case "rights" -> new Rights(cluster).run();
+                case "verifiable" -> new Verifiable(cluster).run();
                 case "connect" -> new Connect(cluster).run();
                 case "streams" -> new Streams(cluster).run();
                 case "mirror" -> new Mirror(new Cluster(told("source")), cluster).run();

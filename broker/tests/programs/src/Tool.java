@@ -22,6 +22,7 @@ final class Tool {
         Map.entry("reassign-partitions", TOOLS + "reassign.ReassignPartitionsCommand"),
         Map.entry("groups", TOOLS + "GroupsCommand"),
         Map.entry("acls", TOOLS + "AclCommand"),
+        Map.entry("metadata-quorum", TOOLS + "MetadataQuorumCommand"),
         Map.entry("features", TOOLS + "FeatureCommand"),
         Map.entry("transactions", TOOLS + "TransactionsCommand"));
 

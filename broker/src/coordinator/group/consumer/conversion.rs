@@ -264,7 +264,8 @@ impl<T> Step<'_, T> {
             protocol_type: CONSUMER.into(),
             generation: first.map_or(0, |_| state.group.epoch),
             protocol: protocol.cloned(),
-            leader: first.map(|(id, _)| id.clone()),
+            // None knows that it leads. By this a load begins the rebalance too.
+            leader: None,
             current_state_timestamp: self.fx.now.wall_ms,
             members: state.members.iter().map(member).collect::<Option<_>>()?,
         })

@@ -37,7 +37,9 @@ pub fn compile(text: &str) -> Result<Regex, String> {
     };
     let text = from_re2(text)?;
     // By itself first: `a)|(b` would get out of the brackets.
-    build(&text)?;
+    if build(&text)?.captures_len() > 1 + limits::NAMED_GROUPS_MAX {
+        return Err(format!("it has more than {} named groups", limits::NAMED_GROUPS_MAX));
+    }
     build(&format!(r"\A(?:{text})\z"))
 }
 
@@ -62,18 +64,32 @@ pub fn matching<'a>(
     Ok(Matched { topics: Topics::of(&found), version: version as i64, timestamp: 0 })
 }
 
-/// Spells out `\Q…\E`, and refuses the flags that RE2 has not: with `u` a few bytes order the case folding of all Unicode.
+/// Spells out `\Q…\E` and what means itself in a class, lets no plain group capture, and refuses the flags that RE2 has not: with `u` a few bytes order the case folding of all Unicode.
 fn from_re2(text: &str) -> Result<String, String> {
-    let (mut own, mut left) = (String::new(), text);
+    let (mut own, mut left, mut in_class) = (String::new(), text, false);
     while let Some(first) = left.chars().next() {
         if let Some(quoted) = left.strip_prefix(r"\Q") {
             let (literal, behind) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
             own.push_str(&regex::escape(literal));
             left = behind;
         } else {
-            let bytes = left.chars().take(if first == '\\' { 2 } else { 1 }).map(char::len_utf8).sum();
-            own.push_str(&left[..bytes]);
-            left = &left[bytes..];
+            let bytes = match (first, in_class) {
+                ('\\', _) => left.chars().take(2).map(char::len_utf8).sum(),
+                ('[', false) => ["[^]", "[]"]
+                    .iter()
+                    .find(|begin| left.starts_with(**begin))
+                    .map_or(1, |begin| begin.len()),
+                ('[', true) if left.starts_with("[:") => left.find(":]").map_or(1, |at| at + 2),
+                _ => first.len_utf8(),
+            };
+            let (word, behind) = left.split_at(bytes);
+            own.push_str(match (word, in_class) {
+                ("(", false) if !behind.starts_with('?') => "(?:",
+                ("[", true) => r"\[",
+                ("-", true) if [r"\w", r"\d", r"\s"].iter().any(|class| own.ends_with(class)) => r"\-",
+                _ => word,
+            });
+            (left, in_class) = (behind, if in_class { word != "]" } else { first == '[' });
         }
     }
     // Of the result: an empty quotation may stand in the middle of flags.
@@ -115,6 +131,14 @@ mod tests {
     fn a_list_of_two_hundred_names_is_an_expression() {
         let names: Vec<_> = (0..200).map(|n| format!("{n}.orders.of.some.department")).collect();
         assert!(matches(&names.join("|"), &names[199]));
+    }
+
+    #[test]
+    fn groups_capture_nothing_and_classes_are_those_of_re2() {
+        assert_eq!(compile(&"()".repeat(4_000)).unwrap().captures_len(), 1);
+        assert!(compile(&(0..9).map(|n| format!("(?P<a{n}>)")).collect::<Vec<_>>().concat()).is_err());
+        assert!(matches(r"[\w-.]+", "a-b.c") && matches("[[a]", "[") && matches("([[:digit:](])+", "1("));
+        assert!(!matches("[](]", ":") && !matches("[[:digit:](]", "?"));
     }
 
     #[test]

@@ -75,12 +75,8 @@ impl<T> Step<'_, T> {
     pub(super) fn renew_match(&mut self, terms: &Terms, session: &Session) -> Result<(), Refused> {
         let Some(text) = &terms.expression else { return Ok(()) };
         let tried = self.group.matching.tried.get(text);
-        if tried.is_some_and(|tried| tried.outcome == Err(Unmatched::TooCostly))
-            && self.group.state.is_unmatched(terms)
-        {
-            let why = "The expression takes too long, or matches more topics than there is room for.";
-            return Err(Refused::new(ErrorCode::InvalidRegularExpression, why));
-        }
+        let is_refused = tried.is_some_and(|tried| tried.outcome == Err(Unmatched::TooCostly))
+            && self.group.state.is_unmatched(terms);
         let is_old = |tried: &Tried| {
             tried.outcome != Ok(self.catalog.version() as i64)
                 && self.fx.now.monotonic_ms - tried.monotonic_ms >= limits::MATCH_AGAIN_MS
@@ -89,10 +85,19 @@ impl<T> Step<'_, T> {
             self.group.matching.is_given_out = true;
             self.give_out(Task::Match(text.clone(), session.clone()));
         }
+        // It is tried again all the same: there may be room by then.
+        if is_refused {
+            let why = "The expression takes too long, or matches more topics than there is room for.";
+            return Err(Refused::new(ErrorCode::InvalidRegularExpression, why));
+        }
         Ok(())
     }
 
     pub(super) fn forget_if_unused(&mut self, expression: Option<&Str>) {
+        // It may have been matched with the rights of who gives it up.
+        if let Some(tried) = expression.and_then(|text| self.group.matching.tried.get_mut(text)) {
+            tried.outcome = tried.outcome.and(Err(Unmatched::NotNow));
+        }
         let Some(text) = expression.filter(|text| !self.group.state.counts.expressions.contains_key(*text))
         else {
             return;

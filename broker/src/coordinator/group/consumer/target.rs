@@ -33,6 +33,8 @@ pub(super) struct Targeting {
     planned_ms: Option<i64>,
     /// There was no room for it.
     is_too_large: bool,
+    /// Of the last that was taken.
+    partitions: usize,
 }
 
 #[derive(Default)]
@@ -143,7 +145,15 @@ impl<T> Step<'_, T> {
             (&self.group.state, &mut self.group.targeting, self.fx.members.memory());
         (targeting.stage, targeting.is_too_large) = (Stage::Idle, false);
         let more = |targets: &Targets| {
-            targets.partitions.saturating_sub(state.counts.targeted) * TARGET_PARTITION_BYTES
+            // Those of a member that has left need an owner, also if others have taken their memory since.
+            let had_them =
+                targets.hash == state.group.metadata_hash || targets.partitions <= targeting.partitions;
+            let new = if had_them && memory.used() < 2 * memory.limit() {
+                0
+            } else {
+                targets.partitions.saturating_sub(state.counts.targeted)
+            };
+            new * TARGET_PARTITION_BYTES
         };
         let mut targets = match outcome {
             // It may be on its way out of the log.
@@ -159,6 +169,7 @@ impl<T> Step<'_, T> {
             }
         };
         (targeting.version, targeting.planned_ms) = (Some(version), Some(self.fx.now.monotonic_ms));
+        targeting.partitions = targets.partitions;
         let mut held = Held::nothing(memory);
         held.take(
             self.origin,
