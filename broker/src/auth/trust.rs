@@ -1,5 +1,6 @@
 //! Whom the calling end of TLS believes: a node that calls another, and the command line. And how long a chain either end looks at.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -123,13 +124,11 @@ fn check_length(between: &[CertificateDer<'_>]) -> Result<(), Error> {
         )));
     }
     // Five with the name of the authority make hundreds of paths, each with a signature to check. One may be cross-signed.
-    let names: Vec<_> = between
-        .iter()
-        .map(|each| Certificate::from_der(each).ok().map(|each| each.tbs_certificate.subject))
-        .collect();
-    let repeated =
-        names.iter().enumerate().filter(|(place, name)| name.is_none() || names[..*place].contains(name));
-    if repeated.count() > 1 {
+    // The store only reads their names, as bytes: to decode a stranger's may take half a second.
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(between.iter().cloned());
+    let names: BTreeSet<&[u8]> = store.roots.iter().map(|each| each.subject.as_ref()).collect();
+    if between.len() > names.len() + 1 {
         Err(Error::General("the certificates behind its own repeat their names".to_owned()))
     } else {
         Ok(())

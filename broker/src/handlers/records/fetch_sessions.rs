@@ -531,7 +531,9 @@ mod tests {
             let held = Memory::new(&Budgets::default()).sessions.hold_anyway(0);
             let partitions = IndexMap::with_capacity(60_000);
             let mut session = Session { held, partitions, first: 0, why_first: WhyFirst::AsBefore };
-            assert!(session.update(&FetchRequest::default(), Vec::new()).await);
+            let forgotten = wire::kafka::fetch::ForgottenTopic { partitions: vec![0], ..Default::default() };
+            let request = FetchRequest { forgotten_topics_data: vec![forgotten], ..Default::default() };
+            assert!(session.update(&request, Vec::new()).await);
             assert_eq!(session.partitions.capacity(), 0);
         };
         reactor::Builder::new("test").run(test).unwrap();
