@@ -37,8 +37,11 @@ class Tls(Case):
         node = self.started({**MUTUAL, "ssl.principal.mapping.rules": "RULE:^CN=(a.*),O=shop$/$1/"})
         all = (certificate("ann", CA, key="rsa:2048"), None, certificate("anna", SIGNER), certificate("bob", CA))
         self.assertEqual([Talk(node, "SSL", own).is_served() for own in all], [True, False, False, False])
-        chains = [file(f"chain-{count}.pem", all[0].read_text() + TRUSTED.read_text() * count) for count in (5, 6)]
-        self.assertEqual([Talk(node, "SSL", own).is_served() for own in chains], [True, False])
+        # Five may be behind its own, and one name twice.
+        others = [certificate(f"other-{number}").with_suffix(".crt").read_text() for number in range(6)]
+        behind = (others[:5], others, [TRUSTED.read_text()] * 2, [TRUSTED.read_text()] * 3)
+        chains = [file(f"chain-{number}.pem", all[0].read_text() + "".join(each)) for number, each in enumerate(behind)]
+        self.assertEqual([Talk(node, "SSL", own).is_served() for own in chains], [True, False, True, False])
 
     def test_new_certificates_hold_without_a_restart_and_broken_ones_do_not(self):
         node = self.started({"ssl.keystore.location": file("changing.pem", OWN.read_text())})
