@@ -13,6 +13,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 
+use super::aside::Aside;
 use super::mapping_rules::MappingRules;
 use super::trust::{self, Names, ShortChains, Trust};
 use super::{distinguished_name, pem};
@@ -23,7 +24,7 @@ pub struct Certificates {
     settings: SecuritySettings,
     /// Other nodes are called with them.
     is_of_nodes: bool,
-    rules: MappingRules,
+    rules: Arc<MappingRules>,
     /// Locked for a clone, once for each connection.
     in_use: Mutex<Arc<InUse>>,
 }
@@ -52,7 +53,7 @@ impl Certificates {
         let rules = MappingRules::parse(&settings.mapping_rules)
             .map_err(|why| ("ssl.principal.mapping.rules", why))?;
         let in_use = Mutex::new(Arc::new(InUse::of(&settings, Texts::read(&settings)?, is_of_nodes)?));
-        Ok(Self { settings, is_of_nodes, rules, in_use })
+        Ok(Self { settings, is_of_nodes, rules: rules.into(), in_use })
     }
 
     fn in_use(&self) -> Arc<InUse> {
@@ -89,13 +90,17 @@ impl Certificates {
         Ok(ClientConnection::new(config, trust::name_of(address)?).map_err(io::Error::other)?.into())
     }
 
-    /// The user whose certificate this is, or why it is nobody's.
-    pub fn user(&self, certificate: &[u8]) -> Result<String, String> {
-        let subject = distinguished_name::subject(certificate)
-            .ok_or("the subject of its certificate cannot be read")?;
-        self.rules
-            .apply(&subject)
-            .ok_or_else(|| format!("none of ssl.principal.mapping.rules gives a name to {subject}"))
+    /// The user whose certificate this is, or why it is nobody's. Who has it signed chooses its subject, which may take long to read.
+    pub async fn user(&self, certificate: Vec<u8>, aside: &Aside) -> io::Result<String> {
+        let rules = Arc::clone(&self.rules);
+        let read = move || {
+            let subject = distinguished_name::subject(&certificate)
+                .ok_or("the subject of its certificate cannot be read")?;
+            rules
+                .apply(&subject)
+                .ok_or_else(|| format!("none of ssl.principal.mapping.rules gives a name to {subject}"))
+        };
+        aside.call(read).await?.map_err(io::Error::other)
     }
 }
 

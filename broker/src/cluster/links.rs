@@ -14,7 +14,7 @@ use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
-use reactor::{Instant, Priority, Shutdown, TcpListener};
+use reactor::{Instant, Priority, Share, Shutdown, TcpListener};
 use tracing::{info, warn};
 
 use super::handshake::{Identity, MAGIC, Own, Purpose};
@@ -292,7 +292,10 @@ impl Links {
                 _ => {}
             }
         };
-        reactor::spawn(Priority::Latency, "peer", serve).detach();
+        // At the thread that signs, all whom the list does not name take turns as one with those whom it does.
+        let share =
+            if has_magic || self.own.is_listed(from) { reactor::share() } else { Share::of_client(1, 1) };
+        reactor::spawn_for(share, Priority::Latency, "peer", serve).detach();
     }
 
     /// Strangers leave room for the nodes of the list.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use reactor::SideThread;
 use storage::Origin;
-use storage::fair_turns::FairTurns;
+use storage::fair_turns::{FairTurn, FairTurns};
 use wire::kafka::{ErrorCode, Str};
 
 use super::group::consumer::{Matched, Refused, Unmatched, expression};
@@ -24,11 +24,13 @@ pub struct Jobs {
     pub(super) plans: Rc<FairTurns>,
     compiles: Rc<FairTurns>,
     matches: Rc<FairTurns>,
+    lists: Rc<FairTurns>,
 }
 
 impl Jobs {
     pub(super) fn new() -> Self {
-        Self { plans: FairTurns::new(1), compiles: FairTurns::new(1), matches: FairTurns::new(1) }
+        let [plans, compiles, matches, lists] = [1; _].map(FairTurns::new);
+        Self { plans, compiles, matches, lists }
     }
 
     /// Whether members may subscribe by this expression.
@@ -42,6 +44,11 @@ impl Jobs {
             )
         };
         compiled.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?.map_err(invalid)
+    }
+
+    /// To keep a list for [`Self::filter`]. Nobody waits for this with the turn of long answers.
+    pub async fn turn_to_list(&self, origin: Origin) -> FairTurn {
+        self.lists.take(origin).await
     }
 
     /// Those things whose names match, for who lists them.

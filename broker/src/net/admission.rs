@@ -2,7 +2,8 @@
 //! `max.connection.creation.rate`, as Kafka 4.3 has them.
 //!
 //! Over the rate and over the total a connection waits: accepting rests, and those behind it stay in the kernel's queue.
-//! Over the limit of its address a connection is closed. The rate is shared out evenly between the shards; the two limits
+//! Over the limit of its address a connection is closed; over the total too, if another of that address has yet to log in.
+//! The rate is shared out evenly between the shards; the two limits
 //! are exact, see [`ConnectionCounts`].
 
 use std::cell::Cell;
@@ -73,31 +74,22 @@ impl Drop for Admitted {
     }
 }
 
-/// Waits until the node has room for one more connection.
-pub async fn enter(context: &Rc<Context>, make_room: impl AsyncFn()) -> Admitted {
+/// Waits until the node has room for one more connection, for as long as it `may_wait`.
+pub async fn enter(context: &Rc<Context>, may_wait: impl AsyncFn() -> bool) -> Option<Admitted> {
     let max = context.config.network.max_connections;
     if max == UNLIMITED {
-        return Admitted { context: context.clone(), in_total: false, from: None };
+        return Some(Admitted { context: context.clone(), in_total: false, from: None });
     }
     let started = reactor::now();
     loop {
         let enter = move |owner: Rc<Context>| async move { owner.connection_counts.enter(max.max(0) as u64) };
         if context.on_shard(ConnectionCounts::TOTAL, enter).await.unwrap_or(false) {
             count_wait(context, started.elapsed());
-            return Admitted { context: context.clone(), in_total: true, from: None };
+            return Some(Admitted { context: context.clone(), in_total: true, from: None });
         }
-        make_room().await;
+        may_wait().await.then_some(())?;
         reactor::sleep(LOOK_AGAIN).await;
     }
-}
-
-/// The same for a listener that must not wait: other nodes come there. None when there is no room now.
-pub async fn enter_now(context: &Rc<Context>) -> Option<Admitted> {
-    let max = context.config.network.max_connections;
-    let enter = move |owner: Rc<Context>| async move { owner.connection_counts.enter(max.max(0) as u64) };
-    let has_room =
-        max == UNLIMITED || context.on_shard(ConnectionCounts::TOTAL, enter).await.unwrap_or(false);
-    has_room.then(|| Admitted { context: context.clone(), in_total: max != UNLIMITED, from: None })
 }
 
 fn count_wait(context: &Context, time: Duration) {

@@ -125,6 +125,8 @@ pub struct Connections {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
     /// Those whose handshake or login is not over.
     strangers: RefCell<BTreeSet<u64>>,
+    /// The same, each behind its [`network`].
+    strangers_by_network: RefCell<BTreeSet<(u64, u64)>>,
     /// How many each address has, by [`network`].
     of_networks: RefCell<BTreeMap<u64, usize>>,
     /// How many may still connect although few descriptors are left: as many were closed for them.
@@ -198,11 +200,19 @@ impl Connections {
     /// Its client has yet to show who he is.
     pub fn note_stranger(&self, peer: &Peer) {
         self.strangers.borrow_mut().insert(peer.connection);
+        self.strangers_by_network.borrow_mut().insert((network(peer.address().ip()), peer.connection));
     }
 
     /// He has.
     pub fn note_known(&self, peer: &Peer) {
         self.strangers.borrow_mut().remove(&peer.connection);
+        self.strangers_by_network.borrow_mut().remove(&(network(peer.address().ip()), peer.connection));
+    }
+
+    /// Whether somebody of this address has yet to.
+    pub fn has_stranger_of(&self, address: SocketAddr) -> bool {
+        let network = network(address.ip());
+        self.strangers_by_network.borrow().range((network, 0)..=(network, u64::MAX)).next().is_some()
     }
 
     /// Closes the older half of the strangers, as far as they have been there for so long. Gives how many.

@@ -27,7 +27,7 @@ pub(super) async fn open(context: &Context, peer: &Peer, socket: Rc<TcpStream>) 
         let (transport, certificate) =
             shake_hands(socket.clone(), certificates.answer()?, &context.aside).await?;
         if let Some(certificate) = certificate.filter(|_| gate.offers.is_empty()) {
-            let user = certificates.user(&certificate).map_err(io::Error::other)?;
+            let user = certificates.user(certificate.to_vec(), &context.aside).await?;
             peer.session.borrow_mut().principal = Principal::named(&user).map_err(io::Error::other)?;
         }
         io::Result::Ok(transport)

@@ -183,28 +183,24 @@ async fn has_room(context: &Rc<Context>, connections: &Connections) -> bool {
 /// With how long it is yet to wait.
 async fn admit(
     context: &Rc<Context>,
-    listener: ListenerId,
+    (peer, listener): (SocketAddr, ListenerId),
     (pace, connections): (Option<&Pace>, &Connections),
 ) -> Option<(Admitted, Duration)> {
-    let make_room = async || {
-        connections
-            .close_strangers(limits::STRANGER_GIVES_WAY_AFTER, |activity| {
-                closed_for_others(context, activity);
-            })
-            .await;
+    // There nobody waits: another node may be behind him.
+    let is_of_nodes = context.config.cluster.as_ref().is_some_and(|cluster| cluster.listener == listener);
+    let mut wait = Duration::ZERO;
+    match pace {
+        Some(pace) if is_of_nodes => wait = pace.book(reactor::now())?,
+        Some(pace) => pace.next(context).await,
+        None => {}
+    }
+    let may_wait = async || {
+        let closed = |activity: &Activity| closed_for_others(context, activity);
+        connections.close_strangers(limits::STRANGER_GIVES_WAY_AFTER, closed).await;
+        // Else one address fills the kernel's queue with strangers, each of whom has his time before the next is taken.
+        !is_of_nodes && !connections.has_stranger_of(peer)
     };
-    if context.config.cluster.as_ref().is_some_and(|cluster| cluster.listener == listener) {
-        let wait = pace.map_or(Some(Duration::ZERO), |pace| pace.book(reactor::now()))?;
-        let admitted = admission::enter_now(context).await;
-        if admitted.is_none() {
-            make_room().await;
-        }
-        return Some((admitted?, wait));
-    }
-    if let Some(pace) = pace {
-        pace.next(context).await;
-    }
-    Some((admission::enter(context, make_room).await, Duration::ZERO))
+    Some((admission::enter(context, may_wait).await?, wait))
 }
 
 /// Limits of connections are for clients. Whoever is no node is closed there.
@@ -240,7 +236,9 @@ pub async fn accept(
                 connections.takes_room();
                 let metrics = &context.shard.metrics;
                 metrics.connections_accepted.add(1);
-                let Some(admitted) = admit(&context, id, (pace.as_ref().as_ref(), &connections)).await else {
+                let Some(admitted) =
+                    admit(&context, (peer, id), (pace.as_ref().as_ref(), &connections)).await
+                else {
                     if context.shard.log_pace.allows() {
                         info!(%peer, "connection closed unless it is a node's: max.connections or its rate is reached");
                     }

@@ -78,6 +78,15 @@ class Acls(Case):
         for epoch, thief in enumerate(thieves, 4):
             self.assertEqual(fetched(thief.exchange(fetch(session, epoch))), (TOPIC_REFUSED, False))
 
+    def test_the_topics_of_coordinators_are_made_only_for_who_may_use_them(self):
+        node = self.started(ENFORCED | {"transaction.state.log.min.isr": 1})
+        finds = [request(10, 1, text("x") + kind) for kind in (b"\0", b"\1")]
+        for talk, count in ((logged_in(node), 0), (Talk(node, "PLAINTEXT"), 2)):
+            self.assertTrue(all(map(talk.exchange, finds)))
+            topics = Talk(node, "PLAINTEXT").exchange(request(3, 0, array([])))
+            self.assertEqual(sum(name in topics for name in (b"__consumer_offsets", b"__transaction_state")), count)
+        self.assertIn("min.insync.replicas", node.do("topic", "describe", "__transaction_state"))
+
     def test_a_member_whose_right_goes_while_it_waits_is_told_nothing_of_its_group(self):
         node = self.started(ENFORCED | {"group.initial.rebalance.delay.ms": 0})
         acl(node, "allow pat read --group g")

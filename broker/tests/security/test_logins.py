@@ -147,6 +147,14 @@ class Logins(Case):
             for each in strangers:
                 each.close()
 
+    def test_strangers_of_one_address_do_not_keep_others_waiting_for_room(self):
+        node = self.started({"max.connections": 4, "cores": 1})
+        for _ in range(400):
+            self.addCleanup(socket.create_connection(("127.0.0.1", node.ports["SASL_SSL"]), 30, ("127.0.1.1", 0)).close)
+        self.assertEqual(Talk(node).plain(), IN)
+        # They have not had a place each, one after the other.
+        self.assertLess(node.metric('corelane_connections_closed_total{reason="crowd"}'), 100)
+
     def test_a_client_cannot_write_a_line_of_the_log(self):
         node, name = self.started({}), b"x\nforged"
         # It asks for the coordinator of a share group.

@@ -210,6 +210,8 @@ fn new_overrides(rules: &Rules<'_>, topic: &CreateTopic) -> Result<Overrides, Re
         if topic.name == topic_name::TRANSACTIONS_TOPIC {
             // A decision that is lost tears transactions in topics that have never allowed a loss.
             overrides.insert("unclean.leader.election.enable".to_owned(), "false".to_owned());
+            let least = rules.config.transaction.min_isr;
+            overrides.extend(least.map(|least| ("min.insync.replicas".to_owned(), least.to_string())));
         }
         let bytes = rules.config.group.offsets_topic_segment_bytes;
         overrides.insert("segment.bytes".to_owned(), bytes.to_string());

@@ -26,6 +26,20 @@ impl MemberIds {
         let (fourth, fifth) = (low >> 48, low & 0xffff_ffff_ffff);
         Str::from(format!("{prefix}-{first:08x}-{second:04x}-{third:04x}-{fourth:04x}-{fifth:012x}"))
     }
+
+    /// One whose last digits say when it was given out, so that nobody has to remember it: see [`is_older`].
+    pub(super) fn next_dated(&mut self, prefix: &str, now_ms: i64) -> Str {
+        let id = self.next(prefix);
+        Str::from(format!("{}{:08x}", &id[..id.len() - DATE_DIGITS], now_ms as u32))
+    }
+}
+
+const DATE_DIGITS: usize = 8;
+
+/// Whether an id was given out longer ago than this. One that has no date, or that of another node, is next to always.
+pub(super) fn is_older(id: &str, now_ms: i64, age_ms: i32) -> bool {
+    let date = id.len().checked_sub(DATE_DIGITS).and_then(|at| u32::from_str_radix(id.get(at..)?, 16).ok());
+    date.is_some_and(|date| (now_ms as u32).wrapping_sub(date) >= age_ms as u32)
 }
 
 /// The beginning of a text, so many bytes at most.

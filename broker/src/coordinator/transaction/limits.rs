@@ -34,3 +34,5 @@ pub const SWEEP_EVERY_MS: i64 = 60_000;
 pub const KEPT_MS_MIN: i64 = 3_600_000;
 /// A time-out that the log has refused is tried again after so long.
 pub const TIMEOUT_AGAIN_MS: i64 = 500;
+/// States and producer ids that `ListTransactions` may name if it has a pattern: it waits with them, and is not charged.
+pub const FILTERS_BESIDE_A_PATTERN_MAX: usize = 500;

@@ -14,7 +14,7 @@ use crate::handlers::topics::auto_create;
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use crate::metadata::view::Access;
+use crate::metadata::view::{Access, View};
 use crate::shard::budgets::memory::Held;
 
 const GROUP: i8 = 0;
@@ -36,11 +36,14 @@ pub async fn handle(
             _ => false,
         }
     };
-    let _parked = if is_first { make_topic(context, request, &mut body).await } else { None };
+    let makes = is_first && may_know_any(context, request, &body).await;
+    let _parked = if makes { make_topic(context, request, &mut body).await } else { None };
     let request = &*request;
     let ready = check(context, request, body.key_type);
     let coordinator = |key: Str| {
-        let found = check_rights(context, request, body.key_type, &key)
+        let found = context
+            .shard
+            .with_view(&request.session, |view| check_rights(view, body.key_type, &key))
             .and(ready)
             .and_then(|()| find(context, request, body.key_type, &key));
         coordinator(key, found)
@@ -68,6 +71,19 @@ pub async fn handle(
 type Failure = (ErrorCode, &'static str);
 
 const NOT_AVAILABLE: Failure = (ErrorCode::CoordinatorNotAvailable, "The coordinator is not available.");
+
+async fn may_know_any(context: &Context, request: &Incoming, body: &FindCoordinatorRequest) -> bool {
+    for key in body.coordinator_keys.iter().chain((request.header.api_version < 4).then_some(&body.key)) {
+        let asked = context
+            .shard
+            .with_view(&request.session, |view| check_rights(view.quietly(), body.key_type, key));
+        if asked.is_ok() {
+            return true;
+        }
+        reactor::give_way().await;
+    }
+    false
+}
 
 /// Makes their topic. Who waits for that keeps nobody waiting who only asks: the request gives back all but the keys. Where
 /// there is no room for these nothing is made, and the client asks again.
@@ -109,12 +125,12 @@ fn find(context: &Context, request: &Incoming, key_type: i8, key: &str) -> Resul
         .ok_or(NOT_AVAILABLE)
 }
 
-fn check_rights(context: &Context, request: &Incoming, key_type: i8, key: &str) -> Result<(), Failure> {
-    let allowed = context.shard.with_view(&request.session, |view| match key_type {
+fn check_rights(view: View<'_>, key_type: i8, key: &str) -> Result<(), Failure> {
+    let allowed = match key_type {
         GROUP => view.may_group(key, Access::Describe),
         TRANSACTION => view.may_transact(key, Access::Describe),
         _ => view.may_cluster(Access::ClusterAction),
-    });
+    };
     allowed.map_err(|denied| (denied.code, denied.message))
 }
 

@@ -13,9 +13,9 @@ use wire::kafka::list_transactions::{self as listed, ListTransactionsRequest, Li
 use wire::kafka::{ErrorCode, Str};
 
 use super::{at_home, check_id};
-use crate::coordinator::transaction::limits::ID_BYTES;
+use crate::coordinator::transaction::limits::{FILTERS_BESIDE_A_PATTERN_MAX, ID_BYTES};
 use crate::coordinator::transaction::state::{Status, Transaction};
-use crate::handlers::response::{Response, answer_long};
+use crate::handlers::response::{Response, answer, answer_long};
 use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::metadata::view::{Access, Operation};
 
@@ -33,12 +33,22 @@ struct Filter {
 /// Answers a `ListTransactions` request: every shard lists what it coordinates, if it is not a broker of its own.
 pub async fn list(
     context: &Rc<Context>,
-    request: &Incoming,
+    request: &mut Incoming,
     body: ListTransactionsRequest,
 ) -> Result<Response, Refusal> {
+    let (jobs, origin, mut matching) = (context.groups.jobs(), request.origin(context), None);
+    if let Some(pattern) = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty()) {
+        if body.state_filters.len() + body.producer_id_filters.len() > FILTERS_BESIDE_A_PATTERN_MAX {
+            let error_code = ErrorCode::InvalidRequest.code();
+            return answer(request, &ListTransactionsResponse { error_code, ..Default::default() });
+        }
+        // It may take seconds, in which others make their long answers.
+        request.long = None;
+        matching = Some((pattern, request.in_turn(jobs.turn_to_list(origin)).await?));
+    }
     // Shards have about as many each.
     let ids = context.transactions.used_bytes() / ID_BYTES * context.shards_of_broker().count();
-    let _long = request.long_turn(context, ids + body.state_filters.len()).await?;
+    let long = request.long_turn(context, ids + body.state_filters.len()).await?;
     let mut filter = Filter {
         states: [body.state_filters.is_empty(); _],
         producers: BTreeSet::new(),
@@ -76,18 +86,14 @@ pub async fn list(
             reactor::give_way().await;
         }
     }
-    if let Some(pattern) = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty()) {
-        let (all, origin) = (std::mem::take(&mut response.transaction_states), request.origin(context));
-        match request
-            .in_turn(Box::pin(
-                context.groups.jobs().filter(origin, pattern, all, |one| &one.transactional_id),
-            ))
-            .await?
-        {
-            Ok(kept) => response.transaction_states = kept,
-            Err(code) => response.error_code = code.code(),
-        }
+    let Some((pattern, _turn)) = matching else { return answer_long(context, request, response).await };
+    drop(long);
+    let all = std::mem::take(&mut response.transaction_states);
+    match request.in_turn(Box::pin(jobs.filter(origin, pattern, all, |one| &one.transactional_id))).await? {
+        Ok(kept) => response.transaction_states = kept,
+        Err(code) => response.error_code = code.code(),
     }
+    let _long = request.long_turn(context, response.transaction_states.len()).await?;
     answer_long(context, request, response).await
 }
 

@@ -25,7 +25,7 @@ use crate::coordinator::group::classic::{
     CONSUMER, Joiner, MEMBER_ID_REQUIRED_FROM, Topics, join_refusal, sync_error,
 };
 use crate::coordinator::group::effects::{Caller, Reply};
-use crate::coordinator::group::member_ids::beginning;
+use crate::coordinator::group::member_ids::{beginning, is_older};
 use crate::coordinator::limits;
 
 impl<T> Step<'_, T> {
@@ -37,7 +37,8 @@ impl<T> Step<'_, T> {
             return self.end_for(Joiner::new(caller, request, token), request);
         }
         let id = if request.member_id.is_empty() {
-            self.fx.member_ids.next(request.group_instance_id.as_ref().unwrap_or(&caller.client_id))
+            let prefix = request.group_instance_id.as_ref().unwrap_or(&caller.client_id);
+            self.fx.member_ids.next_dated(prefix, self.fx.now.monotonic_ms)
         } else {
             request.member_id.detached()
         };
@@ -70,8 +71,13 @@ impl<T> Step<'_, T> {
                 return Err(ErrorCode::MemberIdRequired);
             }
             (true, Some(instance)) => state.instance(instance).cloned(),
-            // Ids that were given out are not remembered.
-            (_, None) if !state.members.contains_key(id) => None,
+            // Who was expelled must hear of it, or he goes on to commit the positions that he had then.
+            (_, None)
+                if !state.members.contains_key(id)
+                    && !is_older(id, self.fx.now.monotonic_ms, request.session_timeout_ms) =>
+            {
+                None
+            }
             _ => Some(self.identify_classic(id, instance)?.0),
         };
         self.check_open()?;

@@ -298,3 +298,22 @@ fn a_group_does_not_become_classic_while_partitions_have_no_owner() {
     }
     assert_eq!(bed.described().unwrap().group_state, "Reconciling");
 }
+
+#[test]
+fn a_classic_member_that_was_expelled_is_told_so_when_it_joins_again() {
+    let mut bed = bed();
+    bed.beat(&joining("x", &["a"]));
+    let join = |bed: &mut Bed, id: &str| {
+        let mut request = Join::new(id).speaking(&[("range", &subscription(&["a"]))]).request;
+        request.session_timeout_ms = 6_000;
+        let token = bed.send(|groups, token, now| groups.join(&caller(), &request, token, now));
+        bed.run(100);
+        let Some(Reply::Join(joined)) = bed.replies.remove(&token) else { panic!("no answer") };
+        joined
+    };
+    let id = join(&mut bed, "").member_id;
+    assert_eq!(join(&mut bed, &id).error_code, 0);
+    bed.run(6_000);
+    assert_eq!(bed.members(), ["x"]);
+    assert_eq!(join(&mut bed, &id).error_code, ErrorCode::UnknownMemberId.code());
+}
