@@ -84,18 +84,22 @@ impl Jobs {
         text: Str,
         is_wanted: impl Fn() -> bool,
     ) -> Result<Matched, Unmatched> {
-        let _turn = self.matches.take(origin).await;
-        if !is_wanted() {
-            return Err(Unmatched::NotNow);
-        }
-        let image = shard.image();
-        let work = move |began: Instant| {
-            let names = image.seen_by(&session).all_from("").flatten().map(|topic| topic.name.as_str());
-            expression::matching(&text, image.version(), names, || {
-                began.elapsed() > Duration::from_millis(limits::MATCH_MS_MAX)
-            })
+        let within = async |patience: Duration| {
+            let _turn = self.matches.take_for(origin, patience).await;
+            if !is_wanted() {
+                return Err(Unmatched::NotNow);
+            }
+            let (image, session, text) = (shard.image(), session.clone(), text.clone());
+            let work = move |began: Instant| {
+                let names = image.seen_by(&session).all_from("").flatten().map(|topic| topic.name.as_str());
+                expression::matching(&text, image.version(), names, || began.elapsed() > patience)
+            };
+            aside(&MATCHES, work).await.unwrap_or(Err(Unmatched::NotNow))
         };
-        aside(&MATCHES, work).await.unwrap_or(Err(Unmatched::NotNow))
+        match within(Duration::from_millis(limits::MATCH_FIRST_MS)).await {
+            outcome @ (Ok(_) | Err(Unmatched::NotNow)) => outcome,
+            Err(_) => within(Duration::from_millis(limits::MATCH_MS_MAX)).await,
+        }
     }
 }
 

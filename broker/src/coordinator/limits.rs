@@ -150,6 +150,11 @@ pub const TARGETS_A_STEP: Knob = Knob::new("TARGETS_A_STEP", 128, 1..3);
 
 /// A timer of a consumer group counts as so many of [`MEMBERS_A_STEP`].
 pub const TIMER_AS_MEMBERS: usize = 10;
+/// So many names and partitions of a member that goes count as one more.
+pub const NAMES_AS_A_MEMBER: usize = 8;
+
+/// For so long a classic group that could not become a consumer group is not looked at again, unless its members change.
+pub const UPGRADE_AGAIN_MS: i64 = 10_000;
 
 /// Different expressions in one group.
 pub const EXPRESSIONS_PER_GROUP_MAX: usize = 100;
@@ -168,6 +173,8 @@ pub const MATCHED_BYTES_MAX: usize = 1_000_000;
 
 /// How long one expression is held against the topics before it is given up.
 pub const MATCH_MS_MAX: u64 = 2_000;
+/// A first try takes so long, and does not wait for those that have needed more.
+pub const MATCH_FIRST_MS: u64 = 20;
 
 /// And how long it is left alone afterwards. Kafka's constant.
 pub const MATCH_AGAIN_MS: i64 = 10_000;

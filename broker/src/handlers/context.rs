@@ -241,6 +241,11 @@ impl Peer {
         self.served_until.get().map_or(deadline, |until| until.min(deadline))
     }
 
+    /// Whether it is too late to begin a request.
+    pub fn has_outlived_login(&self) -> bool {
+        self.served_until.get().is_some_and(|until| reactor::now() >= until)
+    }
+
     /// The client's end of the connection.
     pub fn address(&self) -> SocketAddr {
         self.session.borrow().address

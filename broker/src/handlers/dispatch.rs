@@ -115,6 +115,10 @@ impl Reply {
         let (key, arrived, answer) = match self {
             Reply::Produce(reply) => (ApiKey::Produce, reply.arrived(), reply.finish().await?),
             Reply::Serial(Serial { context, request, .. }) => {
+                // Its client decides when it runs, by reading the answers before it.
+                if request.peer.has_outlived_login() {
+                    return Err(Refusal::LoginOver);
+                }
                 (request.key, request.arrived, Some(table::run(context, request).await?))
             }
             Reply::Made(answer) => return Ok(Some(std::mem::take(answer))),

@@ -200,6 +200,8 @@ pub enum Refusal {
     CutOff,
     /// Told so, this client would not ask again.
     CoordinatorMoved,
+    /// Its login has ended while it waited.
+    LoginOver,
     /// The broker is stopping.
     Stopping,
 }
@@ -216,6 +218,7 @@ impl std::fmt::Display for Refusal {
             Refusal::UnacknowledgedAppendFailed => write!(f, "an append with acks=0 failed"),
             Refusal::Left => write!(f, "the client has gone"),
             Refusal::CutOff => write!(f, "this node is cut off from others, and does not know who leads"),
+            Refusal::LoginOver => write!(f, "its request has outlived its login"),
             Refusal::CoordinatorMoved => write!(f, "the coordinator of its group has moved"),
             Refusal::Stopping => write!(f, "the broker is stopping"),
         }

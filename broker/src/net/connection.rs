@@ -147,7 +147,7 @@ async fn read(reading: Reading<'_>, stream: &Rc<Transport>) {
             Err(error) => return unreadable(context, peer, &error),
         };
         peer.served_until.set(login.and_then(|login| login.serves_until()));
-        if peer.served_until.get().is_some_and(|until| reactor::now() >= until) {
+        if peer.has_outlived_login() {
             return entrance::turn_away(context, peer, Closed::Expired, "its request has outlived its login");
         }
         queue.is_used.set(true);
@@ -221,11 +221,11 @@ fn unreadable(context: &Context, peer: &Peer, error: &FrameError) {
 }
 
 fn refused(context: &Context, peer: SocketAddr, refusal: &Refusal) {
-    if matches!(refusal, Refusal::Left) {
-        return;
-    }
-    if !matches!(refusal, Refusal::CutOff | Refusal::CoordinatorMoved) {
-        context.shard.metrics.closed(Closed::Malformed);
+    match refusal {
+        Refusal::Left => return,
+        Refusal::CutOff | Refusal::CoordinatorMoved => {}
+        Refusal::LoginOver => context.shard.metrics.closed(Closed::Expired),
+        _ => context.shard.metrics.closed(Closed::Malformed),
     }
     if context.shard.log_pace.allows() {
         info!(%peer, %refusal, "request refused, connection closed");

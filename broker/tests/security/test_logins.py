@@ -4,13 +4,14 @@ import http.server
 import random
 import socket
 import ssl
+import struct
 import threading
 import time
 
 import confluent_kafka
 from bed import OWN, PASSWORD, SECRET, TRUSTED, Case, Node, command, encoded, eventually, file, key_set, token
 from confluent_kafka import admin
-from talk import Talk, request, sized
+from talk import Talk, request, sized, text
 
 IN = (0, "")
 
@@ -154,6 +155,19 @@ class Logins(Case):
         self.assertEqual(Talk(node).plain(), IN)
         # They have not had a place each, one after the other.
         self.assertLess(node.metric('corelane_connections_closed_total{reason="crowd"}'), 100)
+
+    def test_a_request_behind_an_answer_that_is_not_read_does_not_outlive_its_login(self):
+        node = self.started({"connections.max.reauth.ms": 2000})
+        node.do("topic", "create", "kept")
+        talk, one = Talk(node, "SASL_PLAINTEXT"), struct.pack(">i", 1)
+        talk.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+        # Its answer has the names again.
+        produce = request(0, 8, struct.pack(">hhii", -1, 1, 0, 200) + (text("x" * 30_000) + one + struct.pack(">ii", 0, -1)) * 200)
+        self.assertEqual(talk.plain(), IN)
+        talk.socket.sendall(produce + request(20, 1, one + text("kept") + struct.pack(">i", 9000)))
+        time.sleep(12.5)
+        talk.exchange()
+        self.assertEqual((talk.exchange(), node.do("topic", "list").split()), (None, ["kept"]))
 
     def test_a_client_cannot_write_a_line_of_the_log(self):
         node, name = self.started({}), b"x\nforged"

@@ -130,6 +130,13 @@ impl GroupMemory {
         bytes == 0 || self.log_if_full(self.allows(origin, bytes, self.limit()))
     }
 
+    /// The same for the partitions of a consumer group. A timer may ask, for nobody: that has no share, and must leave some.
+    pub(super) fn lets_plan(&self, origin: Origin, bytes: usize) -> bool {
+        let leaves_some =
+            bytes == 0 || origin != Origin::UNKNOWN || self.used() + bytes <= self.limit() / 4 * 3;
+        leaves_some && self.lets_grow(origin, bytes)
+    }
+
     /// What is inherited is of no known client, and one of several nodes could fill this one by it: against an address that holds little
     /// it does not count.
     fn allows(&self, origin: Origin, bytes: usize, open: usize) -> bool {

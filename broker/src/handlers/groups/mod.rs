@@ -7,6 +7,7 @@ pub mod offset_commit;
 pub mod offset_delete;
 pub mod offset_fetch;
 
+use std::collections::VecDeque;
 use std::collections::{BTreeMap, HashSet};
 use std::pin::pin;
 use std::rc::Rc;
@@ -299,12 +300,13 @@ pub async fn leave(
         paced::each(body.members, drop).await;
         return answer(request, &LeaveGroupResponse { error_code: code.code(), ..Default::default() });
     }
-    let mut members = std::mem::take(&mut body.members);
+    let mut members = VecDeque::from(std::mem::take(&mut body.members));
     let mut all = Vec::with_capacity(members.len());
     loop {
-        let rest = members.split_off(members.len().min(limits::MEMBERS_STEP));
-        let part = LeaveGroupRequest { members, ..body.clone() };
-        members = rest;
+        let part = LeaveGroupRequest {
+            members: members.iter().take(limits::MEMBERS_STEP).cloned().collect(),
+            ..body.clone()
+        };
         let caller = caller(context, request);
         let step =
             move |groups: &mut GroupCoordinator<Token>, token, now| groups.leave(&caller, &part, token, now);
@@ -312,8 +314,9 @@ pub async fn leave(
             Ok(Reply::Leave(response)) => response,
             other => LeaveGroupResponse { error_code: code_of(other), ..Default::default() },
         };
+        let answered = members.drain(..response.members.len().min(members.len())).count();
         all.append(&mut response.members);
-        if members.is_empty() || response.error_code != 0 {
+        if members.is_empty() || answered == 0 || response.error_code != 0 {
             return answer_paced(request, LeaveGroupResponse { members: all, ..response }).await;
         }
     }

@@ -21,6 +21,7 @@ use super::charges::Charges;
 use super::member::{Member, ParkedJoin, Protocol, Refusal, Terms};
 use super::subscription::{self, Topics};
 use super::writing::Change;
+use crate::coordinator::group::consumer::Stays;
 use crate::coordinator::group::effects::{Effects, Reply, TimerKey};
 use crate::coordinator::group::memory::PENDING_MEMBER_BYTES;
 use crate::coordinator::limits;
@@ -137,6 +138,7 @@ pub(crate) struct ClassicGroup<T> {
     pub(crate) persisted: Option<Arc<GroupMetadataValue>>,
     /// When the commit came, of all that were decided on, that came last.
     pub(crate) newest_commit_ns: u64,
+    pub(crate) stays: Option<Box<Stays>>,
     /// Who made it, and is charged for it.
     pub(crate) origin: Origin,
 }
@@ -172,6 +174,7 @@ impl<T> ClassicGroup<T> {
             waits_for_room: false,
             persisted: None,
             newest_commit_ns: 0,
+            stays: None,
             origin,
         }
     }

@@ -173,7 +173,7 @@ impl<T> Step<'_, T> {
         Ok(())
     }
 
-    /// `LeaveGroup`, by which an operator removes members of both kinds too.
+    /// `LeaveGroup`, by which an operator removes members of both kinds too. It answers for as many as one step has time for.
     pub(crate) fn classic_leave(
         &mut self,
         leaving: &[MemberIdentity],
@@ -181,22 +181,27 @@ impl<T> Step<'_, T> {
         if self.group.ending.is_some() {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
-        let leave = |MemberIdentity { member_id, group_instance_id, .. }: &MemberIdentity| {
+        let (mut answers, mut weight) = (Vec::new(), 0);
+        for MemberIdentity { member_id, group_instance_id, .. } in leaving {
             let (state, instance) = (&self.group.state, group_instance_id.as_ref());
             let by_instance =
                 instance.filter(|_| member_id.is_empty()).and_then(|instance| state.instance(instance));
-            let left = state
-                .identify(by_instance.unwrap_or(member_id), instance)
-                .map(|(id, _)| self.remove(&id, "it has left"));
+            let left = state.identify(by_instance.unwrap_or(member_id), instance).map(|(id, member)| {
+                weight += limits::TIMER_AS_MEMBERS + member.weight();
+                self.remove(&id, "it has left");
+            });
             self.end_change();
             let error_code = left.err().unwrap_or(ErrorCode::None).code();
-            MemberResponse {
+            answers.push(MemberResponse {
                 member_id: member_id.clone(),
                 group_instance_id: group_instance_id.clone(),
                 error_code,
+            });
+            if weight >= limits::MEMBERS_A_STEP.count() {
+                break;
             }
-        };
-        Ok(leaving.iter().map(leave).collect())
+        }
+        Ok(answers)
     }
 
     fn identify_classic(&self, id: &str, instance: Option<&Str>) -> Result<(Str, Member), ErrorCode> {

@@ -23,12 +23,22 @@ use super::step::{Step, check_room};
 use crate::coordinator::group::classic::{self, CONSUMER, ClassicGroup, Joiner};
 use crate::coordinator::group::effects::Caller;
 use crate::coordinator::group::group_coordinator::GroupCoordinator;
+use crate::coordinator::group::member_ids::beginning;
 use crate::coordinator::group::memory::{Held, MEMBER_BYTES};
 use crate::coordinator::group::records::Record;
 use crate::coordinator::limits;
 
 /// Assignors whose members need nothing but their partitions, whatever else their leader tells them.
 const PLAIN_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
+
+/// Why a classic group has not changed. It may take milliseconds to find out, and a few bytes to ask.
+#[derive(Debug)]
+pub(crate) struct Stays {
+    /// Their generation and number then.
+    members: (i32, usize),
+    until_ms: i64,
+    why: Refused,
+}
 
 /// The end of a consumer group is on its way to the log.
 pub(super) struct Ending<T> {
@@ -46,17 +56,9 @@ impl<T> GroupCoordinator<T> {
         first: (&Str, &Arc<Terms>),
     ) -> Result<(), Refused> {
         let id = id.detached();
-        let records = if let Some(classic) = self.groups.get(&id) {
-            self.upgrade_of(classic)?
-        } else {
-            self.check_new_group(caller, &id, ErrorCode::GroupMaxSizeReached)?;
-            Vec::new()
-        };
         check_room(&State::new(), first, None, caller.origin, &self.fx)?;
+        let records = self.first_records(caller, &id)?;
         let entries = || records.iter().filter_map(Record::entry);
-        if !self.fx.members.memory().lets_grow(caller.origin, entries().map(Entry::memory_bytes).sum()) {
-            return Err(Refused::no_memory());
-        }
         let mut empty = ClassicGroup::new(id.clone(), caller.origin, self.fx.now.wall_ms);
         empty.persisted = self.groups.get(&id).and_then(|classic| classic.persisted.clone());
         self.replace_classic(empty);
@@ -66,12 +68,45 @@ impl<T> GroupCoordinator<T> {
         let mut step = self.step(&id, caller.origin);
         step.records = records;
         for (id, member) in &members {
+            step.group.origins.insert(id.clone(), caller.origin);
             step.watch(id, member);
         }
         if !members.is_empty() && step.fx.may_log() {
             info!(group = %id, members = members.size(), "classic group becomes a consumer group");
         }
         Ok(())
+    }
+
+    fn first_records(&mut self, caller: &Caller, id: &Str) -> Result<Vec<Record>, Refused> {
+        let Some(classic) = self.groups.get(id) else {
+            self.check_new_group(caller, id, ErrorCode::GroupMaxSizeReached)?;
+            return Ok(Vec::new());
+        };
+        let (members, now_ms) = ((classic.generation(), classic.member_count()), self.fx.now.monotonic_ms);
+        if let Some(stays) =
+            classic.stays.as_ref().filter(|stays| stays.members == members && now_ms < stays.until_ms)
+        {
+            return Err(stays.why.clone());
+        }
+        let outcome = self.upgrade_of(classic).and_then(|records| {
+            let bytes = records.iter().filter_map(Record::entry).map(Entry::memory_bytes).sum();
+            self.fx
+                .members
+                .memory()
+                .lets_grow(caller.origin, bytes)
+                .then_some(records)
+                .ok_or_else(Refused::no_memory)
+        });
+        if let (Err(why), Some(classic)) = (&outcome, self.groups.get_mut(id))
+            && why.code != ErrorCode::CoordinatorLoadInProgress
+        {
+            classic.stays = Some(Box::new(Stays {
+                members,
+                until_ms: now_ms + limits::UPGRADE_AGAIN_MS,
+                why: why.clone(),
+            }));
+        }
+        outcome
     }
 
     fn upgrade_of(&self, classic: &ClassicGroup<T>) -> Result<Vec<Record>, Refused> {
@@ -82,7 +117,10 @@ impl<T> GroupCoordinator<T> {
         let refused = |why| {
             Refused::new(
                 ErrorCode::GroupIdNotFound,
-                format!("Group {id} is a classic group, and stays one while it has members: {why}."),
+                format!(
+                    "Group {} is a classic group, and stays one while it has members: {why}.",
+                    beginning(id, limits::CLIENT_ID_BYTES_MAX)
+                ),
             )
         };
         let record = |fact| Record::Consumer(id.clone(), Entry(fact));

@@ -24,7 +24,7 @@ const NAMED_BYTES: usize = 24;
 const OWNED_TOPIC_BYTES: usize = 128;
 /// A protocol of a classic member, without what it says.
 const PROTOCOL_BYTES: usize = 256;
-/// A partition in a target. Some of it is room for owning it, which is never refused.
+/// A partition in a target.
 pub(super) const TARGET_PARTITION_BYTES: usize = 48;
 /// In the log, at most: a record without texts and lists, and an element of a list without its own.
 const FIELDS_BYTES: usize = 80;
@@ -99,11 +99,18 @@ impl Entry {
             Fact::Member(_, Some(terms)) => {
                 terms.topics.count() * NAMED_BYTES + terms.protocols().len() * PROTOCOL_BYTES
             }
+            _ => self.partition_bytes(),
+        };
+        ENTRY_BYTES + self.text_bytes() + lists
+    }
+
+    /// Of that, what is for partitions.
+    pub(super) fn partition_bytes(&self) -> usize {
+        match &self.0 {
             Fact::Target(_, Some(all)) => all.len() * TARGET_PARTITION_BYTES,
             Fact::Current(_, Some(current)) => owned_bytes(current, size_of::<Owned>(), OWNED_TOPIC_BYTES),
             _ => 0,
-        };
-        ENTRY_BYTES + self.text_bytes() + lists
+        }
     }
 
     fn text_bytes(&self) -> usize {
@@ -165,6 +172,11 @@ impl Entry {
             }
         }))
     }
+}
+
+/// The most that it takes when so many members have so many partitions of one topic.
+pub(super) fn owning_bytes(partitions: usize, members: usize) -> usize {
+    partitions * size_of::<Owned>() + partitions.min(members) * OWNED_TOPIC_BYTES
 }
 
 fn owned_bytes(current: &Current, of_partition: usize, of_topic: usize) -> usize {

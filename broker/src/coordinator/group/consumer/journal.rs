@@ -36,6 +36,11 @@ pub(super) struct Journal<T> {
     backlog_bytes: usize,
     writing: Writing,
     /// Memory of what is durable and of the changes; the state has nothing else.
+    entry_bytes: usize,
+    /// Of that, for partitions;
+    partition_bytes: usize,
+    /// and what is kept for these, whether or not they have an owner now. So to get one is never refused, and never takes more.
+    reserved_bytes: usize,
     held: Held,
 }
 
@@ -65,6 +70,9 @@ impl<T> Journal<T> {
             changes: VecDeque::new(),
             backlog_bytes: 0,
             writing: Writing::Nothing,
+            entry_bytes: 0,
+            partition_bytes: 0,
+            reserved_bytes: 0,
             held: Held::nothing(memory),
         }
     }
@@ -82,15 +90,27 @@ impl<T> Journal<T> {
 
     /// An entry that the log has.
     pub(super) fn replay(&mut self, entry: Entry) {
-        self.held.take(Origin::UNKNOWN, entry.memory_bytes());
+        self.count(&entry);
         self.keep(Origin::UNKNOWN, entry);
+        self.reserve(Origin::UNKNOWN, self.partition_bytes);
+    }
+
+    pub(super) fn reserved_bytes(&self) -> usize {
+        self.reserved_bytes
+    }
+
+    /// Keeps so much for partitions from now on.
+    pub(super) fn reserve(&mut self, origin: Origin, bytes: usize) {
+        self.reserved_bytes = bytes;
+        self.charge(origin);
     }
 
     /// Has a change written behind all before.
     pub(super) fn push(&mut self, origin: Origin, records: Vec<Record>, fx: &mut Effects<T>) {
-        let bytes = records.iter().filter_map(Record::entry).map(Entry::memory_bytes).sum();
-        self.held.take(origin, bytes);
-        self.backlog_bytes += bytes;
+        for entry in records.iter().filter_map(Record::entry) {
+            self.backlog_bytes += self.count(entry);
+        }
+        self.charge(origin);
         self.changes.push_back(Change {
             origin,
             records,
@@ -181,17 +201,31 @@ impl<T> Journal<T> {
 
     /// An entry that is charged is durable: the one before it is free.
     fn keep(&mut self, origin: Origin, entry: Entry) {
-        let (mut freed, before) = if entry.is_tombstone() {
-            (entry.memory_bytes(), self.durable.remove(&entry.subject()))
+        let before = if entry.is_tombstone() {
+            self.entry_bytes -= entry.memory_bytes();
+            self.durable.remove(&entry.subject())
         } else {
             self.weight += entry_weight(&self.group, &entry);
-            (0, self.durable.insert(entry.subject(), entry))
+            self.durable.insert(entry.subject(), entry)
         };
         if let Some(before) = before {
             self.weight -= entry_weight(&self.group, &before);
-            freed += before.memory_bytes();
+            self.entry_bytes -= before.memory_bytes();
+            self.partition_bytes -= before.partition_bytes();
         }
-        self.held.resize(origin, self.held.bytes() - freed);
+        self.charge(origin);
+    }
+
+    /// Gives its bytes.
+    fn count(&mut self, entry: &Entry) -> usize {
+        let bytes = entry.memory_bytes();
+        self.entry_bytes += bytes;
+        self.partition_bytes += entry.partition_bytes();
+        bytes
+    }
+
+    fn charge(&mut self, origin: Origin) {
+        self.held.resize(origin, self.entry_bytes + self.reserved_bytes.saturating_sub(self.partition_bytes));
     }
 }
 

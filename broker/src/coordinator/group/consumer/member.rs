@@ -7,6 +7,7 @@ use wire::kafka::{Str, Uuid};
 
 use crate::coordinator::group::assignor::Assignor;
 use crate::coordinator::group::classic::Topics;
+use crate::coordinator::limits;
 
 /// The epoch with which a member joins,
 pub(super) const JOINS: i32 = 0;
@@ -70,6 +71,12 @@ pub(super) enum Progress {
 impl Member {
     pub(super) fn target(&self) -> &[Partition] {
         self.target.as_deref().unwrap_or_default()
+    }
+
+    /// To remove it takes as long as so many more of [`limits::MEMBERS_A_STEP`].
+    pub(super) fn weight(&self) -> usize {
+        (self.terms.topics.count() + self.current.assigned.len() + self.current.revoking.len())
+            / limits::NAMES_AS_A_MEMBER
     }
 
     pub(super) fn is_classic(&self) -> bool {

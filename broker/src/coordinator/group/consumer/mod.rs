@@ -30,6 +30,7 @@ mod step;
 mod target;
 
 pub use catalog::Catalog;
+pub(crate) use conversion::Stays;
 pub use describe::{Description, STATES};
 pub use entry::Entry;
 pub use heartbeat::{Refused, check_heartbeat};

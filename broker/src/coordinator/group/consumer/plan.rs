@@ -7,6 +7,7 @@ use wire::kafka::message::Pace;
 use wire::kafka::{Str, Uuid};
 
 use super::catalog::Catalog;
+use super::entry::{TARGET_PARTITION_BYTES, owning_bytes};
 use super::matching::Matched;
 use super::member::{Member, Partition, Terms};
 use super::state::Members;
@@ -33,8 +34,8 @@ pub struct Plan {
 }
 
 pub(super) enum Outcome {
-    /// Neither members nor their topics have changed.
-    Same,
+    /// Neither members nor their topics have changed. With [`Targets::bytes`].
+    Same(usize),
     TooLarge,
     Targets(Targets),
 }
@@ -43,8 +44,8 @@ pub(super) struct Targets {
     /// The group's, when the plan was begun.
     pub(super) epoch: i32,
     pub(super) hash: i64,
-    /// Of all members.
-    pub(super) partitions: usize,
+    /// The most that partitions take on the way there.
+    pub(super) bytes: usize,
     /// Only those that differ.
     pub(super) changed: Vec<(Str, Arc<[Partition]>)>,
 }
@@ -78,13 +79,14 @@ impl Planning {
             division.classes[class].push(number);
         }
         let Some(subscribed) = self.subscribed(&classes, pace).await else { return Outcome::TooLarge };
-        let (mut hash, mut partitions) = (0, 0);
+        let (mut hash, mut partitions, mut bytes) = (0, 0, left_bytes(&members, &subscribed, pace).await);
         for (id, (count, _)) in &subscribed {
             work(pace, 1).await;
             (hash, partitions) = (hash_with(hash, id, *count), partitions + count);
+            bytes += count * TARGET_PARTITION_BYTES + owning_bytes(*count, members.len());
         }
         if self.hash == Some(hash) {
-            return Outcome::Same;
+            return Outcome::Same(bytes);
         }
         if partitions > self.partitions_max {
             return Outcome::TooLarge;
@@ -98,7 +100,7 @@ impl Planning {
         note_owners(&mut division, &ids, &members, pace).await;
         self.assignor.assign(&mut division, pace).await;
         let changed = changes(division, &ids, &members, pace).await;
-        Outcome::Targets(Targets { epoch: self.epoch, hash, partitions, changed })
+        Outcome::Targets(Targets { epoch: self.epoch, hash, bytes, changed })
     }
 
     async fn subscribed(&self, classes: &[&Terms], pace: &mut impl Pace) -> Option<Subscribed> {
@@ -119,6 +121,23 @@ impl Planning {
         }
         Some(all)
     }
+}
+
+/// Of topics that nobody wants any more: members keep them for as long as they like, and may take them while this plan is made.
+async fn left_bytes(members: &[(&Str, &Member)], subscribed: &Subscribed, pace: &mut impl Pace) -> usize {
+    let (mut bytes, of) =
+        (0, |topic, count| if subscribed.contains_key(&topic) { 0 } else { owning_bytes(count, 1) });
+    for (_, member) in members {
+        let owned = [&member.current.assigned, &member.current.revoking];
+        work(pace, 1 + member.target().len() + owned[0].len() + owned[1].len()).await;
+        let has = owned
+            .iter()
+            .flat_map(|all| all.chunk_by(|a, b| a.0.0 == b.0.0))
+            .map(|run| of(run[0].0.0, run.len()));
+        let may_take = member.target().chunk_by(|a, b| a.0 == b.0).map(|run| of(run[0].0, run.len()));
+        bytes += has.sum::<usize>().max(may_take.sum());
+    }
+    bytes
 }
 
 /// By the targets so far, as far as there are these partitions and their members want them.

@@ -219,6 +219,7 @@ impl<T> Step<'_, T> {
             info!(group = %self.group.id, member = ?id, reason, "member removed");
         }
         let member = self.group.state.member(id);
+        self.fx.dropped(member.weight());
         self.erase(id);
         self.forget_if_unused(member.terms.expression.as_ref());
         self.raise_epoch();
@@ -227,6 +228,7 @@ impl<T> Step<'_, T> {
             let emptied = TargetEpochValue { timestamp: self.fx.now.wall_ms, ..self.group.state.target };
             self.say(Fact::TargetEpoch(Some(emptied)));
             self.group.targeting.hurry();
+            self.group.journal.reserve(self.origin, 0);
         }
     }
 

@@ -33,8 +33,6 @@ pub(super) struct Targeting {
     planned_ms: Option<i64>,
     /// There was no room for it.
     is_too_large: bool,
-    /// Of the last that was taken.
-    partitions: usize,
 }
 
 #[derive(Default)]
@@ -144,22 +142,22 @@ impl<T> Step<'_, T> {
         let (state, targeting, memory) =
             (&self.group.state, &mut self.group.targeting, self.fx.members.memory());
         (targeting.stage, targeting.is_too_large) = (Stage::Idle, false);
-        let more = |targets: &Targets| {
-            // Those of a member that has left need an owner, also if others have taken their memory since.
-            let had_them =
-                targets.hash == state.group.metadata_hash || targets.partitions <= targeting.partitions;
-            let new = if had_them && memory.used() < 2 * memory.limit() {
-                0
-            } else {
-                targets.partitions.saturating_sub(state.counts.targeted)
-            };
-            new * TARGET_PARTITION_BYTES
-        };
+        let journal = &mut self.group.journal;
         let mut targets = match outcome {
             // It may be on its way out of the log.
             _ if state.members.is_empty() => return,
-            Outcome::Same => return targeting.version = Some(version),
-            Outcome::Targets(targets) if memory.lets_grow(self.origin, more(&targets)) => targets,
+            Outcome::Same(bytes) => {
+                // After a load: so much it had before.
+                if targeting.version.replace(version).is_none() {
+                    journal.reserve(self.origin, bytes);
+                }
+                return;
+            }
+            Outcome::Targets(targets)
+                if memory.lets_plan(self.origin, targets.bytes.saturating_sub(journal.reserved_bytes())) =>
+            {
+                targets
+            }
             Outcome::Targets(_) | Outcome::TooLarge => {
                 (targeting.planned_ms, targeting.is_too_large) = (Some(self.fx.now.monotonic_ms), true);
                 if self.fx.may_log() {
@@ -169,7 +167,7 @@ impl<T> Step<'_, T> {
             }
         };
         (targeting.version, targeting.planned_ms) = (Some(version), Some(self.fx.now.monotonic_ms));
-        targeting.partitions = targets.partitions;
+        journal.reserve(self.origin, targets.bytes);
         let mut held = Held::nothing(memory);
         held.take(
             self.origin,

@@ -317,3 +317,23 @@ fn a_classic_member_that_was_expelled_is_told_so_when_it_joins_again() {
     assert_eq!(bed.members(), ["x"]);
     assert_eq!(join(&mut bed, &id).error_code, ErrorCode::UnknownMemberId.code());
 }
+
+#[test]
+fn partitions_have_their_room_before_they_are_owned_and_keep_it_between_owners() {
+    let mut bed = bed_with(GroupPolicy::default(), 4 << 20);
+    bed.grow("wide", 2_000);
+    let mut served = Vec::new();
+    for group in 0..10 {
+        let of = move |request| Request { group_id: group.to_string().into(), ..request };
+        let [x, y] = ["x", "y"].map(|member| bed.beat(&of(joining(member, &["wide"]))));
+        served.extend((x.error_code == 0 && y.member_epoch > 1).then(|| of(joining("y", &["wide"]))));
+        bed.beat(&of(at("x", -1)));
+    }
+    let before = bed.memory.used();
+    for request in &served {
+        bed.send_beat(request);
+    }
+    bed.run(1_000);
+    assert_eq!(served.iter().map(|request| count(&bed.beat(request))).collect::<Vec<_>>(), [2_000; 10]);
+    assert!(bed.memory.used() <= before + 10 * 2_048, "{before}, then {}", bed.memory.used());
+}
