@@ -166,7 +166,9 @@ pub enum Planted {
     BeginsUnasked,
     /// A marker ends whatever its producer has open.
     LateMarkerCounts,
-    /// A log of positions is shortened over an open transaction.
+    /// A leader writes no marker for a transaction that only other replicas know.
+    MarksWhatItKnows,
+    /// A log of positions is shortened over those of an open transaction, which are not written again.
     StartPassesTransaction,
     /// A producer whose epochs have run out keeps its id.
     EpochWraps,

@@ -476,7 +476,10 @@ impl ProducerState {
                 let mut producer = producer.clone();
                 producer.seen = now;
                 match all.get_mut(*id) {
-                    Some(own) if own.newest.last_offset > producer.newest.last_offset => {}
+                    // Not if all that it knows of the epoch is a marker.
+                    Some(own)
+                        if own.newest.last_offset > producer.newest.last_offset
+                            && (own.newest.has_sequence() || own.epoch != producer.epoch) => {}
                     Some(own) => {
                         let origin = own.origin;
                         if own.newest.last_offset == producer.newest.last_offset {

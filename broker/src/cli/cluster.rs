@@ -24,10 +24,12 @@ const VERSION_WITH_DEFAULTS: i16 = 4;
 /// A cluster with the connections to its brokers.
 #[derive(Debug)]
 pub(super) struct Cluster {
+    /// As the command line has it.
+    named: String,
     bootstrap: Connection,
     addresses: BTreeMap<i32, String>,
     connections: BTreeMap<i32, Connection>,
-    /// Addresses that answered before: when one no longer does, its broker is gone, not the address wrong.
+    /// Addresses that answered before: once one that the cluster names has, a broker that does not is gone, not its address wrong.
     reached: BTreeSet<String>,
 }
 
@@ -44,11 +46,17 @@ impl Cluster {
     /// Connects to one broker of the cluster.
     pub(super) fn connect(server: &str) -> Result<Self, CliError> {
         let bootstrap = Connection::open(server)?;
-        let reached = BTreeSet::from([server.to_owned()]);
-        Ok(Self { bootstrap, addresses: BTreeMap::new(), connections: BTreeMap::new(), reached })
+        let reached = BTreeSet::from([bootstrap.address().to_owned()]);
+        Ok(Self {
+            named: server.to_owned(),
+            bootstrap,
+            addresses: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            reached,
+        })
     }
 
-    /// The broker that the command line named.
+    /// The broker that is asked what any can tell.
     pub(super) fn bootstrap(&mut self) -> &mut Connection {
         &mut self.bootstrap
     }
@@ -136,10 +144,16 @@ impl Cluster {
         Ok(answer.results)
     }
 
-    /// Drops every connection and connects anew to the broker that the command line named.
+    /// Drops every connection and connects anew: of several brokers to the next that answers, for this one may be gone, or cut off.
     pub(super) fn reconnect(&mut self) -> Result<(), CliError> {
         self.connections.clear();
-        self.bootstrap = Connection::open(self.bootstrap.address())?;
+        let last = self.bootstrap.address();
+        let mut all: Vec<&str> =
+            self.addresses.values().map(String::as_str).filter(|_| self.addresses.len() > 1).collect();
+        let next = all.iter().position(|each| *each == last).map_or(0, |at| at + 1);
+        all.rotate_left(next);
+        all.push(&self.named);
+        self.bootstrap = Connection::open(&all.join(","))?;
         Ok(())
     }
 
@@ -150,7 +164,10 @@ impl Cluster {
                 self.reached.insert(address.to_owned());
                 Ok(connection)
             }
-            Err(CliError::Unreachable { address, error }) if !self.reached.contains(&address) => {
+            Err(CliError::Unreachable { address, error })
+                if !self.reached.contains(&address)
+                    && !self.addresses.values().any(|each| self.reached.contains(each)) =>
+            {
                 Err(CliError::Advertised { server: self.bootstrap.address().to_owned(), address, error })
             }
             Err(error) => Err(error),

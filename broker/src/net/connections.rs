@@ -219,8 +219,7 @@ impl Connections {
     pub async fn close_strangers(&self, age: Duration, mut closed: impl FnMut(&Activity)) -> usize {
         let most = self.strangers.borrow().len().div_ceil(2).min(limits::CLOSED_FOR_OTHERS_MAX);
         for count in 0..most {
-            let oldest = self.strangers.borrow().first().and_then(|id| self.open.borrow().get(id).cloned());
-            let Some(oldest) = oldest.filter(|oldest| oldest.peer.opened.elapsed() >= age) else {
+            let Some(oldest) = self.next_stranger(age) else {
                 return count;
             };
             self.note_known(&oldest.peer);
@@ -230,6 +229,17 @@ impl Connections {
             reactor::give_way().await;
         }
         most
+    }
+
+    /// The oldest; first of the address of the newest, if that has a crowd of them: who connects fastest would else push all others out.
+    fn next_stranger(&self, age: Duration) -> Option<Rc<Activity>> {
+        let (open, all, by_network) =
+            (self.open.borrow(), self.strangers.borrow(), self.strangers_by_network.borrow());
+        let newest = network(open.get(all.last()?)?.peer.address().ip());
+        let mut its = by_network.range((newest, 0)..=(newest, u64::MAX)).map(|(_, id)| id);
+        let of_crowd = its.next().filter(|_| its.nth(limits::STRANGERS_A_CROWD).is_some());
+        let mut oldest = of_crowd.into_iter().chain(all.first()).filter_map(|id| open.get(id));
+        oldest.find(|one| one.peer.opened.elapsed() >= age).cloned()
     }
 
     /// How many are open.

@@ -266,11 +266,13 @@ pub(super) fn add_cold(
     let Some((first, last)) = whole.first().zip(whole.last()) else { return close(streams, led, copy) };
     let (first, end, length) =
         (first.header, Offset(last.header.next_offset()), whole.iter().map(|batch| batch.bytes.len()).sum());
-    if first.base_offset == offsets.start.0 {
-        frame.batches(streams, copy, feed, vec![bytes.slice(..length)], end);
-    } else if first.base_offset > offsets.start.0 {
-        // Retention was faster.
+    if first.base_offset > offsets.start.0
+        || (first.is_hole() && offsets.start < led.partition.log.start_offset())
+    {
+        // Retention was faster. Below the start compaction waits for no replica, and may have taken a marker that this one lacks.
         close(streams, led, copy);
+    } else if first.base_offset == offsets.start.0 {
+        frame.batches(streams, copy, feed, vec![bytes.slice(..length)], end);
     } else if first.is_hole() {
         // Compaction has joined what the follower has with what it lacks.
         let rest = hole(

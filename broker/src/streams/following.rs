@@ -13,7 +13,7 @@ use futures_util::future::select;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use reactor::{Pace, Priority, Shutdown, Task};
-use storage::types::{LeaderEpoch, LogId, Offset};
+use storage::types::{LeaderEpoch, LogId, Offset, ProducerId};
 use storage::{Append, Purpose, Source, StageError, StorageError};
 use tracing::warn;
 use wire::kafka::record_batch::Batches;
@@ -130,7 +130,10 @@ impl Opened {
                 return Err(StageError::Fenced);
             }
             // A transaction ends on a full disk too.
-            let is_own = self.replica.is_internal || batch.header.attributes.is_control();
+            let is_open = || {
+                self.replica.partition.log.open_transaction(ProducerId(batch.header.producer_id)).is_some()
+            };
+            let is_own = self.replica.is_internal || (batch.header.attributes.is_control() && is_open());
             let purpose = if is_own { Purpose::Coordination } else { Purpose::Data };
             let source = Source::Follower { base: Offset(batch.header.base_offset), epoch: self.by.2 };
             self.replica

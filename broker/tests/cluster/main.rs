@@ -11,9 +11,9 @@ mod support;
 mod troubles;
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -301,4 +301,29 @@ fn a_stranger_an_empty_folder_and_a_folder_of_the_wrong_kind_are_refused_by_name
     lone.kill();
     lone.unset("cluster");
     lone.restart();
+}
+
+#[test]
+fn produce_and_consume_go_on_without_the_node_that_they_were_given() {
+    let mut nodes: [Broker; 3] = ready(&[]);
+    Admin::new(&nodes[1]).try_create(&NewTopic::new(TOPIC, 3, TopicReplication::Fixed(3))).unwrap();
+    eventually("all know the topic", || nodes.iter().all(is_whole));
+    let [mut writer, mut reader] = [&["produce"][..], &["consume", "--count", "6"]].map(|words| {
+        let mut command = Command::new("timeout");
+        command.args(["60", env!("CARGO_BIN_EXE_corelane")]).args(words).args([
+            TOPIC,
+            "-s",
+            nodes[0].bootstrap(),
+        ]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+    });
+    let mut lines = BufReader::new(reader.stdout.take().unwrap()).lines();
+    for number in 0..6 {
+        if number == 1 {
+            nodes[0].kill();
+        }
+        writeln!(writer.stdin.as_mut().unwrap(), "{number}").unwrap();
+        assert_eq!(lines.next().unwrap().unwrap(), number.to_string());
+    }
+    assert!(writer.wait().unwrap().success() && reader.wait().unwrap().success());
 }

@@ -584,3 +584,19 @@ fn a_producer_of_the_leader_is_dated_anew_unless_the_replica_has_its_last_batch(
     assert_eq!(expire(&mut replica, later, HOUR_MS), 1);
     assert_eq!([1, 2, 3].map(|id| replica.knows(ProducerId(id))), [false, true, true]);
 }
+
+#[test]
+fn a_replica_that_has_only_the_marker_of_an_epoch_takes_the_sequence_of_its_leader() {
+    let (mut leader, mut replica) = (state(), state());
+    let marker = ProducerBatch { base_sequence: Sequence::NONE, ..batch(1, 0, 0) };
+    for (offset, batch) in (0..).zip([batch(0, 0, 0), batch(1, 0, 0), marker]) {
+        leader.record(&batch, Offset(offset), NOW);
+        if offset != 1 {
+            replica.record(&batch, Offset(offset), NOW);
+        }
+    }
+    for part in leader.parts(Offset(3), 1 << 20) {
+        replica.adopt(&part, Offset(3), Offset(3), NOW).unwrap();
+    }
+    assert_eq!(replica.check(&batch(1, 1, 1)), ProducerCheck::Ok);
+}

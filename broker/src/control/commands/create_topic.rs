@@ -136,8 +136,11 @@ fn replicas(rules: &Rules<'_>, topic: &CreateTopic) -> Result<Replicas, Refusal>
         check_limits(rules, &topic.name, (0, topic.assignments.len()))?;
         return manual_replicas(rules.image, topic);
     }
+    let log = &rules.config.log;
+    let usual = internal_topic::shape(&topic.name, rules.config)
+        .unwrap_or((log.num_partitions, log.default_replication_factor));
     let factor = match topic.replication_factor {
-        -1 => rules.config.log.default_replication_factor,
+        -1 => usual.1,
         factor if factor <= 0 => {
             let text = "Replication factor must be larger than 0, or -1 to use the default value.";
             return Err(Refusal::new(ErrorCode::InvalidReplicationFactor, text));
@@ -145,7 +148,7 @@ fn replicas(rules: &Rules<'_>, topic: &CreateTopic) -> Result<Replicas, Refusal>
         factor => factor,
     };
     let partitions = match topic.partitions {
-        -1 => rules.config.log.num_partitions,
+        -1 => usual.0,
         partitions if partitions <= 0 => {
             let text = "Number of partitions was set to an invalid non-positive value.";
             return Err(Refusal::new(ErrorCode::InvalidPartitions, text));

@@ -10,7 +10,7 @@
 //! Bytes are counted by size and kind, not measured. Most groups have one topic, few partitions and few members, so what a tree
 //! of one costs is what counts.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -49,6 +49,8 @@ pub struct GroupMemory {
     pub(crate) pending: Shares,
     /// Records of groups on their way there.
     pub(super) records: RecordPace,
+    /// See [`Self::spare`].
+    spare: OnceCell<Rc<GroupMemory>>,
     logged: Cell<bool>,
     /// Groups of other nodes may come here, whatever is left.
     pub(crate) inherits: Cell<bool>,
@@ -64,6 +66,7 @@ impl GroupMemory {
             most: RefCell::default(),
             pending: Shares::new(limits::PENDING_BYTES_MAX),
             records: RecordPace::default(),
+            spare: OnceCell::new(),
             logged: Cell::new(false),
             inherits: Cell::new(false),
             lines: LogPace::default(),
@@ -84,6 +87,16 @@ impl GroupMemory {
     /// Bytes that they may.
     pub fn limit(&self) -> usize {
         self.shares.limit()
+    }
+
+    /// An eighth more, with shares of its own, for transactions that move positions which groups have: these go on when all else is used,
+    /// and what they take then is taken from nobody else.
+    pub(super) fn spare(&self) -> &Rc<GroupMemory> {
+        self.spare.get_or_init(|| {
+            let spare = Self::new(self.limit() / 8);
+            spare.inherits.set(true);
+            spare
+        })
     }
 
     /// Whether one more group of a client is taken.
@@ -130,8 +143,8 @@ impl GroupMemory {
         bytes == 0 || self.log_if_full(self.allows(origin, bytes, self.limit()))
     }
 
-    /// The same for the partitions of a consumer group. A timer may ask, for nobody: that has no share, and must leave some.
-    pub(super) fn lets_plan(&self, origin: Origin, bytes: usize) -> bool {
+    /// The same where a timer or a load may ask, for nobody: that has no share, and must leave some.
+    pub(super) fn lets_anybody_grow(&self, origin: Origin, bytes: usize) -> bool {
         let leaves_some =
             bytes == 0 || origin != Origin::UNKNOWN || self.used() + bytes <= self.limit() / 4 * 3;
         leaves_some && self.lets_grow(origin, bytes)

@@ -60,7 +60,7 @@ pub struct SnapshotPart {
 impl<T> GroupCoordinator<T> {
     /// What the durable records weigh that a snapshot would have; as many as there are when all are short.
     pub fn live_weight(&self) -> u64 {
-        self.groups.weight() + self.consumers.weight() + self.offsets.weight()
+        self.groups.weight() + self.consumers.weight() + self.offsets.weight() + self.unstable.weight
     }
 
     /// The log that is read has this record, whatever becomes of it.

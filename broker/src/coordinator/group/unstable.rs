@@ -22,6 +22,7 @@ use super::group_coordinator::GroupCoordinator;
 use super::memory::{GroupMemory, Held};
 use super::offset_requests::pending_bytes;
 use super::records::{OffsetKey, Record};
+use crate::coordinator::limits::RECORD_SHORT_BYTES;
 use crate::limits::POSITIONS_STEP;
 
 /// The version of `OffsetCommit` whose rules hold.
@@ -30,17 +31,26 @@ const AS_COMMIT_VERSION: i16 = 9;
 /// Those of one coordinator.
 #[derive(Debug)]
 pub(super) struct Unstable {
-    /// The oldest first, with who is charged.
-    by_producer: BTreeMap<i64, Vec<(Record, Origin)>>,
+    /// By rank, with who is charged, and in which of `held`.
+    by_producer: BTreeMap<i64, Vec<(Record, (Origin, usize))>>,
     counts: BTreeMap<OffsetKey, u32>,
     /// The highest that there is.
     rank: i64,
-    held: Held,
+    /// Of all, by [`Record::weight`].
+    pub(super) weight: u64,
+    /// Of the memory of groups, and of what is [spare](GroupMemory::spare).
+    held: [Held; 2],
 }
 
 impl Unstable {
     pub(super) fn new(memory: &Rc<GroupMemory>) -> Self {
-        Self { by_producer: BTreeMap::new(), counts: BTreeMap::new(), rank: 0, held: Held::nothing(memory) }
+        Self {
+            by_producer: BTreeMap::new(),
+            counts: BTreeMap::new(),
+            rank: 0,
+            weight: 0,
+            held: [memory, memory.spare()].map(Held::nothing),
+        }
     }
 
     /// That of a position that is written now.
@@ -64,20 +74,30 @@ impl Unstable {
         self.rank
     }
 
-    fn push(&mut self, producer: i64, record: &Record, origin: Origin) {
-        let Some((key, _)) = position(record) else { return };
+    /// Whether it is new: a log has those that were carried over several times, and behind later ones.
+    fn push(&mut self, producer: i64, record: &Record, origin: Origin) -> bool {
+        let Some((key, value)) = position(record) else { return false };
+        let all = self.by_producer.entry(producer).or_default();
+        let Err(at) = all.binary_search_by_key(&Some(value.rank), |(each, _)| Some(position(each)?.1.rank))
+        else {
+            return false;
+        };
+        let which = usize::from(!self.held[0].memory().lets_anybody_grow(origin, record.pending_bytes()));
+        all.insert(at, (record.clone(), (origin, which)));
         *self.counts.entry(key.clone()).or_default() += 1;
-        self.held.take(origin, record.pending_bytes());
-        self.by_producer.entry(producer).or_default().push((record.clone(), origin));
+        self.held[which].take(origin, record.pending_bytes());
+        self.weight += record.weight();
+        true
     }
 
     fn pop(&mut self, producer: i64) -> Option<OffsetKey> {
         let all = self.by_producer.get_mut(&producer)?;
-        let (record, origin) = all.pop()?;
+        let (record, (origin, which)) = all.pop()?;
         if all.is_empty() {
             self.by_producer.remove(&producer);
         }
-        self.held.give_back(origin, record.pending_bytes());
+        self.held[which].give_back(origin, record.pending_bytes());
+        self.weight -= record.weight();
         let key = position(&record)?.0.clone();
         match self.counts.entry(key.clone()) {
             Entry::Occupied(count) if *count.get() == 1 => _ = count.remove(),
@@ -110,12 +130,9 @@ impl<T> GroupCoordinator<T> {
             }
             Err(code) => return Err(code),
         }
-        if !self
-            .fx
-            .members
-            .memory()
-            .lets_grow(caller.origin, if self.has_kept_room(request) { 0 } else { pending_bytes(request) })
-        {
+        let fits = |held: &Held| held.memory().lets_grow(caller.origin, pending_bytes(request));
+        let [usual, spare] = &self.unstable.held;
+        if !(fits(usual) || (self.has_all(request) && fits(spare))) {
             return Err(ErrorCode::InvalidCommitOffsetSize);
         }
         let group = request.group_id.detached();
@@ -132,8 +149,8 @@ impl<T> GroupCoordinator<T> {
         Ok((response, records))
     }
 
-    /// What a group has is never refused: each of its positions may be held once, whatever memory is left.
-    fn has_kept_room(&self, request: &OffsetCommitRequest) -> bool {
+    /// Whether its group has each of these positions, and no transaction holds one.
+    fn has_all(&self, request: &OffsetCommitRequest) -> bool {
         request.topics.iter().all(|topic| {
             topic.partitions.iter().all(|one| {
                 let key = OffsetKey {
@@ -150,15 +167,28 @@ impl<T> GroupCoordinator<T> {
     pub fn hold_again(&mut self, producer: i64, records: &[Record]) {
         for record in records {
             let Some((key, value)) = position(record) else { continue };
-            self.offsets.begin(key, &value.metadata, Origin::UNKNOWN);
             self.unstable.note_rank(record);
-            self.unstable.push(producer, record, Origin::UNKNOWN);
+            if self.unstable.push(producer, record, Origin::UNKNOWN) {
+                self.offsets.begin(key, &value.metadata, Origin::UNKNOWN);
+            }
         }
     }
 
     /// How many it has of this producer.
     pub fn held_count(&self, producer: i64) -> usize {
         self.unstable.by_producer.get(&producer).map_or(0, Vec::len)
+    }
+
+    /// Those behind the first so many, as far as they are written in one go.
+    pub fn some_held(&self, producer: i64, skipped: usize) -> Vec<Record> {
+        let (all, mut bytes) = (self.unstable.by_producer.get(&producer).map_or(&[][..], Vec::as_slice), 0);
+        let some = all.iter().skip(skipped).map_while(|(record, _)| {
+            (bytes < RECORD_SHORT_BYTES).then(|| {
+                bytes += record.pending_bytes();
+                record.clone()
+            })
+        });
+        some.collect()
     }
 
     /// As [`Self::positions`], but `UNSTABLE_OFFSET_COMMIT` where a transaction has one.

@@ -57,18 +57,11 @@ impl GroupHost {
         }
         let cut = match before {
             Ok(None) => Ok(None),
-            Ok(Some(Snapshot { start, mark })) => {
-                // No snapshot has the positions of open transactions.
-                let stable = if planted(Planted::StartPassesTransaction) {
-                    start
-                } else {
-                    self.partition.log.last_stable_offset()
-                };
-                let deleted = self.partition.delete_records(start.min(stable).0).await;
-                deleted
-                    .map(|_| Some(mark))
-                    .map_err(|code| warn!(%partition, ?code, "log of groups not shortened"))
-            }
+            Ok(Some(Snapshot { start, mark })) => self
+                .cut(start, load)
+                .await
+                .map(|()| Some(mark))
+                .map_err(|code| warn!(%partition, ?code, "log of groups not shortened")),
             Err(code) => {
                 warn!(%partition, ?code, "groups not written once more, their log stays long");
                 Err(())
@@ -81,6 +74,14 @@ impl GroupHost {
         self.coordinator.borrow_mut().snapshot_ends(cut);
         // What was appended or deleted meanwhile may be the last for long.
         self.shorten_when_due();
+    }
+
+    async fn cut(&self, start: Offset, load: u64) -> Result<(), ErrorCode> {
+        // No snapshot has the positions of open transactions.
+        if !planted(Planted::StartPassesTransaction) {
+            self.carry_over(start, load).await?;
+        }
+        self.partition.delete_records(start.0).await.map(drop)
     }
 
     /// Gives the one before it, when it is durable.

@@ -7,13 +7,15 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use reactor::Priority;
 use reactor::sync::Notify;
-use storage::types::ProducerId;
+use storage::Purpose;
+use storage::types::{Offset, ProducerId};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
-use wire::kafka::record_batch::{Batch, NO_SEQUENCE};
+use wire::kafka::record_batch::{Batch, BatchError, NO_SEQUENCE};
 
 use super::{GroupHost, Positions};
 use crate::coordinator::group::appends::client_error;
@@ -59,19 +61,10 @@ impl GroupHost {
             if held.is_empty() {
                 return Ok(Reply::OffsetCommit(response));
             }
-            let producer = Producer { id: writer.id, epoch: writer.epoch, base_sequence: NO_SEQUENCE };
-            let (mut builder, timestamp) =
-                (BatchBuilder::new(Codec::None).producer(producer).transactional(), reactor::wall_clock_ms());
-            for (key, value) in held.iter().map(Record::encode) {
-                builder.push(&NewRecord {
-                    timestamp,
-                    key: Some(&key),
-                    value: value.as_deref(),
-                    headers: &[],
-                });
-            }
             let staged = partition
-                .append_own(builder.build(), || host.check_load(load).is_ok() && partition.admits(writer))
+                .append_own(batch_of(writer, &held), || {
+                    host.check_load(load).is_ok() && partition.admits(writer)
+                })
                 .await;
             if staged.is_err() && host.check_load(load).is_ok() {
                 host.coordinator.borrow_mut().release(writer.id, held.len());
@@ -105,7 +98,7 @@ impl GroupHost {
                 reactor::give_way().await;
             }
             host.check_load(load)?;
-            let marked = partition.mark(&marker, sure_of).await;
+            let marked = partition.mark(&marker, sure_of, Purpose::Coordination).await;
             while marked == Marked::Committed && held()? > 0 {
                 host.coordinator.borrow_mut().release(producer, POSITIONS_STEP);
                 reactor::give_way().await;
@@ -115,6 +108,37 @@ impl GroupHost {
             Ok(marked)
         };
         self.alone(marker.writer, end).await.unwrap_or_else(|code| Marked::Failed(code.code()))
+    }
+
+    /// Writes the positions of transactions that have begun below `start` once more, within these, so that the log may start there. Else one
+    /// that is left open would keep all that others write meanwhile.
+    pub(super) async fn carry_over(&self, start: Offset, load: u64) -> Result<(), ErrorCode> {
+        let (log, mut after) = (&self.partition.log, None);
+        while let Some((id, open)) = log.next_open_transaction(after) {
+            after = Some(id);
+            let (writer, mut done) = (Writer { id: id.0, epoch: open.epoch.0 }, 0);
+            let count = if open.first < start { self.coordinator.borrow().held_count(id.0) } else { 0 };
+            let is_open = || log.open_transaction(id) == Some(open);
+            while done < count && is_open() {
+                let some = self.coordinator.borrow().some_held(id.0, done);
+                if some.is_empty() {
+                    break;
+                }
+                done += some.len();
+                match self
+                    .partition
+                    .append_own(batch_of(writer, &some), || self.check_load(load).is_ok() && is_open())
+                    .await
+                {
+                    Ok(staged) => self.wait(Some(staged)).await?,
+                    Err(error) if is_open() => return Err(error.code()),
+                    // What counts of them was committed before its marker.
+                    Err(_) => {}
+                }
+            }
+            reactor::give_way().await;
+        }
+        self.check_load(load)
     }
 
     /// The records of a batch that count as they are. Those of an open transaction are held; those of one that has committed follow once more.
@@ -158,4 +182,14 @@ impl GroupHost {
         };
         reactor::spawn(Priority::Latency, "group-transaction", work).await
     }
+}
+
+fn batch_of(writer: Writer, held: &[Record]) -> Result<Bytes, BatchError> {
+    let producer = Producer { id: writer.id, epoch: writer.epoch, base_sequence: NO_SEQUENCE };
+    let (mut builder, timestamp) =
+        (BatchBuilder::new(Codec::None).producer(producer).transactional(), reactor::wall_clock_ms());
+    for (key, value) in held.iter().map(Record::encode) {
+        builder.push(&NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers: &[] });
+    }
+    builder.build()
 }

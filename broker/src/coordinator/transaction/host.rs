@@ -290,8 +290,8 @@ impl TransactionHost {
         }
     }
 
-    /// Who is charged for the next state of an id, if there is room. The last quarter is for the transactions of ids that there are; what
-    /// was loaded is of no known client, and does not count against an address that holds little.
+    /// Who is charged for the next state of an id, if there is room. The last quarter is for the transactions of ids that there are, and
+    /// for an address that holds little. What was loaded is of no known client, and does not count against that.
     fn holder(&self, id: &Str, next: &Transaction, asker: Origin) -> Result<Origin, ErrorCode> {
         let (memory, limit) = (&self.shared.memory, self.shared.memory.limit());
         let (origin, more, open) = match self.ids.borrow().get(id) {
@@ -303,8 +303,8 @@ impl TransactionHost {
             None => (asker, id.len() + next.bytes(), limit / 4 * 3),
         };
         let holds_little = memory.held_by_address(origin) + more <= limit / 16;
-        let spared = if holds_little { memory.held_by_address(Origin::UNKNOWN) } else { 0 };
-        if more == 0 || memory.allow(origin, more, open + spared) {
+        let open = if holds_little { limit + memory.held_by_address(Origin::UNKNOWN) } else { open };
+        if more == 0 || memory.allow(origin, more, open) {
             return Ok(origin);
         }
         if self.shared.shard.log_pace.allows() {

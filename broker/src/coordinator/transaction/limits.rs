@@ -22,6 +22,8 @@ pub const ADMITTED_WITHIN: Duration = Duration::from_secs(1);
 pub const ENDING_MAX: u64 = 1_024;
 /// Markers of one transaction that a leader waits for at a time.
 pub const MARKERS_AT_ONCE: usize = 128;
+/// It waits so long: the coordinator sends none of that transaction again meanwhile, to whomever.
+pub const MARKED_WITHIN: Duration = Duration::from_secs(5);
 /// The first and the longest pause before markers are sent again.
 pub const MARKED_AGAIN_AFTER: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 /// Who waits for a marker looks so often whether another leads by now.

@@ -8,13 +8,15 @@ use futures_util::future::{Either, join_all, select};
 use reactor::Priority;
 use reactor::planted::{Planted, planted};
 use reactor::sync::Semaphore;
+use storage::Purpose;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::calls::{Leader, call, leader_of};
 use crate::coordinator::transaction::hosts::Decided;
 use crate::coordinator::transaction::limits::{
-    ENDING_LOGGED_AFTER, ENDING_MAX, LEADER_LOOKED_AT_EVERY, MARKED_AGAIN_AFTER, MARKERS_AT_ONCE,
+    ENDING_LOGGED_AFTER, ENDING_MAX, LEADER_LOOKED_AT_EVERY, MARKED_AGAIN_AFTER, MARKED_WITHIN,
+    MARKERS_AT_ONCE,
 };
 use crate::handlers::{Context, paced};
 use crate::metadata::image::MetadataImage;
@@ -24,6 +26,7 @@ use crate::shard::PartitionId;
 use crate::shard::transactions::{Answer, Call, Mark, Marked, Marker, Seen};
 
 const ELSEWHERE: Marked = Marked::Failed(ErrorCode::NotLeaderOrFollower.code());
+const TOO_LATE: Marked = Marked::Failed(ErrorCode::RequestTimedOut.code());
 
 /// A partition that is not known to have its marker.
 struct Unmarked {
@@ -51,13 +54,18 @@ pub(super) async fn write(owner: &Context, Mark { marker, partitions }: Mark) ->
         Some(if Some(Uuid(topic)) == of_groups {
             Box::pin(owner.groups.get(index)?.mark(marker, sure_of)).await
         } else {
-            owner.shard.partition(PartitionId { topic: Uuid(topic), index })?.mark(&marker, sure_of).await
+            owner
+                .shard
+                .partition(PartitionId { topic: Uuid(topic), index })?
+                .mark(&marker, sure_of, Purpose::Data)
+                .await
         })
     };
     let mut outcomes = Vec::with_capacity(partitions.len());
     for some in partitions.chunks(MARKERS_AT_ONCE) {
+        let all = join_all(some.iter().map(|one| reactor::timeout(MARKED_WITHIN, mark(one)))).await;
         outcomes.extend(
-            join_all(some.iter().map(mark)).await.into_iter().map(|marked| marked.unwrap_or(ELSEWHERE)),
+            all.into_iter().map(|marked| marked.map_or(TOO_LATE, |marked| marked.unwrap_or(ELSEWHERE))),
         );
         reactor::give_way().await;
     }
@@ -134,7 +142,7 @@ async fn send_to(
     all: Vec<(Uuid, Unmarked)>,
 ) -> Vec<Unmarked> {
     let partitions = all.iter().map(|(topic, one)| (topic.0, one.index, one.sure_of)).collect();
-    // One that is cut off from its followers would wait for them for ever.
+    // One that is cut off, or paused, does not answer.
     let replaced = async {
         let mut leads_all = true;
         while leads_all {

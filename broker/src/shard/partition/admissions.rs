@@ -82,9 +82,12 @@ impl Partition {
         }
     }
 
-    /// Writes a marker, if that is so, and waits until it is committed. None is written where nothing is open: markers go onto a full disk,
-    /// so there must not be more of them than batches.
-    pub async fn mark(&self, marker: &Marker, sure_of: Option<Seen>) -> Marked {
+    /// Writes a marker, if that is so, and waits until it is committed; for followers no longer than a producer does.
+    ///
+    /// Markers go onto a full disk, so there must not be more of them than batches: where nothing is open none is written. But a replica
+    /// that was filled knows no transaction whose records were all deleted before, and the others do. There one is, if there is room for
+    /// what this log `keeps`.
+    pub async fn mark(&self, marker: &Marker, sure_of: Option<Seen>, keeps: Purpose) -> Marked {
         if let Err(unsure) = self.check_marker(marker, sure_of) {
             return unsure;
         }
@@ -96,8 +99,16 @@ impl Partition {
         };
         let marked = async {
             if self.seen(writer).first_offset.is_none() {
-                close();
-                return self.stands().await;
+                if !self.log.is_replicated()
+                    || self.log_start_offset() == 0
+                    || planted(Planted::MarksWhatItKnows)
+                {
+                    close();
+                    return self.stands().await;
+                }
+                if keeps == Purpose::Data && self.store.is_full() {
+                    return Err(AppendError::Stage(StageError::NoSpace));
+                }
             }
             let batch = Outcome::from_wire(commits).marker(
                 (writer.id, writer.epoch),
@@ -106,7 +117,7 @@ impl Partition {
             );
             let appended = self.append_own(batch, || self.check_marker(marker, sure_of).is_ok()).await?;
             close();
-            self.acknowledged(appended).await
+            self.acknowledged(Appended { purpose: Purpose::Data, ..appended }).await
         };
         marked.await.map_or_else(|error| Marked::Failed(error.code().code()), |()| Marked::Committed)
     }
@@ -116,7 +127,7 @@ impl Partition {
         let (epoch, end) = (self.leadership().epoch, self.log.end_offset());
         self.check_settled().map_err(|_| AppendError::NotLeader)?;
         self.log.flushed_above(Offset(end.0 - 1)).await.map_err(AppendError::Storage)?;
-        self.committed(end, epoch).await?;
+        self.committed_for(Purpose::Data, end, epoch).await?;
         if self.still_leads(epoch).await { Ok(()) } else { Err(AppendError::NotLeader) }
     }
 

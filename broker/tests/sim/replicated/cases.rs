@@ -1,5 +1,7 @@
 //! What attackers have found and chance does not lead to, step by step: three nodes, one partition, one client.
 
+mod transactions;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;

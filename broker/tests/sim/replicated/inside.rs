@@ -195,6 +195,7 @@ pub(super) fn are_alike(nodes: usize, may_forget: &BTreeSet<PartitionId>) -> boo
         logs.entry(partition.id).or_default().push((
             bounds.high_watermark,
             bounds.end,
+            bounds.last_stable,
             log.epochs().pop().map(|(epoch, _)| epoch),
             log.producers_behind(None)
                 .iter()

@@ -154,7 +154,10 @@ impl<T> Step<'_, T> {
                 return;
             }
             Outcome::Targets(targets)
-                if memory.lets_plan(self.origin, targets.bytes.saturating_sub(journal.reserved_bytes())) =>
+                if memory.lets_anybody_grow(
+                    self.origin,
+                    targets.bytes.saturating_sub(journal.reserved_bytes()),
+                ) =>
             {
                 targets
             }

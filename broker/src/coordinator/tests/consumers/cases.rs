@@ -337,3 +337,25 @@ fn partitions_have_their_room_before_they_are_owned_and_keep_it_between_owners()
     assert_eq!(served.iter().map(|request| count(&bed.beat(request))).collect::<Vec<_>>(), [2_000; 10]);
     assert!(bed.memory.used() <= before + 10 * 2_048, "{before}, then {}", bed.memory.used());
 }
+
+#[test]
+fn positions_within_transactions_go_on_in_a_full_memory_and_take_no_more_of_it() {
+    let mut bed = bed_with(GroupPolicy::default(), 1 << 20);
+    let of = |step: i32| {
+        let one = |partition_index| OffsetCommitRequestPartition { partition_index, ..Default::default() };
+        let partitions = (10 * step..10 * step + 10).map(one).collect();
+        let topics = vec![OffsetCommitRequestTopic { name: "a".into(), partitions, ..Default::default() }];
+        OffsetCommitRequest { group_id: "g".repeat(1_000).into(), topics, ..Default::default() }
+    };
+    for step in 0..600 {
+        bed.send(|groups, token, now| groups.commit(&caller(), &of(step), token, now));
+        bed.run(0);
+    }
+    let before = bed.memory.used();
+    let held = (0..200).take_while(|step| bed.groups.hold(1, &caller(), &of(*step), bed.now).is_ok()).count();
+    assert!(
+        (1..200).contains(&held) && bed.memory.used() <= before + 2_048,
+        "{held}: {before}, {}",
+        bed.memory.used()
+    );
+}

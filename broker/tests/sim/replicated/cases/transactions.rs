@@ -1,0 +1,124 @@
+//! Those of transactions.
+
+use reactor::planted::Planted;
+use reactor::sleep;
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
+use wire::kafka::compression::Codec;
+use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use wire::kafka::end_txn::EndTxnRequest;
+use wire::kafka::find_coordinator::FindCoordinatorRequest;
+use wire::kafka::init_producer_id::InitProducerIdRequest;
+use wire::kafka::produce::ProduceRequest;
+use wire::kafka::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+
+use super::{
+    Client, ErrorCode, OFFSETS_TOPIC, SECOND, TOPIC, address, commit_request, coordinator_by, inside, leader,
+    move_to, play, position_request, produce, produce_request, send, to,
+};
+
+const ID: &str = "writer";
+
+/// As a node says it.
+async fn coordinator(by: usize) -> Client {
+    let find = FindCoordinatorRequest { key: ID.into(), key_type: 1, ..Default::default() };
+    to(by).ask(3, &find).await.unwrap();
+    sleep(SECOND).await;
+    let host = to(by).ask(3, &find).await.unwrap().host;
+    to((0..3).find(|node| address(*node).ip().to_string() == *host).unwrap())
+}
+
+async fn begin() -> Producer {
+    let ask = InitProducerIdRequest {
+        transactional_id: Some(ID.into()),
+        transaction_timeout_ms: 600_000,
+        ..Default::default()
+    };
+    let given = coordinator(0).await.ask(4, &ask).await.unwrap();
+    assert_eq!(given.error_code, 0);
+    Producer { id: given.producer_id, epoch: given.producer_epoch, base_sequence: 0 }
+}
+
+async fn commit(by: usize, writer: Producer) {
+    let ask = EndTxnRequest {
+        transactional_id: ID.into(),
+        producer_id: writer.id,
+        producer_epoch: writer.epoch,
+        committed: true,
+    };
+    assert_eq!(coordinator(by).await.ask(5, &ask).await.unwrap().error_code, 0);
+    sleep(5 * SECOND).await;
+}
+
+/// Of each replica with an open transaction: whether its log starts behind the first record of that.
+fn open_in(topic: &str) -> Vec<bool> {
+    let id = inside::newest().unwrap().topic(topic).unwrap().id;
+    let all = broker::start::simulated::shards()
+        .into_iter()
+        .flat_map(|shard| shard.partitions())
+        .filter(|each| each.id.topic == id);
+    all.filter_map(|each| Some(each.log.next_open_transaction(None)?.1.first < each.log.start_offset()))
+        .collect()
+}
+
+#[test]
+fn a_leader_that_has_never_had_the_records_of_a_transaction_ends_it_for_those_that_had() {
+    let left_open = |planted| {
+        play(planted, &[], async |_| {
+            to(0).ask(0, &move_to(vec![1, 2])).await.unwrap();
+            sleep(20 * SECOND).await;
+            let (writer, mut client) = (begin().await, to(leader()));
+            let mut batch = BatchBuilder::new(Codec::None).producer(writer).transactional();
+            batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), ..NewRecord::default() });
+            let ask = ProduceRequest {
+                transactional_id: Some(ID.into()),
+                ..produce_request((TOPIC, 0), batch, -1)
+            };
+            assert_eq!([send(&mut client, &ask).await, produce(&mut client, 0).await], [ErrorCode::None; 2]);
+            let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 1 }];
+            let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }];
+            client.ask(2, &DeleteRecordsRequest { topics, timeout_ms: 5_000 }).await.unwrap();
+            to(0).ask(0, &move_to(vec![3, 1, 2])).await.unwrap();
+            sleep(30 * SECOND).await;
+            assert_eq!(open_in(TOPIC), [true; 2]);
+            commit(0, writer).await;
+            open_in(TOPIC).len()
+        })
+    };
+    assert_eq!([None, Some(Planted::MarksWhatItKnows)].map(left_open), [0, 2]);
+}
+
+#[test]
+fn an_open_transaction_does_not_keep_the_log_of_groups_long_and_keeps_its_position() {
+    let position = |planted| {
+        play(planted, &[], async |stage| {
+            let (writer, old) = (begin().await, coordinator_by(0).await);
+            let partitions =
+                vec![TxnOffsetCommitRequestPartition { committed_offset: 7, ..Default::default() }];
+            let ask = TxnOffsetCommitRequest {
+                transactional_id: ID.into(),
+                group_id: "readers".into(),
+                producer_id: writer.id,
+                producer_epoch: writer.epoch,
+                topics: vec![TxnOffsetCommitRequestTopic { name: TOPIC.into(), partitions }],
+                ..Default::default()
+            };
+            let (mut client, mut other) = (to(old), commit_request(1));
+            assert_eq!(client.ask(5, &ask).await.unwrap().topics[0].partitions[0].error_code, 0);
+            // It has the hash of "readers".
+            other.group_id = "readesT".into();
+            other.topics[0].partitions = vec![other.topics[0].partitions[0].clone(); 500];
+            while open_in(OFFSETS_TOPIC) != [true; 3] {
+                client.ask(8, &other).await.unwrap();
+                sleep(SECOND / 10).await;
+            }
+            stage.act(move |sim, machines| sim.pause(machines[old])).await;
+            sleep(5 * SECOND).await;
+            commit((old + 1) % 3, writer).await;
+            let told = to(coordinator_by((old + 1) % 3).await).ask(5, &position_request()).await.unwrap();
+            told.topics[0].partitions[0].committed_offset
+        })
+    };
+    assert_eq!([None, Some(Planted::StartPassesTransaction)].map(position), [7, -1]);
+}
