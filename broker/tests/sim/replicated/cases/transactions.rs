@@ -1,6 +1,7 @@
 //! Those of transactions.
 
 use reactor::planted::Planted;
+use reactor::sim::Link;
 use reactor::sleep;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
@@ -21,33 +22,39 @@ use super::{
 const ID: &str = "writer";
 
 /// As a node says it.
-async fn coordinator(by: usize) -> Client {
-    let find = FindCoordinatorRequest { key: ID.into(), key_type: 1, ..Default::default() };
+async fn coordinator(by: usize, id: &str) -> Client {
+    let find = FindCoordinatorRequest { key: id.into(), key_type: 1, ..Default::default() };
     to(by).ask(3, &find).await.unwrap();
     sleep(SECOND).await;
     let host = to(by).ask(3, &find).await.unwrap().host;
     to((0..3).find(|node| address(*node).ip().to_string() == *host).unwrap())
 }
 
-async fn begin() -> Producer {
+async fn begin(id: &str) -> Producer {
     let ask = InitProducerIdRequest {
-        transactional_id: Some(ID.into()),
+        transactional_id: Some(id.into()),
         transaction_timeout_ms: 600_000,
         ..Default::default()
     };
-    let given = coordinator(0).await.ask(4, &ask).await.unwrap();
+    let given = coordinator(0, id).await.ask(4, &ask).await.unwrap();
     assert_eq!(given.error_code, 0);
     Producer { id: given.producer_id, epoch: given.producer_epoch, base_sequence: 0 }
 }
 
-async fn commit(by: usize, writer: Producer) {
+fn record_of(id: &str, writer: Producer) -> ProduceRequest {
+    let mut batch = BatchBuilder::new(Codec::None).producer(writer).transactional();
+    batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), ..NewRecord::default() });
+    ProduceRequest { transactional_id: Some(id.into()), ..produce_request((TOPIC, 0), batch, -1) }
+}
+
+async fn commit(by: usize, id: &str, writer: Producer) {
     let ask = EndTxnRequest {
-        transactional_id: ID.into(),
+        transactional_id: id.into(),
         producer_id: writer.id,
         producer_epoch: writer.epoch,
         committed: true,
     };
-    assert_eq!(coordinator(by).await.ask(5, &ask).await.unwrap().error_code, 0);
+    assert_eq!(coordinator(by, id).await.ask(5, &ask).await.unwrap().error_code, 0);
     sleep(5 * SECOND).await;
 }
 
@@ -68,21 +75,18 @@ fn a_leader_that_has_never_had_the_records_of_a_transaction_ends_it_for_those_th
         play(planted, &[], async |_| {
             to(0).ask(0, &move_to(vec![1, 2])).await.unwrap();
             sleep(20 * SECOND).await;
-            let (writer, mut client) = (begin().await, to(leader()));
-            let mut batch = BatchBuilder::new(Codec::None).producer(writer).transactional();
-            batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), ..NewRecord::default() });
-            let ask = ProduceRequest {
-                transactional_id: Some(ID.into()),
-                ..produce_request((TOPIC, 0), batch, -1)
-            };
-            assert_eq!([send(&mut client, &ask).await, produce(&mut client, 0).await], [ErrorCode::None; 2]);
+            let (writer, mut client) = (begin(ID).await, to(leader()));
+            assert_eq!(
+                [send(&mut client, &record_of(ID, writer)).await, produce(&mut client, 0).await],
+                [ErrorCode::None; 2]
+            );
             let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 1 }];
             let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }];
             client.ask(2, &DeleteRecordsRequest { topics, timeout_ms: 5_000 }).await.unwrap();
             to(0).ask(0, &move_to(vec![3, 1, 2])).await.unwrap();
             sleep(30 * SECOND).await;
             assert_eq!(open_in(TOPIC), [true; 2]);
-            commit(0, writer).await;
+            commit(0, ID, writer).await;
             open_in(TOPIC).len()
         })
     };
@@ -93,7 +97,7 @@ fn a_leader_that_has_never_had_the_records_of_a_transaction_ends_it_for_those_th
 fn an_open_transaction_does_not_keep_the_log_of_groups_long_and_keeps_its_position() {
     let position = |planted| {
         play(planted, &[], async |stage| {
-            let (writer, old) = (begin().await, coordinator_by(0).await);
+            let (writer, old) = (begin(ID).await, coordinator_by(0).await);
             let partitions =
                 vec![TxnOffsetCommitRequestPartition { committed_offset: 7, ..Default::default() }];
             let ask = TxnOffsetCommitRequest {
@@ -115,10 +119,38 @@ fn an_open_transaction_does_not_keep_the_log_of_groups_long_and_keeps_its_positi
             }
             stage.act(move |sim, machines| sim.pause(machines[old])).await;
             sleep(5 * SECOND).await;
-            commit((old + 1) % 3, writer).await;
+            commit((old + 1) % 3, ID, writer).await;
             let told = to(coordinator_by((old + 1) % 3).await).ask(5, &position_request()).await.unwrap();
             told.topics[0].partitions[0].committed_offset
         })
     };
     assert_eq!([None, Some(Planted::StartPassesTransaction)].map(position), [7, -1]);
+}
+
+/// Each cable, each leader, and both coordinators that there are.
+#[test]
+fn transactions_go_on_while_the_cable_between_two_nodes_is_cut() {
+    for (third, first) in (0..9).map(|case| (case / 3, case % 3)) {
+        play(None, &[], async move |stage| {
+            let (mut order, writers) = (vec![1, 2, 3], [("a", begin("a").await), ("b", begin("b").await)]);
+            order.rotate_left(first);
+            to(0).ask(0, &move_to(order)).await.unwrap();
+            sleep(10 * SECOND).await;
+            for (from, to) in [(1, 2), (2, 1)] {
+                stage
+                    .act(move |sim, all| {
+                        sim.set_link(all[(third + from) % 3], all[(third + to) % 3], Link::Silent)
+                    })
+                    .await;
+            }
+            sleep(10 * SECOND).await;
+            for (id, writer) in writers {
+                while send(&mut to(leader()), &record_of(id, writer)).await != ErrorCode::None {
+                    sleep(SECOND).await;
+                }
+                commit(third, id, writer).await;
+            }
+            assert!(open_in(TOPIC).is_empty());
+        });
+    }
 }
