@@ -492,7 +492,7 @@ pub const CUT_OFF_AFTER: Duration = Duration::from_millis(500);
 pub const CUT_OFF_ANSWERS_FOR: Duration = Duration::from_millis(500);
 /// Fewer bear no failure.
 pub const VOTERS_FOR_FAILOVER: usize = 3;
-/// For so long the groups of a damaged replica wait for another to lead.
+/// For so long the groups of a damaged replica wait for another to lead, where a loss is allowed.
 pub const DAMAGED_GROUPS_WAIT: Duration = Duration::from_secs(30);
 /// A node that stops goes on for so long with what only it has; containers are killed after ten seconds.
 pub const STOP_FEEDS_FOR: Duration = Duration::from_secs(7);

@@ -208,7 +208,9 @@ fn verifier(
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, Fault> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trusted.into_iter().flatten().cloned());
+    if let (_, broken @ 1..) = roots.add_parsable_certificates(trusted.into_iter().flatten().cloned()) {
+        return Err(("ssl.truststore.location", format!("{broken} of its certificates cannot be read")));
+    }
     let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
     let built = match asked {
         ClientAuth::None => return Ok(WebPkiClientVerifier::no_client_auth()),

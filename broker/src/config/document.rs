@@ -25,7 +25,7 @@ Settings have Kafka's property names. They come from, the later ones stronger:
 A value that is not allowed ends the start with a sentence that names the key, the value, where it came from and what
 is allowed. Unknown keys are warnings; `retention.ms`, `retention.bytes` and `cleanup.policy`, which here begin with
 `log.`, are refused. Settings of Kafka that mean nothing here, such as `num.io.threads`, are
-accepted and named in one warning. What is not built yet is refused by its name: access control,
+accepted and named in one warning. What is not built yet is refused by its name:
 `durability=replicated` and `memory`, tiered storage.
 
 Changes marked *while running* are made with `IncrementalAlterConfigs`, for example by

@@ -63,7 +63,7 @@ impl Jobs {
         let work = move |began: Instant| {
             let (expression, mut kept) = (expression::compile(&text).ok()?, Vec::new());
             for one in all {
-                if began.elapsed() > Duration::from_millis(limits::MATCH_MS_MAX) {
+                if began.elapsed() > Duration::from_millis(limits::FILTER_MS_MAX) {
                     return None;
                 }
                 kept.extend(expression.is_match(name(&one).as_bytes()).then_some(one));

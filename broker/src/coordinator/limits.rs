@@ -153,8 +153,8 @@ pub const TIMER_AS_MEMBERS: usize = 10;
 /// So many names and partitions of a member that goes count as one more.
 pub const NAMES_AS_A_MEMBER: usize = 8;
 
-/// For so long a classic group that could not become a consumer group is not looked at again, unless its members change.
-pub const UPGRADE_AGAIN_MS: i64 = 10_000;
+/// For so long a classic group that could not become a consumer group is not looked at again, while it has members.
+pub const UPGRADE_AGAIN_MS: i64 = 3_000;
 
 /// Different expressions in one group.
 pub const EXPRESSIONS_PER_GROUP_MAX: usize = 100;
@@ -175,6 +175,8 @@ pub const MATCHED_BYTES_MAX: usize = 1_000_000;
 pub const MATCH_MS_MAX: u64 = 2_000;
 /// A first try takes so long, and does not wait for those that have needed more.
 pub const MATCH_FIRST_MS: u64 = 20;
+/// The pattern of a list has so long.
+pub const FILTER_MS_MAX: u64 = 200;
 
 /// And how long it is left alone afterwards. Kafka's constant.
 pub const MATCH_AGAIN_MS: i64 = 10_000;

@@ -326,6 +326,13 @@ impl Partition {
         // Also of a refusal: another replica may do better.
         self.tell_followers();
         let staged = staged?;
+        // Its coordinator has admitted it, so the one before has ended: the marker has gone to a successor.
+        if matches!(staged, Err(StageError::InsideTransaction))
+            && batch.header.attributes.is_transactional()
+            && self.log.is_replicated()
+        {
+            return Err(AppendError::NotLeader);
+        }
         if let Err(StageError::OutOfOrderSequence { expected }) = staged {
             // What is missing may have been refused a moment ago, between two leaderships, and be about to come again. Told that it is out of
             // order, librdkafka numbers anew what it was refused, also a batch that was kept.

@@ -38,6 +38,8 @@ pub(super) const PENDING_MEMBER_BYTES: usize = 256;
 
 /// A client holds little with one part in so many of the budget.
 const LITTLE_ONE_IN: usize = 64;
+/// Those that [`Shares`] tells apart.
+const ADDRESSES: u64 = 1_023;
 
 /// The budget of one shard.
 #[derive(Debug)]
@@ -150,6 +152,17 @@ impl GroupMemory {
         leaves_some && self.lets_grow(origin, bytes)
     }
 
+    /// The same where no address may have more than half.
+    pub(super) fn lets_grow_to_half(&self, origin: Origin, bytes: usize) -> bool {
+        self.shares.held_by_address(origin) + bytes <= self.limit() / 2 && self.lets_grow(origin, bytes)
+    }
+
+    /// What all addresses hold that hold little.
+    fn held_by_little_ones(&self) -> usize {
+        let all = (0..ADDRESSES).map(|address| self.shares.held_by_address(Origin::new([0, 0, address])));
+        all.filter(|held| *held <= self.limit() / LITTLE_ONE_IN).sum()
+    }
+
     /// What is inherited is of no known client, and one of several nodes could fill this one by it: against an address that holds little
     /// it does not count.
     fn allows(&self, origin: Origin, bytes: usize, open: usize) -> bool {
@@ -160,7 +173,10 @@ impl GroupMemory {
         } else {
             0
         };
+        // What is never refused may take more than there is. Their eighth is theirs all the same.
+        let is_overdrawn = holds_little && origin != Origin::UNKNOWN && self.used() > self.limit();
         self.shares.allow(origin, bytes, open.saturating_add(spared))
+            || (is_overdrawn && self.held_by_little_ones() + bytes <= self.limit() / 8)
     }
 
     /// What a client holds, with so much more.
@@ -279,6 +295,17 @@ mod tests {
             assert!(memory.takes_new(other) && memory.takes_more(other, 4_000), "{} are used", memory.used());
             held.take(other, GROUP_BYTES + 4_000);
         }
+    }
+
+    #[test]
+    fn those_who_hold_little_have_an_eighth_of_a_memory_that_is_overdrawn() {
+        let memory = GroupMemory::new(24 << 20);
+        let mut held = Held::nothing(&memory);
+        held.take(Origin::new([1, 1, 1]), 30 << 20);
+        for client in (1..100).map(|address| Origin::new([address; 3])) {
+            held.take(client, if memory.takes_more(client, 128 << 10) { 128 << 10 } else { 0 });
+        }
+        assert_eq!(memory.used(), 33 << 20);
     }
 
     #[test]

@@ -28,11 +28,14 @@ use crate::limits::POSITIONS_STEP;
 /// The version of `OffsetCommit` whose rules hold.
 const AS_COMMIT_VERSION: i16 = 9;
 
+/// With who is charged, and in which of [`Unstable::held`].
+type Charged = (Record, (Origin, usize));
+
 /// Those of one coordinator.
 #[derive(Debug)]
 pub(super) struct Unstable {
-    /// By rank, with who is charged, and in which of `held`.
-    by_producer: BTreeMap<i64, Vec<(Record, (Origin, usize))>>,
+    /// And by rank.
+    by_producer: BTreeMap<i64, BTreeMap<i64, Charged>>,
     counts: BTreeMap<OffsetKey, u32>,
     /// The highest that there is.
     rank: i64,
@@ -78,12 +81,9 @@ impl Unstable {
     fn push(&mut self, producer: i64, record: &Record, origin: Origin) -> bool {
         let Some((key, value)) = position(record) else { return false };
         let all = self.by_producer.entry(producer).or_default();
-        let Err(at) = all.binary_search_by_key(&Some(value.rank), |(each, _)| Some(position(each)?.1.rank))
-        else {
-            return false;
-        };
+        let Entry::Vacant(place) = all.entry(value.rank) else { return false };
         let which = usize::from(!self.held[0].memory().lets_anybody_grow(origin, record.pending_bytes()));
-        all.insert(at, (record.clone(), (origin, which)));
+        place.insert((record.clone(), (origin, which)));
         *self.counts.entry(key.clone()).or_default() += 1;
         self.held[which].take(origin, record.pending_bytes());
         self.weight += record.weight();
@@ -92,7 +92,7 @@ impl Unstable {
 
     fn pop(&mut self, producer: i64) -> Option<OffsetKey> {
         let all = self.by_producer.get_mut(&producer)?;
-        let (record, (origin, which)) = all.pop()?;
+        let (record, (origin, which)) = all.pop_last()?.1;
         if all.is_empty() {
             self.by_producer.remove(&producer);
         }
@@ -130,10 +130,15 @@ impl<T> GroupCoordinator<T> {
             }
             Err(code) => return Err(code),
         }
-        let fits = |held: &Held| held.memory().lets_grow(caller.origin, pending_bytes(request));
-        let [usual, spare] = &self.unstable.held;
-        if !(fits(usual) || (self.has_all(request) && fits(spare))) {
-            return Err(ErrorCode::InvalidCommitOffsetSize);
+        let ([usual, spare], bytes) = (&self.unstable.held, pending_bytes(request));
+        if !usual.memory().lets_grow(caller.origin, bytes) {
+            if !self.has_all(request) {
+                return Err(ErrorCode::InvalidCommitOffsetSize);
+            }
+            // That passes as transactions end.
+            if !spare.memory().lets_grow_to_half(caller.origin, bytes) {
+                return Err(ErrorCode::CoordinatorLoadInProgress);
+            }
         }
         let group = request.group_id.detached();
         self.groups.get_or_make(&group, caller.origin, now.wall_ms);
@@ -176,13 +181,14 @@ impl<T> GroupCoordinator<T> {
 
     /// How many it has of this producer.
     pub fn held_count(&self, producer: i64) -> usize {
-        self.unstable.by_producer.get(&producer).map_or(0, Vec::len)
+        self.unstable.by_producer.get(&producer).map_or(0, BTreeMap::len)
     }
 
     /// Those behind the first so many, as far as they are written in one go.
     pub fn some_held(&self, producer: i64, skipped: usize) -> Vec<Record> {
-        let (all, mut bytes) = (self.unstable.by_producer.get(&producer).map_or(&[][..], Vec::as_slice), 0);
-        let some = all.iter().skip(skipped).map_while(|(record, _)| {
+        let (all, mut bytes) =
+            (self.unstable.by_producer.get(&producer).into_iter().flat_map(BTreeMap::values), 0);
+        let some = all.skip(skipped).map_while(|(record, _)| {
             (bytes < RECORD_SHORT_BYTES).then(|| {
                 bytes += record.pending_bytes();
                 record.clone()
@@ -216,8 +222,8 @@ impl<T> GroupCoordinator<T> {
     /// that what comes meanwhile has a rank, and to do this twice changes nothing.
     pub fn settle_some(&mut self, producer: i64, skipped: usize, token: T, now: Now) -> Outputs<T> {
         self.fx.now = now;
-        let held = self.unstable.by_producer.get(&producer).map_or(&[][..], Vec::as_slice);
-        let some = held.iter().skip(skipped).take(POSITIONS_STEP).filter_map(|(record, _)| position(record));
+        let held = self.unstable.by_producer.get(&producer).into_iter().flat_map(BTreeMap::values);
+        let some = held.skip(skipped).take(POSITIONS_STEP).filter_map(|(record, _)| position(record));
         let mut newest: BTreeMap<_, _> = some.collect();
         newest.retain(|key, value| {
             let settled =

@@ -20,6 +20,7 @@ use wire::kafka::record_batch::{Batch, BatchError, NO_SEQUENCE};
 use super::{GroupHost, Positions};
 use crate::coordinator::group::appends::client_error;
 use crate::coordinator::group::records::{self, PassedOver};
+use crate::coordinator::limits::BATCH_BYTES_MAX;
 use crate::coordinator::transaction::limits::PARKED_MAX;
 use crate::coordinator::{Caller, Record, Reply, log_bytes};
 use crate::limits::{COMMIT_WAITS_MAX, POSITIONS_STEP};
@@ -113,7 +114,7 @@ impl GroupHost {
     /// Writes the positions of transactions that have begun below `start` once more, within these, so that the log may start there. Else one
     /// that is left open would keep all that others write meanwhile.
     pub(super) async fn carry_over(&self, start: Offset, load: u64) -> Result<(), ErrorCode> {
-        let (log, mut after) = (&self.partition.log, None);
+        let (log, mut after, mut last, mut bytes) = (&self.partition.log, None, None, 0);
         while let Some((id, open)) = log.next_open_transaction(after) {
             after = Some(id);
             let (writer, mut done) = (Writer { id: id.0, epoch: open.epoch.0 }, 0);
@@ -130,14 +131,22 @@ impl GroupHost {
                     .append_own(batch_of(writer, &some), || self.check_load(load).is_ok() && is_open())
                     .await
                 {
-                    Ok(staged) => self.wait(Some(staged)).await?,
+                    Ok(staged) => last = Some(staged),
                     Err(error) if is_open() => return Err(error.code()),
                     // What counts of them was committed before its marker.
                     Err(_) => {}
                 }
+                // Not a commit for each: the log grows meanwhile.
+                bytes += some.iter().map(Record::pending_bytes).sum::<usize>();
+                if bytes >= BATCH_BYTES_MAX {
+                    bytes = 0;
+                    self.wait(last.take()).await?;
+                }
+                reactor::give_way().await;
             }
             reactor::give_way().await;
         }
+        self.wait(last).await?;
         self.check_load(load)
     }
 

@@ -21,7 +21,7 @@ use wire::kafka::record_batch::BatchError;
 use wire::kafka::{ErrorCode, Str};
 
 use super::hosts::Shared;
-use super::limits::{IDS_STEP, PARKED_MAX};
+use super::limits::{IDS_STEP, LARGE_FROM_BYTES, PARKED_MAX};
 use super::records;
 use super::state::{Ask, Given, Partitions, Status, Step, Transaction, decide};
 use crate::coordinator::producer_ids;
@@ -89,6 +89,11 @@ impl TransactionHost {
         ask: &Ask,
         origin: Origin,
     ) -> Result<(Writer, Stamp), ErrorCode> {
+        // A few bytes have all of it written anew, and the log is cut only behind a snapshot.
+        let is_large = |kept: &Kept| id.len() + kept.state.bytes() > LARGE_FROM_BYTES;
+        if self.outruns_snapshots() && self.ids.borrow().get(id).is_some_and(is_large) {
+            return self.check_open().and(Err(ErrorCode::CoordinatorLoadInProgress));
+        }
         let until = reactor::now() + PARKED_MAX;
         let stepped = loop {
             let turn = self.turn.acquire(1).await;

@@ -20,6 +20,12 @@ pub const PARKED_MAX: Duration = Duration::from_millis(500);
 pub const ADMITTED_WITHIN: Duration = Duration::from_secs(1);
 /// Transactions of a shard whose markers are on their way at a time.
 pub const ENDING_MAX: u64 = 1_024;
+/// The same of those with more than [`WIDE_FROM`] partitions, which wait for each other: a marker takes 2 KB of its leader's memory.
+pub const WIDE_ENDING_MAX: u64 = 64;
+/// See [`WIDE_ENDING_MAX`].
+pub const WIDE_FROM: usize = 16;
+/// An id that takes more memory than this is not served while snapshots fall behind the log.
+pub const LARGE_FROM_BYTES: usize = 2 << 10;
 /// Markers of one transaction that a leader waits for at a time.
 pub const MARKERS_AT_ONCE: usize = 128;
 /// It waits so long: the coordinator sends none of that transaction again meanwhile, to whomever.
@@ -36,5 +42,5 @@ pub const SWEEP_EVERY_MS: i64 = 60_000;
 pub const KEPT_MS_MIN: i64 = 3_600_000;
 /// A time-out that the log has refused is tried again after so long.
 pub const TIMEOUT_AGAIN_MS: i64 = 500;
-/// States and producer ids that `ListTransactions` may name if it has a pattern: it waits with them, and is not charged.
+/// States and producer ids that `ListTransactions` may name if it has a pattern: it waits with them.
 pub const FILTERS_BESIDE_A_PATTERN_MAX: usize = 500;

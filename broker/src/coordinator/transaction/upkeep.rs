@@ -37,6 +37,11 @@ impl TransactionHost {
         self.appended_bytes.get() >= self.worth_a_snapshot()
     }
 
+    /// Whether the next is long overdue, for the last has not ended.
+    pub(super) fn outruns_snapshots(&self) -> bool {
+        self.appended_bytes.get() >= self.worth_a_snapshot() / 2 * 3
+    }
+
     fn worth_a_snapshot(&self) -> usize {
         2 * self.live_bytes.get().max(2 * SNAPSHOT_APPENDED_MIN.count() * ID_BYTES)
     }

@@ -80,6 +80,8 @@ impl Admitted {
             let code = match admitted.await.ok()?.err()? {
                 ErrorCode::TransactionAbortable if version < ABORTABLE_FROM => ErrorCode::InvalidTxnState,
                 code @ ErrorCode::ConcurrentTransactions if version >= SECOND_FROM => code,
+                // Only upon this they ask who leads.
+                code if code.is_retriable() && context.is_cut_off() => ErrorCode::NotLeaderOrFollower,
                 // All clients send a batch again upon this.
                 code if code.is_retriable() => ErrorCode::NotEnoughReplicas,
                 code => code,

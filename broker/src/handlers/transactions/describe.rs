@@ -17,6 +17,7 @@ use crate::coordinator::transaction::limits::{FILTERS_BESIDE_A_PATTERN_MAX, ID_B
 use crate::coordinator::transaction::state::{Status, Transaction};
 use crate::handlers::response::{Response, answer, answer_long};
 use crate::handlers::{Context, Incoming, Refusal, paced};
+use crate::limits::FRAME_SMALL_BYTES;
 use crate::metadata::view::{Access, Operation};
 
 /// States that Kafka has a name for, and in which no transaction is ever seen.
@@ -38,13 +39,19 @@ pub async fn list(
 ) -> Result<Response, Refusal> {
     let (jobs, origin, mut matching) = (context.groups.jobs(), request.origin(context), None);
     if let Some(pattern) = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty()) {
-        if body.state_filters.len() + body.producer_id_filters.len() > FILTERS_BESIDE_A_PATTERN_MAX {
+        if body.state_filters.len() + body.producer_id_filters.len() > FILTERS_BESIDE_A_PATTERN_MAX
+            || request.frame_bytes > FRAME_SMALL_BYTES
+        {
             let error_code = ErrorCode::InvalidRequest.code();
             return answer(request, &ListTransactionsResponse { error_code, ..Default::default() });
         }
         // It may take seconds, in which others make their long answers.
         request.long = None;
-        matching = Some((pattern, request.in_turn(jobs.turn_to_list(origin)).await?));
+        let Some(parked) = request.park(context, request.frame_bytes + request.body.heap_bytes()) else {
+            let error_code = ErrorCode::CoordinatorLoadInProgress.code();
+            return answer(request, &ListTransactionsResponse { error_code, ..Default::default() });
+        };
+        matching = Some((pattern, (parked, request.in_turn(jobs.turn_to_list(origin)).await?)));
     }
     // Shards have about as many each.
     let ids = context.transactions.used_bytes() / ID_BYTES * context.shards_of_broker().count();

@@ -16,7 +16,7 @@ use super::calls::{Leader, call, leader_of};
 use crate::coordinator::transaction::hosts::Decided;
 use crate::coordinator::transaction::limits::{
     ENDING_LOGGED_AFTER, ENDING_MAX, LEADER_LOOKED_AT_EVERY, MARKED_AGAIN_AFTER, MARKED_WITHIN,
-    MARKERS_AT_ONCE,
+    MARKERS_AT_ONCE, WIDE_ENDING_MAX, WIDE_FROM,
 };
 use crate::handlers::{Context, paced};
 use crate::metadata::image::MetadataImage;
@@ -39,7 +39,7 @@ struct Unmarked {
 
 /// For as long as the shard lives.
 pub async fn send_all(context: Rc<Context>) {
-    let room = Rc::new(Semaphore::new(ENDING_MAX));
+    let room = Rc::new([ENDING_MAX, WIDE_ENDING_MAX].map(Semaphore::new));
     while let Ok(decided) = context.transactions.decided.recv().await {
         reactor::spawn(Priority::Latency, "markers", end(Rc::clone(&context), decided, Rc::clone(&room)))
             .detach();
@@ -72,7 +72,7 @@ pub(super) async fn write(owner: &Context, Mark { marker, partitions }: Mark) ->
     outcomes
 }
 
-async fn end(context: Rc<Context>, (host, id): Decided, room: Rc<Semaphore>) {
+async fn end(context: Rc<Context>, (host, id): Decided, room: Rc<[Semaphore; 2]>) {
     let Some((marker, partitions)) = host.marker(&id).await else { return };
     let all = partitions.into_iter().flat_map(|(topic, all)| {
         all.into_iter().map(move |index| Unmarked {
@@ -84,7 +84,7 @@ async fn end(context: Rc<Context>, (host, id): Decided, room: Rc<Semaphore>) {
     });
     let (mut left, mut pause, mut logged) = (paced::collect(all).await, MARKED_AGAIN_AFTER.0, reactor::now());
     while !host.is_gone() {
-        let turn = room.acquire(1).await;
+        let turn = room[usize::from(left.len() > WIDE_FROM)].acquire(1).await;
         left = Box::pin(send(&context, marker, left)).await;
         if (left.is_empty() || planted(Planted::CompleteBeforeMarkers))
             && Box::pin(host.complete(&id)).await.is_ok()

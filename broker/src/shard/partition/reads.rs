@@ -140,7 +140,8 @@ impl Partition {
         }
         let (empty, Bounds { log_start, high_watermark, end, .. }) = (self.nothing(), self.bounds());
         let (diverging, is_outside) = (self.diverging(spec), !(log_start..=end).contains(&Offset(spec.from)));
-        let may_miss = spec.from >= high_watermark.0 && self.lead_is(|lead| lead.is_in_doubt.get());
+        let may_miss =
+            self.lead_is(|lead| lead.is_in_doubt.get()) && spec.from >= self.end_for(spec.isolation).0;
         // What is below a follower's start is below its leader's too; sent away, librdkafka 2.0 would stay here for five minutes.
         if may_miss || (follows && (diverging.is_some() || spec.from > end.0)) {
             return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);

@@ -34,8 +34,6 @@ const PLAIN_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperativ
 /// Why a classic group has not changed. It may take milliseconds to find out, and a few bytes to ask.
 #[derive(Debug)]
 pub(crate) struct Stays {
-    /// Their generation and number then.
-    members: (i32, usize),
     until_ms: i64,
     why: Refused,
 }
@@ -82,9 +80,9 @@ impl<T> GroupCoordinator<T> {
             self.check_new_group(caller, id, ErrorCode::GroupMaxSizeReached)?;
             return Ok(Vec::new());
         };
-        let (members, now_ms) = ((classic.generation(), classic.member_count()), self.fx.now.monotonic_ms);
+        let now_ms = self.fx.now.monotonic_ms;
         if let Some(stays) =
-            classic.stays.as_ref().filter(|stays| stays.members == members && now_ms < stays.until_ms)
+            classic.stays.as_ref().filter(|stays| classic.member_count() > 0 && now_ms < stays.until_ms)
         {
             return Err(stays.why.clone());
         }
@@ -100,11 +98,8 @@ impl<T> GroupCoordinator<T> {
         if let (Err(why), Some(classic)) = (&outcome, self.groups.get_mut(id))
             && why.code != ErrorCode::CoordinatorLoadInProgress
         {
-            classic.stays = Some(Box::new(Stays {
-                members,
-                until_ms: now_ms + limits::UPGRADE_AGAIN_MS,
-                why: why.clone(),
-            }));
+            classic.stays =
+                Some(Box::new(Stays { until_ms: now_ms + limits::UPGRADE_AGAIN_MS, why: why.clone() }));
         }
         outcome
     }

@@ -80,10 +80,11 @@ impl Planning {
         }
         let Some(subscribed) = self.subscribed(&classes, pace).await else { return Outcome::TooLarge };
         let (mut hash, mut partitions, mut bytes) = (0, 0, left_bytes(&members, &subscribed, pace).await);
-        for (id, (count, _)) in &subscribed {
-            work(pace, 1).await;
+        for (id, (count, classes)) in &subscribed {
+            work(pace, classes.len()).await;
             (hash, partitions) = (hash_with(hash, id, *count), partitions + count);
-            bytes += count * TARGET_PARTITION_BYTES + owning_bytes(*count, members.len());
+            bytes += count * TARGET_PARTITION_BYTES
+                + owning_bytes(*count, classes.iter().map(|class| division.classes[*class].len()).sum());
         }
         if self.hash == Some(hash) {
             return Outcome::Same(bytes);

@@ -7,6 +7,7 @@ use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use wire::kafka::end_txn::EndTxnRequest;
+use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::produce::ProduceRequest;
@@ -139,7 +140,7 @@ fn transactions_go_on_while_the_cable_between_two_nodes_is_cut() {
             for (from, to) in [(1, 2), (2, 1)] {
                 stage
                     .act(move |sim, all| {
-                        sim.set_link(all[(third + from) % 3], all[(third + to) % 3], Link::Silent)
+                        sim.set_link(all[(third + from) % 3], all[(third + to) % 3], Link::Silent);
                     })
                     .await;
             }
@@ -153,4 +154,28 @@ fn transactions_go_on_while_the_cable_between_two_nodes_is_cut() {
             assert!(open_in(TOPIC).is_empty());
         });
     }
+}
+
+/// Upon any other answer they stay.
+#[test]
+fn a_leader_that_is_cut_off_sends_writers_and_readers_of_transactions_away() {
+    play(None, &[], async |stage| {
+        let (open, next, old) = (begin("a").await, begin("b").await, leader());
+        assert_eq!(send(&mut to(old), &record_of("a", open)).await, ErrorCode::None);
+        for step in 1..3 {
+            stage.act(move |sim, all| sim.set_links(all[old], all[(old + step) % 3], Link::Silent)).await;
+        }
+        sleep(10 * SECOND).await;
+        assert_eq!(send(&mut to(old), &record_of("b", next)).await, ErrorCode::NotLeaderOrFollower);
+        let topics = vec![FetchTopic {
+            topic: TOPIC.into(),
+            partitions: vec![FetchPartition::default()],
+            ..Default::default()
+        }];
+        let told = to(old)
+            .ask(12, &FetchRequest { isolation_level: 1, topics, ..Default::default() })
+            .await
+            .unwrap();
+        assert_eq!(told.responses[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower.code());
+    });
 }
