@@ -569,6 +569,8 @@ pub const QUORUM_APPEND_BYTES: Knob = Knob::new("QUORUM_APPEND_BYTES", 1 << 20, 
 pub const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 /// Who has not got in after so long gives way when `max.connections` is reached.
 pub const STRANGER_GIVES_WAY_AFTER: Duration = Duration::from_secs(1);
+/// Addresses of which a shard remembers that their strangers did not get in.
+pub const FAILED_ADDRESSES_MAX: usize = 4096;
 /// An address with more strangers than this on a shard gives way before others.
 pub const STRANGERS_A_CROWD: usize = 16;
 /// A frame of a login,

@@ -35,7 +35,18 @@ use crate::shard::shard::Shard;
 use crate::streams::Streams;
 
 /// Closes connections for others to have their descriptors, and gives how many.
-pub type MakeRoom = Box<dyn Fn(Rc<Context>) -> Pin<Box<dyn Future<Output = usize>>>>;
+pub type MakeRoom = Box<dyn Fn(Rc<Context>, Need) -> Pin<Box<dyn Future<Output = usize>>>>;
+
+/// What a new connection lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Few are left to the process.
+    Descriptor,
+    /// One of `max.connections`.
+    Place,
+    /// The same, and others of its address do not log in.
+    PlaceOfDoubted,
+}
 
 /// One per shard, shared by its connections.
 pub struct Context {

@@ -10,7 +10,7 @@ use reactor::{Instant, Pace, Shutdown, TcpStream};
 use tracing::info;
 
 use crate::config::listener::ListenerId;
-use crate::handlers::context::Presence;
+use crate::handlers::context::{Need, Presence};
 use crate::handlers::{Context, Peer};
 use crate::limits;
 use crate::metrics::Closed;
@@ -127,6 +127,8 @@ pub struct Connections {
     strangers: RefCell<BTreeSet<u64>>,
     /// The same, each behind its [`network`].
     strangers_by_network: RefCell<BTreeSet<(u64, u64)>>,
+    /// When a stranger of an address has last gone as one, by [`network`].
+    failed: RefCell<BTreeMap<u64, Instant>>,
     /// How many each address has, by [`network`].
     of_networks: RefCell<BTreeMap<u64, usize>>,
     /// How many may still connect although few descriptors are left: as many were closed for them.
@@ -152,7 +154,7 @@ pub struct Registered {
 impl Drop for Registered {
     fn drop(&mut self) {
         self.all.open.borrow_mut().remove(&self.id);
-        self.all.note_known(&self.activity.peer);
+        self.all.note_gone(&self.activity.peer);
         let network = network(self.activity.peer.address().ip());
         let mut of_networks = self.all.of_networks.borrow_mut();
         if let Some(count) = of_networks.get_mut(&network) {
@@ -209,20 +211,36 @@ impl Connections {
         self.strangers_by_network.borrow_mut().remove(&(network(peer.address().ip()), peer.connection));
     }
 
-    /// Whether somebody of this address has yet to.
-    pub fn has_stranger_of(&self, address: SocketAddr) -> bool {
-        let network = network(address.ip());
-        self.strangers_by_network.borrow().range((network, 0)..=(network, u64::MAX)).next().is_some()
+    fn note_gone(&self, peer: &Peer) {
+        if self.strangers.borrow().contains(&peer.connection) {
+            let mut failed = self.failed.borrow_mut();
+            if failed.len() >= limits::FAILED_ADDRESSES_MAX {
+                failed.clear();
+            }
+            failed.insert(network(peer.address().ip()), reactor::now());
+        }
+        self.note_known(peer);
     }
 
-    /// Closes the older half of the strangers, as far as they have been there for so long. Gives how many.
-    pub async fn close_strangers(&self, age: Duration, mut closed: impl FnMut(&Activity)) -> usize {
+    fn has_failed(&self, address: SocketAddr) -> bool {
+        self.failed.borrow().get(&network(address.ip())).is_some_and(|at| at.elapsed() < limits::LOGIN_WITHIN)
+    }
+
+    /// Whether somebody of this address has yet to, or has just gone without.
+    pub fn doubts(&self, address: SocketAddr) -> bool {
+        let network = network(address.ip());
+        self.has_failed(address)
+            || self.strangers_by_network.borrow().range((network, 0)..=(network, u64::MAX)).next().is_some()
+    }
+
+    /// Closes the older half of the strangers, as far as they give way to this need. Gives how many.
+    pub async fn close_strangers(&self, need: Need, mut closed: impl FnMut(&Activity)) -> usize {
         let most = self.strangers.borrow().len().div_ceil(2).min(limits::CLOSED_FOR_OTHERS_MAX);
         for count in 0..most {
-            let Some(oldest) = self.next_stranger(age) else {
+            let Some(oldest) = self.next_stranger(need) else {
                 return count;
             };
-            self.note_known(&oldest.peer);
+            self.note_gone(&oldest.peer);
             if oldest.close() {
                 closed(&oldest);
             }
@@ -232,14 +250,19 @@ impl Connections {
     }
 
     /// The oldest; first of the address of the newest, if that has a crowd of them: who connects fastest would else push all others out.
-    fn next_stranger(&self, age: Duration) -> Option<Rc<Activity>> {
+    fn next_stranger(&self, need: Need) -> Option<Rc<Activity>> {
         let (open, all, by_network) =
             (self.open.borrow(), self.strangers.borrow(), self.strangers_by_network.borrow());
         let newest = network(open.get(all.last()?)?.peer.address().ip());
         let mut its = by_network.range((newest, 0)..=(newest, u64::MAX)).map(|(_, id)| id);
         let of_crowd = its.next().filter(|_| its.nth(limits::STRANGERS_A_CROWD).is_some());
         let mut oldest = of_crowd.into_iter().chain(all.first()).filter_map(|id| open.get(id));
-        oldest.find(|one| one.peer.opened.elapsed() >= age).cloned()
+        let gives_way = |peer: &Peer| match need {
+            Need::Descriptor => true,
+            Need::Place if self.has_failed(peer.address()) => true,
+            Need::Place | Need::PlaceOfDoubted => peer.opened.elapsed() >= limits::STRANGER_GIVES_WAY_AFTER,
+        };
+        oldest.find(|one| gives_way(&one.peer)).cloned()
     }
 
     /// How many are open.
@@ -372,7 +395,7 @@ impl Connections {
     pub async fn close_for_others(&self, crowd: usize, mut closed: impl FnMut(&Activity)) -> usize {
         // Many strangers go before anybody who is known, from however many addresses they come.
         if self.strangers.borrow().len() > self.count() / limits::CROWD_FROM_ONE_IN as usize + 1 {
-            return self.close_strangers(Duration::ZERO, closed).await;
+            return self.close_strangers(Need::Descriptor, closed).await;
         }
         let most = self.of_networks.borrow().iter().max_by_key(|(_, count)| **count).map(|(a, b)| (*a, *b));
         let are_here = self.count() >= crowd.saturating_mul(limits::CROWDS_HERE_FROM);

@@ -12,6 +12,7 @@ use tracing::{info, warn};
 
 use crate::config::listener::{Addresses, ListenerId};
 use crate::handlers::Context;
+use crate::handlers::context::Need;
 use crate::handlers::origins::share_of;
 use crate::ids::ShardId;
 use crate::limits;
@@ -145,11 +146,14 @@ fn closed_for_others(context: &Context, activity: &Activity) {
 /// From now on other shards may have connections of a crowd closed here.
 pub fn make_room_for_others(context: &Context, connections: &Rc<Connections>) {
     let connections = connections.clone();
-    let make_room = move |context: Rc<Context>| {
+    let make_room = move |context: Rc<Context>, need: Need| {
         let connections = connections.clone();
         let closing = async move {
             let closed = |activity: &Activity| closed_for_others(&context, activity);
-            connections.close_for_others(crowd(&context), closed).await
+            match need {
+                Need::Descriptor => connections.close_for_others(crowd(&context), closed).await,
+                Need::Place | Need::PlaceOfDoubted => connections.close_strangers(need, closed).await,
+            }
         };
         Box::pin(closing) as Pin<Box<dyn Future<Output = usize>>>
     };
@@ -166,18 +170,23 @@ async fn has_room(context: &Rc<Context>, connections: &Connections) -> bool {
     if !connections.may_ask_others() {
         return false;
     }
+    let made = close_elsewhere(context, Need::Descriptor).await;
+    connections.has_room_elsewhere(made);
+    made > 0
+}
+
+/// Gives how many connections the other shards have closed.
+async fn close_elsewhere(context: &Rc<Context>, need: Need) -> usize {
     let others = (0..context.lane.shards()).map(ShardId).filter(|shard| *shard != context.shard.index);
     let asked = others.map(|shard| {
-        context.on_shard_uncounted(shard, |other| async move {
+        context.on_shard_uncounted(shard, move |other| async move {
             match other.make_room.get() {
-                Some(make_room) => make_room(other.clone()).await,
+                Some(make_room) => make_room(other.clone(), need).await,
                 None => 0,
             }
         })
     });
-    let made: usize = join_all(asked).await.into_iter().map(|made| made.unwrap_or(0)).sum();
-    connections.has_room_elsewhere(made);
-    made > 0
+    join_all(asked).await.into_iter().map(|made| made.unwrap_or(0)).sum()
 }
 
 /// With how long it is yet to wait.
@@ -196,9 +205,13 @@ async fn admit(
     }
     let may_wait = async || {
         let closed = |activity: &Activity| closed_for_others(context, activity);
-        connections.close_strangers(limits::STRANGER_GIVES_WAY_AFTER, closed).await;
+        let need = if connections.doubts(peer) { Need::PlaceOfDoubted } else { Need::Place };
+        // The places are the node's: strangers may have all of them on other shards.
+        let is_made = connections.close_strangers(need, closed).await > 0
+            || ((need == Need::Place || connections.may_ask_others())
+                && close_elsewhere(context, need).await > 0);
         // Else one address fills the kernel's queue with strangers, each of whom has his time before the next is taken.
-        !is_of_nodes && !connections.has_stranger_of(peer)
+        need == Need::Place && (is_made || !is_of_nodes)
     };
     Some((admission::enter(context, may_wait).await?, wait))
 }

@@ -160,7 +160,10 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
     let image = &setup.image;
     let config = &setup.config;
     if setup.index.index() == 0 && image.acls().bytes() > 0 && !image.acls().are_enforced() {
-        tracing::warn!("there are ACLs, and they do not count: set authorizer.class.name");
+        tracing::warn!(
+            bytes = image.acls().bytes(),
+            "there are ACLs, and they do not count: set authorizer.class.name"
+        );
     }
     let options = StoreOptions {
         commit_marks: Arc::clone(&setup.commit_marks),

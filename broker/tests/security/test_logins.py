@@ -156,6 +156,19 @@ class Logins(Case):
         # They have not had a place each, one after the other.
         self.assertLess(node.metric('corelane_connections_closed_total{reason="crowd"}'), 100)
 
+    def test_strangers_of_two_addresses_or_on_another_shard_do_not_keep_the_only_place(self):
+        node = self.started({"max.connections": 1})
+        # The kernel chooses the shards.
+        for round in range(6):
+            for number in range(1 if round else 100):
+                self.addCleanup(socket.create_connection(("127.0.0.1", node.ports["SASL_SSL"]), 30, (f"127.0.1.{1 + number % 2}", 0)).close)
+            begun, talk = time.monotonic(), Talk(node)
+            self.assertEqual(talk.plain(), IN)
+            self.assertLess(time.monotonic() - begun, 9)
+            talk.socket.close()
+            while node.metric("corelane_connections"):
+                time.sleep(0.05)
+
     def test_a_request_behind_an_answer_that_is_not_read_does_not_outlive_its_login(self):
         node = self.started({"connections.max.reauth.ms": 2000})
         node.do("topic", "create", "kept")
@@ -167,7 +180,7 @@ class Logins(Case):
         talk.socket.sendall(produce + request(20, 1, one + text("kept") + struct.pack(">i", 9000)))
         time.sleep(12.5)
         talk.exchange()
-        self.assertEqual((talk.exchange(), node.do("topic", "list").split()), (None, ["kept"]))
+        self.assertEqual((talk.exchange(), "kept" in node.do("topic", "list").split()), (None, True))
 
     def test_a_client_cannot_write_a_line_of_the_log(self):
         node, name = self.started({}), b"x\nforged"

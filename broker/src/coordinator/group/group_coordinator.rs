@@ -90,7 +90,7 @@ impl<T> GroupCoordinator<T> {
             Record::Group(id, Some(value)) => {
                 self.drop_group(&id);
                 self.consumers.remove(&id, &mut self.fx);
-                let group = ClassicGroup::from_value(id, value, &mut self.fx);
+                let group = ClassicGroup::from_value(id, value, |_| Origin::UNKNOWN, &mut self.fx);
                 self.groups.insert(group);
             }
             Record::Group(id, None) => self.drop_group(&id),

@@ -173,10 +173,10 @@ impl GroupMemory {
         } else {
             0
         };
-        // What is never refused may take more than there is. Their eighth is theirs all the same.
-        let is_overdrawn = holds_little && origin != Origin::UNKNOWN && self.used() > self.limit();
+        // What is never refused may take all that there is, and more. Their eighth is theirs all the same.
+        let has_a_part = holds_little && origin != Origin::UNKNOWN;
         self.shares.allow(origin, bytes, open.saturating_add(spared))
-            || (is_overdrawn && self.held_by_little_ones() + bytes <= self.limit() / 8)
+            || (has_a_part && self.held_by_little_ones() + bytes <= self.limit() / 8)
     }
 
     /// What a client holds, with so much more.

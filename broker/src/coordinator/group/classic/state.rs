@@ -180,7 +180,12 @@ impl<T> ClassicGroup<T> {
     }
 
     /// A group as the log knows it: stable, or empty.
-    pub(crate) fn from_value(id: Str, mut value: Arc<GroupMetadataValue>, fx: &mut Effects<T>) -> Self {
+    pub(crate) fn from_value(
+        id: Str,
+        mut value: Arc<GroupMetadataValue>,
+        origin_of: impl Fn(&Str) -> Origin,
+        fx: &mut Effects<T>,
+    ) -> Self {
         drop_impossible_members(Arc::make_mut(&mut value));
         let mut group = Self::new(id, Origin::UNKNOWN, 0);
         group.state = if value.members.is_empty() { GroupState::Empty } else { GroupState::Stable };
@@ -189,7 +194,9 @@ impl<T> ClassicGroup<T> {
         group.protocol_name.clone_from(&value.protocol);
         group.generation = value.generation;
         for member in &value.members {
-            group.insert(Member::from_metadata(member, value.protocol.as_ref()), fx);
+            let mut member = Member::from_metadata(member, value.protocol.as_ref());
+            member.terms.origin = origin_of(&member.id);
+            group.insert(member, fx);
         }
         // A leader that is no member would be a record of another broker's making; take any member instead.
         let known = value.leader.clone().filter(|leader| group.members.contains_key(leader));

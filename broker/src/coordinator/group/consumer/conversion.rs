@@ -3,8 +3,10 @@
 //! Up when the first member of the newer protocol joins. Down when only classic members are left and each has its target: then all have
 //! one generation, and no partition is without an owner, whenever the coordinator fails.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use storage::Origin;
 use tracing::info;
 use wire::kafka::consumer_group_records::{GroupValue, TargetEpochValue};
 use wire::kafka::consumer_offsets::{GroupMetadataValue, MemberMetadata};
@@ -41,6 +43,8 @@ pub(crate) struct Stays {
 /// The end of a consumer group is on its way to the log.
 pub(super) struct Ending<T> {
     classic: Arc<GroupMetadataValue>,
+    /// Who is charged for its members.
+    origins: BTreeMap<Str, Origin>,
     /// Those who will join the classic group, with their ids and their memory.
     pub(super) joiners: Vec<(Joiner<T>, Str, Held)>,
 }
@@ -154,9 +158,10 @@ impl<T> GroupCoordinator<T> {
     }
 
     /// The end of the consumer group is durable.
-    pub(super) fn become_classic(&mut self, id: &Str, Ending { classic, joiners }: Ending<T>) {
+    pub(super) fn become_classic(&mut self, id: &Str, Ending { classic, origins, joiners }: Ending<T>) {
         self.consumers.remove(id, &mut self.fx);
-        let group = ClassicGroup::from_value(id.clone(), classic, &mut self.fx);
+        let origin_of = |member: &Str| origins.get(member).copied().unwrap_or(Origin::UNKNOWN);
+        let group = ClassicGroup::from_value(id.clone(), classic, origin_of, &mut self.fx);
         self.replace_classic(group);
         let Some(group) = self.groups.get_mut(id) else { unreachable!("group {id} was just made") };
         if group.member_count() > 0 {
@@ -241,11 +246,16 @@ impl<T> Step<'_, T> {
     pub(super) fn downgrade(&mut self) {
         self.group.stays_at = Some(self.group.state.group.epoch);
         let Some(classic) = self.as_classic().map(Arc::new) else { return };
+        // Classic members take more.
+        if !self.fx.members.memory().lets_anybody_grow(self.origin, classic.members.len() * MEMBER_BYTES) {
+            return;
+        }
         let mut records: Vec<_> = self.group.tombstones().collect();
         records.push(Record::Group(self.group.id.clone(), Some(classic.clone())));
         if classic.members.is_empty() || fits_a_batch(&records) {
             self.records = records;
-            self.group.ending = Some(Ending { classic, joiners: Vec::new() });
+            self.group.ending =
+                Some(Ending { classic, origins: self.group.origins.clone(), joiners: Vec::new() });
         }
     }
 
