@@ -313,6 +313,8 @@ mod tests {
         let (memory, client) = (GroupMemory::new(24 << 20), Origin::new([2, 2, 2]));
         let mut held = Held::nothing(&memory);
         held.take(Origin::UNKNOWN, memory.limit());
+        assert!(memory.takes_new(client), "of the eighth of those who hold little");
+        (3..11).for_each(|other| held.take(Origin::new([other; 3]), memory.limit() / LITTLE_ONE_IN));
         assert!(!memory.takes_new(client));
         memory.inherits.set(true);
         assert!(memory.takes_new(client));

@@ -131,7 +131,7 @@ impl<T> GroupCoordinator<T> {
             Err(code) => return Err(code),
         }
         let ([usual, spare], bytes) = (&self.unstable.held, pending_bytes(request));
-        if !usual.memory().lets_grow(caller.origin, bytes) {
+        if !usual.memory().lets_anybody_grow(caller.origin, bytes) {
             if !self.has_all(request) {
                 return Err(ErrorCode::InvalidCommitOffsetSize);
             }
