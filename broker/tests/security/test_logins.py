@@ -166,8 +166,7 @@ class Logins(Case):
             self.assertEqual(talk.plain(), IN)
             self.assertLess(time.monotonic() - begun, 9)
             talk.socket.close()
-            while node.metric("corelane_connections"):
-                time.sleep(0.05)
+            eventually(lambda: not node.metric(("corelane_connections ", "corelane_connections{")))
 
     def test_a_request_behind_an_answer_that_is_not_read_does_not_outlive_its_login(self):
         node = self.started({"connections.max.reauth.ms": 2000})
