@@ -139,7 +139,11 @@ impl Settings {
         &self,
         listeners: impl Iterator<Item = &'a String>,
     ) -> Result<(), ConfigError> {
-        let listeners: Vec<String> = listeners.map(|name| spelled(name)).collect();
+        let listeners: Vec<String> = listeners
+            .collect::<std::collections::BTreeSet<_>>()
+            .into_iter()
+            .map(|name| spelled(name))
+            .collect();
         for ((prefix, name), (_, source)) in &self.of_listeners {
             let is_of_login = name.starts_with("sasl.") && *name != "sasl.enabled.mechanisms"
                 || *name == "connections.max.reauth.ms";
@@ -147,12 +151,13 @@ impl Settings {
                 own == prefix
                     || is_of_login && MECHANISMS.iter().any(|each| format!("{own}_{each}") == *prefix)
             };
-            if !listeners.iter().any(is_its) {
-                let source = source.as_ref().map(ToString::to_string).unwrap_or_default();
-                return Err(ConfigError(format!(
-                    "listener.name.{prefix}.{name} (from {source}): there is no listener of this name in listeners"
-                )));
-            }
+            let why = match listeners.iter().filter(|own| is_its(own)).count() {
+                0 => "there is no listener of this name in listeners",
+                1 => continue,
+                _ => "it may mean two listeners, as `.`, `-` and `_` count alike here: rename one",
+            };
+            let source = source.as_ref().map(ToString::to_string).unwrap_or_default();
+            return Err(ConfigError(format!("listener.name.{prefix}.{name} (from {source}): {why}")));
         }
         Ok(())
     }

@@ -406,7 +406,7 @@ impl GroupHost {
                 }
             }
         };
-        let is_damaged_replica = contents.is_damaged && self.partition.log.is_replicated();
+        let is_damaged_replica = contents.is_damaged && self.partition.has_other_copies();
         if is_damaged_replica {
             load::give_way(&self.partition, || self.is_gone()).await;
         }
@@ -436,7 +436,9 @@ impl GroupHost {
         let before = self.closed.replace(None);
         assert!(before.is_some(), "the log was read beside requests");
         self.carry_out(outputs);
-        if self.coordinator.borrow().has_outgrown_log() {
+        if contents.is_damaged && self.partition.log.is_replicated() {
+            self.leave_damage_behind();
+        } else if self.coordinator.borrow().has_outgrown_log() {
             self.shorten_when_due();
         }
         let Contents { records, passed_over, .. } = contents;

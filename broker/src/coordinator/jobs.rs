@@ -15,7 +15,8 @@ use super::limits;
 use crate::session::Session;
 use crate::shard::shard::Shard;
 
-/// Two, so that no heartbeat waits while all topics are gone over.
+/// Three, so that no heartbeat waits while all topics are gone over, and no quick expression for a slow one of another shard.
+static TRIES: SideThread = SideThread::new("regex-try", limits::EXPRESSION_CALLS_MAX);
 static COMPILES: SideThread = SideThread::new("regex-compile", limits::EXPRESSION_CALLS_MAX);
 static MATCHES: SideThread = SideThread::new("regex-match", limits::EXPRESSION_CALLS_MAX);
 
@@ -84,7 +85,7 @@ impl Jobs {
         text: Str,
         is_wanted: impl Fn() -> bool,
     ) -> Result<Matched, Unmatched> {
-        let within = async |patience: Duration| {
+        let within = async |thread: &SideThread, patience: Duration| {
             let _turn = self.matches.take_for(origin, patience).await;
             if !is_wanted() {
                 return Err(Unmatched::NotNow);
@@ -94,11 +95,11 @@ impl Jobs {
                 let names = image.seen_by(&session).all_from("").flatten().map(|topic| topic.name.as_str());
                 expression::matching(&text, image.version(), names, || began.elapsed() > patience)
             };
-            aside(&MATCHES, work).await.unwrap_or(Err(Unmatched::NotNow))
+            aside(thread, work).await.unwrap_or(Err(Unmatched::NotNow))
         };
-        match within(Duration::from_millis(limits::MATCH_FIRST_MS)).await {
+        match within(&TRIES, Duration::from_millis(limits::MATCH_FIRST_MS)).await {
             outcome @ (Ok(_) | Err(Unmatched::NotNow)) => outcome,
-            Err(_) => within(Duration::from_millis(limits::MATCH_MS_MAX)).await,
+            Err(_) => within(&MATCHES, Duration::from_millis(limits::MATCH_MS_MAX)).await,
         }
     }
 }

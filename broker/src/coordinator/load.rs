@@ -130,12 +130,12 @@ pub(super) async fn read<Record>(
 /// Another replica, if there is one, has what this one could not read. Returns when that leads; or has had its time, if the topic allows
 /// a loss: a sound one may be away for any time.
 pub(super) async fn give_way(partition: &Partition, is_gone: impl Fn() -> bool) {
-    if !partition.log.is_replicated() {
+    if !partition.has_other_copies() {
         return;
     }
     partition.note_damage();
     let began = reactor::now();
-    let may_lose = || !partition.log.is_replicated() || partition.config().unclean_leader_election;
+    let may_lose = || !partition.has_other_copies() || partition.config().unclean_leader_election;
     while !is_gone() && (began.elapsed() < DAMAGED_GROUPS_WAIT || !may_lose()) {
         reactor::sleep(REPLICAS_LOOKED_AT_EVERY).await;
     }

@@ -44,8 +44,6 @@ pub enum Need {
     Descriptor,
     /// One of `max.connections`.
     Place,
-    /// The same, and others of its address do not log in.
-    PlaceOfDoubted,
 }
 
 /// One per shard, shared by its connections.

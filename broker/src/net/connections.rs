@@ -260,7 +260,7 @@ impl Connections {
         let gives_way = |peer: &Peer| match need {
             Need::Descriptor => true,
             Need::Place if self.has_failed(peer.address()) => true,
-            Need::Place | Need::PlaceOfDoubted => peer.opened.elapsed() >= limits::STRANGER_GIVES_WAY_AFTER,
+            Need::Place => peer.opened.elapsed() >= limits::STRANGER_GIVES_WAY_AFTER,
         };
         oldest.find(|one| gives_way(&one.peer)).cloned()
     }

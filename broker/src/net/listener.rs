@@ -152,7 +152,7 @@ pub fn make_room_for_others(context: &Context, connections: &Rc<Connections>) {
             let closed = |activity: &Activity| closed_for_others(&context, activity);
             match need {
                 Need::Descriptor => connections.close_for_others(crowd(&context), closed).await,
-                Need::Place | Need::PlaceOfDoubted => connections.close_strangers(need, closed).await,
+                Need::Place => connections.close_strangers(need, closed).await,
             }
         };
         Box::pin(closing) as Pin<Box<dyn Future<Output = usize>>>
@@ -205,13 +205,14 @@ async fn admit(
     }
     let may_wait = async || {
         let closed = |activity: &Activity| closed_for_others(context, activity);
-        let need = if connections.doubts(peer) { Need::PlaceOfDoubted } else { Need::Place };
-        // The places are the node's: strangers may have all of them on other shards.
-        let is_made = connections.close_strangers(need, closed).await > 0
-            || ((need == Need::Place || connections.may_ask_others())
-                && close_elsewhere(context, need).await > 0);
         // Else one address fills the kernel's queue with strangers, each of whom has his time before the next is taken.
-        need == Need::Place && (is_made || !is_of_nodes)
+        if connections.doubts(peer) {
+            return false;
+        }
+        // The places are the node's: strangers may have all of them on other shards.
+        connections.close_strangers(Need::Place, closed).await > 0
+            || close_elsewhere(context, Need::Place).await > 0
+            || !is_of_nodes
     };
     Some((admission::enter(context, may_wait).await?, wait))
 }

@@ -45,6 +45,8 @@ pub struct Lead {
     pub overdue: Cell<u64>,
     /// The nodes of members that miss less than a second.
     pub close_behind: RefCell<Vec<NodeId>>,
+    /// When it began, no other replica had ever been in sync.
+    pub was_only_copy: bool,
     /// Consumers were sent to followers, which are to hear of the high watermark at once.
     pub has_sent_readers: Cell<bool>,
 }

@@ -233,6 +233,11 @@ impl Partition {
         self.tell_followers();
     }
 
+    /// Whether another replica may have what this leader cannot read.
+    pub fn has_other_copies(&self) -> bool {
+        self.log.is_replicated() && !self.lead.borrow().as_ref().is_some_and(|lead| lead.was_only_copy)
+    }
+
     /// Whether one has, since the start.
     pub fn is_damaged(&self) -> bool {
         self.is_damaged.get()

@@ -1,15 +1,16 @@
 //! One leadership of a partition with followers: its mark, what each follower has, and what follows from that for clients.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use reactor::planted::{Planted, planted};
 use reactor::{Instant, Priority};
-use storage::StorageError;
 use storage::types::{LeaderEpoch, LogId, Offset};
+use storage::{Log, ReadError, StorageError};
 use tracing::warn;
+use wire::kafka::record_batch::Batches;
 
 use super::{Peer, Replica, Streams, leading};
 use crate::control::commands::change_replicas::Asked;
@@ -46,6 +47,8 @@ pub(super) struct Led {
     /// Since when appends are held for a successor.
     pub(super) hands_over: Cell<Option<Instant>>,
     pub(super) began: Instant,
+    /// None until it is wanted: see [`Self::may_go_on_alone`].
+    is_tail_read: OnceCell<Rc<Cell<bool>>>,
     /// Neither of the two is tried before.
     pub(super) not_before: Cell<Instant>,
 }
@@ -124,6 +127,13 @@ pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderE
         confirmed: Cell::new(0),
         overdue: Cell::new(0),
         close_behind: RefCell::default(),
+        was_only_copy: replica
+            .described
+            .borrow()
+            .0
+            .replicas
+            .iter()
+            .all(|each| each.growing || each.log == replica.partition.log.id()),
         has_sent_readers: Cell::new(false),
     });
     replica.partition.set_lead(Rc::clone(&lead));
@@ -173,6 +183,21 @@ async fn mark(replica: &Replica, epoch: LeaderEpoch, start_min: Offset) -> Resul
     log.mark(epoch).await?.ok_or(StorageError::Fenced)
 }
 
+/// From the high watermark on, a batch at a time: thousands of partitions may do this at once.
+async fn has_damage_below(log: &Log, end: Offset) -> bool {
+    let mut at = log.high_watermark().max(log.start_offset());
+    while at < end {
+        let bytes = match log.with_uncommitted().read(at, 1, end).await {
+            Ok(read) => read.into_bytes().await.unwrap_or_default(),
+            Err(error) => return matches!(error, ReadError::Storage(error) if error.is_damage()),
+        };
+        let last = Batches::new(bytes).map_while(Result::ok).last();
+        at = last.map(|batch| Offset(batch.header.next_offset())).filter(|next| *next > at).unwrap_or(end);
+        reactor::give_way().await;
+    }
+    false
+}
+
 fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark): (LeaderEpoch, Offset)) {
     let (described, peers) = replica.described.borrow().clone();
     let (own, now, copies_min) = (replica.partition.log.id(), reactor::now(), replica.copies_min.get());
@@ -218,6 +243,7 @@ fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark)
         waits_for_joiner: Cell::new(None),
         hands_over: Cell::new(None),
         began: now,
+        is_tail_read: OnceCell::new(),
         not_before: Cell::new(now),
     });
     replica.led.replace(Some(Rc::clone(&led)));
@@ -255,6 +281,34 @@ impl Led {
             self.rule.borrow_mut().follow(&set);
         }
         self.advance();
+    }
+
+    /// That would commit what it may have alone. If that is damaged no follower could ever be fed again, though the last member has all
+    /// that was acknowledged: so it is read first, for a while.
+    pub(super) fn may_go_on_alone(&self) -> bool {
+        let (partition, mark) = (Rc::clone(&self.partition), self.rule.borrow().mark());
+        if self.lead.is_settled.get()
+            || partition.log.high_watermark() >= mark
+            || partition.config().unclean_leader_election
+        {
+            return true;
+        }
+        let is_read = self.is_tail_read.get_or_init(|| {
+            let is_read = Rc::new(Cell::new(false));
+            let done = Rc::clone(&is_read);
+            let reading = async move {
+                if reactor::timeout(UNREACHED_IN_SYNC, has_damage_below(&partition.log, mark))
+                    .await
+                    .unwrap_or(false)
+                {
+                    partition.note_damage();
+                }
+                done.set(true);
+            };
+            reactor::spawn(Priority::Latency, "tail-check", reading).detach();
+            is_read
+        });
+        is_read.get() && !self.partition.is_damaged()
     }
 
     /// A follower that has the mark has synced so much.

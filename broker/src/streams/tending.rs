@@ -220,6 +220,7 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
                 || (seen.behind_for >= streams.lag_max && !is_to_blame)
                 || leaves(seen)
                 || seen.copy.is_offline.get())
+            && (members > 2 || led.may_go_on_alone())
     };
     let mut going: Vec<&Seen<'_>> = all.iter().filter(goes).collect();
     going.sort_by_key(|seen| seen.copy.end.get());

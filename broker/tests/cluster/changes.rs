@@ -285,26 +285,53 @@ fn a_damaged_replica_is_filled_anew() {
 fn a_position_that_is_damaged_on_one_replica_is_told_by_another() {
     let [mut first, second, _third] =
         ready(&["offsets.topic.num.partitions=1", "leader.imbalance.check.interval.seconds=1"]);
-    filled(&first);
-    let group: BaseConsumer =
-        client_config(second.bootstrap(), &[&QUICK[..], &[("group.id", "damaged")]].concat())
-            .create()
-            .unwrap();
+    damage_a_position(&mut first, 7..=7);
+    first.restart();
+    first.await_said("a damaged replica is given up");
+    await_position(&second, 7);
+}
+
+#[test]
+fn a_lone_node_with_an_old_damaged_position_grows() {
+    let mut lone = Broker::spawn(&["offsets.topic.num.partitions=1"]);
+    damage_a_position(&mut lone, 1..=7);
+    let second = Broker::launch_beside(&[&lone], &[]);
+    lone.set(&format!("cluster={},{}", lone.bootstrap(), second.bootstrap()));
+    lone.restart();
+    second.wait_ready();
+    eventually("it is copied", || ask(&lone, &["status"]).1.contains("in sync in 1"));
+    await_position(&second, 7);
+}
+
+fn group_at(node: &Broker, offset: i64) -> (BaseConsumer, TopicPartitionList) {
     let mut position = TopicPartitionList::new();
-    position.add_partition_offset(TOPIC, 0, Offset::Offset(7)).unwrap();
-    eventually("it is committed", || group.commit(&position, CommitMode::Sync).is_ok());
-    done(&first, &["wait"]);
-    first.stop();
-    let segment = segment_of(&first, "*consumer_offsets*");
+    position.add_partition_offset(TOPIC, 0, Offset::Offset(offset)).unwrap();
+    (
+        client_config(node.bootstrap(), &[&QUICK[..], &[("group.id", "damaged")]].concat()).create().unwrap(),
+        position,
+    )
+}
+
+/// The first of these; the node is stopped then.
+fn damage_a_position(node: &mut Broker, offsets: std::ops::RangeInclusive<i64>) {
+    filled(node);
+    for (group, position) in offsets.map(|offset| group_at(node, offset)) {
+        eventually("it is committed", || group.commit(&position, CommitMode::Sync).is_ok());
+    }
+    done(node, &["wait"]);
+    node.stop();
+    let segment = segment_of(node, "*consumer_offsets*");
     let mut bytes = std::fs::read(&segment).unwrap();
     let at = bytes.windows(7).position(|some| some == b"damaged").unwrap();
     bytes[at] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
-    first.restart();
-    first.await_said("a damaged replica is given up");
+}
+
+fn await_position(node: &Broker, offset: i64) {
+    let (group, position) = group_at(node, 0);
     eventually("it is told", || {
         group.committed_offsets(position.clone(), Duration::from_secs(2)).is_ok_and(|told| {
-            assert_eq!(told.elements()[0].offset(), Offset::Offset(7));
+            assert_eq!(told.elements()[0].offset(), Offset::Offset(offset));
             true
         })
     });

@@ -118,6 +118,28 @@ fn a_follower_that_is_damaged_where_it_must_be_cut_is_filled_anew() {
 }
 
 #[test]
+fn a_new_leader_does_not_commit_damage_that_it_alone_has() {
+    let mut nodes: [Broker; 3] = ready(&[]);
+    let mut sent = filled_on(&nodes[0], &[1, 2], 10);
+    done(&nodes[0], &["wait"]);
+    nodes[1..].iter_mut().rev().for_each(Broker::kill);
+    send_all(nodes[0].bootstrap(), TOPIC, &[("acks", "1")], &mut [Record::new(0, b"uncommitted".to_vec())]);
+    nodes[0].stop();
+    let segment = first_segment(&nodes[0]);
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(11).position(|some| some == b"uncommitted").unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+    nodes[2].relaunch(std::time::Duration::ZERO);
+    nodes[0].restart();
+    // Time to go on alone, which it must not.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    nodes[1].restart();
+    write(&nodes[1], TOPIC, (1, 10), &mut sent);
+    assert_topic_holds(nodes[1].bootstrap(), TOPIC, 1, &sent);
+}
+
+#[test]
 fn a_follower_whose_disk_is_full_gets_room_by_a_deletion() {
     let [first, _second, mut third] = ready(&[]);
     let mut sent = filled_on(&first, &[1, 2, 3], 4_000);

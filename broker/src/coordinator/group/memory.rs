@@ -174,7 +174,7 @@ impl GroupMemory {
             0
         };
         // What is never refused may take all that there is, and more. Their eighth is theirs all the same.
-        let has_a_part = holds_little && origin != Origin::UNKNOWN;
+        let has_a_part = holds_little && origin != Origin::UNKNOWN && self.used() / 2 < self.limit();
         self.shares.allow(origin, bytes, open.saturating_add(spared))
             || (has_a_part && self.held_by_little_ones() + bytes <= self.limit() / 8)
     }

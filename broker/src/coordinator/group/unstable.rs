@@ -78,11 +78,10 @@ impl Unstable {
     }
 
     /// Whether it is new: a log has those that were carried over several times, and behind later ones.
-    fn push(&mut self, producer: i64, record: &Record, origin: Origin) -> bool {
+    fn push(&mut self, producer: i64, record: &Record, (origin, which): (Origin, usize)) -> bool {
         let Some((key, value)) = position(record) else { return false };
         let all = self.by_producer.entry(producer).or_default();
         let Entry::Vacant(place) = all.entry(value.rank) else { return false };
-        let which = usize::from(!self.held[0].memory().lets_anybody_grow(origin, record.pending_bytes()));
         place.insert((record.clone(), (origin, which)));
         *self.counts.entry(key.clone()).or_default() += 1;
         self.held[which].take(origin, record.pending_bytes());
@@ -131,7 +130,9 @@ impl<T> GroupCoordinator<T> {
             Err(code) => return Err(code),
         }
         let ([usual, spare], bytes) = (&self.unstable.held, pending_bytes(request));
-        if !usual.memory().lets_anybody_grow(caller.origin, bytes) {
+        // Their texts are charged once more, as those of any position.
+        let is_spared = !usual.memory().lets_anybody_grow(caller.origin, 2 * bytes);
+        if is_spared {
             if !self.has_all(request) {
                 return Err(ErrorCode::InvalidCommitOffsetSize);
             }
@@ -147,7 +148,7 @@ impl<T> GroupCoordinator<T> {
             if let Record::Offset(_, Some(value)) = record {
                 value.rank = self.unstable.next_rank();
             }
-            self.unstable.push(producer, record, caller.origin);
+            self.unstable.push(producer, record, (caller.origin, is_spared.into()));
             self.growth.add(record.weight());
         }
         self.drop_if_void(&group);
@@ -156,15 +157,9 @@ impl<T> GroupCoordinator<T> {
 
     /// Whether its group has each of these positions, and no transaction holds one.
     fn has_all(&self, request: &OffsetCommitRequest) -> bool {
+        let Some(group) = self.offsets.group(&request.group_id) else { return false };
         request.topics.iter().all(|topic| {
-            topic.partitions.iter().all(|one| {
-                let key = OffsetKey {
-                    group: request.group_id.clone(),
-                    topic: topic.name.clone(),
-                    partition: one.partition_index,
-                };
-                self.offsets.charge(&key).is_some() && !self.unstable.counts.contains_key(&key)
-            })
+            topic.partitions.iter().all(|one| group.get(&topic.name, one.partition_index).is_some())
         })
     }
 
@@ -173,7 +168,9 @@ impl<T> GroupCoordinator<T> {
         for record in records {
             let Some((key, value)) = position(record) else { continue };
             self.unstable.note_rank(record);
-            if self.unstable.push(producer, record, Origin::UNKNOWN) {
+            let is_spared =
+                !self.unstable.held[0].memory().lets_anybody_grow(Origin::UNKNOWN, record.pending_bytes());
+            if self.unstable.push(producer, record, (Origin::UNKNOWN, is_spared.into())) {
                 self.offsets.begin(key, &value.metadata, Origin::UNKNOWN);
             }
         }

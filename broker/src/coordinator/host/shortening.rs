@@ -46,6 +46,15 @@ impl GroupHost {
         reactor::spawn(Priority::Background, "group-snapshot", shortened).detach();
     }
 
+    /// Just after a load: no follower can be filled until the log starts behind it.
+    pub(super) fn leave_damage_behind(self: &Rc<Self>) {
+        if !self.keeps_log.get() {
+            let shortened =
+                self.clone().shorten(self.loads.get(), self.coordinator.borrow_mut().snapshot_begins(), true);
+            reactor::spawn(Priority::Background, "group-snapshot", shortened).detach();
+        }
+    }
+
     /// Writes what is live once more, or `twice`, then moves the log start up to where that was done the time before. All is given up
     /// when the groups are read again meanwhile.
     async fn shorten(self: Rc<Self>, load: u64, mark: SnapshotMark, twice: bool) {

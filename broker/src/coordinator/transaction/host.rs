@@ -21,7 +21,7 @@ use wire::kafka::record_batch::BatchError;
 use wire::kafka::{ErrorCode, Str};
 
 use super::hosts::Shared;
-use super::limits::{IDS_STEP, LARGE_FROM_BYTES, PARKED_MAX};
+use super::limits::{IDS_STEP, PARKED_MAX};
 use super::records;
 use super::state::{Ask, Given, Partitions, Status, Step, Transaction, decide};
 use crate::coordinator::producer_ids;
@@ -49,6 +49,7 @@ pub struct TransactionHost {
     /// The memory of its ids, and what it has appended since the last snapshot by the same measure.
     pub(super) live_bytes: Cell<usize>,
     pub(super) appended_bytes: Cell<usize>,
+    pub(super) appended_by_address: RefCell<BTreeMap<usize, usize>>,
     fresh_id: Cell<Option<i64>>,
 }
 
@@ -76,6 +77,7 @@ impl TransactionHost {
             has_upkeep: Notify::new(),
             live_bytes: Cell::new(0),
             appended_bytes: Cell::new(0),
+            appended_by_address: RefCell::default(),
             fresh_id: Cell::new(None),
         });
         reactor::spawn(Priority::Latency, "transactions", Rc::clone(&host).live(version)).detach();
@@ -89,14 +91,12 @@ impl TransactionHost {
         ask: &Ask,
         origin: Origin,
     ) -> Result<(Writer, Stamp), ErrorCode> {
-        // A few bytes have all of it written anew, and the log is cut only behind a snapshot.
-        let is_large = |kept: &Kept| id.len() + kept.state.bytes() > LARGE_FROM_BYTES;
-        if self.outruns_snapshots() && self.ids.borrow().get(id).is_some_and(is_large) {
-            return self.check_open().and(Err(ErrorCode::CoordinatorLoadInProgress));
-        }
         let until = reactor::now() + PARKED_MAX;
         let stepped = loop {
             let turn = self.turn.acquire(1).await;
+            if self.outruns_snapshots(id) {
+                return self.check_open().and(Err(ErrorCode::CoordinatorLoadInProgress));
+            }
             let stepped = self.step(id, ask, origin).await;
             drop(turn);
             let Err(code @ (ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress)) =
@@ -232,6 +232,7 @@ impl TransactionHost {
         let (bytes, open) = now.as_ref().map(|(state, _)| measure(state)).unwrap_or_default();
         let before = if let Some((state, origin)) = now {
             memory.take(origin, bytes);
+            *self.appended_by_address.borrow_mut().entry(origin.client().1).or_default() += bytes;
             ids.insert(id.clone(), Kept { state, written: self.partition.log.end_offset(), origin })
         } else {
             ids.remove(id)

@@ -10,7 +10,7 @@ use tracing::{error, info};
 use wire::kafka::{ErrorCode, Str};
 
 use super::host::{Kept, TransactionHost, monotonic_ms};
-use super::limits::{ID_BYTES, KEPT_MS_MIN, SWEEP_EVERY_MS, TIMEOUT_AGAIN_MS};
+use super::limits::{ID_BYTES, KEPT_MS_MIN, LARGE_FROM_BYTES, SWEEP_EVERY_MS, TIMEOUT_AGAIN_MS};
 use super::records::{self, Record};
 use super::state::Ask;
 use crate::coordinator::limits::{LOADS_AWAITED, SNAPSHOT_APPENDED_MIN};
@@ -37,9 +37,15 @@ impl TransactionHost {
         self.appended_bytes.get() >= self.worth_a_snapshot()
     }
 
-    /// Whether the next is long overdue, for the last has not ended.
-    pub(super) fn outruns_snapshots(&self) -> bool {
-        self.appended_bytes.get() >= self.worth_a_snapshot() / 2 * 3
+    /// Whether an id has to wait for the next, which is long overdue: a few bytes have all of a large one written anew, and the log is cut
+    /// only behind a snapshot. First those of addresses for which much was written.
+    pub(super) fn outruns_snapshots(&self, id: &Str) -> bool {
+        let (appended, worth) = (self.appended_bytes.get(), self.worth_a_snapshot());
+        let is_cause = |kept: &Kept| {
+            let own = self.appended_by_address.borrow().get(&kept.origin.client().1).copied().unwrap_or(0);
+            id.len() + kept.state.bytes() > LARGE_FROM_BYTES && (own >= worth / 8 || appended >= 3 * worth)
+        };
+        appended >= worth / 2 * 3 && self.ids.borrow().get(id).is_some_and(is_cause)
     }
 
     fn worth_a_snapshot(&self) -> usize {
@@ -65,7 +71,11 @@ impl TransactionHost {
                     if !self.is_gone() {
                         error!(partition = %log.name(), "transactions are loaded from a damaged log: some may hang, or end in part");
                     }
-                    return Some(!contents.is_unsure && !log.is_replicated());
+                    if log.is_replicated() {
+                        // As if it were very long: no follower can be filled until it starts behind the damage.
+                        self.appended_bytes.set(4 * self.worth_a_snapshot());
+                    }
+                    return Some(!contents.is_unsure && !self.partition.has_other_copies());
                 }
                 Err(cause) => {
                     error!(partition = %log.name(), %cause, "transactions not loaded: their producers cannot work");
@@ -189,6 +199,7 @@ impl TransactionHost {
             }
             owed = owed.saturating_sub(1);
             self.appended_bytes.set(0);
+            self.appended_by_address.take();
             // The next makes up for one that fails.
             if is_whole
                 && let Ok(start) = self.snapshot().await

@@ -293,13 +293,16 @@ pub async fn heartbeat(
 /// Answers a `LeaveGroup` request.
 pub async fn leave(
     context: &Rc<Context>,
-    request: &Incoming,
+    request: &mut Incoming,
     mut body: LeaveGroupRequest,
 ) -> Result<Response, Refusal> {
     if let Err(code) = request.may_group(context, &body.group_id, Access::Read) {
         paced::each(body.members, drop).await;
         return answer(request, &LeaveGroupResponse { error_code: code.code(), ..Default::default() });
     }
+    // A consumer group answers when that is durable, and its own client may make that take long.
+    let parked = request.park(context, request.frame_bytes + 2 * request.body.heap_bytes());
+    let patience = if parked.is_some() { limits::COMMIT_WAITS_MAX } else { limits::NOT_PARKED_READ_MAX };
     let mut members = VecDeque::from(std::mem::take(&mut body.members));
     let mut all = Vec::with_capacity(members.len());
     loop {
@@ -310,7 +313,8 @@ pub async fn leave(
         let caller = caller(context, request);
         let step =
             move |groups: &mut GroupCoordinator<Token>, token, now| groups.leave(&caller, &part, token, now);
-        let mut response = match ask(context, &body.group_id, step).await {
+        let asked = reactor::timeout(patience, ask(context, &body.group_id, step)).await;
+        let mut response = match asked.unwrap_or(Err(ErrorCode::CoordinatorNotAvailable)) {
             Ok(Reply::Leave(response)) => response,
             other => LeaveGroupResponse { error_code: code_of(other), ..Default::default() },
         };

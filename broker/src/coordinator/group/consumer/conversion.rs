@@ -246,8 +246,17 @@ impl<T> Step<'_, T> {
     pub(super) fn downgrade(&mut self) {
         self.group.stays_at = Some(self.group.state.group.epoch);
         let Some(classic) = self.as_classic().map(Arc::new) else { return };
-        // Classic members take more.
-        if !self.fx.members.memory().lets_anybody_grow(self.origin, classic.members.len() * MEMBER_BYTES) {
+        // Classic members take more, and each is charged to who has spoken for it last.
+        let mut by_address = BTreeMap::new();
+        for each in &classic.members {
+            let origin = self.group.origins.get(&each.member_id).copied().unwrap_or(Origin::UNKNOWN);
+            by_address.entry(origin.client().1).or_insert((origin, 0)).1 +=
+                classic::Member::<T>::from_metadata(each, classic.protocol.as_ref()).bytes();
+        }
+        if !by_address
+            .into_values()
+            .all(|(origin, bytes)| self.fx.members.memory().lets_anybody_grow(origin, bytes))
+        {
             return;
         }
         let mut records: Vec<_> = self.group.tombstones().collect();

@@ -276,5 +276,9 @@ pub(super) fn check_room<T>(
         }
         None => memory.takes_more(origin, bytes),
     };
+    // Until the log has the new terms both are kept.
+    if fits && former.is_some() && !memory.lets_grow(origin, bytes) {
+        return Err(ErrorCode::CoordinatorLoadInProgress.into());
+    }
     if fits { Ok(()) } else { Err(Refused::no_memory()) }
 }
