@@ -1,7 +1,10 @@
 //! The command line of `corelane`. Without a command it serves.
 
 pub mod acl;
+pub mod groups;
+pub mod host;
 pub mod security;
+pub mod settings;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -21,9 +24,10 @@ Examples:
   corelane topic create orders --partitions 6
   echo hello | corelane produce orders
   corelane consume orders
+  corelane group list
   corelane status
 
-Every Kafka client works too. All settings: docs/configuration.md, or `corelane config-docs`.";
+The console of a broker is at http://127.0.0.1:9644. Every Kafka client works too. All settings: docs/configuration.md, or `corelane config-docs`.";
 
 /// A message broker for Kafka clients: every acknowledged record is on disk.
 #[derive(Debug, Parser)]
@@ -35,6 +39,9 @@ pub struct Args {
     /// How to serve.
     #[command(flatten)]
     pub serve: ServeArgs,
+    /// Print JSON, one value a line
+    #[arg(long, global = true)]
+    pub json: bool,
 }
 
 /// The commands.
@@ -42,61 +49,108 @@ pub struct Args {
 pub enum Command {
     /// Start the broker (what happens without a command)
     Serve(ServeArgs),
-    /// Create, list, describe and delete topics
-    #[command(subcommand)]
-    Topic(TopicCommand),
+    /// Create, list, describe, change, trim and delete topics
+    Topic(Noun<TopicCommand>),
     /// Send the lines of standard input to a topic, one record each
     Produce(ProduceArgs),
     /// Print the records of a topic, one line each
     Consume(ConsumeArgs),
+    /// Consumer groups: their lag and members; moving their positions
+    Group(Noun<groups::GroupCommand>),
+    /// List, describe and abort transactions
+    #[command(alias = "transaction")]
+    Transactions(Noun<groups::TransactionCommand>),
+    /// Show and change settings of brokers, topics and groups
+    Config(Noun<settings::ConfigCommand>),
+    /// Limit how fast users and clients may produce and consume
+    Quota(Noun<settings::QuotaCommand>),
+    /// Who is connected
+    Connection(Noun<ConnectionCommand>),
     /// Show the cluster: its brokers, topics, groups, how much they hold, and whether they take records
     Status(ServerArgs),
     /// Of several nodes: which are up, whether one may stop; balancing, removing and replacing them
-    #[command(subcommand)]
-    Cluster(ClusterCommand),
+    Cluster(Noun<ClusterCommand>),
     /// Create, list and delete users, and change their passwords
-    #[command(subcommand)]
-    User(UserCommand),
+    User(Noun<UserCommand>),
     /// Say what users may do: allow, deny, list and delete ACLs
-    #[command(subcommand)]
-    Acl(acl::AclCommand),
+    Acl(Noun<acl::AclCommand>),
     /// Ask the admin port whether the broker is alive, or ready
     Health(HealthArgs),
+    /// Keep servers and logins under names, and choose one
+    #[command(subcommand)]
+    Context(host::ContextCommand),
+    /// Copy the data of a broker while it runs; check and restore a copy
+    #[command(subcommand)]
+    Backup(host::BackupCommand),
+    /// Put logs, metrics, settings and facts of this machine into one archive, without secrets or records
+    Debug(host::DebugArgs),
+    /// Print what makes a shell complete these commands
+    #[command(after_help = "Example:\n  source <(corelane completions bash)")]
+    Completions {
+        /// Which
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages
+    Man {
+        /// Where; it is made if need be
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
     /// Print docs/configuration.md
     #[command(hide = true)]
     ConfigDocs,
+    /// Run a command of the console, which comes on standard input
+    #[command(hide = true)]
+    ConsoleCall,
+}
+
+/// Verbs that talk to a cluster.
+#[derive(Debug, ClapArgs)]
+pub struct Noun<Verb: Subcommand> {
+    /// What to do.
+    #[command(subcommand)]
+    pub verb: Verb,
+    /// The cluster.
+    #[command(flatten)]
+    pub server: ServerArgs,
 }
 
 impl Command {
     /// The cluster that it talks to, if any.
     pub fn server(&self) -> Option<&ServerArgs> {
-        use ClusterCommand as C;
-        use TopicCommand as T;
         match self {
-            Self::Serve(_) | Self::Health(_) | Self::ConfigDocs | Self::Cluster(C::Recover { .. }) => None,
-            Self::Acl(command) => Some(command.server()),
-            Self::User(command) => Some(command.server()),
+            Self::Serve(_)
+            | Self::Health(_)
+            | Self::Context(_)
+            | Self::Backup(_)
+            | Self::Completions { .. }
+            | Self::Man { .. }
+            | Self::ConfigDocs
+            | Self::ConsoleCall
+            | Self::Cluster(Noun { verb: ClusterCommand::Recover { .. }, .. }) => None,
             Self::Produce(ProduceArgs { server, .. })
             | Self::Consume(ConsumeArgs { server, .. })
+            | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)
-            | Self::Topic(
-                T::Create { server, .. }
-                | T::List { server, .. }
-                | T::Describe { server, .. }
-                | T::Delete { server, .. },
-            )
-            | Self::Cluster(
-                C::Status(server)
-                | C::Upgrade(server)
-                | C::MayStop { server, .. }
-                | C::Wait { server, .. }
-                | C::Balance { server, .. }
-                | C::Remove { server, .. }
-                | C::Replace { server, .. }
-                | C::Vote { server, .. },
-            ) => Some(server),
+            | Self::Topic(Noun { server, .. })
+            | Self::Group(Noun { server, .. })
+            | Self::Transactions(Noun { server, .. })
+            | Self::Config(Noun { server, .. })
+            | Self::Quota(Noun { server, .. })
+            | Self::Connection(Noun { server, .. })
+            | Self::Cluster(Noun { server, .. })
+            | Self::User(Noun { server, .. })
+            | Self::Acl(Noun { server, .. }) => Some(server),
         }
     }
+}
+
+/// What to do with connections.
+#[derive(Debug, Subcommand)]
+pub enum ConnectionCommand {
+    /// List the connections of clients to all nodes
+    #[command(visible_alias = "ls")]
+    List,
 }
 
 /// How to serve.
@@ -163,16 +217,13 @@ impl ServeArgs {
 /// Which cluster to talk to.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct ServerArgs {
-    /// A broker of the cluster, of Corelane or of Kafka; of several, with commas between them, the first that answers
-    #[arg(
-        long,
-        short = 's',
-        value_name = "HOST:PORT",
-        env = "CORELANE_BOOTSTRAP",
-        default_value = "127.0.0.1:9092"
-    )]
-    #[arg(visible_alias = "bootstrap-server")]
-    pub server: String,
+    /// A broker of the cluster, of Corelane or of Kafka; of several, with commas between them, the first that answers [default: that of the context, or 127.0.0.1:9092]
+    #[arg(long, short = 's', global = true, value_name = "HOST:PORT", env = "CORELANE_BOOTSTRAP")]
+    #[arg(visible_alias = "bootstrap-server", help_heading = "Server")]
+    pub server: Option<String>,
+    /// The server and login that are kept under this name
+    #[arg(long, global = true, value_name = "NAME", env = "CORELANE_CONTEXT", help_heading = "Server")]
+    pub context: Option<String>,
     /// How to get in.
     #[command(flatten)]
     pub security: SecurityArgs,
@@ -202,23 +253,17 @@ pub struct HealthArgs {
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Show the nodes and count the copies; ends with 1 unless all nodes are up and all replicas in sync
-    Status(ServerArgs),
+    Status,
     /// End with 0 if the quorum and every partition would go on without a node, else with 1 and the reason
     MayStop {
         /// The node's number
         node: i32,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// Wait until all nodes are up, all replicas in sync, and nothing moves
     Wait {
         /// End with 1 after so many seconds
         #[arg(long = "timeout", value_name = "SECONDS", default_value_t = 600)]
         timeout_seconds: u64,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// Give all nodes as many replicas and leaders, by few moves; after a node was added
     Balance {
@@ -228,9 +273,6 @@ pub enum ClusterCommand {
         /// Also give so many replicas to every partition that has fewer
         #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true)]
         replicas: usize,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// Move the replicas and the vote of a node to the others, then forget it; it may be up or down
     Remove {
@@ -239,9 +281,6 @@ pub enum ClusterCommand {
         /// Keep it after all, if it is still there
         #[arg(long)]
         cancel: bool,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// Say that the disk of a node is lost: a process with an empty folder takes its place, and is filled
     Replace {
@@ -250,12 +289,9 @@ pub enum ClusterCommand {
         /// Even if records go with it that no other node has
         #[arg(long)]
         lose_them: bool,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// Let the cluster use the newest version that its nodes know; the programs before cannot be put back then
-    Upgrade(ServerArgs),
+    Upgrade,
     /// Let a node vote on metadata, beside those that do
     Vote {
         /// The node's number
@@ -263,9 +299,6 @@ pub enum ClusterCommand {
         /// Let it vote no more, until this is taken back
         #[arg(long)]
         stop: bool,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// When most voters are lost for good: make a survivor, stopped, the only one
     #[command(after_help = "\
@@ -307,30 +340,65 @@ pub enum TopicCommand {
         /// A setting of the topic, such as retention.ms=86400000; may be given many times
         #[arg(long = "config", short, value_name = "KEY=VALUE")]
         configs: Vec<String>,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
-    /// List the topics
+    /// List the topics with their partitions, records and size; into a pipe only their names
     #[command(visible_alias = "ls")]
     List {
+        /// Only those whose name contains this
+        text: Option<String>,
+        /// Only the first so many
+        #[arg(long, short = 'n', value_name = "N")]
+        count: Option<usize>,
         /// Also list the broker's own topics
         #[arg(long)]
         internal: bool,
-        /// Also show how many partitions they have, and how much they hold
+        /// All columns, also into a pipe
         #[arg(long, short)]
         long: bool,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// Show a topic's partitions, offsets and the settings that differ from the defaults
     Describe {
         /// The topic's name
         name: String,
-        /// The cluster.
+    },
+    /// Change settings of a topic
+    #[command(
+        after_help = "Example:\n  corelane topic alter orders --config retention.ms=3600000 --unset retention.bytes"
+    )]
+    Alter {
+        /// The topic's name
+        name: String,
+        /// A setting; may be given many times
+        #[arg(long = "config", short, value_name = "KEY=VALUE", required_unless_present = "unset")]
+        configs: Vec<String>,
+        /// A setting that is to have its default again; may be given many times
+        #[arg(long, value_name = "KEY")]
+        unset: Vec<String>,
+    },
+    /// Give a topic more partitions; records with keys go to other partitions than before
+    AddPartitions {
+        /// The topic's name
+        name: String,
+        /// How many more
+        #[arg(value_parser = clap::value_parser!(i32).range(1..))]
+        count: i32,
+    },
+    /// Delete the oldest records of a topic
+    #[command(
+        after_help = "Examples:\n  corelane topic trim orders --before 7d --dry-run\n  corelane topic trim orders --before end --yes"
+    )]
+    Trim {
+        /// The topic's name
+        name: String,
+        /// The first that stays: an offset, -N for the last N of each partition, a time as for consume --from; or end
+        #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+        before: String,
+        /// Only this partition
+        #[arg(long, short)]
+        partition: Option<i32>,
+        /// Whether it is meant.
         #[command(flatten)]
-        server: ServerArgs,
+        consent: Consent,
     },
     /// Delete topics with all their records
     #[command(visible_alias = "rm")]
@@ -338,10 +406,18 @@ pub enum TopicCommand {
         /// The topics' names
         #[arg(required = true)]
         names: Vec<String>,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
+}
+
+/// Of a command that shows first what it would do.
+#[derive(Debug, Clone, Copy, ClapArgs)]
+pub struct Consent {
+    /// Only show what would change
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do it without asking
+    #[arg(long, short, conflicts_with = "dry_run")]
+    pub yes: bool,
 }
 
 /// When a produced record counts as stored.
@@ -362,17 +438,27 @@ pub enum Acks {
 #[command(after_help = "Examples:
   echo hello | corelane produce orders
   corelane produce orders --key-separator : < pairs.txt      lines such as customer-7:{\"total\":12}
-  corelane produce scans --whole --header type=pdf < a.pdf   a file as one record")]
+  corelane produce scans --whole --header type=pdf *.pdf     each file as one record
+  corelane consume a --exit --json | corelane produce b --json-lines")]
 pub struct ProduceArgs {
     /// The topic; it is created when the broker allows that
     pub topic: String,
+    /// Files to read in place of standard input
+    #[arg(value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// Each line is an object with value, and key, headers and timestamp if you like, as consume --json prints them
+    #[arg(long, conflicts_with_all = ["key_separator", "whole", "key"])]
+    pub json_lines: bool,
+    /// The key of all records
+    #[arg(long, group = "keyed")]
+    pub key: Option<String>,
     /// What stands between key and value in a line; without it lines have no key
-    #[arg(long, short, value_name = "TEXT")]
+    #[arg(long, short, value_name = "TEXT", group = "keyed")]
     pub key_separator: Option<String>,
     /// Send an empty value as none at all: a tombstone, which deletes its key where a topic is compacted
-    #[arg(long, requires = "key_separator")]
+    #[arg(long, requires = "keyed")]
     pub tombstones: bool,
-    /// Send all of standard input as one record
+    /// Send all of standard input, or each file, as one record
     #[arg(long, conflicts_with = "key_separator")]
     pub whole: bool,
     /// A header of every record; may be given many times
@@ -397,7 +483,7 @@ pub struct ProduceArgs {
 #[command(after_help = "\
 Format: %v value, %k key, %t topic, %p partition, %o offset, %T time in ms, %h headers, \\n \\t \\\\ %%
 
-A time to begin at is 90s, 30m, 2h or 3d ago, a day such as 2026-01-31, or 2026-01-31T08:30, in UTC.
+A time to begin at is 90s, 30m, 2h or 3d ago, or the beginning of today, of yesterday, of a day such as 2026-01-31, or 2026-01-31T08:30, in UTC.
 
 Examples:
   corelane consume orders                          everything there is, then what comes
@@ -418,6 +504,12 @@ pub struct ConsumeArgs {
     /// Only this partition
     #[arg(long, short, conflicts_with = "group")]
     pub partition: Option<i32>,
+    /// Only records with this key; all are read for that
+    #[arg(long, conflicts_with = "group")]
+    pub key: Option<String>,
+    /// Only records of transactions that were committed, and those of none
+    #[arg(long)]
+    pub committed: bool,
     /// Leave after so many records
     #[arg(long, short = 'n', value_name = "N")]
     pub count: Option<u64>,

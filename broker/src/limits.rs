@@ -571,6 +571,8 @@ pub const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 pub const STRANGER_GIVES_WAY_AFTER: Duration = Duration::from_secs(1);
 /// Addresses of which a shard remembers that their strangers did not get in.
 pub const FAILED_ADDRESSES_MAX: usize = 4096;
+/// Characters of a client id that are kept for the list of connections.
+pub const CLIENT_ID_SHOWN_MAX: usize = 64;
 /// An address with more strangers than this on a shard gives way before others.
 pub const STRANGERS_A_CROWD: usize = 16;
 /// A frame of a login,

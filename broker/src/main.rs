@@ -8,10 +8,12 @@ use broker::{cli, serve};
 use clap::Parser as _;
 
 fn main() -> ExitCode {
-    let args = Args::parse();
-    match &args.command {
-        None => serve::run(&args.serve),
-        Some(Command::Serve(serve)) => serve::run(serve),
-        Some(command) => cli::run(command),
+    let Args { command, serve, json } = Args::parse();
+    match command.unwrap_or(Command::Serve(serve)) {
+        Command::Serve(mut serve) => {
+            serve.set.extend(json.then(|| "log.format=json".to_owned()));
+            serve::run(&serve)
+        }
+        command => cli::run(&command, if json { cli::Form::Json } else { cli::Form::Text }),
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use reactor::metrics::{Count, Level};
 use storage::StoreStats;
 use wire::kafka::ApiKey;
+use wire::kafka::Str;
 
 /// Buckets of a histogram: the n-th counts what is below 2^n and in no lower one, the last everything else.
 pub const HISTOGRAM_BUCKETS: usize = 24;
@@ -171,15 +172,15 @@ reactor::metrics! {
         open_listeners: Level => Connections Summed "corelane_listeners_open"
             "listeners beyond loopback that ask for neither a login nor a certificate"
             "above 0 in a network that you do not trust: [security.md](security.md)";
-        certificate_days: Level => Connections Summed "corelane_certificate_days_left"
-            "whole days until the first certificate of a listener expires; 0 without TLS"
-            "below 14 with TLS: replace its file";
+        certificate_us: Level => Connections Summed "corelane_certificate_left_seconds"
+            "time until the first certificate of a listener expires; 1 when it has, 0 without TLS"
+            "below 14 days with TLS: replace its file";
         accept_throttle_us: Count => Connections Summed "corelane_accept_throttle_seconds_total"
             "how long accepting waited for `max.connections` or `max.connection.creation.rate`"
             "grows when nobody expects it";
         client_throttle_us: Count => Connections Summed "corelane_client_throttle_seconds_total"
             "how long clients were told to wait, and were not read, because of their quotas"
-            "grows when nobody set a quota, or faster than expected: `kafka-configs.sh --describe --entity-type clients` tells what is set";
+            "grows when nobody set a quota, or faster than expected: `corelane quota list` tells what is set";
         received_bytes: Count => Traffic Summed "corelane_received_bytes_total"
             "bytes of requests"
             "";
@@ -298,6 +299,32 @@ pub struct MemoryUse {
     pub limit_bytes: u64,
 }
 
+/// The lag of groups in topics.
+#[derive(Debug, Default)]
+pub struct Lags {
+    /// Offsets, group and topic.
+    pub largest: std::collections::BTreeSet<(u64, Str, Str)>,
+    /// The others: smaller, not known, or of a group with too long an id.
+    pub left_out: u64,
+}
+
+impl Lags {
+    const GROUP_BYTES_MAX: usize = 255;
+
+    /// One more, if it is one; the `most` largest are kept.
+    pub fn add(&mut self, one: Option<(Option<u64>, Str, Str)>, most: usize) {
+        let Some((lag, group, topic)) = one else { return };
+        match lag.filter(|_| group.len() <= Self::GROUP_BYTES_MAX) {
+            Some(lag) => _ = self.largest.insert((lag, group, topic)),
+            None => self.left_out += 1,
+        }
+        if self.largest.len() > most {
+            self.largest.pop_first();
+            self.left_out += 1;
+        }
+    }
+}
+
 /// What one shard answers.
 #[derive(Debug, Clone, Default)]
 pub struct ShardSnapshot {
@@ -323,6 +350,8 @@ pub struct ShardSnapshot {
     pub partitions: u64,
     /// Consumer groups that are coordinated here.
     pub groups: u64,
+    /// Of these, some seconds ago.
+    pub lags: std::sync::Arc<Lags>,
 }
 
 /// A question for a shard: where to put the answer.

@@ -20,6 +20,7 @@ use tracing::{Level, error, info, warn};
 
 use crate::args::ServeArgs;
 use crate::config::listener::{Addresses, Listener};
+use crate::config::operation::ConsoleAccess;
 use crate::config::{BrokerConfig, ConfigError, Loaded};
 use crate::limits;
 use crate::start::Broker;
@@ -244,6 +245,11 @@ fn facts(broker: &Broker, config: &BrokerConfig) -> Vec<String> {
     }
     let admin = broker.admin_address.map_or_else(|| "none".to_owned(), |address| address.to_string());
     facts.push(format!("admin on {admin}"));
+    if let Some(address) = broker.admin_address.filter(|_| config.operation.console != ConsoleAccess::Off) {
+        let host =
+            if address.ip().is_unspecified() { format!("localhost:{}", address.port()) } else { admin };
+        facts.push(format!("console at http://{host}"));
+    }
     let direct = if config.store.o_direct { "" } else { " (storage.o_direct=false: for trying out only)" };
     let volatile = if config.store.volatile { " (storage.volatile=true: for trying out only)" } else { "" };
     let new = if broker.is_new { " (new)" } else { "" };

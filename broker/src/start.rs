@@ -5,6 +5,7 @@
 //! in flight; write back and checkpoint; stop the control thread. Leaving without all this is allowed at any moment:
 //! recovery then replays the commit log.
 
+mod backups;
 mod bring_up;
 mod check;
 pub mod error;
@@ -28,7 +29,7 @@ use crate::config::BrokerConfig;
 use crate::config::broker_ids::IDS_PER_NODE;
 use crate::config::listener::{Addresses, Listener, ListenerId, overlap};
 use crate::config::server::ListenMode;
-use crate::control::admin::{AdminPort, Phase};
+use crate::control::admin::{AdminPort, Console, Phase};
 use crate::control::{Control, ControlThread};
 use crate::limits;
 use crate::net::listener;
@@ -65,13 +66,18 @@ impl Broker {
         let addresses = listener::reserve(&addresses, patience)
             .map_err(|(address, error)| StartError::Listen { address, error })?;
         let admin = config.admin_address.map(check::bind_admin).transpose()?;
+        let console = Console::new(&config, &addresses).map_err(StartError::Security)?;
+        let admin = admin.map(|port| port.showing(console, config.operation.lag_series_max as usize));
+        let (folder, is_alone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
         let admin_address = admin.as_ref().map(AdminPort::address);
         let (pin, spin) = (config.server.pin_cores, Duration::from_micros(config.server.idle_spin_us));
         let cpus = if pin { reactor::allowed_cpus() } else { Vec::new() };
-        let mut threads = SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None };
+        let mut threads =
+            SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None, backups: Vec::new() };
         let started = Builder::new("start").run(move || async move {
             let up = bring_up(config, addresses.clone(), shards, &mut threads).await?;
             threads.set_phase(Phase::Serving);
+            backups::listen(&folder, Some(std::mem::take(&mut threads.backups)).filter(|_| is_alone));
             Ok(Broker { up, threads, addresses, admin_address, is_new: !used_before })
         });
         started.map_err(StartError::Reactor)?
@@ -96,6 +102,7 @@ impl Broker {
             let (folder, format) = (config.data_dir().display(), storage::FORMAT_VERSION);
             remarks.push(format!("a start gives {folder} data format {format}, which the version before refuses: make a backup first"));
         }
+        Console::new(config, &addresses).map_err(StartError::Security)?;
         let taken = check::addresses(&addresses, config.admin_address)?;
         let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
         match holder {
@@ -199,6 +206,8 @@ struct SystemThreads {
     /// Until the control thread has it.
     admin: Option<AdminPort>,
     control: Option<ControlThread>,
+    /// To each shard.
+    backups: Vec<async_channel::Sender<backups::Hold>>,
 }
 
 impl SystemThreads {
@@ -228,7 +237,10 @@ impl Threads for SystemThreads {
             .map_err(StartError::Reactor)
     }
 
-    fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError> {
+    fn start_shard(&mut self, mut setup: ShardSetup) -> Result<(), StartError> {
+        let (wanted, holds) = async_channel::bounded(1);
+        self.backups.push(wanted);
+        setup.backups = Some(holds);
         let index = setup.index.0;
         let builder = Builder::new(format!("shard-{index}"))
             .spin(self.spin)

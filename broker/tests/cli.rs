@@ -126,7 +126,8 @@ fn a_newcomers_first_steps_work() {
     let status = broker.ok(&["status"], "");
     assert!(status.contains("2 shards") && status.contains("1 topic, 3 partitions\n"), "{status}");
     assert!(status.contains("commit logs of up to 512.0 MiB"), "{status}");
-    assert!(broker.ok(&["topic", "ls", "--long"], "").starts_with("orders     3 partitions"));
+    let table = broker.ok(&["topic", "ls", "--long"], "");
+    assert!(table.contains("\norders           3         1        3  "), "{table}");
     assert_eq!(broker.ok(&["topic", "delete", "orders"], ""), "deleted orders\n");
     assert_eq!(broker.ok(&["topic", "list"], ""), "");
 }

@@ -13,7 +13,7 @@ RECORDS = 20000
 
 
 def scrape(url):
-    with urllib.request.urlopen(url) as answer:
+    with urllib.request.urlopen(urllib.request.Request(url, headers={"Accept": "application/openmetrics-text"})) as answer:
         kind = answer.headers["content-type"]
         assert kind.startswith("application/openmetrics-text; version=1.0.0"), kind
         families = list(text_string_to_metric_families(answer.read().decode()))

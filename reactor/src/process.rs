@@ -49,6 +49,26 @@ pub fn is_ready_to_write(output: BorrowedFd<'_>) -> bool {
     answered == 1 && asked.revents & libc::POLLOUT != 0
 }
 
+/// The user of the process at the other end of a local socket.
+pub fn user_behind(socket: &std::os::unix::net::UnixStream) -> io::Result<u32> {
+    let (mut peer, mut bytes) =
+        (libc::ucred { pid: 0, uid: 0, gid: 0 }, size_of::<libc::ucred>() as libc::socklen_t);
+    // SAFETY: `peer` is a place of so many bytes, and outlives the call.
+    let asked = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_PEERCRED,
+            (&raw mut peer).cast(),
+            &raw mut bytes,
+        )
+    };
+    sys::check(asked.into()).map(|_| peer.uid)
+}
+
+/// The flag by which `std` opens a file past the page cache.
+pub const O_DIRECT: i32 = libc::O_DIRECT;
+
 /// How many descriptors the process may have, once [`raise_descriptor_limit`] has found out.
 pub fn descriptors_max() -> u64 {
     DESCRIPTORS_MAX.load(Ordering::Relaxed)

@@ -332,6 +332,11 @@ impl Store {
         crate::maintenance::checkpoint_now(self.inner()).await
     }
 
+    /// Keeps its files as they are, for a backup.
+    pub async fn hold_still(&self) -> Result<crate::still::Still, StorageError> {
+        crate::still::Still::of(self.inner()).await
+    }
+
     /// Takes nothing any more, waits for what is staged, brings everything into segments, writes a checkpoint. Where that would be
     /// very many files, some logs stay in the commit log, so that this does not take long, and the next start replays them. The
     /// store is unusable afterwards, also on an error; then the next start replays.

@@ -1,11 +1,10 @@
 //! The command line of ACLs.
 
-use std::net::IpAddr;
+use std::net::{AddrParseError, IpAddr};
 
 use clap::{Args, Subcommand};
 
-use super::ServerArgs;
-use crate::metadata::records::acl::Access;
+use crate::metadata::records::acl::{Access, WILDCARD};
 
 const OPERATIONS: &str = "read, write, create, delete, alter, describe, describe-configs, alter-configs, \
                           cluster-action, idempotent-write, two-phase-commit, all";
@@ -30,9 +29,6 @@ pub enum AclCommand {
         /// For which.
         #[command(flatten)]
         on: ResourceArgs,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
     /// Take back what `allow` has given, by the same words; with a name alone, all that it has given that user
     #[command(visible_alias = "rm", mut_arg("operations", |operations| operations.required(false)))]
@@ -60,12 +56,9 @@ pub struct RuleArgs {
     /// The names stand for all that begin so
     #[arg(long)]
     pub prefix: bool,
-    /// Only from this address
-    #[arg(long, value_name = "IP")]
-    pub host: Option<IpAddr>,
-    /// The cluster.
-    #[command(flatten)]
-    pub server: ServerArgs,
+    /// Only from this address; '*' is any
+    #[arg(long, value_name = "IP", value_parser = host)]
+    pub host: Option<String>,
 }
 
 /// Any number of each.
@@ -85,19 +78,18 @@ pub struct ResourceArgs {
     pub cluster: bool,
 }
 
-impl AclCommand {
-    /// Whom it asks.
-    pub fn server(&self) -> &ServerArgs {
-        match self {
-            Self::Allow(rule) | Self::Deny(rule) | Self::Delete { rule, .. } => &rule.server,
-            Self::List { server, .. } => server,
-        }
-    }
-}
-
 /// Also as Kafka's tool spells it.
 fn access(word: &str) -> Result<Access, String> {
     let word = word.replace(['-', '_'], "");
     let found = Access::EACH.iter().find(|each| format!("{each:?}").eq_ignore_ascii_case(&word));
     found.copied().ok_or_else(|| format!("it is none of {OPERATIONS}"))
+}
+
+/// As Java writes it: Kafka compares texts.
+pub fn host(text: &str) -> Result<String, AddrParseError> {
+    match text.parse() {
+        Ok(IpAddr::V6(address)) => Ok(address.segments().map(|part| format!("{part:x}")).join(":")),
+        Err(error) if text != WILDCARD => Err(error),
+        _ => Ok(text.to_owned()),
+    }
 }

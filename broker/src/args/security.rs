@@ -4,35 +4,33 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::ServerArgs;
-
 const HEADING: &str = "TLS and login";
 
 /// How a command gets in.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct SecurityArgs {
     /// Speak TLS, and trust the certificates of the system
-    #[arg(long, help_heading = HEADING, env = "CORELANE_TLS")]
+    #[arg(long, global = true, help_heading = HEADING, env = "CORELANE_TLS")]
     pub tls: bool,
     /// Speak TLS, and trust those in this PEM file
-    #[arg(long, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_CA")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_CA")]
     pub tls_ca: Option<PathBuf>,
     /// Show this certificate (PEM)
-    #[arg(long, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_CERT")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_CERT")]
     pub tls_cert: Option<PathBuf>,
     /// Its key, if that is in another file
-    #[arg(long, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_KEY", requires = "tls_cert")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_KEY")]
     pub tls_key: Option<PathBuf>,
     /// Log in as this user
-    #[arg(long, help_heading = HEADING, value_name = "USER", env = "CORELANE_SASL_USER", requires = "sasl_password_file")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "USER", env = "CORELANE_SASL_USER")]
     pub sasl_user: Option<String>,
     /// A file whose first line is the password, or the token
-    #[arg(long, help_heading = HEADING, value_name = "FILE", env = "CORELANE_SASL_PASSWORD_FILE", requires = "sasl_user")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE", env = "CORELANE_SASL_PASSWORD_FILE")]
     pub sasl_password_file: Option<PathBuf>,
-    /// How
-    #[arg(long, help_heading = HEADING, value_name = "NAME", env = "CORELANE_SASL_MECHANISM", default_value = "SCRAM-SHA-256")]
+    /// How [default: SCRAM-SHA-256]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME", env = "CORELANE_SASL_MECHANISM")]
     #[arg(value_parser = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"])]
-    pub sasl_mechanism: String,
+    pub sasl_mechanism: Option<String>,
 }
 
 /// What to do with users.
@@ -45,15 +43,12 @@ pub enum UserCommand {
     Password(PasswordArgs),
     /// List the users and their mechanisms
     #[command(visible_alias = "ls")]
-    List(ServerArgs),
+    List,
     /// Delete a user
     #[command(visible_alias = "rm")]
     Delete {
         /// The user's name
         name: String,
-        /// The cluster.
-        #[command(flatten)]
-        server: ServerArgs,
     },
 }
 
@@ -65,17 +60,4 @@ pub struct PasswordArgs {
     /// A file whose first line is the password; /dev/stdin reads it from a pipe [default: a random one]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// The cluster.
-    #[command(flatten)]
-    pub server: ServerArgs,
-}
-
-impl UserCommand {
-    /// Whom it asks.
-    pub fn server(&self) -> &ServerArgs {
-        match self {
-            Self::Create(args) | Self::Password(args) => &args.server,
-            Self::List(server) | Self::Delete { server, .. } => server,
-        }
-    }
 }

@@ -104,6 +104,15 @@ impl Certificates {
     }
 }
 
+/// What a client on this node believes of a listener: its own chain, and whom it trusts. Reads the files.
+pub fn believed_of(
+    settings: &SecuritySettings,
+) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, Fault> {
+    let Texts { chain, trusted, .. } = Texts::read(settings)?;
+    let trusted = trusted.map_or_else(|| Ok(trust::of_system()), |text| text.parsed(pem::certificates))?;
+    Ok([chain.parsed(pem::certificates)?, trusted].concat())
+}
+
 impl Texts {
     fn read(settings: &SecuritySettings) -> Result<Self, Fault> {
         for (name, kind) in [

@@ -1,22 +1,30 @@
-//! TLS and the login of a command: the same for all of its connections.
+//! The server, TLS and the login of a command: the same for all of its connections.
 
 use std::io::{self, BufRead as _, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use rustls::client::WantsClientCert;
+use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, ClientConnection, ConfigBuilder, StreamOwned};
 
 use super::error::CliError;
+use crate::args::ServerArgs;
 use crate::args::security::SecurityArgs;
 use crate::auth::pem;
 use crate::auth::trust::{self, Names, Trust};
 
+const SERVER: &str = "127.0.0.1:9092";
+
 static ACCESS: OnceLock<Access> = OnceLock::new();
 
-struct Access {
-    tls: Option<Arc<ClientConfig>>,
-    login: Option<Login>,
+pub(super) struct Access {
+    pub(super) server: String,
+    pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(super) login: Option<Login>,
+    /// Where brokers are that say that they are elsewhere.
+    pub(super) detours: Vec<(String, String)>,
 }
 
 pub(super) struct Login {
@@ -33,19 +41,51 @@ pub(super) enum Stream {
 }
 
 /// Reads the files, before the first connection.
-pub(super) fn set(args: &SecurityArgs) -> Result<(), CliError> {
+pub(super) fn set(args: &ServerArgs) -> Result<(), CliError> {
+    let (server, security) = super::context::resolve(args)?;
+    begin(of(server.as_deref().unwrap_or(SERVER), &security)?);
+    Ok(())
+}
+
+pub(super) fn of(server: &str, args: &SecurityArgs) -> Result<Access, CliError> {
+    if args.tls_key.is_some() && args.tls_cert.is_none() {
+        return Err(CliError::Usage("--tls-key needs --tls-cert".to_owned()));
+    }
     let tls =
         (args.tls || args.tls_ca.is_some() || args.tls_cert.is_some()).then(|| tls(args)).transpose()?;
     let login = match (&args.sasl_user, &args.sasl_password_file) {
         (Some(user), Some(file)) => Some(Login {
-            mechanism: args.sasl_mechanism.clone(),
+            mechanism: args.sasl_mechanism.as_deref().unwrap_or(wire::scram::Hash::Sha256.name()).to_owned(),
             user: user.clone(),
             password: password(file)?,
         }),
-        _ => None,
+        (None, None) => None,
+        _ => return Err(CliError::Usage("--sasl-user and --sasl-password-file need each other".to_owned())),
     };
-    ACCESS.get_or_init(|| Access { tls, login });
-    Ok(())
+    Ok(Access { server: server.to_owned(), tls, login, detours: Vec::new() })
+}
+
+pub(super) fn begin(access: Access) {
+    ACCESS.get_or_init(|| access);
+}
+
+pub(super) fn server() -> &'static str {
+    ACCESS.get().map_or(SERVER, |access| &access.server)
+}
+
+/// Where to connect for an address.
+pub(super) fn way_to(address: &str) -> &str {
+    let detour = ACCESS.get().and_then(|access| access.detours.iter().find(|(told, _)| told == address));
+    detour.map_or(address, |(_, bound)| bound)
+}
+
+/// In these; else in those of the system.
+pub(super) fn trusting(
+    trusted: Option<Vec<CertificateDer<'static>>>,
+) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+    let builder = ClientConfig::builder_with_provider(trust::provider().into());
+    let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(Trust::new(trusted, Names::Checked)))
 }
 
 pub(super) fn login() -> Option<&'static Login> {
@@ -64,9 +104,7 @@ pub(super) fn password(file: &Path) -> Result<String, CliError> {
 
 fn tls(args: &SecurityArgs) -> Result<Arc<ClientConfig>, CliError> {
     let trusted = args.tls_ca.as_deref().map(|file| parsed(file, pem::certificates)).transpose()?;
-    let builder = ClientConfig::builder_with_provider(trust::provider().into());
-    let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Trust::new(trusted, Names::Checked));
+    let builder = trusting(trusted)?;
     let Some(own) = &args.tls_cert else { return Ok(builder.with_no_client_auth().into()) };
     let (chain, key) =
         (parsed(own, pem::certificates)?, parsed(args.tls_key.as_ref().unwrap_or(own), pem::key)?);

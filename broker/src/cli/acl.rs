@@ -1,8 +1,6 @@
 //! `corelane acl`: what users may do. Each command prints the ACLs that it has made, found or deleted, one a line.
 
 use std::collections::BTreeSet;
-use std::io::Write;
-use std::net::IpAddr;
 
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use wire::kafka::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
@@ -11,13 +9,14 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::connection::Connection;
 use super::error::CliError;
-use crate::args::acl::{AclCommand, ResourceArgs, RuleArgs};
+use super::{access, output};
+use crate::args::acl::{AclCommand, ResourceArgs, RuleArgs, host};
 use crate::config::authorizer::USER;
 use crate::metadata::acls::filter::{ANY, MATCH};
 use crate::metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
 
 pub(super) fn run(command: &AclCommand) -> Result<(), CliError> {
-    let open = || Connection::open(&command.server().server);
+    let open = || Connection::open(access::server());
     match command {
         AclCommand::Allow(rule) => create(&wanted(rule, Permission::Allow)?, &mut open()?),
         AclCommand::Deny(rule) => create(&wanted(rule, Permission::Deny)?, &mut open()?),
@@ -25,15 +24,28 @@ pub(super) fn run(command: &AclCommand) -> Result<(), CliError> {
             let counts = |acl: &&Acl| {
                 user.as_deref().is_none_or(|user| [user, WILDCARD].map(principal).contains(&acl.principal))
             };
-            find(&mut open()?, on)?
-                .iter()
-                .filter(counts)
-                .try_for_each(|acl| Ok(writeln!(std::io::stdout(), "{acl}")?))
+            let all = find(&mut open()?, on)?;
+            let all = || all.iter().filter(counts);
+            output::print(&all().map(row).collect(), |_| {
+                all().map(|acl| output::harmless(&acl.to_string()) + "\n").collect()
+            })
         }
         AclCommand::Delete { deny, rule } => {
             delete(&mut open()?, rule, if *deny { Permission::Deny } else { Permission::Allow })
         }
     }
+}
+
+fn row(acl: &Acl) -> serde_json::Value {
+    serde_json::json!({
+        "user": acl.principal.strip_prefix(USER).unwrap_or(&acl.principal),
+        "permission": format!("{:?}", acl.permission),
+        "operation": format!("{:?}", acl.access),
+        "resource": format!("{:?}", acl.resource),
+        "name": acl.name,
+        "prefix": acl.pattern == Pattern::Prefixed,
+        "host": acl.host,
+    })
 }
 
 /// Words that would have no effect are refused: somebody would believe in them.
@@ -52,7 +64,7 @@ fn wanted(rule: &RuleArgs, permission: Permission) -> Result<Vec<Acl>, CliError>
                 resource,
                 name: name.to_owned(),
                 pattern: pattern(rule, resource),
-                host: rule.host.map_or(WILDCARD.to_owned(), host),
+                host: rule.host.as_deref().unwrap_or(WILDCARD).to_owned(),
                 access: *access,
                 permission,
             },
@@ -124,7 +136,7 @@ fn delete(connection: &mut Connection, rule: &RuleArgs, permission: Permission) 
             && acl.permission == permission
             && (!rule.prefix && named.is_empty() || named.contains(&(acl.resource, &acl.name, acl.pattern)))
             && (rule.operations.is_empty() || rule.operations.contains(&acl.access))
-            && rule.host.is_none_or(|host| acl.host.parse() == Ok(host))
+            && (rule.host.is_none() || rule.host == host(&acl.host).ok())
     };
     let all: Vec<_> = find(connection, &rule.on)?.into_iter().filter(is_meant).collect();
     if all.is_empty() {
@@ -155,7 +167,7 @@ fn tell(
     let mut outcome = Ok(());
     for (acl, (code, message)) in all.iter().zip(results) {
         if code == 0 {
-            writeln!(std::io::stdout(), "{done}: {acl}")?;
+            output::done(&format!("{done}: {acl}"))?;
         }
         outcome = outcome.and(check(|| format!("not {done}: {acl}"), code, message.as_deref()));
     }
@@ -186,12 +198,4 @@ fn pattern(rule: &RuleArgs, resource: Resource) -> Pattern {
 
 fn principal(user: &str) -> String {
     format!("{USER}{}", user.strip_prefix(USER).unwrap_or(user))
-}
-
-/// As Java writes it: Kafka compares texts.
-fn host(address: IpAddr) -> String {
-    match address {
-        IpAddr::V4(address) => address.to_string(),
-        IpAddr::V6(address) => address.segments().map(|part| format!("{part:x}")).join(":"),
-    }
 }

@@ -2,7 +2,6 @@
 //! by Kafka's requests, so the cluster moves no data that nobody has asked for.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_partition_reassignments::{
@@ -12,6 +11,7 @@ use wire::kafka::elect_leaders::ElectLeadersRequest;
 
 use super::connection::Connection;
 use super::error::CliError;
+use super::output;
 use super::seen::Seen;
 use super::topic::counted;
 
@@ -21,11 +21,7 @@ const PARTITIONS_A_REQUEST: usize = 1_000;
 type Racks = BTreeMap<i32, Option<String>>;
 
 /// Shows the moves, and asks for them unless it is a dry run; says how many they are.
-pub(super) fn begin(
-    server: &str,
-    (least, is_dry): (usize, bool),
-    out: &mut impl Write,
-) -> Result<String, CliError> {
+pub(super) fn begin(server: &str, (least, is_dry): (usize, bool)) -> Result<String, CliError> {
     let seen = Seen::at(server)?;
     if let Some(why) = seen.under_way().or_else(|| seen.lacks()) {
         return Err(CliError::Unwell(format!("not now: {why}; see `corelane cluster wait`")));
@@ -61,7 +57,8 @@ pub(super) fn begin(
         .filter(|(was, row)| was.replicas != *row)
         .collect();
     for (was, row) in &moves {
-        writeln!(out, "{}-{}  {:?} -> {row:?}", was.topic, was.index, was.replicas)?;
+        let told = serde_json::json!({ "topic": was.topic, "partition": was.index, "replicas": was.replicas, "new_replicas": row });
+        output::print(&told, |_| format!("{}-{}  {:?} -> {row:?}\n", was.topic, was.index, was.replicas))?;
     }
     for some in moves.chunks(PARTITIONS_A_REQUEST).filter(|_| !is_dry) {
         let topics = some.chunk_by(|one, next| one.0.topic == next.0.topic).map(|all| ReassignableTopic {

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::kafka::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
+use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Str};
 
 use super::connection::Connection;
 use super::error::{CliError, is_retriable};
+use super::patience::persistently;
 use super::{interrupt, note};
 
 /// How long a topic that was just created may take to have leaders everywhere.
@@ -20,6 +22,8 @@ const LEADER_PAUSE: Duration = Duration::from_millis(100);
 const MADE_WITHIN: Duration = Duration::from_secs(1);
 /// The first version in which a topic may have the broker's number of partitions and replicas (KIP-464).
 const VERSION_WITH_DEFAULTS: i16 = 4;
+/// The last version of `FindCoordinator` that asks for one.
+const VERSION_WITH_ONE_KEY: i16 = 3;
 
 /// A cluster with the connections to its brokers.
 #[derive(Debug)]
@@ -42,7 +46,41 @@ pub(super) enum Missing {
     Refuse,
 }
 
+/// What has a coordinator, as `FindCoordinator` numbers it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Coordinated {
+    Group = 0,
+    Transaction = 1,
+}
+
 impl Cluster {
+    /// The one that the command is for.
+    pub(super) fn named() -> Result<Self, CliError> {
+        Self::connect(super::access::server())
+    }
+
+    /// The ids of its brokers.
+    pub(super) fn brokers(&mut self) -> Result<Vec<i32>, CliError> {
+        Ok(self.metadata(Some(&[]), Missing::Refuse)?.brokers.iter().map(|broker| broker.node_id).collect())
+    }
+
+    /// The id of the broker that coordinates a group or a transactional id.
+    pub(super) fn coordinator(&mut self, kind: Coordinated, id: &str) -> Result<i32, CliError> {
+        let request = FindCoordinatorRequest { key: id.into(), key_type: kind as i8, ..Default::default() };
+        let found = persistently(|| {
+            let found = self.bootstrap.call_at_most(&request, VERSION_WITH_ONE_KEY)?;
+            CliError::check(|| format!("the coordinator of {id}"), found.error_code, None).map(|()| found)
+        })?;
+        self.addresses.insert(found.node_id, format!("{}:{}", &*found.host, found.port));
+        Ok(found.node_id)
+    }
+
+    /// A connection to it that is nobody else's.
+    pub(super) fn open_coordinator(&mut self, group: &str) -> Result<Connection, CliError> {
+        let id = self.coordinator(Coordinated::Group, group)?;
+        self.open(&self.addresses[&id].clone())
+    }
+
     /// Connects to one broker of the cluster.
     pub(super) fn connect(server: &str) -> Result<Self, CliError> {
         let bootstrap = Connection::open(server)?;

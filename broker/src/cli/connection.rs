@@ -63,7 +63,7 @@ impl Connection {
             return Err(CliError::Usage(format!("{address} has no port: write it as {address}:9092")));
         }
         let unreachable = |error| CliError::Unreachable { address: address.to_owned(), error };
-        let found: Vec<_> = address.to_socket_addrs().map_err(unreachable)?.collect();
+        let found: Vec<_> = access::way_to(address).to_socket_addrs().map_err(unreachable)?.collect();
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
         for each in found {
             match TcpStream::connect_timeout(&each, CONNECT_TIMEOUT.min(patience)) {

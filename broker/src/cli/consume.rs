@@ -2,13 +2,12 @@
 //!
 //! It knows how far each partition is printed, and goes on from there when a broker that went away is back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use wire::kafka::fetch::{AbortedTransaction, FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use wire::kafka::metadata::MetadataResponseTopic;
 use wire::kafka::record::Records;
 use wire::kafka::record_batch::Batches;
@@ -17,15 +16,11 @@ use wire::kafka::{self, ErrorCode, Str};
 use super::cluster::{Cluster, Missing};
 use super::error::CliError;
 use super::format::Format;
+use super::offsets::{LATEST, offsets};
 use super::patience::{Patience, RETRY_TIME};
-use super::place::Place;
-use super::{damage, group, interrupt, note};
+use super::place::{Place, partitions};
+use super::{damage, interrupt, json_record, member, note, output};
 use crate::args::ConsumeArgs;
-
-/// The offset of the first record, as `ListOffsets` asks for it.
-pub(super) const EARLIEST: i64 = -2;
-/// The offset that the next record will get.
-pub(super) const LATEST: i64 = -1;
 
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 const FETCH_BYTES: i32 = 8 << 20;
@@ -40,9 +35,9 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
     let format = Format::parse(&args.format, &args.null)?;
     let from = Place::parse(&args.from)?;
     interrupt::notice()?;
-    let mut cluster = Cluster::connect(&args.server.server)?;
+    let mut cluster = Cluster::named()?;
     let topic = cluster.topic(&args.topic, Missing::Refuse)?;
-    let printer = Printer { format, topic: args.topic.clone(), left: args.count };
+    let printer = Printer { format, topic: args.topic.clone(), left: args.count, key: args.key.clone() };
     // Who wants to leave at the end does not wait for ever for a broker that is gone.
     let patience_most = args.exit.then_some(RETRY_TIME);
     let mut fetcher = Fetcher {
@@ -51,12 +46,13 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
         positions: BTreeMap::new(),
         printer,
         patience_most,
+        only_committed: args.committed,
         failing: BTreeMap::new(),
     };
     if let Some(group) = &args.group {
-        return group::run(fetcher, group, from, args.exit);
+        return member::run(fetcher, group, from, args.exit);
     }
-    let partitions = partitions(&fetcher.topic, args)?;
+    let partitions = partitions(&fetcher.topic, args.partition)?;
     fetcher.positions = from.positions(&mut fetcher.cluster, &fetcher.topic, &partitions)?;
     for remark in from.remarks(&fetcher.positions) {
         note(&remark);
@@ -65,6 +61,12 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
     let mut patience = Patience::new(patience_most);
     while !fetcher.printer.is_done() && !ends.as_ref().is_some_and(|ends| fetcher.reached(ends)) {
         interrupt::check()?;
+        if let Some(ends) = &ends {
+            // Their leaders would let the others wait.
+            fetcher.positions.retain(|index, at| {
+                ends.binary_search_by_key(index, |end| end.0).is_ok_and(|found| *at < ends[found].1)
+            });
+        }
         match fetcher.round() {
             Ok(()) => patience.over(),
             Err(error) if error.passes() => {
@@ -75,44 +77,6 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
         }
     }
     Ok(())
-}
-
-/// The partitions that the command line asks for.
-fn partitions(topic: &MetadataResponseTopic, args: &ConsumeArgs) -> Result<Vec<i32>, CliError> {
-    let all: Vec<_> = topic.partitions.iter().map(|each| each.partition_index).collect();
-    match args.partition {
-        None => Ok(all),
-        Some(only) if all.contains(&only) => Ok(vec![only]),
-        Some(only) => {
-            let last = all.len() - 1;
-            Err(CliError::Usage(format!("--partition {only}: {} has partitions 0 to {last}", args.topic)))
-        }
-    }
-}
-
-/// One offset of each partition of a topic: [`EARLIEST`], [`LATEST`], or the first at a time in ms.
-pub(super) fn offsets(
-    cluster: &mut Cluster,
-    topic: &MetadataResponseTopic,
-    timestamp: i64,
-) -> Result<Vec<(i32, i64)>, CliError> {
-    let mut found = Vec::new();
-    for (leader, partitions) in by_leader(topic, topic.partitions.iter().map(|each| each.partition_index)) {
-        let partition =
-            |index| ListOffsetsPartition { partition_index: index, timestamp, ..Default::default() };
-        let asked = ListOffsetsTopic {
-            name: topic.name.clone().unwrap_or_default(),
-            partitions: partitions.into_iter().map(partition).collect(),
-        };
-        let request = ListOffsetsRequest { replica_id: -1, topics: vec![asked], ..Default::default() };
-        let response = cluster.node(leader)?.call(&request)?;
-        for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let what = || format!("the offsets of partition {}", partition.partition_index);
-            CliError::check(what, partition.error_code, None)?;
-            found.push((partition.partition_index, partition.offset));
-        }
-    }
-    Ok(found)
 }
 
 /// Partitions by the broker that leads them.
@@ -135,6 +99,8 @@ pub(super) struct Printer {
     topic: String,
     /// How many more; `None` for all there are.
     left: Option<u64>,
+    /// Of those that are printed.
+    key: Option<String>,
 }
 
 impl Printer {
@@ -149,26 +115,47 @@ impl Printer {
     }
 
     /// Prints the records of a partition from an offset on; the offset after the last one that was taken.
-    fn print(&mut self, partition: i32, from: i64, bytes: Bytes) -> Result<i64, CliError> {
+    fn print(
+        &mut self,
+        partition: i32,
+        from: i64,
+        bytes: Bytes,
+        mut aborted: Vec<AbortedTransaction>,
+    ) -> Result<i64, CliError> {
         let mut out = std::io::stdout().lock();
         let broken = |error: wire::kafka::record_batch::BatchError| {
             CliError::Protocol(format!("a batch of partition {partition}: {error}"))
         };
-        let mut next = from;
+        let (mut next, mut aborting) = (from, BTreeSet::new());
+        aborted.sort_by_key(|each| std::cmp::Reverse(each.first_offset));
         for batch in Batches::new(bytes) {
             let batch = batch.map_err(broken)?;
             batch.header.verify_crc(&batch.bytes).map_err(broken)?;
             let control = batch.header.attributes.is_control();
+            while let Some(begun) = aborted.pop_if(|each| each.first_offset < batch.header.next_offset()) {
+                aborting.insert(begun.producer_id);
+            }
+            if control {
+                aborting.remove(&batch.header.producer_id);
+            }
+            let is_aborted =
+                batch.header.attributes.is_transactional() && aborting.contains(&batch.header.producer_id);
             for record in Records::new(&batch, BATCH_BYTES_MAX).map_err(broken)? {
                 let record = record.map_err(broken)?;
-                if control || record.offset < next {
+                let is_wanted =
+                    self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
+                if control || is_aborted || !is_wanted || record.offset < next {
                     continue;
                 }
                 if self.is_done() {
                     out.flush()?;
                     return Ok(next);
                 }
-                self.format.print(&mut out, &self.topic, partition, &record)?;
+                if output::is_json() {
+                    writeln!(out, "{}", json_record::of(&self.topic, partition, &record))?;
+                } else {
+                    self.format.print(&mut out, &self.topic, partition, &record)?;
+                }
                 self.left = self.left.map(|left| left - 1);
                 next = record.offset.saturating_add(1);
             }
@@ -194,6 +181,7 @@ pub(super) struct Fetcher {
     pub(super) printer: Printer,
     /// How long a broker may be gone; `None` for as long as it likes.
     pub(super) patience_most: Option<Duration>,
+    only_committed: bool,
     /// Partitions that a broker refuses to read at the moment.
     failing: BTreeMap<i32, Failing>,
 }
@@ -269,6 +257,7 @@ impl Fetcher {
         FetchRequest {
             max_wait_ms: wait.as_millis() as i32,
             min_bytes: 1,
+            isolation_level: self.only_committed.into(),
             max_bytes: FETCH_BYTES,
             topics: vec![topic],
             ..Default::default()
@@ -285,7 +274,12 @@ impl Fetcher {
                     Ok([bytes]) => bytes,
                     Err(parts) => Bytes::from(parts.concat()),
                 };
-                let next = self.printer.print(index, position, bytes)?;
+                let next = self.printer.print(
+                    index,
+                    position,
+                    bytes,
+                    data.aborted_transactions.unwrap_or_default(),
+                )?;
                 self.positions.insert(index, next);
                 if let Some(mut failing) = self.failing.remove(&index) {
                     failing.patience.over();

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
 
-use super::consume::{Fetcher, LATEST, offsets};
+use super::consume::Fetcher;
 use super::error::CliError;
+use super::offsets::{LATEST, offsets};
 
 /// A clause about the records of a partition from `offset` on; `None` if they can be read by now.
 pub(super) fn look(fetcher: &mut Fetcher, index: i32, offset: i64) -> Result<Option<String>, CliError> {

@@ -89,6 +89,16 @@ impl CliError {
         }
     }
 
+    /// Names the file with which something has failed.
+    pub(super) fn of_file(path: &std::path::Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |error| Self::Io(io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    }
+
+    /// The outcome of a request that has named one thing.
+    pub(super) fn one<T>(mut outcomes: Vec<T>) -> Result<T, Self> {
+        outcomes.pop().ok_or_else(|| Self::Protocol("no outcome".to_owned()))
+    }
+
     /// An error for a code that is not zero.
     pub fn check(what: impl FnOnce() -> String, code: i16, message: Option<&str>) -> Result<(), Self> {
         if code == 0 {

@@ -1,389 +1,349 @@
-//! `corelane consume --group`: a member of a classic consumer group.
+//! `corelane group`: members, positions and lag of groups of both protocols; moving and deleting them.
 //!
-//! Offsets are committed after what lies before them is printed: when this process dies in between, the next member
-//! prints it again, so nothing is missed. When the broker dies in between, this member comes back and goes on behind what it
-//! has printed, unless somebody else has moved the group meanwhile.
+//! Lag is counted in offsets, from the position, or the start of the partition if that is behind it, to the high watermark.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
 
-use wire::kafka::find_coordinator::FindCoordinatorRequest;
-use wire::kafka::heartbeat::HeartbeatRequest;
-use wire::kafka::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use wire::kafka::leave_group::{LeaveGroupRequest, MemberIdentity};
+use serde_json::{Value, json};
+use wire::kafka::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedConsumerGroup};
+use wire::kafka::consumer_protocol::{self, Assignment};
+use wire::kafka::delete_groups::DeleteGroupsRequest;
+use wire::kafka::describe_groups::{DescribeGroupsRequest, DescribedGroup};
+use wire::kafka::list_groups::ListGroupsRequest;
 use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use wire::kafka::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
-};
-use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
 use wire::kafka::{ErrorCode, Str};
 
-use super::assignment;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Coordinated, Missing};
 use super::connection::Connection;
-use super::consume::{Fetcher, LATEST, offsets};
-use super::error::{CliError, is_retriable};
-use super::interrupt;
-use super::patience::Patience;
-use super::place::Place;
+use super::error::CliError;
+use super::offsets::{Bounds, Offsets, TOPICS_A_REQUEST};
+use super::patience::persistently;
+use super::place::{self, Place};
+use super::topic::counted;
+use super::{note, output, progress};
+use crate::args::groups::{GroupCommand, ResetArgs};
 
-const SESSION_TIMEOUT_MS: i32 = 10_000;
-const REBALANCE_TIMEOUT_MS: i32 = 30_000;
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
-const COORDINATOR_WAIT: Duration = Duration::from_secs(30);
-const COORDINATOR_PAUSE: Duration = Duration::from_millis(200);
-/// A member that finds no place in its group after so many tries gives up.
-const JOINS_MAX: usize = 20;
-const PROTOCOL_TYPE: &str = "consumer";
-const ASSIGNOR: &str = "range";
-/// The last version of `OffsetCommit` and `OffsetFetch` that names topics.
+const GROUPS_A_REQUEST: usize = 50;
+const POSITIONS_A_REQUEST: usize = 1_000;
+const ASSIGNMENT_BYTES_MAX: usize = 16 << 20;
+/// The last version of `OffsetCommit` and `OffsetFetch` that names topics,
 const VERSION_WITH_NAMES: i16 = 9;
+/// and the first of the latter that takes several groups (KIP-709).
+const VERSION_WITH_GROUPS: i16 = 8;
 
-/// Consumes as a member of a group until there were enough records, or the end if `exit`.
-pub(super) fn run(mut fetcher: Fetcher, group: &str, from: Place, exit: bool) -> Result<(), CliError> {
-    let topic = fetcher.printer.topic().to_owned();
-    let coordinator = find_coordinator(&mut fetcher.cluster, group)?;
-    let (id, known) = (Str::default(), BTreeMap::new());
-    let mut member =
-        Member { group: Str::from(group), topic, coordinator, is_lost: false, id, generation: -1, known };
-    let outcome = member.stay(&mut fetcher, from, exit);
-    member.say_goodbye(&fetcher.positions);
-    outcome
-}
-
-fn find_coordinator(cluster: &mut Cluster, group: &str) -> Result<Connection, CliError> {
-    let mut patience = Patience::new(Some(COORDINATOR_WAIT));
-    loop {
-        let version = cluster.bootstrap().version::<FindCoordinatorRequest>(i16::MAX)?;
-        let mut request = FindCoordinatorRequest::default();
-        if version >= 4 {
-            request.coordinator_keys = vec![Str::from(group)];
-        } else {
-            request.key = Str::from(group);
-        }
-        let response = cluster.bootstrap().call(&request)?;
-        let (code, host, port) = match response.coordinators.first() {
-            Some(found) => (found.error_code, found.host.clone(), found.port),
-            None => (response.error_code, response.host.clone(), response.port),
-        };
-        match CliError::check(|| format!("the coordinator of group {group}"), code, None) {
-            Ok(()) => {
-                patience.over();
-                return cluster.open(&format!("{}:{port}", &*host));
-            }
-            Err(error) if is_retriable(code) => patience.wait(error)?,
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Whether the member keeps its part of the group's work.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Membership {
-    Kept,
-    /// The group divides its work anew.
-    Rebalance,
+struct Group {
+    id: Str,
+    protocol: &'static str,
+    state: Str,
+    members: Vec<Member>,
+    positions: Offsets,
 }
 
 struct Member {
-    group: Str,
-    topic: String,
-    coordinator: Connection,
-    /// The coordinator is to be found and connected to anew.
-    is_lost: bool,
     id: Str,
-    generation: i32,
-    /// What the group has committed of each partition that is ours, as it said or was told last.
-    known: BTreeMap<i32, Option<i64>>,
+    instance_id: Option<Str>,
+    client_id: Str,
+    host: Str,
+    partitions: Vec<(Str, i32)>,
 }
 
-impl Member {
-    /// Consumes, also over restarts of the broker.
-    fn stay(&mut self, fetcher: &mut Fetcher, from: Place, exit: bool) -> Result<(), CliError> {
-        let mut patience = Patience::new(fetcher.patience_most);
-        loop {
-            let back = if self.is_lost { self.come_back(fetcher) } else { Ok(()) };
-            match back.and_then(|()| self.consume(fetcher, from, exit, &mut patience)) {
-                Err(error) if error.passes() => {
-                    self.is_lost = true;
-                    patience.wait(error)?;
-                }
-                outcome => return outcome,
-            }
+pub(super) fn run(command: &GroupCommand) -> Result<(), CliError> {
+    let mut cluster = Cluster::named()?;
+    match command {
+        GroupCommand::List => list(&mut cluster),
+        GroupCommand::Describe { group } => describe(&mut cluster, group),
+        GroupCommand::Reset(args) => reset(&mut cluster, args),
+        GroupCommand::Delete { groups } => groups.iter().try_for_each(|group| delete(&mut cluster, group)),
+    }
+}
+
+/// Those of the brokers that answer, and then why one does not.
+fn list(cluster: &mut Cluster) -> Result<(), CliError> {
+    let (mut groups, mut outcome) = (Vec::new(), Ok(()));
+    for broker in cluster.brokers()? {
+        progress::say(format!("asking broker {broker} for its groups"));
+        let found = persistently(|| {
+            let connection = cluster.node(broker)?;
+            let listed = connection.call(&ListGroupsRequest::default())?;
+            CliError::check(|| format!("the groups of broker {broker}"), listed.error_code, None)?;
+            let ids: Vec<Str> = listed.groups.into_iter().map(|each| each.group_id).collect();
+            ids.chunks(GROUPS_A_REQUEST).map(|ids| ask(connection, ids)).collect::<Result<Vec<_>, _>>()
+        });
+        outcome = outcome.and(found.map(|found| groups.extend(found.into_iter().flatten())));
+    }
+    groups.sort_by(|a, b| a.id.cmp(&b.id));
+    let bounds = bounds(cluster, &groups)?;
+    let rows = groups.iter().map(|group| group.summary(&bounds));
+    output::list(rows.collect(), &["group", "state", "protocol", "members", "lag", "topics"]).and(outcome)
+}
+
+fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    let group = find(cluster, id)?.ok_or_else(|| none(id))?;
+    let bounds = bounds(cluster, std::slice::from_ref(&group))?;
+    let mut told = group.summary(&bounds);
+    let head = output::table(&json!([told]), &["group", "state", "protocol", "members", "lag"]);
+    let partitions = group.partitions().into_iter().map(|(partition, member)| {
+        let position = group.positions.get(partition);
+        json!({
+            "topic": &*partition.0,
+            "partition": partition.1,
+            "position": position,
+            "end": bounds.ends.get(partition),
+            "lag": position.and_then(|position| bounds.behind(partition, *position)),
+            "member": member.map(|member| &*member.id),
+        })
+    });
+    let members = group.members.iter().map(|each| {
+        json!({
+            "member": &*each.id,
+            "instance_id": each.instance_id.as_deref(),
+            "client_id": &*each.client_id,
+            "host": each.host.trim_start_matches('/'),
+            "partitions": each.partitions.len(),
+        })
+    });
+    (told["partitions"], told["members"]) = (partitions.collect(), members.collect());
+    output::print(&told, |told| {
+        output::sections([
+            head,
+            output::table(&told["partitions"], &["topic", "partition", "position", "end", "lag", "member"]),
+            output::table(&told["members"], &["member", "instance_id", "client_id", "host", "partitions"]),
+        ])
+    })
+}
+
+fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
+    let (id, to) = (args.group.as_str(), Place::parse(&args.to)?);
+    let (members, before) = match find(cluster, id)? {
+        Some(group) => (group.members.len(), group.positions),
+        None if args.topic.is_empty() => return Err(none(id)),
+        None => {
+            note(&format!("there is no group {id} yet: this makes one"));
+            (0, Offsets::new())
         }
+    };
+    let mut topics: BTreeSet<Str> = args.topic.iter().map(|name| name.as_str().into()).collect();
+    topics.extend(before.keys().filter(|_| args.topic.is_empty()).map(|(topic, _)| topic.clone()));
+    if topics.is_empty() {
+        return Err(CliError::Usage(format!("group {id} has no positions: name a --topic")));
     }
-
-    fn come_back(&mut self, fetcher: &mut Fetcher) -> Result<(), CliError> {
-        fetcher.reconnect()?;
-        self.coordinator = find_coordinator(&mut fetcher.cluster, &self.group)?;
-        self.is_lost = false;
-        Ok(())
+    let mut next = Vec::new();
+    for name in topics {
+        let topic = cluster.topic(&name, Missing::Refuse)?;
+        let positions = to.positions(cluster, &topic, &place::partitions(&topic, args.partition)?)?;
+        to.check_reached(&positions)?;
+        next.extend(positions.into_iter().map(|(index, offset)| ((name.clone(), index), offset)));
     }
-
-    fn consume(
-        &mut self,
-        fetcher: &mut Fetcher,
-        from: Place,
-        exit: bool,
-        patience: &mut Patience,
-    ) -> Result<(), CliError> {
-        loop {
-            let assigned = self.join(fetcher)?;
-            fetcher.positions = self.positions(fetcher, &assigned, from)?;
-            let ends = if exit { Some(offsets(&mut fetcher.cluster, &fetcher.topic, LATEST)?) } else { None };
-            let mut beat = Instant::now();
-            loop {
-                if fetcher.positions.is_empty() {
-                    std::thread::sleep(COORDINATOR_PAUSE);
-                } else {
-                    fetcher.round()?;
-                }
-                let refused = self.commit(&fetcher.positions)?;
-                let is_committed = refused.is_none();
-                let is_over =
-                    fetcher.printer.is_done() || ends.as_ref().is_some_and(|ends| fetcher.reached(ends));
-                match refused {
-                    None if is_over => return Ok(()),
-                    None => patience.over(),
-                    Some(error) => patience.wait(error)?,
-                }
-                interrupt::check()?;
-                if !is_committed || beat.elapsed() >= HEARTBEAT_EVERY {
-                    beat = Instant::now();
-                    if self.heartbeat()? == Membership::Rebalance {
-                        break;
-                    }
-                }
-            }
-        }
+    let rows = next.iter().map(|(partition, offset)| {
+        let position = before.get(partition);
+        let change = position.map(|position| offset - position);
+        json!({ "topic": &*partition.0, "partition": partition.1, "position": position, "new_position": offset, "change": change })
+    });
+    output::list(rows.collect(), &["topic", "partition", "position", "new_position", "change"])?;
+    if members > 0 {
+        return Err(CliError::Unwell(format!(
+            "group {id} has {}: stop its consumers first",
+            counted(members, "member")
+        )));
     }
-
-    /// Becomes a member; the partitions that come with it.
-    fn join(&mut self, fetcher: &Fetcher) -> Result<Vec<i32>, CliError> {
-        let reason =
-            format!("joining group {}, which waits some seconds for its other members", &*self.group);
-        for _ in 0..JOINS_MAX {
-            let response = self.coordinator.call_at_length(&self.join_request(), &reason)?;
-            match ErrorCode::from_code(response.error_code) {
-                Some(ErrorCode::None) => {}
-                Some(ErrorCode::MemberIdRequired) => {
-                    self.id = response.member_id.detached();
-                    continue;
-                }
-                Some(ErrorCode::UnknownMemberId) => {
-                    self.id = Str::default();
-                    continue;
-                }
-                Some(ErrorCode::RebalanceInProgress) => {
-                    interrupt::check()?;
-                    std::thread::sleep(COORDINATOR_PAUSE);
-                    continue;
-                }
-                _ => {
-                    let what = || format!("joining group {}", &*self.group);
-                    CliError::check(what, response.error_code, None)?;
-                }
-            }
-            self.id = response.member_id.detached();
-            self.generation = response.generation_id;
-            if let Some(assigned) = self.sync(&response, fetcher)? {
-                return Ok(assigned);
-            }
-        }
-        Err(CliError::Protocol(format!("group {} finds no rest", &*self.group)))
+    let what = format!("{} of group {id}", counted(next.len(), "position"));
+    if !output::is_meant(args.consent, &format!("Move {what}?"))? {
+        return Ok(());
     }
+    next.chunks(POSITIONS_A_REQUEST).try_for_each(|some| persistently(|| commit(cluster, id, some)))?;
+    output::done(&format!("moved {what}"))
+}
 
-    fn join_request(&self) -> JoinGroupRequest {
-        let protocol = JoinGroupRequestProtocol {
-            name: Str::from(ASSIGNOR),
-            metadata: assignment::subscription(&self.topic),
-        };
-        JoinGroupRequest {
-            group_id: self.group.clone(),
-            session_timeout_ms: SESSION_TIMEOUT_MS,
-            rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
-            member_id: self.id.clone(),
-            protocol_type: Str::from(PROTOCOL_TYPE),
-            protocols: vec![protocol],
+/// As nobody who is a member, which a group that has any refuses.
+fn commit(cluster: &mut Cluster, id: &str, positions: &[((Str, i32), i64)]) -> Result<(), CliError> {
+    let partition = |((_, index), offset): &((Str, i32), i64)| OffsetCommitRequestPartition {
+        partition_index: *index,
+        committed_offset: *offset,
+        ..Default::default()
+    };
+    let topics =
+        positions.chunk_by(|((one, _), _), ((next, _), _)| one == next).map(|all| OffsetCommitRequestTopic {
+            name: all[0].0.0.clone(),
+            partitions: all.iter().map(partition).collect(),
             ..Default::default()
-        }
-    }
-
-    /// Gives or gets the assignment; `None` when the group is already dividing its work anew.
-    fn sync(&mut self, joined: &JoinGroupResponse, fetcher: &Fetcher) -> Result<Option<Vec<i32>>, CliError> {
-        let mut assignments = Vec::new();
-        if joined.leader == joined.member_id {
-            let mut members = Vec::new();
-            for member in &joined.members {
-                if assignment::topics(member.metadata.clone())?.contains(&self.topic) {
-                    members.push(member.member_id.to_string());
-                }
-            }
-            for (member, partitions) in assignment::range(fetcher.topic.partitions.len() as i32, members) {
-                assignments.push(SyncGroupRequestAssignment {
-                    member_id: Str::from(member),
-                    assignment: assignment::assignment(&self.topic, &partitions),
-                });
-            }
-        }
-        let request = SyncGroupRequest {
-            group_id: self.group.clone(),
-            generation_id: self.generation,
-            member_id: self.id.clone(),
-            protocol_type: Some(Str::from(PROTOCOL_TYPE)),
-            protocol_name: Some(Str::from(ASSIGNOR)),
-            assignments,
-            ..Default::default()
-        };
-        let response = self.coordinator.call(&request)?;
-        match self.membership(response.error_code)? {
-            Membership::Kept => Ok(Some(assignment::partitions(response.assignment, &self.topic)?)),
-            Membership::Rebalance => Ok(None),
-        }
-    }
-
-    /// Where the group is, or this member if it has printed more; where neither has been yet, where the command line says.
-    fn positions(
-        &mut self,
-        fetcher: &mut Fetcher,
-        assigned: &[i32],
-        from: Place,
-    ) -> Result<BTreeMap<i32, i64>, CliError> {
-        let mut positions = from.positions(&mut fetcher.cluster, &fetcher.topic, assigned)?;
-        let name = Str::from(self.topic.as_str());
-        let mut request = OffsetFetchRequest::default();
-        if self.coordinator.version::<OffsetFetchRequest>(VERSION_WITH_NAMES)? >= 8 {
-            let topic =
-                OffsetFetchRequestTopics { name, partition_indexes: assigned.to_vec(), ..Default::default() };
-            let group = OffsetFetchRequestGroup {
-                group_id: self.group.clone(),
-                topics: Some(vec![topic]),
-                ..Default::default()
+        });
+    let request = OffsetCommitRequest { group_id: id.into(), topics: topics.collect(), ..Default::default() };
+    for topic in coordinator(cluster, id)?.call_at_most(&request, VERSION_WITH_NAMES)?.topics {
+        for each in topic.partitions {
+            let what = || {
+                format!("not all positions are moved: partition {} of {}", each.partition_index, topic.name)
             };
-            request.groups = vec![group];
-        } else {
-            request.group_id = self.group.clone();
-            request.topics =
-                Some(vec![OffsetFetchRequestTopic { name, partition_indexes: assigned.to_vec() }]);
+            CliError::check(what, each.error_code, None)?;
         }
-        let response = self.coordinator.call_at_most(&request, VERSION_WITH_NAMES)?;
-        let what = || format!("the offsets of group {}", &*self.group);
-        let new = response.groups.iter().flat_map(|group| &group.topics);
-        let new = new
-            .flat_map(|topic| &topic.partitions)
-            .map(|p| (p.partition_index, p.committed_offset, p.error_code));
-        let old = response.topics.iter().flat_map(|topic| &topic.partitions);
-        let old = old.map(|p| (p.partition_index, p.committed_offset, p.error_code));
-        let top = response.groups.first().map_or(response.error_code, |group| group.error_code);
-        CliError::check(what, top, None)?;
-        let mut known: BTreeMap<_, _> = assigned.iter().map(|partition| (*partition, None)).collect();
-        for (partition, offset, code) in new.chain(old) {
-            CliError::check(what, code, None)?;
-            if offset >= 0 {
-                known.insert(partition, Some(offset));
+    }
+    Ok(())
+}
+
+fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    persistently(|| {
+        let answer =
+            coordinator(cluster, id)?.call(&DeleteGroupsRequest { groups_names: vec![id.into()] })?;
+        let code = CliError::one(answer.results)?.error_code;
+        let why =
+            (code == ErrorCode::NonEmptyGroup.code()).then_some("it has members; stop its consumers first");
+        CliError::check(|| format!("group {id} is not deleted"), code, why)
+    })?;
+    output::done(&format!("deleted group {id}"))
+}
+
+fn none(id: &str) -> CliError {
+    CliError::Unwell(format!("there is no group {id}; see `corelane group list`"))
+}
+
+fn coordinator<'a>(cluster: &'a mut Cluster, id: &str) -> Result<&'a mut Connection, CliError> {
+    let broker = cluster.coordinator(Coordinated::Group, id)?;
+    cluster.node(broker)
+}
+
+fn find(cluster: &mut Cluster, id: &str) -> Result<Option<Group>, CliError> {
+    persistently(|| Ok(ask(coordinator(cluster, id)?, &[id.into()])?.pop()))
+}
+
+/// Those of these groups that there are, and that this user may see.
+fn ask(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Group>, CliError> {
+    let is_there = |id: &Str, code| match ErrorCode::from_code(code) {
+        Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion) => Ok(false),
+        Some(ErrorCode::GroupAuthorizationFailed | ErrorCode::TopicAuthorizationFailed) => {
+            note(&format!("this user may not describe group {}, or one of its topics", output::harmless(id)));
+            Ok(false)
+        }
+        _ => CliError::check(|| format!("group {}", output::harmless(id)), code, None).map(|()| true),
+    };
+    let (mut groups, mut others) = (Vec::new(), Vec::new());
+    for each in
+        coordinator.call(&DescribeGroupsRequest { groups: ids.to_vec(), ..Default::default() })?.groups
+    {
+        if is_there(&each.group_id, each.error_code)? && *each.group_state != *"Dead" {
+            groups.push(Group::classic(each));
+        } else if each.error_code != ErrorCode::GroupAuthorizationFailed.code() && !each.group_id.is_empty() {
+            others.push(each.group_id);
+        }
+    }
+    if !others.is_empty() && coordinator.knows::<ConsumerGroupDescribeRequest>() {
+        for each in coordinator
+            .call(&ConsumerGroupDescribeRequest { group_ids: others, ..Default::default() })?
+            .groups
+        {
+            groups.extend(is_there(&each.group_id, each.error_code)?.then(|| Group::consumer(each)));
+        }
+    }
+    if groups.is_empty() {
+        return Ok(groups);
+    }
+    if coordinator.version::<OffsetFetchRequest>(VERSION_WITH_NAMES)? < VERSION_WITH_GROUPS {
+        return Err(CliError::Unwell("groups of a Kafka before 3.0 cannot be shown".to_owned()));
+    }
+    let asked = groups.iter().map(|group| OffsetFetchRequestGroup {
+        group_id: group.id.clone(),
+        topics: None,
+        ..Default::default()
+    });
+    let request = OffsetFetchRequest { groups: asked.collect(), ..Default::default() };
+    for told in coordinator.call_at_most(&request, VERSION_WITH_NAMES)?.groups {
+        is_there(&told.group_id, told.error_code)?;
+        let Some(group) = groups.iter_mut().find(|group| group.id == told.group_id) else { continue };
+        for topic in told.topics {
+            let known = topic.partitions.iter().filter(|each| each.committed_offset >= 0);
+            group.positions.extend(
+                known.map(|each| ((topic.name.clone(), each.partition_index), each.committed_offset)),
+            );
+        }
+    }
+    Ok(groups)
+}
+
+fn bounds(cluster: &mut Cluster, groups: &[Group]) -> Result<Bounds, CliError> {
+    let names = Vec::from_iter(groups.iter().flat_map(Group::topics).collect::<BTreeSet<_>>());
+    let mut topics = Vec::new();
+    for names in names.chunks(TOPICS_A_REQUEST) {
+        topics.extend(cluster.metadata(Some(names), Missing::Refuse)?.topics);
+    }
+    Ok(Bounds::of(cluster, &topics))
+}
+
+impl Group {
+    fn classic(told: DescribedGroup) -> Self {
+        let members = told.members.into_iter().map(|each| {
+            // Its leader says what it likes.
+            let given =
+                consumer_protocol::decode::<Assignment>(each.member_assignment, ASSIGNMENT_BYTES_MAX).ok();
+            let given = given.filter(|_| *told.protocol_type == *"consumer").unwrap_or_default().topics;
+            Member {
+                id: each.member_id,
+                instance_id: each.group_instance_id,
+                client_id: each.client_id,
+                host: each.client_host,
+                partitions: given
+                    .iter()
+                    .flat_map(|of| of.partitions.iter().map(|index| (of.topic.clone(), *index)))
+                    .collect(),
             }
+        });
+        Self {
+            id: told.group_id,
+            protocol: "classic",
+            state: told.group_state,
+            members: members.collect(),
+            positions: Offsets::new(),
         }
-        for (partition, committed) in &known {
-            let own = fetcher.positions.get(partition).copied();
-            let printed = own.filter(|_| self.known.get(partition) == Some(committed));
-            positions.extend(printed.or(*committed).map(|offset| (*partition, offset)));
-        }
-        self.known = known;
-        Ok(positions)
     }
 
-    /// Commits what has moved. A refusal that passes is given back: the same is to be tried again.
-    fn commit(&mut self, positions: &BTreeMap<i32, i64>) -> Result<Option<CliError>, CliError> {
-        let is_known = |(partition, offset): (&i32, &i64)| self.known.get(partition) == Some(&Some(*offset));
-        if positions.iter().all(is_known) {
-            return Ok(None);
-        }
-        let partition = |(partition, offset): (&i32, &i64)| OffsetCommitRequestPartition {
-            partition_index: *partition,
-            committed_offset: *offset,
-            committed_metadata: Some(Str::default()),
-            ..Default::default()
-        };
-        let topic = OffsetCommitRequestTopic {
-            name: Str::from(self.topic.as_str()),
-            partitions: positions.iter().map(partition).collect(),
-            ..Default::default()
-        };
-        let request = OffsetCommitRequest {
-            group_id: self.group.clone(),
-            generation_id_or_member_epoch: self.generation,
-            member_id: self.id.clone(),
-            topics: vec![topic],
-            ..Default::default()
-        };
-        let response = self.coordinator.call_at_most(&request, VERSION_WITH_NAMES)?;
-        let mut refused = None;
-        for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let (index, code) = (partition.partition_index, partition.error_code);
-            match self.membership(code) {
-                Ok(Membership::Kept) => {
-                    self.known.insert(index, positions.get(&index).copied());
-                }
-                // If another member gets the partition now, it prints these records again.
-                Ok(Membership::Rebalance) => {
-                    refused = CliError::check(|| format!("group {}", &*self.group), code, None).err();
-                }
-                Err(error) if error.passes() => refused = Some(error),
-                Err(error) => return Err(error),
+    fn consumer(told: DescribedConsumerGroup) -> Self {
+        let members = told.members.into_iter().map(|each| {
+            let given = each.assignment.topic_partitions;
+            Member {
+                id: each.member_id,
+                instance_id: each.instance_id,
+                client_id: each.client_id,
+                host: each.client_host,
+                partitions: given
+                    .iter()
+                    .flat_map(|of| of.partitions.iter().map(|index| (of.topic_name.clone(), *index)))
+                    .collect(),
             }
-        }
-        Ok(refused)
-    }
-
-    fn heartbeat(&mut self) -> Result<Membership, CliError> {
-        let request = HeartbeatRequest {
-            group_id: self.group.clone(),
-            generation_id: self.generation,
-            member_id: self.id.clone(),
-            ..Default::default()
-        };
-        let response = self.coordinator.call(&request)?;
-        self.membership(response.error_code)
-    }
-
-    fn membership(&mut self, code: i16) -> Result<Membership, CliError> {
-        match ErrorCode::from_code(code) {
-            Some(ErrorCode::None) => Ok(Membership::Kept),
-            Some(ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration) => Ok(Membership::Rebalance),
-            Some(ErrorCode::UnknownMemberId) => {
-                self.id = Str::default();
-                Ok(Membership::Rebalance)
-            }
-            _ => {
-                CliError::check(|| format!("group {}", &*self.group), code, None)?;
-                Ok(Membership::Kept)
-            }
+        });
+        Self {
+            id: told.group_id,
+            protocol: "consumer",
+            state: told.group_state,
+            members: members.collect(),
+            positions: Offsets::new(),
         }
     }
 
-    /// Commits what is printed and leaves the group: a member that does not holds its partitions until its session ends. On a
-    /// connection of its own, since the other one may still wait for the answer to something else.
-    fn say_goodbye(&mut self, printed: &BTreeMap<i32, i64>) {
-        if self.id.is_empty() {
-            return;
-        }
-        if let Ok(coordinator) = Connection::open(self.coordinator.address()) {
-            self.coordinator = coordinator;
-            // Nobody is left to hear of a failure, and the session's end has the same effect.
-            let _ = self.commit(printed);
-            let _ = self.leave();
-        }
+    /// Those in which it has a position or a member.
+    fn partitions(&self) -> BTreeMap<&(Str, i32), Option<&Member>> {
+        let mut all: BTreeMap<_, _> = self.positions.keys().map(|partition| (partition, None)).collect();
+        all.extend(
+            self.members
+                .iter()
+                .flat_map(|member| member.partitions.iter().map(move |each| (each, Some(member)))),
+        );
+        all
     }
 
-    fn leave(&mut self) -> Result<(), CliError> {
-        let mut request = LeaveGroupRequest { group_id: self.group.clone(), ..Default::default() };
-        if self.coordinator.version::<LeaveGroupRequest>(i16::MAX)? >= 3 {
-            request.members = vec![MemberIdentity { member_id: self.id.clone(), ..Default::default() }];
-        } else {
-            request.member_id = self.id.clone();
-        }
-        self.coordinator.call(&request).map(|_| ())
+    fn topics(&self) -> BTreeSet<&str> {
+        self.partitions().into_keys().map(|(topic, _)| topic.as_str()).collect()
+    }
+
+    fn summary(&self, bounds: &Bounds) -> Value {
+        let lag: Option<i64> =
+            self.positions.iter().map(|(partition, at)| bounds.behind(partition, *at)).sum();
+        json!({
+            "group": &*self.id,
+            "state": &*self.state,
+            "protocol": self.protocol,
+            "members": self.members.len(),
+            "lag": lag.filter(|_| !self.positions.is_empty()),
+            "topics": self.topics(),
+        })
     }
 }

@@ -10,7 +10,7 @@ use crate::args::HealthArgs;
 /// How long one step may take: connecting, sending, and each wait for bytes.
 const STEP_WITHIN: Duration = Duration::from_secs(5);
 /// The most of an answer that is read.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
 /// Runs the command.
 pub(super) fn run(args: &HealthArgs) -> Result<(), CliError> {
@@ -28,7 +28,7 @@ pub(super) fn run(args: &HealthArgs) -> Result<(), CliError> {
     match answer.map(|answer| read(&answer))? {
         Some((200, said)) => {
             let remark = said.strip_prefix("ok; ").map_or_else(String::new, |remark| format!("; {remark}"));
-            writeln!(io::stdout(), "{fine}{remark}").map_err(CliError::from)
+            super::output::done(&format!("{fine}{remark}"))
         }
         Some((503, complaints)) => Err(CliError::Unwell(complaints)),
         _ => Err(CliError::Unwell(format!(
@@ -38,7 +38,7 @@ pub(super) fn run(args: &HealthArgs) -> Result<(), CliError> {
 }
 
 /// All of an answer, with its headers. Whoever serves at every address, which is that of an empty host, serves here.
-fn ask(address: &str, path: &str) -> io::Result<String> {
+pub(super) fn ask(address: &str, path: &str) -> io::Result<String> {
     let address = if address.starts_with(':') { format!("localhost{address}") } else { address.to_owned() };
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     for each in address.to_socket_addrs()? {

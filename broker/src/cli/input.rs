@@ -1,4 +1,4 @@
-//! Standard input for `corelane produce`, line by line.
+//! Standard input or a file for `corelane produce`, line by line.
 //!
 //! It is read on a thread of its own: so a wait for the next line ends when the command is asked to end, and what was sent by
 //! then can be told.
@@ -22,10 +22,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Lines of standard input.
 pub(super) struct Lines<R: Read>(BufReader<R>);
 
-impl Lines<Stdin> {
+impl Lines<ReadAhead> {
     /// Begins to read.
-    pub(super) fn of_stdin() -> Self {
-        Self(BufReader::with_capacity(PIECE_BYTES, Stdin::begin()))
+    pub(super) fn of(source: impl Read + Send + 'static) -> Self {
+        Self(BufReader::with_capacity(PIECE_BYTES, ReadAhead::begin(source)))
     }
 }
 
@@ -53,7 +53,7 @@ impl<R: Read> Lines<R> {
         let mut rest = Vec::new();
         self.0.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_to_end(&mut rest)?;
         if rest.len() > LINE_BYTES_MAX {
-            return Err(CliError::Usage(format!("standard input is longer than {LINE_BYTES_MAX} bytes")));
+            return Err(CliError::Usage(format!("the input is longer than {LINE_BYTES_MAX} bytes")));
         }
         interrupt::check()?;
         Ok(rest)
@@ -66,20 +66,20 @@ impl<R: Read> Lines<R> {
 }
 
 /// What the reading thread hands over.
-pub(super) struct Stdin {
+pub(super) struct ReadAhead {
     pieces: Receiver<io::Result<Vec<u8>>>,
     piece: Vec<u8>,
     /// Bytes of it that are taken.
     taken: usize,
 }
 
-impl Stdin {
-    fn begin() -> Self {
+impl ReadAhead {
+    fn begin(mut source: impl Read + Send + 'static) -> Self {
         let (sender, pieces) = sync_channel(PIECES_MAX);
         thread::spawn(move || {
             loop {
                 let mut piece = vec![0; PIECE_BYTES];
-                let read = io::stdin().read(&mut piece).map(|length| {
+                let read = source.read(&mut piece).map(|length| {
                     piece.truncate(length);
                     piece
                 });
@@ -93,7 +93,7 @@ impl Stdin {
     }
 }
 
-impl Read for Stdin {
+impl Read for ReadAhead {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.taken == self.piece.len() {
             if interrupt::is_asked() {

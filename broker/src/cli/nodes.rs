@@ -1,6 +1,5 @@
 //! `corelane cluster`: what is asked of several nodes.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use wire::kafka::add_raft_voter::AddRaftVoterRequest;
@@ -11,7 +10,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::connection::Connection;
 use super::error::CliError;
 use super::seen::Seen;
-use super::{balance, interrupt, note, retire};
+use super::{access, balance, interrupt, note, output, progress, retire};
 use crate::args::ClusterCommand;
 use crate::metadata::version;
 
@@ -22,50 +21,49 @@ const ALL_IS_WELL: &str = "all nodes are up, and all replicas in sync";
 
 /// Runs the command.
 pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
-    let mut out = std::io::stdout().lock();
+    let server = access::server();
     let said = match command {
-        ClusterCommand::Status(server) => {
-            let seen = Seen::at(&server.server)?;
-            seen.print(&mut out)?;
-            seen.lacks().map_or(Ok(ALL_IS_WELL.to_owned()), |lacks| Err(CliError::Unwell(lacks)))?
+        ClusterCommand::Status => {
+            let seen = Seen::at(server)?;
+            let (mut text, lacks) = (Vec::new(), seen.lacks());
+            seen.print(&mut text)?;
+            let verdict = if lacks.is_none() { format!("{ALL_IS_WELL}\n") } else { String::new() };
+            output::print(&seen.json(), |_| String::from_utf8_lossy(&text).into_owned() + &verdict)?;
+            return lacks.map_or(Ok(()), |lacks| Err(CliError::Unwell(lacks)));
         }
-        ClusterCommand::MayStop { node, server } => {
-            let seen = Seen::at(&server.server)?;
+        ClusterCommand::MayStop { node } => {
+            let seen = Seen::at(server)?;
             seen.check_node(*node)?;
             if let Some(why) = seen.against_stopping(*node) {
                 return Err(CliError::Unwell(format!("node {node} may not stop: {why}")));
             }
             format!("node {node} may stop")
         }
-        ClusterCommand::Wait { timeout_seconds, server } => {
-            wait(&server.server, *timeout_seconds, |seen| seen.lacks().or_else(|| seen.under_way()))?;
+        ClusterCommand::Wait { timeout_seconds } => {
+            wait(server, *timeout_seconds, |seen| seen.lacks().or_else(|| seen.under_way()))?;
             ALL_IS_WELL.to_owned()
         }
-        ClusterCommand::Balance { dry_run, replicas, server } => {
-            let moves = balance::begin(&server.server, (*replicas, *dry_run), &mut out)?;
+        ClusterCommand::Balance { dry_run, replicas } => {
+            let moves = balance::begin(server, (*replicas, *dry_run))?;
             if *dry_run {
-                return Ok(writeln!(out, "{moves} would change")?);
+                return output::done(&format!("{moves} would change"));
             }
-            wait(&server.server, u64::MAX, Seen::under_way)?;
-            balance::elect(&server.server)?;
+            wait(server, u64::MAX, Seen::under_way)?;
+            balance::elect(server)?;
             format!("{moves} changed; the cluster is balanced, and its preferred replicas lead")
         }
-        ClusterCommand::Remove { node, cancel: true, server } => retire::keep(&server.server, *node)?,
-        ClusterCommand::Remove { node, server, .. } => {
-            let other = retire::remove(&server.server, *node)?;
+        ClusterCommand::Remove { node, cancel: true } => retire::keep(server, *node)?,
+        ClusterCommand::Remove { node, .. } => {
+            let other = retire::remove(server, *node)?;
             wait(&other, u64::MAX, |seen| seen.removal(*node))?;
             format!("node {node} is removed: take it off the lists of the others before their next start")
         }
-        ClusterCommand::Replace { node, lose_them, server } => {
-            retire::replace(&server.server, *node, *lose_them)?
-        }
-        ClusterCommand::Upgrade(server) => upgrade(&server.server)?,
-        ClusterCommand::Vote { node, stop, server } => vote(&server.server, *node, *stop)?,
-        ClusterCommand::Recover { data, lost, others, yes } => {
-            retire::recover(data, (lost, others, *yes), &mut out)?
-        }
+        ClusterCommand::Replace { node, lose_them } => retire::replace(server, *node, *lose_them)?,
+        ClusterCommand::Upgrade => upgrade(server)?,
+        ClusterCommand::Vote { node, stop } => vote(server, *node, *stop)?,
+        ClusterCommand::Recover { data, lost, others, yes } => retire::recover(data, (lost, others, *yes))?,
     };
-    Ok(writeln!(out, "{said}")?)
+    output::done(&said)
 }
 
 fn upgrade(server: &str) -> Result<String, CliError> {
@@ -122,6 +120,7 @@ fn wait(server: &str, seconds: u64, lacks: impl Fn(&Seen) -> Option<String>) -> 
             Err(error @ CliError::Unreachable { .. }) if !is_late => error.to_string(),
             Err(error) => return Err(error),
         };
+        progress::say(lacks.clone());
         if told.elapsed() >= TOLD_EVERY {
             told = Instant::now();
             note(&format!("waiting: {lacks}"));

@@ -12,6 +12,20 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// What passes sooner is not worth a word.
 const REPORTED_AFTER: Duration = Duration::from_secs(1);
 
+/// For a coordinator to be elected, and to read its log.
+const COORDINATOR_WAIT: Duration = Duration::from_secs(30);
+
+/// Asks again for as long as a coordinator refuses for the moment.
+pub(super) fn persistently<T>(mut ask: impl FnMut() -> Result<T, CliError>) -> Result<T, CliError> {
+    let mut patience = Patience::new(Some(COORDINATOR_WAIT));
+    loop {
+        match ask() {
+            Err(error @ CliError::Refused { .. }) if error.passes() => patience.wait(error)?,
+            outcome => return outcome.inspect(|_| patience.over()),
+        }
+    }
+}
+
 /// How long something has not worked, and whether that was told.
 #[derive(Debug, Default)]
 pub(super) struct Patience {

@@ -1,4 +1,4 @@
-//! Where `corelane consume` begins: `--from`.
+//! A place in each partition of a topic: where `consume` begins, a group goes on, or a trim ends.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::kafka::metadata::MetadataResponseTopic;
 
 use super::cluster::Cluster;
-use super::consume::{EARLIEST, LATEST, offsets};
 use super::error::CliError;
+use super::offsets::{EARLIEST, LATEST, offsets};
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -27,17 +27,20 @@ pub(super) enum Place {
 }
 
 impl Place {
-    /// Reads `--from`.
+    /// Reads `--from`, `--to` or `--before`.
     pub(super) fn parse(text: &str) -> Result<Self, CliError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let today = now.as_secs() as i64 / DAY_SECONDS;
         match (text, text.parse::<i64>()) {
-            ("beginning", _) => Ok(Self::Beginning),
-            ("end", _) => Ok(Self::End),
+            ("today", _) => Ok(Self::Time(today * DAY_SECONDS * 1000)),
+            ("yesterday", _) => Ok(Self::Time((today - 1) * DAY_SECONDS * 1000)),
+            ("beginning" | "earliest", _) => Ok(Self::Beginning),
+            ("end" | "latest", _) => Ok(Self::End),
             (_, Ok(offset)) if offset < 0 => Ok(Self::Last(offset.saturating_neg())),
             (_, Ok(offset)) => Ok(Self::Offset(offset)),
             _ => ago(text, now).or_else(|| moment(text)).map(Self::Time).ok_or_else(|| {
                 CliError::Usage(format!(
-                    "--from {text}: beginning, end, an offset, -N for the last N, or a time such as 2h (ago), 2026-01-31 or \
+                    "{text} is no place: say beginning, end, an offset, -N for the last N, or a time such as 2h (ago), yesterday, 2026-01-31 or \
                      2026-01-31T08:30 (UTC)"
                 ))
             }),
@@ -73,6 +76,16 @@ impl Place {
         Ok(partitions.iter().map(position).collect())
     }
 
+    /// For who changes something by it: an offset beyond the end is a slip, and not the end.
+    pub(super) fn check_reached(self, positions: &BTreeMap<i32, i64>) -> Result<(), CliError> {
+        let Self::Offset(wanted) = self else { return Ok(()) };
+        positions.iter().find(|(_, at)| **at < wanted).map_or(Ok(()), |(index, end)| {
+            Err(CliError::Usage(format!(
+                "partition {index} ends at {end}, before {wanted}: name a --partition, or say end"
+            )))
+        })
+    }
+
     /// What whoever named an offset should hear when there is no such record.
     pub(super) fn remarks(self, positions: &BTreeMap<i32, i64>) -> Vec<String> {
         let Self::Offset(wanted) = self else { return Vec::new() };
@@ -97,6 +110,24 @@ impl Place {
     }
 }
 
+/// All partitions of a topic, or the one of `--partition`.
+pub(super) fn partitions(topic: &MetadataResponseTopic, only: Option<i32>) -> Result<Vec<i32>, CliError> {
+    let all: Vec<_> = topic.partitions.iter().map(|each| each.partition_index).collect();
+    match only {
+        None => Ok(all),
+        Some(only) if all.contains(&only) => Ok(vec![only]),
+        Some(only) => {
+            let (name, last) = (topic.name.as_deref().unwrap_or_default(), all.len() - 1);
+            Err(CliError::Usage(format!("--partition {only}: {name} has partitions 0 to {last}")))
+        }
+    }
+}
+
+/// Milliseconds since 1970.
+pub(super) fn now_ms() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+}
+
 /// `90s`, `30m`, `2h` or `3d` before now.
 fn ago(text: &str, now: Duration) -> Option<i64> {
     let unit = match text.chars().next_back()? {
@@ -107,7 +138,7 @@ fn ago(text: &str, now: Duration) -> Option<i64> {
         _ => return None,
     };
     let seconds = text[..text.len() - 1].parse::<u32>().ok()?;
-    Some((now.as_millis() as i64).saturating_sub(i64::from(seconds) * unit * 1000))
+    Some((now.as_millis() as i64).saturating_sub(i64::from(seconds) * unit * 1000).max(0))
 }
 
 /// `2026-01-31`, or with a time behind `T`: `08:30` or `08:30:15`. In UTC, with or without `Z`.

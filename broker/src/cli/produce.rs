@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use wire::kafka::Str;
@@ -21,11 +20,12 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 
 use super::cluster::{Cluster, Missing};
 use super::error::{CliError, is_retriable};
-use super::input::Lines;
+use super::input::{Lines, ReadAhead};
 use super::partitioner::partition_of;
 use super::patience::{Patience, RETRY_TIME};
+use super::place::{now_ms, partitions};
 use super::topic::counted;
-use super::{interrupt, note};
+use super::{interrupt, json_record, note, output, progress};
 use crate::args::{Acks, ProduceArgs};
 
 /// Bytes of a batch at which it is sent. Below what brokers allow by default.
@@ -44,9 +44,12 @@ pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {
     if args.key_separator.as_deref() == Some("") {
         return Err(CliError::Usage("--key-separator: it cannot be empty".to_owned()));
     }
-    let headers = args.headers.iter().map(|text| header(text)).collect::<Result<_, _>>()?;
+    let headers = args.headers.iter().map(|text| header(text)).collect::<Result<Vec<_>, _>>()?;
+    for file in &args.files {
+        file.metadata().map_err(CliError::of_file(file))?;
+    }
     interrupt::notice()?;
-    let mut cluster = Cluster::connect(&args.server.server)?;
+    let mut cluster = Cluster::named()?;
     let topic = cluster.topic(&args.topic, Missing::Create)?;
     let numbering = match args.acks {
         Acks::All => Numbering::begin(&mut cluster)?,
@@ -54,7 +57,7 @@ pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {
     };
     let mut producer = Producer {
         args,
-        headers,
+        headers: &headers,
         codec,
         cluster,
         topic,
@@ -63,10 +66,15 @@ pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {
         rotation: 0,
         count: Count::default(),
     };
-    producer.check_partition()?;
+    partitions(&producer.topic, args.partition)?;
     let outcome = producer.send_input();
     let count = &producer.count;
-    if outcome.is_ok() || count.sent + count.unanswered > 0 {
+    progress::end();
+    if output::is_json() {
+        let told =
+            serde_json::json!({ "topic": args.topic, "sent": count.sent, "unanswered": count.unanswered });
+        output::print(&told, |_| String::new())?;
+    } else if outcome.is_ok() || count.sent + count.unanswered > 0 {
         // On standard error, so that a script that reads standard output sees nothing.
         let _ = writeln!(std::io::stderr(), "{}", count.text(&args.topic));
     }
@@ -151,7 +159,7 @@ impl Numbering {
 struct Producer<'a> {
     args: &'a ProduceArgs,
     /// Of every record.
-    headers: Vec<(&'a str, Option<&'a [u8]>)>,
+    headers: &'a [(&'a str, Option<&'a [u8]>)],
     codec: Codec,
     cluster: Cluster,
     topic: MetadataResponseTopic,
@@ -166,17 +174,33 @@ struct Producer<'a> {
 
 impl Producer<'_> {
     fn send_input(&mut self) -> Result<(), CliError> {
-        let mut lines = Lines::of_stdin();
+        let files = &self.args.files;
+        if !files.is_empty() || !std::io::stdin().is_terminal() {
+            progress::begin();
+            progress::say("waiting for input".to_owned());
+        } else if !self.args.whole {
+            note("type records, one a line; Ctrl-D ends");
+        }
+        if files.is_empty() {
+            return self.send_lines(Lines::of(std::io::stdin()));
+        }
+        files.iter().try_for_each(|file| {
+            self.send_lines(Lines::of(std::fs::File::open(file).map_err(CliError::of_file(file))?))
+        })
+    }
+
+    fn send_lines(&mut self, mut lines: Lines<ReadAhead>) -> Result<(), CliError> {
         if self.args.whole {
-            let whole = lines.rest()?;
-            self.add(None, Some(&whole))?;
+            self.add_line(&lines.rest()?)?;
         } else {
-            if std::io::stdin().is_terminal() {
-                note("type records, one a line; Ctrl-D ends");
-            }
-            let mut line = Vec::new();
+            let (mut line, mut number) = (Vec::new(), 0_u64);
             while lines.next(&mut line)? {
-                self.add_line(&line)?;
+                number += 1;
+                if self.args.json_lines {
+                    self.add_json(&line, number)?;
+                } else {
+                    self.add_line(&line)?;
+                }
                 if !lines.has_line() {
                     self.send_all()?;
                 }
@@ -186,23 +210,10 @@ impl Producer<'_> {
         interrupt::check()
     }
 
-    fn check_partition(&self) -> Result<(), CliError> {
-        let count = self.topic.partitions.len();
-        match self.args.partition {
-            Some(partition) if usize::try_from(partition).map_or(true, |partition| partition >= count) => {
-                let last = count - 1;
-                Err(CliError::Usage(format!(
-                    "--partition {partition}: {} has partitions 0 to {last}",
-                    self.args.topic
-                )))
-            }
-            _ => Ok(()),
-        }
-    }
-
     fn add_line(&mut self, line: &[u8]) -> Result<(), CliError> {
         let Some(separator) = self.args.key_separator.as_deref() else {
-            return self.add(None, Some(line));
+            let is_tombstone = self.args.tombstones && line.is_empty();
+            return self.add(self.args.key.as_deref().map(str::as_bytes), (!is_tombstone).then_some(line));
         };
         let Some((key, value)) = split(line, separator.as_bytes()) else {
             if self.count.without_key == 0 {
@@ -219,14 +230,33 @@ impl Producer<'_> {
         self.add(Some(key), (!is_tombstone).then_some(value))
     }
 
+    /// A wrong line ends the command, with all before it sent.
+    fn add_json(&mut self, line: &[u8], number: u64) -> Result<(), CliError> {
+        let line = match json_record::read(line) {
+            Ok(line) => line,
+            Err(_) if line.trim_ascii().is_empty() => return Ok(()),
+            Err(why) => return self.send_all().and(Err(CliError::Usage(format!("line {number}: {why}")))),
+        };
+        let own = line.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
+        let headers: Vec<_> = own.chain(self.headers.iter().copied()).collect();
+        let timestamp = line.timestamp.unwrap_or_else(now_ms);
+        self.push(&NewRecord {
+            timestamp,
+            key: line.key.as_deref(),
+            value: line.value.as_deref(),
+            headers: &headers,
+        })
+    }
+
     fn add(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), CliError> {
+        self.push(&NewRecord { timestamp: now_ms(), key, value, headers: self.headers })
+    }
+
+    fn push(&mut self, record: &NewRecord<'_>) -> Result<(), CliError> {
         let count = self.topic.partitions.len();
-        let partition = self
-            .args
-            .partition
-            .unwrap_or_else(|| key.map_or(self.rotation % count, |key| partition_of(key, count)) as i32);
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let timestamp = since_epoch.as_millis() as i64;
+        let partition = self.args.partition.unwrap_or_else(|| {
+            record.key.map_or(self.rotation % count, |key| partition_of(key, count)) as i32
+        });
         let batch = self.open.entry(partition).or_insert_with(|| {
             let batch = BatchBuilder::new(self.codec);
             match &self.numbering {
@@ -234,7 +264,7 @@ impl Producer<'_> {
                 None => batch,
             }
         });
-        batch.push(&NewRecord { timestamp, key, value, headers: &self.headers });
+        batch.push(record);
         if batch.size() >= BATCH_BYTES { self.send_all() } else { Ok(()) }
     }
 
@@ -247,6 +277,7 @@ impl Producer<'_> {
                 numbering.advance(partition, count);
             }
             self.count.sent += count;
+            progress::say(self.count.text(&self.args.topic));
             self.rotation = self.rotation.wrapping_add(1);
         }
         Ok(())

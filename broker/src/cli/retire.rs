@@ -1,12 +1,12 @@
 //! `corelane cluster remove`, `replace` and `recover`: nodes and disks that go.
 
-use std::io::Write;
 use std::path::Path;
 
 use wire::kafka::unregister_broker::{KEEP, REMOVE, REPLACE, REPLACE_AND_LOSE, UnregisterBrokerRequest};
 
 use super::connection::Connection;
 use super::error::CliError;
+use super::output;
 use super::seen::Seen;
 use super::topic::counted;
 use crate::control::recovery::{self, Recovery};
@@ -47,7 +47,6 @@ fn ask(server: &str, (node, retirement): (i32, i8), refused: &str) -> Result<See
 pub(super) fn recover(
     data: &Path,
     (lost, others, is_meant): (&[i32], &[String], bool),
-    out: &mut impl Write,
 ) -> Result<String, CliError> {
     if !data.join("metadata").is_dir() {
         return Err(CliError::Usage(format!(
@@ -75,26 +74,23 @@ pub(super) fn recover(
         let is_of_groups =
             |name: &&String| name.rsplit_once('-').is_some_and(|(topic, _)| topic == OFFSETS_TOPIC);
         let (of_groups, of_users): (Vec<_>, Vec<_>) = all.iter().partition(is_of_groups);
-        of_users.iter().try_for_each(|partition| writeln!(out, "{partition} {what}"))?;
+        of_users.iter().try_for_each(|partition| output::done(&format!("{partition} {what}")))?;
         if !of_groups.is_empty() {
-            writeln!(
-                out,
+            output::done(&format!(
                 "{OFFSETS_TOPIC}, the positions of groups, {what} in {}",
                 counted(of_groups.len(), "partition")
-            )?;
+            ))?;
         }
     }
     let loss = format!("{} may lack records, {} empty", counted(short.len(), "partition"), empty.len());
-    writeln!(
-        out,
+    output::done(&format!(
         "node {node} has metadata up to position {}:{}; of what has changed since, it knows nothing",
         last.term, last.index
-    )?;
+    ))?;
     if !is_meant {
         if !others.is_empty() {
-            writeln!(
-                out,
-                "other nodes are left: run this on each, then with --yes --others POSITION,... on the one with the highest"
+            output::done(
+                "other nodes are left: run this on each, then with --yes --others POSITION,... on the one with the highest",
             )?;
         }
         return Err(CliError::Unwell(format!(

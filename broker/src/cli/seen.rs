@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use wire::kafka::describe_log_dirs::DescribeLogDirsRequest;
 use wire::kafka::describe_quorum::{
@@ -291,17 +292,44 @@ impl Seen {
             .or_else(|| refusing().map(|those| format!("acks=all would be refused by {those}")))
     }
 
+    fn role(&self, id: i32) -> &'static str {
+        match (self.controller == Some(id), self.nodes[&id].is_voter) {
+            (true, _) => "controller",
+            (false, true) => "voter",
+            (false, false) => "observer",
+        }
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let nodes = self.nodes.iter().map(|(id, node)| {
+            json!({
+                "node": id,
+                "address": node.address,
+                "rack": node.rack,
+                "up": node.is_up,
+                "leaving": node.is_leaving,
+                "role": self.role(*id),
+                "leads": self.partitions.iter().filter(|each| each.leader == *id).count(),
+                "replicas": self.partitions.iter().filter(|each| each.replicas.contains(id)).count(),
+                "in_sync": self.partitions.iter().filter(|each| each.in_sync.contains(id)).count(),
+            })
+        });
+        let partitions = self.partitions.iter().map(|each| {
+            let leader = (each.leader >= 0).then_some(each.leader);
+            json!({ "topic": each.topic, "partition": each.index, "leader": leader, "replicas": each.replicas, "in_sync": each.in_sync })
+        });
+        let mut told = json!({ "cluster": self.id, "version": self.version, "problem": self.lacks(), "moving": self.moving });
+        (told["nodes"], told["partitions"]) = (nodes.collect(), partitions.collect());
+        told
+    }
+
     pub(super) fn print(&self, out: &mut impl Write) -> Result<(), CliError> {
         let version =
             if self.nodes.len() > 1 { format!(", version {}", self.version) } else { String::new() };
         writeln!(out, "cluster {}, {}{version}", self.id, counted(self.nodes.len(), "node"))?;
         let count = |so: &dyn Fn(&Copies) -> bool| self.partitions.iter().filter(|each| so(each)).count();
         for (id, node) in &self.nodes {
-            let role = match (self.controller == Some(*id), node.is_voter) {
-                (true, _) => "controller",
-                (false, true) => "voter",
-                (false, false) => "observer",
-            };
+            let role = self.role(*id);
             let (state, remark) = match node {
                 Node { lacks_disk: true, .. } => ("DOWN", "; waits for an empty disk"),
                 Node { is_up: false, answers: true, .. } => {

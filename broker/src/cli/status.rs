@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use serde_json::{Value, json};
 use wire::kafka::Str;
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
@@ -9,24 +10,30 @@ use wire::kafka::list_groups::ListGroupsRequest;
 use wire::kafka::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponseTopic};
 
 use super::cluster::{Cluster, Missing};
+use super::config::RESOURCE_BROKER;
 use super::error::CliError;
 use super::topic::counted;
-use super::{damage, note};
-use crate::args::ServerArgs;
-
-const RESOURCE_BROKER: i8 = 4;
+use super::{damage, note, output};
 
 /// Runs the command. Says all that can be learnt before it fails.
-pub(super) fn run(args: &ServerArgs) -> Result<(), CliError> {
-    let mut cluster = Cluster::connect(&args.server)?;
+pub(super) fn run() -> Result<(), CliError> {
+    let mut cluster = Cluster::named()?;
     let metadata = cluster.metadata(None, Missing::Refuse)?;
-    let mut out = std::io::stdout().lock();
+    let (mut out, mut brokers) = (Vec::new(), Vec::new());
+    let own = || metadata.topics.iter().filter(|topic| !topic.is_internal);
+    let partitions = || metadata.topics.iter().flat_map(|topic| &topic.partitions);
     writeln!(out, "cluster {}", metadata.cluster_id.as_deref().unwrap_or("without an id"))?;
     print_topics(&metadata, &mut out)?;
     let mut failures = Vec::new();
     let mut groups = Some(0);
     for broker in &metadata.brokers {
-        let found = print_broker(&mut cluster, broker, metadata.controller_id, &mut out);
+        let mut told = json!({
+            "broker": broker.node_id,
+            "address": format!("{}:{}", broker.host, broker.port),
+            "leads": own().flat_map(|topic| &topic.partitions).filter(|each| each.leader_id == broker.node_id).count(),
+        });
+        let found = print_broker(&mut cluster, broker, metadata.controller_id, (&mut out, &mut told));
+        brokers.push(told);
         let found = found.and_then(|complaints| {
             failures.extend(complaints.into_iter().map(CliError::Unwell));
             groups_of(&mut cluster, broker.node_id)
@@ -43,7 +50,17 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), CliError> {
     if let Some(groups) = groups {
         writeln!(out, "{}", counted(groups, "consumer group"))?;
     }
-    out.flush()?;
+    let told = json!({
+        "cluster": metadata.cluster_id.as_deref(),
+        "topics": own().count(),
+        "partitions": own().map(|topic| topic.partitions.len()).sum::<usize>(),
+        "leaderless": partitions().filter(|each| each.leader_id < 0).count(),
+        "under_replicated": partitions().filter(|each| each.isr_nodes.len() < each.replica_nodes.len()).count(),
+        "groups": groups,
+        "brokers": brokers,
+        "problems": failures.iter().map(CliError::cause).collect::<Value>(),
+    });
+    output::print(&told, |_| String::from_utf8_lossy(&out).into_owned())?;
     let last = failures.pop();
     for failure in failures {
         note(&failure.to_string());
@@ -75,7 +92,7 @@ fn print_broker(
     cluster: &mut Cluster,
     broker: &MetadataResponseBroker,
     controller: i32,
-    out: &mut impl Write,
+    (out, told): (&mut impl Write, &mut Value),
 ) -> Result<Vec<String>, CliError> {
     let (id, host, port) = (broker.node_id, &*broker.host, broker.port);
     let settings = Settings::of(cluster, id)?;
@@ -87,6 +104,13 @@ fn print_broker(
         }
         other => other?,
     };
+    let whole = || folders.iter().filter(|folder| !damage::is_part(folder, &folders));
+    let sum = |of: fn(&DescribeLogDirsResult) -> i64| {
+        whole().map(of).filter(|bytes| *bytes >= 0).reduce(i64::saturating_add)
+    };
+    told["records_bytes"] = sum(records_bytes).into();
+    told["free_bytes"] = sum(|folder| folder.usable_bytes).into();
+    told["disk_bytes"] = sum(|folder| folder.total_bytes).into();
     let rack = broker.rack.as_deref().map_or_else(String::new, |rack| format!(", rack {rack}"));
     let controller = if id == controller { ", controller" } else { "" };
     let shards = settings.shards.map_or_else(String::new, |count| format!(", {}", counted(count, "shard")));
@@ -195,9 +219,13 @@ impl Settings {
     }
 }
 
-fn describe(folder: &DescribeLogDirsResult, settings: &Settings) -> String {
+fn records_bytes(folder: &DescribeLogDirsResult) -> i64 {
     let sizes = folder.topics.iter().flat_map(|topic| &topic.partitions).map(|each| each.partition_size);
-    let bytes = sizes.fold(0_i64, i64::saturating_add);
+    sizes.fold(0_i64, i64::saturating_add)
+}
+
+fn describe(folder: &DescribeLogDirsResult, settings: &Settings) -> String {
+    let bytes = records_bytes(folder);
     let commit_logs =
         settings.commit_logs_bytes.map(|bytes| format!(", commit logs of up to {}", size(bytes)));
     let free = (folder.usable_bytes >= 0).then(|| format!(", {} free", size(folder.usable_bytes)));

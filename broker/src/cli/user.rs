@@ -1,8 +1,7 @@
 //! `corelane user`: who may log in with a password. It is hashed here, for both mechanisms of SCRAM, and never sent.
 
-use std::io::Write;
-
 use reactor::blocking::random_bytes;
+use serde_json::json;
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -12,21 +11,20 @@ use wire::scram::{Hash, ITERATIONS_MIN, SALT_BYTES, printable};
 
 use super::connection::Connection;
 use super::error::CliError;
-use super::{access, note};
+use super::{access, note, output};
 use crate::args::security::{PasswordArgs, UserCommand};
 
 pub(super) fn run(command: &UserCommand) -> Result<(), CliError> {
-    let mut connection = Connection::open(&command.server().server)?;
+    let mut connection = Connection::open(access::server())?;
     let none = |name| CliError::Unwell(format!("there is no user {name}; see `corelane user list`"));
     match command {
-        UserCommand::List(_) => {
-            for (name, hashes) in describe(&mut connection, None)? {
-                writeln!(
-                    std::io::stdout(),
-                    "{name}\t{}",
-                    hashes.iter().map(|hash| hash.name()).collect::<Vec<_>>().join(", ")
-                )?;
-            }
+        UserCommand::List => {
+            let names = |hashes: Vec<Hash>| hashes.iter().map(|hash| hash.name()).collect::<Vec<_>>();
+            let users = describe(&mut connection, None)?.into_iter();
+            output::list(
+                users.map(|(name, hashes)| json!({ "user": name, "mechanisms": names(hashes) })).collect(),
+                &["user", "mechanisms"],
+            )?;
         }
         UserCommand::Create(args @ PasswordArgs { name, .. }) => {
             if !describe(&mut connection, Some(name))?.is_empty() {
@@ -35,12 +33,12 @@ pub(super) fn run(command: &UserCommand) -> Result<(), CliError> {
                 )));
             }
             set_password(&mut connection, args)?;
-            note(&format!("created user {name}"));
+            tell(&format!("created user {name}"))?;
         }
         UserCommand::Password(args @ PasswordArgs { name, .. }) => {
             describe(&mut connection, Some(name))?.pop().ok_or_else(|| none(name))?;
             set_password(&mut connection, args)?;
-            note(&format!("user {name} has a new password"));
+            tell(&format!("user {name} has a new password"))?;
         }
         UserCommand::Delete { name, .. } => {
             for hash in describe(&mut connection, Some(name))?.pop().ok_or_else(|| none(name))?.1 {
@@ -51,11 +49,20 @@ pub(super) fn run(command: &UserCommand) -> Result<(), CliError> {
                     &AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() },
                 )?;
             }
-            note(&format!(
+            tell(&format!(
                 "deleted user {name}; its connections go on until they must log in again (connections.max.reauth.ms)"
-            ));
+            ))?;
         }
     }
+    Ok(())
+}
+
+/// As text, standard output is for the password alone.
+fn tell(sentence: &str) -> Result<(), CliError> {
+    if output::is_json() {
+        return output::done(sentence);
+    }
+    note(sentence);
     Ok(())
 }
 
@@ -82,7 +89,8 @@ fn set_password(connection: &mut Connection, args: &PasswordArgs) -> Result<(), 
     } else {
         // First: one that is set and cannot be told locks its user out.
         let password = printable(&random_bytes::<28>()?);
-        writeln!(std::io::stdout(), "{password}").map_err(CliError::Io)?;
+        output::print(&json!({ "password": password }), |_| format!("{password}\n"))
+            .map_err(|error| CliError::Unwell(error.to_string()))?;
         password
     };
     // Kafka takes one change of a user in a request.

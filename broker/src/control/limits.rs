@@ -81,6 +81,14 @@ pub const ADMIN_FIRST_QUESTION_WITHIN: Duration = Duration::from_secs(10);
 pub const ADMIN_CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// How long a shard may take to answer what the admin port asks.
 pub const ADMIN_ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Commands of the console that run at a time,
+pub const CONSOLE_CALLS_MAX: usize = 4;
+/// how long one may take with its wait for that: less than a question has,
+pub const CONSOLE_CALL_WITHIN: Duration = Duration::from_secs(8);
+/// and what it may print.
+pub const CONSOLE_OUTPUT_BYTES_MAX: u64 = 16 << 20;
+/// What a browser may send for one, and what it may say on standard error.
+pub const CONSOLE_INPUT_BYTES_MAX: usize = 256 << 10;
 /// Questions of the admin port that wait at a shard.
 pub const ADMIN_ASKS_MAX: usize = 1;
 /// How long a shard may be silent before the broker calls itself dead.

@@ -37,6 +37,10 @@ use crate::streams::Streams;
 /// Closes connections for others to have their descriptors, and gives how many.
 pub type MakeRoom = Box<dyn Fn(Rc<Context>, Need) -> Pin<Box<dyn Future<Output = usize>>>>;
 
+/// The first connection of the shard from this number on, with its number.
+pub type NextConnection =
+    Box<dyn Fn(u64) -> Option<(u64, wire::kafka::describe_cluster::DescribedConnection)>>;
+
 /// What a new connection lacks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Need {
@@ -72,6 +76,8 @@ pub struct Context {
     pub connection_counts: ConnectionCounts,
     /// For clients of other shards, once this one listens.
     pub make_room: OnceCell<MakeRoom>,
+    /// From then on too.
+    pub next_connection: OnceCell<NextConnection>,
     /// Whom clients are told to connect to, by listener.
     pub advertised_brokers: Vec<Brokers>,
     /// What clients with quotas used, that this shard counts for the node.
@@ -233,6 +239,8 @@ impl Presence {
 pub struct Peer {
     /// Which connection of the shard.
     pub connection: u64,
+    /// The beginning of the first that it has named.
+    pub client_id: OnceCell<Box<str>>,
     /// When it came.
     pub opened: reactor::Instant,
     /// For how long it may be let wait.

@@ -67,6 +67,9 @@ pub async fn begin(
         });
     }
     let mut request = Incoming::read(key, peer, frame, charge)?;
+    if let Some(id) = &request.header.client_id {
+        request.peer.client_id.get_or_init(|| id.chars().take(crate::limits::CLIENT_ID_SHOWN_MAX).collect());
+    }
     // However many connections the client has, and whatever it asks, others have their turns in between.
     reactor::join_share(share_of(request.origin(context)));
     if key == ApiKey::Produce {

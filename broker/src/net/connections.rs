@@ -1,6 +1,6 @@
 //! The connections of one shard: counted, and closed when idle or stuck inside a frame.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use reactor::{Instant, Pace, Shutdown, TcpStream};
 use tracing::info;
+use wire::kafka::describe_cluster::DescribedConnection;
 
 use crate::config::listener::ListenerId;
 use crate::handlers::context::{Need, Presence};
@@ -181,6 +182,7 @@ impl Connections {
                 served_until: Cell::new(None),
                 opened: reactor::now(),
                 connection: id,
+                client_id: OnceCell::new(),
                 presence: Presence::default(),
                 session: RefCell::new(Session::new(listener, address)),
             }),
@@ -305,6 +307,26 @@ impl Connections {
     /// The first connection from this number on.
     fn from(&self, id: u64) -> Option<(u64, Rc<Activity>)> {
         self.open.borrow().range(id..).next().map(|(id, activity)| (*id, activity.clone()))
+    }
+
+    /// From now on handlers can tell of them.
+    pub fn show_in(self: &Rc<Self>, context: &Context) {
+        let (all, config) = (Rc::clone(self), context.config.clone());
+        let _ = context.next_connection.set(Box::new(move |from| {
+            let (id, activity) = all.from(from)?;
+            let session = activity.peer.session.borrow();
+            let user = session.principal.user().filter(|_| !all.strangers.borrow().contains(&id));
+            let described = DescribedConnection {
+                address: session.address.to_string().into(),
+                listener: config.listeners[session.listener.0].name.as_str().into(),
+                user: user.unwrap_or_default().into(),
+                client_id: activity.peer.client_id.get().map_or("", |id| id).into(),
+                age_ms: activity.peer.opened.elapsed().as_millis() as i64,
+                idle_ms: activity.last.get().elapsed().as_millis() as i64,
+                moved_bytes: activity.stream.moved_bytes() as i64,
+            };
+            Some((id, described))
+        }));
     }
 
     /// Closes connections on which nothing moved for `idle_max`, or for a minute inside a frame, unless it is the broker that lets the

@@ -86,6 +86,8 @@ pub enum Marked {
 pub enum Call {
     Admit(Admit),
     Mark(Mark),
+    /// For metrics: topic id, index and the position of a group.
+    Lag(Vec<([u8; 16], i32, i64)>),
 }
 
 /// The answer.
@@ -97,6 +99,8 @@ pub enum Answer {
     Marked(Vec<Marked>),
     /// Ask again.
     None,
+    /// Offsets from each position to the high watermark; none of a partition that is not there.
+    Lag(Vec<Option<u64>>),
 }
 
 impl Writer {

@@ -168,6 +168,7 @@ fn shard_setups(
             data_dir: data_dir.path().to_path_buf(),
             control: control.client(),
             cluster: None,
+            backups: None,
             image: Arc::clone(control.image()),
             updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardEnded)?,
             asks: control.asks(ShardId(index)).ok_or(StartError::ShardEnded)?,

@@ -1,20 +1,28 @@
 //! Answers what the admin port asks of a shard, and says when a task held its core.
 
+use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use async_channel::Receiver;
 
 use crate::handlers::Context;
+use crate::handlers::groups::lag;
 use crate::limits::{STALL_LOGGED_EVERY, STALL_LOGGED_FROM};
-use crate::metrics::{Ask, BudgetSnapshot, MemoryUse, Metrics, ShardSnapshot};
+use crate::metrics::{Ask, BudgetSnapshot, Lags, MemoryUse, Metrics, ShardSnapshot};
 use crate::net::connections::Connections;
 use crate::shard::shard::Shard;
 
 /// Answers until nobody can ask any more.
 pub(super) async fn answer(context: Rc<Context>, connections: Rc<Connections>, asks: Receiver<Ask>) {
+    let lags = Rc::<RefCell<Arc<Lags>>>::default();
+    if context.config.admin_address.is_some() && context.config.operation.lag_series_max > 0 {
+        reactor::spawn(reactor::Priority::Background, "lag", lag::keep(context.clone(), lags.clone()))
+            .detach();
+    }
     while let Ok(ask) = asks.recv().await {
         // Whoever asked may have given up.
-        let _ = ask.try_send(Box::new(snapshot(&context, &connections)));
+        let _ = ask.try_send(Box::new(snapshot(&context, &connections, lags.borrow().clone())));
     }
 }
 
@@ -30,16 +38,18 @@ pub(super) async fn log_stalls(context: Rc<Context>) {
     }
 }
 
-fn snapshot(context: &Context, connections: &Connections) -> ShardSnapshot {
+fn snapshot(context: &Context, connections: &Connections, lags: Arc<Lags>) -> ShardSnapshot {
     let shard = &context.shard;
     // Those of the node are added up like all others.
     if shard.index.index() == 0 {
-        let Metrics { open_listeners, certificate_days, .. } = &shard.metrics;
+        let Metrics { open_listeners, certificate_us, .. } = &shard.metrics;
         open_listeners
             .change(open_listeners.get(), context.gates.iter().filter(|gate| gate.is_open).count() as u64);
-        let left =
-            context.gates.iter().filter_map(|gate| Some(gate.certificates.as_ref()?.seconds_left() / 86_400));
-        certificate_days.change(certificate_days.get(), left.min().unwrap_or(0));
+        let left = context
+            .gates
+            .iter()
+            .filter_map(|gate| Some(gate.certificates.as_ref()?.seconds_left().max(1) * 1_000_000));
+        certificate_us.change(certificate_us.get(), left.min().unwrap_or(0));
     }
     let queued = |lengths: &mut dyn Iterator<Item = usize>| lengths.sum::<usize>() as u64;
     let calls = queued(&mut context.lane.incoming().iter().map(Receiver::len));
@@ -56,6 +66,7 @@ fn snapshot(context: &Context, connections: &Connections) -> ShardSnapshot {
         memory: memory(context),
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
+        lags,
     }
 }
 

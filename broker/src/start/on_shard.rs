@@ -59,6 +59,7 @@ pub(super) struct ShardSetup {
     pub(super) image: Arc<MetadataImage>,
     pub(super) updates: Receiver<ImageUpdate>,
     pub(super) asks: Receiver<Ask>,
+    pub(super) backups: Option<Receiver<super::backups::Hold>>,
     pub(super) produce_lane: MeshEnd<ProduceCall>,
     pub(super) lane: MeshEnd<Call>,
     pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
@@ -128,6 +129,10 @@ pub(super) async fn run(setup: ShardSetup) {
             return;
         }
     };
+    connections.show_in(&context);
+    if let Some(backups) = setup.backups.clone() {
+        reactor::spawn(Priority::Latency, "backup", super::backups::hold(context.clone(), backups)).detach();
+    }
     listener::make_room_for_others(&context, &connections);
     let _ = listening.send(Ok(())).await;
     let rate = context.config.network.max_connection_creation_rate;
@@ -198,6 +203,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, Recovered), StartEr
         config: Arc::clone(config),
         connection_counts: ConnectionCounts::default(),
         make_room: OnceCell::new(),
+        next_connection: OnceCell::new(),
         advertised_brokers: setup.brokers.clone(),
         quota_buckets: QuotaBuckets::default(),
         origins: setup.origins,

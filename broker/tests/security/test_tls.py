@@ -51,7 +51,7 @@ class Tls(Case):
         self.assertTrue(Talk(node, "SSL").is_served())
         file("changing.pem", renewed.read_text())
         eventually(lambda: "renewed" in str(Talk(node, "SSL").socket.getpeercert()["subject"]))
-        self.assertTrue(old.is_served() and node.metric("corelane_certificate_days_left") == 29)
+        self.assertTrue(old.is_served() and node.metric("corelane_certificate_left_seconds") // 86400 == 29)
 
     def test_broken_handshakes_end_their_connections_alone(self):
         node, chance, out = self.started({}), random.Random(1), ssl.MemoryBIO()

@@ -153,7 +153,7 @@ const STORAGE_FLOORS: [&[&str]; 13] = [
     &["segments"],
     &["read", "writeback"],
     &["checkpointer", "freeing", "deletion", "sweep", "lost_segments"],
-    &["maintenance", "recovery", "folder_check"],
+    &["maintenance", "still", "recovery", "folder_check"],
     &["append", "truncate", "log_start", "retention", "log", "damage"],
     &["compaction"],
     &["store"],

@@ -177,6 +177,19 @@ impl Ring {
         last
     }
 
+    /// Of each file its number, its bytes, and how many of the first may be needed.
+    pub(crate) fn extents(&self) -> Vec<(u32, u64, u64)> {
+        let used = |index, file: &RingFile| match self.current {
+            Some((current, at)) if current == index => at,
+            _ => file.holds.map_or(0, |_| file.bytes),
+        };
+        self.files
+            .iter()
+            .enumerate()
+            .map(|(index, file)| (file.number, file.bytes, used(index, file)))
+            .collect()
+    }
+
     /// Bytes of the largest file.
     pub(crate) fn largest(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).max().unwrap_or(0)

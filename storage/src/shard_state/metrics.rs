@@ -122,6 +122,8 @@ reactor::metrics! {
             "very uneven";
         /// Free bytes of the data folder's file system, a second ago at most.
         disk_free_bytes: u64 = store.space.free_bytes();
+        /// All of its bytes.
+        disk_bytes: u64 = store.space.total_bytes.get();
         no_space: bool = store.no_space() => Storage ByShard "corelane_no_space"
             "1 while produce is refused for want of space"
             "1";

@@ -74,7 +74,7 @@ pub(crate) struct Space {
     /// When the file system was asked.
     looked: Cell<Option<Instant>>,
     /// Of the file system.
-    total_bytes: Cell<u64>,
+    pub(super) total_bytes: Cell<u64>,
     free_bytes: Cell<u64>,
     /// Inodes.
     free_files: Cell<u64>,

@@ -12,6 +12,8 @@ messages! {
         /// 1: brokers; 2: controllers.
         endpoint_type: i8 [1+] = 1,
         include_fenced_brokers: bool [2+],
+        /// Corelane's own: also tell connections of clients, from 0 or from the `connections_next` of the answer before.
+        connections_from: i64 [0+ tag 10000] = -1,
     }
 
     /// The cluster.
@@ -26,6 +28,24 @@ messages! {
         brokers: Vec<DescribeClusterBroker> [0+],
         /// Bit field; `i32::MIN` when not asked for.
         cluster_authorized_operations: i32 [0+] = i32::MIN,
+        /// Corelane's own, if they were asked for: some of this broker,
+        connections: Vec<DescribedConnection> [0+ tag 10000],
+        /// and where more are; -1 if nowhere.
+        connections_next: i64 [0+ tag 10001] = -1,
+    }
+
+    /// One connection of a client.
+    struct DescribedConnection {
+        address: Str [0+],
+        listener: Str [0+],
+        /// Empty until it has logged in.
+        user: Str [0+],
+        /// The beginning of the first that it has named.
+        client_id: Str [0+],
+        age_ms: i64 [0+],
+        idle_ms: i64 [0+],
+        /// Both ways.
+        moved_bytes: i64 [0+],
     }
 
     /// One broker.

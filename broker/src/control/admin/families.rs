@@ -16,7 +16,7 @@ use super::process::Process;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::partition::Partition;
 use crate::metrics::{
-    Closed, CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, MemoryUse, ShardSnapshot,
+    Closed, CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, Lags, MemoryUse, ShardSnapshot,
 };
 
 /// What is seen of the node at one moment.
@@ -27,6 +27,7 @@ pub(super) struct Scrape {
     pub(super) published: Published,
     pub(super) is_ready: bool,
     pub(super) process: Process,
+    pub(super) lags: Lags,
 }
 
 pub(super) type Labels = Vec<(&'static str, String)>;
@@ -142,6 +143,32 @@ pub(super) const FAMILIES: &[Family] = &[
             worry: "",
         },
         read: Read::Whole(|scrape| one(sum(scrape, |shard| shard.groups))),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_group_lag_records",
+            meaning: "offsets that a `group` has yet to commit in a `topic`, told by the node that coordinates it, as of some seconds ago; the largest `metrics.lag.series.max`",
+            worry: "grows for long: `corelane group describe`",
+        },
+        read: Read::Whole(|scrape| {
+            let escaped = |text: &str| text.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
+            let all = scrape.lags.largest.iter();
+            // A group that moves may be told by two shards.
+            let all = all.map(|(lag, group, topic)| {
+                (vec![("group", escaped(group)), ("topic", escaped(topic))], *lag)
+            });
+            all.collect::<BTreeMap<_, _>>().into_iter().collect()
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_group_lags_left_out",
+            meaning: "pairs of group and topic that have no such series: beyond that number, with a partition whose leader does not answer, or with an id above 255 bytes",
+            worry: "",
+        },
+        read: Read::Whole(|scrape| one(scrape.lags.left_out)),
     },
     Family {
         metric: Metric {
@@ -310,6 +337,17 @@ pub(super) const FAMILIES: &[Family] = &[
             worry: "",
         },
         read: Read::Whole(|scrape| by_shard(scrape, |shard| shard.last.store.commits.entries)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Storage,
+            name: "corelane_disk_size_bytes",
+            meaning: "all bytes of the data folder's file system",
+            worry: "",
+        },
+        read: Read::Whole(|scrape| {
+            one(scrape.shards.iter().map(|shard| shard.last.store.disk_bytes).max().unwrap_or(0))
+        }),
     },
     Family {
         metric: Metric {

@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::serve::Listener;
+use axum::extract::connect_info::Connected;
+use axum::serve::{IncomingStream, Listener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -61,7 +62,14 @@ impl Bounded {
         let place = Place { socket, has_asked: false, heard: Instant::now() };
         self.places.open().insert(id, place);
         let end = Box::pin(sleep(ADMIN_FIRST_QUESTION_WITHIN));
-        Ok(Connection { stream, id, opened: Instant::now(), end, places: Arc::clone(&self.places) })
+        Ok(Connection {
+            stream,
+            id,
+            opened: Instant::now(),
+            end,
+            is_asking: false,
+            places: Arc::clone(&self.places),
+        })
     }
 }
 
@@ -82,6 +90,16 @@ impl Listener for Bounded {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+pub(super) struct Caller(pub(super) SocketAddr);
+
+impl Connected<IncomingStream<'_, Bounded>> for Caller {
+    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Self {
+        Self(*stream.remote_addr())
     }
 }
 
@@ -123,6 +141,8 @@ pub(super) struct Connection {
     id: u64,
     opened: Instant,
     end: Pin<Box<Sleep>>,
+    /// Bytes have come since the last went.
+    is_asking: bool,
     places: Arc<Places>,
 }
 
@@ -152,6 +172,15 @@ impl AsyncRead for Connection {
         let before = into.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, into);
         if into.filled().len() > before {
+            // A question that is taken has its time: a browser that gets no answer sends it again, whatever it has done.
+            if !std::mem::replace(&mut self.is_asking, true) {
+                if self.opened.elapsed() >= ADMIN_CONNECTION_AGE_MAX {
+                    into.set_filled(before);
+                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                }
+                let end = self.end.deadline().max(Instant::now() + ADMIN_FIRST_QUESTION_WITHIN);
+                self.end.as_mut().reset(end);
+            }
             self.places.note(self.id);
         }
         read
@@ -168,7 +197,8 @@ impl AsyncWrite for Connection {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if matches!(written, Poll::Ready(Ok(_))) {
             // It has asked a whole question, and may ask more.
-            let end = self.opened + ADMIN_CONNECTION_AGE_MAX;
+            let end = self.end.deadline().max(self.opened + ADMIN_CONNECTION_AGE_MAX);
+            self.is_asking = false;
             self.end.as_mut().reset(end);
             self.places.note(self.id);
         }

@@ -4,10 +4,12 @@
 //! [`Ask`](crate::metrics::Ask) and waits for the answers, for [`ADMIN_ANSWER_WITHIN`] at most: a shard that is stuck is shown
 //! as such, with what it said last. Connections are few and short-lived, so that nobody can keep others out.
 //!
-//! * `/metrics`: the text of [`OpenMetrics`](https://prometheus.io/docs/specs/om/open_metrics_spec/); see `open_metrics`.
+//! * `/`: the `console`.
+//! * `/metrics`: the text of Prometheus or, for who accepts it, of [`OpenMetrics`](https://prometheus.io/docs/specs/om/open_metrics_spec/); see `open_metrics`.
 //! * `/health/live`: 200 unless a shard has not answered for a long time; then a restart is the cure.
 //! * `/health/ready`: 200 when clients are served; else 503 with a sentence for each reason.
 
+mod console;
 mod families;
 mod listener;
 mod observer;
@@ -24,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::select;
@@ -33,12 +35,13 @@ use tracing::warn;
 
 use super::limits::{ADMIN_ANSWER_WITHIN, ADMIN_CONNECTIONS_MAX, SHARD_SILENT_MAX};
 use crate::metadata::image::MetadataImage;
-use crate::metrics::Ask;
-use listener::Bounded;
+use crate::metrics::{Ask, Lags};
+pub use console::Console;
+use listener::{Bounded, Caller};
 use observer::{Observer, ShardView};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const INDEX: &str = "corelane: /metrics, /health/live, /health/ready\n";
+const PLAIN_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// How far the life of the broker is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +87,8 @@ pub(super) struct Published {
 pub struct AdminPort {
     listener: std::net::TcpListener,
     address: SocketAddr,
+    console: Option<Console>,
+    lag_series_max: usize,
 }
 
 impl AdminPort {
@@ -95,7 +100,13 @@ impl AdminPort {
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        Ok(Self { listener, address })
+        Ok(Self { listener, address, console: None, lag_series_max: 0 })
+    }
+
+    /// With what it shows beside health and the node's own metrics.
+    #[must_use]
+    pub fn showing(self, console: Console, lag_series_max: usize) -> Self {
+        Self { console: Some(console), lag_series_max, ..self }
     }
 
     /// Where it is, with the port that "any" became.
@@ -136,14 +147,22 @@ impl AdminPort {
             }
         };
         let observer = Observer::new(shards, ADMIN_ANSWER_WITHIN);
-        let node = Arc::new(Node { started: Instant::now(), phase, observer, published });
+        let node = Arc::new(Node {
+            started: Instant::now(),
+            phase,
+            observer,
+            published,
+            lag_series_max: self.lag_series_max,
+        });
         let router = Router::new()
-            .route("/", get(|| async { INDEX }))
             .route("/metrics", get(metrics))
             .route("/health/live", get(live))
             .route("/health/ready", get(ready))
-            .with_state(node);
-        if let Err(error) = axum::serve(listener, router).await {
+            .with_state(node)
+            .merge(self.console.map(Console::routes).unwrap_or_default());
+        if let Err(error) =
+            axum::serve(listener, router.into_make_service_with_connect_info::<Caller>()).await
+        {
             warn!(address = %self.address, %error, "admin port no longer served");
         }
     }
@@ -155,6 +174,7 @@ struct Node {
     started: Instant,
     phase: PhaseCell,
     observer: Observer,
+    lag_series_max: usize,
     published: watch::Receiver<Published>,
 }
 
@@ -186,11 +206,24 @@ impl Node {
     }
 }
 
-async fn metrics(State(node): State<Arc<Node>>) -> Response {
+async fn metrics(State(node): State<Arc<Node>>, headers: HeaderMap) -> Response {
     let Look { uptime, shards, published, complaints } = node.look().await;
     let (is_ready, process) = (complaints.is_empty(), process::read());
-    match open_metrics::page(families::Scrape { uptime, shards, published, is_ready, process }) {
-        Ok(page) => ([(header::CONTENT_TYPE, OPEN_METRICS)], page).into_response(),
+    let mut lags = Lags::default();
+    for of_shard in shards.iter().map(|shard| &shard.last.lags) {
+        lags.left_out += of_shard.left_out;
+        for (lag, group, topic) in of_shard.largest.iter().cloned() {
+            lags.add(Some((Some(lag), group, topic)), node.lag_series_max);
+        }
+    }
+    let accepted = headers.get(header::ACCEPT).and_then(|all| all.to_str().ok()).unwrap_or_default();
+    match open_metrics::page(families::Scrape { uptime, shards, published, is_ready, process, lags }) {
+        Ok(page) if accepted.contains("application/openmetrics-text") => {
+            ([(header::CONTENT_TYPE, OPEN_METRICS)], page).into_response()
+        }
+        Ok(page) => {
+            ([(header::CONTENT_TYPE, PLAIN_TEXT)], open_metrics::as_plain_text(&page)).into_response()
+        }
         Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "metrics cannot be written\n").into_response(),
     }
 }

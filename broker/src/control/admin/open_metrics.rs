@@ -27,6 +27,27 @@ pub(super) fn page(scrape: Scrape) -> Result<String, fmt::Error> {
     Ok(out)
 }
 
+/// The same page in the older text format of Prometheus (0.0.4), which knows no units and no info, and names a family as its samples.
+pub(super) fn as_plain_text(page: &str) -> String {
+    let (mut out, mut help) = (String::with_capacity(page.len()), "");
+    for line in page.split_terminator('\n') {
+        let of = |word| line.strip_prefix(word).and_then(|rest| rest.split_once(' '));
+        if let Some((_, text)) = of("# HELP ") {
+            help = text;
+        } else if let Some((name, kind)) = of("# TYPE ") {
+            let (ending, kind) = match kind {
+                "counter" => ("_total", kind),
+                "info" => ("_info", "gauge"),
+                _ => ("", kind),
+            };
+            out.extend(["# HELP ", name, ending, " ", help, "\n# TYPE ", name, ending, " ", kind, "\n"]);
+        } else if !line.starts_with('#') {
+            out.extend([line, "\n"]);
+        }
+    }
+    out
+}
+
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page(encoder);

@@ -6,6 +6,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::classic::GroupState;
 use super::group_coordinator::GroupCoordinator;
+use super::records::OffsetKey;
 
 /// The first version of `DescribeGroups` that says when there is no such group (KIP-1043).
 const DESCRIBE_NOT_FOUND_FROM: i16 = 6;
@@ -34,6 +35,11 @@ impl<T> GroupCoordinator<T> {
                 }
             }
         }
+    }
+
+    /// So many positions, in the order of their keys; none where the first is still on its way to the log.
+    pub fn positions_behind(&self, last: Option<&OffsetKey>, count: usize) -> Vec<(OffsetKey, Option<i64>)> {
+        self.offsets.positions_behind(last, count)
     }
 
     /// The groups here that the request's filters let through; letter case does not matter.

@@ -88,6 +88,27 @@ impl Offsets {
         self.groups.keys()
     }
 
+    /// All partitions of all groups behind this one, each with its position if that is durable.
+    pub(super) fn positions_behind(
+        &self,
+        last: Option<&OffsetKey>,
+        count: usize,
+    ) -> Vec<(OffsetKey, Option<i64>)> {
+        let place = last.map(|key| (key.topic.clone(), key.partition));
+        let first = last.map_or(Bound::Unbounded, |key| Bound::Included(&key.group));
+        let all = self.groups.range::<Str, _>((first, Bound::Unbounded)).flat_map(|(id, group)| {
+            group.behind(place.as_ref().filter(|_| last.is_some_and(|key| key.group == *id))).map(
+                |(topic, partition, entry)| {
+                    (
+                        OffsetKey { group: id.clone(), topic: topic.clone(), partition },
+                        entry.committed.as_ref().map(|value| value.offset),
+                    )
+                },
+            )
+        });
+        all.take(count).collect()
+    }
+
     /// What the records of all durable positions weigh.
     pub(super) fn weight(&self) -> u64 {
         self.weight

@@ -3,6 +3,7 @@
 
 pub mod consumers;
 pub mod find_coordinator;
+pub mod lag;
 pub mod offset_commit;
 pub mod offset_delete;
 pub mod offset_fetch;

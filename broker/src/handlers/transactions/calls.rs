@@ -13,7 +13,7 @@ use crate::metadata::partition::Partition;
 use crate::shard::transactions::{Answer, Call};
 
 /// A shard of any node.
-pub(super) type Leader = (NodeId, ShardId);
+pub(crate) type Leader = (NodeId, ShardId);
 
 /// Serves those of other nodes, for as long as the shard lives.
 pub async fn serve_peers(context: Rc<Context>) {
@@ -25,11 +25,11 @@ pub async fn serve_peers(context: Rc<Context>) {
     }
 }
 
-pub(super) fn leader_of(image: &MetadataImage, partition: &Partition) -> Option<Leader> {
+pub(crate) fn leader_of(image: &MetadataImage, partition: &Partition) -> Option<Leader> {
     image.serving(partition).map(|replica| (replica.node, image.shard_of(replica)))
 }
 
-pub(super) async fn call(context: &Rc<Context>, to: Leader, call: Call) -> Answer {
+pub(crate) async fn call(context: &Rc<Context>, to: Leader, call: Call) -> Answer {
     let version = context.shard.image().version();
     match context.streams.as_ref().filter(|_| to.0 != context.shard.image().local_node()) {
         Some(streams) => streams.call(to, call).await,
@@ -50,5 +50,6 @@ async fn serve(context: Rc<Context>, version: u64, call: Call) -> Answer {
             Answer::Admitted(Box::pin(admission::decide(&context, admit)).await.map_err(i16::from))
         }
         Call::Mark(mark) => Answer::Marked(Box::pin(markers::write(&context, mark)).await),
+        Call::Lag(positions) => Answer::Lag(crate::handlers::groups::lag::behind(&context, &positions)),
     }
 }
