@@ -93,7 +93,7 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "S", value_parser = parse::seconds)]
     pub(crate) seconds: Option<f64>,
     /// Where to begin.
-    #[arg(long, default_value = "earliest")]
+    #[arg(short, long, default_value = "beginning")]
     pub(crate) from: From,
     /// Read no faster than this many records per second: a slow consumer. 0: as fast as the broker gives.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
@@ -109,8 +109,10 @@ pub(crate) struct ConsumeArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum From {
-    Earliest,
-    Latest,
+    #[value(alias = "earliest")]
+    Beginning,
+    #[value(alias = "latest")]
+    End,
 }
 
 #[derive(Debug, Clone, Args)]

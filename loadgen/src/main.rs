@@ -68,7 +68,9 @@ const BROKEN_OFF: u8 = 2;
 fn main() -> ExitCode {
     let line: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let invocation = Invocation::read(&line).unwrap_or_else(|error| error.exit());
+    let prints_json = invocation.output.prints_json();
     match perform(invocation, line) {
+        Ok(outcome) if prints_json => tell(&Outcome { reports: Vec::new(), ..outcome }),
         Ok(outcome) => tell(&outcome),
         Err(error) => {
             eprintln!("loadgen: {error}");
@@ -87,7 +89,11 @@ fn perform(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
         Command::Scenario(args) => {
             let Scenario { parts, record } = Scenario::read(&args)?;
             if args.check {
-                println!("{}: {} parts", record.file, parts.len());
+                if output.prints_json() {
+                    run_file::print_json(&serde_json::json!({"file": record.file, "parts": parts.len()}))?;
+                } else {
+                    println!("{}: {} parts", record.file, parts.len());
+                }
                 return Ok(Outcome::nothing());
             }
             (parts, Some(record))

@@ -35,7 +35,7 @@ use crate::process::{self, Usage};
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::run::{Outcome, facts_of};
-use crate::run_file::rfc_3339;
+use crate::run_file::{print_json, rfc_3339};
 use crate::tally::StopFlag;
 
 /// Of the measured time: how long the same load goes before.
@@ -70,9 +70,9 @@ pub(crate) fn make(
     command_line: Vec<String>,
     stop: StopFlag,
 ) -> Result<Outcome, ClientError> {
-    if output.json.is_some() || output.hdr.is_some() {
+    if (output.json.is_some() && !output.prints_json()) || output.hdr.is_some() {
         return Err(ClientError::Usage(
-            "a profile is written to --out; --json and --hdr are for runs".to_owned(),
+            "a profile is written to --out; --json FILE and --hdr are for runs".to_owned(),
         ));
     }
     let began = reactor::now();
@@ -83,6 +83,9 @@ pub(crate) fn make(
         progress.clear();
     }
     let made = made?;
+    if output.prints_json() {
+        print_json(&profiling.profile)?;
+    }
     Ok(profiling.outcome(made))
 }
 
@@ -94,6 +97,7 @@ struct Profiling<'a> {
     /// What the file is to be, but for its limits.
     draft: Draft,
     progress: Option<Progress>,
+    prints_json: bool,
     topics_made: u64,
     /// Of the topics: no other profile has them.
     name: String,
@@ -162,6 +166,7 @@ impl<'a> Profiling<'a> {
             profile: None,
             draft,
             progress: Progress::to_terminal(),
+            prints_json: output.prints_json(),
             topics_made: 0,
             name: format!("loadgen-profile-{:08x}", reactor::wall_clock_ms() as u32),
         };
@@ -236,7 +241,7 @@ impl<'a> Profiling<'a> {
         let Some(limits) = host_limits::measure(&self.args.dir, effort, &self.laboratory.stop)? else {
             return Ok(());
         };
-        println!(
+        self.tell(&format!(
             "disk: sync p50 {:.3} ms, p99 {:.3} ms, {:.0} a second; append {:.0} MB/s, read {:.0} MB/s; loopback {:.0} MB/s",
             limits.sync_p50_ms,
             limits.sync_p99_ms,
@@ -244,12 +249,12 @@ impl<'a> Profiling<'a> {
             limits.append_bytes_per_s / 1e6,
             limits.read_bytes_per_s / 1e6,
             limits.network_bytes_per_s / 1e6
-        );
-        println!(
+        ));
+        self.tell(&format!(
             "{} points; disk space used: at most {:.1} GB at a time, topics are deleted after their point",
             self.draft.extent.points,
             self.args.space_bytes() as f64 / 1e9
-        );
+        ));
         self.profile = Some(self.empty(limits));
         self.write()
     }
@@ -280,7 +285,7 @@ impl<'a> Profiling<'a> {
             self.say(&format!("{number} of {all}: {}{left}", step.name()));
             self.check_space()?;
             let Some(point) = self.point(step)? else { return Ok(place) };
-            println!("{number:>4} of {all}  {}", line(&point));
+            self.tell(&format!("{number:>4} of {all}  {}", line(&point)));
             if let Some(profile) = &mut self.profile {
                 profile.points.push(point);
             }
@@ -291,6 +296,15 @@ impl<'a> Profiling<'a> {
 
     fn write(&self) -> Result<(), ClientError> {
         self.profile.as_ref().map_or(Ok(()), |profile| profile.write(&self.args.out))
+    }
+
+    /// A line that stays, out of the way of JSON.
+    fn tell(&self, line: &str) {
+        if self.prints_json {
+            eprintln!("{line}");
+        } else {
+            println!("{line}");
+        }
     }
 
     fn say(&mut self, what: &str) {

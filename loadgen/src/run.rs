@@ -22,7 +22,8 @@ use crate::random::mix;
 use crate::recorder::{PartRecord, Recorder, RecorderSettings, Recording};
 use crate::report::Report;
 use crate::run_file::{
-    BrokerRecord, FORMAT, MetricsMember, PartMember, RunFile, ScenarioRecord, Tool, UsageMember, rfc_3339,
+    BrokerRecord, FORMAT, MetricsMember, PartMember, RunFile, ScenarioRecord, Tool, UsageMember, print_json,
+    rfc_3339,
 };
 use crate::tally::{Link, Message, StopFlag};
 use crate::watched::Watched;
@@ -157,7 +158,7 @@ impl Run {
             latencies: report.latencies().iter().map(Into::into).collect(),
             intervals: record.intervals,
         };
-        RunFile {
+        let file = RunFile {
             format: FORMAT,
             tool: Tool::this(),
             run: format!(
@@ -188,8 +189,8 @@ impl Run {
             usage: UsageMember { client: recording.client, broker: recording.broker },
             metrics: output.metrics.clone().map(|url| MetricsMember { url, first: facts.first, last }),
             hdr: output.hdr.as_ref().map(|path| path.display().to_string()),
-        }
-        .write(path)
+        };
+        if output.prints_json() { print_json(&file) } else { file.write(path) }
     }
 }
 

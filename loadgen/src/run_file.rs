@@ -1,6 +1,7 @@
 //! The run file: what `--json` writes. `RUN_FORMAT.md` beside this crate says what each member means.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::Path;
 
 use serde::Serialize;
@@ -156,6 +157,13 @@ impl RunFile {
         std::fs::write(&beside, json).map_err(cannot)?;
         std::fs::rename(&beside, path).map_err(cannot)
     }
+}
+
+/// Writes `value` to standard output.
+pub(crate) fn print_json(value: &impl Serialize) -> Result<(), ClientError> {
+    let cannot = |cause| ClientError::Local { what: "cannot write to standard output".to_owned(), cause };
+    let json = serde_json::to_string_pretty(value).map_err(|error| cannot(error.into()))?;
+    writeln!(std::io::stdout(), "{json}").map_err(cannot)
 }
 
 /// A moment of the wall clock as RFC 3339 writes it, in UTC.

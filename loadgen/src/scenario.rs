@@ -165,7 +165,7 @@ impl Reading<'_> {
     fn settings(&self, table: &DeTable<'_>, without: &[&str]) -> Result<Vec<Setting>, ClientError> {
         let mut settings = Vec::new();
         for (key, value) in table {
-            let name = key.get_ref().as_ref();
+            let name = present_name(key.get_ref().as_ref());
             if without.contains(&name) {
                 continue;
             }
@@ -328,7 +328,13 @@ fn is_key_of(key: &str, option: &str) -> bool {
 
 /// Part, if it is named, and key of an override.
 fn split_target(target: &str) -> (Option<&str>, &str) {
-    target.split_once('.').map_or((None, target), |(part, key)| (Some(part), key))
+    let (part, key) = target.split_once('.').map_or((None, target), |(part, key)| (Some(part), key));
+    (part, present_name(key))
+}
+
+/// Older scenarios call the server `bootstrap`.
+fn present_name(key: &str) -> &str {
+    if key == "bootstrap" { "server" } else { key }
 }
 
 /// A value as the command line would have it.
@@ -407,7 +413,7 @@ check_crcs = false
             (setting(fill, "threads"), setting(reader, "threads")),
             (&Value::Count(1), &Value::Count(2))
         );
-        assert_eq!(setting(reader, "bootstrap"), &Value::Text("b:1".to_owned()));
+        assert_eq!(setting(reader, "server"), &Value::Text("b:1".to_owned()));
         assert_eq!(scenario.record.name, "good");
     }
 
@@ -464,5 +470,12 @@ check_crcs = false
             "tiny-records",
         ];
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn the_server_may_still_be_called_bootstrap() {
+        let text = "[[part]]\ncommand = \"produce\"\nbootstrap = \"b:1\"\n";
+        assert_eq!(read(text, "").unwrap().parts[0].command.bootstrap(), "b:1");
+        assert_eq!(read(text, "--set bootstrap=c:2").unwrap().parts[0].command.bootstrap(), "c:2");
     }
 }

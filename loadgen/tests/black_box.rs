@@ -279,7 +279,7 @@ fn a_profile_that_cannot_be_made_is_refused_in_a_sentence() {
         (&broker, format!("--out THERE --pid {own}"), "is there already"),
         (&broker, format!("--out THERE --resume --pid {own}"), "it is no profile"),
         (&broker, format!("--out OUT --resume --pid {own}"), "cannot read"),
-        (&broker, format!("--out OUT --json x.json --pid {own}"), "--json and --hdr are for runs"),
+        (&broker, format!("--out OUT --json x.json --pid {own}"), "--json FILE and --hdr are for runs"),
     ] {
         let said = refused_profile(address, &line);
         assert!(said.contains(sentence) && said.lines().count() == 1, "{line}: {said}");

@@ -303,3 +303,13 @@ fn what_cannot_be_run_is_refused_in_one_sentence_and_leaves_no_file() {
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8(output.stderr).unwrap().contains("expected N, fixed:N"));
 }
+
+#[test]
+fn json_without_a_file_is_all_that_is_printed() {
+    let place = Place::new();
+    let output = place.command("produce --partitions 1 --records 100 --json").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let run: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(run["parts"][0]["results"]["records"], 100);
+    assert_eq!(fs::read_dir(place.folder.path()).unwrap().count(), 0);
+}

@@ -12,7 +12,8 @@ use crate::client::{Access, ClientError, TopicSpec};
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClusterArgs {
     /// A broker to ask for the others.
-    #[arg(long, default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
+    #[arg(short = 's', long = "server", visible_alias = "bootstrap-server", alias = "bootstrap")]
+    #[arg(default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
     pub(crate) bootstrap: String,
     /// Threads, each with its own share of the work and its own connections.
     #[arg(long, default_value_t = 1, value_parser = parse::threads)]
@@ -43,7 +44,7 @@ impl ClusterArgs {
         let security = self.security.given().into_iter();
         let security = security.map(|(key, value)| (key, value.into_iter().collect()));
         [
-            ("bootstrap", vec![self.bootstrap.clone()]),
+            ("server", vec![self.bootstrap.clone()]),
             ("threads", vec![self.threads.to_string()]),
             ("pin", self.pin.iter().map(usize::to_string).collect()),
             ("timeout_ms", vec![self.timeout_ms.to_string()]),

@@ -17,7 +17,11 @@ pub(crate) struct Invocation {
 impl Invocation {
     /// Reads a command line, the program first.
     pub(crate) fn read(line: &[String]) -> Result<Self, clap::Error> {
-        let matches = Arguments::command().try_get_matches_from(line)?;
+        let matches = Arguments::command().try_get_matches_from(line).or_else(|error| {
+            // In `--json produce` and `scenario --json spike.toml` what follows is no file to write.
+            let as_flag = line.iter().map(|word| if word == "--json" { "--json=-" } else { word });
+            Arguments::command().try_get_matches_from(as_flag).map_err(|_| error)
+        })?;
         let arguments = Arguments::from_arg_matches(&matches)?;
         let settings = match matches.subcommand() {
             Some((name, matches)) => settings(name, matches),
@@ -76,7 +80,7 @@ mod tests {
         assert_eq!(get("linger_ms"), Some(&Value::Count(0)));
         assert_eq!(get("size"), Some(&Value::Text("fixed:1024".to_owned())));
         assert_eq!(get("partitions"), Some(&Value::None));
-        assert_eq!(get("bootstrap"), Some(&Value::Text("127.0.0.1:9092".to_owned())));
+        assert_eq!(get("server"), Some(&Value::Text("127.0.0.1:9092".to_owned())));
         assert!(get("seed").is_none() && get("json").is_none() && get("help").is_none());
         assert_eq!(invocation.output.seed, Some(5));
     }
@@ -90,5 +94,32 @@ mod tests {
                 && consume.contains(&("check-crcs".to_owned(), false))
         );
         assert!(!consume.iter().any(|(name, _)| name == "json" || name == "help"));
+    }
+
+    #[test]
+    fn the_words_of_corelane_and_the_older_ones_say_the_same() {
+        for words in [
+            "-s b:1 -f end",
+            "--server b:1 --from end",
+            "--bootstrap-server b:1 -f end",
+            "--bootstrap b:1 --from latest",
+        ] {
+            let Command::Consume(args) = read(&format!("loadgen consume {words}")).command else {
+                panic!("{words}")
+            };
+            assert_eq!((args.target.cluster.bootstrap.as_str(), args.from), ("b:1", crate::args::From::End));
+        }
+        assert_eq!(read("loadgen profile -s b:1 --dir d --out o").command.bootstrap(), "b:1");
+    }
+
+    #[test]
+    fn json_is_a_flag_wherever_it_stands_unless_a_file_follows() {
+        for line in ["produce --json", "produce --json --rate 5", "--json produce", "scenario --json a.toml"]
+        {
+            assert!(read(&format!("loadgen {line}")).output.prints_json(), "{line}");
+        }
+        for line in ["produce --json x", "--json x produce", "scenario --json x a.toml"] {
+            assert_eq!(read(&format!("loadgen {line}")).output.json, Some("x".into()), "{line}");
+        }
     }
 }

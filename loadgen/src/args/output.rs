@@ -15,8 +15,8 @@ pub(crate) const SEED_MAX: u64 = (1 << 53) - 1;
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Record")]
 pub(crate) struct OutputArgs {
-    /// Write a run file: settings, results, series, and all that is needed to repeat the run.
-    #[arg(long, global = true, value_name = "FILE")]
+    /// Print JSON in place of text, or write it to FILE: settings, results, series, all that is needed to repeat the run.
+    #[arg(long, global = true, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
     /// Write the histograms of each interval, as a standard `HdrHistogram` log.
     #[arg(long, global = true, value_name = "FILE")]
@@ -36,4 +36,11 @@ pub(crate) struct OutputArgs {
     /// Repeats the chance of an earlier run: arrivals, sizes, keys, payloads. Without it, another each time.
     #[arg(long, global = true, value_parser = clap::value_parser!(u64).range(..=SEED_MAX))]
     pub(crate) seed: Option<u64>,
+}
+
+impl OutputArgs {
+    /// Whether standard output is for JSON, and for nothing else.
+    pub(crate) fn prints_json(&self) -> bool {
+        self.json.as_ref().is_some_and(|path| path.as_os_str() == "-")
+    }
 }

@@ -14,7 +14,8 @@ use crate::profile::Size;
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ProfileArgs {
     /// The broker; `--pid` says which process it is.
-    #[arg(long, default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
+    #[arg(short = 's', long = "server", visible_alias = "bootstrap-server", alias = "bootstrap")]
+    #[arg(default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
     pub(crate) bootstrap: String,
     /// Longest wait for an answer.
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..=2_000_000_000))]

@@ -55,9 +55,9 @@ pub(super) fn run(args: &ConsumeArgs, context: &Context) -> Result<Report, Clien
         check_crcs: args.check_crcs,
         walk: args.walk,
     };
-    if plan.from == From::Latest && plan.records.is_none() && plan.after.is_none() {
+    if plan.from == From::End && plan.records.is_none() && plan.after.is_none() {
         return Err(ClientError::Usage(
-            "--from latest needs --records or --seconds to come to an end".to_owned(),
+            "--from end needs --records or --seconds to come to an end".to_owned(),
         ));
     }
     let shares = threads::share_out(&args.target)?;
@@ -101,8 +101,8 @@ async fn work(share: Share, tally: Rc<Tally>, plan: Plan) -> Result<Consumed, Cl
     let topic = cluster.topic(&share.topic.name).await?;
     let ends = cluster.offsets_seen(&topic.name, &share.partitions, LATEST, plan.settings.isolation).await?;
     let starts = match plan.from {
-        From::Earliest => cluster.offsets(&topic.name, &share.partitions, EARLIEST).await?,
-        From::Latest => ends.clone(),
+        From::Beginning => cluster.offsets(&topic.name, &share.partitions, EARLIEST).await?,
+        From::End => ends.clone(),
     };
     let consumed = Rc::new(RefCell::new(Consumed::default()));
     let wanted = plan.records.map(|records| share.part_of(records));

@@ -141,7 +141,7 @@ impl Workload {
             Flow::Write { readers } => {
                 let reader = || {
                     format!(
-                        "consume {} --from latest --seconds {UNTIL_STOPPED_S}",
+                        "consume {} --from end --seconds {UNTIL_STOPPED_S}",
                         target.line(amount.clients.threads)
                     )
                 };
@@ -151,7 +151,7 @@ impl Workload {
                 }
             }
             Flow::Read => {
-                let reader = format!("consume {} --from earliest", target.line(amount.clients.threads));
+                let reader = format!("consume {} --from beginning", target.line(amount.clients.threads));
                 Exercise::Read { reader, seconds: amount.seconds }
             }
         }
@@ -181,7 +181,7 @@ impl Workload {
 impl Target {
     fn line(&self, threads: usize) -> String {
         let Self { bootstrap, timeout_ms, topic } = self;
-        format!("--bootstrap {bootstrap} --timeout-ms {timeout_ms} --topic {topic} --threads {threads}")
+        format!("--server {bootstrap} --timeout-ms {timeout_ms} --topic {topic} --threads {threads}")
     }
 }
 
@@ -249,7 +249,7 @@ mod tests {
         let two = Workload { flow: Flow::Write { readers: 2 }, ..workload(6) };
         let Exercise::Write { writer, readers } = two.exercise(&target, &amount) else { panic!("it writes") };
         assert!(!writer.contains("--rate") && writer.contains("--records 9"), "{writer}");
-        assert!(readers.len() == 2 && readers.iter().all(|reader| reader.contains("--from latest")));
+        assert!(readers.len() == 2 && readers.iter().all(|reader| reader.contains("--from end")));
         let open = Amount { rate: Some(1234.5), ..amount };
         let Exercise::Write { writer, .. } = two.exercise(&target, &open) else { panic!("it writes") };
         assert!(writer.contains("--arrivals poisson --rate 1234.500"), "{writer}");
