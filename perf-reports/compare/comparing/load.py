@@ -26,6 +26,9 @@ class Sample:
         figures = json.loads(done.stdout.strip().splitlines()[-1])
         if figures["errors"] or figures["n"] < records:
             raise RuntimeError(f"{' '.join(command)}: {figures['n']} of {records} records: {done.stderr.strip()}")
+        if load[0] == "consume":
+            # It times no record, and prints zeros.
+            figures = {name: value for name, value in figures.items() if not name.endswith("_ms")}
         cpu, busy = host.cpu_seconds(pid) - cpu, host.busy_seconds() - busy
         figures.update(
             **stolen_figures,

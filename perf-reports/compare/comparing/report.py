@@ -1,160 +1,143 @@
-"""Medians, ranges and ratios of the samples, as JSON and markdown."""
+"""A report's folder: a run file (loadgen/RUN_FORMAT.md) for each sample, and report.json, which says what to show of them.
 
+No table, chart or page is made here: `perf-reports report FOLDER` makes them.
+"""
+
+import datetime
 import json
-import statistics
+import pathlib
+import re
+import subprocess
+import sys
+import time
 
-from .targets import TARGETS
+from . import host
 
-# Figure, heading, digits.
-SHOWN = [
-    ("MB_s", "MB/s", 1),
-    ("rec_s", "records/s", 0),
-    ("requests_s", "requests/s", 0),
-    ("cpu_us_per_request", "broker CPU µs/request", 2),
-    ("cpu_s_per_gb", "broker CPU s/GB", 2),
-    ("cpu_s_per_million", "broker CPU s/million", 1),
-    ("p50_ms", "p50 ms", 2),
-    ("p99_ms", "p99 ms", 2),
-    ("p999_ms", "p99.9 ms", 1),
-    ("s", "s", 3),
-    ("peak_mb", "peak MB", 0),
-    ("rss_mb", "RSS MB", 0),
-    ("start_mb", "MB after start", 1),
-    ("connection_kb", "KB a connection", 1),
-    ("partitions_mb", "MB of 100,000 partitions", 0),
-    ("idle_cpu_share", "idle CPU share", 4),
-    ("device_flushes", "device flushes", 0),
-    ("client_cpu_s", "client CPU s", 1),
-    ("other_cpu_s", "other CPU s", 1),
-    ("stolen_percent", "stolen time %", 1),
-]
-# Of the cores' time. A run from which a hypervisor took more says as much of the host as of the broker.
-STOLEN_PERCENT_MAX = 1
-STOLEN_MARK = " †"
+ROOT = pathlib.Path(__file__).resolve().parents[3]
+# What the tools here call a figure, and what a run file does.
+NAMES = {
+    "n": "records",
+    "s": "seconds",
+    "MB_s": "value_mb_per_s",
+    "rec_s": "records_per_s",
+    "requests_s": "requests_per_s",
+    "cpu_s_per_gb": "broker_cpu_s_per_gb",
+    "cpu_s_per_million": "broker_cpu_s_per_million_records",
+    "cpu_us_per_request": "broker_cpu_us_per_request",
+    "peak_mb": "broker_resident_mb_max",
+    "written_mb": "broker_written_mb",
+    "p999_ms": "latency_p99.9_ms",
+    **{name: f"latency_{name}" for name in ("p50_ms", "p99_ms", "max_ms", "mean_ms")},
+}
 
 
-class Summary:
-    """All samples of one row."""
-
-    def __init__(self, row, samples, commit):
-        self.row, self.samples, self.commit = row, samples, commit
-
-    def values(self, variant, figure):
-        return [sample[figure] for sample in self.samples.get(variant, []) if sample.get(figure) is not None]
-
-    def median(self, variant, figure):
-        values = self.values(variant, figure)
-        return statistics.median(values) if values else None
-
-    def ratios(self, figure, of, to):
-        """Of each pair."""
-        pairs = zip(self.values(of, figure), self.values(to, figure))
-        return [ours / theirs for ours, theirs in pairs if theirs]
-
-    def ratio(self, figure, of, to):
-        ratios = self.ratios(figure, of, to)
-        return statistics.median(ratios) if ratios else None
-
-    def verdicts(self):
-        judged = (target.judge(self) for target in TARGETS.get(self.row.name, []))
-        return [verdict for verdict in judged if verdict is not None]
-
-    def as_json(self):
-        about = {"name": self.row.name, "title": self.row.title, "commit": self.commit}
-        return {**about, "samples": self.samples, "targets": self.verdicts()}
+class Mixed(RuntimeError):
+    """The folder's report is of another script, machine or scale."""
 
 
-def number(value, digits):
-    return f"{value:,.{digits}f}"
+def named(figure):
+    return NAMES.get(figure, figure)
 
 
-def cell(values, digits):
-    if not values:
-        return ""
-    middle = number(statistics.median(values), digits)
-    return f"{middle} [{number(min(values), digits)}–{number(max(values), digits)}]"
+def add_options(parser, out="a new one under --work"):
+    parser.add_argument("--out", type=pathlib.Path, help=f"folder of the report ({out})")
+    parser.add_argument("--perf-reports", type=program, default=str(ROOT / "target/release/perf-reports"), help="the binary that makes the pages")
 
 
-def stolen_runs(samples):
-    """The runs, from 1, of which too much time was stolen, each with how much; older reports do not say."""
-    shares = enumerate((sample.get("stolen_percent") or 0 for sample in samples), 1)
-    return [f"{number} ({share:.1f} %)" for number, share in shares if share > STOLEN_PERCENT_MAX]
+def program(path):
+    """Better missed before an hour of measuring than after it."""
+    if not pathlib.Path(path).is_file():
+        sys.exit(f"{path} is missing: cargo build --release -p perf-reports, or say where it is with --perf-reports")
+    return pathlib.Path(path).resolve()
 
 
-def marked(variant, samples):
-    return variant + STOLEN_MARK if stolen_runs(samples) else variant
+def begin(arguments, title, figures, rows, sides):
+    """The report of the script that runs. `rows`: name -> title and the figures to draw; `sides`: name -> what it is."""
+    script = pathlib.Path(sys.argv[0]).name
+    arguments.work.mkdir(parents=True, exist_ok=True)
+    folder = arguments.out or arguments.work / f"{time.strftime('%Y-%m-%d-%H%M%S')}-{script}"
+    made = Report(folder, f"{title}, {datetime.date.today()}", figures, {"script": script, "host": host.describe(arguments.work)})
+    made.head["text"].append(f"Its options: {' '.join(sys.argv[1:]) or 'none'}.")
+    for name, (words, chief) in rows.items():
+        made.row(name, words, chief)
+        made.forget(name)
+    for name, about in sides.items():
+        made.side(name, about=about)
+    return made
 
 
-def stolen_notes(samples_by_variant):
-    """A line for each variant of which a run is marked."""
-    return [
-        f"-{STOLEN_MARK} {variant}: the host took more than {STOLEN_PERCENT_MAX} % of the cores' time in {len(runs)} of {len(samples)} runs: "
-        + ", ".join(runs)
-        for variant, samples in samples_by_variant.items()
-        if (runs := stolen_runs(samples))
-    ]
+class Report:
+    """Calls into one folder gather there, if their `setup` (script, host, and scale where there is one) is the same."""
+
+    def __init__(self, folder, title, figures, setup):
+        self.folder, self.path, machine = folder, folder / "report.json", setup["host"]
+        self.head = {"kind": "report", "format": 1, "title": title, "setup": setup, "sides": [], "rows": []}
+        if self.path.exists():
+            self.head = json.loads(self.path.read_text(encoding="utf-8"))
+            if other := [name for name in setup if self.head["setup"].get(name) != setup[name]]:
+                raise Mixed(f"{folder} has other runs ({', '.join(other)} differ); choose another folder with --out")
+        self.head["figures"] = [(named(figure), heading, digits) for figure, heading, digits in figures]
+        self.head["text"] = [
+            f"Made by perf-reports/compare/{setup['script']} on {machine['cores']} cores ({machine['cpu']}), {machine['memory_mb']:,} MB, "
+            f"Linux {machine['kernel']}, {machine['filesystem']} on {machine['device']}; clients and brokers share the cores. Java: {machine['java']}."
+        ]
+        if setup.get("scale", 1) != 1:
+            self.head["text"].insert(0, f"A TRIAL, NOT A REPORT: records were scaled by {setup['scale']:g}.")
+
+    def row(self, name, title, chief, without=(), targets=()):
+        bounds = [{**vars(target), "figure": named(target.figure)} for target in targets]
+        self.entry("rows", name).update(title=title, chief=list(map(named, chief)), without=list(map(named, without)), targets=bounds)
+
+    def side(self, name, **what):
+        self.entry("sides", name).update(what)
+
+    def entry(self, among, name):
+        if not any(entry["name"] == name for entry in self.head[among]):
+            self.head[among].append({"name": name})
+        return next(entry for entry in self.head[among] if entry["name"] == name)
+
+    def forget(self, row):
+        """A row that is run again takes the place of what there was."""
+        for path in self.folder.glob(f"runs/{row}.*.*.json"):
+            path.unlink()
+
+    def add(self, row, side, of_round, sample):
+        """Keeps a sample at once, should a later one break off."""
+        self.side(side)
+        self.write()
+        name = ".".join(re.sub(r"[^\w-]+", "-", str(part)) for part in (row, side, of_round))
+        run = run_file(self.head["setup"], {"row": row, "broker": side, "round": str(of_round)}, sample)
+        (self.folder / f"runs/{name}.json").write_text(json.dumps(run, ensure_ascii=False) + "\n", encoding="utf-8")
+
+    def write(self):
+        (self.folder / "runs").mkdir(parents=True, exist_ok=True)
+        self.path.write_text(json.dumps(self.head, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+
+    def show(self, perf_reports):
+        """Has the pages made and the tables printed."""
+        self.write()
+        subprocess.run([perf_reports, "report", self.folder], check=True)
+        print(f"\n{self.folder / 'index.html'}")
 
 
-def row_markdown(summary):
-    variants = [variant for variant in summary.row.variants if summary.samples.get(variant)]
-    lines = [f"## {summary.row.title}", "", f"Row `{summary.row.name}`, commit {summary.commit}.", ""]
-    others = [variant for variant in variants[1:]]
-    heads = ["figure", *(marked(variant, summary.samples[variant]) for variant in variants), *(f"{variants[0]} / {other}" for other in others)]
-    lines += ["| " + " | ".join(heads) + " |", "|---" * len(heads) + "|"]
-    for figure, heading, digits in SHOWN:
-        cells = [cell(summary.values(variant, figure), digits) for variant in variants]
-        if not any(cells) or all(not any(summary.values(variant, figure)) for variant in variants):
-            continue
-        ratios = [cell(summary.ratios(figure, variants[0], other), 2) for other in others]
-        lines.append("| " + " | ".join([heading, *cells, *ratios]) + " |")
-    lines.append("")
-    lines += stolen_notes({variant: summary.samples[variant] for variant in variants})
-    for verdict in summary.verdicts():
-        lines.append(f"- {'met' if verdict['met'] else '**missed**'}: {verdict['target']}: {verdict['value']:.3g}")
-    commands = sorted({sample["command"] for samples in summary.samples.values() for sample in samples if "command" in sample})
-    if commands:
-        lines += ["", "```", *commands[:1], "```"]
-    return lines + [""]
-
-
-def markdown(facts, summaries):
-    host = facts["host"]
-    lines = [f"# Corelane and Kafka side by side, {facts['date']}", ""]
-    lines.append(
-        f"{facts['corelane']} and {facts['kafka']}, on {host['cores']} cores ({host['cpu']}), "
-        f"{host['memory_mb']:,} MB, Linux {host['kernel']}, {host['filesystem']} on {host['device']}; client librdkafka "
-        f"{host['librdkafka']} on the same cores. {host['java']}."
-    )
-    lines.append("")
-    lines.append(
-        f"Each cell is the median of {facts['pairs']} runs with [least–most]; the brokers took turns. Ratios are of the runs of one "
-        "pair. Corelane acknowledges after the device has flushed (its default, read back from each topic); `kafka` "
-        "acknowledges from the page cache (its default); `kafka-sync` has `flush.messages=1`. CPU is user and system time of "
-        "the broker's process, per 10⁹ bytes of payload or per million records; a figure of one machine, where rates are "
-        "noise of neighbours and client as well. † marks runs that a hypervisor held up (docs/benchmarking.md). Peak MB is resident memory, without the page cache that Kafka lives from."
-    )
-    if facts["scale"] != 1:
-        lines += ["", f"**Records were scaled by {facts['scale']:g}: a trial, not a report.**"]
-    lines += ["", f"Made by `{facts['command']}`.", ""]
-    for summary in summaries:
-        lines += row_markdown(summary)
-    return "\n".join(lines)
-
-
-def kept(folder, facts, rows):
-    """The rows of an earlier run into the same folder, if it was of the same kind."""
-    path = folder / "results.json"
-    if not path.exists():
-        return []
-    before = json.loads(path.read_text(encoding="utf-8"))
-    same = all(before.get(key) == facts[key] for key in ("format", "date", "kafka", "scale", "host"))
-    known = {row.name: row for row in rows}
-    found = [row for row in before["rows"] if same and row["name"] in known]
-    return [Summary(known[row["name"]], row["samples"], row.get("commit", before["commit"])) for row in found]
-
-
-def write(folder, facts, summaries):
-    folder.mkdir(parents=True, exist_ok=True)
-    content = {**facts, "rows": [summary.as_json() for summary in summaries]}
-    (folder / "results.json").write_text(json.dumps(content, indent=1), encoding="utf-8")
-    (folder / "README.md").write_text(markdown(facts, summaries), encoding="utf-8")
+def run_file(setup, notes, sample):
+    """The numbers of a sample are the results, all else is notes. Unless it says when it `started`, it has just ended."""
+    sample, machine = {name: value for name, value in sample.items() if value is not None}, setup["host"]
+    started = sample.pop("started", time.time() - sample.get("wall_s", 0))
+    # A payload of a thousand letters says nothing.
+    line = re.sub("x{90,}", lambda payload: f"<{len(payload[0])}B>", sample.pop("command", "")).split()
+    results = {named(name): value for name, value in sample.items() if type(value) in (int, float)}
+    said = {name: value if isinstance(value, str) else json.dumps(value) for name, value in sample.items() if named(name) not in results}
+    return {
+        "format": 1,
+        "tool": {"name": "compare", "version": setup["script"]},
+        "command": notes["row"],
+        "command_line": line,
+        "started_at": datetime.datetime.fromtimestamp(started, datetime.timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "started_unix_ms": int(started * 1000),
+        "notes": {**said, **notes},
+        "host": {"name": "unknown", "kernel": machine["kernel"], "cpu_model": machine["cpu"], "cores": machine["cores"], "memory_bytes": machine["memory_mb"] * 10**6},
+        "broker": {},
+        "parts": [{"name": notes["row"], "settings": {"scale": setup.get("scale", 1)}, "results": results}],
+        "usage": {},
+    }

@@ -8,14 +8,6 @@ class Target:
         self.text, self.figure, self.to, self.of = text, figure, to, of
         self.at_least, self.at_most = at_least, at_most
 
-    def judge(self, summary):
-        """The value and whether it is met; nothing where a variant or figure was not measured."""
-        value = summary.median(self.of, self.figure) if self.to is None else summary.ratio(self.figure, self.of, self.to)
-        if value is None:
-            return None
-        met = (self.at_least is None or value >= self.at_least) and (self.at_most is None or value <= self.at_most)
-        return {"target": self.text, "value": value, "met": met}
-
 
 def rate(least, to="kafka", figure="MB_s"):
     return Target(f"rate >= {least:g} x {to}", figure, at_least=least, to=to)

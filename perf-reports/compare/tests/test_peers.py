@@ -1,4 +1,4 @@
-"""Tests of `compare --peers` that need no broker: what tools print is read, runs are gathered, the page and chart are made.
+"""Tests of `compare --peers` that need no broker: what tools print is read, runs are gathered as run files.
 
 python3 -m unittest discover -s perf-reports/compare/tests
 """
@@ -11,14 +11,13 @@ import tempfile
 import threading
 import time
 import unittest
-import xml.etree.ElementTree
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from comparing.peers import chart, cost, messages, page, parse, turns  # noqa: E402
+from comparing.peers import cost, messages, parse, shown, turns  # noqa: E402
 from comparing.peers.peer import CannotDo, Load, Peer, Place, family  # noqa: E402
-from comparing.peers.results import Mixed, Results  # noqa: E402
+from comparing.report import Mixed  # noqa: E402
 
 HOST = {"cores": 2, "cpu": "one", "memory_mb": 1000, "kernel": "6", "filesystem": "ext4", "device": "vda", "java": "17"}
 
@@ -212,78 +211,47 @@ class Report(unittest.TestCase):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         self.folder = pathlib.Path(folder.name)
-        self.facts = {"date": "2026-11-21", "command": "compare", "scale": 1.0, "host": HOST, "go": "go 1"}
 
-    def results(self):
-        results = Results(self.facts)
-        for variant in ("kafka", "kafka-durable", "corelane"):
-            results.variants[variant] = {"version": "1", "settings": "some", "commands": [f"start {variant}"]}
-        for pair, (ours, theirs) in {"a": (800, 400), "b": (600, 100), "c": (700, 350)}.items():
-            for variant, rate in (("corelane", ours), ("kafka", theirs)):
-                figures = {"rec_s": rate * 1000, "MB_s": rate, "cpu_s_per_gb": 1, "cpu_s_per_million": 1, "command": f"load {variant}"}
-                results.runs.append({"row": "produce-1k", "variant": variant, "pair": pair, "commit": "abc", **figures})
-        refusal = {"variant": "kafka-durable", "pair": "a", "commit": "abc", "row": "produce-1k", "sentence": "it could not"}
-        results.cannot = [refusal, {**refusal, "pair": "b"}]
-        results.out = {"nats": "It cannot be set up here: Go is needed."}
-        return results
+    def begin(self, scale=1.0):
+        return shown.begin(self.folder, "2026-11-21", {"scale": scale, "host": HOST}, "go 1")
 
-    def test_ratios_are_of_the_runs_of_one_pair(self):
-        self.assertEqual(self.results().ratios("produce-1k", "kafka", "MB_s"), [2, 6, 2])
-        self.assertEqual(self.results().median("produce-1k", "kafka", "MB_s"), 350)
+    def read(self, name):
+        return json.loads((self.folder / name).read_text(encoding="utf-8"))
+
+    def test_a_sample_becomes_a_run_file_like_those_that_the_pages_are_tested_with(self):
+        sample = {"MB_s": 5.0, "p999_ms": 2, "p50_ms": None, "latency_from": "sending", "command": "XADD " + "x" * 1024, "started": 1.5}
+        self.begin().add("consume", "nats", 1, sample)
+        run, kept = self.read("runs/consume.nats.1.json"), HERE.parent.parent / "reports/2026-11-21-peers"
+        self.assertEqual(run["parts"][0]["results"], {"value_mb_per_s": 5.0, "latency_p99.9_ms": 2})
+        self.assertEqual(run["notes"], {"row": "consume", "broker": "nats", "round": "1", "latency_from": "sending"})
+        self.assertEqual((run["command_line"], run["started_at"]), (["XADD", "<1024B>"], "1970-01-01T00:00:01.500Z"))
+        self.assertEqual(run.keys(), self.read(next(kept.glob("runs/*"))).keys())
+        self.assertEqual(self.read("report.json").keys(), self.read(kept / "report.json").keys())
 
     def test_calls_gather_in_a_folder_unless_they_are_of_another_kind(self):
-        self.results().write(self.folder)
-        self.assertEqual(len(Results.gathered(self.folder, self.facts).runs), 6)
-        self.assertEqual(len(Results.read(self.folder).cannot), 2)
+        self.begin().add("consume", "nats", 1, {})
+        again = self.begin()
+        shown.add_side(again, "corelane", "", [])
+        self.assertEqual([side["name"] for side in again.head["sides"]], ["corelane", "nats"])
         with self.assertRaisesRegex(Mixed, "scale differ"):
-            Results.gathered(self.folder, {**self.facts, "scale": 0.1})
+            self.begin(0.1)
+
+    def test_a_row_is_forgotten_without_one_whose_name_begins_alike(self):
+        made = self.begin()
+        for row in ("end-to-end", "end-to-end-1000"):
+            made.add(row, "nats", 1, {})
+        made.forget("end-to-end")
+        self.assertEqual([path.name for path in self.folder.glob("runs/*")], ["end-to-end-1000.nats.1.json"])
 
     def test_reports_name_no_places_of_the_machine(self):
         peer = Stub(Place(self.folder, 26390))
         peer.binary, peer.commands = pathlib.Path("/some/bin/stub"), [["/some/bin/stub", "--data", str(self.folder / "stub-run")]]
         turn = turns.Turn(peer, NoDevice(), lambda _: None)
         turn.samples, turn.cannot = [{"row": "start", "command": f"load {self.folder}/x"}], [{"row": "consume", "sentence": f"no {self.folder}"}]
-        results = Results(self.facts)
-        results.add(peer, turn, "a", "abc")
-        self.assertEqual(results.variants["stub"]["commands"], ["stub --data WORK/stub-run"])
-        self.assertEqual((results.runs[0]["command"], results.cannot[0]["sentence"]), ("load WORK/x", "no WORK"))
-
-    def test_the_page_has_figures_sentences_and_commands(self):
-        text = page.markdown(self.results(), turns.ROWS)
-        for part in (
-            "| corelane | 700,000 [600,000–800,000] | 700.0 [600.0–800.0] |",
-            "| 2.00 [2.00–6.00] |",
-            "| kafka | 1 | some | 3 |",
-            "- kafka-durable, 2 times: it could not",
-            "**nats**: It cannot be set up here: Go is needed.",
-            "kafka: load kafka",
-            "corelane: start corelane",
-        ):
-            self.assertIn(part, text)
-        self.assertNotIn("Row `consume`", text)
-
-    def test_the_chart_is_well_formed_for_light_and_dark_and_more_is_further_right(self):
-        text = chart.svg(self.results())
-        self.assertIn("prefers-color-scheme: dark", text)
-        tree = xml.etree.ElementTree.fromstring(text)
-        dots = [(dot.get("class"), float(dot.get("cx"))) for dot in tree.iter("{http://www.w3.org/2000/svg}circle") if float(dot.get("cy")) < 160]
-        rates = dict(dots[:2])
-        self.assertGreater(rates["ours"], rates["cached"])
-        # 700 and 350 MB/s between 100 and 1000: a factor of two is as far as log10(2) of a power of ten.
-        power = (chart.PANEL - 52) / 1
-        self.assertAlmostEqual(rates["ours"] - rates["cached"], power * 0.30103, 0)
-        self.assertIn("not given", text)
-
-    def test_notes_are_linked_where_there_are_some(self):
-        page.write(self.results(), turns.ROWS, self.folder)
-        self.assertNotIn("notes.md", (self.folder / "README.md").read_text(encoding="utf-8"))
-        (self.folder / "notes.md").write_text("why", encoding="utf-8")
-        page.write(self.results(), turns.ROWS, self.folder)
-        lines = (self.folder / "README.md").read_text(encoding="utf-8").splitlines()
-        self.assertEqual(lines[:3], ["# Corelane and its peers side by side, 2026-11-21", "", "What stands out, and why: [notes.md](notes.md)."])
-
-    def test_payloads_are_shortened_on_the_page(self):
-        self.assertEqual(page.shorten("XADD s * v " + "x" * 1024), "XADD s * v <1024 B>")
+        shown.add_turn(self.begin(), peer, turn, "a", "abc")
+        self.assertEqual(self.begin().entry("sides", "stub")["commands"], ["stub --data WORK/stub-run"])
+        self.assertEqual(self.begin().entry("rows", "consume")["remarks"], ["stub, round a: no WORK"])
+        self.assertEqual(self.read("runs/start.stub.a.json")["command_line"], ["load", "WORK/x"])
 
 
 class Server(threading.Thread):

@@ -46,7 +46,7 @@ class Turn:
         self.samples, self.cannot = [], []
 
     def note(self, row, figures, load=None):
-        sample = {"row": row, **figures}
+        sample = {"row": row, "started": time.time() - figures.get("wall_s", 0), **figures}
         if load:
             sample["command"] = " ".join(map(str, load.command))
         self.samples.append(sample)
