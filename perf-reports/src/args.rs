@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::units;
+
 /// Pages, comparisons, checks and capacity plans from the run files of loadgen (`--json`).
 ///
 /// Exit status: 0 when all went well, 1 when check found a regression or a plan cannot be met, 2 when the command could
@@ -15,6 +17,20 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
+impl Arguments {
+    /// The command line of this process, which ends if that is wrong.
+    pub(crate) fn read() -> Self {
+        let arguments = Self::parse();
+        match &arguments.command {
+            // In `compare --json a.json b.json` what follows the flag is a run, and no file to write.
+            Command::Compare(args) if args.runs.len() % 2 == 1 => Self::parse_from(
+                std::env::args_os().map(|word| if word == "--json" { "--json=-".into() } else { word }),
+            ),
+            _ => arguments,
+        }
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Make one page of runs: figures, percentile spectrum, latency over time, load against latency, CPU, disk, memory.
@@ -22,6 +38,10 @@ pub(crate) enum Command {
     /// The HTML file needs nothing else: charts are part of it, and it fetches nothing. Runs that differ in their rate alone
     /// become one curve of load against latency; --note broker=NAME at the run names its line.
     Render(RenderArgs),
+    /// Make the pages of brokers side by side, from a folder that a script of perf-reports/compare has filled.
+    ///
+    /// Reads report.json and runs/, writes README.md, index.html and, of peers, chart.svg, and prints the tables.
+    Report(ReportArgs),
     /// Compare two sides by runs that were made in turn (A B A B …), pair by pair.
     ///
     /// Of every figure: the median of both sides, the median, least and most of the pairs' ratios, and whether that allows
@@ -32,11 +52,14 @@ pub(crate) enum Command {
     /// Without tolerances of its own it checks rates, CPU and bytes written to 10 %, peak memory to 15 %, p50 and p99 to 25 %.
     /// Several runs of one workload, here and in the baseline, count by their median.
     Check(CheckArgs),
-    /// Say what it takes to carry a load: nodes, cores, disks, memory, from a profile of a host and a broker.
+    /// Say which machines it takes to carry a load, from a profile of a host and a broker.
     ///
-    /// The profile holds measurements only (`perf-reports/PROFILE_FORMAT.md`, where the model is stated, too). Every figure says
-    /// whether it was measured or extrapolated, and every plan how far the model is off on points that it was not fitted to.
+    /// The profile holds measurements only (`perf-reports/PROFILE_FORMAT.md`, where the model is stated, too). Every plan says
+    /// what it assumed, what is extrapolated, and how far the model is off on points that it was not fitted to.
     /// A plan that cannot be met is one sentence and exit status 1.
+    #[command(
+        after_help = "Example:\n  perf-reports plan --profile profile.json --ingress 200MB/s --retention 3d --p99 20ms --disk 30TB"
+    )]
     Plan(Box<PlanArgs>),
 }
 
@@ -46,7 +69,7 @@ pub(crate) struct RenderArgs {
     #[arg(required = true, value_name = "RUN.json")]
     pub(crate) runs: Vec<PathBuf>,
     /// Write the page to this file.
-    #[arg(long, value_name = "FILE.html", required_unless_present = "markdown")]
+    #[arg(long, value_name = "FILE.html", required_unless_present_any = ["markdown", "json"])]
     pub(crate) out: Option<PathBuf>,
     /// Write the figures as markdown to this file.
     #[arg(long, value_name = "FILE.md")]
@@ -54,6 +77,21 @@ pub(crate) struct RenderArgs {
     /// Title of the page.
     #[arg(long)]
     pub(crate) title: Option<String>,
+    /// A target for the 99th percentile, as 20ms: a line in the charts, and which runs keep it.
+    #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
+    pub(crate) p99: Option<f64>,
+    /// Print the figures as JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReportArgs {
+    /// The folder with report.json.
+    pub(crate) folder: PathBuf,
+    /// Print JSON in place of text.
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
@@ -76,8 +114,8 @@ pub(crate) struct CompareArgs {
     /// Ratios whose median is within this factor of 1 are no difference, whatever their spread.
     #[arg(long, default_value_t = 1.02, value_parser = factor)]
     pub(crate) noise: f64,
-    /// Write every value and ratio to this file.
-    #[arg(long, value_name = "FILE.json")]
+    /// Print JSON in place of text, or write it to FILE.
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
     /// Write the comparison as markdown to this file.
     #[arg(long, value_name = "FILE.md")]
@@ -98,6 +136,9 @@ pub(crate) struct CheckArgs {
     /// Tolerance of one figure, which is then checked whatever it is: `latency_p99.9_ms=0.5`
     #[arg(long = "figure", value_name = "NAME=SHARE", value_parser = figure)]
     pub(crate) figures: Vec<(String, f64)>,
+    /// Print JSON in place of text.
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
@@ -108,63 +149,66 @@ pub(crate) struct PlanArgs {
     /// Show the costs of the model, and what it predicts of points that it was not fitted to beside what was measured.
     #[arg(long)]
     pub(crate) validate: bool,
-    /// 10⁶ bytes a second from producers, as they lie in the log.
-    #[arg(long, value_name = "MB/s", value_parser = positive, required_unless_present = "validate",
-        requires_all = ["record", "partitions", "retention", "p99"])]
+    /// What producers write, after their compression: 200MB/s, 5TB/d; a bare number is MB/s.
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
+    #[arg(required_unless_present = "validate", requires_all = ["retention", "p99"])]
     pub(crate) ingress: Option<f64>,
-    /// Bytes of a record.
-    #[arg(long, value_name = "BYTES", value_parser = positive, required_unless_present = "validate")]
+    /// Size of a record; 1KiB is assumed.
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
     pub(crate) record: Option<f64>,
-    /// Partitions of all topics, without copies.
-    #[arg(long, value_name = "COUNT", value_parser = count, required_unless_present = "validate")]
+    /// Partitions of all topics, without their replicas; 100 are assumed.
+    #[arg(long, value_name = "COUNT", value_parser = count)]
     pub(crate) partitions: Option<f64>,
     /// How long records are kept: 7d, 12h, 30m or 90s.
-    #[arg(long, value_name = "TIME", value_parser = time, required_unless_present = "validate")]
+    #[arg(long, value_name = "TIME", value_parser = units::seconds, required_unless_present = "validate")]
     pub(crate) retention: Option<f64>,
-    /// Longest time from the intended moment of a record to its acknowledgement, of 99 in 100.
-    #[arg(long, value_name = "MS", value_parser = positive, required_unless_present = "validate")]
+    /// Longest time from the intended moment of a record to its acknowledgement, of 99 in 100: 20ms.
+    #[arg(long, value_name = "TIME", value_parser = units::milliseconds, required_unless_present = "validate")]
     pub(crate) p99: Option<f64>,
     /// How often each record is read.
     #[arg(long, default_value_t = 1.0, value_parser = not_negative)]
     pub(crate) fan_out: f64,
-    /// Copies of each partition.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=9))]
+    /// Replicas of each partition.
+    #[arg(long = "replicas", value_name = "COUNT", alias = "replication", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(crate) replication: u32,
     /// How much more ingress each year, in percent.
-    #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = not_negative)]
+    #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = |text: &str| not_negative(text.trim_end_matches('%')))]
     pub(crate) growth: f64,
     /// Plan for the ingress after so many years of growth.
     #[arg(long, default_value_t = 1.0, value_parser = not_negative)]
     pub(crate) years: f64,
-    /// Bytes of a batch; as the profile's nearest point if not given.
-    #[arg(long, value_name = "BYTES", value_parser = positive)]
+    /// Size of a producer's batch; 16KiB are assumed.
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
     pub(crate) batch: Option<f64>,
     /// Percent of what is read that is no longer in memory.
     #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = percent)]
     pub(crate) cold: f64,
-    /// Cores of a node; as the profiled broker had if not given.
-    #[arg(long, value_name = "COUNT", value_parser = count)]
+    /// Cores of a machine; without it the plan chooses from 2 to 32.
+    #[arg(long = "cores", alias = "node-cores", value_name = "COUNT", value_parser = count)]
     pub(crate) node_cores: Option<f64>,
-    /// Size of a disk in GB; as the profile says if not given.
-    #[arg(long, value_name = "GB", value_parser = positive)]
+    /// Size of a machine's disk, which every plan needs: 8TB; a bare number is GB.
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1e9))]
     pub(crate) disk: Option<f64>,
-    /// Disks that a node can have.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    /// What such a disk writes or reads without pause: 500MB/s. Without it the plan says what it must do.
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
+    pub(crate) disk_speed: Option<f64>,
+    /// So many such disks may be striped into a machine's one volume.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) disks_max: u32,
-    /// Network of a node, one way, in Gbit/s; as the profile measured if not given.
-    #[arg(long, value_name = "Gbit/s", value_parser = positive)]
+    /// Network of a machine: 10Gbit/s, or 10; without it the plan chooses from 1 to 100.
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, units::GBIT))]
     pub(crate) nic: Option<f64>,
-    /// Round trip between nodes, which copies add to the latency.
-    #[arg(long, value_name = "MS", default_value_t = 0.5, value_parser = not_negative)]
+    /// Round trip between nodes, which replicas add to the latency.
+    #[arg(long, value_name = "TIME", default_value = "0.5ms", value_parser = units::milliseconds)]
     pub(crate) round_trip: f64,
     /// Plan to use this much of saturation, and of network and disks, in percent.
     #[arg(long, value_name = "%", default_value_t = 70.0, value_parser = percent)]
     pub(crate) load_max: f64,
-    /// Nodes that may be gone; 1 if there are copies, else 0.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=100))]
+    /// Nodes that may be gone; 1 if there are replicas, else 0.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=31))]
     pub(crate) spare_nodes: Option<u32>,
-    /// Write the plan, or the validation, to this file.
-    #[arg(long, value_name = "FILE.json")]
+    /// Print JSON in place of text, or write it to FILE.
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
     /// Write the plan as a page with its curve to this file.
     #[arg(long, value_name = "FILE.html", conflicts_with = "validate")]
@@ -197,29 +241,16 @@ fn number(text: &str, sound: impl Fn(f64) -> bool, expected: &str) -> Result<f64
     }
 }
 
-fn positive(text: &str) -> Result<f64, String> {
-    number(text, |number| number > 0.0, "a number above 0")
-}
-
 fn not_negative(text: &str) -> Result<f64, String> {
     number(text, |number| number >= 0.0, "a number from 0 on")
 }
 
 fn percent(text: &str) -> Result<f64, String> {
-    number(text, |number| (0.0..=100.0).contains(&number), "a percentage from 0 to 100")
+    number(text.trim_end_matches('%'), |number| (0.0..=100.0).contains(&number), "a percentage from 0 to 100")
 }
 
 fn count(text: &str) -> Result<f64, String> {
     number(text, |number| number >= 1.0 && number.fract() == 0.0, "a whole number from 1 on")
-}
-
-/// Seconds.
-fn time(text: &str) -> Result<f64, String> {
-    let units = [('d', 86_400.0), ('h', 3600.0), ('m', 60.0), ('s', 1.0)];
-    let expected = "a time with its unit, as 7d, 12h, 30m or 90s";
-    let split = units.into_iter().find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, seconds)));
-    let (amount, seconds) = split.ok_or(format!("expected {expected}"))?;
-    Ok(number(amount, |number| number >= 0.0, expected)? * seconds)
 }
 
 #[cfg(test)]

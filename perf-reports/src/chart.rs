@@ -9,7 +9,7 @@ pub(crate) use axis::{Axis, Scale};
 pub(crate) use bars::Bars;
 
 use crate::limits::{LINE_POINTS_MAX, MARKED_POINTS_MAX};
-use crate::number::short;
+use crate::number::{brief, short};
 
 /// Kinds of lines that a page can tell apart: colours by as many dashes.
 pub(crate) const COLOURS: usize = 8;
@@ -37,6 +37,8 @@ pub(crate) struct Lines {
     pub(crate) x: Axis,
     pub(crate) y: Axis,
     pub(crate) series: Vec<Series>,
+    target_ms: Option<f64>,
+    planned: Option<(f64, f64)>,
 }
 
 impl Lines {
@@ -55,7 +57,20 @@ impl Lines {
             title: title.into(),
             description: description.into(),
             series,
+            target_ms: None,
+            planned: None,
         }
+    }
+
+    /// With a level line at a latency that is asked for, a mark at a planned point, and room for both.
+    pub(crate) fn marked(self, target_ms: Option<f64>, planned: Option<(f64, f64)>) -> Self {
+        let points = || self.series.iter().flat_map(|line| &line.points).chain(&planned);
+        let x = Axis::over(&self.x.label, self.x.scale, points().map(|point| point.0));
+        // The words of the one stand above it, those of the other below.
+        let room =
+            target_ms.into_iter().flat_map(|ms| [ms, ms * 1.2]).chain(planned.map(|point| point.1 / 1.4));
+        let y = Axis::over(&self.y.label, self.y.scale, points().map(|point| point.1).chain(room));
+        Self { x, y, target_ms, planned, ..self }
     }
 
     /// Whether there is anything to draw.
@@ -67,11 +82,41 @@ impl Lines {
     pub(crate) fn svg(&self, id: &str) -> String {
         let mut out = open(id, &self.title, &self.description, HEIGHT);
         self.grid(&mut out);
+        self.marks(&mut out);
         for (place, line) in self.series.iter().enumerate() {
             self.line(&mut out, place, line);
         }
         out.push_str("</svg>");
         out
+    }
+
+    fn marks(&self, out: &mut String) {
+        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let height = |ms: f64| Some(bottom - self.y.place(ms)? * (bottom - TOP));
+        if let Some(ms) = self.target_ms
+            && let Some(y) = height(ms)
+        {
+            let _ = write!(
+                out,
+                "<path class=\"target\" d=\"M{LEFT} {y:.1}H{right}\"/>\
+                 <text class=\"note\" x=\"{}\" y=\"{:.1}\">asked: {} ms</text>",
+                LEFT + 4.0,
+                y - 4.0,
+                brief(ms)
+            );
+        }
+        if let Some((at, ms)) = self.planned
+            && let (Some(place), Some(y)) = (self.x.place(at), height(ms))
+        {
+            let (x, anchor) = (LEFT + place * (right - LEFT), if place > 0.5 { " end" } else { "" });
+            let _ = write!(
+                out,
+                "<circle class=\"planned\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\"/>\
+                 <text class=\"note{anchor}\" x=\"{x:.1}\" y=\"{:.1}\">planned: {} ms</text>",
+                y + 16.0,
+                short(ms)
+            );
+        }
     }
 
     fn grid(&self, out: &mut String) {
@@ -221,5 +266,13 @@ mod tests {
         let thin = thinned(points);
         assert!(thin.len() <= LINE_POINTS_MAX);
         assert!(thin.contains(&(7777.0, 99.0)));
+    }
+
+    #[test]
+    fn a_target_and_a_planned_point_outside_of_the_line_get_room() {
+        let svg = chart(vec![(0.0, 1.0), (1.0, 2.0)]).marked(Some(50.0), Some((2.0, 10.0))).svg("k");
+        // From 1 to 100 ms: 10 is in the middle.
+        assert!(svg.contains("class=\"planned\" cx=\"346.0\" cy=\"105.0\""), "{svg}");
+        assert!(svg.contains("class=\"target\" d=\"M44 38.6H346\"") && svg.contains("asked: 50 ms"), "{svg}");
     }
 }

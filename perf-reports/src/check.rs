@@ -49,6 +49,8 @@ impl Tolerances {
 pub(crate) struct Found {
     /// A line for each figure that was checked.
     pub(crate) lines: Vec<String>,
+    /// The same for programs.
+    pub(crate) figures: Vec<serde_json::Value>,
     /// Sentences for what is worse than is tolerated.
     pub(crate) regressions: Vec<String>,
     /// What a reader has to know before believing it.
@@ -148,6 +150,8 @@ fn check_workload(
             times(ratio_now)
         );
         found.lines.push(format!("{} {label}: {name}: {values}", if bad { "WORSE" } else { "ok   " }));
+        found.figures.push(serde_json::json!({"runs": label, "name": name, "before": before, "now": now,
+            "tolerance": tolerance, "worse": bad}));
         if bad {
             found.regressions.push(format!("{label}: {name} got worse: {values}"));
         }

@@ -183,11 +183,17 @@ impl Comparison {
     fn explanation(&self) -> String {
         let Settings { first, second, noise } = &self.settings;
         let pairs = self.pairs.len();
+        if pairs < ratio::PAIRS_MIN {
+            let made = if pairs == 1 { "One pair" } else { "Two pairs" };
+            return format!(
+                "{made} cannot tell a difference from chance: make three or more. Ratios are {second} / {first}."
+            );
+        }
         let sure = self.rows.iter().map(|row| row.spread.confidence).fold(1.0, f64::min);
         format!(
             "{pairs} pairs. Values are medians; ratios are of the two runs of a pair, {second} / {first}: their median, the \
              least and the most. A difference is named where the middle ratios of the pairs all lie on one side of 1 \
-             (they hold the true ratio with {:.0} %) and their median is beyond {noise}; three pairs at least.",
+             ({:.0} % confidence) and their median is beyond {noise}.",
             sure * 100.0
         )
     }

@@ -1,6 +1,7 @@
 //! What a report says, before it is a page, markdown or plain text.
 
 use crate::chart::{Bars, Lines};
+use crate::limits::TEXT_COLUMNS_MAX;
 
 /// A report: a title and what follows.
 #[derive(Debug)]
@@ -11,6 +12,12 @@ pub(crate) struct Document {
 
 #[derive(Debug)]
 pub(crate) enum Block {
+    /// The answer, before all else.
+    Lead(String),
+    /// Words, and the file beside this one that they lead to.
+    Link(&'static str, &'static str),
+    /// The same of a picture, which is shown in place.
+    Picture(&'static str, &'static str),
     Heading(String),
     Text(String),
     List(Vec<String>),
@@ -32,6 +39,30 @@ pub(crate) enum Drawing {
 pub(crate) struct Table {
     pub(crate) heads: Vec<String>,
     pub(crate) rows: Vec<Vec<String>>,
+}
+
+/// For a terminal: `blocks` without drawings, links and code.
+pub(crate) fn text(blocks: &[Block]) -> String {
+    let each = blocks.iter().filter_map(|block| match block {
+        Block::Lead(text) | Block::Text(text) => Some(wrapped(text, "") + "\n"),
+        Block::Heading(text) => Some(format!("{text}:\n")),
+        Block::List(items) => Some(items.iter().map(|item| wrapped(item, "- ")).collect::<String>() + "\n"),
+        Block::Table(table) => Some(table.text() + "\n"),
+        Block::Figure(..) | Block::Link(..) | Block::Picture(..) | Block::Code(_) => None,
+    });
+    each.collect::<String>().trim_end().to_owned() + "\n"
+}
+
+fn wrapped(text: &str, bullet: &str) -> String {
+    let (mut out, mut line) = (String::new(), bullet.to_owned());
+    for word in text.split(' ') {
+        if line.len() > bullet.len() && line.chars().count() + word.chars().count() > TEXT_COLUMNS_MAX {
+            out = out + line.trim_end() + "\n";
+            line = " ".repeat(bullet.len());
+        }
+        line = line + word + " ";
+    }
+    out + line.trim_end() + "\n"
 }
 
 impl Drawing {

@@ -1,4 +1,4 @@
-//! A report as one HTML file that needs nothing else: no script, no font, no network.
+//! A report as one HTML file that needs nothing else but a picture that it names: no script, no font, no network.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ impl Document {
         let mut out = format!(
             "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-             <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
+             <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; img-src 'self' file:; style-src 'unsafe-inline'\">\n\
              <meta name=\"color-scheme\" content=\"light dark\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n\
              </head>\n<body>\n<main>\n<h1>{title}</h1>\n"
         );
@@ -38,6 +38,11 @@ impl Document {
 impl Block {
     fn html(&self, place: usize, out: &mut String) {
         let _ = match self {
+            Self::Lead(text) => writeln!(out, "<p class=\"lead\">{}</p>", escape(text)),
+            Self::Picture(words, file) => writeln!(out, "<img src=\"{file}\" alt=\"{words}\">"),
+            Self::Link(words, file) => {
+                writeln!(out, "<p><a href=\"{file}\">{words}</a></p>")
+            }
             Self::Heading(text) => writeln!(out, "<h2>{}</h2>", escape(text)),
             Self::Text(text) => writeln!(out, "<p>{}</p>", escape(text)),
             Self::List(items) => {
@@ -83,7 +88,7 @@ fn figure(drawing: &Drawing, table: Option<&Table>, place: usize) -> String {
     let id = format!("figure-{place}");
     let mut out = format!("<figure><h3>{}</h3>{}", escape(drawing.title()), drawing.svg(&id));
     let key = drawing.key();
-    if key.len() > 1 {
+    if !key.is_empty() {
         out.push_str("<ul class=\"key\">");
         for (place, name) in key.iter().enumerate() {
             let class = style(place);
@@ -121,6 +126,7 @@ mod tests {
             title: "CPU".to_owned(),
             description: "how much".to_owned(),
             unit: "s".to_owned(),
+            end_min: 0.0,
             values: vec![("a".to_owned(), 1.0)],
         };
         let mut table = Table::new(["figure", "<b>"]);

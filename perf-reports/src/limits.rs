@@ -14,3 +14,6 @@ pub(crate) const MARKED_POINTS_MAX: usize = 24;
 
 /// Runs that a page shows as columns of one table; more runs become rows.
 pub(crate) const COLUMNS_MAX: usize = 6;
+
+/// Characters in a line of prose on a terminal.
+pub(crate) const TEXT_COLUMNS_MAX: usize = 100;

@@ -2,7 +2,7 @@
 //!
 //! It reads files and writes files; it measures nothing and needs no network. The straight line: [`args`] →
 //! [`run`] (run files of a known format, nothing else) → [`figures`] (named values, and which way is better) →
-//! [`render`], [`compare`] or [`check`] → [`document`] → [`html`] or [`markdown`]. [`plan`] has a line of its own, from a
+//! [`render`], [`report`], [`compare`] or [`check`] → [`document`] → [`html`] or [`markdown`]. [`plan`] has a line of its own, from a
 //! profile to an answer.
 //!
 //! Honest figures: medians with their spread and never a bare mean; a difference is named only where the spread of the
@@ -27,11 +27,11 @@ mod paths;
 mod plan;
 mod ratio;
 mod render;
+mod report;
 mod run;
+mod units;
 
 use std::process::ExitCode;
-
-use clap::Parser;
 
 /// Exit status of a check that found a regression, and of a plan that cannot be met.
 const WORSE: u8 = 1;
@@ -40,7 +40,7 @@ const WORSE: u8 = 1;
 const NOT_DONE: u8 = 2;
 
 fn main() -> ExitCode {
-    let arguments = args::Arguments::parse();
+    let arguments = args::Arguments::read();
     match commands::run(&arguments.command) {
         Ok(commands::Outcome::Good) => ExitCode::SUCCESS,
         Ok(commands::Outcome::Worse) => ExitCode::from(WORSE),

@@ -10,6 +10,15 @@ impl Document {
         for block in &self.blocks {
             out.push('\n');
             match block {
+                Block::Lead(text) => {
+                    let _ = writeln!(out, "**{}**", plain(text));
+                }
+                Block::Link(words, file) => {
+                    let _ = writeln!(out, "[{words}]({file})");
+                }
+                Block::Picture(words, file) => {
+                    let _ = writeln!(out, "![{words}]({file})");
+                }
                 Block::Heading(text) => {
                     let _ = writeln!(out, "## {}", plain(text));
                 }
@@ -61,12 +70,13 @@ fn plain(text: &str) -> String {
     for character in text.chars() {
         match character {
             '<' => out.push_str("&lt;"),
-            '*' | '`' | '[' => out.extend(['\\', character]),
+            '*' | '`' => out.extend(['\\', character]),
             control if control.is_control() => out.push(' '),
             other => out.push(other),
         }
     }
-    out
+    // Brackets alone, as around a range, are no link.
+    out.replace("](", "]\\(").replace("]:", "]\\:")
 }
 
 #[cfg(test)]

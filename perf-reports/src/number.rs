@@ -18,6 +18,11 @@ pub(crate) fn short(value: f64) -> String {
     grouped(&format!("{value:.digits$}"))
 }
 
+/// So many digits behind the point.
+pub(crate) fn fixed(value: f64, digits: u8) -> String {
+    grouped(&format!("{value:.*}", usize::from(digits)))
+}
+
 /// Whole numbers as they are, others as [`short`].
 pub(crate) fn brief(value: f64) -> String {
     if value.fract() == 0.0 && value.abs() < 1e15 { grouped(&format!("{value:.0}")) } else { short(value) }

@@ -1,6 +1,10 @@
 //! `render`: runs as one page, with everything in it that is needed to believe them or not.
 
+mod summary;
+
 use std::collections::BTreeMap;
+
+pub(crate) use summary::{json, sort, summary};
 
 use crate::chart::{Bars, Lines, Scale, Series, thinned};
 use crate::document::{Block, Document, Drawing, Table};
@@ -16,21 +20,21 @@ const SPECTRUM: [f64; 6] = [50.0, 90.0, 99.0, 99.9, 99.99, 100.0];
 const OPEN_LOOP: &str = "intended time";
 
 /// Everything that `runs` say.
-pub(crate) fn document(title: Option<&str>, runs: &[Run]) -> Document {
+pub(crate) fn document(title: Option<&str>, runs: &[Run], target_ms: Option<f64>) -> Document {
     let own = match runs {
         [run] => run.label.clone(),
         _ => format!("{} runs of loadgen", runs.len()),
     };
-    let mut blocks = vec![Block::Table(table_of_runs(runs))];
+    let mut blocks = vec![Block::Lead(summary(runs, target_ms)), Block::Table(table_of_runs(runs))];
     let doubts: Vec<String> = runs.iter().flat_map(Run::doubts).chain(closed_loops(runs)).collect();
     if !doubts.is_empty() {
         blocks.push(Block::Heading("Before believing the figures".to_owned()));
         blocks.push(Block::List(doubts));
     }
+    blocks.push(Block::Heading("Charts".to_owned()));
+    blocks.extend(charts(runs, target_ms));
     blocks.push(Block::Heading("Figures".to_owned()));
     blocks.push(Block::Table(table_of_figures(runs)));
-    blocks.push(Block::Heading("Charts".to_owned()));
-    blocks.extend(charts(runs));
     blocks.push(Block::Heading("Workloads and commands".to_owned()));
     let workloads = runs.iter().map(|run| format!("{}: {}", run.label, run.workload().describe()));
     blocks.push(Block::List(workloads.collect()));
@@ -93,7 +97,7 @@ fn closed_loops(runs: &[Run]) -> Vec<String> {
     said
 }
 
-fn charts(runs: &[Run]) -> Vec<Block> {
+fn charts(runs: &[Run], target_ms: Option<f64>) -> Vec<Block> {
     let tracks = tracks(runs);
     let mut names: Vec<&str> = Vec::new();
     for latency in tracks.iter().flat_map(|(_, part)| &part.latencies) {
@@ -104,9 +108,9 @@ fn charts(runs: &[Run]) -> Vec<Block> {
     }
     let mut blocks = Vec::new();
     for name in names {
-        blocks.extend(spectrum(name, &tracks));
-        blocks.extend(over_time(name, &tracks));
-        blocks.extend(throughput(name, runs));
+        blocks.extend(spectrum(name, &tracks, target_ms));
+        blocks.extend(over_time(name, &tracks, target_ms));
+        blocks.extend(throughput(name, runs, target_ms));
     }
     blocks.extend(bars(runs, figures::CPU, "Broker CPU per GB", "CPU s/GB", "CPU seconds, user and system, of all threads of the broker for each 10⁹ bytes of payload; less is better."));
     blocks.extend(bars(
@@ -148,7 +152,7 @@ fn lines(chart: Lines, table: Option<Table>) -> Option<Block> {
     (!chart.is_empty()).then_some(Block::Figure(Box::new(Drawing::Lines(chart)), table))
 }
 
-fn spectrum(name: &str, tracks: &[(String, &Part)]) -> Option<Block> {
+fn spectrum(name: &str, tracks: &[(String, &Part)], target_ms: Option<f64>) -> Option<Block> {
     let found: Vec<(&str, &Latency)> =
         tracks.iter().filter_map(|(label, part)| Some((label.as_str(), latency(part, name)?))).collect();
     let series: Vec<Series> = found
@@ -175,11 +179,11 @@ fn spectrum(name: &str, tracks: &[(String, &Part)]) -> Option<Block> {
         ("ms", Scale::Log),
         series,
     );
-    lines(chart, Some(table))
+    lines(chart.marked(target_ms, None), Some(table))
 }
 
 /// One run shows its median, 99th percentile and maximum; several show one 99th percentile each.
-fn over_time(name: &str, tracks: &[(String, &Part)]) -> Option<Block> {
+fn over_time(name: &str, tracks: &[(String, &Part)], target_ms: Option<f64>) -> Option<Block> {
     let points = |part: &Part, percentile: &str| {
         let all = part.intervals.iter().filter_map(|interval| {
             let (_, latency) = interval.latencies.iter().find(|(own, _)| one_name(own) == name)?;
@@ -207,11 +211,11 @@ fn over_time(name: &str, tracks: &[(String, &Part)]) -> Option<Block> {
         ("ms", Scale::Log),
         series,
     );
-    lines(chart, None)
+    lines(chart.marked(target_ms, None), None)
 }
 
 /// Runs that differ in their load alone become the points of one line.
-fn throughput(name: &str, runs: &[Run]) -> Option<Block> {
+fn throughput(name: &str, runs: &[Run], target_ms: Option<f64>) -> Option<Block> {
     let mut curves: BTreeMap<_, Vec<(f64, f64, &str)>> = BTreeMap::new();
     for run in runs {
         let [part] = run.parts.as_slice() else { continue };
@@ -242,7 +246,7 @@ fn throughput(name: &str, runs: &[Run]) -> Option<Block> {
         ("p99, ms", Scale::Log),
         series,
     );
-    lines(chart, Some(table))
+    lines(chart.marked(target_ms, None), Some(table))
 }
 
 fn bars(runs: &[Run], figure: &str, title: &str, unit: &str, description: &str) -> Option<Block> {
@@ -258,7 +262,9 @@ fn bars(runs: &[Run], figure: &str, title: &str, unit: &str, description: &str) 
         table.row([label.clone(), short(*value)]);
     }
     let (title, description, unit) = (title.to_owned(), description.to_owned(), unit.to_owned());
-    let chart = Bars { title, description, unit, values };
+    // Bytes to and from disk are seen against those of the payload.
+    let end_min = if figure == figures::CPU { 0.0 } else { 1.0 };
+    let chart = Bars { title, description, unit, end_min, values };
     (!chart.is_empty()).then_some(Block::Figure(Box::new(Drawing::Bars(chart)), Some(table)))
 }
 
@@ -308,6 +314,10 @@ mod tests {
 
     use super::*;
     use crate::run::samples::{Made, named, run, value};
+
+    fn document(title: Option<&str>, runs: &[Run]) -> Document {
+        super::document(title, runs, None)
+    }
 
     fn titles(document: &Document) -> Vec<&str> {
         let mut titles = Vec::new();
@@ -360,6 +370,7 @@ mod tests {
         assert_eq!(curve.len(), 1);
         assert_eq!(curve[0].points, [(50.0, 3.0), (100.0, 9.0), (150.0, 80.0)]);
         assert_eq!(document.title, "Curve");
+        assert!(document.html().contains("</svg>127.0.0.1:9092</li>"), "one line has a key, too");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::limits::RUNS_MAX;
 const RUN_FILE: FileKind = FileKind { name: "run file", kind: None, format: 1 };
 
 /// Settings that may differ between runs of one workload: they say where records go and when to stop.
-const INCIDENTAL_SETTINGS: [&str; 5] = ["topic", "records", "seconds", "bootstrap", "seed"];
+const INCIDENTAL_SETTINGS: [&str; 6] = ["topic", "records", "seconds", "server", "bootstrap", "seed"];
 
 /// The settings that make one curve of load against latency out of several runs.
 const LOAD_SETTINGS: [&str; 2] = ["rate", "arrivals"];
@@ -203,7 +203,7 @@ impl Run {
                     } else {
                         format!("{place} {}/{name}", part.name)
                     };
-                    settings.insert(key, plain(value));
+                    settings.insert(key, plain(name, value));
                 }
             }
         }
@@ -313,8 +313,14 @@ impl Workload {
     }
 }
 
-fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+/// A setting's value; of two spellings the present one.
+fn plain(name: &str, value: &Value) -> String {
+    match (name, value.as_str()) {
+        ("from", Some("earliest")) => "beginning".to_owned(),
+        ("from", Some("latest")) => "end".to_owned(),
+        (_, Some(text)) => text.to_owned(),
+        (_, None) => value.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -465,5 +471,17 @@ mod tests {
         let run = named("a", &sparse);
         assert_eq!(run.parts[0].result("value_mb_per_s"), None);
         assert_eq!(run.parts[0].latencies[0].at(50.0), Some(3.0));
+    }
+
+    #[test]
+    fn a_baseline_in_the_older_words_is_of_the_same_workload() {
+        let with = |settings: Value| {
+            let mut run = value(Made::default());
+            run["parts"][0]["settings"] = settings;
+            named("a", &run).workload()
+        };
+        let older = with(json!({"bootstrap": "a:1", "from": "earliest"}));
+        assert_eq!(older, with(json!({"server": "b:2", "from": "beginning"})));
+        assert_ne!(older, with(json!({"server": "b:2", "from": "end"})));
     }
 }

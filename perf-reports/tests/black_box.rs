@@ -151,7 +151,7 @@ fn profile() -> Value {
             "network": "loopback", "disk_bytes": 1e12}, "points": points})
 }
 
-const QUESTION: &str = "plan --profile profile.json --ingress 200 --record 1024 --batch 131072 --partitions 60 --retention 1h --p99";
+const QUESTION: &str = "plan --profile profile.json --ingress 200 --record 1024 --batch 131072 --partitions 60 --retention 1h --disk 1000 --p99";
 
 #[test]
 fn a_plan_is_answered_as_text_json_and_page_with_its_error() {
@@ -159,7 +159,7 @@ fn a_plan_is_answered_as_text_json_and_page_with_its_error() {
     let output = reports(folder.path(), &format!("{QUESTION} 50 --json plan.json --out plan.html"));
     let text = said(&output);
     assert!(output.status.success(), "{text}");
-    for part in ["nodes", "Bottleneck: ", "Median error of points held out", "extrapolated"] {
+    for part in ["One machine", "is the limit", "Median", "extrapolated"] {
         assert!(text.contains(part), "{part} in {text}");
     }
     let json: Value =
@@ -182,4 +182,61 @@ fn a_plan_that_cannot_be_met_is_one_sentence_and_status_one() {
     let output = reports(folder.path(), "plan --profile later.json --validate");
     assert_eq!(output.status.code(), Some(2));
     assert!(said(&output).contains("later.json has format 2"));
+}
+
+const KEPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reports");
+
+#[test]
+fn a_planner_is_asked_for_the_disk_and_then_answered_in_a_sentence() {
+    let folder = folder(&[]);
+    fs::copy(format!("{KEPT}/2026-11-22-profile/profile.json"), folder.path().join("p.json")).unwrap();
+    let line = "plan --profile p.json --ingress 200MB/s --retention 3d --p99 20ms";
+    let asked = reports(folder.path(), line);
+    assert_eq!(asked.status.code(), Some(2));
+    assert!(said(&asked).contains("51.8 TB are to be kept in all: how much disk"), "{}", said(&asked));
+    let text = said(&reports(folder.path(), &format!("{line} --disk 8TB --disks-max 8 --out p.html")));
+    assert!(
+        text.starts_with("One machine with 2 cores, 8 × 8 TB and 10 Gbit/s; disk space is the limit.\n"),
+        "{text}"
+    );
+    let page = fs::read_to_string(folder.path().join("p.html")).unwrap();
+    for part in ["RAID 0 or LVM", "sync in 0.118 ms", "16,384 B (--batch)", ">asked: 20 ms", ">planned: "] {
+        assert!(page.contains(part), "{part}");
+    }
+}
+
+#[test]
+fn json_as_a_flag_is_all_that_a_command_prints_and_overwrites_no_run() {
+    let first = run(1, 1.0);
+    let folder = folder(&[("kept/a.json", &first), ("b.json", &run(2, 1.0)), ("profile.json", &profile())]);
+    for (line, member) in [
+        ("render --json b.json", "runs"),
+        ("compare --json kept/a.json b.json", "pairs"),
+        ("compare kept/a.json b.json --json", "pairs"),
+        ("check --baseline kept --json b.json", "figures"),
+        ("plan --json --profile profile.json --validate", "cases"),
+        (&format!("{QUESTION} 50 --json"), "conditions"),
+    ] {
+        let json: Value = serde_json::from_slice(&reports(folder.path(), line).stdout).expect(line);
+        assert!(!json[member][0].is_null(), "{line}: {json}");
+    }
+    assert_eq!(fs::read_to_string(folder.path().join("kept/a.json")).unwrap(), first.to_string());
+}
+
+#[test]
+fn the_kept_pages_are_what_their_runs_give() {
+    for (name, pages) in
+        [("2026-11-22-full", &["README.md"][..]), ("2026-11-21-peers", &["README.md", "chart.svg"])]
+    {
+        let (kept, folder) = (Path::new(KEPT).join(name), folder(&[]));
+        for source in ["report.json", "runs", "notes.md"] {
+            std::os::unix::fs::symlink(kept.join(source), folder.path().join(source)).unwrap();
+        }
+        let output = reports(folder.path(), "report .");
+        assert!(output.status.success(), "{}", said(&output));
+        for page in pages {
+            let is_same = fs::read(folder.path().join(page)).unwrap() == fs::read(kept.join(page)).unwrap();
+            assert!(is_same, "{page} differs: run `perf-reports report {}`", kept.display());
+        }
+    }
 }

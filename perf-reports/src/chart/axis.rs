@@ -17,7 +17,7 @@ pub(crate) enum Scale {
 #[derive(Clone, Debug)]
 pub(crate) struct Axis {
     pub(crate) label: String,
-    scale: Scale,
+    pub(super) scale: Scale,
     from: f64,
     to: f64,
     ticks: Vec<(f64, String)>,

@@ -11,6 +11,8 @@ pub(crate) struct Bars {
     pub(crate) title: String,
     pub(crate) description: String,
     pub(crate) unit: String,
+    /// The scale reaches at least this far, so that next to nothing looks like it.
+    pub(crate) end_min: f64,
     pub(crate) values: Vec<(String, f64)>,
 }
 
@@ -28,7 +30,7 @@ impl Bars {
     pub(crate) fn svg(&self, id: &str) -> String {
         let height = ROW * self.values.len() as f64 + 2.0 * MARGIN;
         let mut out = open(id, &self.title, &self.description, height);
-        let axis = Axis::over("", Scale::Linear, self.values.iter().map(|bar| bar.1));
+        let axis = Axis::over("", Scale::Linear, self.values.iter().map(|bar| bar.1).chain([self.end_min]));
         for (place, (name, value)) in self.values.iter().enumerate() {
             let y = MARGIN + ROW * place as f64;
             let length = axis.place(*value).unwrap_or(0.0) * (WIDTH - MARGIN - RIGHT - VALUE_ROOM);
@@ -66,8 +68,13 @@ mod tests {
     #[test]
     fn bars_are_as_long_as_their_values() {
         let values = vec![("a".to_owned(), 2.0), ("b & c".to_owned(), 1.0), ("none".to_owned(), 0.0)];
-        let chart =
-            Bars { title: "CPU".to_owned(), description: String::new(), unit: "s/GB".to_owned(), values };
+        let chart = Bars {
+            title: "CPU".to_owned(),
+            description: String::new(),
+            unit: "s/GB".to_owned(),
+            end_min: 0.0,
+            values,
+        };
         let svg = chart.svg("k");
         let widths: Vec<f64> = svg
             .split("width=\"")
@@ -76,5 +83,7 @@ mod tests {
             .collect();
         assert!((widths[0] / widths[1] - 2.0).abs() < 0.01, "{widths:?}");
         assert!(svg.contains("2.00 s/GB") && svg.contains("b &amp; c"), "{svg}");
+        let svg = Bars { end_min: 1.0, values: vec![("a".to_owned(), 0.0009)], ..chart }.svg("k");
+        assert!(svg.contains("width=\"1.0\""), "next to nothing: {svg}");
     }
 }

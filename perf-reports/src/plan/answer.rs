@@ -1,38 +1,14 @@
-//! A question of capacity and its answer; every figure says whether it was measured, extrapolated, given or reckoned.
+//! The answer to a question of capacity; every figure says whether it was measured, extrapolated, given or reckoned.
 
 use super::curve::Shape;
+use super::machines;
 use super::model::{Model, shape};
 use super::profile::{Network, Point, Profile, Role};
-use super::sizing::{Demand, Loaded, NODES_MAX, Node, Resource, Sizing};
+use super::question::Question;
+use super::sizing::{Demand, Loaded, NODES_MAX, Resource, Sizing};
 use super::validate::{self, Validation};
 use crate::number::{brief, short};
-
-/// What is asked. Bytes are those of batches as they lie in the log: compressed, if producers compress.
-#[derive(Clone, Debug)]
-pub(crate) struct Question {
-    pub(crate) ingress_bytes_per_s: f64,
-    pub(crate) fan_out: f64,
-    /// Share of what is read that is no longer in memory.
-    pub(crate) cold_share: f64,
-    pub(crate) record_bytes: f64,
-    /// As the profile's nearest point, if not given.
-    pub(crate) batch_bytes: Option<f64>,
-    pub(crate) partitions: f64,
-    pub(crate) retention_s: f64,
-    pub(crate) replication: u32,
-    pub(crate) p99_ms: f64,
-    /// Growth of the ingress a year: 0.4 for 40 %.
-    pub(crate) growth: f64,
-    pub(crate) years: f64,
-    pub(crate) node_cores: Option<f64>,
-    pub(crate) disk_bytes: Option<f64>,
-    pub(crate) disks_max: u32,
-    pub(crate) nic_bytes_per_s: Option<f64>,
-    pub(crate) round_trip_ms: f64,
-    pub(crate) load_max: f64,
-    /// Nodes that may be gone; one if there are copies, else none.
-    pub(crate) spare_nodes: Option<u32>,
-}
+use crate::units::GBIT;
 
 /// Where a figure comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,9 +36,7 @@ impl Source {
 /// One figure of an answer.
 #[derive(Clone, Debug)]
 pub(crate) struct Figure {
-    /// For programs; `what` is for people.
     pub(crate) name: &'static str,
-    pub(crate) what: &'static str,
     pub(crate) value: f64,
     pub(crate) unit: &'static str,
     pub(crate) source: Source,
@@ -71,6 +45,11 @@ pub(crate) struct Figure {
 /// An answer.
 #[derive(Debug)]
 pub(crate) struct Plan {
+    pub(crate) sentence: String,
+    pub(crate) assumed: Vec<String>,
+    pub(crate) conditions: Vec<String>,
+    /// Percent of each thing that the busiest machine has.
+    pub(crate) used: Vec<(String, f64)>,
     pub(crate) profile: String,
     pub(crate) asked: String,
     pub(crate) figures: Vec<Figure>,
@@ -83,11 +62,16 @@ pub(crate) struct Plan {
     pub(crate) validation: Validation,
     /// Percent of saturation and p99 in milliseconds, of work like what is asked.
     pub(crate) curve: Vec<(f64, f64)>,
+    /// Where the plan is on it.
+    pub(crate) planned: Option<(f64, f64)>,
+    pub(crate) asked_p99_ms: f64,
 }
 
 /// Why there is no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unmet {
+    /// Only who asks can know it: a question back.
+    Unknown(String),
     /// The profile cannot answer it.
     Profile(String),
     /// No cluster of such nodes meets it.
@@ -96,6 +80,7 @@ pub(crate) enum Unmet {
 
 /// The answer of `profile` to `question`.
 pub(crate) fn answer(profile: &Profile, question: &Question) -> Result<Plan, Unmet> {
+    let disk_bytes = question.disk_bytes().map_err(Unmet::Unknown)?;
     let (model, validation) = validate::model(profile).map_err(Unmet::Profile)?;
     let demand = demand(profile, question).map_err(Unmet::Profile)?;
     if let Some(sync) = profile.limits.sync_p50_ms.filter(|sync| *sync > question.p99_ms) {
@@ -105,17 +90,21 @@ pub(crate) fn answer(profile: &Profile, question: &Question) -> Result<Plan, Unm
             short(sync)
         )));
     }
-    let node = node(profile, question, &model);
-    let sizing = Sizing { model: &model, limits: &profile.limits, node: &node };
-    let enough = sizing.nodes(&demand).map_err(|resource| unmet(&sizing, &demand, resource))?;
-    let spare = question.spare_nodes.unwrap_or(u32::from(question.replication > 1));
-    let nodes = (enough + spare).max(question.replication);
-    let left = f64::from(nodes - spare.min(nodes - 1));
-    let loaded = sizing.load(&demand, left);
+    let kinds = machines::kinds(profile, question, &model, disk_bytes);
+    let of = |node| Sizing { model: &model, limits: &profile.limits, node };
+    let tried = kinds.iter().map(|node| (node, of(node).nodes(&demand, machines::left(question))));
+    let enough = tried.filter_map(|(node, left)| Some((node, left.ok()?)));
+    let Some((node, left)) = enough.min_by_key(|(_, left)| *left) else {
+        return Err(unmet(&of(&kinds[kinds.len() - 1]), &demand, question));
+    };
+    let (nodes, left) = (left + question.spare_nodes(), f64::from(left));
+    let loaded = of(node).load(&demand, left);
+    let node = machines::with_network_to_spare(&kinds, node, &loaded);
+    let sizing = of(node);
     let (headroom, bottleneck) = sizing.headroom(&demand, left, loaded.disks);
     let reasons = reasons(profile, question, &demand, &sizing, (nodes, &loaded));
     let source = if reasons.is_empty() { Source::Measured } else { Source::Extrapolated };
-    let figures = figures(question, &sizing, (nodes, &loaded), source);
+    let figures = figures(profile, question, &sizing, (nodes, &loaded), source);
     Ok(Plan {
         profile: format!(
             "{} on {} ({} cores of {}), profiled {} by loadgen {}",
@@ -126,7 +115,13 @@ pub(crate) fn answer(profile: &Profile, question: &Question) -> Result<Plan, Unm
             profile.started_at,
             profile.tool.version
         ),
-        asked: asked(question, &demand, spare),
+        sentence: machines::sentence(nodes, node, loaded.disks, bottleneck),
+        assumed: question.assumed(),
+        conditions: machines::conditions(profile, question, nodes, &loaded),
+        used: machines::used(node, &loaded),
+        planned: loaded.p99_ms.map(|p99| (loaded.utilisation * 100.0, p99)),
+        asked_p99_ms: question.p99_ms,
+        asked: question.words(),
         figures,
         reasons,
         bottleneck,
@@ -151,14 +146,14 @@ fn demand(profile: &Profile, question: &Question) -> Result<Demand, String> {
         return Err("no calibration point has a latency, so no p99 can be planned for".to_owned());
     }
     Ok(Demand {
-        ingress: question.ingress_bytes_per_s * (1.0 + question.growth).powf(question.years),
+        ingress: question.ingress(),
         fan_out: question.fan_out,
         cold_share: question.cold_share,
-        record_bytes: question.record_bytes,
-        batch_bytes: question.batch_bytes.unwrap_or(writing.batch_bytes()).max(question.record_bytes),
+        record_bytes: question.record_bytes(),
+        batch_bytes: question.batch_bytes(),
         batches_per_request: writing.written.batches / writing.written.requests,
         fetch_bytes: reading.map_or(f64::INFINITY, |point| point.read.bytes / point.read.requests),
-        partitions: question.partitions,
+        partitions: question.partitions(),
         replication: f64::from(question.replication),
         retention_s: question.retention_s,
         p99_ms: question.p99_ms,
@@ -166,36 +161,32 @@ fn demand(profile: &Profile, question: &Question) -> Result<Demand, String> {
     })
 }
 
-/// The point whose records, and batches if they are given, are most like those that are asked for.
+/// The point whose records and batches are most like those that are asked for.
 fn nearest<'a>(points: impl Iterator<Item = &'a &'a Point>, question: &Question) -> Option<&'a Point> {
     let far = |point: &Point| {
-        let record = (point.record_bytes / question.record_bytes).ln().abs();
-        let batch = question.batch_bytes.map_or(0.0, |batch| (point.batch_bytes() / batch).ln().abs());
+        let record = (point.record_bytes / question.record_bytes()).ln().abs();
+        let batch = (point.batch_bytes() / question.batch_bytes()).ln().abs();
         record + batch
     };
     points.copied().min_by(|one, other| far(one).total_cmp(&far(other)))
 }
 
-fn node(profile: &Profile, question: &Question, model: &Model) -> Node {
-    let alone = model.busy.filter(|_| profile.clients_on_host);
-    Node {
-        cores: question.node_cores.unwrap_or(profile.broker.cores),
-        usable: alone.map_or(model.usable, |busy| busy.max(model.usable)),
-        network_bytes_per_s: question.nic_bytes_per_s.unwrap_or(profile.limits.network_bytes_per_s),
-        disk_bytes: question.disk_bytes.or(profile.limits.disk_bytes),
-        disks_max: f64::from(question.disks_max),
-        load_max: question.load_max,
-    }
-}
-
-fn unmet(sizing: &Sizing<'_>, demand: &Demand, short_of: Resource) -> Unmet {
+/// Why not even the largest kind of machine will do.
+fn unmet(sizing: &Sizing<'_>, demand: &Demand, question: &Question) -> Unmet {
+    let allowed = machines::left(question);
+    // With partitions enough, what is short then?
+    let spread = Demand {
+        partitions: demand.partitions.max(f64::from(*allowed.end()) * sizing.node.cores),
+        ..demand.clone()
+    };
+    let short_of = sizing.nodes(&spread, allowed).err().unwrap_or(Resource::Partitions);
     let said = match (short_of, sizing.least_p99(demand)) {
         (Resource::Latency, Some(least)) => format!(
             "a p99 of {} ms cannot be met: the least that the profile promises such records is {} ms, on any number of nodes",
             short(demand.p99_ms),
             short(least)
         ),
-        (Resource::Partitions, _) => match partitions_needed(sizing, demand) {
+        (Resource::Partitions, _) => match partitions_needed(sizing, demand, question) {
             Some(least) => format!(
                 "it cannot be met with {} partitions: they do not spread over enough cores and nodes, and about {} would",
                 brief(demand.partitions),
@@ -203,16 +194,20 @@ fn unmet(sizing: &Sizing<'_>, demand: &Demand, short_of: Resource) -> Unmet {
             ),
             None => format!("it cannot be met with {} partitions, nor with more", brief(demand.partitions)),
         },
-        _ => format!("it cannot be met: {NODES_MAX} nodes would be short of {}", short_of.words()),
+        _ => format!(
+            "it cannot be met: on {NODES_MAX} machines, the most of a cluster, {} is still the limit",
+            short_of.words()
+        ),
     };
     Unmet::Plan(said)
 }
 
 /// The number of partitions, about, from which on there is an answer.
-fn partitions_needed(sizing: &Sizing<'_>, demand: &Demand) -> Option<f64> {
+fn partitions_needed(sizing: &Sizing<'_>, demand: &Demand, question: &Question) -> Option<f64> {
     let more = std::iter::successors(Some(demand.partitions), |partitions| Some((partitions * 1.1).ceil()));
-    more.take_while(|partitions| *partitions < 1e6)
-        .find(|partitions| sizing.nodes(&Demand { partitions: *partitions, ..demand.clone() }).is_ok())
+    more.take_while(|partitions| *partitions < 1e6).find(|partitions| {
+        sizing.nodes(&Demand { partitions: *partitions, ..demand.clone() }, machines::left(question)).is_ok()
+    })
 }
 
 /// Each way in which the plan leaves what was measured.
@@ -230,7 +225,7 @@ fn reasons(
     }
     if question.replication > 1 {
         reasons.push(
-            "copies were not measured: each is taken to cost a read at its leader and a write".to_owned(),
+            "replicas were not measured: each is taken to cost a read at its leader and a write".to_owned(),
         );
     }
     if sizing.node.cores.total_cmp(&profile.broker.cores).is_ne() {
@@ -245,8 +240,8 @@ fn reasons(
         });
     }
     outside(profile, demand, sizing.model, loaded, &mut reasons);
-    if profile.limits.network == Network::Loopback && question.nic_bytes_per_s.is_none() {
-        reasons.push("the network was measured on loopback: give --nic for a real one".to_owned());
+    if profile.limits.network == Network::Loopback {
+        reasons.push("the network was measured on loopback: a real one costs other CPU time".to_owned());
     }
     if loaded.disks > 1.0 {
         reasons.push("several disks a node: one was measured".to_owned());
@@ -293,71 +288,49 @@ fn outside(profile: &Profile, demand: &Demand, model: &Model, loaded: &Loaded, r
 }
 
 /// The figures, for the state in which the spare nodes are gone.
-fn figures(question: &Question, sizing: &Sizing<'_>, planned: (u32, &Loaded), source: Source) -> Vec<Figure> {
+fn figures(
+    profile: &Profile,
+    question: &Question,
+    sizing: &Sizing<'_>,
+    planned: (u32, &Loaded),
+    source: Source,
+) -> Vec<Figure> {
     let (nodes, loaded) = planned;
     let all = f64::from(nodes);
     let mut figures = Vec::new();
-    let mut put = |name, what, value, unit, source| figures.push(Figure { name, what, value, unit, source });
-    put("nodes", "nodes", all, "", source);
-    put("cores", "cores, all nodes", all * sizing.node.cores, "", source);
+    let mut put = |name, value, unit, source| figures.push(Figure { name, value, unit, source });
+    put("nodes", all, "", source);
+    put("cores", all * sizing.node.cores, "", source);
     put(
         "cores_per_node",
-        "cores a node",
         sizing.node.cores,
         "",
-        if question.node_cores.is_some() { Source::Given } else { Source::Measured },
+        if question.node_cores.is_some() { Source::Given } else { source },
     );
-    put("cpu_cores_busy", "cores busy on a node", loaded.cpu_cores, "", source);
-    put("utilisation", "CPU of a node, of saturation", loaded.utilisation * 100.0, "%", source);
+    let network = if question.nic_bytes_per_s.is_some() { Source::Given } else { Source::Reckoned };
+    put("network_gbit_per_s", sizing.node.network_bytes_per_s / GBIT, "Gbit/s", network);
+    put("disk_gb", sizing.node.disk_bytes / 1e9, "GB", Source::Given);
+    put("cpu_cores_busy", loaded.cpu_cores, "", source);
+    put("utilisation", loaded.utilisation * 100.0, "%", source);
     if let Some(p99) = loaded.p99_ms {
-        put("p99_ms", "p99 of produce", p99, "ms", source);
+        put("p99_ms", p99, "ms", source);
     }
-    put("disks", "disks, all nodes", all * loaded.disks, "", source);
-    put("disks_per_node", "disks a node", loaded.disks, "", source);
-    put("disk_space_gb", "kept on a node", loaded.disk_space / 1e9, "GB", Source::Reckoned);
+    put("disks", all * loaded.disks, "", source);
+    put("disks_per_node", loaded.disks, "", source);
+    put("disk_space_gb", loaded.disk_space / 1e9, "GB", Source::Reckoned);
     let disk = if sizing.model.written_per_byte.is_some() { source } else { Source::Extrapolated };
-    put("disk_written_mb_per_s", "written to the disks of a node", loaded.disk_written / 1e6, "MB/s", disk);
-    put(
-        "disk_read_mb_per_s",
-        "read from the disks of a node",
-        loaded.disk_read / 1e6,
-        "MB/s",
-        Source::Reckoned,
-    );
-    put("network_in_mb_per_s", "network into a node", loaded.network_in / 1e6, "MB/s", Source::Reckoned);
-    put("network_out_mb_per_s", "network out of a node", loaded.network_out / 1e6, "MB/s", Source::Reckoned);
-    put("partitions_per_node", "partitions a node, with copies", loaded.partitions, "", Source::Reckoned);
+    put("disk_written_mb_per_s", loaded.disk_written / 1e6, "MB/s", disk);
+    put("disk_read_mb_per_s", loaded.disk_read / 1e6, "MB/s", Source::Reckoned);
+    put("network_in_mb_per_s", loaded.network_in / 1e6, "MB/s", Source::Reckoned);
+    put("network_out_mb_per_s", loaded.network_out / 1e6, "MB/s", Source::Reckoned);
+    put("partitions_per_node", loaded.partitions, "", Source::Reckoned);
     let bytes_per_s = loaded.network_in + loaded.network_out;
     if let Some(memory) = sizing.model.memory_bytes(loaded.partitions, bytes_per_s) {
-        put("memory_gb_per_node", "memory of the broker on a node", memory / 1e9, "GB", source);
+        // Each core has buffers of its own.
+        let memory = memory * (sizing.node.cores / profile.broker.cores).max(1.0);
+        put("memory_gb_per_node", memory / 1e9, "GB", source);
     }
     figures
-}
-
-fn asked(question: &Question, demand: &Demand, spare: u32) -> String {
-    let grown = if question.growth == 0.0 {
-        String::new()
-    } else {
-        let (from, growth) = (brief(question.ingress_bytes_per_s / 1e6), brief(question.growth * 100.0));
-        format!(" ({from} MB/s now, growing {growth} % a year for {} years)", question.years)
-    };
-    let gone = match spare {
-        0 => "every node there".to_owned(),
-        1 => "one node gone".to_owned(),
-        spare => format!("{spare} nodes gone"),
-    };
-    format!(
-        "{} MB/s of records of {} B in batches of {} B{grown}, each read {} times, in {} partitions, copies: {}, kept {} h, \
-         p99 {} ms, with {gone}",
-        brief(demand.ingress / 1e6),
-        brief(demand.record_bytes),
-        brief(demand.batch_bytes),
-        brief(demand.fan_out),
-        brief(demand.partitions),
-        question.replication,
-        brief(demand.retention_s / 3600.0),
-        brief(demand.p99_ms)
-    )
 }
 
 #[cfg(test)]
@@ -402,17 +375,17 @@ mod tests {
         assert!(value(&plan, "nodes") >= 3.0);
         let reasons = plan.reasons.join("; ");
         for part in
-            ["nodes: one was measured", "copies were not measured", "8 cores a node", "loopback", "clients"]
+            ["nodes: one was measured", "replicas were not measured", "8 cores a node", "loopback", "clients"]
         {
             assert!(reasons.contains(part), "{part} in {reasons}");
         }
-        assert!(plan.asked.contains("225 MB/s") && plan.asked.contains("one node gone"), "{}", plan.asked);
+        assert!(plan.asked.contains("225 MB/s") && plan.asked.contains("one machine gone"), "{}", plan.asked);
         assert!(plan.figures.iter().all(|figure| figure.source != Source::Measured), "{:?}", plan.figures);
     }
 
     #[test]
     fn sizes_outside_of_what_was_measured_are_named() {
-        let plan = plan(&Question { record_bytes: 50_000.0, fan_out: 6.0, ..question() });
+        let plan = plan(&Question { record_bytes: Some(50_000.0), fan_out: 6.0, ..question() });
         let reasons = plan.reasons.join("; ");
         assert!(
             reasons.contains("records: 50,000 bytes") && reasons.contains("reads: 6 per write"),
@@ -434,19 +407,19 @@ mod tests {
         assert!(said.contains("a p99 of 0.500 ms cannot be met: the least"), "{said}");
         let said = refused(&Question { p99_ms: 0.01, ..question() });
         assert!(said.contains("half of the syncs"), "{said}");
-        let said = refused(&Question { ingress_bytes_per_s: 20e9, partitions: 2.0, ..question() });
+        let said = refused(&Question { ingress_bytes_per_s: 20e9, partitions: Some(2.0), ..question() });
         assert!(said.contains("2 partitions: they do not spread over enough"), "{said}");
         let enough: f64 =
             said.split("about ").nth(1).unwrap().split(' ').next().unwrap().replace(',', "").parse().unwrap();
         assert!(
             answer(
                 &truth().profile(),
-                &Question { ingress_bytes_per_s: 20e9, partitions: enough, ..question() }
+                &Question { ingress_bytes_per_s: 20e9, partitions: Some(enough), ..question() }
             )
             .is_ok()
         );
-        let said = refused(&Question { ingress_bytes_per_s: 1e14, partitions: 1e6, ..question() });
-        assert!(said.contains("1000 nodes would be short of CPU"), "{said}");
+        let said = refused(&Question { ingress_bytes_per_s: 1e14, partitions: Some(1e6), ..question() });
+        assert!(said.contains("64 machines, the most of a cluster, CPU is"), "{said}");
     }
 
     #[test]

@@ -86,8 +86,12 @@ impl Curves {
         Some((line.points.first()?.0, line.points.last()?.0))
     }
 
+    /// Of the series with several loads, if there are any: a single point does not say where a curve ends.
     fn nearest(&self, shape: &Shape) -> Option<&Curve> {
-        self.series.values().min_by(|one, other| one.distance(shape).total_cmp(&other.distance(shape)))
+        let is_point = |curve: &Curve| curve.points.len() == 1;
+        self.series.values().min_by(|one, other| {
+            is_point(one).cmp(&is_point(other)).then(one.distance(shape).total_cmp(&other.distance(shape)))
+        })
     }
 }
 
@@ -199,5 +203,13 @@ mod tests {
     #[test]
     fn without_series_nothing_is_said() {
         assert_eq!(p99(&Curves::default(), 100.0, 0.5), None);
+    }
+
+    #[test]
+    fn a_series_of_one_load_is_no_wall_at_that_load() {
+        let curves = curves(&[("a", 1000.0, &[(0.1, 1.0)]), ("b", 2000.0, &[(0.2, 2.0), (0.6, 8.0)])]);
+        near(p99(&curves, 1000.0, 0.1), 1.0);
+        near(p99(&curves, 1000.0, 0.4), 4.0);
+        assert_eq!(p99(&curves, 1000.0, 0.7), None);
     }
 }

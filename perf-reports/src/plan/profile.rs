@@ -37,8 +37,6 @@ pub(crate) struct Limits {
     pub(crate) read_bytes_per_s: f64,
     pub(crate) network_bytes_per_s: f64,
     pub(crate) network: Network,
-    #[serde(default)]
-    pub(crate) disk_bytes: Option<f64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

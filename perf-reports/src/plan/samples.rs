@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::answer::Question;
 use super::model::{TERMS, Traffic};
 use super::profile::{Percentiles, Point, Profile, Role, Used};
+use super::question::Question;
 
 /// What a made profile comes from.
 #[derive(Clone, Debug)]
@@ -57,16 +57,17 @@ pub(crate) fn question() -> Question {
         ingress_bytes_per_s: 100e6,
         fan_out: 1.0,
         cold_share: 0.0,
-        record_bytes: 1024.0,
+        record_bytes: Some(1024.0),
         batch_bytes: Some(131_072.0),
-        partitions: 100.0,
+        partitions: Some(100.0),
         retention_s: 86_400.0,
         replication: 1,
         p99_ms: 50.0,
         growth: 0.0,
         years: 1.0,
         node_cores: None,
-        disk_bytes: None,
+        disk_bytes: Some(20e12),
+        disk_bytes_per_s: None,
         disks_max: 8,
         nic_bytes_per_s: None,
         round_trip_ms: 0.5,

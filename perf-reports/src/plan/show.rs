@@ -1,76 +1,98 @@
 //! A plan, and a validation, as text and as JSON.
 
-use std::fmt::Write as _;
-
 use serde_json::{Value, json};
 
-use super::answer::Plan;
+use super::answer::{Plan, Source};
 use super::model::{Model, TERM_NAMES};
+use super::sizing::DISK_FILL_MAX;
 use super::validate::{Validation, What};
-use crate::chart::{Lines, Scale, Series};
-use crate::document::{Block, Document, Drawing, Table};
+use crate::chart::{Bars, Lines, Scale, Series};
+use crate::document::{self, Block, Document, Drawing, Table};
 use crate::number::{brief, short, times};
+use crate::units::size_words;
+
+/// The figures that the sentence does not say, and what people call them.
+const SHOWN: [(&str, &str); 9] = [
+    ("p99_ms", "p99 of produce"),
+    ("utilisation", "load, of what its cores can carry"),
+    ("memory_gb_per_node", "memory, without page cache"),
+    ("disk_space_gb", "kept on disk"),
+    ("disk_written_mb_per_s", "written to disk"),
+    ("disk_read_mb_per_s", "read from disk"),
+    ("network_in_mb_per_s", "network in"),
+    ("network_out_mb_per_s", "network out"),
+    ("partitions_per_node", "replicas of partitions"),
+];
 
 impl Plan {
-    fn table(&self) -> Table {
-        let mut table = Table::new(["", "value", "source"]);
-        for figure in &self.figures {
-            let value = format!("{} {}", brief(figure.value), figure.unit).trim_end().to_owned();
-            table.row([figure.what.to_owned(), value, figure.source.words().to_owned()]);
-        }
-        table
-    }
-
-    fn bottleneck(&self) -> String {
-        format!(
-            "Bottleneck: {}. Headroom: the ingress may be {} times as much before that is over its limit (planned to {:.0} % \
-             of saturation).",
-            self.bottleneck.words(),
-            times(self.headroom),
-            self.load_max * 100.0
-        )
-    }
-
     /// The plan as a page, with the curve that its latency comes from.
     pub(crate) fn document(&self) -> Document {
-        let latency = Lines::new(
-            "Load and latency",
-            "99th percentile of produce of such records over the share of saturation, by the curves of the profile, as far \
-             as they were measured.",
-            ("% of saturation", Scale::Linear),
-            ("p99, ms", Scale::Log),
-            vec![Series { name: "p99".to_owned(), points: self.curve.clone() }],
-        );
-        let mut blocks = vec![
-            Block::Text(format!("Asked: {}.", self.asked)),
-            Block::Text(format!("Profile: {}.", self.profile)),
-            Block::Table(self.table()),
-            Block::Text(self.bottleneck()),
-            Block::Heading("How far to believe it".to_owned()),
-            Block::Text(self.validation.sentence()),
-        ];
-        if !self.reasons.is_empty() {
-            blocks.push(Block::Text("Figures are extrapolated, because:".to_owned()));
-            blocks.push(Block::List(self.reasons.clone()));
-        }
-        blocks.push(Block::Figure(Box::new(Drawing::Lines(latency)), None));
+        let mut blocks = self.blocks();
         blocks.push(Block::Heading("Predicted and measured".to_owned()));
         blocks.push(Block::Table(self.validation.table()));
         Document { title: "Capacity plan".to_owned(), blocks }
     }
 
     pub(crate) fn text(&self) -> String {
-        let mut out =
-            format!("Asked: {}.\nProfile: {}.\n\n{}\n", self.asked, self.profile, self.table().text());
-        let _ = writeln!(out, "{}", self.bottleneck());
-        let _ = writeln!(out, "{}", self.validation.sentence());
-        if !self.reasons.is_empty() {
-            let _ = writeln!(out, "Extrapolated, because:");
-            for reason in &self.reasons {
-                let _ = writeln!(out, "- {reason}");
-            }
+        document::text(&self.blocks())
+    }
+
+    fn blocks(&self) -> Vec<Block> {
+        let mut asked = vec![format!("Asked: {}.", self.asked)];
+        if !self.assumed.is_empty() {
+            asked.push(format!("Assumed: {}.", self.assumed.join(", ")));
         }
-        out
+        asked.push(format!("There is room for {} times the ingress, with disks {:.0} % full and all else used to {:.0} % at most.",
+            times(self.headroom), DISK_FILL_MAX * 100.0, self.load_max * 100.0));
+        let mut blocks = vec![Block::Lead(self.sentence.clone()), Block::List(asked)];
+        blocks.extend(self.drawings().map(|drawing| Block::Figure(Box::new(drawing), None)));
+        blocks.extend([
+            Block::Table(self.table()),
+            Block::Heading("Before you buy".to_owned()),
+            Block::List(self.conditions.clone()),
+            Block::Heading("How far to believe it".to_owned()),
+            Block::Text(format!("Profile: {}. {}", self.profile, self.validation.sentence())),
+        ]);
+        if !self.reasons.is_empty() {
+            blocks.push(Block::Heading("Why the answer, and figures with ≈, are extrapolated".to_owned()));
+            blocks.push(Block::List(self.reasons.clone()));
+        }
+        blocks
+    }
+
+    fn drawings(&self) -> [Drawing; 2] {
+        let used = Bars {
+            title: "What the busiest machine uses".to_owned(),
+            description: "In percent of what it has. A monitor will show more CPU than this: at a low load few requests share a \
+                commit, and each costs more.".to_owned(),
+            unit: "%".to_owned(),
+            end_min: 100.0,
+            values: self.used.clone(),
+        };
+        let latency = Lines::new(
+            "Load and latency",
+            "By the curves of the profile, as far as they were measured. A lower load is given the p99 at which they begin.",
+            ("load, % of what the cores can carry", Scale::Linear),
+            ("p99, ms", Scale::Log),
+            vec![Series { name: "p99 of produce".to_owned(), points: self.curve.clone() }],
+        );
+        [Drawing::Bars(used), Drawing::Lines(latency.marked(Some(self.asked_p99_ms), self.planned))]
+    }
+
+    fn table(&self) -> Table {
+        let mut table = Table::new(["the busiest machine", "planned"]);
+        for (name, what) in SHOWN {
+            let Some(figure) = self.figures.iter().find(|figure| figure.name == name) else { continue };
+            let value = match figure.unit {
+                "GB" => size_words(figure.value * 1e9),
+                "MB/s" => size_words(figure.value * 1e6) + "/s",
+                "" => brief(figure.value.round()),
+                unit => format!("{} {unit}", brief(figure.value)),
+            };
+            let about = if figure.source == Source::Extrapolated { "≈ " } else { "" };
+            table.row([what.to_owned(), format!("{about}{value}")]);
+        }
+        table
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -85,6 +107,7 @@ impl Plan {
             .collect();
         json!({
             "kind": "plan", "format": 1,
+            "answer": self.sentence, "assumed": self.assumed, "conditions": self.conditions,
             "asked": self.asked, "profile": self.profile,
             "figures": figures,
             "bottleneck": self.bottleneck.words(), "headroom": self.headroom, "load_max": self.load_max,
@@ -150,11 +173,13 @@ mod tests {
     fn every_plan_shows_its_errors_and_marks_every_figure() {
         let plan = answer(&truth().profile(), &question()).unwrap();
         let text = plan.text();
-        assert!(text.contains("Median error of points held out of the fit: CPU s/GB 0 %"), "{text}");
-        for figure in &plan.figures {
-            let line = text.lines().find(|line| line.starts_with(figure.what)).unwrap();
-            assert!(line.ends_with(figure.source.words()), "{line}");
-        }
+        assert!(text.replace('\n', " ").contains("held out of the fit: CPU s/GB 0 %"), "{text}");
+        assert_eq!(plan.table().rows.len(), super::SHOWN.len());
+        let line = |what: &str| text.lines().find(|line| line.starts_with(what)).unwrap();
+        assert!(
+            line("written to disk").ends_with("≈ 200 MB/s") && line("kept").ends_with("  8.64 TB"),
+            "{text}"
+        );
         let page = plan.document().html();
         assert!(
             page.contains("<polyline") && page.contains("Median error") && page.contains("clients shared")

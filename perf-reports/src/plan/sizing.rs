@@ -1,11 +1,13 @@
 //! How many nodes it takes: the least number on which nothing is over its limit, with the spare ones gone.
 
+use std::ops::RangeInclusive;
+
 use super::curve::Shape;
 use super::model::{Model, Traffic, Work};
 use super::profile::{Limits, Percentiles};
 
-/// A plan with more nodes is no plan.
-pub(crate) const NODES_MAX: u32 = 1000;
+/// The nodes that a cluster of Corelane can have.
+pub(crate) const NODES_MAX: u32 = 64;
 
 /// A disk is full at this share of its size: retention deletes whole segments, and late.
 pub(crate) const DISK_FILL_MAX: f64 = 0.85;
@@ -35,6 +37,11 @@ impl Demand {
     /// Partitions with their copies.
     fn copies(&self) -> f64 {
         self.partitions * self.replication
+    }
+
+    /// What is left of it on so many nodes: none has two replicas of one partition.
+    fn on(&self, nodes: f64) -> Self {
+        Self { replication: self.replication.min(nodes), ..self.clone() }
     }
 
     /// What the busiest of `nodes` has of all copies: no copy is on two of them.
@@ -86,7 +93,9 @@ pub(crate) struct Node {
     /// Share of a core that is the broker's at saturation.
     pub(crate) usable: f64,
     pub(crate) network_bytes_per_s: f64,
-    pub(crate) disk_bytes: Option<f64>,
+    pub(crate) disk_bytes: f64,
+    /// Of one disk; if not given, no more than the profile's did.
+    pub(crate) disk_bytes_per_s: Option<f64>,
     pub(crate) disks_max: f64,
     /// Share of saturation that is planned with.
     pub(crate) load_max: f64,
@@ -144,8 +153,9 @@ pub(crate) struct Sizing<'a> {
 }
 
 impl Sizing<'_> {
-    /// The busiest of `nodes` that share `demand`.
-    pub(crate) fn load(&self, demand: &Demand, nodes: f64) -> Loaded {
+    /// The busiest of `nodes` that share what is `asked`.
+    pub(crate) fn load(&self, asked: &Demand, nodes: f64) -> Loaded {
+        let demand = &asked.on(nodes);
         let work = demand.work(nodes, self.node.cores);
         let cpu_cores = self.model.cpu_s(&work);
         let utilisation = 1.0 / self.model.saturation_within(&work, self.node.usable);
@@ -154,10 +164,10 @@ impl Sizing<'_> {
         let disk_written = ingress * demand.replication * self.model.written_per_byte.unwrap_or(1.0);
         let disk_read = ingress * demand.fan_out * demand.cold_share;
         let disk_space = ingress * demand.replication * demand.retention_s;
-        let by_bandwidth = (disk_written / self.model.disk_bytes_per_s
-            + disk_read / self.limits.read_bytes_per_s)
+        let by_bandwidth = (disk_written / self.node.disk_bytes_per_s.unwrap_or(self.model.disk_bytes_per_s)
+            + disk_read / self.node.disk_bytes_per_s.unwrap_or(self.limits.read_bytes_per_s))
             / self.node.load_max;
-        let by_space = self.node.disk_bytes.map_or(0.0, |size| disk_space / (size * DISK_FILL_MAX));
+        let by_space = disk_space / (self.node.disk_bytes * DISK_FILL_MAX);
         let latency = self.model.latency(&demand.shape(&work), utilisation);
         Loaded {
             cpu_cores,
@@ -170,13 +180,13 @@ impl Sizing<'_> {
             disk_space,
             disks: by_bandwidth.max(by_space).ceil().max(1.0),
             disks_for: if by_space > by_bandwidth { Resource::DiskSpace } else { Resource::DiskBandwidth },
-            p99_ms: latency.map(|latency| slowest_of(latency, demand)),
+            p99_ms: latency.map(|latency| slowest_of(latency, asked)),
         }
     }
 
     /// p99 in milliseconds over percent of saturation, as far as it was measured, on so many nodes.
     pub(crate) fn curve(&self, demand: &Demand, nodes: f64) -> Vec<(f64, f64)> {
-        let shape = demand.shape(&demand.work(nodes, self.node.cores));
+        let shape = demand.shape(&demand.on(nodes).work(nodes, self.node.cores));
         let Some((least, _)) = self.model.measured_loads(&shape) else { return Vec::new() };
         let loads = (1..=100).map(f64::from).filter(|load| *load >= least * 100.0);
         loads
@@ -201,12 +211,12 @@ impl Sizing<'_> {
         }
     }
 
-    /// The least number of nodes that is enough; else what is short whatever their number.
-    pub(crate) fn nodes(&self, demand: &Demand) -> Result<u32, Resource> {
+    /// The least number of nodes, of those `allowed`, that is enough; else what is short whatever their number.
+    pub(crate) fn nodes(&self, demand: &Demand, allowed: RangeInclusive<u32>) -> Result<u32, Resource> {
         let mut short = Resource::Cpu;
         // More nodes than copies have nothing to do.
-        let most = demand.copies().min(f64::from(NODES_MAX)) as u32;
-        for nodes in 1..=most {
+        let most = (demand.copies() as u32).max(*allowed.start()).min(*allowed.end());
+        for nodes in *allowed.start()..=most {
             let loaded = self.load(demand, f64::from(nodes));
             match self.short_of(demand, &loaded, self.node.disks_max) {
                 None => return Ok(nodes),
@@ -216,7 +226,7 @@ impl Sizing<'_> {
         let too_late = self.least_p99(demand).is_none_or(|least| least > demand.p99_ms);
         Err(match short {
             Resource::Latency if too_late => short,
-            _ if most < NODES_MAX => Resource::Partitions,
+            _ if most < *allowed.end() => Resource::Partitions,
             _ => short,
         })
     }
@@ -284,7 +294,8 @@ mod tests {
             cores: 2.0,
             usable: 0.5,
             network_bytes_per_s: 1e12,
-            disk_bytes: Some(1e12),
+            disk_bytes: 1e12,
+            disk_bytes_per_s: None,
             disks_max: 8.0,
             load_max: 0.7,
         }
@@ -301,7 +312,7 @@ mod tests {
     fn nodes_are_those_that_the_true_costs_ask_for() {
         sizing(&node(), |sizing, truth| {
             let demand = Demand { ingress: 5e9, ..demand() };
-            let nodes = sizing.nodes(&demand).unwrap();
+            let nodes = sizing.nodes(&demand, 1..=NODES_MAX).unwrap();
             // By hand from the costs that made the profile: 1 / 0.7 times the load fits into what a node has.
             let cost = &truth.costs;
             let millions = |bytes: f64| 5.0 * 1e3 / bytes;
@@ -330,8 +341,8 @@ mod tests {
         // A week of a third of it is 20 TB on one node, and it can have 8 disks of 1 TB.
         let kept = Demand { retention_s: 7.0 * 86_400.0, ..three };
         sizing(&node(), |sizing, _| {
-            assert_eq!(sizing.nodes(&kept), Err(Resource::Partitions));
-            assert!(sizing.nodes(&Demand { partitions: 60.0, ..kept.clone() }).is_ok());
+            assert_eq!(sizing.nodes(&kept, 1..=NODES_MAX), Err(Resource::Partitions));
+            assert!(sizing.nodes(&Demand { partitions: 60.0, ..kept.clone() }, 1..=NODES_MAX).is_ok());
         });
     }
 
@@ -370,7 +381,7 @@ mod tests {
     fn headroom_ends_where_the_bottleneck_says() {
         sizing(&node(), |sizing, _| {
             let demand = demand();
-            let nodes = f64::from(sizing.nodes(&demand).unwrap());
+            let nodes = f64::from(sizing.nodes(&demand, 1..=NODES_MAX).unwrap());
             let (factor, resource) = sizing.headroom(&demand, nodes, 8.0);
             assert_eq!(resource, Resource::Cpu);
             let at = |factor: f64| {

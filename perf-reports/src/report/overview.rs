@@ -1,0 +1,113 @@
+//! One picture of a report: some figures of all sides, as dots on logarithmic scales, where a bar's length would mean nothing.
+//!
+//! It stands on a ground of its own, light or dark as the reader's system prefers, so that it can be read on any page.
+
+use serde::Deserialize;
+
+use super::{Report, middle};
+use crate::chart::escape;
+use crate::number::{short, tick};
+
+const STYLE: &str = include_str!("overview.css");
+
+const NAMES: f64 = 182.0;
+const PANEL: f64 = 254.0;
+/// Of a panel; the rest is for the figure behind the last dot.
+const SCALE: f64 = 178.0;
+const STEP: f64 = 24.0;
+const TOP: f64 = 92.0;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Overview {
+    title: String,
+    panels: Vec<Panel>,
+    /// What each group of sides is; there are colours for three.
+    legend: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Panel {
+    row: String,
+    figure: String,
+    title: String,
+    unit: String,
+}
+
+impl Overview {
+    pub(super) fn svg(&self, report: &Report) -> String {
+        let bottom = TOP + STEP * report.sides.len() as f64;
+        let width = NAMES + PANEL * self.panels.len() as f64 + 10.0;
+        let height = bottom + 30.0 + 18.0 * self.legend.len() as f64;
+        let mut parts = vec![
+            format!(
+                "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
+                 width=\"{width}\" height=\"{height}\" role=\"img\">"
+            ),
+            format!("<title>{}</title><style>\n{STYLE}</style>", escape(&report.title)),
+            format!("<rect width=\"{width}\" height=\"{height}\" class=\"ground\"/>"),
+            text((16.0, 26.0), &self.title, "text big", "start"),
+        ];
+        for (index, side) in report.sides.iter().enumerate() {
+            let class = if index == 0 { "text head" } else { "text" };
+            parts.push(text((NAMES - 10.0, TOP + STEP * index as f64 + 15.0), &side.name, class, "end"));
+        }
+        for (index, panel) in self.panels.iter().enumerate() {
+            panel.draw(report, NAMES + PANEL * index as f64, &mut parts);
+        }
+        for (group, words) in self.legend.iter().enumerate() {
+            let y = bottom + 36.0 + 18.0 * group as f64;
+            parts.extend([
+                dot((NAMES + 6.0, y - 4.0), group),
+                text((NAMES + 18.0, y), words, "soft", "start"),
+            ]);
+        }
+        parts.join("\n") + "\n</svg>\n"
+    }
+}
+
+impl Panel {
+    fn draw(&self, report: &Report, left: f64, parts: &mut Vec<String>) {
+        parts.push(text((left, TOP - 34.0), &self.title, "text head", "start"));
+        parts.push(text((left, TOP - 16.0), &self.unit, "soft", "start"));
+        let median =
+            |side: &str| middle(report.values(&self.row, side, &self.figure)).filter(|value| *value > 0.0);
+        let powers = || report.sides.iter().filter_map(|side| median(&side.name)).map(f64::log10);
+        let (Some(least), Some(most)) = (powers().reduce(f64::min), powers().reduce(f64::max)) else {
+            parts.push(text((left, TOP + 16.0), "not measured", "soft", "start"));
+            return;
+        };
+        let (low, high) = ((least - 0.3).floor(), most.ceil());
+        let place = |power: f64| left + SCALE * (power - low) / (high - low);
+        let bottom = TOP + STEP * report.sides.len() as f64;
+        for power in low as i32..=high as i32 {
+            let x = place(f64::from(power));
+            parts.push(format!("<path d=\"M{x:.1} {}V{bottom}\" class=\"line\"/>", TOP - 6.0));
+            parts.push(text((x, bottom + 16.0), &tick(10_f64.powi(power)), "soft", "middle"));
+        }
+        for (index, side) in report.sides.iter().enumerate() {
+            let y = TOP + STEP * index as f64 + 11.0;
+            parts.push(format!("<path d=\"M{left} {y}h{SCALE}\" class=\"line\"/>"));
+            match median(&side.name) {
+                Some(value) => {
+                    let x = place(value.log10());
+                    parts.extend([
+                        dot((x, y), side.group),
+                        text((x + 10.0, y + 4.0), &short(value), "text", "start"),
+                    ]);
+                }
+                None => parts.push(text((left + 4.0, y + 4.0), "not given", "soft", "start")),
+            }
+        }
+    }
+}
+
+fn text((x, y): (f64, f64), words: &str, class: &str, anchor: &str) -> String {
+    format!(
+        "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\" text-anchor=\"{anchor}\">{}</text>",
+        escape(words)
+    )
+}
+
+fn dot((x, y): (f64, f64), group: usize) -> String {
+    format!("<circle cx=\"{x:.1}\" cy=\"{y}\" r=\"6\" class=\"group{group}\"/>")
+}
