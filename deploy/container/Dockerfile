@@ -3,19 +3,33 @@
 # To run it see deploy/README.md: the engine's seccomp profile must allow io_uring, and the data must lie on a volume
 # whose file system supports O_DIRECT.
 
-FROM rust:1.89-slim-bookworm AS build
+# Or "given": the file `corelane` of the context, as deploy/container/build arranges it.
+ARG PROGRAM=compiled
+
+FROM rust:1.95-slim-bookworm AS compiled
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev make \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package broker --bin corelane \
-    && strip target/release/corelane
+    && strip -o /corelane target/release/corelane
+
+FROM scratch AS given
+COPY corelane /corelane
+
+FROM ${PROGRAM} AS program
 
 FROM debian:bookworm-slim
-RUN useradd --system --uid 9092 --home-dir /var/lib/corelane --create-home corelane
-COPY --from=build /source/target/release/corelane /usr/local/bin/corelane
-USER corelane
+# The authorities are for the keys of a provider of tokens, and for `--tls`.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 9092 --home-dir /var/lib/corelane --create-home corelane
+COPY --from=program /corelane /usr/local/bin/corelane
+# The chart takes it from here to the machine.
+COPY deploy/container/seccomp.json /usr/share/corelane/seccomp.json
+USER 9092:9092
 WORKDIR /var/lib/corelane
 # A new volume belongs to whom its folder in the image does, and without one to root.
 RUN mkdir --mode 700 data

@@ -1,42 +1,26 @@
-# Three nodes on one machine, to try failover: see deploy/README.md. Clients of the host use localhost:19091, containers node-1:9092.
+# One broker: `docker compose up --wait`. Clients of the host use localhost:9092, other containers corelane:19092.
 name: corelane
 
-x-node: &node
-  image: corelane
-  restart: unless-stopped
-  stop_grace_period: 60s
-  security_opt: ["seccomp=${CORELANE_SECCOMP:-corelane-seccomp.json}"]
-  ulimits: {memlock: -1, nofile: 1000000}
-
-x-settings: &settings
-  CORELANE_CLUSTER: node-1,node-2,node-3
-  CORELANE_CORES: "1"
-  CORELANE_CORES_PIN: "false"
-  CORELANE_MIN_INSYNC_REPLICAS: "2"
-  CORELANE_LISTENERS: INSIDE://:9092,HOST://:19092
-  CORELANE_LISTENER_SECURITY_PROTOCOL_MAP: INSIDE:PLAINTEXT,HOST:PLAINTEXT
-
 services:
-  node-1:
-    <<: *node
+  corelane:
+    image: corelane
+    # None is published: what a registry has under this name is a stranger's.
+    pull_policy: never
+    build: {context: ../.., dockerfile: deploy/container/Dockerfile}
+    restart: unless-stopped
+    stop_grace_period: 60s
+    security_opt: ["seccomp=seccomp.json", no-new-privileges]
+    cap_drop: [ALL]
+    read_only: true
+    tmpfs: [/tmp]
+    healthcheck: {test: [CMD, corelane, health, --ready], interval: 2s, start_period: 5m}
     environment:
-      <<: *settings
-      CORELANE_ADVERTISED_LISTENERS: INSIDE://node-1:9092,HOST://localhost:19091
-    ports: ["127.0.0.1:19091:19092"]
-    volumes: ["data-1:/var/lib/corelane/data"]
-  node-2:
-    <<: *node
-    environment:
-      <<: *settings
-      CORELANE_ADVERTISED_LISTENERS: INSIDE://node-2:9092,HOST://localhost:19092
-    ports: ["127.0.0.1:19092:19092"]
-    volumes: ["data-2:/var/lib/corelane/data"]
-  node-3:
-    <<: *node
-    environment:
-      <<: *settings
-      CORELANE_ADVERTISED_LISTENERS: INSIDE://node-3:9092,HOST://localhost:19093
-    ports: ["127.0.0.1:19093:19092"]
-    volumes: ["data-3:/var/lib/corelane/data"]
+      CORELANE_CORES: "1"
+      CORELANE_CORES_PIN: "false"
+      CORELANE_LISTENERS: HOST://:9092,INSIDE://:19092
+      CORELANE_ADVERTISED_LISTENERS: HOST://localhost:9092,INSIDE://corelane:19092
+      CORELANE_LISTENER_SECURITY_PROTOCOL_MAP: HOST:PLAINTEXT,INSIDE:PLAINTEXT
+    ports: ["127.0.0.1:9092:9092", "127.0.0.1:9644:9644"]
+    volumes: ["data:/var/lib/corelane/data"]
 
-volumes: {data-1: {}, data-2: {}, data-3: {}}
+volumes: {data: {}}

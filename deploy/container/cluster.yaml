@@ -1,0 +1,47 @@
+# Three nodes on one machine, to try failover: see deploy/README.md. Clients of the host use localhost:19091, containers node-1:9092.
+name: corelane-cluster
+
+x-node: &node
+  image: corelane
+  pull_policy: never
+  restart: unless-stopped
+  stop_grace_period: 60s
+  security_opt: ["seccomp=seccomp.json", no-new-privileges]
+  cap_drop: [ALL]
+  read_only: true
+  tmpfs: [/tmp]
+  healthcheck: {test: [CMD, corelane, health, --ready], interval: 2s, start_period: 5m}
+
+x-settings: &settings
+  CORELANE_CLUSTER: node-1,node-2,node-3
+  CORELANE_CORES: "1"
+  CORELANE_CORES_PIN: "false"
+  CORELANE_MIN_INSYNC_REPLICAS: "2"
+  CORELANE_LISTENERS: INSIDE://:9092,HOST://:19092
+  CORELANE_LISTENER_SECURITY_PROTOCOL_MAP: INSIDE:PLAINTEXT,HOST:PLAINTEXT
+
+services:
+  node-1:
+    <<: *node
+    build: {context: ../.., dockerfile: deploy/container/Dockerfile}
+    environment:
+      <<: *settings
+      CORELANE_ADVERTISED_LISTENERS: INSIDE://node-1:9092,HOST://localhost:19091
+    ports: ["127.0.0.1:19091:19092", "127.0.0.1:19641:9644"]
+    volumes: ["data-1:/var/lib/corelane/data"]
+  node-2:
+    <<: *node
+    environment:
+      <<: *settings
+      CORELANE_ADVERTISED_LISTENERS: INSIDE://node-2:9092,HOST://localhost:19092
+    ports: ["127.0.0.1:19092:19092", "127.0.0.1:19642:9644"]
+    volumes: ["data-2:/var/lib/corelane/data"]
+  node-3:
+    <<: *node
+    environment:
+      <<: *settings
+      CORELANE_ADVERTISED_LISTENERS: INSIDE://node-3:9092,HOST://localhost:19093
+    ports: ["127.0.0.1:19093:19092", "127.0.0.1:19643:9644"]
+    volumes: ["data-3:/var/lib/corelane/data"]
+
+volumes: {data-1: {}, data-2: {}, data-3: {}}
