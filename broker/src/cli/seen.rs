@@ -22,6 +22,7 @@ use super::error::CliError;
 use super::rights;
 use super::topic::{RESOURCE_TOPIC, SOURCE_TOPIC, counted};
 use crate::config::broker_ids::IDS_PER_NODE;
+use crate::metadata::topic_name::OFFSETS_TOPIC;
 use crate::metadata::version;
 
 const TOPICS_A_REQUEST: usize = 1_000;
@@ -368,7 +369,7 @@ impl Seen {
     }
 }
 
-/// `min.insync.replicas` by topic; none of one that was deleted meanwhile. For the broker's own topics only their own setting counts.
+/// `min.insync.replicas` by topic; none of one that was deleted meanwhile. For that of groups only its own setting counts.
 fn copies_min(
     cluster: &mut Cluster,
     topics: &[MetadataResponseTopic],
@@ -380,8 +381,6 @@ fn copies_min(
     };
     let request =
         DescribeConfigsRequest { resources: topics.iter().map(resource).collect(), ..Default::default() };
-    let is_internal =
-        |name: &Str| topics.iter().any(|topic| topic.is_internal && topic.name.as_ref() == Some(name));
     let results = cluster.bootstrap().call(&request)?.results;
     results.iter().try_for_each(|result| rights::check(result.error_code))?;
     let found = results.iter().filter_map(|result| {
@@ -389,7 +388,7 @@ fn copies_min(
         let config = result
             .configs
             .first()
-            .filter(|config| config.config_source == SOURCE_TOPIC || !is_internal(name))?;
+            .filter(|config| config.config_source == SOURCE_TOPIC || **name != *OFFSETS_TOPIC)?;
         Some((name.to_string(), config.value.as_deref()?.parse().ok()?))
     });
     Ok(found.collect())

@@ -16,7 +16,7 @@ settings! {
         "transaction.state.log.num.partitions" => partitions: i32 = Some("50"), check: Check::AtLeast(1);
         /// Replicas of the internal topic that keeps transactions; not more than there are nodes.
         "transaction.state.log.replication.factor" => replication_factor: i16 = Some("3"), check: Check::AtLeast(1);
-        /// The `min.insync.replicas` with which that topic is made. The broker's own does not hold there.
+        /// The `min.insync.replicas` with which that topic is made. Without it the broker's own holds.
         "transaction.state.log.min.isr" => min_isr: Option<i32> = None, check: Check::AtLeast(1);
     }
 }

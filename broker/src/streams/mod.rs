@@ -38,7 +38,7 @@ use crate::limits::{
 };
 use crate::metadata::image::{MetadataImage, Topic};
 use crate::metadata::partition as described;
-use crate::metadata::topic_name::is_coordinated;
+use crate::metadata::topic_name::{OFFSETS_TOPIC, is_coordinated};
 use crate::shard::lead::{Damaged, Grown};
 use crate::shard::partition::{Leadership, Partition, Role};
 use crate::shard::shard::Shard;
@@ -261,7 +261,7 @@ impl Streams {
     ) {
         let (log, is_internal) = (partition.log.id(), is_coordinated(&topic.name));
         // With a broker's default of 2 and one copy left, no group could be loaded, and nobody would consume.
-        let is_asked = !is_internal || topic.overrides.contains_key("min.insync.replicas");
+        let is_asked = *topic.name != *OFFSETS_TOPIC || topic.overrides.contains_key("min.insync.replicas");
         let copies_min = if is_asked { topic.config.min_insync_replicas.max(1) as usize } else { 1 }
             .min(described.copies());
         let known = self.replica(log);

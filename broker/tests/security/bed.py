@@ -133,7 +133,7 @@ class Node:
             self.broker.set_up()
         else:
             self.broker = brokers.Corelane(WORK, port, BINARY)
-            lines += f"log.dirs={self.broker.data}\nadmin.listener=127.0.0.1:{port + 5}\ncores={more.get('cores', 2)}\nstorage.volatile=true\nlog.level=debug\n"
+            lines += f"log.dirs={more.get('log.dirs', self.broker.data)}\nadmin.listener=127.0.0.1:{port + 5}\ncores={more.get('cores', 2)}\nstorage.volatile=true\nlog.level=debug\n"
             self.options = ["--config", file(f"{port}.properties", lines)]
             self.broker.command = lambda: [BINARY, *self.options]
 

@@ -162,11 +162,12 @@ impl Console {
             unreachable!("all are pipes");
         };
         // One that does not read its input says why. Each pipe is closed when it is done with, and one that prints on ends by that.
-        let (_, printed, _) = tokio::join!(
+        let (_, printed, _) = futures_util::future::join3(
             async move { stdin.write_all(input.as_bytes()).await },
             async move { stdout.take(CONSOLE_OUTPUT_BYTES_MAX).read_to_end(printed).await },
             async move { stderr.take(CONSOLE_INPUT_BYTES_MAX as u64).read_to_end(said).await },
-        );
+        )
+        .await;
         if printed? as u64 == CONSOLE_OUTPUT_BYTES_MAX { Ok(None) } else { Ok(child.wait().await?.code()) }
     }
 }
