@@ -61,7 +61,7 @@ pub(crate) async fn take_offline(options: &StoreOptions, logs: &[Rc<LogCell>]) -
 }
 
 /// What is wrong with the first segment whose file does not have what was synced into it.
-async fn first_lost(options: &StoreOptions, cell: &LogCell) -> Option<StorageError> {
+pub(crate) async fn first_lost(options: &StoreOptions, cell: &LogCell) -> Option<StorageError> {
     let (dir, segments) = {
         let core = cell.core.borrow();
         let active = core.active().id;

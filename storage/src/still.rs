@@ -7,13 +7,17 @@
 //! The cuts of several stores are of one moment if all have [paused](Still::pause) before the first, and none resumes before the last:
 //! then nothing is in one because of something that is missing in another.
 
+use std::ops::Bound;
 use std::path::PathBuf;
 use std::rc::Rc;
 
 use reactor::sync::Permit;
 
+use crate::checkpoint;
 use crate::commit_log::ring::{self, Ring};
 use crate::error::StorageError;
+use crate::log_state::Health;
+use crate::lost_segments::first_lost;
 use crate::shard_state::StoreInner;
 use crate::writeback::turns::turn;
 
@@ -47,6 +51,26 @@ impl Still {
     /// They go on.
     pub fn resume(&self) {
         self.inner.commit.hold(false);
+    }
+
+    /// Whether the files have what only a start would miss: the newest checkpoint, and segments of its lengths.
+    pub async fn check(&self) -> Result<(), StorageError> {
+        let (inner, dir) = (&self.inner, self.inner.options.shard_dir());
+        if checkpoint::load(&dir).await?.is_none_or(|found| found.sequence < inner.slots.borrow().sequence())
+        {
+            return Err(StorageError::corrupt(dir, "its newest checkpoint cannot be read"));
+        }
+        let behind = |last| {
+            inner.logs.borrow().range((last, Bound::Unbounded)).next().map(|(_, cell)| Rc::clone(cell))
+        };
+        let mut last = Bound::Unbounded;
+        while let Some(cell) = behind(last) {
+            last = Bound::Excluded(cell.id);
+            let lost = first_lost(&inner.options, &cell).await;
+            lost.filter(|_| cell.core.borrow().health != Health::Gone).map_or(Ok(()), Err)?;
+            reactor::give_way().await;
+        }
+        Ok(())
     }
 
     /// The ring with all that was taken so far.

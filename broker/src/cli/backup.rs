@@ -9,13 +9,18 @@
 //! <backup>/manifest    "CRC-32C bytes name" for each, then "end" and their number; written when they are durable
 //! ```
 //!
+//! Root may run this in folders of the broker's user, who may put links there. So it reads only files of that user, and writes from within
+//! a folder that nobody else can enter meanwhile.
+//!
 //! A restore writes `format` last, without which no broker takes the folder.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown,
+};
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Component, Path, PathBuf};
 
@@ -26,10 +31,12 @@ use super::error::CliError;
 use super::status::size;
 use super::{output, progress};
 use crate::args::host::BackupCommand;
+use crate::control::metadata_log::MetadataLog;
 
 const FILES: &str = "files";
 const MANIFEST: &str = "manifest";
 const FORMAT: &str = "format";
+const SOCKET: &str = "backup-socket";
 const BLOCK: usize = 4096;
 const PIECE_BYTES: usize = 1 << 20;
 /// Descriptors that are not used for segments.
@@ -37,10 +44,25 @@ const DESCRIPTORS_KEPT: u64 = 32;
 /// Times that metadata are read until two are alike.
 const METADATA_READS_MAX: usize = 1_000;
 
-/// Where the broker of a data folder listens: a name without a file, which ends with its process.
-pub(crate) fn socket_of(folder: &Path) -> io::Result<SocketAddr> {
-    let folder = folder.metadata()?;
-    SocketAddr::from_abstract_name(format!("corelane-backup-{}-{}", folder.dev(), folder.ino()))
+/// Where the broker of a data folder will listen: an abstract name, which ends with its process. Anybody may take such a one, so it
+/// cannot be foreseen. It is written over the last, which a full disk allows.
+pub(crate) fn name_socket(folder: &Path) -> io::Result<SocketAddr> {
+    let mut file =
+        File::options().write(true).create(true).truncate(false).mode(0o600).open(folder.join(SOCKET))?;
+    file.write_all(&reactor::blocking::random_bytes::<8>()?)?;
+    socket_of(folder)
+}
+
+/// That of a copy is another.
+fn socket_of(folder: &Path) -> io::Result<SocketAddr> {
+    let (mut chance, which) = ([0; 8], folder.metadata()?);
+    File::open(folder.join(SOCKET))?.read_exact_at(&mut chance, 0)?;
+    SocketAddr::from_abstract_name(format!(
+        "corelane-backup-{}-{}-{:x}",
+        which.dev(),
+        which.ino(),
+        u64::from_le_bytes(chance)
+    ))
 }
 
 /// One line of a manifest.
@@ -60,6 +82,8 @@ struct Source {
 /// Files that were read and, unless they are only checked, written.
 struct Copier {
     into: Option<PathBuf>,
+    /// Whose all that is read must be.
+    of: Option<u32>,
     buffer: Vec<u8>,
     entries: Vec<Entry>,
     bytes: u64,
@@ -85,34 +109,39 @@ fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
     let owner = format.metadata().map_err(|error| {
         CliError::Usage(format!("{}: {error}; name the broker's folder with --data", format.display()))
     })?;
-    begin_folder(backup)?;
-    if backup.canonicalize()?.starts_with(data.canonicalize()?) {
-        let _ = fs::remove_dir(backup);
+    let (data, whole) = (&data.canonicalize()?, std::path::absolute(backup)?);
+    if whole
+        .ancestors()
+        .find_map(|above| above.canonicalize().ok())
+        .is_some_and(|above| above.starts_with(data))
+    {
         return Err(CliError::Usage("a backup cannot lie in the data folder".to_owned()));
     }
-    let broker = socket_of(data).and_then(|address| UnixStream::connect_addr(&address)).ok();
-    let broker = broker.filter(|broker| user_behind(broker).is_ok_and(|user| user == 0 || user == owner.uid())).ok_or_else(|| {
-        CliError::Unwell(format!(
-            "no broker answers for {}: run this where it runs, in its container if it has one. A stopped one is copied by cp -a",
-            data.display()
-        ))
-    })?;
-    let mut copier = Copier::new(Some(backup.join(FILES)));
-    let outcome = copy_all(data, &broker, &mut copier).and_then(|()| {
+    enter(backup)?;
+    // Of two commands at once one has it.
+    DirBuilder::new().mode(0o700).create(FILES).map_err(CliError::of_file(backup))?;
+    let fill = || {
+        let broker = socket_of(data).and_then(|address| UnixStream::connect_addr(&address));
+        let found = broker.and_then(|broker| Ok((user_behind(&broker)?, broker)));
+        let (user, broker) = found.ok().filter(|(user, _)| [0, owner.uid()].contains(user)).ok_or_else(|| {
+            CliError::Unwell(format!(
+                "no broker answers for {}: run this where it runs, in its container if it has one, as its user or as root. For a stopped one \
+                 see docs/backup.md",
+                data.display()
+            ))
+        })?;
+        let mut copier = Copier::new(Some(FILES.into()), user);
+        copy_all(data, &broker, &mut copier)?;
         let lines = copier
             .entries
             .iter()
             .map(|each| format!("{:08x} {} {}\n", each.crc, each.bytes, each.name.display()));
         let manifest: String = lines.chain([format!("end {}\n", copier.entries.len())]).collect();
-        let mut file = File::create_new(backup.join(MANIFEST))?;
-        file.write_all(manifest.as_bytes())
-            .and_then(|()| file.sync_all())
-            .map_err(CliError::of_file(backup))?;
-        sync(backup)
-    });
-    drop(broker);
+        fs::write(MANIFEST, manifest).map_err(CliError::of_file(backup))?;
+        sync(MANIFEST.as_ref()).and_then(|()| sync(".".as_ref())).map(|()| copier)
+    };
     // It may have filled the broker's own disk.
-    outcome.map(|()| copier).inspect_err(|_| _ = fs::remove_dir_all(backup.join(FILES)))
+    fill().inspect_err(|_| _ = (fs::remove_file(MANIFEST), fs::remove_dir_all(FILES)))
 }
 
 fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result<(), CliError> {
@@ -134,8 +163,7 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     for (shard, ring) in rings.iter().enumerate() {
         let folder = PathBuf::from(format!("shard-{shard}"));
         for (path, bytes, used_bytes) in ring {
-            let source =
-                Source { bytes: *used_bytes, ..Source::open(path).map_err(CliError::of_file(path))? };
+            let source = Source { bytes: *used_bytes, ..copier.open(path).map_err(CliError::of_file(path))? };
             unfilled.push((copier.entries.len(), *bytes));
             copier.copy(&source, folder.join(path.file_name().unwrap_or_default()))?;
         }
@@ -147,10 +175,11 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
         }
     }
     let segments = open_segments(data, copier)?;
-    let metadata = read_metadata(data)?;
+    let metadata = read_metadata(data, copier)?;
     // If it has gone it is not heard either.
     let _ = broker.write_all(&[0]);
     hear()?;
+    check_metadata(&metadata)?;
     for (name, source) in segments {
         copier.copy(&source, name)?;
     }
@@ -161,9 +190,9 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     for name in
         ["clock", "shards", FORMAT].into_iter().filter(|name| *name != "clock" || data.join(name).exists())
     {
-        copier.put(name.into(), &fs::read(data.join(name)).map_err(CliError::of_file(data))?)?;
+        copier.put(name.into(), &copier.read(&data.join(name)).map_err(CliError::of_file(data))?)?;
     }
-    copier.make_durable(0)
+    copier.make_durable()
 }
 
 /// Those for which there are no descriptors, the smallest, are copied at once.
@@ -172,7 +201,7 @@ fn open_segments(data: &Path, copier: &mut Copier) -> Result<Vec<(PathBuf, Sourc
     for partition in names(&data.join("topics"))?.into_iter().filter(|name| name != Path::new("lost+found")) {
         let folder = Path::new("topics").join(partition);
         for name in names(&data.join(&folder))?.into_iter().map(|name| folder.join(name)) {
-            match Source::open(&data.join(&name)) {
+            match copier.open(&data.join(&name)) {
                 // Its topic was deleted, or no checkpoint names it.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 source => open.push((name.clone(), source.map_err(CliError::of_file(&name))?)),
@@ -187,13 +216,13 @@ fn open_segments(data: &Path, copier: &mut Copier) -> Result<Vec<(PathBuf, Sourc
 }
 
 /// Nothing holds the control thread still. What has not changed between two reads was on the disk at one moment.
-fn read_metadata(data: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, CliError> {
+fn read_metadata(data: &Path, copier: &Copier) -> Result<Vec<(PathBuf, Vec<u8>)>, CliError> {
     let mut before = None;
     for _ in 0..METADATA_READS_MAX {
         let all = names(&data.join("metadata"))?.into_iter().map(|name| Path::new("metadata").join(name));
         let all = all.filter(|name| name.extension().is_some_and(|kind| kind == "log" || kind == "snapshot"));
         match all
-            .map(|name| fs::read(data.join(&name)).map(|bytes| (name, bytes)))
+            .map(|name| copier.read(&data.join(&name)).map(|bytes| (name, bytes)))
             .collect::<io::Result<Vec<_>>>()
         {
             Ok(all) if before.as_ref() == Some(&all) && !all.is_empty() => return Ok(all),
@@ -204,17 +233,30 @@ fn read_metadata(data: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, CliError> {
     Err(CliError::Unwell("there is no backup: topics or settings change without a pause".to_owned()))
 }
 
+/// A broker that runs never reads them again. In a folder of their own, for who opens them writes there.
+fn check_metadata(files: &[(PathBuf, Vec<u8>)]) -> Result<(), CliError> {
+    let folder = Path::new("metadata");
+    DirBuilder::new().mode(0o700).create(folder)?;
+    let opened = files
+        .iter()
+        .try_for_each(|(name, bytes)| fs::write(name, bytes))
+        .map(|()| MetadataLog::open(folder).map(drop));
+    fs::remove_dir_all(folder)?;
+    opened?.map_err(|error| CliError::Unwell(format!("there is no backup: {error}. Keep the older ones; a broker with damaged metadata does not start again")))
+}
+
 fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
     let path = backup.join(MANIFEST);
     let text = fs::read_to_string(&path)
         .map_err(|error| CliError::Unwell(format!("{}: {error}; that is no whole backup", path.display())))?;
     let damaged = |path: &Path| CliError::Unwell(format!("{} is not as it was written", path.display()));
     let entries = read_manifest(&text).ok_or_else(|| damaged(&path))?;
-    data.map_or(Ok(()), begin_folder)?;
-    let mut copier = Copier::new(data.map(Path::to_path_buf));
+    let backup = backup.canonicalize()?;
+    let owner = data.map(enter).transpose()?;
+    let mut copier = Copier::new(data.map(|_| ".".into()), backup.metadata()?.uid());
     for entry in &entries {
         if Some(entry) == entries.last() {
-            copier.make_durable(0)?;
+            copier.make_durable()?;
         }
         let path = backup.join(FILES).join(&entry.name);
         copier.copy_from(&path, entry.name.clone())?;
@@ -222,7 +264,11 @@ fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
             return Err(damaged(&path));
         }
     }
-    copier.make_durable(entries.len() - 1).map(|()| copier)
+    for name in copier.paths() {
+        // Only root may, and only root needs to.
+        let _ = lchown(name, owner.map(|owner| owner.0), owner.map(|owner| owner.1));
+    }
+    copier.make_durable().map(|()| copier)
 }
 
 fn read_manifest(text: &str) -> Option<Vec<Entry>> {
@@ -240,21 +286,26 @@ fn read_manifest(text: &str) -> Option<Vec<Entry>> {
     (count.parse() == Ok(entries.len()) && entries.last()?.name == Path::new(FORMAT)).then_some(entries)
 }
 
-/// A new one belongs to the owner of the one above it, as far as this user may say so.
-fn begin_folder(folder: &Path) -> Result<(), CliError> {
-    if !names(folder)?.iter().all(|name| name == Path::new("lost+found")) {
-        return Err(CliError::Usage(format!(
-            "{} is not empty: name a new folder, or move that away",
-            folder.display()
-        )));
+/// Makes a new or empty folder the working one, and this user's alone. Gives user and group that it had, or the one above a new one has.
+fn enter(folder: &Path) -> Result<(u32, u32), CliError> {
+    let is_empty =
+        || Ok::<_, CliError>(names(".".as_ref())?.iter().all(|name| name == Path::new("lost+found")));
+    let whose = if folder.is_dir() { "." } else { ".." };
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    made.and_then(|()| std::env::set_current_dir(folder)).map_err(CliError::of_file(folder))?;
+    let owner = fs::metadata(whose)?;
+    if is_empty()? {
+        // Not every user may, and not on every file system.
+        let _ = (
+            lchown(".", Some(0), None),
+            fs::set_permissions(".", fs::Permissions::from_mode(0o700)),
+            sync("..".as_ref()),
+        );
     }
-    if folder.is_dir() {
-        return Ok(());
-    }
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(CliError::of_file(folder))?;
-    let above = folder.join("..");
-    let _ = above.metadata().and_then(|above| lchown(folder, Some(above.uid()), Some(above.gid())));
-    sync(&above)
+    let used = || {
+        CliError::Usage(format!("{} is not empty: name a new folder, or move that away", folder.display()))
+    };
+    is_empty()?.then_some((owner.uid(), owner.gid())).ok_or_else(used)
 }
 
 /// In order; none if it is gone, or a file.
@@ -271,22 +322,42 @@ fn sync(path: &Path) -> Result<(), CliError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(CliError::of_file(path))
 }
 
-impl Source {
-    /// Past the page cache, where that can be: it is the broker's, whose writes go past it too.
-    fn open(path: &Path) -> io::Result<Self> {
-        let file =
-            File::options().read(true).custom_flags(O_DIRECT).open(path).or_else(|_| File::open(path))?;
-        Ok(Self { bytes: file.metadata()?.len(), file })
-    }
-}
-
 impl Copier {
-    fn new(into: Option<PathBuf>) -> Self {
-        Self { into, buffer: vec![0; PIECE_BYTES + BLOCK], entries: Vec::new(), bytes: 0 }
+    fn new(into: Option<PathBuf>, user: u32) -> Self {
+        let is_root = fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0);
+        Self {
+            into,
+            of: (is_root && user != 0).then_some(user),
+            buffer: vec![0; PIECE_BYTES + BLOCK],
+            entries: Vec::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Past the page cache, where that can be: it is the broker's, whose writes go past it too.
+    fn open(&self, path: &Path) -> io::Result<Source> {
+        self.checked(
+            File::options().read(true).custom_flags(O_DIRECT).open(path).or_else(|_| File::open(path))?,
+        )
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.checked(File::open(path)?)?.file.read_to_end(&mut bytes).map(|_| bytes)
+    }
+
+    fn checked(&self, file: File) -> io::Result<Source> {
+        let about = file.metadata()?;
+        match self.of {
+            Some(user) if about.uid() != user => Err(io::Error::other(format!(
+                "it is not of user {user}, as the others are: run this as that user"
+            ))),
+            _ => Ok(Source { bytes: about.len(), file }),
+        }
     }
 
     fn copy_from(&mut self, path: &Path, name: PathBuf) -> Result<(), CliError> {
-        self.copy(&Source::open(path).map_err(CliError::of_file(path))?, name)
+        self.copy(&self.open(path).map_err(CliError::of_file(path))?, name)
     }
 
     /// It may have become shorter: a segment loses its padding when it is finished.
@@ -342,16 +413,14 @@ impl Copier {
         Ok(())
     }
 
-    /// The files from this entry on, with their names; and gives them to whose the folder is.
-    fn make_durable(&self, from: usize) -> Result<(), CliError> {
-        let Some(into) = &self.into else { return Ok(()) };
-        let (owner, all) =
-            (into.metadata()?, self.entries[from..].iter().flat_map(|each| each.name.ancestors()));
+    /// All that was written, each folder behind what is in it.
+    fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        let all: BTreeSet<_> = self.entries.iter().flat_map(|each| each.name.ancestors()).collect();
+        all.into_iter().rev().filter_map(|name| Some(self.into.as_ref()?.join(name)))
+    }
+
+    fn make_durable(&self) -> Result<(), CliError> {
         progress::say("waiting for the disk".to_owned());
-        all.collect::<BTreeSet<_>>().into_iter().rev().map(|name| into.join(name)).try_for_each(|path| {
-            // Only root may, and only root needs to.
-            let _ = lchown(&path, Some(owner.uid()), Some(owner.gid()));
-            sync(&path)
-        })
+        self.paths().try_for_each(|path| sync(&path))
     }
 }

@@ -1,6 +1,6 @@
 //! The broker's part of `corelane backup create`: it holds its stores still ([`storage::Still`]), and copies nothing. Decision 0031.
 //!
-//! Who connects to [the socket of its data folder](socket_of), as its user or as root, is told a line of JSON: `rings`, for each shard the
+//! Who connects to [the socket of its data folder](name_socket), as its user or as root, is told a line of JSON: `rings`, for each shard the
 //! parts of its commit log, or `refused`. He sends a byte when he has what may change, and gets another line, without `refused` if all was held until then.
 
 use std::io::{self, Read as _, Write as _};
@@ -12,12 +12,12 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender, bounded};
-use futures_util::future::select;
+use futures_util::future::{join, select};
 use serde_json::{Value, json};
 use storage::RingPart;
 use tracing::{info, warn};
 
-use crate::cli::backup::socket_of;
+use crate::cli::backup::name_socket;
 use crate::handlers::Context;
 
 /// For so long at most, whatever becomes of the command or of another shard.
@@ -33,7 +33,7 @@ pub(super) struct Hold {
 
 /// Serves on a thread of its own. A node of a cluster has no `shards` for it.
 pub(super) fn listen(folder: &Path, shards: Option<Vec<Sender<Hold>>>) {
-    let begun = socket_of(folder).and_then(|address| {
+    let begun = name_socket(folder).and_then(|address| {
         let (listener, owner) = (UnixListener::bind_addr(&address)?, folder.join("format").metadata()?.uid());
         std::thread::Builder::new().name("backups".to_owned()).spawn(move || {
             for asker in listener.incoming() {
@@ -99,7 +99,9 @@ pub(super) async fn hold(context: Rc<Context>, holds: Receiver<Hold>) {
         let _ = store.checkpoint().await;
         let steps = async {
             let still = store.hold_still().await.ok()?;
-            let is_sound = store.stats().offline_logs == 0 && !store.is_poisoned();
+            let is_sound = context.shard.failed_files().await.is_empty()
+                && store.stats().offline_logs == 0
+                && !store.is_poisoned();
             hold.step(
                 is_sound
                     .then(Vec::new)
@@ -110,8 +112,9 @@ pub(super) async fn hold(context: Rc<Context>, holds: Receiver<Hold>) {
             hold.step(Ok(Vec::new())).await?;
             hold.step(still.cut().await.map_err(|error| error.to_string())).await?;
             still.resume();
-            hold.step(Ok(Vec::new())).await?;
-            hold.done.try_send(Ok(Vec::new())).ok()
+            let (has_copied, checked) = join(hold.step(Ok(Vec::new())), still.check()).await;
+            has_copied?;
+            hold.done.try_send(checked.map(|()| Vec::new()).map_err(|error| error.to_string())).ok()
         };
         if hold.step(Ok(Vec::new())).await.is_some() {
             select(pin!(reactor::timeout(STILL_MAX, steps)), pin!(context.stopping.wait())).await;

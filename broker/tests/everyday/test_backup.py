@@ -93,3 +93,15 @@ class Backups(Case):
             self.assertIn(".log is not as it was written", command("backup", *words)[1])
         code, said = command("--data", "half", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--set", "storage.volatile=true")
         self.assertTrue(code != 0 and "format" in said, said)
+
+    def test_what_no_start_would_take_is_not_called_a_backup(self):
+        node = self.started(SMALL)
+        values(node, "produce needle", "a")
+        data = node.broker.data
+        self.assertEqual(command("backup", "create", "sound", "--data", data)[0], 0)
+        for files, damaged in (("metadata/*.log", lambda was: was.replace(b"needle", b"noodle")), ("topics/needle*/*.log", lambda was: was[:9])):
+            path = next(data.glob(files))
+            path.write_bytes(damaged(was := path.read_bytes()))
+            code, said = command("backup", "create", "unsound", "--data", data)
+            self.assertEqual((code, path.name in said, os.listdir(WORK / "unsound")), (1, True, []), said)
+            path.write_bytes(was)
