@@ -16,7 +16,8 @@ RUN cargo build --release --locked --package broker --bin corelane \
     && strip -o /corelane target/release/corelane
 
 FROM scratch AS given
-COPY corelane /corelane
+# A pattern, and a file that is always there: without BuildKit a stage is built even if it is not used.
+COPY corelane* deploy/container/Dockerfile /
 
 FROM ${PROGRAM} AS program
 
