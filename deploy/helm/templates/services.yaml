@@ -1,0 +1,20 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "corelane.labels" . }}
+spec:
+  selector: {{ include "corelane.labels" . }}
+  ports: [{name: kafka, port: 9092}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-nodes
+  labels: {{ include "corelane.labels" . }}
+spec:
+  clusterIP: None
+  # No node is ready before it has found the others by these names.
+  publishNotReadyAddresses: true
+  selector: {{ include "corelane.labels" . }}
+  ports: [{name: kafka, port: 9092}, {name: admin, port: 9644}]
