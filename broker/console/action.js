@@ -15,8 +15,8 @@ export function dialog(title, ...children) {
 export const closer = (name) => h("button", { type: "button", onclick: ({ target }) => target.closest("dialog").close() }, name);
 
 /**
- * A button. `words(values, isDry)` and `input(values)` make the command of its `fields`. With `preview`, the columns of a dry run,
- * that is shown first. `warning` says what cannot be undone; `then` is where to go afterwards.
+ * A button. `words(values, shown)` and `input(values)` make the command of its `fields`. With `preview`, the columns of a dry run,
+ * that comes first, and its rows are `shown`. `warning` says what cannot be undone; `then` is where to go afterwards.
  */
 export function action(name, title, what) {
   return h("button", { type: "button", class: what.warning && "grave", "aria-label": title.startsWith(name) && title, onclick: () => ask(name, title, what) }, name);
@@ -28,32 +28,33 @@ function ask(name, title, { fields = [], words, input, preview, warning, then })
   const asked = h("div", { class: "stack" }, warning && h("p", {}, warning), (fields.call?.() ?? fields).map(field));
   const node = dialog(title, asked, h("small", {}, "The same in a terminal:"), line, outcome, problem, h("div", { class: "bar" }, close, submit));
   const form = node.firstChild;
-  let isDry;
-  function prepare(dry) {
-    isDry = dry;
-    submit.textContent = dry ? "Show what would change" : name;
-    line.textContent = commandLine(words(valuesOf(form), dry), input?.(valuesOf(form)));
+  let shown;
+  const isDry = () => preview && !shown;
+  function prepare(rows) {
+    shown = rows;
+    submit.textContent = isDry() ? "Show what would change" : name;
+    line.textContent = commandLine(words(valuesOf(form), shown), input?.(valuesOf(form)));
   }
   asked.oninput = () => {
     outcome.replaceChildren();
-    prepare(Boolean(preview));
+    prepare(null);
   };
   asked.oninput();
   form.onsubmit = async (event) => {
     event.preventDefault();
     submit.disabled = asked.inert = true;
-    const run = attempt(words(valuesOf(form), isDry), { input: input?.(valuesOf(form)) });
+    const run = attempt(words(valuesOf(form), shown), { input: input?.(valuesOf(form)) });
     const { code, said, values } = await run.catch((error) => ({ said: error.message }));
     submit.disabled = asked.inert = false;
     problem.textContent = code === 0 ? "" : said;
     // A key that is held must not answer the next question.
     close.focus();
     if (code !== 0) return;
-    if (isDry) {
+    if (isDry()) {
       const changes = table("What would change", preview, { empty: "Nothing." });
-      changes.show(values.flat().filter((each) => !each.message));
-      outcome.replaceChildren(changes);
-      return prepare(false);
+      prepare(values.flat().filter((each) => !each.message));
+      changes.show(shown);
+      return outcome.replaceChildren(changes);
     }
     outcome.replaceChildren(...values.flatMap(told));
     asked.remove();

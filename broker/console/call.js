@@ -14,7 +14,7 @@ export async function attempt(words, { input, signal } = {}) {
   const text = await answer.text();
   if (!answer.ok) throw new Error(text);
   const [{ code, said }, ...values] = text.split("\n").slice(0, -1).map((line) => JSON.parse(line));
-  const cut = code === null ? "The command was cut off: it takes too long, or prints too much, for the console. Run it in a terminal." : "";
+  const cut = code === null ? "The command was cut off: it takes too long, or is too large, for the console. Run it in a terminal." : "";
   return { code, values, said: (said.replace(/^corelane: /gm, "") + cut).trim() };
 }
 

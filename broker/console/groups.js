@@ -33,7 +33,10 @@ function group(id) {
         { name: "topic", label: "Topic", placeholder: "all of the group" },
         { name: "partition", label: "Partition", type: "number", min: 0, placeholder: "all" },
       ],
-      words: (to, isDry) => command("group reset", [id], option("--to", to.place), option("--topic", to.topic), option("--partition", to.partition), isDry ? "--dry-run" : "--yes"),
+      words: (to, shown) =>
+        shown
+          ? command("group reset", [id], option("--to", shown.map((row) => `${row.topic}/${row.partition}=${row.new_position}`).join()), "--yes")
+          : command("group reset", [id], option("--to", to.place), option("--topic", to.topic), option("--partition", to.partition), "--dry-run"),
       preview: ["topic", "partition", "position", "new_position", "change"],
     }),
     action("Delete", `Delete ${id}`, { warning: "Its positions are gone for good.", words: () => command("group delete", [id]), then: address("groups") }),

@@ -23,7 +23,7 @@ export function nodes() {
   const all = table("All nodes", ["node", state, "address", "role", "rack", { key: "leads", bar: true }, "replicas", "in_sync"]);
   const legend = Object.entries(STATES).map(([state, words]) => h("small", {}, h("span", { class: `replica ${state}` }), ` ${words}`));
   const balance = action("Balance", "Balance replicas and leaders", {
-    words: (_, isDry) => ["cluster", "balance", ...(isDry ? ["--dry-run"] : [])],
+    words: (_, shown) => command("cluster balance", [], shown ? [] : "--dry-run"),
     preview: ["topic", "partition", "replicas", "new_replicas"],
   });
   const map = h("div");

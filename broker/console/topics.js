@@ -86,7 +86,10 @@ function tools(name) {
     action("Trim", `Trim ${name}`, {
       warning: "The records are gone for good.",
       fields: [{ name: "before", label: "Delete all before", placeholder: PLACES, required: true }, partition("all")],
-      words: (to, isDry) => command("topic trim", [name], option("--before", to.before), option("--partition", to.partition), isDry ? "--dry-run" : "--yes"),
+      words: (to, shown) =>
+        shown
+          ? command("topic trim", [name], option("--before", shown.map((row) => `${name}/${row.partition}=${row.new_start}`).join()), "--yes")
+          : command("topic trim", [name], option("--before", to.before), option("--partition", to.partition), "--dry-run"),
       preview: ["partition", "start", "new_start", "records_deleted"],
     }),
     action("Delete", `Delete ${name}`, { warning: "All its records are gone for good.", words: () => command("topic delete", [name]), then: address("topics") }),

@@ -49,6 +49,16 @@ pub fn is_ready_to_write(output: BorrowedFd<'_>) -> bool {
     answered == 1 && asked.revents & libc::POLLOUT != 0
 }
 
+/// From now on the process gets no more than so many bytes of memory to write to.
+pub fn limit_memory(bytes: u64) -> io::Result<()> {
+    let limit = libc::rlimit { rlim_cur: bytes, rlim_max: bytes };
+    // SAFETY: `limit` is one, and outlives the call.
+    sys::check(unsafe { libc::setrlimit(libc::RLIMIT_DATA, &raw const limit) }.into())?;
+    // It aborts then, which is worth no dump.
+    // SAFETY: no pointers.
+    sys::check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0_u64) }.into()).map(drop)
+}
+
 /// The user of the process at the other end of a local socket.
 pub fn user_behind(socket: &std::os::unix::net::UnixStream) -> io::Result<u32> {
     let (mut peer, mut bytes) =

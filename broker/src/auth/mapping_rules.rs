@@ -51,13 +51,19 @@ impl MappingRules {
         Ok(Self(rules))
     }
 
+    /// None too where a letter that is not of ASCII would pass for one that is: the Kelvin sign is a small k.
     pub(super) fn apply(&self, subject: &str) -> Option<String> {
-        self.0.iter().find_map(|rule| match rule {
-            Rule::Default => Some(subject.to_owned()),
-            Rule::Replace { whole, by, case } => {
-                whole.is_match(subject).then(|| case(&whole.replace(subject, by)))
+        for rule in &self.0 {
+            let Rule::Replace { whole, by, case } = rule else { return Some(subject.to_owned()) };
+            if whole.is_match(subject) {
+                let name = whole.replace(subject, by);
+                let is_disguised =
+                    name.chars().any(|each| !each.is_ascii() && case(&each.to_string()).is_ascii());
+                // These two match k and s under `(?i)`.
+                return (!is_disguised && !subject.contains(['\u{212a}', '\u{17f}'])).then(|| case(&name));
             }
-        })
+        }
+        None
     }
 }
 
@@ -72,6 +78,7 @@ mod tests {
         let all = ["CN=Till,OU=apps,O=shop", "CN=Ann,O=Shop", "CN=a/b"];
         assert_eq!(all.map(|subject| rules.apply(subject).unwrap()), ["Tillx", "ann@shop", "$/B"]);
         assert_eq!(rules.apply("OU=x,CN=Ann,O=Shop"), None);
+        assert_eq!(rules.apply("CN=\u{212a}afka,O=Shop"), None);
         assert_eq!(MappingRules::parse(&format!("{text},DEFAULT")).unwrap().apply("O=x").unwrap(), "O=x");
         for broken in ["", "default", "RULE:a/b", "RULE:a/b/X", "RULE:(/b/", "RULE:a)|(b/c/"] {
             assert!(MappingRules::parse(broken).is_err(), "{broken}");

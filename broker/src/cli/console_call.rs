@@ -17,6 +17,8 @@ use crate::args::{Args, ClusterCommand, Command};
 pub(super) fn run() -> Result<(), CliError> {
     // When memory runs out it is not the broker that goes.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    // Refused only where it has less already.
+    let _ = reactor::process::limit_memory(crate::control::limits::CONSOLE_MEMORY_BYTES_MAX);
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     let said: Value = serde_json::from_str(&line).map_err(|error| CliError::Usage(error.to_string()))?;

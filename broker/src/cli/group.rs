@@ -21,10 +21,11 @@ use super::connection::Connection;
 use super::error::CliError;
 use super::offsets::{Bounds, Offsets, TOPICS_A_REQUEST};
 use super::patience::persistently;
-use super::place::{self, Place};
+use super::place::Target;
 use super::topic::counted;
 use super::{note, output, progress};
 use crate::args::groups::{GroupCommand, ResetArgs};
+use crate::metadata::topic_name;
 
 const GROUPS_A_REQUEST: usize = 50;
 const POSITIONS_A_REQUEST: usize = 1_000;
@@ -75,14 +76,14 @@ fn list(cluster: &mut Cluster) -> Result<(), CliError> {
         outcome = outcome.and(found.map(|found| groups.extend(found.into_iter().flatten())));
     }
     groups.sort_by(|a, b| a.id.cmp(&b.id));
-    let bounds = bounds(cluster, &groups)?;
+    let bounds = bounds(cluster, &mut groups)?;
     let rows = groups.iter().map(|group| group.summary(&bounds));
     output::list(rows.collect(), &["group", "state", "protocol", "members", "lag", "topics"]).and(outcome)
 }
 
 fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
-    let group = find(cluster, id)?.ok_or_else(|| none(id))?;
-    let bounds = bounds(cluster, std::slice::from_ref(&group))?;
+    let mut group = find(cluster, id)?.ok_or_else(|| none(id))?;
+    let bounds = bounds(cluster, std::slice::from_mut(&mut group))?;
     let mut told = group.summary(&bounds);
     let head = output::table(&json!([told]), &["group", "state", "protocol", "members", "lag"]);
     let partitions = group.partitions().into_iter().map(|(partition, member)| {
@@ -116,7 +117,7 @@ fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
 }
 
 fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
-    let (id, to) = (args.group.as_str(), Place::parse(&args.to)?);
+    let (id, to) = (args.group.as_str(), Target::parse(&args.to)?);
     let (members, before) = match find(cluster, id)? {
         Some(group) => (group.members.len(), group.positions),
         None if args.topic.is_empty() => return Err(none(id)),
@@ -126,15 +127,18 @@ fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
         }
     };
     let mut topics: BTreeSet<Str> = args.topic.iter().map(|name| name.as_str().into()).collect();
-    topics.extend(before.keys().filter(|_| args.topic.is_empty()).map(|(topic, _)| topic.clone()));
+    match &to {
+        _ if !topics.is_empty() => {}
+        Target::Listed(all) => topics.extend(all.keys().map(|name| name.as_str().into())),
+        Target::Everywhere(_) => topics.extend(before.keys().map(|(topic, _)| topic.clone())),
+    }
     if topics.is_empty() {
         return Err(CliError::Usage(format!("group {id} has no positions: name a --topic")));
     }
     let mut next = Vec::new();
     for name in topics {
         let topic = cluster.topic(&name, Missing::Refuse)?;
-        let positions = to.positions(cluster, &topic, &place::partitions(&topic, args.partition)?)?;
-        to.check_reached(&positions)?;
+        let positions = to.positions(cluster, &topic, args.partition)?;
         next.extend(positions.into_iter().map(|(index, offset)| ((name.clone(), index), offset)));
     }
     let rows = next.iter().map(|(partition, offset)| {
@@ -260,11 +264,21 @@ fn ask(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Group>, CliError
     Ok(groups)
 }
 
-fn bounds(cluster: &mut Cluster, groups: &[Group]) -> Result<Bounds, CliError> {
+/// And takes from members the partitions that there are not.
+fn bounds(cluster: &mut Cluster, groups: &mut [Group]) -> Result<Bounds, CliError> {
     let names = Vec::from_iter(groups.iter().flat_map(Group::topics).collect::<BTreeSet<_>>());
     let mut topics = Vec::new();
     for names in names.chunks(TOPICS_A_REQUEST) {
         topics.extend(cluster.metadata(Some(names), Missing::Refuse)?.topics);
+    }
+    let counts: BTreeMap<_, _> = topics
+        .iter()
+        .filter_map(|topic| Some((topic.name.clone()?, topic.partitions.len() as i32)))
+        .collect();
+    for member in groups.iter_mut().flat_map(|group| &mut group.members) {
+        member
+            .partitions
+            .retain(|(topic, index)| counts.get(topic).is_some_and(|count| (0..*count).contains(index)));
     }
     Ok(Bounds::of(cluster, &topics))
 }
@@ -275,7 +289,8 @@ impl Group {
             // Its leader says what it likes.
             let given =
                 consumer_protocol::decode::<Assignment>(each.member_assignment, ASSIGNMENT_BYTES_MAX).ok();
-            let given = given.filter(|_| *told.protocol_type == *"consumer").unwrap_or_default().topics;
+            let mut given = given.filter(|_| *told.protocol_type == *"consumer").unwrap_or_default().topics;
+            given.retain(|each| topic_name::check(&each.topic).is_ok());
             Member {
                 id: each.member_id,
                 instance_id: each.group_instance_id,

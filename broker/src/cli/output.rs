@@ -47,12 +47,16 @@ pub(super) fn capture<T>(command: impl FnOnce() -> T) -> (Vec<u8>, T) {
     (CAPTURED.take().unwrap_or_default(), outcome)
 }
 
+/// A command does all its work, whether or not anybody still reads.
 pub(super) fn write(bytes: &[u8]) -> Result<(), CliError> {
     let _line = progress::clear();
-    Ok(CAPTURED.with_borrow_mut(|captured| match captured {
+    let written = CAPTURED.with_borrow_mut(|captured| match captured {
         Some(captured) => captured.write_all(bytes),
         None => stdout().write_all(bytes),
-    })?)
+    });
+    written.or_else(
+        |error| if error.kind() == std::io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error.into()) },
+    )
 }
 
 /// The value, or its lines of text.

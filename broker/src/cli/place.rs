@@ -76,16 +76,6 @@ impl Place {
         Ok(partitions.iter().map(position).collect())
     }
 
-    /// For who changes something by it: an offset beyond the end is a slip, and not the end.
-    pub(super) fn check_reached(self, positions: &BTreeMap<i32, i64>) -> Result<(), CliError> {
-        let Self::Offset(wanted) = self else { return Ok(()) };
-        positions.iter().find(|(_, at)| **at < wanted).map_or(Ok(()), |(index, end)| {
-            Err(CliError::Usage(format!(
-                "partition {index} ends at {end}, before {wanted}: name a --partition, or say end"
-            )))
-        })
-    }
-
     /// What whoever named an offset should hear when there is no such record.
     pub(super) fn remarks(self, positions: &BTreeMap<i32, i64>) -> Vec<String> {
         let Self::Offset(wanted) = self else { return Vec::new() };
@@ -107,6 +97,66 @@ impl Place {
             remarks.push(format!("--from {wanted} is no longer there: the first record is {before}"));
         }
         remarks
+    }
+}
+
+/// Where a command that changes something is to go.
+pub(super) enum Target {
+    Everywhere(Place),
+    /// `orders/0=510,orders/1=7`: just what a dry run has shown, whatever has come since.
+    Listed(BTreeMap<String, BTreeMap<i32, i64>>),
+}
+
+impl Target {
+    pub(super) fn parse(text: &str) -> Result<Self, CliError> {
+        if !text.contains('=') {
+            return Place::parse(text).map(Self::Everywhere);
+        }
+        let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for one in text.split(',') {
+            let read = one.split_once('/').and_then(|(topic, rest)| {
+                let (index, offset) = rest.split_once('=')?;
+                Some((topic, index.parse().ok()?, offset.parse().ok().filter(|offset| *offset >= 0)?))
+            });
+            let (topic, index, offset) =
+                read.ok_or_else(|| CliError::Usage(format!("{one}: write it as topic/partition=offset")))?;
+            all.entry(topic.to_owned()).or_default().insert(index, offset);
+        }
+        Ok(Self::Listed(all))
+    }
+
+    /// By partition. An offset beyond the end is a slip, and not the end.
+    pub(super) fn positions(
+        &self,
+        cluster: &mut Cluster,
+        topic: &MetadataResponseTopic,
+        only: Option<i32>,
+    ) -> Result<BTreeMap<i32, i64>, CliError> {
+        let (name, all) = (topic.name.as_deref().unwrap_or_default(), partitions(topic, only)?);
+        let mut wanted = match self {
+            Self::Everywhere(Place::Offset(offset)) => all.iter().map(|index| (*index, *offset)).collect(),
+            Self::Everywhere(place) => return place.positions(cluster, topic, &all),
+            Self::Listed(listed) => listed
+                .get(name)
+                .cloned()
+                .ok_or_else(|| CliError::Usage(format!("no offset of {name} is listed")))?,
+        };
+        let (starts, ends) =
+            (Place::Beginning.positions(cluster, topic, &all)?, Place::End.positions(cluster, topic, &all)?);
+        for (index, offset) in &mut wanted {
+            let end = ends.get(index).ok_or_else(|| {
+                CliError::Usage(format!(
+                    "partition {index} of {name} is not there, or not that of --partition"
+                ))
+            })?;
+            if *offset > *end {
+                return Err(CliError::Usage(format!(
+                    "partition {index} of {name} ends at {end}, before {offset}: name a --partition, or say end"
+                )));
+            }
+            *offset = starts[index].max(*offset);
+        }
+        Ok(wanted)
     }
 }
 
@@ -154,7 +204,8 @@ fn moment(text: &str) -> Option<i64> {
         [hours, minutes, seconds] => (hours, minutes, seconds),
         _ => return None,
     };
-    if !(1970..=9999).contains(&year) || hours > 23 || minutes > 59 || seconds > 59 {
+    let is_a_day = days_since_1970(year, month, day) < days_since_1970(year, month + 1, 1);
+    if !(1970..=9999).contains(&year) || !is_a_day || hours > 23 || minutes > 59 || seconds > 59 {
         return None;
     }
     Some((days_since_1970(year, month, day) * DAY_SECONDS + hours * 3600 + minutes * 60 + seconds) * 1000)
@@ -179,7 +230,9 @@ mod tests {
         assert_eq!(Place::parse("-7").unwrap(), Place::Last(7));
         assert_eq!(Place::parse("1970-01-02").unwrap(), Place::Time(DAY_SECONDS * 1000));
         assert!(matches!(Place::parse("2h").unwrap(), Place::Time(_)));
-        for wrong in ["middle", "", "h", "-2h", "2026-13-01", "2026-01", "2026-01-01T25:00", "ä"] {
+        for wrong in
+            ["middle", "", "h", "-2h", "2026-13-01", "2026-02-29", "2026-01", "2026-01-01T25:00", "ä"]
+        {
             assert!(Place::parse(wrong).is_err(), "{wrong}");
         }
     }

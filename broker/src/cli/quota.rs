@@ -13,6 +13,8 @@ use crate::args::settings::{Limited, QuotaCommand};
 const RATES: [&str; 2] = ["producer_byte_rate", "consumer_byte_rate"];
 /// The name of each that has no quota of its own.
 const DEFAULT: &str = "*";
+/// Of one that is called so.
+const STAR: &str = r"\*";
 
 pub(super) fn run(command: &QuotaCommand) -> Result<(), CliError> {
     let mut connection = Connection::open(access::server())?;
@@ -52,7 +54,11 @@ fn describe(connection: &mut Connection) -> Result<Vec<Value>, CliError> {
     let rows = answer.entries.into_iter().flatten().map(|entry| {
         let mut row = json!({ "user": null, "client_id": null, RATES[0]: null, RATES[1]: null });
         for each in entry.entity {
-            row[each.entity_type.replace('-', "_")] = each.entity_name.as_deref().unwrap_or(DEFAULT).into();
+            row[each.entity_type.replace('-', "_")] = each
+                .entity_name
+                .as_deref()
+                .map_or(DEFAULT, |name| if name == DEFAULT { STAR } else { name })
+                .into();
         }
         for each in entry.values {
             row[&*each.key] = (each.value.0 as i64).into();
@@ -65,7 +71,10 @@ fn describe(connection: &mut Connection) -> Result<Vec<Value>, CliError> {
 fn alter(connection: &mut Connection, of: &Limited, ops: Vec<OpData>) -> Result<(), CliError> {
     let entity = [("user", &of.user), ("client-id", &of.client_id)].into_iter().filter_map(|(kind, name)| {
         let name = name.as_deref()?;
-        Some(EntityData { entity_type: kind.into(), entity_name: (name != DEFAULT).then(|| name.into()) })
+        Some(EntityData {
+            entity_type: kind.into(),
+            entity_name: (name != DEFAULT).then(|| if name == STAR { DEFAULT } else { name }.into()),
+        })
     });
     let entries = vec![EntryData { entity: entity.collect(), ops }];
     let result =

@@ -16,7 +16,7 @@ use wire::kafka::{ErrorCode, Request as _, Str};
 use super::cluster::{Cluster, Missing};
 use super::error::CliError;
 use super::offsets::{Bounds, TOPICS_A_REQUEST};
-use super::place::{self, Place};
+use super::place::{self, Place, Target};
 use super::{config, note, output};
 use crate::args::settings::Configured;
 use crate::args::{Consent, TopicCommand};
@@ -49,7 +49,7 @@ pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
         TopicCommand::Alter { name, configs, unset } => config::alter(&settings_of(name), configs, unset),
         TopicCommand::AddPartitions { name, count } => add_partitions(name, *count),
         TopicCommand::Trim { name, before, partition, consent } => {
-            trim(name, Place::parse(before)?, *partition, *consent)
+            trim(name, &Target::parse(before)?, *partition, *consent)
         }
         TopicCommand::Delete { names } => delete(names),
     }
@@ -207,19 +207,22 @@ fn add_partitions(name: &str, more: i32) -> Result<(), CliError> {
     output::done(&format!("{name} has {count} partitions"))
 }
 
-fn trim(name: &str, before: Place, only: Option<i32>, consent: Consent) -> Result<(), CliError> {
+fn trim(name: &str, before: &Target, only: Option<i32>, consent: Consent) -> Result<(), CliError> {
     let mut cluster = Cluster::named()?;
     let topic = cluster.topic(name, Missing::Refuse)?;
     let partitions = place::partitions(&topic, only)?;
     let starts = Place::Beginning.positions(&mut cluster, &topic, &partitions)?;
-    let next = before.positions(&mut cluster, &topic, &partitions)?;
-    before.check_reached(&next)?;
+    let next = before.positions(&mut cluster, &topic, only)?;
     let going = |index: &i32| next[index] - starts[index];
     let rows = next.iter().map(|(index, at)| json!({ "partition": index, "start": starts[index], "new_start": at, "records_deleted": going(index) }));
     output::list(rows.collect(), &["partition", "start", "new_start", "records_deleted"])?;
-    let records = counted(partitions.iter().map(going).sum::<i64>() as usize, "record");
+    let records = counted(next.keys().map(going).sum::<i64>() as usize, "record");
     if !output::is_meant(consent, &format!("Delete {records} of {name}?"))? {
         return Ok(());
+    }
+    let (shown, topic) = (topic.topic_id, cluster.topic(name, Missing::Refuse)?);
+    if topic.topic_id != shown {
+        return Err(CliError::Unwell(format!("nothing is deleted: {name} was made anew meanwhile")));
     }
     let mut by_leader = BTreeMap::<i32, Vec<_>>::new();
     for each in &topic.partitions {

@@ -1,5 +1,7 @@
 //! `corelane user`: who may log in with a password. It is hashed here, for both mechanisms of SCRAM, and never sent.
 
+use std::io::Write as _;
+
 use reactor::blocking::random_bytes;
 use serde_json::json;
 use wire::kafka::ErrorCode;
@@ -89,8 +91,9 @@ fn set_password(connection: &mut Connection, args: &PasswordArgs) -> Result<(), 
     } else {
         // First: one that is set and cannot be told locks its user out.
         let password = printable(&random_bytes::<28>()?);
-        output::print(&json!({ "password": password }), |_| format!("{password}\n"))
-            .map_err(|error| CliError::Unwell(error.to_string()))?;
+        let line =
+            if output::is_json() { json!({ "password": password }).to_string() } else { password.clone() };
+        writeln!(std::io::stdout(), "{line}").map_err(CliError::Io)?;
         password
     };
     // Kafka takes one change of a user in a request.

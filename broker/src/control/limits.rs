@@ -85,6 +85,8 @@ pub const ADMIN_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 pub const CONSOLE_CALLS_MAX: usize = 4;
 /// how long one may take with its wait for that: less than a question has,
 pub const CONSOLE_CALL_WITHIN: Duration = Duration::from_secs(8);
+/// its memory,
+pub const CONSOLE_MEMORY_BYTES_MAX: u64 = 256 << 20;
 /// and what it may print.
 pub const CONSOLE_OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// What a browser may send for one, and what it may say on standard error.

@@ -122,7 +122,7 @@ class Console(Case):
         self.assertEqual(node.do("consume", "orders", "-e", "--format", "%k%v%h"), (MARKUP + '{"n":12345678901234567890}a=b') * 2)
         self.browse_records(node)
         self.act("Add partitions", more="2")
-        self.act("Trim", before="10", partition="0")
+        self.assertIn("orders/0=10 ", self.act("Trim", before="-52", partition="0"), "what was shown, whatever comes meanwhile")
         self.assertEqual([each["start"] for each in value(node, "topic describe orders")["partitions"]], [10, 0, 0])
         for page, key, whose in (("topics/orders/settings", "retention.bytes", "--topic orders"), ("settings", "log.retention.bytes", "")):
             self.go(page)

@@ -21,7 +21,7 @@ const CROWDED: (i64, i64) = (200, 350);
 /// But not those of an address that holds less than one part in so many.
 const LITTLE_ONE_IN: usize = 64;
 /// On a full disk a log grows by so much less between two snapshots.
-const FULL_DISK_ONE_IN: usize = 64;
+const FULL_DISK_ONE_IN: usize = 16;
 
 impl TransactionHost {
     /// From the image of this version, which has all topics that the coordinator before knew, until it is stopped.
@@ -53,7 +53,7 @@ impl TransactionHost {
     fn worth_a_snapshot(&self) -> usize {
         // All of these logs together must fit into the reserve of a full disk.
         let one_in = if self.shared.shard.store.is_full() { FULL_DISK_ONE_IN } else { 1 };
-        2 * self.live_bytes.get().max((2 * SNAPSHOT_APPENDED_MIN.count()).div_ceil(one_in) * ID_BYTES)
+        2 * self.live_bytes.get().max(SNAPSHOT_APPENDED_MIN.count().div_ceil(2 * one_in) * ID_BYTES)
     }
 
     /// Whether memory has all that the log may ever give; `None` when it is stopped.
