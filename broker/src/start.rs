@@ -69,6 +69,7 @@ impl Broker {
         let console = Console::new(&config, &addresses).map_err(StartError::Security)?;
         let admin = admin.map(|port| port.showing(console, config.operation.lag_series_max as usize));
         let (folder, is_alone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
+        let reserve_bytes = config.store.free_bytes_min;
         let admin_address = admin.as_ref().map(AdminPort::address);
         let (pin, spin) = (config.server.pin_cores, Duration::from_micros(config.server.idle_spin_us));
         let cpus = if pin { reactor::allowed_cpus() } else { Vec::new() };
@@ -77,7 +78,11 @@ impl Broker {
         let started = Builder::new("start").run(move || async move {
             let up = bring_up(config, addresses.clone(), shards, &mut threads).await?;
             threads.set_phase(Phase::Serving);
-            backups::listen(&folder, Some(std::mem::take(&mut threads.backups)).filter(|_| is_alone));
+            backups::listen(
+                &folder,
+                reserve_bytes,
+                Some(std::mem::take(&mut threads.backups)).filter(|_| is_alone),
+            );
             Ok(Broker { up, threads, addresses, admin_address, is_new: !used_before })
         });
         started.map_err(StartError::Reactor)?

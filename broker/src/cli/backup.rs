@@ -180,6 +180,9 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     let _ = broker.write_all(&[0]);
     hear()?;
     check_metadata(&metadata)?;
+    let left =
+        segments.iter().map(|(_, source)| source.bytes).chain(unfilled.iter().map(|(_, bytes)| *bytes));
+    check_room(data, left.sum(), told["reserve_bytes"].as_u64().unwrap_or(0))?;
     for (name, source) in segments {
         copier.copy(&source, name)?;
     }
@@ -231,6 +234,20 @@ fn read_metadata(data: &Path, copier: &Copier) -> Result<Vec<(PathBuf, Vec<u8>)>
         }
     }
     Err(CliError::Unwell("there is no backup: topics or settings change without a pause".to_owned()))
+}
+
+/// On the broker's own disk a backup must not stop its producers.
+fn check_room(data: &Path, bytes: u64, reserve_bytes: u64) -> Result<(), CliError> {
+    let is_its_disk = data.join("topics").metadata()?.dev() == fs::metadata(FILES)?.dev();
+    let free =
+        reactor::fs::space(Path::new(FILES))?.free_bytes.saturating_sub(reserve_bytes.saturating_mul(2));
+    if is_its_disk && bytes > free {
+        let (bytes, free) = (size(bytes as i64), size(free as i64));
+        return Err(CliError::Unwell(format!(
+            "there is no backup: it needs {bytes} of the broker's own disk, which can spare {free}"
+        )));
+    }
+    Ok(())
 }
 
 /// A broker that runs never reads them again. In a folder of their own, for who opens them writes there.

@@ -32,7 +32,7 @@ pub(super) struct Hold {
 }
 
 /// Serves on a thread of its own. A node of a cluster has no `shards` for it.
-pub(super) fn listen(folder: &Path, shards: Option<Vec<Sender<Hold>>>) {
+pub(super) fn listen(folder: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<Hold>>>) {
     let begun = name_socket(folder).and_then(|address| {
         let (listener, owner) = (UnixListener::bind_addr(&address)?, folder.join("format").metadata()?.uid());
         std::thread::Builder::new().name("backups".to_owned()).spawn(move || {
@@ -45,7 +45,7 @@ pub(super) fn listen(folder: &Path, shards: Option<Vec<Sender<Hold>>>) {
                         Err("it is a node of a cluster, and none may be given a backup: see docs/backup.md"
                             .to_owned())
                     }
-                    Some(shards) => serve(&asker, shards).map_err(|error| error.to_string()),
+                    Some(shards) => serve(&asker, reserve_bytes, shards).map_err(|error| error.to_string()),
                 };
                 let _ = outcome.map_err(|why| writeln!(&asker, "{}", json!({ "refused": why })));
             }
@@ -56,7 +56,7 @@ pub(super) fn listen(folder: &Path, shards: Option<Vec<Sender<Hold>>>) {
     }
 }
 
-fn serve(mut asker: &UnixStream, shards: &[Sender<Hold>]) -> io::Result<()> {
+fn serve(mut asker: &UnixStream, reserve_bytes: u64, shards: &[Sender<Hold>]) -> io::Result<()> {
     let ended = || io::Error::other(format!("it stops, or was held still for {STILL_MAX:?}"));
     let mut ends = Vec::new();
     for shard in shards {
@@ -82,7 +82,7 @@ fn serve(mut asker: &UnixStream, shards: &[Sender<Hold>]) -> io::Result<()> {
         Ok(json!([std::path::absolute(&part.path)?.to_string_lossy(), part.bytes, part.used_bytes]))
     };
     let rings = rings.iter().map(|ring| ring.iter().map(part).collect::<io::Result<Value>>());
-    let told = json!({ "rings": rings.collect::<io::Result<Value>>()?, "format": storage::FORMAT_VERSION });
+    let told = json!({ "rings": rings.collect::<io::Result<Value>>()?, "format": storage::FORMAT_VERSION, "reserve_bytes": reserve_bytes });
     asker.set_write_timeout(Some(STILL_MAX)).and(asker.set_read_timeout(Some(STILL_MAX)))?;
     asker.write_all(format!("{told}\n").as_bytes())?;
     asker.read_exact(&mut [0]).map_err(|_| ended())?;

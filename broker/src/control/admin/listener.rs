@@ -1,11 +1,11 @@
 //! Connections of the admin port: at most so many, none for ever, and none that says nothing in the place of one that asks.
 //!
-//! A connection has little time for its first question. When all places are taken, the one that was silent for longest gives
-//! its place to the next, those that never asked first; so whoever only holds connections open keeps nobody out.
+//! A connection has little time for its first question. When all places are taken, of the address that has most the one that
+//! was silent for longest gives its place to the next, those that never asked first; so nobody keeps other addresses out.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,6 +44,7 @@ struct Places {
 struct Place {
     /// The same socket once more, to end it from outside.
     socket: std::net::TcpStream,
+    from: IpAddr,
     has_asked: bool,
     /// When bytes came or went last.
     heard: Instant,
@@ -55,11 +56,11 @@ impl Bounded {
         Self { listener, places: Arc::new(places), next: 0 }
     }
 
-    fn admit(&mut self, stream: TcpStream) -> io::Result<Connection> {
+    fn admit(&mut self, stream: TcpStream, from: IpAddr) -> io::Result<Connection> {
         let socket = std::net::TcpStream::from(stream.as_fd().try_clone_to_owned()?);
         let id = self.next;
         self.next += 1;
-        let place = Place { socket, has_asked: false, heard: Instant::now() };
+        let place = Place { socket, from, has_asked: false, heard: Instant::now() };
         self.places.open().insert(id, place);
         let end = Box::pin(sleep(ADMIN_FIRST_QUESTION_WITHIN));
         Ok(Connection {
@@ -81,7 +82,7 @@ impl Listener for Bounded {
         loop {
             let accepted = self.listener.accept().await;
             self.places.make_room().await;
-            match accepted.and_then(|(stream, peer)| Ok((self.admit(stream)?, peer))) {
+            match accepted.and_then(|(stream, peer)| Ok((self.admit(stream, peer.ip())?, peer))) {
                 Ok(admitted) => return admitted,
                 Err(_out_of_descriptors) => sleep(ACCEPT_PAUSE).await,
             }
@@ -117,7 +118,11 @@ impl Places {
                 if open.len() < self.max {
                     return;
                 }
-                if let Some(silent) = open.values().min_by_key(|place| (place.has_asked, place.heard)) {
+                let of_others =
+                    |place: &Place| open.values().filter(|other| other.from != place.from).count();
+                if let Some(silent) =
+                    open.values().min_by_key(|place| (of_others(place), place.has_asked, place.heard))
+                {
                     // It may have gone by itself.
                     let _ = silent.socket.shutdown(Shutdown::Both);
                 }
