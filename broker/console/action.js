@@ -43,7 +43,7 @@ function ask(name, title, { fields = [], words, input, preview, warning, then })
   form.onsubmit = async (event) => {
     event.preventDefault();
     submit.disabled = asked.inert = true;
-    const run = attempt(words(valuesOf(form), shown), { input: input?.(valuesOf(form)) });
+    const run = attempt(words(valuesOf(form), shown), { input: input?.(valuesOf(form)), id: Math.floor(Math.random() * 2 ** 53) });
     const { code, said, values } = await run.catch((error) => ({ said: error.message }));
     submit.disabled = asked.inert = false;
     problem.textContent = code === 0 ? "" : said;

@@ -6,8 +6,8 @@ export const PLACES = "beginning, end, an offset, -10, 2h, yesterday, 2026-01-31
 export const session = { about: null, login: null };
 
 /** Never throws for a command that fails: gives its exit code (null: cut off), what it has said, and the values that it has printed. */
-export async function attempt(words, { input, signal } = {}) {
-  const body = JSON.stringify({ words: words.map(String), login: session.login, input });
+export async function attempt(words, { input, id, signal } = {}) {
+  const body = JSON.stringify({ words: words.map(String), login: session.login, input, id });
   const answer = await fetch("console/call", { method: "POST", headers: { "content-type": "application/json" }, body, signal }).catch(() => {
     throw new Error("The broker does not answer.");
   });

@@ -176,6 +176,13 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     }
     let segments = open_segments(data, copier)?;
     let metadata = read_metadata(data, copier)?;
+    // The broker may start again during the long part, with other cores or as another version.
+    let notes =
+        ["clock", "shards", FORMAT].into_iter().filter(|name| *name != "clock" || data.join(name).exists());
+    let notes = notes
+        .map(|name| Ok((name.into(), copier.read(&data.join(name))?)))
+        .collect::<io::Result<Vec<_>>>()
+        .map_err(CliError::of_file(data))?;
     // If it has gone it is not heard either.
     let _ = broker.write_all(&[0]);
     hear()?;
@@ -186,15 +193,10 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     for (name, source) in segments {
         copier.copy(&source, name)?;
     }
-    for (name, bytes) in metadata {
+    for (name, bytes) in metadata.into_iter().chain(notes) {
         copier.put(name, &bytes)?;
     }
     unfilled.into_iter().try_for_each(|(entry, bytes)| copier.fill(entry, bytes))?;
-    for name in
-        ["clock", "shards", FORMAT].into_iter().filter(|name| *name != "clock" || data.join(name).exists())
-    {
-        copier.put(name.into(), &copier.read(&data.join(name)).map_err(CliError::of_file(data))?)?;
-    }
     copier.make_durable()
 }
 

@@ -3,9 +3,10 @@
 //! Each command is a process of its own and a client like any other, so the console has no rights, keeps no session, and cannot take the
 //! broker with it. What may be run is decided there (`cli/console_call.rs`); here, who may ask, and how long and how much.
 //!
-//! `POST /console/call` takes `{"words":[…],"login":{"mechanism","user","password"},"input":"…"}`. Its answer is a line
+//! `POST /console/call` takes `{"words":[…],"login":{"mechanism","user","password"},"input":"…","id":7}`. Its answer is a line
 //! `{"code":0,"said":"…"}`, with the exit code (null if it was cut off) and standard error, and behind it what the command has printed.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Stdio;
@@ -22,7 +23,7 @@ use axum::routing::{get, post};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::listener::Caller;
@@ -55,6 +56,7 @@ const GUARDS: [(&str, &str); 3] = [
     ("x-content-type-options", "nosniff"),
     ("cache-control", "no-store"),
 ];
+const IDS_KEPT: usize = 1024;
 const OTHERS: &str = "Here are also /metrics, /health/live and /health/ready.";
 
 /// The way to the listener whose client it is.
@@ -66,6 +68,8 @@ pub struct Console {
     tls: Option<SecuritySettings>,
     mechanisms: Vec<String>,
     running: Arc<Semaphore>,
+    /// The last ids of calls that have one: a browser sends a call again whose connection has broken.
+    taken: Mutex<VecDeque<u64>>,
 }
 
 /// It keeps its place among those that run until it is sent.
@@ -116,6 +120,7 @@ impl Console {
                 .cloned()
                 .collect(),
             tls: listener.protocol.has_tls().then_some(settings),
+            taken: Mutex::default(),
             running: Arc::new(Semaphore::new(CONSOLE_CALLS_MAX)),
         })
     }
@@ -214,9 +219,21 @@ async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
     else {
         return (StatusCode::SERVICE_UNAVAILABLE, "The console is busy; nothing was done.\n").into_response();
     };
-    let Ok(call) = serde_json::from_slice(&body) else {
+    let Ok(call) = serde_json::from_slice::<Value>(&body) else {
         return (StatusCode::BAD_REQUEST, "That is no JSON.\n").into_response();
     };
+    if let Some(id) = call["id"].as_u64() {
+        let mut taken = console.taken.lock().await;
+        if taken.contains(&id) {
+            return (
+                StatusCode::CONFLICT,
+                "The connection broke while the command ran: look whether it is done.\n",
+            )
+                .into_response();
+        }
+        taken.truncate(IDS_KEPT);
+        taken.push_front(id);
+    }
     let (mut bytes, mut said) = (Vec::new(), Vec::new());
     match timeout_at(end, console.run(&call, (&mut bytes, &mut said))).await.unwrap_or(Ok(None)) {
         Ok(code) => {
