@@ -47,6 +47,7 @@ function ask(name, title, { fields = [], words, input, preview, warning, then })
     const { code, said, values } = await run.catch((error) => ({ said: error.message }));
     submit.disabled = asked.inert = false;
     problem.textContent = code === 0 ? "" : said;
+    queueMicrotask(() => close.scrollIntoView({ block: "nearest" }));
     // A key that is held must not answer the next question.
     close.focus();
     if (code !== 0) return;

@@ -33,7 +33,7 @@ export function overview() {
   const produce = chart("Latency of produce", ["p50", "p99"], duration, history.produce);
   const disk = chart("Sync of the disk", ["p50", "p99"], duration, history.disk);
   const used = ({ free_bytes, disk_bytes }) => (disk_bytes ? [`${size(free_bytes)} free of ${size(disk_bytes)}`, share(disk_bytes - free_bytes, disk_bytes)] : "–");
-  const brokers = table("Brokers", ["broker", "address", { key: "leads", title: "Leads partitions", bar: true }, "records_bytes", { key: "free_bytes", title: "Disk", show: used }]);
+  const brokers = table("Brokers", ["broker", "address", { key: "leads", title: "Leads partitions", bar: true }, { key: "records_bytes", title: "Data" }, { key: "free_bytes", title: "Disk", show: used }]);
   let before;
   async function refresh(read) {
     const [[status], now] = await Promise.all([read(["status"]), scrape().catch(() => new Map())]);

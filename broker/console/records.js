@@ -62,7 +62,7 @@ export function records(name) {
   const [form, line] = [h("form", { class: "bar" }, fields.map(field), h("button", { type: "submit" }, "Search"), follow), h("pre")];
   const code = (key, none) => ({ key, show: (row) => (row[key] === null ? h("small", {}, none) : h("code", {}, row[key])) });
   const opener = ({ record }) => h("button", { "aria-label": `Open offset ${record.offset} of partition ${record.partition}`, onclick: () => open(record, valuesOf(form).form) }, "Open");
-  const all = table("Records", [{ title: "Whole", show: opener }, { key: "time", title: "Time (UTC)" }, "partition", "offset", code("key", "none"), code("value", "tombstone")]);
+  const all = table("Records", [{ title: "Record", show: opener }, { key: "time", title: "Time (UTC)" }, "partition", "offset", code("key", "none"), code("value", "tombstone")]);
   let [asked, found] = [valuesOf(form), []];
   function draw() {
     const as = valuesOf(form).form;

@@ -12,10 +12,16 @@ use std::sync::LazyLock;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 
 use crate::config::Sources;
+use crate::config::traits::NEWEST;
 use security::{SecurityArgs, UserCommand};
 
-static VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{} (data format {})", env!("CARGO_PKG_VERSION"), storage::FORMAT_VERSION));
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "{} (data format {}), metadata version {NEWEST}",
+        env!("CARGO_PKG_VERSION"),
+        storage::FORMAT_VERSION
+    )
+});
 
 const EXAMPLES: &str = "\
 Examples:
@@ -406,6 +412,9 @@ pub enum TopicCommand {
         /// The topics' names
         #[arg(required = true)]
         names: Vec<String>,
+        /// Do not ask on a terminal
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -439,7 +448,7 @@ pub enum Acks {
   echo hello | corelane produce orders
   corelane produce orders --key-separator : < pairs.txt      lines such as customer-7:{\"total\":12}
   corelane produce scans --whole --header type=pdf *.pdf     each file as one record
-  corelane consume a --exit --json | corelane produce b --json-lines")]
+  corelane consume a --exit --committed --json | corelane produce b --json-lines")]
 pub struct ProduceArgs {
     /// The topic; it is created when the broker allows that
     pub topic: String,

@@ -14,6 +14,7 @@ x-node: &node
 
 x-settings: &settings
   CORELANE_CLUSTER: node-1,node-2,node-3
+  CORELANE_CONSOLE: open
   CORELANE_CORES: "1"
   CORELANE_CORES_PIN: "false"
   CORELANE_MIN_INSYNC_REPLICAS: "2"

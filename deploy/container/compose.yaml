@@ -15,6 +15,7 @@ services:
     tmpfs: [/tmp]
     healthcheck: {test: [CMD, corelane, health, --ready], interval: 2s, start_period: 5m}
     environment:
+      CORELANE_CONSOLE: open
       CORELANE_CORES: "1"
       CORELANE_CORES_PIN: "false"
       CORELANE_LISTENERS: HOST://:9092,INSIDE://:19092

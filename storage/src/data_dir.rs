@@ -275,7 +275,7 @@ pub(crate) async fn has_format(dir: &Path) -> Result<bool, StorageError> {
             Err(StorageError::UnknownFormat { path, found })
         };
     }
-    for sign in ["topics", "shard-0"] {
+    for sign in ["topics", "shard-0", "manifest"] {
         if is_there(&dir.join(sign)).await? {
             return Err(StorageError::UnknownFormat { path, found: String::new() });
         }

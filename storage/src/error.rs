@@ -159,6 +159,12 @@ impl fmt::Display for StorageError {
             Self::Poisoned(cause) => {
                 write!(f, "the commit log has failed and takes nothing until a restart: {cause}")
             }
+            Self::UnknownFormat { path, found } if found.is_empty() => write!(
+                f,
+                "{} is missing or empty: this is a backup, which `corelane backup restore` makes a data folder of; a restore or copy that \
+                 has not come to its end; or of another version of corelane",
+                path.display()
+            ),
             Self::UnknownFormat { path, found } => write!(
                 f,
                 "{} says {found:?}: the data was written by another version of corelane, and this one cannot read it: start that version, or restore a backup from before it ran",

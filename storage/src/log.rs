@@ -172,14 +172,16 @@ impl Log {
     }
 
     /// Lets the next record begin a segment, so that all before it leaves the disk when the log start is moved there. Nothing happens
-    /// where that is little, less than a megabyte, or inodes are short.
+    /// where that is little, less than a megabyte while the disk has room, or inodes are short.
     pub async fn end_segment(&self) {
         self.store.commit.whole(&self.cell).await;
         let (segment_id, bytes) = {
             let core = self.cell.core.borrow();
             (core.active().id, core.active().bytes)
         };
-        if bytes >= SEGMENT_ENDED_FROM_BYTES.get() && !self.store.lacks_inodes(FILES_KEPT / 2) {
+        // The logs of all coordinators must fit into the reserve of a full disk.
+        let least = SEGMENT_ENDED_FROM_BYTES.get().div_ceil(if self.store.no_space() { 16 } else { 1 });
+        if bytes >= least && !self.store.lacks_inodes(FILES_KEPT / 2) {
             ended_segments::end(&self.store, &self.cell, segment_id);
         }
     }

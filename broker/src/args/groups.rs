@@ -26,6 +26,9 @@ pub enum GroupCommand {
         /// Their ids
         #[arg(required = true)]
         groups: Vec<String>,
+        /// Do not ask on a terminal
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 

@@ -107,7 +107,10 @@ pub(super) fn run(command: &BackupCommand) -> Result<(), CliError> {
 fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
     let format = data.join(FORMAT);
     let owner = format.metadata().map_err(|error| {
-        CliError::Usage(format!("{}: {error}; name the broker's folder with --data", format.display()))
+        CliError::Usage(format!(
+            "{}: {error}; name the broker's folder with --data, as its user or as root",
+            format.display()
+        ))
     })?;
     let (data, whole) = (&data.canonicalize()?, std::path::absolute(backup)?);
     if whole
@@ -125,7 +128,7 @@ fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
         let found = broker.and_then(|broker| Ok((user_behind(&broker)?, broker)));
         let (user, broker) = found.ok().filter(|(user, _)| [0, owner.uid()].contains(user)).ok_or_else(|| {
             CliError::Unwell(format!(
-                "no broker answers for {}: run this where it runs, in its container if it has one, as its user or as root. For a stopped one \
+                "no broker answers for {}: run this where it runs, in its container if it has one, as its user or as root. For a stopped or older one \
                  see docs/backup.md",
                 data.display()
             ))
@@ -268,7 +271,12 @@ fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
     let path = backup.join(MANIFEST);
     let text = fs::read_to_string(&path)
         .map_err(|error| CliError::Unwell(format!("{}: {error}; that is no whole backup", path.display())))?;
-    let damaged = |path: &Path| CliError::Unwell(format!("{} is not as it was written", path.display()));
+    let damaged = |path: &Path| {
+        CliError::Unwell(format!(
+            "{} is not as it was written; see docs/backup.md for what can be saved",
+            path.display()
+        ))
+    };
     let entries = read_manifest(&text).ok_or_else(|| damaged(&path))?;
     let backup = backup.canonicalize()?;
     let owner = data.map(enter).transpose()?;

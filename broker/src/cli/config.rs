@@ -90,6 +90,11 @@ pub(super) fn alter(of: &Configured, pairs: &[String], unset: &[String]) -> Resu
     let configs: Vec<_> = set.chain(unset).collect::<Result<_, _>>()?;
     let keys = configs.iter().map(|each| &*each.name).collect::<Vec<_>>().join(", ");
     let (resource_type, name, whose) = resource(of);
+    if let Some(stem) = configs.iter().find_map(|each| each.name.strip_suffix(".hours")) {
+        return Err(CliError::Usage(format!(
+            "{stem}.hours is read at the start alone; {stem}.ms can be changed, and is stronger"
+        )));
+    }
     let resources = vec![AlterConfigsResource { resource_type, resource_name: name.into(), configs }];
     let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
     let result = CliError::one(asked(&mut Cluster::named()?, of.broker)?.call(&request)?.responses)?;

@@ -84,6 +84,11 @@ pub(super) fn resolve(args: &ServerArgs) -> Result<(Option<String>, SecurityArgs
     Ok((text("server"), security))
 }
 
+/// The server of the context that was chosen.
+pub(super) fn in_use() -> Option<String> {
+    read().ok()?.iter().find(|each| each["in_use"] == true)?["server"].as_str().map(str::to_owned)
+}
+
 fn place_of(all: &[Value], name: &str) -> Result<usize, CliError> {
     let none = || CliError::Usage(format!("there is no context {name}; see `corelane context list`"));
     all.iter().position(|each| each["name"] == name).ok_or_else(none)

@@ -57,7 +57,10 @@ pub(super) fn run(command: &GroupCommand) -> Result<(), CliError> {
         GroupCommand::List => list(&mut cluster),
         GroupCommand::Describe { group } => describe(&mut cluster, group),
         GroupCommand::Reset(args) => reset(&mut cluster, args),
-        GroupCommand::Delete { groups } => groups.iter().try_for_each(|group| delete(&mut cluster, group)),
+        GroupCommand::Delete { groups, yes } => {
+            output::confirm(*yes, &format!("Delete {} with all positions?", groups.join(", ")))?;
+            groups.iter().try_for_each(|group| delete(&mut cluster, group))
+        }
     }
 }
 

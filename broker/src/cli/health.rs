@@ -1,6 +1,6 @@
 //! `corelane health`: asks the admin port over HTTP, for containers and supervisors that only look at an exit code.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
@@ -17,6 +17,10 @@ pub(super) fn run(args: &HealthArgs) -> Result<(), CliError> {
     let address = args.admin.as_str();
     if address.eq_ignore_ascii_case("none") {
         return Err(CliError::Usage("admin.listener=none: this broker has no admin port to ask".to_owned()));
+    }
+    let named = super::context::in_use().or_else(|| std::env::var("CORELANE_BOOTSTRAP").ok());
+    if let Some(server) = named.filter(|_| io::stderr().is_terminal()) {
+        super::note(&format!("asking the admin port {address}; other commands go to {server}"));
     }
     let (path, fine) =
         if args.ready { ("/health/ready", "ready: clients are served") } else { ("/health/live", "alive") };

@@ -85,11 +85,21 @@ pub(super) fn is_meant(consent: Consent, question: &str) -> Result<bool, CliErro
     let mut answer = String::new();
     if stdin().is_terminal() {
         let _line = progress::clear();
-        write!(std::io::stderr(), "{question} [y/N] ").map_err(CliError::Io)?;
+        write!(std::io::stderr(), "At {}: {question} [y/N] ", super::access::server())
+            .map_err(CliError::Io)?;
         stdin().read_line(&mut answer)?;
     }
     let is_yes = ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
     is_yes.then_some(true).ok_or_else(|| CliError::Unwell("nothing is changed; --yes does it".to_owned()))
+}
+
+/// A person is asked before something goes as a whole; a script has said so by naming it.
+pub(super) fn confirm(yes: bool, question: &str) -> Result<(), CliError> {
+    is_meant(
+        Consent { dry_run: false, yes: yes || !stdin().is_terminal() || !stdout().is_terminal() },
+        question,
+    )
+    .map(drop)
 }
 
 /// An array of objects, no wider than the terminal; into a pipe nothing is cut.

@@ -37,7 +37,8 @@ impl Place {
             ("beginning" | "earliest", _) => Ok(Self::Beginning),
             ("end" | "latest", _) => Ok(Self::End),
             (_, Ok(offset)) if offset < 0 => Ok(Self::Last(offset.saturating_neg())),
-            (_, Ok(offset)) => Ok(Self::Offset(offset)),
+            // That would be read as "one further".
+            (_, Ok(offset)) if !text.starts_with('+') => Ok(Self::Offset(offset)),
             _ => ago(text, now).or_else(|| moment(text)).map(Self::Time).ok_or_else(|| {
                 CliError::Usage(format!(
                     "{text} is no place: say beginning, end, an offset, -N for the last N, or a time such as 2h (ago), yesterday, 2026-01-31 or \

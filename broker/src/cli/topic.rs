@@ -51,7 +51,10 @@ pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
         TopicCommand::Trim { name, before, partition, consent } => {
             trim(name, &Target::parse(before)?, *partition, *consent)
         }
-        TopicCommand::Delete { names } => delete(names),
+        TopicCommand::Delete { names, yes } => {
+            output::confirm(*yes, &format!("Delete {} with all records?", names.join(", ")))?;
+            delete(names)
+        }
     }
 }
 

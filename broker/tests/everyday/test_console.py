@@ -203,7 +203,8 @@ class Console(Case):
         self.addCleanup(node.end)
         node.broker.spawn()
         await_ready([node])
-        self.assertIn('"code":0', call(node, "status", host="broker.example"))
+        self.assertIn('"code":0', call(node, "status", host="10.0.0.1:9644"))
+        self.assertIn("any site", call(node, "status", host="stranger.example"))
 
     @unittest.skipUnless("TOPICS" in os.environ, "it judges times, and wants a quiet machine")
     def test_every_page_is_there_within_200_ms(self):

@@ -135,7 +135,7 @@ impl Console {
         files
             .route("/console/about", get(move || std::future::ready(about.clone())))
             .route("/console/call", post(call).layer(DefaultBodyLimit::max(CONSOLE_INPUT_BYTES_MAX)))
-            .route_layer(from_fn_with_state(console.access, guard))
+            .route_layer(from_fn_with_state(Arc::clone(&console), guard))
             .with_state(console)
     }
 
@@ -178,16 +178,19 @@ impl Console {
 }
 
 async fn guard(
-    State(access): State<ConsoleAccess>,
+    State(console): State<Arc<Console>>,
     ConnectInfo(Caller(from)): ConnectInfo<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
     let headers = request.headers();
-    let why = match access {
+    let why = match console.access {
         ConsoleAccess::Off => "The console is off (console=off).",
         ConsoleAccess::Loopback if !is_from_here(from, headers) => {
             "The console is for browsers on this machine, at localhost: use ssh -L 9644:localhost:9644, or read about console=open in docs/console.md."
+        }
+        ConsoleAccess::Open if console.mechanisms.is_empty() && called_by(headers).is_none() => {
+            "Without logins the console answers only to localhost and to IP addresses: any site could make a name lead here."
         }
         // No page of another site may send this type without asking, which is never granted.
         _ if request.method() == Method::POST
@@ -202,15 +205,19 @@ async fn guard(
 
 /// Not by a proxy that says so, nor for a site whose name was made to lead here (DNS rebinding).
 fn is_from_here(from: SocketAddr, headers: &HeaderMap) -> bool {
-    let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    let is_own = |host: &str| {
-        host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-    };
     from.ip().to_canonical().is_loopback()
-        && host.is_some_and(|host| is_own(host.host()))
+        && called_by(headers).is_some_and(|ip| ip.is_loopback())
         && !["forwarded", "x-forwarded-for", "x-forwarded-proto", "x-real-ip"]
             .into_iter()
             .any(|name| headers.contains_key(name))
+}
+
+/// The address that the browser was given; none if that is a name of the DNS.
+fn called_by(headers: &HeaderMap) -> Option<IpAddr> {
+    match Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok()?.host() {
+        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+        other => other.trim_matches(['[', ']']).parse().ok(),
+    }
 }
 
 async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
