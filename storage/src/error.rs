@@ -162,7 +162,7 @@ impl fmt::Display for StorageError {
             Self::UnknownFormat { path, found } if found.is_empty() => write!(
                 f,
                 "{} is missing or empty: this is a backup, which `corelane backup restore` makes a data folder of; a restore or copy that \
-                 has not come to its end; or of another version of corelane",
+                 has not come to its end; or written by another version of corelane",
                 path.display()
             ),
             Self::UnknownFormat { path, found } => write!(
