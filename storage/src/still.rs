@@ -18,7 +18,8 @@ use crate::commit_log::ring::{self, Ring};
 use crate::error::StorageError;
 use crate::log_state::Health;
 use crate::lost_segments::first_lost;
-use crate::shard_state::StoreInner;
+use crate::segments::aborted_file;
+use crate::shard_state::{StoreInner, log_dir};
 use crate::writeback::turns::turn;
 
 /// Until it is dropped.
@@ -53,7 +54,7 @@ impl Still {
         self.inner.commit.hold(false);
     }
 
-    /// Whether the files have what only a start would miss: the newest checkpoint, and segments of its lengths.
+    /// Whether the files have what only a start would miss: the newest checkpoint, segments of its lengths, aborted transactions.
     pub async fn check(&self) -> Result<(), StorageError> {
         let (inner, dir) = (&self.inner, self.inner.options.shard_dir());
         if checkpoint::load(&dir).await?.is_none_or(|found| found.sequence < inner.slots.borrow().sequence())
@@ -66,7 +67,17 @@ impl Still {
         let mut last = Bound::Unbounded;
         while let Some(cell) = behind(last) {
             last = Bound::Excluded(cell.id);
-            let lost = first_lost(&inner.options, &cell).await;
+            let mut lost = first_lost(&inner.options, &cell).await;
+            let (dir, filed) = {
+                let core = cell.core.borrow();
+                (
+                    log_dir(&inner.options, cell.id, &core.name),
+                    core.transactions.iter().flat_map(|all| all.filed.clone()).collect::<Vec<_>>(),
+                )
+            };
+            for one in filed {
+                lost = lost.or(aborted_file::read(&dir, one).await.err());
+            }
             lost.filter(|_| cell.core.borrow().health != Health::Gone).map_or(Ok(()), Err)?;
             reactor::give_way().await;
         }

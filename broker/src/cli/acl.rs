@@ -38,7 +38,7 @@ pub(super) fn run(command: &AclCommand) -> Result<(), CliError> {
 
 fn row(acl: &Acl) -> serde_json::Value {
     serde_json::json!({
-        "user": acl.principal.strip_prefix(USER).unwrap_or(&acl.principal),
+        "user": acl.principal.strip_prefix(USER).filter(|name| !name.starts_with(USER)).unwrap_or(&acl.principal),
         "permission": format!("{:?}", acl.permission),
         "operation": format!("{:?}", acl.access),
         "resource": format!("{:?}", acl.resource),

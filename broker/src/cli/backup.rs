@@ -53,6 +53,11 @@ pub(crate) fn name_socket(folder: &Path) -> io::Result<SocketAddr> {
     socket_of(folder)
 }
 
+/// As whom this process acts.
+pub(crate) fn own_user() -> io::Result<u32> {
+    user_behind(&UnixStream::pair()?.0)
+}
+
 /// That of a copy is another.
 fn socket_of(folder: &Path) -> io::Result<SocketAddr> {
     let (mut chance, which) = ([0; 8], folder.metadata()?);
@@ -77,6 +82,12 @@ struct Entry {
 struct Source {
     file: File,
     bytes: u64,
+}
+
+/// Whose the working folder is to be: as it was, or as the one above a new one.
+struct Owner {
+    user: u32,
+    group: u32,
 }
 
 /// Files that were read and, unless they are only checked, written.
@@ -120,13 +131,13 @@ fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
     {
         return Err(CliError::Usage("a backup cannot lie in the data folder".to_owned()));
     }
-    enter(backup)?;
+    let _entered = enter(backup)?;
     // Of two commands at once one has it.
     DirBuilder::new().mode(0o700).create(FILES).map_err(CliError::of_file(backup))?;
     let fill = || {
         let broker = socket_of(data).and_then(|address| UnixStream::connect_addr(&address));
         let found = broker.and_then(|broker| Ok((user_behind(&broker)?, broker)));
-        let (user, broker) = found.ok().filter(|(user, _)| [0, owner.uid()].contains(user)).ok_or_else(|| {
+        let (user, broker) = found.ok().filter(|(user, _)| [0, owner.uid(), own_user().unwrap_or(0)].contains(user)).ok_or_else(|| {
             CliError::Unwell(format!(
                 "no broker answers for {}: run this where it runs, in its container if it has one, as its user or as root. For a stopped or older one \
                  see docs/backup.md",
@@ -189,7 +200,7 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     // If it has gone it is not heard either.
     let _ = broker.write_all(&[0]);
     hear()?;
-    check_metadata(&metadata)?;
+    check_metadata(&metadata, told["metadata_version"].as_u64().unwrap_or(0))?;
     let left =
         segments.iter().map(|(_, source)| source.bytes).chain(unfilled.iter().map(|(_, bytes)| *bytes));
     check_room(data, left.sum(), told["reserve_bytes"].as_u64().unwrap_or(0))?;
@@ -209,6 +220,10 @@ fn open_segments(data: &Path, copier: &mut Copier) -> Result<Vec<(PathBuf, Sourc
     for partition in names(&data.join("topics"))?.into_iter().filter(|name| name != Path::new("lost+found")) {
         let folder = Path::new("topics").join(partition);
         for name in names(&data.join(&folder))?.into_iter().map(|name| folder.join(name)) {
+            // Somebody else has put it there.
+            if name.to_str().is_none_or(|text| text.contains(char::is_control)) || data.join(&name).is_dir() {
+                continue;
+            }
             match copier.open(&data.join(&name)) {
                 // Its topic was deleted, or no checkpoint names it.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -256,13 +271,16 @@ fn check_room(data: &Path, bytes: u64, reserve_bytes: u64) -> Result<(), CliErro
 }
 
 /// A broker that runs never reads them again. In a folder of their own, for who opens them writes there.
-fn check_metadata(files: &[(PathBuf, Vec<u8>)]) -> Result<(), CliError> {
+fn check_metadata(files: &[(PathBuf, Vec<u8>)], version: u64) -> Result<(), CliError> {
     let folder = Path::new("metadata");
     DirBuilder::new().mode(0o700).create(folder)?;
-    let opened = files
-        .iter()
-        .try_for_each(|(name, bytes)| fs::write(name, bytes))
-        .map(|()| MetadataLog::open(folder).map(drop));
+    let opened = files.iter().try_for_each(|(name, bytes)| fs::write(name, bytes)).map(|()| {
+        match MetadataLog::open(folder) {
+            Ok((_, found)) if found.snapshot_version + found.groups.len() as u64 >= version => Ok(()),
+            Ok(_) => Err("the log of metadata has lost its end".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    });
     fs::remove_dir_all(folder)?;
     opened?.map_err(|error| CliError::Unwell(format!("there is no backup: {error}. Keep the older ones; a broker with damaged metadata does not start again")))
 }
@@ -279,8 +297,17 @@ fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
     };
     let entries = read_manifest(&text).ok_or_else(|| damaged(&path))?;
     let backup = backup.canonicalize()?;
+    let meant = data.map(std::path::absolute).transpose()?;
     let owner = data.map(enter).transpose()?;
     let mut copier = Copier::new(data.map(|_| ".".into()), backup.metadata()?.uid());
+    if copier.of.is_some()
+        && owner.as_ref().is_some_and(|of| of.user == 0)
+        && meant != std::env::current_dir().ok()
+    {
+        return Err(CliError::Usage(
+            "--data leads by a link or by .. to a folder of root: name it by its own path".to_owned(),
+        ));
+    }
     for entry in &entries {
         if Some(entry) == entries.last() {
             copier.make_durable()?;
@@ -293,7 +320,7 @@ fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
     }
     for name in copier.paths() {
         // Only root may, and only root needs to.
-        let _ = lchown(name, owner.map(|owner| owner.0), owner.map(|owner| owner.1));
+        let _ = lchown(name, owner.as_ref().map(|of| of.user), owner.as_ref().map(|of| of.group));
     }
     copier.make_durable().map(|()| copier)
 }
@@ -313,11 +340,13 @@ fn read_manifest(text: &str) -> Option<Vec<Entry>> {
     (count.parse() == Ok(entries.len()) && entries.last()?.name == Path::new(FORMAT)).then_some(entries)
 }
 
-/// Makes a new or empty folder the working one, and this user's alone. Gives user and group that it had, or the one above a new one has.
-fn enter(folder: &Path) -> Result<(u32, u32), CliError> {
+/// Makes a new or empty folder the working one, and this user's alone.
+fn enter(folder: &Path) -> Result<Owner, CliError> {
     let is_empty =
         || Ok::<_, CliError>(names(".".as_ref())?.iter().all(|name| name == Path::new("lost+found")));
-    let whose = if folder.is_dir() { "." } else { ".." };
+    let whose = "../"
+        .repeat(std::path::absolute(folder)?.ancestors().take_while(|above| !above.is_dir()).count())
+        + ".";
     let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
     made.and_then(|()| std::env::set_current_dir(folder)).map_err(CliError::of_file(folder))?;
     let owner = fs::metadata(whose)?;
@@ -332,7 +361,8 @@ fn enter(folder: &Path) -> Result<(u32, u32), CliError> {
     let used = || {
         CliError::Usage(format!("{} is not empty: name a new folder, or move that away", folder.display()))
     };
-    is_empty()?.then_some((owner.uid(), owner.gid())).ok_or_else(used)
+    let owner = Owner { user: owner.uid(), group: owner.gid() };
+    is_empty()?.then_some(owner).ok_or_else(used)
 }
 
 /// In order; none if it is gone, or a file.
@@ -349,9 +379,18 @@ fn sync(path: &Path) -> Result<(), CliError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(CliError::of_file(path))
 }
 
+impl Drop for Owner {
+    /// Also after a failure. A backup that is made stays his who has made it.
+    fn drop(&mut self) {
+        if !Path::new(FILES).exists() {
+            let _ = lchown(".", Some(self.user), Some(self.group));
+        }
+    }
+}
+
 impl Copier {
     fn new(into: Option<PathBuf>, user: u32) -> Self {
-        let is_root = fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0);
+        let is_root = own_user().unwrap_or(0) == 0;
         Self {
             into,
             of: (is_root && user != 0).then_some(user),

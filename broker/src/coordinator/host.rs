@@ -406,8 +406,7 @@ impl GroupHost {
                 }
             }
         };
-        let is_damaged_replica = contents.is_damaged && self.partition.has_other_copies();
-        if is_damaged_replica {
+        if contents.is_damaged {
             load::give_way(&self.partition, || self.is_gone()).await;
         }
         self.shared.settling.done().await;
@@ -431,7 +430,7 @@ impl GroupHost {
             let partition = self.partition.log.name();
             warn!(%partition, strays, "groups that belong to another partition could not be brought there");
         }
-        self.keeps_log.set(strays > 0 || contents.is_unsure || is_damaged_replica);
+        self.keeps_log.set(strays > 0 || contents.is_unsure);
         let outputs = self.coordinator.borrow_mut().loaded(self.now());
         let before = self.closed.replace(None);
         assert!(before.is_some(), "the log was read beside requests");

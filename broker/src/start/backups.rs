@@ -4,7 +4,6 @@
 //! parts of its commit log, or `refused`. He sends a byte when he has what may change, and gets another line, without `refused` if all was held until then.
 
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::pin::pin;
@@ -17,7 +16,7 @@ use serde_json::{Value, json};
 use storage::RingPart;
 use tracing::{info, warn};
 
-use crate::cli::backup::name_socket;
+use crate::cli::backup::{name_socket, own_user};
 use crate::handlers::Context;
 
 /// For so long at most, whatever becomes of the command or of another shard.
@@ -25,16 +24,19 @@ const STILL_MAX: Duration = Duration::from_secs(30);
 /// When no connection can be accepted.
 const REST: Duration = Duration::from_millis(100);
 
+/// The ring of a shard, and the version of the metadata that it goes by.
+type Cut = (Vec<RingPart>, u64);
+
 /// A shard's end of one backup: it says when it has taken a step, and waits until all have.
 pub(super) struct Hold {
-    done: Sender<Result<Vec<RingPart>, String>>,
+    done: Sender<Result<Cut, String>>,
     next: Receiver<()>,
 }
 
 /// Serves on a thread of its own. A node of a cluster has no `shards` for it.
 pub(super) fn listen(folder: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<Hold>>>) {
     let begun = name_socket(folder).and_then(|address| {
-        let (listener, owner) = (UnixListener::bind_addr(&address)?, folder.join("format").metadata()?.uid());
+        let (listener, owner) = (UnixListener::bind_addr(&address)?, own_user()?);
         std::thread::Builder::new().name("backups".to_owned()).spawn(move || {
             for asker in listener.incoming() {
                 let Ok(asker) = asker.inspect_err(|_| std::thread::sleep(REST)) else { continue };
@@ -81,8 +83,14 @@ fn serve(mut asker: &UnixStream, reserve_bytes: u64, shards: &[Sender<Hold>]) ->
     let part = |part: &RingPart| {
         Ok(json!([std::path::absolute(&part.path)?.to_string_lossy(), part.bytes, part.used_bytes]))
     };
-    let rings = rings.iter().map(|ring| ring.iter().map(part).collect::<io::Result<Value>>());
-    let told = json!({ "rings": rings.collect::<io::Result<Value>>()?, "format": storage::FORMAT_VERSION, "reserve_bytes": reserve_bytes });
+    let version = rings.iter().map(|(_, version)| version).max();
+    let rings = rings.iter().map(|(ring, _)| ring.iter().map(part).collect::<io::Result<Value>>());
+    let told = json!({
+        "rings": rings.collect::<io::Result<Value>>()?,
+        "format": storage::FORMAT_VERSION,
+        "metadata_version": version,
+        "reserve_bytes": reserve_bytes,
+    });
     asker.set_write_timeout(Some(STILL_MAX)).and(asker.set_read_timeout(Some(STILL_MAX)))?;
     asker.write_all(format!("{told}\n").as_bytes())?;
     asker.read_exact(&mut [0]).map_err(|_| ended())?;
@@ -104,26 +112,33 @@ pub(super) async fn hold(context: Rc<Context>, holds: Receiver<Hold>) {
                 && !store.is_poisoned();
             hold.step(
                 is_sound
-                    .then(Vec::new)
+                    .then(Cut::default)
                     .ok_or("some of its files have failed; see `corelane status`".to_owned()),
             )
             .await?;
             still.pause();
-            hold.step(Ok(Vec::new())).await?;
-            hold.step(still.cut().await.map_err(|error| error.to_string())).await?;
+            hold.step(Ok(Cut::default())).await?;
+            hold.step(
+                still
+                    .cut()
+                    .await
+                    .map(|ring| (ring, context.shard.image().version()))
+                    .map_err(|error| error.to_string()),
+            )
+            .await?;
             still.resume();
-            let (has_copied, checked) = join(hold.step(Ok(Vec::new())), still.check()).await;
+            let (has_copied, checked) = join(hold.step(Ok(Cut::default())), still.check()).await;
             has_copied?;
-            hold.done.try_send(checked.map(|()| Vec::new()).map_err(|error| error.to_string())).ok()
+            hold.done.try_send(checked.map(|()| Cut::default()).map_err(|error| error.to_string())).ok()
         };
-        if hold.step(Ok(Vec::new())).await.is_some() {
+        if hold.step(Ok(Cut::default())).await.is_some() {
             select(pin!(reactor::timeout(STILL_MAX, steps)), pin!(context.stopping.wait())).await;
         }
     }
 }
 
 impl Hold {
-    async fn step(&self, outcome: Result<Vec<RingPart>, String>) -> Option<()> {
+    async fn step(&self, outcome: Result<Cut, String>) -> Option<()> {
         self.done.try_send(outcome).ok()?;
         self.next.recv().await.ok()
     }

@@ -48,7 +48,7 @@ pub(super) struct Led {
     pub(super) hands_over: Cell<Option<Instant>>,
     pub(super) began: Instant,
     /// None until it is wanted: see [`Self::may_go_on_alone`].
-    is_tail_read: OnceCell<Rc<Cell<bool>>>,
+    is_tail_sound: OnceCell<Rc<Cell<bool>>>,
     /// Neither of the two is tried before.
     pub(super) not_before: Cell<Instant>,
 }
@@ -243,7 +243,7 @@ fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark)
         waits_for_joiner: Cell::new(None),
         hands_over: Cell::new(None),
         began: now,
-        is_tail_read: OnceCell::new(),
+        is_tail_sound: OnceCell::new(),
         not_before: Cell::new(now),
     });
     replica.led.replace(Some(Rc::clone(&led)));
@@ -293,22 +293,23 @@ impl Led {
         {
             return true;
         }
-        let is_read = self.is_tail_read.get_or_init(|| {
-            let is_read = Rc::new(Cell::new(false));
-            let done = Rc::clone(&is_read);
+        let is_sound = self.is_tail_sound.get_or_init(|| {
+            let is_sound = Rc::new(Cell::new(false));
+            let done = Rc::clone(&is_sound);
             let reading = async move {
                 if reactor::timeout(UNREACHED_IN_SYNC, has_damage_below(&partition.log, mark))
                     .await
                     .unwrap_or(false)
                 {
-                    partition.note_damage();
+                    warn!(partition = %partition.log.name(), "a leader whose newest records are damaged waits for another replica");
+                    return partition.note_damage();
                 }
                 done.set(true);
             };
             reactor::spawn(Priority::Latency, "tail-check", reading).detach();
-            is_read
+            is_sound
         });
-        is_read.get() && !self.partition.is_damaged()
+        is_sound.get()
     }
 
     /// A follower that has the mark has synced so much.

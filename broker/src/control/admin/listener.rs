@@ -193,13 +193,22 @@ impl AsyncRead for Connection {
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
+    }
+
+    /// Else an answer is copied, and the copy holds no place among those of the console.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        bytes: &[u8],
+        parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_age(context)?;
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
         if matches!(written, Poll::Ready(Ok(_))) {
             // It has asked a whole question, and may ask more.
             let end = self.end.deadline().max(self.opened + ADMIN_CONNECTION_AGE_MAX);

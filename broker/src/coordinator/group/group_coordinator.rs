@@ -287,8 +287,12 @@ impl<T> GroupCoordinator<T> {
         self.fx.now = now;
         let outcome = self.leave_outcome(caller, request);
         let has_left = outcome.iter().flatten().any(|member| member.error_code == 0);
-        let response = leave_response(caller.api_version, outcome);
+        let mut response = leave_response(caller.api_version, outcome);
         if has_left && self.is_of_consumers(&request.group_id) {
+            // It may wait for longer than its request, of whose frame it must keep nothing: who has asked knows the ids.
+            for member in &mut response.members {
+                (member.member_id, member.group_instance_id) = (Str::default(), None);
+            }
             self.step(&request.group_id, caller.origin).answer(token, Reply::Leave(response));
         } else {
             self.fx.reply(token, Reply::Leave(response));

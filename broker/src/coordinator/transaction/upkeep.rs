@@ -79,7 +79,7 @@ impl TransactionHost {
                         // As if it were very long: no follower can be filled until it starts behind the damage.
                         self.appended_bytes.set(4 * self.worth_a_snapshot());
                     }
-                    return Some(!contents.is_unsure && !self.partition.has_other_copies());
+                    return Some(!contents.is_unsure);
                 }
                 Err(cause) => {
                     error!(partition = %log.name(), %cause, "transactions not loaded: their producers cannot work");

@@ -319,7 +319,15 @@ pub async fn leave(
             Ok(Reply::Leave(response)) => response,
             other => LeaveGroupResponse { error_code: code_of(other), ..Default::default() },
         };
-        let answered = members.drain(..response.members.len().min(members.len())).count();
+        let answered = response.members.len().min(members.len());
+        for (told, asked) in response
+            .members
+            .iter_mut()
+            .zip(members.drain(..answered))
+            .filter(|(told, _)| told.member_id.is_empty())
+        {
+            (told.member_id, told.group_instance_id) = (asked.member_id, asked.group_instance_id);
+        }
         all.append(&mut response.members);
         if members.is_empty() || answered == 0 || response.error_code != 0 {
             return answer_paced(request, LeaveGroupResponse { members: all, ..response }).await;
