@@ -61,15 +61,21 @@ pub(crate) async fn take_offline(options: &StoreOptions, logs: &[Rc<LogCell>]) -
 }
 
 /// What is wrong with the first segment whose file does not have what was synced into it.
-pub(crate) async fn first_lost(options: &StoreOptions, cell: &LogCell) -> Option<StorageError> {
+async fn first_lost(options: &StoreOptions, cell: &LogCell) -> Option<StorageError> {
+    // Of a log that is never trimmed by clients, whoever reads it passes over what has ended and is lost: else nobody could write there again.
+    let (active, retention) = (cell.core.borrow().active().id, cell.core.borrow().config.retention);
+    first_lost_of(options, cell, |segment| segment == active || retention == Retention::Delete).await
+}
+
+/// The same among those that count.
+pub(crate) async fn first_lost_of(
+    options: &StoreOptions,
+    cell: &LogCell,
+    counts: impl Fn(SegmentId) -> bool,
+) -> Option<StorageError> {
     let (dir, segments) = {
         let core = cell.core.borrow();
-        let active = core.active().id;
-        // Of a log that is never trimmed by clients, whoever reads it passes over what has ended and is lost: else nobody could
-        // write there again.
-        let counts = |segment: &&Segment| {
-            segment.safe > 0 && (segment.id == active || core.config.retention == Retention::Delete)
-        };
+        let counts = |segment: &&Segment| segment.safe > 0 && counts(segment.id);
         let segments: Vec<(SegmentId, u64)> =
             core.segments.iter().filter(counts).map(|segment| (segment.id, segment.safe)).collect();
         (log_dir(options, cell.id, &core.name), segments)

@@ -17,7 +17,7 @@ use crate::checkpoint;
 use crate::commit_log::ring::{self, Ring};
 use crate::error::StorageError;
 use crate::log_state::Health;
-use crate::lost_segments::first_lost;
+use crate::lost_segments::first_lost_of;
 use crate::segments::aborted_file;
 use crate::shard_state::{StoreInner, log_dir};
 use crate::writeback::turns::turn;
@@ -67,7 +67,7 @@ impl Still {
         let mut last = Bound::Unbounded;
         while let Some(cell) = behind(last) {
             last = Bound::Excluded(cell.id);
-            let mut lost = first_lost(&inner.options, &cell).await;
+            let mut lost = first_lost_of(&inner.options, &cell, |_| true).await;
             let (dir, filed) = {
                 let core = cell.core.borrow();
                 (

@@ -93,6 +93,9 @@ pub const SUBSCRIBED_TOPICS_MAX: usize = 5_000;
 /// is live. That is a megabyte at most.
 pub const SNAPSHOT_APPENDED_MIN: Knob = Knob::new("SNAPSHOT_APPENDED_MIN", 5_000, 1..40);
 
+/// Terms of a member that may be kept twice for a moment, also where there is no room.
+pub const TERMS_SMALL_BYTES: usize = 16 << 10;
+
 /// How often a log is read, 10 s apart, before what the disk does not give is passed over.
 pub const LOADS_AWAITED: u32 = 6;
 

@@ -276,8 +276,10 @@ pub(super) fn check_room<T>(
         }
         None => memory.takes_more(origin, bytes),
     };
-    // Until the log has the new terms both are kept.
-    if fits && former.is_some() && !memory.lets_grow(origin, bytes) {
+    // Until the log has the new terms both are kept. Few, which will not wait, pass without room: members must be able to come back.
+    let pass_soon =
+        || bytes <= limits::TERMS_SMALL_BYTES && memory.records.rest_ms(origin, 0, fx.now.monotonic_ms) == 0;
+    if fits && former.is_some() && !pass_soon() && !memory.lets_grow(origin, bytes) {
         return Err(ErrorCode::CoordinatorLoadInProgress.into());
     }
     if fits { Ok(()) } else { Err(Refused::no_memory()) }
