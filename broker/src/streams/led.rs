@@ -22,6 +22,10 @@ use crate::replication::parting::Parting;
 use crate::shard::lead::{Appends, Followers, Lead};
 use crate::shard::partition::{Leadership, Partition, Role};
 
+/// See [`Led::may_go_on_alone`].
+const TAIL_READ_FOR: Duration = Duration::from_secs(10);
+const TAIL_READ_BYTES: usize = 16 << 10;
+
 /// See the module.
 pub(super) struct Led {
     pub(super) partition: Rc<Partition>,
@@ -183,11 +187,11 @@ async fn mark(replica: &Replica, epoch: LeaderEpoch, start_min: Offset) -> Resul
     log.mark(epoch).await?.ok_or(StorageError::Fenced)
 }
 
-/// From the high watermark on, a batch at a time: thousands of partitions may do this at once.
+/// From the high watermark on, a little at a time: thousands of partitions may do this at once.
 async fn has_damage_below(log: &Log, end: Offset) -> bool {
     let mut at = log.high_watermark().max(log.start_offset());
     while at < end {
-        let bytes = match log.with_uncommitted().read(at, 1, end).await {
+        let bytes = match log.with_uncommitted().read(at, TAIL_READ_BYTES, end).await {
             Ok(read) => read.into_bytes().await.unwrap_or_default(),
             Err(error) => return matches!(error, ReadError::Storage(error) if error.is_damage()),
         };
@@ -297,7 +301,7 @@ impl Led {
             let is_sound = Rc::new(Cell::new(false));
             let done = Rc::clone(&is_sound);
             let reading = async move {
-                if reactor::timeout(UNREACHED_IN_SYNC, has_damage_below(&partition.log, mark))
+                if reactor::timeout(TAIL_READ_FOR, has_damage_below(&partition.log, mark))
                     .await
                     .unwrap_or(false)
                 {
