@@ -24,7 +24,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
     let server = access::server();
     let said = match command {
         ClusterCommand::Status => {
-            let seen = Seen::at(server)?;
+            let seen = Seen::as_it_is(server)?;
             let (mut text, lacks) = (Vec::new(), seen.lacks());
             seen.print(&mut text)?;
             let verdict = if lacks.is_none() { format!("{ALL_IS_WELL}\n") } else { String::new() };

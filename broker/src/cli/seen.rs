@@ -138,6 +138,20 @@ impl Seen {
     }
 
     pub(super) fn at(server: &str) -> Result<Self, CliError> {
+        Self::look(server, |_, _| true)
+    }
+
+    /// For who asks only what is, and not what would be: settings take longest, and matter only where a replica is missing.
+    pub(super) fn as_it_is(server: &str) -> Result<Self, CliError> {
+        Self::look(server, |seen, topic| {
+            topic.partitions.iter().any(|each| {
+                each.isr_nodes.iter().filter(|id| seen.is_up(seen.node(**id))).count()
+                    < each.replica_nodes.len()
+            })
+        })
+    }
+
+    fn look(server: &str, needs_least: fn(&Self, &MetadataResponseTopic) -> bool) -> Result<Self, CliError> {
         let (mut first, mut seen) = (Cluster::connect(server)?, Self::default());
         let mut cluster =
             seen.ask_nodes(&mut first)?.map_or(Ok(first), |address| Cluster::connect(&address))?;
@@ -158,7 +172,7 @@ impl Seen {
             node.is_up &= live.contains(id);
         }
         for topics in metadata.topics.chunks(TOPICS_A_REQUEST) {
-            let least = copies_min(&mut cluster, topics)?;
+            let least = copies_min(&mut cluster, topics.iter().filter(|topic| needs_least(&seen, topic)))?;
             for topic in topics {
                 let name = topic.name.as_deref().unwrap_or_default();
                 for each in &topic.partitions {
@@ -370,17 +384,16 @@ impl Seen {
 }
 
 /// `min.insync.replicas` by topic; none of one that was deleted meanwhile. For that of groups only its own setting counts.
-fn copies_min(
+fn copies_min<'a>(
     cluster: &mut Cluster,
-    topics: &[MetadataResponseTopic],
+    topics: impl Iterator<Item = &'a MetadataResponseTopic>,
 ) -> Result<BTreeMap<String, usize>, CliError> {
     let resource = |topic: &MetadataResponseTopic| DescribeConfigsResource {
         resource_type: RESOURCE_TOPIC,
         resource_name: topic.name.clone().unwrap_or_default(),
         configuration_keys: Some(vec![Str::from_static("min.insync.replicas")]),
     };
-    let request =
-        DescribeConfigsRequest { resources: topics.iter().map(resource).collect(), ..Default::default() };
+    let request = DescribeConfigsRequest { resources: topics.map(resource).collect(), ..Default::default() };
     let results = cluster.bootstrap().call(&request)?.results;
     results.iter().try_for_each(|result| rights::check(result.error_code))?;
     let found = results.iter().filter_map(|result| {

@@ -158,15 +158,17 @@ class Logins(Case):
 
     def test_strangers_of_two_addresses_or_on_another_shard_do_not_keep_the_only_place(self):
         node = self.started({"max.connections": 1})
+        address, counted = ("127.0.0.1", node.ports["SASL_SSL"]), ("corelane_connections ", "corelane_connections{")
         # The kernel chooses the shards.
-        for round in range(6):
-            for number in range(1 if round else 100):
-                self.addCleanup(socket.create_connection(("127.0.0.1", node.ports["SASL_SSL"]), 30, (f"127.0.1.{1 + number % 2}", 0)).close)
+        for count in (1, 1, 1, 1, 1, 100):
+            eventually(lambda: not node.metric(counted))
+            for number in range(count):
+                self.addCleanup(socket.create_connection(address, 30, (f"127.0.1.{1 + number % 2}", 0)).close)
+            eventually(lambda: node.metric(counted))
             begun, talk = time.monotonic(), Talk(node)
             self.assertEqual(talk.plain(), IN)
             self.assertLess(time.monotonic() - begun, 9)
-            talk.socket.close()
-            eventually(lambda: not node.metric(("corelane_connections ", "corelane_connections{")))
+            talk.socket.shutdown(socket.SHUT_RDWR)
 
     def test_a_request_behind_an_answer_that_is_not_read_does_not_outlive_its_login(self):
         node = self.started({"connections.max.reauth.ms": 2000})
@@ -232,7 +234,7 @@ class Logins(Case):
         node, tls = self.started({}), ["--tls-ca", TRUSTED]
         ann = ["--sasl-user", "ann", "--sasl-password-file"]
         for protocol, words, code, said in (
-            ("SASL_SSL", [*tls, *ann, PASSWORD], 0, "ann\tSCRAM-SHA-256, SCRAM-SHA-512"),
+            ("SASL_SSL", [*tls, *ann, PASSWORD], 0, "ann   SCRAM-SHA-256,SCRAM-SHA-512"),
             ("SASL_SSL", ["--tls", *ann, file("token", token()), "--sasl-mechanism", "OAUTHBEARER"], 0, "ann"),
             ("SASL_SSL", [*tls, *ann, TRUSTED], 1, "invalid credentials"),
             ("SASL_SSL", tls, 1, "wants a login"),
