@@ -216,9 +216,10 @@ fn what_cannot_be_run_is_said_in_one_sentence() {
     // What the broker does not offer.
     loadgen.write("password", "secret\n");
     loadgen.write("nobody.pem", NOBODY);
-    let line = "produce --sasl-mechanism PLAIN --sasl-user alice --sasl-password-file password";
+    let line = "produce --sasl-user alice --sasl-password-file password";
     loadgen.refused(broker.bootstrap(), line, "does not let alice in: it offers no login");
     loadgen.refused(broker.bootstrap(), "produce --tls-ca nobody.pem", "no TLS with 127.0.0.1");
+    loadgen.refused(broker.bootstrap(), "produce --tls", "no TLS with 127.0.0.1");
     loadgen.refused(broker.bootstrap(), "produce --tls-ca password", "cannot use password");
 }
 

@@ -99,3 +99,6 @@ pub const REWRITE_ZSTD_TABLE_LOG: u32 = 15;
 
 /// Bytes of its records that are gathered before the codec gets any: of a batch that has no more, it is told the length.
 pub const REWRITE_HELD_BYTES: usize = 256 << 10;
+
+/// Certificates behind the own one of the other end. Every order of them may be tried.
+pub const INTERMEDIATES_MAX: usize = 5;

@@ -12,10 +12,10 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
+use wire::trust::{self, Names, ShortChains, Trust};
 
 use super::aside::Aside;
 use super::mapping_rules::MappingRules;
-use super::trust::{self, Names, ShortChains, Trust};
 use super::{distinguished_name, pem};
 use crate::config::security::{ClientAuth, Fault, Password, SecuritySettings};
 
@@ -109,7 +109,7 @@ pub fn believed_of(
     settings: &SecuritySettings,
 ) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, Fault> {
     let Texts { chain, trusted, .. } = Texts::read(settings)?;
-    let trusted = trusted.map_or_else(|| Ok(trust::of_system()), |text| text.parsed(pem::certificates))?;
+    let trusted = trusted.map_or_else(|| Ok(pem::of_system()), |text| text.parsed(pem::certificates))?;
     Ok([chain.parsed(pem::certificates)?, trusted].concat())
 }
 
@@ -191,7 +191,9 @@ impl InUse {
             let builder = ClientConfig::builder_with_provider(provider)
                 .with_protocol_versions(&versions)
                 .map_err(no_version)?;
-            let builder = builder.dangerous().with_custom_certificate_verifier(Trust::new(trusted, names));
+            let builder = builder
+                .dangerous()
+                .with_custom_certificate_verifier(Trust::new(trusted.unwrap_or_else(pem::of_system), names));
             builder.with_client_auth_cert(chain, key).map(Arc::new).map_err(unusable)
         };
         let client = is_of_nodes.then(client).transpose()?;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tracing::warn;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use super::{pem, trust};
+use super::pem;
 use crate::limits::{
     ASIDE_CALLS_MAX, KEYS_BYTES_MAX, KEYS_FETCHED_EVERY_MIN, KEYS_FETCHED_WITHIN, KEYS_TRIED_MAX,
 };
@@ -94,9 +94,8 @@ fn fetch(url: &str) -> Result<KeySet, String> {
     if let Some(path) = url.strip_prefix("file:") {
         return KeySet::parse(&pem::read(Path::new(path))?);
     }
-    let roots: Vec<_> =
-        trust::of_system().iter().map(|each| Certificate::from_der(each).to_owned()).collect();
-    let provider = Arc::new(trust::provider());
+    let roots: Vec<_> = pem::of_system().iter().map(|each| Certificate::from_der(each).to_owned()).collect();
+    let provider = Arc::new(wire::trust::provider());
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))
         .unversioned_rustls_crypto_provider(provider);

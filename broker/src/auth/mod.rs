@@ -10,4 +10,3 @@ mod mapping_rules;
 pub mod oauth;
 pub mod pem;
 pub mod plain;
-pub mod trust;

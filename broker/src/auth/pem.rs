@@ -9,6 +9,11 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use crate::limits::KEYS_BYTES_MAX;
 
+/// Those of `SSL_CERT_FILE` and `SSL_CERT_DIR`, or where the distribution keeps them.
+pub fn of_system() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
+}
+
 /// What is said of Java's stores.
 pub const CONVERT: &str = "only PEM is read. From JKS: `keytool -importkeystore -srckeystore store.jks -destkeystore store.p12 \
     -deststoretype pkcs12`; from PKCS12: `openssl pkcs12 -in store.p12 -out store.pem -nodes`";

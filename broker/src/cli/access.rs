@@ -8,12 +8,12 @@ use std::sync::{Arc, OnceLock};
 use rustls::client::WantsClientCert;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, ConfigBuilder, StreamOwned};
+use wire::trust::{self, Names, Trust};
 
 use super::error::CliError;
 use crate::args::ServerArgs;
 use crate::args::security::SecurityArgs;
 use crate::auth::pem;
-use crate::auth::trust::{self, Names, Trust};
 
 const SERVER: &str = "127.0.0.1:9092";
 
@@ -85,7 +85,9 @@ pub(super) fn trusting(
 ) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
     let builder = ClientConfig::builder_with_provider(trust::provider().into());
     let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Trust::new(trusted, Names::Checked)))
+    Ok(builder
+        .dangerous()
+        .with_custom_certificate_verifier(Trust::new(trusted.unwrap_or_else(pem::of_system), Names::Checked)))
 }
 
 pub(super) fn login() -> Option<&'static Login> {

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use wire::trust::{self, Names, Trust};
 
 use super::error::ClientError;
 use super::sasl::Login;
@@ -44,19 +45,18 @@ pub(crate) struct OwnCertificate<'p> {
 }
 
 impl Tls {
-    /// Believes the certificates that those in `ca` (PEM) vouch for.
+    /// Believes the certificates in `ca` (PEM), else those of the system, and those that they vouch for.
     pub(crate) fn new(
-        ca: &Path,
+        ca: Option<&Path>,
         own: Option<OwnCertificate<'_>>,
         name: Option<&str>,
     ) -> Result<Self, ClientError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(ca)? {
-            let added = roots.add(certificate);
-            added.map_err(|error| cannot_use(ca, &error))?;
-        }
-        let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| cannot_use(ca, &error))?.with_root_certificates(roots);
+        let trusted = ca.map_or_else(|| Ok(rustls_native_certs::load_native_certs().certs), certificates)?;
+        let builder = ClientConfig::builder_with_provider(trust::provider().into());
+        let builder = builder.with_safe_default_protocol_versions();
+        let builder = builder.map_err(|error| ClientError::Usage(format!("no TLS: {error}")))?;
+        let builder =
+            builder.dangerous().with_custom_certificate_verifier(Trust::new(trusted, Names::Checked));
         let config = match own {
             None => builder.with_no_client_auth(),
             Some(OwnCertificate { chain, key }) => {
@@ -72,11 +72,6 @@ impl Tls {
         };
         Ok(Self { config: Arc::new(config), name: name.map(parse).transpose()? })
     }
-}
-
-#[expect(deprecated, reason = "ring has no post-quantum key exchange: decision 0026")]
-pub(super) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    rustls::crypto::ring::default_provider().into()
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientError> {

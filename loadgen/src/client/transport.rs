@@ -230,16 +230,16 @@ mod tests {
     }
 
     fn tls(authority: &str, name: Option<&str>) -> Tls {
-        Tls::new(&file(authority), None, name).unwrap()
+        Tls::new(Some(&file(authority)), None, name).unwrap()
     }
 
     /// Greets one client and gives back what it sends, `LARGE` bytes at a time, until it goes.
-    fn echo() -> (SocketAddr, JoinHandle<()>) {
-        let provider = crate::client::security::provider();
+    fn echo(certificate: &str) -> (SocketAddr, JoinHandle<()>) {
+        let provider = Arc::new(wire::trust::provider());
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let chain =
-            CertificateDer::pem_file_iter(file("broker.pem")).unwrap().collect::<Result<_, _>>().unwrap();
+            CertificateDer::pem_file_iter(file(certificate)).unwrap().collect::<Result<_, _>>().unwrap();
         let key = PrivateKeyDer::from_pem_file(file("broker.key")).unwrap();
         let config = Arc::new(builder.with_no_client_auth().with_single_cert(chain, key).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn large_messages_go_both_ways_through_tls() {
-        let (address, server) = echo();
+        let (address, server) = echo("broker.pem");
         let (tls, sent) =
             (tls("authority.pem", None), (0..LARGE).map(|at| (at % 251) as u8).collect::<Bytes>());
         let wanted = sent.clone();
@@ -299,14 +299,22 @@ mod tests {
     }
 
     #[test]
+    fn a_certificate_that_vouches_for_itself_is_believed_by_who_has_it() {
+        for (trusted, is_believed) in [("own.pem", true), ("authority.pem", false)] {
+            let (address, _serving) = echo("own.pem");
+            assert_eq!(greet(address, tls(trusted, None), "127.0.0.1").is_ok(), is_believed);
+        }
+    }
+
+    #[test]
     fn a_broker_that_nobody_vouches_for_or_that_has_another_name_is_not_talked_to() {
-        let (stranger, _serving) = echo();
+        let (stranger, _serving) = echo("broker.pem");
         let why = greet(stranger, tls("stranger.pem", None), "127.0.0.1").unwrap_err();
         assert_eq!(why, "no certificate in --tls-ca vouches for the broker's");
-        let (other, _serving) = echo();
+        let (other, _serving) = echo("broker.pem");
         let why = greet(other, tls("authority.pem", Some("elsewhere")), "127.0.0.1").unwrap_err();
         assert!(why.contains("not valid for name"), "{why}");
-        let (named, _serving) = echo();
+        let (named, _serving) = echo("broker.pem");
         assert_eq!(greet(named, tls("authority.pem", Some("127.0.0.1")), "somewhere"), Ok(()));
     }
 
@@ -332,13 +340,13 @@ mod tests {
 
     #[test]
     fn files_that_are_no_certificates_are_refused_with_their_name() {
-        let said = |ca: &str, own| Tls::new(&file(ca), own, None).unwrap_err().to_string();
+        let said = |ca: &str, own| Tls::new(Some(&file(ca)), own, None).unwrap_err().to_string();
         assert!(said("nowhere.pem", None).contains("nowhere.pem"));
         assert!(said("README.md", None).contains("README.md: it has no certificate in PEM"));
         let (chain, key) = (file("broker.pem"), file("broker.key"));
         let own = OwnCertificate { chain: &chain, key: &chain };
         assert!(said("authority.pem", Some(own)).contains("cannot use"));
         let own = OwnCertificate { chain: &chain, key: &key };
-        assert!(Tls::new(&file("authority.pem"), Some(own), None).is_ok());
+        assert!(Tls::new(Some(&file("authority.pem")), Some(own), None).is_ok());
     }
 }

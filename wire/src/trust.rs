@@ -1,4 +1,4 @@
-//! Whom the calling end of TLS believes: a node that calls another, and the command line. And how long a chain either end looks at.
+//! Whom the calling end of TLS believes: a node that calls another, the command line and loadgen. And how long a chain either end looks at.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,9 +34,9 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// In these; else in those of the system.
-    pub fn new(trusted: Option<Vec<CertificateDer<'static>>>, names: Names) -> Arc<Self> {
-        let (trusted, mut roots) = (trusted.unwrap_or_else(of_system), RootCertStore::empty());
+    /// In these.
+    pub fn new(trusted: Vec<CertificateDer<'static>>, names: Names) -> Arc<Self> {
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let algorithms = provider().signature_verification_algorithms;
         Arc::new(Self { trusted, roots, names, algorithms })
@@ -49,11 +49,6 @@ pub fn provider() -> crypto::CryptoProvider {
     crypto::ring::default_provider()
 }
 
-/// Those of `SSL_CERT_FILE` and `SSL_CERT_DIR`, or where the distribution keeps them.
-pub fn of_system() -> Vec<CertificateDer<'static>> {
-    rustls_native_certs::load_native_certs().certs
-}
-
 /// The host of `host:port`.
 pub fn name_of(address: &str) -> std::io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
@@ -61,7 +56,7 @@ pub fn name_of(address: &str) -> std::io::Result<ServerName<'static>> {
 }
 
 /// From when until when a certificate holds, in seconds since 1970.
-pub(super) fn validity(certificate: &[u8]) -> Option<std::ops::Range<u64>> {
+pub fn validity(certificate: &[u8]) -> Option<std::ops::Range<u64>> {
     let validity = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
     Some(validity.not_before.to_unix_duration().as_secs()..validity.not_after.to_unix_duration().as_secs())
 }
@@ -137,7 +132,7 @@ fn check_length(between: &[CertificateDer<'_>]) -> Result<(), Error> {
 
 /// Judges clients as another does, but for long chains.
 #[derive(Debug)]
-pub(super) struct ShortChains(pub(super) Arc<dyn ClientCertVerifier>);
+pub struct ShortChains(pub Arc<dyn ClientCertVerifier>);
 
 impl ClientCertVerifier for ShortChains {
     fn verify_client_cert(
