@@ -88,7 +88,7 @@ function tools(name) {
       fields: [{ name: "before", label: "Delete all before", placeholder: PLACES, required: true }, partition("all")],
       words: (to, shown) =>
         shown
-          ? command("topic trim", [name], option("--before", shown.map((row) => `${name}/${row.partition}=${row.new_start}`).join()), "--yes")
+          ? command("topic trim", [name], option("--before", shown.map((row) => `${name}/${row.partition}=${row.new_start}`).join()), option("--id", shown[0]?.topic_id), "--yes")
           : command("topic trim", [name], option("--before", to.before), option("--partition", to.partition), "--dry-run"),
       preview: ["partition", "start", "new_start", "records_deleted"],
     }),

@@ -402,6 +402,9 @@ pub enum TopicCommand {
         /// Only this partition
         #[arg(long, short)]
         partition: Option<i32>,
+        /// Only if the topic has this id, and so was not made anew
+        #[arg(long, allow_hyphen_values = true)]
+        id: Option<String>,
         /// Whether it is meant.
         #[command(flatten)]
         consent: Consent,

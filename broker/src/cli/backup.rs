@@ -347,7 +347,9 @@ fn enter(folder: &Path) -> Result<Owner, CliError> {
     let whose = "../"
         .repeat(std::path::absolute(folder)?.ancestors().take_while(|above| !above.is_dir()).count())
         + ".";
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    // Its user must get through those above it.
+    let made = folder.parent().map_or(Ok(()), fs::create_dir_all);
+    let made = made.and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(folder));
     made.and_then(|()| std::env::set_current_dir(folder)).map_err(CliError::of_file(folder))?;
     let owner = fs::metadata(whose)?;
     if is_empty()? {

@@ -48,8 +48,8 @@ pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
         TopicCommand::Describe { name } => describe(name),
         TopicCommand::Alter { name, configs, unset } => config::alter(&settings_of(name), configs, unset),
         TopicCommand::AddPartitions { name, count } => add_partitions(name, *count),
-        TopicCommand::Trim { name, before, partition, consent } => {
-            trim(name, &Target::parse(before)?, *partition, *consent)
+        TopicCommand::Trim { name, before, partition, id, consent } => {
+            trim(name, id.as_deref(), &Target::parse(before)?, *partition, *consent)
         }
         TopicCommand::Delete { names, yes } => {
             output::confirm(*yes, &format!("Delete {} with all records?", names.join(", ")))?;
@@ -210,22 +210,33 @@ fn add_partitions(name: &str, more: i32) -> Result<(), CliError> {
     output::done(&format!("{name} has {count} partitions"))
 }
 
-fn trim(name: &str, before: &Target, only: Option<i32>, consent: Consent) -> Result<(), CliError> {
+fn trim(
+    name: &str,
+    id: Option<&str>,
+    before: &Target,
+    only: Option<i32>,
+    consent: Consent,
+) -> Result<(), CliError> {
     let mut cluster = Cluster::named()?;
     let topic = cluster.topic(name, Missing::Refuse)?;
+    let shown = topic.topic_id.to_string();
+    let made_anew = || CliError::Unwell(format!("nothing is deleted: {name} was made anew meanwhile"));
+    if id.is_some_and(|id| id != shown) {
+        return Err(made_anew());
+    }
     let partitions = place::partitions(&topic, only)?;
     let starts = Place::Beginning.positions(&mut cluster, &topic, &partitions)?;
     let next = before.positions(&mut cluster, &topic, only)?;
     let going = |index: &i32| next[index] - starts[index];
-    let rows = next.iter().map(|(index, at)| json!({ "partition": index, "start": starts[index], "new_start": at, "records_deleted": going(index) }));
+    let rows = next.iter().map(|(index, at)| json!({ "topic_id": shown, "partition": index, "start": starts[index], "new_start": at, "records_deleted": going(index) }));
     output::list(rows.collect(), &["partition", "start", "new_start", "records_deleted"])?;
     let records = counted(next.keys().map(going).sum::<i64>() as usize, "record");
     if !output::is_meant(consent, &format!("Delete {records} of {name}?"))? {
         return Ok(());
     }
-    let (shown, topic) = (topic.topic_id, cluster.topic(name, Missing::Refuse)?);
-    if topic.topic_id != shown {
-        return Err(CliError::Unwell(format!("nothing is deleted: {name} was made anew meanwhile")));
+    let topic = cluster.topic(name, Missing::Refuse)?;
+    if topic.topic_id.to_string() != shown {
+        return Err(made_anew());
     }
     let mut by_leader = BTreeMap::<i32, Vec<_>>::new();
     for each in &topic.partitions {

@@ -65,6 +65,15 @@ class Commands(Case):
         leave_open(transactional(node, "x"), "t", "kept").commit_transaction(60)
         self.assertEqual((node.do("consume", "t", "--exit", "--committed"), node.do("consume", "t", "--exit")), ("kept\n", "aborted\nkept\n"))
 
+    def test_a_topic_that_was_made_anew_is_not_trimmed_for_the_one_that_was_shown(self):
+        node = self.started({})
+        values(node, "produce t", "old")
+        shown = value(node, "topic describe t")["id"]
+        values(node, "topic delete t")
+        values(node, "produce t", "new")
+        self.refused(node, f"topic trim t --before end --id {shown} --yes", 1, "made anew")
+        self.assertEqual(node.do("consume", "t", "--exit"), "new\n")
+
     def test_a_context_logs_in_at_its_own_server_alone(self):
         node = self.started({"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"})
         login = ["--tls-ca", TRUSTED.name, "--sasl-user", "ann", "--sasl-password-file", PASSWORD]
