@@ -247,6 +247,10 @@ pub struct Peer {
     pub presence: Presence,
     /// If its login ends.
     pub served_until: Cell<Option<Instant>>,
+    /// So it is no producer's.
+    pub has_fetched: Cell<bool>,
+    /// How often it was told that a group has none, where that is counted.
+    pub coordinators_missed: Cell<u8>,
     /// What is known of it by now; a request has that of the time when it came.
     pub session: RefCell<Session>,
 }

@@ -180,6 +180,8 @@ impl Connections {
             stream,
             peer: Rc::new(Peer {
                 served_until: Cell::new(None),
+                has_fetched: Cell::new(false),
+                coordinators_missed: Cell::new(0),
                 opened: reactor::now(),
                 connection: id,
                 client_id: OnceCell::new(),
