@@ -567,6 +567,8 @@ pub const QUORUM_APPEND_BYTES: Knob = Knob::new("QUORUM_APPEND_BYTES", 1 << 20, 
 
 /// For the handshake of TLS and the login together, and for a login that is renewed.
 pub const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+/// For so long places are kept for who has found none; he looks again sooner.
+pub const PLACES_KEPT_FOR: Duration = Duration::from_millis(100);
 /// Who has not got in after so long gives way when `max.connections` is reached.
 pub const STRANGER_GIVES_WAY_AFTER: Duration = Duration::from_secs(1);
 /// Addresses of which a shard remembers that their strangers did not get in.
@@ -579,8 +581,6 @@ pub const STRANGERS_A_CROWD: usize = 16;
 pub const LOGIN_FRAME_BYTES_MAX: usize = 4 << 10;
 /// and one with a token.
 pub const TOKEN_FRAME_BYTES_MAX: usize = 16 << 10;
-/// Certificates behind the own one of the other end. Every order of them may be tried.
-pub const INTERMEDIATES_MAX: usize = 5;
 /// For so long after the end of its login a request may still be coming, or wait for records.
 pub const LOGIN_OUTLIVED_BY: Duration = Duration::from_secs(10);
 /// Frames of one login.

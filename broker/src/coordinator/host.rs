@@ -134,7 +134,10 @@ impl GroupHost {
         topics: Option<Arc<MetadataImage>>,
     ) -> Rc<GroupHost> {
         assert!(partition.leadership().role == Role::Leader);
-        let seed = [reactor::random_u64(), reactor::random_u64()];
+        // The reactor's own numbers can be told from those of fetch sessions.
+        let seed = [(); 2].map(|()| {
+            reactor::blocking::random_bytes().map_or_else(|_| reactor::random_u64(), u64::from_le_bytes)
+        });
         shared.memory.inherits.set(shared.memory.inherits.get() || partition.log.is_replicated());
         let mut coordinator = GroupCoordinator::new(shared.policy.clone(), seed, &shared.memory);
         if let Some(shard) = &shared.shard {

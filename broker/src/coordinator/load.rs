@@ -20,6 +20,9 @@ use crate::shard::partition::Partition;
 
 /// How long a log that cannot be read is left alone before it is tried again.
 pub(super) const LOAD_AGAIN: Duration = Duration::from_secs(10);
+/// The first and the longest pause after a snapshot has failed that is to leave damage behind.
+pub(super) const SNAPSHOT_OWED_AGAIN: (Duration, Duration) =
+    (Duration::from_secs(2), Duration::from_secs(60));
 /// Bytes read of the log at a time.
 const LOAD_BYTES: usize = 1 << 20;
 /// Records that are taken before the clock is looked at.

@@ -15,7 +15,7 @@ use reactor::{Instant, Priority};
 
 use crate::handlers::Context;
 use crate::limits::ACCEPT_WAITS_MAX;
-use crate::shard::budgets::connection_counts::ConnectionCounts;
+use crate::shard::budgets::connection_counts::{ConnectionCounts, Newcomer};
 
 /// How often a connection that waits for the total looks again.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -75,14 +75,20 @@ impl Drop for Admitted {
 }
 
 /// Waits until the node has room for one more connection, for as long as it `may_wait`.
-pub async fn enter(context: &Rc<Context>, may_wait: impl AsyncFn() -> bool) -> Option<Admitted> {
+pub async fn enter(
+    context: &Rc<Context>,
+    newcomer: Newcomer,
+    may_wait: impl AsyncFn() -> bool,
+) -> Option<Admitted> {
     let max = context.config.network.max_connections;
     if max == UNLIMITED {
         return Some(Admitted { context: context.clone(), in_total: false, from: None });
     }
     let started = reactor::now();
     loop {
-        let enter = move |owner: Rc<Context>| async move { owner.connection_counts.enter(max.max(0) as u64) };
+        let enter = move |owner: Rc<Context>| async move {
+            owner.connection_counts.enter(max.max(0) as u64, newcomer, reactor::now())
+        };
         if context.on_shard(ConnectionCounts::TOTAL, enter).await.unwrap_or(false) {
             count_wait(context, started.elapsed());
             return Some(Admitted { context: context.clone(), in_total: true, from: None });

@@ -21,6 +21,7 @@ use crate::net::admission::{self, Admitted, Pace};
 use crate::net::connection;
 use crate::net::connections::{Activity, Connections};
 use crate::net::neighbour;
+use crate::shard::budgets::connection_counts::Newcomer;
 use crate::transport::Transport;
 
 /// Finds out whether the addresses are free, and which port "any" is. The shards' own listeners share their port, so
@@ -214,7 +215,8 @@ async fn admit(
             || close_elsewhere(context, Need::Place).await > 0
             || !is_of_nodes
     };
-    Some((admission::enter(context, may_wait).await?, wait))
+    let newcomer = if connections.doubts(peer) { Newcomer::Doubted } else { Newcomer::Plain };
+    Some((admission::enter(context, newcomer, may_wait).await?, wait))
 }
 
 /// Limits of connections are for clients. Whoever is no node is closed there.

@@ -50,7 +50,7 @@ async fn answer(streams: &Streams, replica: &Replica) -> Answered {
     // Before any wait: it answers this closing, whatever comes meanwhile.
     let (closed_at, log) = (replica.described.borrow().0.closed_at, &replica.partition.log);
     // Its disk may hang.
-    if replica.gave_way_within(ABSTAINS_FOR) {
+    if replica.gave_way_within(ABSTAINS_FOR) || lets_sound_ones_win(replica) {
         return Answered { log: log.id().0, closed_at, has: None };
     }
     let _turn = replica.turn.acquire(1).await;
@@ -64,4 +64,19 @@ async fn answer(streams: &Streams, replica: &Replica) -> Answered {
     let has =
         (log.newest_mark().unwrap_or(LeaderEpoch::NONE).0, log.start_offset().0, log.flushed_offset().0);
     Answered { log: log.id().0, closed_at, has: is_well.then_some(has) }
+}
+
+/// A damaged replica would only give way again, and each time later. Not in a move, which would call elections until it leads.
+fn lets_sound_ones_win(replica: &Replica) -> bool {
+    if !replica.partition.is_damaged() {
+        return false;
+    }
+    let Some(moving) = &replica.described.borrow().0.moving else {
+        return replica.closed.get().is_some_and(|since| since.elapsed() < ABSTAINS_FOR);
+    };
+    if moving.from == moving.to {
+        // It is asked for, which does not say that the others are no better.
+        replica.gave_way.set(None);
+    }
+    false
 }

@@ -19,7 +19,7 @@ use crate::control::commands::change_replicas::{Asked, ChangeReplicas};
 use crate::limits::{
     COPIES_BESIDE_DAMAGED, FENCED_IN_SYNC, HANDED_OVER_AGAIN_AFTER, HELD_MAX, PARTITIONS_A_CHANGE,
     PARTITIONS_STEP, REPLICAS_LOOKED_AT_EVERY, REPLICAS_WAITED_FOR, STOP_FEEDS_FOR, STOP_STEP,
-    STREAM_SILENCE, UNREACHED_IN_SYNC,
+    STREAM_SILENCE, UNCLEAN_AFTER, UNREACHED_IN_SYNC,
 };
 use crate::replication::in_sync::Change;
 use crate::replication::leader::{Leader, Wait};
@@ -160,6 +160,7 @@ fn look_at(streams: &Streams, led: &Led) -> bool {
     led.lead.close_behind.replace(close_behind.map(|seen| seen.copy.peer.0).collect());
     change_set(streams, led, &all, stands_for);
     hand_over(streams, led, &all);
+    go_on_uncleanly(streams, led, &all);
     let has_all = |seen: &Seen<'_>| {
         seen.is_member
             && seen.is_fed
@@ -327,6 +328,25 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
         && members().filter(succeeds).any(|seen| seen.copy.end.get() == Some(log.end_offset()))
     {
         streams.ask_for(log.id(), Asked::Close(epoch));
+    }
+}
+
+/// Where the topic allows a loss: damage keeps its members from the mark, so the set cannot change, and they are too few to elect another.
+fn go_on_uncleanly(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
+    let (log, rule) = (&led.partition.log, led.rule.borrow());
+    let live = || all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none()).count();
+    if led.partition.is_damaged()
+        && led.partition.config().unclean_leader_election
+        && led.copies_min.get() == 1
+        && rule.high_watermark().is_none()
+        && rule.set().members().len() > 1
+        && live() < rule.set().answers_needed()
+        && led.began.elapsed() >= UNCLEAN_AFTER
+    {
+        if streams.shard.log_pace.allows() {
+            warn!(partition = %log.name(), "a damaged replica goes on alone: records are lost");
+        }
+        streams.ask_for(log.id(), Asked::Alone(rule.epoch()));
     }
 }
 

@@ -292,6 +292,21 @@ fn a_position_that_is_damaged_on_one_replica_is_told_by_another() {
 }
 
 #[test]
+fn a_replica_that_knows_of_its_damage_is_not_elected_again_beside_a_sound_one() {
+    let [mut first, second, mut third] =
+        ready(&["offsets.topic.num.partitions=1", "leader.imbalance.check.interval.seconds=1"]);
+    damage_a_position(&mut first, 7..=7);
+    third.kill();
+    first.restart();
+    first.await_said("group records that cannot be read");
+    await_position(&second, 7);
+    let begun = |node| sum(node, "corelane_leaderships_begun_total");
+    let before = begun(&second);
+    eventually("the sound one has offered it", || begun(&second) >= before + 4.0);
+    assert_eq!(first.said().matches("group records that cannot be read").count(), 1);
+}
+
+#[test]
 fn a_lone_node_with_an_old_damaged_position_grows() {
     let mut lone = Broker::spawn(&["offsets.topic.num.partitions=1"]);
     damage_a_position(&mut lone, 1..=7);

@@ -12,14 +12,10 @@ import urllib.parse
 import urllib.request
 
 from bed import WORK, Case, command, eventually, file, free_port, openssl
-from traffic import admin, await_ready, leave_open, transactional, values
+from traffic import admin, await_ready, leave_open, run, small_disk, transactional, values
 
 FOLDER = pathlib.Path("../../../deploy/monitoring")
 RULES = (FOLDER / "alerts.yml").read_text()
-
-
-def run(*words):
-    subprocess.run(words, check=True, capture_output=True)
 
 
 class Monitoring(Case):
@@ -46,16 +42,8 @@ class Monitoring(Case):
             eventually(lambda: self.fired() >= set(names))
         self.assertEqual(set(names) - self.fired(), set())
 
-    def small_disk(self):
-        image, disk = WORK / "disk.img", WORK / "disk"
-        disk.mkdir()
-        run("mkfs.ext4", "-q", image, "400M")
-        run("mount", "-o", "loop", image, disk)
-        self.addCleanup(run, "umount", "--lazy", disk)
-        return disk
-
     def test_each_alert_fires_and_each_panel_has_something_to_show(self):
-        disk, pem = self.small_disk(), WORK / "expiring.pem"
+        disk, pem = small_disk(self), WORK / "expiring.pem"
         shutil.copy(WORK / "broker.pem", pem)
         alone = self.started({"log.dirs": disk / "data", "commit.log.bytes": 32 << 20, "cores": 1, "ssl.keystore.location": pem})
         nodes = self.three({"cores": 1}, {})

@@ -2,7 +2,9 @@
 
 import json
 import os
+import pathlib
 import subprocess
+import tempfile
 import threading
 
 from bed import BINARY, WORK, command, eventually
@@ -20,6 +22,19 @@ def values(node, line, given=""):
 
 def value(node, line):
     return values(node, line)[0]
+
+
+def run(*words):
+    subprocess.run(words, check=True, capture_output=True)
+
+
+def small_disk(case):
+    disk = pathlib.Path(tempfile.mkdtemp(dir=WORK))
+    image = disk.with_suffix(".img")
+    run("mkfs.ext4", "-q", image, "400M")
+    run("mount", "-o", "loop", image, disk)
+    case.addCleanup(run, "umount", "--lazy", disk)
+    return disk
 
 
 def admin(node):

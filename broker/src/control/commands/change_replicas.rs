@@ -26,6 +26,8 @@ pub enum Asked {
     Close(LeaderEpoch),
     /// The same, and an empty log in place of this one, which is damaged.
     Renew(LeaderEpoch, LogId),
+    /// An unclean one of itself, behind this epoch: it cannot read what the other members lack.
+    Alone(LeaderEpoch),
 }
 
 impl Command for ChangeReplicas {
@@ -80,6 +82,9 @@ fn granted(changes: &mut Changes<'_>, partition: &Partition, asked: Asked) -> Op
                 ..partition.clone()
             })
         }
+        Asked::Alone(epoch) => partition
+            .among(changes.version(), |replica| partition.leader == Some(replica.log))
+            .filter(|_| epoch == partition.leader_epoch),
         Asked::Renew(epoch, log) => {
             let damaged = partition.replicas.iter().find(|replica| replica.log == log)?.node;
             let is_other =

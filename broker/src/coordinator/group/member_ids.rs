@@ -1,27 +1,33 @@
 //! New member ids: a prefix that people recognise and a random UUID (RFC 9562, version 4).
 
+use ring::hmac;
 use wire::kafka::Str;
 
 use crate::coordinator::limits;
 
-/// A seeded source of member ids. Two sources with different seeds do not meet.
+/// A seeded source of member ids. Two sources with different seeds do not meet, and no id tells of the next: clients
+/// may choose ids too, and would take that.
 #[derive(Debug)]
 pub(super) struct MemberIds {
-    state: [u64; 2],
+    key: hmac::Key,
+    count: u64,
 }
 
 impl MemberIds {
     /// Seeds should come from the system's randomness; tests give fixed ones.
     pub(super) fn new(seed: [u64; 2]) -> Self {
-        Self { state: seed }
+        Self { key: hmac::Key::new(hmac::HMAC_SHA256, seed.map(u64::to_le_bytes).as_flattened()), count: 0 }
     }
 
     /// `prefix-uuid`, where the prefix is the client's id, or the instance id of a static member; of a long one the
     /// beginning.
     pub(super) fn next(&mut self, prefix: &str) -> Str {
         let prefix = beginning(prefix, limits::MEMBER_ID_PREFIX_BYTES_MAX);
-        let high = (split_mix(&mut self.state[0]) & !0xf000) | 0x4000;
-        let low = (split_mix(&mut self.state[1]) & !(0b11 << 62)) | 0b10 << 62;
+        self.count += 1;
+        let drawn = hmac::sign(&self.key, &self.count.to_le_bytes());
+        let (words, _) = drawn.as_ref().as_chunks();
+        let high = (u64::from_le_bytes(words[0]) & !0xf000) | 0x4000;
+        let low = (u64::from_le_bytes(words[1]) & !(0b11 << 62)) | 0b10 << 62;
         let (first, second, third) = (high >> 32, high >> 16 & 0xffff, high & 0xffff);
         let (fourth, fifth) = (low >> 48, low & 0xffff_ffff_ffff);
         Str::from(format!("{prefix}-{first:08x}-{second:04x}-{third:04x}-{fourth:04x}-{fifth:012x}"))
@@ -49,15 +55,6 @@ pub(super) fn beginning(text: &str, bytes_max: usize) -> &str {
         end -= 1;
     }
     &text[..end]
-}
-
-/// Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014.
-fn split_mix(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut mixed = *state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
 }
 
 /// The length of an id that is made of this name.

@@ -74,6 +74,11 @@ impl<T> GroupCoordinator<T> {
         !self.growth.running && (is_due || (self.has_outgrown_log() && !self.growth.has_failed))
     }
 
+    /// Whether one is being written.
+    pub fn is_in_snapshot(&self) -> bool {
+        self.growth.running
+    }
+
     fn worth_a_snapshot(&self) -> u64 {
         limits::SNAPSHOT_APPENDED_MIN.get().max(2 * self.live_weight())
     }

@@ -13,6 +13,7 @@ use tracing::warn;
 use wire::kafka::ErrorCode;
 
 use super::{GroupHost, NotStaged, Room, Work};
+use crate::coordinator::load::SNAPSHOT_OWED_AGAIN;
 use crate::coordinator::{Record, SnapshotMark, Walked, limits};
 
 /// Short records that one part of a snapshot stands for, about.
@@ -48,9 +49,19 @@ impl GroupHost {
 
     /// Just after a load: no follower can be filled until the log starts behind it.
     pub(super) fn leave_damage_behind(self: &Rc<Self>) {
+        let (host, load, end) = (self.clone(), self.loads.get(), self.partition.log.end_offset());
+        let shortened = async move {
+            let mut pause = SNAPSHOT_OWED_AGAIN.0;
+            while host.loads.get() == load && !host.is_gone() && host.partition.log.start_offset() < end {
+                if host.check_open().is_ok() && !host.coordinator.borrow().is_in_snapshot() {
+                    let mark = host.coordinator.borrow_mut().snapshot_begins();
+                    host.clone().shorten(load, mark, true).await;
+                }
+                reactor::sleep(pause).await;
+                pause = (2 * pause).min(SNAPSHOT_OWED_AGAIN.1);
+            }
+        };
         if !self.keeps_log.get() {
-            let shortened =
-                self.clone().shorten(self.loads.get(), self.coordinator.borrow_mut().snapshot_begins(), true);
             reactor::spawn(Priority::Background, "group-snapshot", shortened).detach();
         }
     }

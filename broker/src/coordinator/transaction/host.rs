@@ -95,6 +95,8 @@ impl TransactionHost {
         let stepped = loop {
             let turn = self.turn.acquire(1).await;
             if self.outruns_snapshots(id) {
+                // A disk that fills makes one due without any append.
+                self.has_upkeep.notify_all();
                 return self.check_open().and(Err(ErrorCode::CoordinatorLoadInProgress));
             }
             let stepped = self.step(id, ask, origin).await;

@@ -14,7 +14,7 @@ use super::limits::{ID_BYTES, KEPT_MS_MIN, LARGE_FROM_BYTES, SWEEP_EVERY_MS, TIM
 use super::records::{self, Record};
 use super::state::Ask;
 use crate::coordinator::limits::{LOADS_AWAITED, SNAPSHOT_APPENDED_MIN};
-use crate::coordinator::load::{self, LOAD_AGAIN, Unread};
+use crate::coordinator::load::{self, LOAD_AGAIN, SNAPSHOT_OWED_AGAIN, Unread};
 
 /// When so many thousandths of the memory are used, ids are forgotten earlier; from the second on as early as any. One client alone gets 375.
 const CROWDED: (i64, i64) = (200, 350);
@@ -196,20 +196,27 @@ impl TransactionHost {
         // Lives may be too short for two snapshots; what a log usually has is no reason for one.
         let (mut before, usual) = (None, 3 * self.worth_a_snapshot());
         let mut owed = if self.appended_bytes.take() > usual { 2_u8 } else { 0 };
+        let mut pause = SNAPSHOT_OWED_AGAIN.0;
         while !self.is_gone() {
             if owed == 0 && !self.wants_snapshot() {
                 self.has_upkeep.notified().await;
                 continue;
             }
-            owed = owed.saturating_sub(1);
             self.appended_bytes.set(0);
             self.appended_by_address.take();
-            // The next makes up for one that fails.
-            if is_whole
-                && let Ok(start) = self.snapshot().await
-                && let Some(before) = before.replace(start)
-            {
-                let _ = self.partition.delete_records(before.0).await;
+            let shortened = async {
+                let Some(before) = before.replace(self.snapshot().await?) else { return Ok(()) };
+                self.partition.delete_records(before.0).await.map(drop)
+            };
+            // The next makes up for one that fails; but followers may wait for those that are owed.
+            if is_whole && shortened.await.is_err() && owed > 0 {
+                let until = reactor::now() + pause;
+                while !self.is_gone() && reactor::now() < until {
+                    let _ = reactor::timeout(until.since(reactor::now()), self.has_upkeep.notified()).await;
+                }
+                pause = (2 * pause).min(SNAPSHOT_OWED_AGAIN.1);
+            } else {
+                owed = owed.saturating_sub(1);
             }
         }
     }

@@ -7,12 +7,26 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::IpAddr;
 
+use reactor::Instant;
+
 use crate::ids::ShardId;
+use crate::limits::PLACES_KEPT_FOR;
+
+/// Who wants one of the node's places.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Newcomer {
+    /// Another of his address has yet to log in, or has failed to.
+    Doubted,
+    /// Any other.
+    Plain,
+}
 
 /// What this shard counts for the node.
 #[derive(Debug, Default)]
 pub struct ConnectionCounts {
     total: Cell<u64>,
+    /// When a plain newcomer last found no place.
+    missed: Cell<Option<Instant>>,
     by_address: RefCell<HashMap<IpAddr, u64>>,
 }
 
@@ -29,9 +43,13 @@ impl ConnectionCounts {
         ShardId(crc32c::crc32c(&bytes) % shards)
     }
 
-    /// Counts one more connection unless there are `max`.
-    pub fn enter(&self, max: u64) -> bool {
-        let free = self.total.get() < max;
+    /// Counts one more connection unless there are `max`. Places that are made for who waits do not go back to those who had them.
+    pub fn enter(&self, max: u64, newcomer: Newcomer, now: Instant) -> bool {
+        let are_kept = self.missed.get().is_some_and(|at| now.since(at) < PLACES_KEPT_FOR);
+        let free = self.total.get() < max && !(are_kept && newcomer == Newcomer::Doubted);
+        if !free && newcomer == Newcomer::Plain {
+            self.missed.set(Some(now));
+        }
         self.total.set(self.total.get() + u64::from(free));
         free
     }
@@ -83,10 +101,12 @@ mod tests {
     }
 
     #[test]
-    fn the_total_is_bounded() {
-        let counts = ConnectionCounts::default();
-        assert!(counts.enter(1) && !counts.enter(1));
+    fn the_total_is_bounded_and_a_free_place_goes_to_who_has_waited() {
+        let (counts, now) = (ConnectionCounts::default(), Instant::from_ns(0));
+        assert!(counts.enter(1, Newcomer::Doubted, now) && !counts.enter(1, Newcomer::Plain, now));
         counts.leave();
-        assert!(counts.enter(1));
+        assert!(!counts.enter(1, Newcomer::Doubted, now) && counts.enter(1, Newcomer::Plain, now));
+        counts.leave();
+        assert!(counts.enter(1, Newcomer::Doubted, now + PLACES_KEPT_FOR));
     }
 }

@@ -107,6 +107,8 @@ impl Partition {
                     return self.stands().await;
                 }
                 if keeps == Purpose::Data && self.store.is_full() {
+                    // So that it gives way, though no producer writes.
+                    self.tell_followers();
                     return Err(AppendError::Stage(StageError::NoSpace));
                 }
             }

@@ -138,8 +138,18 @@ impl<T> ClassicGroup<T> {
         more == 0 || memory.takes_more(origin, more)
     }
 
+    /// Who has joined while this was a consumer group has chosen his own. Each member is met once at most.
+    fn new_id(&self, prefix: &str, fx: &mut Effects<T>) -> Str {
+        loop {
+            let id = fx.member_ids.next(prefix);
+            if self.members.get(&id).is_none() {
+                return id;
+            }
+        }
+    }
+
     fn join_new_dynamic(&mut self, mut joiner: Joiner<T>, fx: &mut Effects<T>) {
-        let id = fx.member_ids.next(&joiner.client_id);
+        let id = self.new_id(&joiner.client_id, fx);
         if joiner.parked.api_version >= MEMBER_ID_REQUIRED_FROM {
             let session_ms = i64::from(joiner.terms.session_timeout_ms);
             self.note_pending(id.clone(), joiner.terms.origin, fx);
@@ -152,7 +162,7 @@ impl<T> ClassicGroup<T> {
     }
 
     fn join_new_static(&mut self, instance: &Str, mut joiner: Joiner<T>, fx: &mut Effects<T>) {
-        let new_id = fx.member_ids.next(instance);
+        let new_id = self.new_id(instance, fx);
         joiner.member_id = new_id;
         match self.static_members.get(instance).cloned() {
             Some(old_id) => self.replace_static(&old_id, joiner, fx),

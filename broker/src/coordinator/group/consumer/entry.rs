@@ -113,6 +113,15 @@ impl Entry {
         }
     }
 
+    /// The memory that a member is promised for its other two entries, which come later; below zero for these.
+    pub(super) fn promised_bytes(&self) -> isize {
+        match &self.0 {
+            Fact::Member(id, Some(_)) => 2 * (ENTRY_BYTES + id.len()).cast_signed(),
+            Fact::Target(id, Some(_)) | Fact::Current(id, Some(_)) => -(ENTRY_BYTES + id.len()).cast_signed(),
+            _ => 0,
+        }
+    }
+
     fn text_bytes(&self) -> usize {
         let own = match &self.0 {
             Fact::Member(_, Some(terms)) => {

@@ -41,6 +41,8 @@ pub(super) struct Journal<T> {
     partition_bytes: usize,
     /// and what is kept for these, whether or not they have an owner now. So to get one is never refused, and never takes more.
     reserved_bytes: usize,
+    /// The sum of [`Entry::promised_bytes`].
+    promised_bytes: isize,
     held: Held,
 }
 
@@ -73,6 +75,7 @@ impl<T> Journal<T> {
             entry_bytes: 0,
             partition_bytes: 0,
             reserved_bytes: 0,
+            promised_bytes: 0,
             held: Held::nothing(memory),
         }
     }
@@ -212,6 +215,7 @@ impl<T> Journal<T> {
             self.weight -= entry_weight(&self.group, &before);
             self.entry_bytes -= before.memory_bytes();
             self.partition_bytes -= before.partition_bytes();
+            self.promised_bytes -= before.promised_bytes();
         }
         self.charge(origin);
     }
@@ -221,11 +225,14 @@ impl<T> Journal<T> {
         let bytes = entry.memory_bytes();
         self.entry_bytes += bytes;
         self.partition_bytes += entry.partition_bytes();
+        self.promised_bytes += entry.promised_bytes();
         bytes
     }
 
     fn charge(&mut self, origin: Origin) {
-        self.held.resize(origin, self.entry_bytes + self.reserved_bytes.saturating_sub(self.partition_bytes));
+        let kept = self.reserved_bytes.saturating_sub(self.partition_bytes)
+            + self.promised_bytes.max(0).cast_unsigned();
+        self.held.resize(origin, self.entry_bytes + kept);
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tracing::info;
 use wire::kafka::{ErrorCode, Str};
 
-use super::entry::Fact;
+use super::entry::{ENTRY_BYTES, Fact};
 use super::heartbeat::Refused;
 use super::member::Terms;
 use super::step::{Job, Step, Task};
@@ -114,7 +114,9 @@ impl<T> Step<'_, T> {
         if before == Some(&matched.topics) {
             return Ok(version);
         }
-        let more = matched.topics.bytes().saturating_sub(before.map_or(0, Topics::bytes));
+        let bytes = matched.topics.bytes();
+        let more =
+            before.map_or(ENTRY_BYTES + text.len() + bytes, |before| bytes.saturating_sub(before.bytes()));
         if !self.fx.members.memory().lets_grow(self.origin, more) {
             return Err(Unmatched::TooCostly);
         }

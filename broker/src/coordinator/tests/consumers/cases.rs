@@ -359,3 +359,24 @@ fn positions_within_transactions_go_on_in_a_full_memory_and_take_no_more_of_it()
         bed.memory.used()
     );
 }
+
+#[test]
+fn expressions_that_match_nothing_need_room_too() {
+    const LIMIT: usize = 1 << 20;
+    let mut bed = bed_with(GroupPolicy::default(), LIMIT);
+    let with = |member: usize, number: usize| Request {
+        group_id: (member / 20).to_string().into(),
+        subscribed_topic_regex: Some(format!("{}z{number:03}", r"\Q\E".repeat(2_000)).into()),
+        ..joining(&member.to_string(), &[])
+    };
+    let mut most = 0;
+    // First all have the same, then each its own, which is no longer.
+    for own in [0, 1, 1] {
+        for member in 0..120 {
+            bed.send_beat(&with(member, own * member));
+            bed.run(100);
+            most = most.max(bed.memory.used());
+        }
+    }
+    assert!((LIMIT / 4..LIMIT / 8 * 7).contains(&most), "{most}");
+}

@@ -1,0 +1,66 @@
+"""Outages that the rounds of transactions/kills.py meet once in hundreds, or never."""
+
+import shutil
+import threading
+import time
+
+from bed import Case, eventually
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from traffic import await_ready, leave_open, run, small_disk, transactional, value, values
+
+
+class Outages(Case):
+    def test_positions_are_sent_when_their_group_has_a_coordinator_again(self):
+        nodes = self.three({"cores": 1, "min.insync.replicas": 1, "offsets.topic.replication.factor": 1, "offsets.topic.num.partitions": 1}, {})
+        await_ready(nodes)
+        consumer = Consumer({"bootstrap.servers": nodes[0].at("PLAINTEXT"), "group.id": "g", "log_level": 0})
+        self.addCleanup(consumer.close)
+        consumer.committed([TopicPartition("t", 0)], 60)
+        number = value(nodes[0], "topic describe __consumer_offsets")["partitions"][0]["leader"]
+        coordinator, other = nodes[number - 1], nodes[number % 3]
+        # The producer needs that node for nothing else, and so does not see it come back.
+        admin = AdminClient({"bootstrap.servers": other.at("PLAINTEXT"), "log_level": 0})
+        admin.create_topics([NewTopic("t", 1, replica_assignment=[[number % 3 + 1]])])["t"].result()
+        transactional(other, "makes-their-topic")
+        coordinator.broker.kill9()
+        producer = leave_open(transactional(other, "x"), "t", "a")
+        positions = ([TopicPartition("t", 0, 1)], consumer.consumer_group_metadata())
+        # It heeds no time-out there (its issue 5456).
+        sender = threading.Thread(target=producer.send_offsets_to_transaction, args=positions, daemon=True)
+        sender.start()
+        # Longer than its three questions take.
+        time.sleep(2)
+        coordinator.broker.start()
+        sender.join(30)
+        self.assertFalse(sender.is_alive(), "it does not ask again")
+        producer.commit_transaction(60)
+        self.assertEqual(consumer.committed([TopicPartition("t", 0)], 60)[0].offset, 1)
+
+    def test_transactions_end_when_one_disk_of_three_fills(self):
+        disk = small_disk(self)
+        first, *_ = nodes = self.three({"cores": 1, "commit.log.bytes": 32 << 20}, {"log.dirs": disk / "data"})
+        await_ready(nodes)
+        settings = {"bootstrap.servers": first.at("PLAINTEXT"), "log_level": 0}
+        admin, filler = AdminClient(settings), Producer(settings | {"retries": 0})
+        places = {"__transaction_state": [[3, 1, 2]], "trimmed": [[3, 1, 2]], "wide": [[1, 2]] * 100, "filled": [[3]]}
+        for made in admin.create_topics([NewTopic(name, len(each), replica_assignment=each) for name, each in places.items()]).values():
+            made.result()
+        values(first, "topic alter trimmed -c max.message.bytes=1000")
+        values(first, "produce trimmed", "a")
+        values(first, "topic trim trimmed --before end --yes")
+        # Its partition is added, and gets no record.
+        leave_open(transactional(first, "empty"), "trimmed", "x" * 2000)
+        wide = transactional(first, "wide")
+        for is_last in [False] * 60 + [True]:
+            wide.begin_transaction()
+            for index in range(100):
+                wide.produce("wide", "x", partition=index)
+            (wide.flush if is_last else wide.commit_transaction)(60)
+        run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
+        refused = []
+        eventually(lambda: filler.produce("filled", "x" * 500_000, on_delivery=lambda error, _: refused.append(error)) or filler.flush(60) or any(refused))
+        with self.subTest("a snapshot has become due"):
+            wide.commit_transaction(30)
+        with self.subTest("a marker is all that comes to the leader"):
+            transactional(first, "empty")
