@@ -4,7 +4,8 @@
 use std::io;
 use std::rc::Rc;
 
-use reactor::SideThread;
+use futures_channel::oneshot;
+use reactor::{Priority, SideThread};
 use storage::Origin;
 use storage::fair_turns::FairTurns;
 
@@ -38,7 +39,14 @@ impl Aside {
     /// # Errors
     /// There is no thread.
     pub async fn call<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-        let _turn = self.turns.take(Origin::of_task()).await;
-        self.thread.call(move || Ok(work())).await
+        let (turn, thread) = (self.turns.take(Origin::of_task()).await, self.thread);
+        let (done, outcome) = oneshot::channel();
+        // The thread goes on when the caller has gone, and so does his turn.
+        let call = async move {
+            let _ = done.send(thread.call(move || Ok(work())).await);
+            drop(turn);
+        };
+        reactor::spawn(Priority::Latency, "aside", call).detach();
+        outcome.await.map_err(io::Error::other)?
     }
 }

@@ -48,7 +48,10 @@ struct Member {
     instance_id: Option<Str>,
     client_id: Str,
     host: Str,
-    partitions: Vec<(Str, i32)>,
+    /// As they are told, which may be millions;
+    given: Vec<(Str, Vec<i32>)>,
+    /// and those that there are, from [`bounds`] on.
+    partitions: BTreeSet<(Str, i32)>,
 }
 
 pub(super) fn run(command: &GroupCommand) -> Result<(), CliError> {
@@ -279,9 +282,12 @@ fn bounds(cluster: &mut Cluster, groups: &mut [Group]) -> Result<Bounds, CliErro
         .filter_map(|topic| Some((topic.name.clone()?, topic.partitions.len() as i32)))
         .collect();
     for member in groups.iter_mut().flat_map(|group| &mut group.members) {
-        member
-            .partitions
-            .retain(|(topic, index)| counts.get(topic).is_some_and(|count| (0..*count).contains(index)));
+        for (topic, indexes) in std::mem::take(&mut member.given) {
+            let there = 0..counts.get(&topic).copied().unwrap_or(0);
+            member.partitions.extend(
+                indexes.into_iter().filter(|index| there.contains(index)).map(|index| (topic.clone(), index)),
+            );
+        }
     }
     Ok(Bounds::of(cluster, &topics))
 }
@@ -299,10 +305,8 @@ impl Group {
                 instance_id: each.group_instance_id,
                 client_id: each.client_id,
                 host: each.client_host,
-                partitions: given
-                    .iter()
-                    .flat_map(|of| of.partitions.iter().map(|index| (of.topic.clone(), *index)))
-                    .collect(),
+                given: given.into_iter().map(|of| (of.topic, of.partitions)).collect(),
+                partitions: BTreeSet::new(),
             }
         });
         Self {
@@ -322,10 +326,8 @@ impl Group {
                 instance_id: each.instance_id,
                 client_id: each.client_id,
                 host: each.client_host,
-                partitions: given
-                    .iter()
-                    .flat_map(|of| of.partitions.iter().map(|index| (of.topic_name.clone(), *index)))
-                    .collect(),
+                given: given.into_iter().map(|of| (of.topic_name, of.partitions)).collect(),
+                partitions: BTreeSet::new(),
             }
         });
         Self {
@@ -349,7 +351,8 @@ impl Group {
     }
 
     fn topics(&self) -> BTreeSet<&str> {
-        self.partitions().into_keys().map(|(topic, _)| topic.as_str()).collect()
+        let given = self.members.iter().flat_map(|member| &member.given).map(|(topic, _)| topic.as_str());
+        self.partitions().into_keys().map(|(topic, _)| topic.as_str()).chain(given).collect()
     }
 
     fn summary(&self, bounds: &Bounds) -> Value {

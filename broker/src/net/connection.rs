@@ -67,9 +67,8 @@ pub async fn serve(
     let registered = all.register(socket.clone(), from);
     all.note_stranger(registered.activity.peer());
     // In a box, as a login is: it would else be part of every connection.
-    let Some(stream) =
-        Box::pin(entrance::open(&context, registered.activity.peer(), socket)).await.map(Rc::new)
-    else {
+    let opening = Box::pin(entrance::open(&context, registered.activity.peer(), socket));
+    let Some(stream) = registered.activity.unless_closed(opening).await.flatten().map(Rc::new) else {
         return;
     };
     let queue = Rc::new(Queue::new());
@@ -187,7 +186,9 @@ impl<'a> Reading<'a> {
             queue.push(Reply::Made(Box::new(answer)));
             queue.wait_until(|| queue.may_go_on(false)).await;
         };
-        entrance::log_in((context, activity.peer()), before, (reader, stream.socket()), say).await
+        let login =
+            Box::pin(entrance::log_in((context, activity.peer()), before, (reader, stream.socket()), say));
+        activity.unless_closed(login).await.unwrap_or(Err(FrameError::Closed))
     }
 
     /// No frame comes. In place of the first there may be another protocol.

@@ -3,9 +3,12 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
+use reactor::sync::Notify;
 use reactor::{Instant, Pace, Shutdown, TcpStream};
 use tracing::info;
 use wire::kafka::describe_cluster::DescribedConnection;
@@ -43,6 +46,7 @@ pub struct Activity {
     in_flight: Cell<usize>,
     /// It was told to end.
     closing: Cell<bool>,
+    closes: Notify,
 }
 
 impl Activity {
@@ -87,7 +91,18 @@ impl Activity {
     /// Ends it; its task sees that by itself. False: it was told so before.
     fn close(&self) -> bool {
         let _ = self.stream.shutdown(Shutdown::Both);
+        self.closes.notify_all();
         !self.closing.replace(true)
+    }
+
+    /// For what waits elsewhere than at the socket: the descriptor of who is told to end is counted on.
+    pub async fn unless_closed<T>(&self, work: impl Future<Output = T> + Unpin) -> Option<T> {
+        let closed = async {
+            while !self.closing.get() {
+                self.closes.notified().await;
+            }
+        };
+        if let Either::Left((done, _)) = select(work, pin!(closed)).await { Some(done) } else { None }
     }
 
     /// Waits until the client has all that was sent, or is told to end. A socket that is closed takes back what it still holds as soon
@@ -194,6 +209,7 @@ impl Connections {
             next_frame: Cell::new(NextFrame::None),
             in_flight: Cell::new(0),
             closing: Cell::new(false),
+            closes: Notify::new(),
         });
         let mut open = self.open.borrow_mut();
         open.insert(id, activity.clone());

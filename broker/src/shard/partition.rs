@@ -55,8 +55,8 @@ pub struct Partition {
     logged: Cell<Option<reactor::Instant>>,
     /// What could not be read last.
     unreadable: RefCell<Option<Box<Unreadable>>>,
-    /// Bytes of its files were not what had been written.
-    is_damaged: Cell<bool>,
+    /// Bytes of its files were not what had been written, when it ended here.
+    damaged_below: Cell<Option<Offset>>,
     /// Where it says so, if there are other replicas.
     pub damage_told_to: OnceCell<Rc<Damaged>>,
 }
@@ -159,7 +159,7 @@ impl Partition {
             admissions: RefCell::default(),
             logged: Cell::new(None),
             unreadable: RefCell::new(None),
-            is_damaged: Cell::new(false),
+            damaged_below: Cell::new(None),
             damage_told_to: OnceCell::new(),
         }
     }
@@ -228,7 +228,7 @@ impl Partition {
 
     /// A read has found damage. Where there are other replicas, one of these leads.
     pub fn note_damage(&self) {
-        self.is_damaged.set(true);
+        self.damaged_below.set(Some(self.log.end_offset()));
         self.damage_told_to.get().map(|all| all.borrow_mut().insert(self.log.id()));
         self.tell_followers();
     }
@@ -240,7 +240,7 @@ impl Partition {
 
     /// Whether one has, since the start.
     pub fn is_damaged(&self) -> bool {
-        self.is_damaged.get()
+        self.damaged_below.get().is_some()
     }
 
     fn lead_is(&self, so: impl FnOnce(&Lead) -> bool) -> bool {
@@ -517,7 +517,9 @@ impl Partition {
             !repaired && failed.at.elapsed() < limits::UNREADABLE_REPORTED_FOR
         });
         let file = lately.map(|failed| failed.file.clone());
-        file.or_else(|| offline.then(|| self.log.folder()))
+        // Found by its coordinator, which reads it only once.
+        let is_damaged = unreadable.is_none() && self.damaged_below.get() > Some(self.log.start_offset());
+        file.or_else(|| (offline || is_damaged).then(|| self.log.folder()))
     }
 
     /// Whether it is time to say again that the disk fails: clients ask again and again.

@@ -219,7 +219,7 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
             && (is_gone
                 || hinders
                 || (seen.behind_for >= streams.lag_max && !is_to_blame)
-                || leaves(seen)
+                || (leaves(seen) && !needs_last_member(led))
                 || seen.copy.is_offline.get())
             && (members > 2 || led.may_go_on_alone())
     };
@@ -260,6 +260,13 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
     if let Some(request) = led.rule.borrow().request() {
         streams.ask_for(led.partition.log.id(), Asked::Set(request));
     }
+}
+
+/// A move would delete the only replica that may have what this one cannot read.
+fn needs_last_member(led: &Led) -> bool {
+    led.partition.is_damaged()
+        && led.rule.borrow().set().members().len() == 2
+        && !led.partition.config().unclean_leader_election
 }
 
 /// To the preferred leader when that has long been back, or is asked for; to any member when this replica leaves, stops, or is unwell.

@@ -307,6 +307,20 @@ fn a_replica_that_knows_of_its_damage_is_not_elected_again_beside_a_sound_one() 
 }
 
 #[test]
+fn the_only_sound_replica_is_not_removed() {
+    let [mut first, second] =
+        ready(&["offsets.topic.num.partitions=1", "leader.imbalance.check.interval.seconds=1"]);
+    damage_a_position(&mut first, 7..=7);
+    first.restart();
+    first.await_said("group records that cannot be read");
+    await_position(&second, 7);
+    let remove = ["5", env!("CARGO_BIN_EXE_corelane"), "cluster", "remove", "2", "-s", first.bootstrap()];
+    assert_eq!(ends(Command::new("timeout").args(remove)).status.code(), Some(124), "it waits");
+    done(&first, &["remove", "2", "--cancel"]);
+    await_position(&second, 7);
+}
+
+#[test]
 fn a_lone_node_with_an_old_damaged_position_grows() {
     let mut lone = Broker::spawn(&["offsets.topic.num.partitions=1"]);
     damage_a_position(&mut lone, 1..=7);

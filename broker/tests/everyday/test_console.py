@@ -197,6 +197,7 @@ class Console(Case):
             self.assertIn("does not run", call(node, line))
         for name, text in (("host", "localhost.example"), ("x-forwarded-for", "10.0.0.1"), ("content-type", "text/plain")):
             self.assertNotIn('"code"', call(node, "status", **{name: text}))
+        self.assertLess(len(call(node, "x" * 200_000)), 40_000, "a long answer that is not read would keep others out")
         self.assertIn("is off", call(self.started({"console": "off"}), "status"))
         # As in a container: it is not where it tells clients.
         node = Node(dict.fromkeys(SETTINGS) | {"console": "open", "listeners": "PLAINTEXT://:0", "advertised.listeners": "PLAINTEXT://nowhere.invalid:1"})

@@ -57,6 +57,8 @@ const GUARDS: [(&str, &str); 3] = [
     ("cache-control", "no-store"),
 ];
 const IDS_KEPT: usize = 1024;
+/// Of what a command prints; and the most that is passed on of what it says beside that.
+const SMALL_BYTES: usize = 32 << 10;
 const OTHERS: &str = "Here are also /metrics, /health/live and /health/ready.";
 
 /// The way to the listener whose client it is.
@@ -72,10 +74,10 @@ pub struct Console {
     taken: Mutex<VecDeque<u64>>,
 }
 
-/// It keeps its place among those that run until it is sent.
+/// A large one keeps its place among those that run until it is sent. Who has no login can only get small ones.
 struct Answer {
     bytes: Vec<u8>,
-    _place: OwnedSemaphorePermit,
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for Answer {
@@ -244,6 +246,8 @@ async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
     let (mut bytes, mut said) = (Vec::new(), Vec::new());
     match timeout_at(end, console.run(&call, (&mut bytes, &mut said))).await.unwrap_or(Ok(None)) {
         Ok(code) => {
+            said.truncate(SMALL_BYTES);
+            let place = (bytes.len() > SMALL_BYTES).then_some(place);
             let first = json!({ "code": code, "said": String::from_utf8_lossy(&said) });
             bytes.splice(..0, format!("{first}\n").into_bytes());
             Bytes::from_owner(Answer { bytes, _place: place }).into_response()
