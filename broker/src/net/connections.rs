@@ -253,6 +253,12 @@ impl Connections {
             || self.strangers_by_network.borrow().range((network, 0)..=(network, u64::MAX)).next().is_some()
     }
 
+    /// Whether a crowd of it has yet to.
+    pub fn has_crowd_of_strangers(&self, address: SocketAddr) -> bool {
+        let (network, all) = (network(address.ip().to_canonical()), self.strangers_by_network.borrow());
+        all.range((network, 0)..=(network, u64::MAX)).nth(limits::STRANGERS_A_CROWD).is_some()
+    }
+
     /// Closes the older half of the strangers, as far as they give way to this need. Gives how many.
     pub async fn close_strangers(&self, need: Need, mut closed: impl FnMut(&Activity)) -> usize {
         let most = self.strangers.borrow().len().div_ceil(2).min(limits::CLOSED_FOR_OTHERS_MAX);

@@ -239,7 +239,11 @@ pub async fn accept(
     loop {
         match listener.accept().await {
             // Segments are opened as they are written, and clients that are connected wait for that.
-            Ok((stream, _)) if stream.takes_of_the_last() && !has_room(&context, &connections).await => {
+            Ok((stream, peer))
+                if stream.takes_of_the_last()
+                    && (connections.has_crowd_of_strangers(peer)
+                        || !has_room(&context, &connections).await) =>
+            {
                 drop(stream);
                 if context.shard.log_pace.allows() {
                     warn!(error = "the last descriptors are kept for files", "accept failed");

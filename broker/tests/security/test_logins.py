@@ -156,6 +156,14 @@ class Logins(Case):
         # They have not had a place each, one after the other.
         self.assertLess(node.metric('corelane_connections_closed_total{reason="crowd"}'), 100)
 
+    def test_a_crowd_of_strangers_gets_none_of_the_last_descriptors(self):
+        self.addCleanup((node := Node({"cores": 1})).end)
+        node.broker.start(["prlimit", "--nofile=1024"])
+        for _ in range(2000):
+            self.addCleanup(socket.create_connection(("127.0.0.1", node.ports["SASL_SSL"]), 30, ("127.0.1.1", 0)).close)
+        self.assertEqual(Talk(node).plain(), IN)
+        self.assertIn("the last descriptors are kept for files", node.said())
+
     def test_strangers_of_two_addresses_or_on_another_shard_do_not_keep_the_only_place(self):
         node = self.started({"max.connections": 1})
         address, counted = ("127.0.0.1", node.ports["SASL_SSL"]), ("corelane_connections ", "corelane_connections{")

@@ -23,6 +23,8 @@ use crate::control::limits::{ADMIN_CONNECTION_AGE_MAX, ADMIN_FIRST_QUESTION_WITH
 
 /// How long accepting rests after the system refused.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// For so long after an answer a connection is in use.
+const USED_FOR: Duration = Duration::from_secs(3);
 
 /// A listener that keeps so many connections open at most.
 #[derive(Debug)]
@@ -46,6 +48,7 @@ struct Place {
     socket: std::net::TcpStream,
     from: IpAddr,
     has_asked: bool,
+    answered: Option<Instant>,
     /// When bytes came or went last.
     heard: Instant,
 }
@@ -60,7 +63,7 @@ impl Bounded {
         let socket = std::net::TcpStream::from(stream.as_fd().try_clone_to_owned()?);
         let id = self.next;
         self.next += 1;
-        let place = Place { socket, from, has_asked: false, heard: Instant::now() };
+        let place = Place { socket, from, has_asked: false, answered: None, heard: Instant::now() };
         self.places.open().insert(id, place);
         let end = Box::pin(sleep(ADMIN_FIRST_QUESTION_WITHIN));
         Ok(Connection {
@@ -81,6 +84,9 @@ impl Listener for Bounded {
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         loop {
             let accepted = self.listener.accept().await;
+            if accepted.as_ref().is_ok_and(|(_, peer)| self.places.are_used_by(peer.ip())) {
+                continue;
+            }
             self.places.make_room().await;
             match accepted.and_then(|(stream, peer)| Ok((self.admit(stream, peer.ip())?, peer))) {
                 Ok(admitted) => return admitted,
@@ -109,6 +115,14 @@ impl Places {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether all are taken, and this address is being answered on most. To make room for it would keep those behind it waiting.
+    fn are_used_by(&self, from: IpAddr) -> bool {
+        let open = self.open();
+        let is_used =
+            |place: &&Place| place.from == from && place.answered.is_some_and(|at| at.elapsed() < USED_FOR);
+        open.len() >= self.max && open.values().filter(is_used).count() > self.max / 2
+    }
+
     /// Waits until there is a place, which the most silent connection is told to leave.
     async fn make_room(&self) {
         loop {
@@ -131,10 +145,11 @@ impl Places {
         }
     }
 
-    fn note(&self, id: u64) {
+    fn note(&self, id: u64, answered: Option<Instant>) {
         if let Some(place) = self.open().get_mut(&id) {
             place.heard = Instant::now();
             place.has_asked = true;
+            place.answered = answered.or(place.answered);
         }
     }
 }
@@ -186,7 +201,7 @@ impl AsyncRead for Connection {
                 let end = self.end.deadline().max(Instant::now() + ADMIN_FIRST_QUESTION_WITHIN);
                 self.end.as_mut().reset(end);
             }
-            self.places.note(self.id);
+            self.places.note(self.id, None);
         }
         read
     }
@@ -214,7 +229,7 @@ impl AsyncWrite for Connection {
             let end = self.end.deadline().max(self.opened + ADMIN_CONNECTION_AGE_MAX);
             self.is_asking = false;
             self.end.as_mut().reset(end);
-            self.places.note(self.id);
+            self.places.note(self.id, Some(Instant::now()));
         }
         written
     }

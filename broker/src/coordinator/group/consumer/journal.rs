@@ -111,7 +111,8 @@ impl<T> Journal<T> {
     /// Has a change written behind all before.
     pub(super) fn push(&mut self, origin: Origin, records: Vec<Record>, fx: &mut Effects<T>) {
         for entry in records.iter().filter_map(Record::entry) {
-            self.backlog_bytes += self.count(entry);
+            self.count(entry);
+            self.backlog_bytes += waiting_bytes(entry);
         }
         self.charge(origin);
         self.changes.push_back(Change {
@@ -178,7 +179,7 @@ impl<T> Journal<T> {
         }
         for change in self.changes.drain(..count).collect::<Vec<_>>() {
             for entry in change.records.iter().filter_map(Record::entry) {
-                self.backlog_bytes -= entry.memory_bytes();
+                self.backlog_bytes -= waiting_bytes(entry);
                 self.keep(change.origin, entry.clone());
             }
             self.backlog_bytes -= change.answered.bytes();
@@ -220,13 +221,10 @@ impl<T> Journal<T> {
         self.charge(origin);
     }
 
-    /// Gives its bytes.
-    fn count(&mut self, entry: &Entry) -> usize {
-        let bytes = entry.memory_bytes();
-        self.entry_bytes += bytes;
+    fn count(&mut self, entry: &Entry) {
+        self.entry_bytes += entry.memory_bytes();
         self.partition_bytes += entry.partition_bytes();
         self.promised_bytes += entry.promised_bytes();
-        bytes
     }
 
     fn charge(&mut self, origin: Origin) {
@@ -240,6 +238,11 @@ impl<T> Journal<T> {
 pub(super) fn fits_a_batch(records: &[Record]) -> bool {
     log_bytes(records) + limits::LOG_RECORD_BYTES <= limits::BATCH_BYTES_MAX
         && records.iter().all(|record| record.long_group().is_none())
+}
+
+/// What is charged for it beside the one that it will replace.
+fn waiting_bytes(entry: &Entry) -> usize {
+    entry.memory_bytes() + entry.promised_bytes().max(0).cast_unsigned()
 }
 
 /// At most.

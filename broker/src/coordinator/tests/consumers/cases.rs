@@ -378,5 +378,5 @@ fn expressions_that_match_nothing_need_room_too() {
             most = most.max(bed.memory.used());
         }
     }
-    assert!((LIMIT / 4..LIMIT / 8 * 7).contains(&most), "{most}");
+    assert!((LIMIT / 2..LIMIT).contains(&most), "{most}");
 }
