@@ -308,8 +308,11 @@ fn a_replica_that_knows_of_its_damage_is_not_elected_again_beside_a_sound_one() 
 
 #[test]
 fn the_only_sound_replica_is_not_removed() {
-    let [mut first, second] =
-        ready(&["offsets.topic.num.partitions=1", "leader.imbalance.check.interval.seconds=1"]);
+    let [mut first, second] = ready(&[
+        "default.replication.factor=1",
+        "offsets.topic.num.partitions=1",
+        "leader.imbalance.check.interval.seconds=1",
+    ]);
     damage_a_position(&mut first, 7..=7);
     first.restart();
     first.await_said("group records that cannot be read");
