@@ -74,6 +74,8 @@ class World:
         while not is_done(counts := self.reader.read()):
             assert time.monotonic() < end, f"{what}: {counts} of {self.written} are copied"
             assert all(node.process is None or node.process.poll() is None for node in self.nodes), "a node has ended"
+            # Else reports of deliveries fill its queue.
+            self.producer.poll(0)
             for index, count in enumerate(counts):
                 while self.written[index] < count + ahead:
                     self.producer.produce("in", f"{index} {self.written[index]}", str(self.written[index]), index)

@@ -15,14 +15,11 @@ use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::metadata::view::{Access, View};
-use crate::session::Software;
 use crate::shard::budgets::memory::Held;
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
-/// How often librdkafka repeats the question.
-const RETRIES: u8 = 2;
 
 /// Answers for groups and transactions.
 pub async fn handle(
@@ -60,9 +57,6 @@ pub async fn handle(
         return answer_paced(request, FindCoordinatorResponse { coordinators, ..Default::default() }).await;
     }
     let found = coordinator(body.key);
-    if body.key_type == GROUP && found.error_code == NOT_AVAILABLE.0.code() {
-        check_asks_again(context, request)?;
-    }
     let body = FindCoordinatorResponse {
         error_code: found.error_code,
         error_message: if found.error_code == 0 { Some(Str::from("NONE")) } else { found.error_message },
@@ -77,19 +71,6 @@ pub async fn handle(
 type Failure = (ErrorCode, &'static str);
 
 const NOT_AVAILABLE: Failure = (ErrorCode::CoordinatorNotAvailable, "The coordinator is not available.");
-
-/// With the positions of a transaction librdkafka asks for a third of a second, and then only when one of its connections ends or begins.
-fn check_asks_again(context: &Context, request: &Incoming) -> Result<(), Refusal> {
-    let may_hang = context.streams.is_some()
-        && request.session.software == Software::Librdkafka
-        && !request.peer.has_fetched.get()
-        && context.shard.image().transactions_topic().is_some();
-    let missed = &request.peer.coordinators_missed;
-    if may_hang && missed.replace(missed.get().saturating_add(1)) >= RETRIES {
-        return Err(Refusal::CoordinatorMoved);
-    }
-    Ok(())
-}
 
 async fn may_know_any(context: &Context, request: &Incoming, body: &FindCoordinatorRequest) -> bool {
     for key in body.coordinator_keys.iter().chain((request.header.api_version < 4).then_some(&body.key)) {

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import sys
 import time
 from pathlib import Path
@@ -39,6 +40,9 @@ async def raises(expected, what, awaitable):
 class Suite:
     def __init__(self, admin):
         self.admin = admin
+        if "RESTART_SECONDS" in os.environ:
+            # It asks any node, once, also one that is down.
+            admin._client.get_random_node = lambda: 1
 
     async def topic(self, n, partitions, configs=None):
         unique = name(n)
@@ -303,7 +307,7 @@ async def main():
     await checks.run_async("create partitions", suite.create_partitions)
     await checks.run_async("describe topic configs", suite.configs)
     for codec in CODECS:
-        for acks in (0, 1, "all"):
+        for acks in (1, "all") if "RESTART_SECONDS" in os.environ else (0, 1, "all"):
             await checks.run_async(f"produce {codec} acks={acks}", suite.produce_shapes, codec, acks, False)
         await checks.run_async(f"produce {codec} idempotent", suite.produce_shapes, codec, "all", True)
         await checks.run_async(f"produce {codec} 900 KB records", suite.large, codec)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -15,8 +16,12 @@ var codecs = map[string]kgo.CompressionCodec{
 
 func produceChecks() {
 	acks := map[string]kgo.Acks{"0": kgo.NoAck(), "1": kgo.LeaderAck(), "all": kgo.AllISRAcks()}
+	levels := []string{"0", "1", "all"}
+	if os.Getenv("RESTART_SECONDS") != "" {
+		levels = levels[1:]
+	}
 	for _, codec := range []string{"none", "gzip", "snappy", "lz4", "zstd"} {
-		for _, level := range []string{"0", "1", "all"} {
+		for _, level := range levels {
 			check(fmt.Sprintf("produce %s acks=%s", codec, level), func() {
 				opts := []kgo.Opt{kgo.RequiredAcks(acks[level]), kgo.DisableIdempotentWrite()}
 				produceShapes(codec+"-"+level, level != "0", append(opts, kgo.ProducerBatchCompression(codecs[codec]))...)

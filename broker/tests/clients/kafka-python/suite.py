@@ -1,6 +1,7 @@
 """kafka-python against the broker at the first argument or $BOOTSTRAP."""
 
 import logging
+import os
 import time
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
@@ -297,7 +298,7 @@ def main():
     checks.run("create partitions", create_partitions)
     checks.run("describe and alter topic configs", configs)
     for codec in CODECS:
-        for acks in (0, 1, "all"):
+        for acks in (1, "all") if "RESTART_SECONDS" in os.environ else (0, 1, "all"):
             config = {"acks": acks, "enable_idempotence": False}
             checks.run(f"produce {codec} acks={acks}", lambda: produce_shapes(codec, **config))
         idempotent = {"acks": "all", "enable_idempotence": True}

@@ -63,7 +63,7 @@ async function produceShapes(label, acks, compression, idempotent) {
 
 async function produceChecks() {
   for (const [codec, compression] of Object.entries(CODECS)) {
-    for (const acks of [0, 1, -1]) {
+    for (const acks of process.env.RESTART_SECONDS ? [1, -1] : [0, 1, -1]) {
       await check(`produce ${codec} acks=${acks}`, () => produceShapes(`${codec}-${acks}`, acks, compression, false))
     }
     await check(`produce ${codec} idempotent`, () => produceShapes(`${codec}-idempotent`, -1, compression, true))

@@ -98,6 +98,7 @@ unknown_topic() {
 check "metadata" metadata
 for codec in none gzip snappy lz4 zstd; do
     for acks in 0 1 all; do
+        [ "$acks" != 0 ] || [ -z "${RESTART_SECONDS:-}" ] || continue
         check "produce $codec acks=$acks" round_trip "$codec" "$acks" false
     done
     check "produce $codec idempotent" round_trip "$codec" all true

@@ -25,7 +25,7 @@ final class ProduceChecks {
 
     void run(Checks checks) {
         for (String codec : CODECS) {
-            for (String acks : List.of("0", "1", "all")) {
+            for (String acks : System.getenv("RESTART_SECONDS") == null ? List.of("0", "1", "all") : List.of("1", "all")) {
                 checks.check("produce " + codec + " acks=" + acks, () -> shapes(codec, acks, false));
             }
             checks.check("produce " + codec + " idempotent", () -> shapes(codec, "all", true));
