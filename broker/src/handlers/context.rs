@@ -247,10 +247,8 @@ pub struct Peer {
     pub presence: Presence,
     /// If its login ends.
     pub served_until: Cell<Option<Instant>>,
-    /// So it is no producer's.
-    pub has_fetched: Cell<bool>,
-    /// How often it was told that a group has none, where that is counted.
-    pub coordinators_missed: Cell<u8>,
+    /// By what it has asked so far.
+    pub is_of_producer: Cell<bool>,
     /// What is known of it by now; a request has that of the time when it came.
     pub session: RefCell<Session>,
 }

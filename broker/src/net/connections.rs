@@ -195,8 +195,7 @@ impl Connections {
             stream,
             peer: Rc::new(Peer {
                 served_until: Cell::new(None),
-                has_fetched: Cell::new(false),
-                coordinators_missed: Cell::new(0),
+                is_of_producer: Cell::new(false),
                 opened: reactor::now(),
                 connection: id,
                 client_id: OnceCell::new(),

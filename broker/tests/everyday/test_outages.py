@@ -22,19 +22,23 @@ class Outages(Case):
         # The producer needs that node for nothing else, and so does not see it come back.
         admin = AdminClient({"bootstrap.servers": other.at("PLAINTEXT"), "log_level": 0})
         admin.create_topics([NewTopic("t", 1, replica_assignment=[[number % 3 + 1]])])["t"].result()
-        transactional(other, "makes-their-topic")
-        coordinator.broker.kill9()
-        producer = leave_open(transactional(other, "x"), "t", "a")
         positions = ([TopicPartition("t", 0, 1)], consumer.consumer_group_metadata())
+        # One remembers the coordinator, the other has never known it.
+        old = leave_open(transactional(other, "old"), "t", "a")
+        old.send_offsets_to_transaction(*positions)
+        coordinator.broker.kill9()
+        producers = [old, leave_open(transactional(other, "new"), "t", "a")]
         # It heeds no time-out there (its issue 5456).
-        sender = threading.Thread(target=producer.send_offsets_to_transaction, args=positions, daemon=True)
-        sender.start()
+        senders = [threading.Thread(target=each.send_offsets_to_transaction, args=positions, daemon=True) for each in producers]
+        for sender in senders:
+            sender.start()
         # Longer than its three questions take.
         time.sleep(2)
         coordinator.broker.start()
-        sender.join(30)
-        self.assertFalse(sender.is_alive(), "it does not ask again")
-        producer.commit_transaction(60)
+        for sender, producer in zip(senders, producers):
+            sender.join(30)
+            self.assertFalse(sender.is_alive(), "it does not ask again")
+            producer.commit_transaction(60)
         self.assertEqual(consumer.committed([TopicPartition("t", 0)], 60)[0].offset, 1)
 
     def test_transactions_end_when_one_disk_of_three_fills(self):

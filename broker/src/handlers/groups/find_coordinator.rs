@@ -15,6 +15,7 @@ use crate::handlers::{Context, Incoming, Refusal, paced};
 use crate::limits;
 use crate::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::metadata::view::{Access, View};
+use crate::session::Software;
 use crate::shard::budgets::memory::Held;
 
 const GROUP: i8 = 0;
@@ -28,6 +29,9 @@ pub async fn handle(
     mut body: FindCoordinatorRequest,
 ) -> Result<Response, Refusal> {
     context.check_in_touch(&request.peer)?;
+    if body.key_type == TRANSACTION {
+        request.peer.is_of_producer.set(true);
+    }
     let is_first = {
         let image = context.shard.image();
         match body.key_type {
@@ -120,8 +124,17 @@ fn find(context: &Context, request: &Incoming, key_type: i8, key: &str) -> Resul
     let topic = if key_type == GROUP { image.offsets_topic() } else { image.transactions_topic() };
     let home =
         topic.and_then(|topic| topic.partition(partition_of(key, topic.partitions.len() as u32) as i32));
+    let brokers = context.brokers(request.session.listener);
+    // With the positions of a transaction librdkafka asks three times, and then only when one of its connections ends or begins. Sent
+    // to a broker that says `NOT_COORDINATOR`, it asks on by a timer. Closing its connections would hang it in another way.
+    let would_hang = key_type == GROUP
+        && home.is_some()
+        && request.session.software == Software::Librdkafka
+        && request.peer.is_of_producer.get()
+        && image.transactions_topic().is_some();
     home.filter(|home| !context.may_be_replaced(home))
-        .and_then(|home| context.brokers(request.session.listener).of_leader(&image, home))
+        .and_then(|home| brokers.of_leader(&image, home))
+        .or_else(|| would_hang.then(|| brokers.of_shard(&image, context.shard.index)))
         .ok_or(NOT_AVAILABLE)
 }
 

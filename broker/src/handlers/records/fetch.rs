@@ -56,7 +56,7 @@ pub async fn handle(
 ) -> Result<Response, Refusal> {
     let version = request.header.api_version;
     let connection = request.peer.connection;
-    request.peer.has_fetched.set(true);
+    request.peer.is_of_producer.set(false);
     let plan = FetchSessions::plan(&context.fetch_sessions, &body, version, connection).await;
     let FetchRequest { max_wait_ms, min_bytes, max_bytes, isolation_level, .. } = body;
     let isolation = Isolation::from_wire(isolation_level);

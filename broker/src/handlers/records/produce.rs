@@ -147,6 +147,7 @@ pub async fn begin(
     let acks = Acks::from_wire(body.acks);
     let mut staging = Staging::new(context, acks, request);
     if let Some(id) = &body.transactional_id {
+        request.peer.is_of_producer.set(true);
         // In a box: it would else be part of every connection.
         staging.admitted = Box::pin(Admitted::of(context, request, id, &body)).await;
     }

@@ -30,6 +30,7 @@ pub async fn handle(
     request: &Incoming,
     body: TxnOffsetCommitRequest,
 ) -> Result<Response, Refusal> {
+    request.peer.is_of_producer.set(true);
     let TxnOffsetCommitRequest {
         transactional_id,
         group_id,
