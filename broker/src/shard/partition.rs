@@ -55,7 +55,7 @@ pub struct Partition {
     logged: Cell<Option<reactor::Instant>>,
     /// What could not be read last.
     unreadable: RefCell<Option<Box<Unreadable>>>,
-    /// Bytes of its files were not what had been written, when it ended here.
+    /// Bytes of its files were not what had been written, somewhere below this.
     damaged_below: Cell<Option<Offset>>,
     /// Where it says so, if there are other replicas.
     pub damage_told_to: OnceCell<Rc<Damaged>>,
@@ -228,7 +228,11 @@ impl Partition {
 
     /// A read has found damage. Where there are other replicas, one of these leads.
     pub fn note_damage(&self) {
-        self.damaged_below.set(Some(self.log.end_offset()));
+        self.note_damage_below(self.log.end_offset());
+    }
+
+    fn note_damage_below(&self, end: Offset) {
+        self.damaged_below.set(self.damaged_below.get().max(Some(end)));
         self.damage_told_to.get().map(|all| all.borrow_mut().insert(self.log.id()));
         self.tell_followers();
     }
@@ -241,6 +245,11 @@ impl Partition {
     /// Whether one has, since the start.
     pub fn is_damaged(&self) -> bool {
         self.damaged_below.get().is_some()
+    }
+
+    /// Whether that may be in records that are not deleted since.
+    pub fn keeps_damage(&self) -> bool {
+        self.damaged_below.get() > Some(self.log.start_offset())
     }
 
     fn lead_is(&self, so: impl FnOnce(&Lead) -> bool) -> bool {
@@ -517,8 +526,8 @@ impl Partition {
             !repaired && failed.at.elapsed() < limits::UNREADABLE_REPORTED_FOR
         });
         let file = lately.map(|failed| failed.file.clone());
-        // Found by its coordinator, which reads it only once.
-        let is_damaged = unreadable.is_none() && self.damaged_below.get() > Some(self.log.start_offset());
+        // Nobody reads a replica again that has given way.
+        let is_damaged = self.log.is_replicated() && self.keeps_damage();
         file.or_else(|| (offline || is_damaged).then(|| self.log.folder()))
     }
 

@@ -68,7 +68,7 @@ async fn answer(streams: &Streams, replica: &Replica) -> Answered {
 
 /// A damaged replica would only give way again, and each time later. Not in a move, which would call elections until it leads.
 fn lets_sound_ones_win(replica: &Replica) -> bool {
-    if !replica.partition.is_damaged() {
+    if !replica.partition.keeps_damage() {
         return false;
     }
     let Some(moving) = &replica.described.borrow().0.moving else {

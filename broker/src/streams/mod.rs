@@ -304,7 +304,11 @@ impl Streams {
             partition.damage_told_to.get_or_init(|| Rc::clone(&self.damaged));
             replica
         });
-        replica.described.replace(now);
+        let (before, _) = replica.described.replace(now);
+        if before.moving.is_some() && described.moving.is_none() && !replica.gave_way_within(ABSTAINS_FOR) {
+            // It was the move that has brought the leadership back again and again.
+            replica.gave_way.set(None);
+        }
         replica.copies_min.set(copies_min);
         self.end_leading(&replica);
         let Leadership { role, epoch } = partition.leadership();

@@ -219,9 +219,9 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
             && (is_gone
                 || hinders
                 || (seen.behind_for >= streams.lag_max && !is_to_blame)
-                || (leaves(seen) && !needs_last_member(led))
+                || leaves(seen)
                 || seen.copy.is_offline.get())
-            && (members > 2 || led.may_go_on_alone())
+            && (members > 2 || (led.may_go_on_alone() && !is_needed(led, seen.copy)))
     };
     let mut going: Vec<&Seen<'_>> = all.iter().filter(goes).collect();
     going.sort_by_key(|seen| seen.copy.end.get());
@@ -263,10 +263,8 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
 }
 
 /// A move would delete the only replica that may have what this one cannot read.
-fn needs_last_member(led: &Led) -> bool {
-    led.partition.is_damaged()
-        && led.rule.borrow().set().members().len() == 2
-        && !led.partition.config().unclean_leader_election
+fn is_needed(led: &Led, last: &Copy) -> bool {
+    last.is_left.get() && led.partition.keeps_damage() && !led.partition.config().unclean_leader_election
 }
 
 /// To the preferred leader when that has long been back, or is asked for; to any member when this replica leaves, stops, or is unwell.

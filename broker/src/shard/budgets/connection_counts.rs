@@ -25,7 +25,7 @@ pub enum Newcomer {
 #[derive(Debug, Default)]
 pub struct ConnectionCounts {
     total: Cell<u64>,
-    /// When a plain newcomer last found no place.
+    /// When the last plain newcomer has found no place, if he has not.
     missed: Cell<Option<Instant>>,
     by_address: RefCell<HashMap<IpAddr, u64>>,
 }
@@ -47,8 +47,8 @@ impl ConnectionCounts {
     pub fn enter(&self, max: u64, newcomer: Newcomer, now: Instant) -> bool {
         let are_kept = self.missed.get().is_some_and(|at| now.since(at) < PLACES_KEPT_FOR);
         let free = self.total.get() < max && !(are_kept && newcomer == Newcomer::Doubted);
-        if !free && newcomer == Newcomer::Plain {
-            self.missed.set(Some(now));
+        if newcomer == Newcomer::Plain {
+            self.missed.set((!free).then_some(now));
         }
         self.total.set(self.total.get() + u64::from(free));
         free
@@ -106,6 +106,8 @@ mod tests {
         assert!(counts.enter(1, Newcomer::Doubted, now) && !counts.enter(1, Newcomer::Plain, now));
         counts.leave();
         assert!(!counts.enter(1, Newcomer::Doubted, now) && counts.enter(1, Newcomer::Plain, now));
+        counts.leave();
+        assert!(counts.enter(1, Newcomer::Doubted, now) && !counts.enter(1, Newcomer::Plain, now));
         counts.leave();
         assert!(counts.enter(1, Newcomer::Doubted, now + PLACES_KEPT_FOR));
     }

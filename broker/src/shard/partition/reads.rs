@@ -225,7 +225,7 @@ impl Partition {
             ReadError::Storage(cause) if cause.is_shortage() => storage_code(cause),
             ReadError::Storage(cause) => {
                 if cause.is_damage() {
-                    self.note_damage();
+                    self.note_damage_below(Offset(offset.saturating_add(1)));
                 }
                 *self.unreadable.borrow_mut() = cause.path().map(|file| {
                     let (at, offline) = (reactor::now(), self.log.is_offline());

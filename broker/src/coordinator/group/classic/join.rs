@@ -142,7 +142,7 @@ impl<T> ClassicGroup<T> {
     fn new_id(&self, prefix: &str, fx: &mut Effects<T>) -> Str {
         loop {
             let id = fx.member_ids.next(prefix);
-            if self.members.get(&id).is_none() {
+            if !self.members.contains_key(&id) {
                 return id;
             }
         }
