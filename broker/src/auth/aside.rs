@@ -46,7 +46,7 @@ impl Aside {
             let _ = done.send(thread.call(move || Ok(work())).await);
             drop(turn);
         };
-        reactor::spawn(Priority::Latency, "aside", call).detach();
+        reactor::spawn_as(reactor::standing(), Priority::Latency, "aside", call).detach();
         outcome.await.map_err(io::Error::other)?
     }
 }

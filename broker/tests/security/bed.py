@@ -160,8 +160,10 @@ class Node:
     def end(self):
         is_alive = self.broker.process is None or self.broker.process.poll() is None
         self.broker.wipe()
-        secrets = (SECRET, OWN.read_text().splitlines()[1], "eyJ")
-        assert os.environ.get("KAFKA") or is_alive and not any(each in self.said() for each in secrets), self.said()[-3000:]
+        # Of tokens more than "eyJ", which one random id in 13,000 has.
+        secrets = (SECRET, OWN.read_text().splitlines()[1], encoded(b'{"alg"'), encoded(b'{"iss"'))
+        told = [line for line in self.said().splitlines() if any(each in line for each in secrets)]
+        assert os.environ.get("KAFKA") or is_alive and not told, f"{self.said()[-3000:]}\n{is_alive=} {told=}"
 
 
 class Case(unittest.TestCase):

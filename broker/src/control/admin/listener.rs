@@ -25,6 +25,10 @@ use crate::control::limits::{ADMIN_CONNECTION_AGE_MAX, ADMIN_FIRST_QUESTION_WITH
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// For so long after an answer a connection is in use.
 const USED_FOR: Duration = Duration::from_secs(3);
+/// Making room is slow if it takes so long,
+const SLOW_FROM: Duration = Duration::from_millis(10);
+/// and is expected to be for so long then.
+const SLOW_FOR: Duration = Duration::from_millis(500);
 
 /// A listener that keeps so many connections open at most.
 #[derive(Debug)]
@@ -32,6 +36,8 @@ pub(super) struct Bounded {
     listener: TcpListener,
     places: Arc<Places>,
     next: u64,
+    /// When it last took long to make room: an idle connection ends at once.
+    was_slow: Option<Instant>,
 }
 
 /// Open connections, by age.
@@ -56,7 +62,7 @@ struct Place {
 impl Bounded {
     pub(super) fn new(listener: TcpListener, connections_max: usize) -> Self {
         let places = Places { open: Mutex::default(), max: connections_max, left: Notify::new() };
-        Self { listener, places: Arc::new(places), next: 0 }
+        Self { listener, places: Arc::new(places), next: 0, was_slow: None }
     }
 
     fn admit(&mut self, stream: TcpStream, from: IpAddr) -> io::Result<Connection> {
@@ -84,10 +90,16 @@ impl Listener for Bounded {
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         loop {
             let accepted = self.listener.accept().await;
-            if accepted.as_ref().is_ok_and(|(_, peer)| self.places.are_used_by(peer.ip())) {
+            let began = Instant::now();
+            if self.was_slow.is_some_and(|at| began - at < SLOW_FOR)
+                && accepted.as_ref().is_ok_and(|(_, peer)| self.places.are_used_by(peer.ip()))
+            {
                 continue;
             }
             self.places.make_room().await;
+            if began.elapsed() >= SLOW_FROM {
+                self.was_slow = Some(Instant::now());
+            }
             match accepted.and_then(|(stream, peer)| Ok((self.admit(stream, peer.ip())?, peer))) {
                 Ok(admitted) => return admitted,
                 Err(_out_of_descriptors) => sleep(ACCEPT_PAUSE).await,
