@@ -57,6 +57,8 @@ pub struct Partition {
     unreadable: RefCell<Option<Box<Unreadable>>>,
     /// Bytes of its files were not what had been written, somewhere below this.
     damaged_below: Cell<Option<Offset>>,
+    /// A coordinator has read all of it since the start, so damage is known.
+    pub was_loaded: Cell<bool>,
     /// Where it says so, if there are other replicas.
     pub damage_told_to: OnceCell<Rc<Damaged>>,
 }
@@ -160,6 +162,7 @@ impl Partition {
             logged: Cell::new(None),
             unreadable: RefCell::new(None),
             damaged_below: Cell::new(None),
+            was_loaded: Cell::new(false),
             damage_told_to: OnceCell::new(),
         }
     }

@@ -219,7 +219,7 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
             && (is_gone
                 || hinders
                 || (seen.behind_for >= streams.lag_max && !is_to_blame)
-                || leaves(seen)
+                || (leaves(seen) && (members > 2 || !is_loading(streams, led)))
                 || seen.copy.is_offline.get())
             && (members > 2 || (led.may_go_on_alone() && !is_needed(led, seen.copy)))
     };
@@ -260,6 +260,12 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
     if let Some(request) = led.rule.borrow().request() {
         streams.ask_for(led.partition.log.id(), Asked::Set(request));
     }
+}
+
+/// Its coordinator may yet find it damaged.
+fn is_loading(streams: &Streams, led: &Led) -> bool {
+    !led.partition.was_loaded.get()
+        && streams.replica(led.partition.log.id()).is_some_and(|own| own.is_internal)
 }
 
 /// A move would delete the only replica that may have what this one cannot read.

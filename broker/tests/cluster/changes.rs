@@ -319,6 +319,9 @@ fn the_only_sound_replica_is_not_removed() {
     await_position(&second, 7);
     let remove = ["5", env!("CARGO_BIN_EXE_corelane"), "cluster", "remove", "2", "-s", first.bootstrap()];
     assert_eq!(ends(Command::new("timeout").args(remove)).status.code(), Some(124), "it waits");
+    first.stop();
+    first.restart();
+    await_position(&second, 7);
     done(&first, &["remove", "2", "--cancel"]);
     await_position(&second, 7);
 }

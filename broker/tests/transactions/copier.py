@@ -7,7 +7,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 servers, index = sys.argv[1], int(sys.argv[2])
 common = {"bootstrap.servers": servers, "reconnect.backoff.max.ms": 300, "log_level": 2}
-producer = Producer(common | {"transactional.id": f"copier-{index}", "sticky.partitioning.linger.ms": 0})
+# After it has bootstrapped anew, librdkafka may hang with the positions: docs/transactions.md.
+producer = Producer(common | {"transactional.id": f"copier-{index}", "metadata.recovery.strategy": "none", "sticky.partitioning.linger.ms": 0})
 producer.init_transactions()
 consumer = Consumer(common | {"group.id": f"copier-{index}", "enable.auto.commit": False, "auto.offset.reset": "earliest"})
 consumer.assign([TopicPartition("in", index)])

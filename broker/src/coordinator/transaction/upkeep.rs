@@ -28,6 +28,7 @@ impl TransactionHost {
     pub(super) async fn live(self: Rc<Self>, version: u64) {
         self.shared.shard.image_since(version).await;
         if let Some(is_whole) = self.load().await {
+            self.partition.was_loaded.set(true);
             self.open().await;
             join(self.keep_time(), self.keep_short(is_whole)).await;
         }

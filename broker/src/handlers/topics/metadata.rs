@@ -34,10 +34,8 @@ pub async fn handle(
     context.check_in_touch(&request.peer)?;
     let version = request.header.api_version;
     let names_topics = body.topics.as_ref().is_some_and(|topics| !topics.is_empty());
-    if names_topics && body.allow_auto_topic_creation {
-        // Consumers of librdkafka do not, unless they are told to.
-        request.peer.is_of_producer.set(true);
-    }
+    // Consumers of librdkafka do not allow it, unless they are told to.
+    request.peer.is_of_producer.update(|is| is || (names_topics && body.allow_auto_topic_creation));
     let mut asked = body.topics.filter(|topics| version > 0 || !topics.is_empty());
     if (10..12).contains(&version)
         && asked.iter().flatten().any(|topic| topic.name.is_none() || !topic.topic_id.is_zero())

@@ -77,7 +77,13 @@ impl Partition {
                 leader_epoch: found.epoch.0,
             }),
             Ok(None) => Ok(Found::NOTHING),
-            Err(error) => Err(self.read_failed(&error, self.log_start_offset())),
+            Err(error) => {
+                if matches!(&error, storage::ReadError::Storage(cause) if cause.is_damage()) {
+                    // Nobody knows where.
+                    self.note_damage();
+                }
+                Err(self.read_failed(&error, self.log_start_offset()))
+            }
         }
     }
 

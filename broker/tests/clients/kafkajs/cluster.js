@@ -131,6 +131,8 @@ class Member {
 
 async function readAll(topicName, count, config = {}) {
   const member = new Member(`${topicName}-reader-${bytes(4).toString('hex')}`, config)
+  // It commits nothing, so it begins anew when its coordinator has moved.
+  if (process.env.RESTART_SECONDS) member.consumer.on(member.consumer.events.GROUP_JOIN, () => (member.records = []))
   await member.start(topicName)
   try {
     return await member.wait(count)
