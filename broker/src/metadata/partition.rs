@@ -104,6 +104,11 @@ impl Partition {
         Partition { leader: None, leader_epoch, closed_at: version, ..self.clone() }
     }
 
+    /// For clients. A new epoch comes with its leader: librdkafka 2.4 to 2.6 take none in an epoch that they know without.
+    pub fn told_epoch(&self) -> LeaderEpoch {
+        LeaderEpoch(self.leader_epoch.0.saturating_sub(self.leader.is_none().into()))
+    }
+
     /// The replica on a node.
     pub fn replica_on(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)

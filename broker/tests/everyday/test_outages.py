@@ -41,6 +41,25 @@ class Outages(Case):
             producer.commit_transaction(60)
         self.assertEqual(consumer.committed([TopicPartition("t", 0)], 60)[0].offset, 1)
 
+    def test_a_leader_comes_with_a_higher_epoch_than_was_told_without_one(self):
+        first, second, third = nodes = self.three({"cores": 1, "min.insync.replicas": 1}, {})
+        await_ready(nodes)
+        admin = AdminClient({"bootstrap.servers": first.at("PLAINTEXT"), "log_level": 0})
+        admin.create_topics([NewTopic("t", 1, replica_assignment=[[2, 3]])])["t"].result()
+
+        def told():
+            return value(first, "topic describe t")["partitions"][0]
+
+        third.broker.kill9()
+        eventually(lambda: told()["in_sync"] == [2])
+        second.broker.kill9()
+        third.broker.start()
+        eventually(lambda: told()["leader"] is None)
+        without = told()["epoch"]
+        second.broker.start()
+        eventually(lambda: told()["leader"] == 2)
+        self.assertGreater(told()["epoch"], without)
+
     def test_transactions_end_when_one_disk_of_three_fills(self):
         disk = small_disk(self)
         first, *_ = nodes = self.three({"cores": 1, "commit.log.bytes": 32 << 20}, {"log.dirs": disk / "data"})

@@ -141,7 +141,7 @@ fn partition(
         error_code: 0,
         partition_index: partition.index,
         leader_id: brokers.leader(image, partition),
-        leader_epoch: partition.leader_epoch.0,
+        leader_epoch: partition.told_epoch().0,
         replica_nodes,
         isr_nodes,
         eligible_leader_replicas: Some(brokers.offline(image, partition, true)),

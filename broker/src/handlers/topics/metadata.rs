@@ -269,7 +269,7 @@ fn partition(brokers: &Brokers, image: &MetadataImage, partition: &Partition) ->
         error_code: if image.serving(partition).is_some() { 0 } else { ErrorCode::LeaderNotAvailable.code() },
         partition_index: partition.index,
         leader_id: brokers.leader(image, partition),
-        leader_epoch: partition.leader_epoch.0,
+        leader_epoch: partition.told_epoch().0,
         replica_nodes,
         isr_nodes,
         offline_replicas: brokers.offline(image, partition, false),
