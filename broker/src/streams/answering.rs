@@ -68,15 +68,7 @@ async fn answer(streams: &Streams, replica: &Replica) -> Answered {
 
 /// A damaged replica would only give way again, and each time later. Not in a move, which would call elections until it leads.
 fn lets_sound_ones_win(replica: &Replica) -> bool {
-    if !replica.partition.keeps_damage() {
-        return false;
-    }
-    let Some(moving) = &replica.described.borrow().0.moving else {
-        return replica.closed.get().is_some_and(|since| since.elapsed() < ABSTAINS_FOR);
-    };
-    if moving.from == moving.to {
-        // It is asked for, which does not say that the others are no better.
-        replica.gave_way.set(None);
-    }
-    false
+    replica.partition.keeps_damage()
+        && replica.described.borrow().0.moving.is_none()
+        && replica.closed.get().is_some_and(|since| since.elapsed() < ABSTAINS_FOR)
 }

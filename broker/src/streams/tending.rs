@@ -346,7 +346,7 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
 fn go_on_uncleanly(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
     let (log, rule) = (&led.partition.log, led.rule.borrow());
     let live = || all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none()).count();
-    if led.partition.is_damaged()
+    if led.partition.keeps_damage()
         && led.partition.config().unclean_leader_election
         && led.copies_min.get() == 1
         && rule.high_watermark().is_none()
