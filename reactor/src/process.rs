@@ -113,6 +113,12 @@ impl LeftFor {
     }
 }
 
+/// Sets which permissions new files do not get, and gives the mask before: umask(2).
+pub fn set_umask(mask: u32) -> u32 {
+    // SAFETY: it takes a number and cannot fail.
+    unsafe { libc::umask(mask) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

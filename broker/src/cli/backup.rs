@@ -348,7 +348,9 @@ fn enter(folder: &Path) -> Result<Owner, CliError> {
         .repeat(std::path::absolute(folder)?.ancestors().take_while(|above| !above.is_dir()).count())
         + ".";
     // Its user must get through those above it.
+    let umask = reactor::process::set_umask(0o022);
     let made = folder.parent().map_or(Ok(()), fs::create_dir_all);
+    reactor::process::set_umask(umask);
     let made = made.and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(folder));
     made.and_then(|()| std::env::set_current_dir(folder)).map_err(CliError::of_file(folder))?;
     let owner = fs::metadata(whose)?;

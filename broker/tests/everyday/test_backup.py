@@ -2,8 +2,11 @@
 
 import os
 import shutil
+import subprocess
+import tempfile
+import time
 
-from bed import WORK, Case, Node, command, eventually
+from bed import BINARY, WORK, Case, Node, command, eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
 from traffic import Repeated, await_ready, transactional, value, values
 
@@ -105,3 +108,28 @@ class Backups(Case):
             code, said = command("backup", "create", "unsound", "--data", data)
             self.assertEqual((code, path.name in said, os.listdir(WORK / "unsound")), (1, True, []), said)
             path.write_bytes(was)
+
+    def test_what_root_restores_into_new_folders_is_read_by_the_owner_of_the_one_above(self):
+        node, home = self.started(SMALL), tempfile.mkdtemp()
+        self.addCleanup(shutil.rmtree, home)
+        os.chown(home, 9092, 9092)
+        self.assertEqual(command("backup", "create", "deep", "--data", node.broker.data)[0], 0)
+        subprocess.run([BINARY, "backup", "restore", WORK / "deep", "--data", f"{home}/new/newer/data"], check=True, capture_output=True, umask=0o077)
+        found = subprocess.run(["find", "new/newer/data", "!", "-writable"], user=9092, group=9092, cwd=home, capture_output=True)
+        self.assertEqual(found.stdout + found.stderr, b"")
+
+    def test_damage_that_is_trimmed_away_hinders_no_backup(self):
+        node = self.started(SMALL)
+        values(node, "topic create t -p 1")
+        values(node, "produce t", "\n".join(["x" * 100_000] * 40))
+        node.broker.stop()
+        node.broker.start()
+        # The second time the kernel sends it.
+        node.do("consume", "t", "--exit")
+        os.truncate(min(node.broker.data.glob("topics/t-0*/*.log")), 50_000)
+        with subprocess.Popen([BINARY, "consume", "t", "-s", node.at("PLAINTEXT")], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as reader:
+            time.sleep(1)
+            reader.kill()
+        values(node, "topic trim t --before 25 --yes")
+        code, said = command("backup", "create", "trimmed", "--data", node.broker.data)
+        self.assertEqual(code, 0, said)

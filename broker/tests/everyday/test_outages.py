@@ -1,6 +1,7 @@
 """Outages that the rounds of transactions/kills.py meet once in hundreds, or never."""
 
 import shutil
+import subprocess
 import threading
 import time
 
@@ -40,6 +41,22 @@ class Outages(Case):
             self.assertFalse(sender.is_alive(), "it does not ask again")
             producer.commit_transaction(60)
         self.assertEqual(consumer.committed([TopicPartition("t", 0)], 60)[0].offset, 1)
+
+    def test_members_without_partitions_outlive_their_coordinator(self):
+        first, _, third = nodes = self.three({"cores": 1, "min.insync.replicas": 1}, {})
+        await_ready(nodes)
+        admin = AdminClient({"bootstrap.servers": first.at("PLAINTEXT"), "log_level": 0})
+        places = {"__consumer_offsets": [[3]], "__transaction_state": [[1]], "t": [[1]]}
+        for made in admin.create_topics([NewTopic(name, 1, replica_assignment=each) for name, each in places.items()]).values():
+            made.result()
+        # It ends when all its connections are closed.
+        members = [subprocess.Popen(["kcat", "-q", "-b", first.at("PLAINTEXT"), "-G", "g", "t"], stderr=subprocess.DEVNULL) for _ in range(4)]
+        for member in members:
+            self.addCleanup(member.kill)
+        eventually(lambda: len(admin.describe_consumer_groups(["g"])["g"].result().members) == 4)
+        third.broker.kill9()
+        time.sleep(12)
+        self.assertEqual([member.poll() for member in members], [None] * 4)
 
     def test_a_leader_comes_with_a_higher_epoch_than_was_told_without_one(self):
         first, second, third = nodes = self.three({"cores": 1, "min.insync.replicas": 1}, {})

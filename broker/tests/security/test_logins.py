@@ -1,6 +1,7 @@
 """Who gets in by SASL, and what the others cost."""
 
 import http.server
+import os
 import random
 import socket
 import ssl
@@ -163,6 +164,19 @@ class Logins(Case):
             self.addCleanup(socket.create_connection(("127.0.0.1", node.ports["SASL_SSL"]), 30, ("127.0.1.1", 0)).close)
         self.assertEqual(Talk(node).plain(), IN)
         self.assertIn("the last descriptors are kept for files", node.said())
+
+    def test_strangers_who_are_closed_do_not_wait_on_for_their_hashes(self):
+        self.addCleanup((node := Node({"cores": 1})).end)
+        node.broker.start(["prlimit", "--nofile=1024"])
+        client, slow = admin.AdminClient({"bootstrap.servers": node.at("PLAINTEXT")}), admin.ScramCredentialInfo(admin.ScramMechanism.SCRAM_SHA_512, 16384)
+        client.alter_user_scram_credentials([admin.UserScramCredentialUpsertion("slow", slow, SECRET.encode())])["slow"].result()
+        most = 0
+        for number in range(2000):
+            talk = Talk(node, "SASL_PLAINTEXT", source=f"127.0.1.{1 + number % 200}")
+            self.addCleanup(talk.socket.close)
+            talk.exchange(request(17, 1, text("PLAIN")) + request(36, 1, sized(b"\0slow\0guess")))
+            most = most if number % 50 else max(most, len(os.listdir(f"/proc/{node.broker.process.pid}/fd")))
+        self.assertLess(most, 900)
 
     def test_strangers_of_two_addresses_or_on_another_shard_do_not_keep_the_only_place(self):
         node = self.started({"max.connections": 1})
