@@ -170,6 +170,18 @@ pub enum Planted {
     MarksWhatItKnows,
     /// A log of positions is shortened over those of an open transaction, which are not written again.
     StartPassesTransaction,
+    /// A damaged leader lets a move take the last other member.
+    MoveDropsSound,
+    /// A coordinator goes on without the last other member before it knows that it can read its own replica.
+    AloneBeforeLoad,
+    /// Damage that may be anywhere is taken to be in the first record.
+    DamageAtStart,
+    /// Damage counts though its records are deleted.
+    TrimmedDamageStays,
+    /// The snapshot that leaves damage behind is not tried again.
+    SnapshotOwedOnce,
+    /// A damaged leader whose members cannot come to its mark waits for them, though its topic allows a loss.
+    DamagedWaitsForGood,
     /// A producer whose epochs have run out keeps its id.
     EpochWraps,
     /// A recovery goes on counting where the survivor was.

@@ -412,7 +412,9 @@ impl GroupHost {
         if contents.is_damaged {
             load::give_way(&self.partition, || self.is_gone()).await;
         }
-        self.partition.was_loaded.set(true);
+        if !self.is_gone() {
+            self.partition.note_loaded(self.epoch);
+        }
         self.shared.settling.done().await;
         // What was read may be cut until it is committed, and then nobody must have heard of it.
         let bounds = self.partition.bounds();

@@ -4,12 +4,12 @@
 //! which with one replica is the flushed offset, and no longer than the leadership lasts in which he began.
 
 mod admissions;
+mod damage;
 mod offsets;
 mod reads;
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use storage::{
 use wire::kafka::error_code::ErrorCode;
 
 use super::error_codes::{AppendError, storage_code};
-use super::lead::{Appends, Damaged, Followers, Lead};
+use super::lead::{Appends, Followers, Lead};
 use super::transactions::Writer;
 use super::validate::Checked;
 use super::{Acks, PartitionId};
@@ -53,24 +53,7 @@ pub struct Partition {
     admissions: RefCell<BTreeMap<i64, admissions::Admission>>,
     /// When a failing disk was told of last.
     logged: Cell<Option<reactor::Instant>>,
-    /// What could not be read last.
-    unreadable: RefCell<Option<Box<Unreadable>>>,
-    /// Bytes of its files were not what had been written, somewhere below this.
-    damaged_below: Cell<Option<Offset>>,
-    /// A coordinator has read all of it since the start, so damage is known.
-    pub was_loaded: Cell<bool>,
-    /// Where it says so, if there are other replicas.
-    pub damage_told_to: OnceCell<Rc<Damaged>>,
-}
-
-/// A file that could not be read.
-struct Unreadable {
-    at: reactor::Instant,
-    file: PathBuf,
-    /// The first record that was wanted of it, or of the log.
-    offset: i64,
-    /// The partition was offline.
-    offline: bool,
+    damage: damage::Damage,
 }
 
 /// What a shard is to a partition.
@@ -160,10 +143,7 @@ impl Partition {
             moved: Notify::new(),
             admissions: RefCell::default(),
             logged: Cell::new(None),
-            unreadable: RefCell::new(None),
-            damaged_below: Cell::new(None),
-            was_loaded: Cell::new(false),
-            damage_told_to: OnceCell::new(),
+            damage: damage::Damage::default(),
         }
     }
 
@@ -227,32 +207,6 @@ impl Partition {
         {
             lead.grown.news.notify_one();
         }
-    }
-
-    /// A read has found damage. Where there are other replicas, one of these leads.
-    pub fn note_damage(&self) {
-        self.note_damage_below(self.log.end_offset());
-    }
-
-    fn note_damage_below(&self, end: Offset) {
-        self.damaged_below.set(self.damaged_below.get().max(Some(end)));
-        self.damage_told_to.get().map(|all| all.borrow_mut().insert(self.log.id()));
-        self.tell_followers();
-    }
-
-    /// Whether another replica may have what this leader cannot read.
-    pub fn has_other_copies(&self) -> bool {
-        self.log.is_replicated() && !self.lead.borrow().as_ref().is_some_and(|lead| lead.was_only_copy)
-    }
-
-    /// Whether one has, since the start.
-    pub fn is_damaged(&self) -> bool {
-        self.damaged_below.get().is_some()
-    }
-
-    /// Whether that may be in records that are not deleted since.
-    pub fn keeps_damage(&self) -> bool {
-        self.damaged_below.get() > Some(self.log.start_offset())
     }
 
     fn lead_is(&self, so: impl FnOnce(&Lead) -> bool) -> bool {
@@ -517,21 +471,6 @@ impl Partition {
             }
             _ => Ok(()),
         }
-    }
-
-    /// The file or folder of the partition that has failed: it is offline, or could not be read lately and was not repaired since.
-    pub fn failed_file(&self) -> Option<PathBuf> {
-        let offline = self.log.is_offline();
-        let unreadable = self.unreadable.borrow();
-        let lately = unreadable.as_ref().filter(|failed| {
-            // It serves again when its files are back, or are not wanted any more.
-            let repaired = failed.offline && !offline || failed.offset < self.log_start_offset();
-            !repaired && failed.at.elapsed() < limits::UNREADABLE_REPORTED_FOR
-        });
-        let file = lately.map(|failed| failed.file.clone());
-        // Nobody reads a replica again that has given way.
-        let is_damaged = self.log.is_replicated() && self.keeps_damage();
-        file.or_else(|| (offline || is_damaged).then(|| self.log.folder()))
     }
 
     /// Whether it is time to say again that the disk fails: clients ask again and again.

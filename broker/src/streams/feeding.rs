@@ -218,7 +218,7 @@ pub(super) async fn read_cold(streams: &Streams, led: &Led, copy: &Copy) -> Opti
         },
         Err(ReadError::Storage(error)) => {
             if error.is_damage() {
-                led.partition.note_damage();
+                led.partition.note_damage_below(Offset(from.0 + 1));
             }
             Some(error.to_string())
         }

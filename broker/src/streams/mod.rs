@@ -301,7 +301,7 @@ impl Streams {
                 led,
             });
             self.replicas.borrow_mut().insert(log, Rc::clone(&replica));
-            partition.damage_told_to.get_or_init(|| Rc::clone(&self.damaged));
+            partition.tell_damage_to(&self.damaged);
             replica
         });
         let (before, _) = replica.described.replace(now);

@@ -219,9 +219,9 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
             && (is_gone
                 || hinders
                 || (seen.behind_for >= streams.lag_max && !is_to_blame)
-                || (leaves(seen) && (members > 2 || !is_loading(streams, led)))
+                || leaves(seen)
                 || seen.copy.is_offline.get())
-            && (members > 2 || (led.may_go_on_alone() && !is_needed(led, seen.copy)))
+            && (members > 2 || (led.may_go_on_alone() && !is_needed(streams, led, seen.copy)))
     };
     let mut going: Vec<&Seen<'_>> = all.iter().filter(goes).collect();
     going.sort_by_key(|seen| seen.copy.end.get());
@@ -262,15 +262,18 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
     }
 }
 
-/// Its coordinator may yet find it damaged.
-fn is_loading(streams: &Streams, led: &Led) -> bool {
-    !led.partition.was_loaded.get()
-        && streams.replica(led.partition.log.id()).is_some_and(|own| own.is_internal)
-}
-
-/// A move would delete the only replica that may have what this one cannot read.
-fn is_needed(led: &Led, last: &Copy) -> bool {
-    last.is_left.get() && led.partition.keeps_damage() && !led.partition.config().unclean_leader_election
+/// Whether the last other member stays because it may have what this replica cannot read: outside the set any move deletes it.
+/// A coordinator that has not loaded serves nobody, and so gains nothing by going on alone.
+fn is_needed(streams: &Streams, led: &Led, last: &Copy) -> bool {
+    let (own, is_left) = (&led.partition, last.is_left.get());
+    let is_loading = !own.is_loaded()
+        && streams.replica(own.log.id()).is_some_and(|replica| replica.is_internal)
+        && (is_left || !planted(Planted::AloneBeforeLoad));
+    if own.keeps_damage() {
+        (is_loading || is_left) && !own.config().unclean_leader_election && !planted(Planted::MoveDropsSound)
+    } else {
+        is_loading
+    }
 }
 
 /// To the preferred leader when that has long been back, or is asked for; to any member when this replica leaves, stops, or is unwell.
@@ -353,6 +356,7 @@ fn go_on_uncleanly(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
         && rule.set().members().len() > 1
         && live() < rule.set().answers_needed()
         && led.began.elapsed() >= UNCLEAN_AFTER
+        && !planted(Planted::DamagedWaitsForGood)
     {
         if streams.shard.log_pace.allows() {
             warn!(partition = %log.name(), "a damaged replica goes on alone: records are lost");

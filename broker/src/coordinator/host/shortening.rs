@@ -57,6 +57,9 @@ impl GroupHost {
                     let mark = host.coordinator.borrow_mut().snapshot_begins();
                     host.clone().shorten(load, mark, true).await;
                 }
+                if planted(Planted::SnapshotOwedOnce) {
+                    return;
+                }
                 reactor::sleep(pause).await;
                 pause = (2 * pause).min(SNAPSHOT_OWED_AGAIN.1);
             }

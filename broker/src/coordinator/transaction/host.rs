@@ -32,7 +32,7 @@ use crate::shard::transactions::{Marker, Stamp, Writer};
 /// See the module.
 pub struct TransactionHost {
     pub(super) partition: Rc<Partition>,
-    epoch: LeaderEpoch,
+    pub(super) epoch: LeaderEpoch,
     pub(super) shared: Rc<Shared>,
     pub(super) ids: RefCell<BTreeMap<Str, Kept>>,
     /// From a decision until it is staged.

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use reactor::planted::{Planted, planted};
 use storage::Origin;
 use storage::types::Offset;
 use tracing::{error, info};
@@ -27,8 +28,10 @@ impl TransactionHost {
     /// From the image of this version, which has all topics that the coordinator before knew, until it is stopped.
     pub(super) async fn live(self: Rc<Self>, version: u64) {
         self.shared.shard.image_since(version).await;
-        if let Some(is_whole) = self.load().await {
-            self.partition.was_loaded.set(true);
+        let Some(is_whole) = self.load().await.filter(|_| !self.is_gone()) else { return };
+        self.partition.note_loaded(self.epoch);
+        // What was read may be cut until then.
+        if self.committed(self.partition.log.end_offset()).await.is_ok() {
             self.open().await;
             join(self.keep_time(), self.keep_short(is_whole)).await;
         }
@@ -64,8 +67,8 @@ impl TransactionHost {
             tries += 1;
             let unread = if tries <= LOADS_AWAITED { Unread::Awaited } else { Unread::GivenUp };
             let take = |(id, state): Record| _ = self.put(&id, state.map(|state| (state, Origin::UNKNOWN)));
-            let read = match self.committed(log.end_offset()).await {
-                Ok(()) => load::read(&log.with_uncommitted(), unread, records::decode_batch, take).await,
+            let read = match log.flushed_above(Offset(log.end_offset().0 - 1)).await {
+                Ok(_) => load::read(&log.with_uncommitted(), unread, records::decode_batch, take).await,
                 Err(_) => Err("its end is not durable".to_owned()),
             };
             match read {
@@ -210,7 +213,7 @@ impl TransactionHost {
                 self.partition.delete_records(before.0).await.map(drop)
             };
             // The next makes up for one that fails; but followers may wait for those that are owed.
-            if is_whole && shortened.await.is_err() && owed > 0 {
+            if is_whole && shortened.await.is_err() && owed > 0 && !planted(Planted::SnapshotOwedOnce) {
                 let until = reactor::now() + pause;
                 while !self.is_gone() && reactor::now() < until {
                     let _ = reactor::timeout(until.since(reactor::now()), self.has_upkeep.notified()).await;

@@ -79,7 +79,6 @@ impl Partition {
             Ok(None) => Ok(Found::NOTHING),
             Err(error) => {
                 if matches!(&error, storage::ReadError::Storage(cause) if cause.is_damage()) {
-                    // Nobody knows where.
                     self.note_damage();
                 }
                 Err(self.read_failed(&error, self.log_start_offset()))

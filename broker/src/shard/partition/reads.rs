@@ -6,7 +6,7 @@ use storage::{Log, Origin, Read, ReadError, ReadPart, ReadPlace, StorageError};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::fetch::AbortedTransaction;
 
-use super::{Bounds, Leadership, Partition, Role, Unreadable};
+use super::{Bounds, Leadership, Partition, Role};
 use crate::ids::NodeId;
 use crate::shard::PartitionId;
 use crate::shard::error_codes::storage_code;
@@ -224,13 +224,7 @@ impl Partition {
             // The file may be sound.
             ReadError::Storage(cause) if cause.is_shortage() => storage_code(cause),
             ReadError::Storage(cause) => {
-                if cause.is_damage() {
-                    self.note_damage_below(Offset(offset.saturating_add(1)));
-                }
-                *self.unreadable.borrow_mut() = cause.path().map(|file| {
-                    let (at, offline) = (reactor::now(), self.log.is_offline());
-                    Box::new(Unreadable { at, file: file.to_path_buf(), offset, offline })
-                });
+                self.note_unreadable(cause, offset);
                 if self.logs_now() {
                     let logging = log_damage(self.log.clone(), self.id.index, offset, cause.clone());
                     reactor::spawn(Priority::Background, "damage", logging).detach();

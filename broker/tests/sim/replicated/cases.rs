@@ -2,15 +2,13 @@
 
 mod transactions;
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use broker::limits::{COMMIT_WAITS_MAX, GAPS_SETTLED_MAX, HELD_MAX, REFUSED_BATCHES_KEPT};
 use broker::metadata::topic_name::OFFSETS_TOPIC;
-use broker::start::simulated::{self, Broker};
+use broker::start::simulated;
 use reactor::planted::Planted;
-use reactor::sim::{Link, MachineId, Options, Simulation};
+use reactor::sim::{Link, MachineId, Simulation};
 use reactor::sleep;
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_partition_reassignments::{
@@ -34,24 +32,11 @@ use wire::kafka::produce::ProduceRequest;
 
 use super::clients::{TOPIC, commit_request, position_request, produce_request};
 use super::inside;
-use super::troubles::{Program, address, config};
+use super::stage::{SECOND, Stage};
+use super::troubles::address;
 use crate::client::Client;
 
-const SECOND: Duration = Duration::from_secs(1);
 const SEED: u64 = 1;
-
-type Act = Box<dyn FnOnce(&Simulation, &[MachineId])>;
-
-/// How the client's task gets at the machines, between two steps.
-#[derive(Clone, Default)]
-struct Stage(Rc<RefCell<Option<Act>>>);
-
-impl Stage {
-    async fn act(&self, act: impl FnOnce(&Simulation, &[MachineId]) + 'static) {
-        self.0.replace(Some(Box::new(act)));
-        sleep(Duration::from_micros(1)).await;
-    }
-}
 
 /// Runs a case when the topic is there with these settings.
 fn play<T: 'static>(
@@ -59,35 +44,10 @@ fn play<T: 'static>(
     configs: &'static [(&str, &str)],
     case: impl AsyncFnOnce(Stage) -> T + 'static,
 ) -> T {
-    let sim = Simulation::new(Options::new(SEED));
-    planted.inspect(|bug| sim.plant(*bug));
-    simulated::forget_votes();
-    let start = |node| {
-        let machine = sim.machine(4 << 30, None);
-        sim.set_address(machine, address(node).ip());
-        sim.start(machine, move || async move {
-            let _broker =
-                Broker::start(config(SEED, (node, 3), Program::default()), address(node), 2).await.unwrap();
-            std::future::pending::<()>().await;
-        });
-        machine
-    };
-    let (machines, client) = ([0, 1, 2].map(start), sim.machine(1 << 20, None));
-    sim.set_address(client, [10, 0, 1, 1].into());
-    let (stage, outcome) = (Stage::default(), Rc::new(RefCell::new(None)));
-    let (its_stage, told) = (stage.clone(), Rc::clone(&outcome));
-    sim.start(client, move || async move {
-        sleep(5 * SECOND).await;
+    Stage::play((SEED, 3), planted, 120 * SECOND, async move |stage| {
         create(configs).await;
-        let result = case(its_stage).await;
-        told.replace(Some(result));
-    });
-    let patience = reactor::now() + 120 * SECOND;
-    while outcome.borrow().is_none() {
-        assert!(sim.step() && reactor::now() < patience, "{}", inside::describe());
-        stage.0.take().into_iter().for_each(|act| act(&sim, &machines));
-    }
-    outcome.take().unwrap()
+        case(stage).await
+    })
 }
 
 async fn create(configs: &'static [(&str, &str)]) {

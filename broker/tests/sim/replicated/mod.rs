@@ -8,9 +8,11 @@
 mod cases;
 mod clients;
 mod committed;
+mod damage;
 mod inside;
 mod ledger;
 mod operator;
+mod stage;
 mod stale;
 mod transactions;
 mod troubles;
@@ -149,6 +151,10 @@ fn what_a_cluster_must_not_do_is_found() {
     let is_named = |bug: &Planted| {
         named.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))
     };
+    assert_found(PLANTED.into_iter().filter(is_named), run);
+}
+
+fn assert_found<T>(bugs: impl IntoIterator<Item = Planted>, run: fn(u64, Option<Planted>) -> T) {
     let is_missed = |bug: &Planted| {
         let found = (1..=number("PLANTED_SEEDS").unwrap_or(SEEDS_FOR_THE_PLANTED))
             .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(*bug)))).is_err());
@@ -156,6 +162,6 @@ fn what_a_cluster_must_not_do_is_found() {
         // Else it is not the bug that was found.
         found.inspect(|seed| drop(run(*seed, None))).is_none()
     };
-    let missed: Vec<Planted> = PLANTED.into_iter().filter(is_named).filter(is_missed).collect();
+    let missed: Vec<Planted> = bugs.into_iter().filter(is_missed).collect();
     assert!(missed.is_empty(), "{missed:?} are not found");
 }

@@ -3,10 +3,10 @@
 //! * `TRANSACTION_SEEDS=500 cargo test -p broker --test sim transactions_of_many`: so many, from `SIM_FROM` or from the clock.
 
 use std::cell::RefCell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker::coordinator::limits::SNAPSHOT_APPENDED_MIN;
 use broker::start::simulated::Broker;
 use reactor::planted::Planted;
 use reactor::sim::{Options, Random, Simulation};
@@ -14,18 +14,27 @@ use reactor::sim::{Options, Random, Simulation};
 use super::clients::{Shared, copiers};
 use super::ledger::Ledger;
 use super::troubles::{Program, address, config};
-use super::{AT_REST_WITHIN, SEEDS_FOR_THE_PLANTED};
+use super::{AT_REST_WITHIN, assert_found};
 use crate::history::Counts;
-use crate::{first_and_count, log_if_asked, number};
+use crate::{first_and_count, log_if_asked};
 
 fn run(seed: u64, planted: Option<Planted>) -> Counts {
     let (sim, random) = (Simulation::new(Options::new(seed)), Random::new(seed, "lone"));
     planted.inspect(|bug| sim.plant(*bug));
+    // The log of groups is shortened several times within one transaction.
+    let is_busy = seed.is_multiple_of(3);
+    if is_busy {
+        sim.set_knob(&SNAPSHOT_APPENDED_MIN, 1);
+    }
     let (node, clients, ledger) =
         (sim.machine(4 << 30, None), sim.machine(1 << 20, None), Rc::new(RefCell::new(Ledger::default())));
     sim.set_address(node, address(0).ip());
     sim.set_address(clients, [10, 0, 1, 1].into());
     let shared = Shared { seed, addresses: vec![address(0)], holders: 1, ledger: Rc::clone(&ledger) };
+    if is_busy {
+        let shared = shared.clone();
+        sim.start(clients, move || copiers::commit_beside(shared));
+    }
     sim.start(clients, move || copiers::run(shared));
     for lives_left in (0..random.range(6..16)).rev() {
         let (mut config, shards) = (config(seed, (0, 2), Program::default()), random.range(1..4) as u32);
@@ -70,13 +79,5 @@ fn what_transactions_must_not_do_is_found() {
         Planted::EpochWraps,
         Planted::AbortedKeyCounts,
     ];
-    let is_missed = |bug: &Planted| {
-        let mut seeds = 1..=number("PLANTED_SEEDS").unwrap_or(SEEDS_FOR_THE_PLANTED);
-        let found = seeds.find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(*bug)))).is_err());
-        println!("{bug:?} found with seed {found:?}");
-        // Else it is not the bug that was found.
-        found.inspect(|seed| drop(run(*seed, None))).is_none()
-    };
-    let missed: Vec<Planted> = bugs.into_iter().filter(is_missed).collect();
-    assert!(missed.is_empty(), "{missed:?} are not found");
+    assert_found(bugs, run);
 }

@@ -14,7 +14,7 @@ use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 
 use super::bed::{Bed, caller, joining};
 use crate::coordinator::tests::world::{Join, subscription};
-use crate::coordinator::{GroupPolicy, Reply, limits};
+use crate::coordinator::{Caller, GroupPolicy, Reply, limits};
 
 fn bed_with(policy: GroupPolicy, bytes_max: usize) -> Bed {
     let mut bed = Bed::new(policy, bytes_max);
@@ -379,4 +379,51 @@ fn expressions_that_match_nothing_need_room_too() {
         }
     }
     assert!((LIMIT / 2..LIMIT).contains(&most), "{most}");
+}
+
+#[test]
+fn members_that_wait_for_their_plan_have_its_room_already() {
+    let mut bed = bed_with(GroupPolicy::default(), 1 << 20);
+    for member in 0..400 {
+        bed.send_beat(&Request {
+            group_id: (member / 50).to_string().into(),
+            ..joining(&format!("{member:01000}"), &[])
+        });
+        while !bed.appends.is_empty() {
+            bed.finish(Ok(()));
+        }
+    }
+    let admitted = bed.memory.used();
+    assert!(!bed.jobs.is_empty() && admitted > 1 << 19, "{admitted}");
+    bed.run(100);
+    assert!(bed.memory.used() < admitted + admitted / 20, "{} after {admitted}", bed.memory.used());
+}
+
+#[test]
+fn a_member_that_has_chosen_the_next_id_keeps_it_for_itself() {
+    let join = |bed: &mut Bed, api_version, id: &str, instance: Option<&str>| {
+        let mut request = Join::new(id).speaking(&[("range", &subscription(&["a"]))]).request;
+        request.group_instance_id = instance.map(Into::into);
+        let token = bed.send(|groups, token, now| {
+            groups.join(&Caller { api_version, ..caller() }, &request, token, now)
+        });
+        bed.run(0);
+        bed.replies
+            .remove(&token)
+            .map(|reply| if let Reply::Join(joined) = reply { joined } else { unreachable!() })
+    };
+    // All beds have one seed.
+    let next = join(&mut bed(), 9, "", None).unwrap().member_id;
+    for (version, instance) in [(3, None), (9, Some("c"))] {
+        let mut bed = bed();
+        // Until it looks as if it had just been given out.
+        bed.pass(i64::from_str_radix(&next[next.len() - 8..], 16).unwrap());
+        bed.beat(&joining("x", &["a"]));
+        assert_eq!(join(&mut bed, 9, &next, None).unwrap().error_code, 0);
+        bed.beat(&at("x", -1));
+        join(&mut bed, 9, &next, None);
+        assert!(bed.described().is_none(), "it is classic again");
+        join(&mut bed, version, "", instance);
+        assert_eq!(join(&mut bed, 9, &next, None).unwrap().members.len(), 2);
+    }
 }

@@ -25,7 +25,7 @@ use wire::kafka::txn_offset_commit::{
 };
 use wire::kafka::{ErrorCode, Request, Str};
 
-use super::{PATIENCE, Routed, Shared, inside, produce_request};
+use super::{PATIENCE, Routed, Shared, commit_request, inside, produce_request};
 use crate::workload::consumer::joined;
 use crate::workload::pause;
 
@@ -82,6 +82,19 @@ pub(in super::super) async fn run(shared: Shared) {
         join_all(readers.into_iter().chain(fresh).map(|reader| reader.judge(&committed))).await;
     }
     shared.ledger.borrow_mut().is_copying = false;
+}
+
+/// Plain positions of another partition in the copiers' groups, many.
+pub(in super::super) async fn commit_beside(shared: Shared) {
+    let (mut client, mut ask) = (client(&shared, 0, "beside"), commit_request(1));
+    (ask.topics[0].name, ask.topics[0].partitions[0].partition_index) = (JOURNAL.into(), 1);
+    while !client.is_draining() {
+        ask.group_id = format!("copier-{}", client.random.below(COPIERS.into())).into();
+        let _ = client
+            .insist(Some((0, &ask.group_id)), 8, &ask, |told| told.topics[0].partitions[0].error_code)
+            .await;
+        pause(&client.random, 10_000).await;
+    }
 }
 
 fn client(shared: &Shared, place: usize, name: &str) -> Routed {
