@@ -8,8 +8,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use rdkafka::admin::{NewTopic, TopicReplication};
 use serde_json::Value;
 use support::Broker;
+use support::admin::{Admin, eventually};
+use support::figures::sum;
 use support::programs::built;
 use tempfile::TempDir;
 
@@ -236,3 +239,20 @@ BAUwAwEB/zAKBggqhkjOPQQDAgNHADBEAiBUXMfmmiqIlEiF8q6IBFQQNU01YQCZ
 jo+soITofgWkGAIgMQb43ZoPsHf0/WNKPvnrtTu6iJUS362Fq7kwonjp1iQ=
 -----END CERTIFICATE-----
 ";
+
+/// The partitions of one leader go to both others, and the node that it was sent to stays away.
+#[test]
+fn verify_follows_the_leaders_of_a_cluster() {
+    let [mut first, second, third] = Broker::launch_cluster(|_| Vec::new());
+    [&first, &second, &third].into_iter().for_each(Broker::wait_ready);
+    let places = TopicReplication::Variable(&[&[1, 2], &[1, 3], &[1, 2], &[2, 3]]);
+    Admin::new(&first).try_create(&NewTopic::new("t", 4, places)).unwrap();
+    let (loadgen, bootstrap) = (Loadgen::new(), first.bootstrap().to_owned());
+    let running = std::thread::spawn(move || {
+        loadgen.try_run(&bootstrap, "verify --topic t --threads 1 --rate 500 --seconds 5")
+    });
+    eventually("it writes", || sum(&first, "corelane_stored_bytes") > 2e4);
+    first.stop();
+    let run = running.join().unwrap();
+    assert!(run.status == Some(0) && run.stdout.contains("clean"), "{}{}", run.stdout, run.stderr);
+}

@@ -2,9 +2,10 @@
 //!
 //! The next fetch leaves as soon as the answer's batch headers are seen, before anybody looks at the records, so the
 //! broker works while this thread does. After a retriable failure the fetcher connects anew and goes on from its
-//! positions, as long as the run allows; no record is skipped or given twice.
+//! positions, as long as the run allows; no record is skipped or given twice. Where its partitions have got several leaders, their
+//! answers are taken in turn.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,7 +19,6 @@ use wire::kafka::record_batch::{Batch, Batches};
 use crate::client::Isolation;
 use crate::client::{ClientError, Cluster, Connection, LATEST, PartitionLeader, Reply, Topic};
 use crate::limits::RETRY_PAUSE;
-use crate::sender::leader_of;
 use crate::visible::Visible;
 
 /// How much to ask for, and how long to wait for it.
@@ -45,6 +45,7 @@ pub(crate) struct Fetched {
 
 struct Position {
     leader: PartitionLeader,
+    route: Option<Rc<Connection>>,
     next_offset: i64,
     /// Where the log ended when it was last heard of.
     high_watermark: i64,
@@ -59,8 +60,8 @@ pub(crate) struct Fetcher {
     settings: FetchSettings,
     /// Ascending by partition.
     positions: Vec<Position>,
-    connection: Option<Rc<Connection>>,
-    pending: Option<Reply<FetchRequest>>,
+    /// One for each leader; none while it is not connected.
+    pending: VecDeque<(Rc<Connection>, Reply<FetchRequest>)>,
     failing_since: Option<Instant>,
     requests: u64,
     failures: u64,
@@ -74,8 +75,13 @@ impl Fetcher {
         settings: FetchSettings,
         partitions: impl IntoIterator<Item = (PartitionLeader, i64, i64)>,
     ) -> Self {
-        let position =
-            |(leader, next_offset, end)| Position { leader, next_offset, high_watermark: next_offset, end };
+        let position = |(leader, next_offset, end)| Position {
+            leader,
+            route: None,
+            next_offset,
+            high_watermark: next_offset,
+            end,
+        };
         let positions =
             partitions.into_iter().map(position).filter(|position| position.next_offset < position.end);
         let mut positions: Vec<Position> = positions.collect();
@@ -85,8 +91,7 @@ impl Fetcher {
             topic,
             settings,
             positions,
-            connection: None,
-            pending: None,
+            pending: VecDeque::new(),
             failing_since: None,
             requests: 0,
             failures: 0,
@@ -152,40 +157,35 @@ impl Fetcher {
                 return Err(error);
             }
             self.failures += 1;
-            self.pending = None;
-            self.connection = None;
+            self.pending.clear();
             self.cluster.forget_connection();
             reactor::sleep(RETRY_PAUSE).await;
         }
     }
 
     async fn attempt(&mut self) -> Result<Vec<Fetched>, ClientError> {
-        let reply = match self.pending.take() {
-            Some(reply) => reply,
-            None => self.send().await?,
-        };
+        if self.pending.is_empty() {
+            self.connect().await?;
+        }
+        let Some((connection, reply)) = self.pending.pop_front() else { return Ok(Vec::new()) };
         let limit = self.settings.max_wait + self.settings.timeout;
         let response = reactor::timeout(limit, reply.wait()).await.unwrap_or_else(|_| {
-            let address = self
-                .connection
-                .as_ref()
-                .map_or_else(String::new, |connection| connection.address().to_owned());
+            let address = connection.address().to_owned();
             Err(ClientError::Timeout { address, what: "Fetch".to_owned() })
         })?;
         self.requests += 1;
         let fetched = self.take(response)?;
         self.positions.retain(|position| position.next_offset < position.end);
-        if !self.positions.is_empty() {
-            // A failure to send shows again at the next call.
-            self.pending = self.send().await.ok();
+        if self.send(connection).await.is_err() {
+            // It shows again at the next call.
+            self.pending.clear();
         }
         Ok(fetched)
     }
 
-    async fn send(&mut self) -> Result<Reply<FetchRequest>, ClientError> {
-        let connection = match &self.connection {
-            Some(connection) => connection.clone(),
-            None => self.connect().await?,
+    async fn send(&mut self, connection: Rc<Connection>) -> Result<(), ClientError> {
+        let is_there = |position: &&Position| {
+            position.route.as_ref().is_some_and(|route| Rc::ptr_eq(route, &connection))
         };
         let partition = |position: &Position| FetchPartition {
             partition: position.leader.partition,
@@ -201,20 +201,30 @@ impl Fetcher {
             topics: vec![FetchTopic {
                 topic: self.topic.name.clone(),
                 topic_id: self.topic.id,
-                partitions: self.positions.iter().map(partition).collect(),
+                partitions: self.positions.iter().filter(is_there).map(partition).collect(),
             }],
             ..FetchRequest::default()
         };
-        connection.send(&request).await
+        if !request.topics[0].partitions.is_empty() {
+            let reply = connection.send(&request).await?;
+            self.pending.push_back((connection, reply));
+        }
+        Ok(())
     }
 
-    async fn connect(&mut self) -> Result<Rc<Connection>, ClientError> {
-        let topic = self.cluster.topic(&self.topic.name).await?;
+    async fn connect(&mut self) -> Result<(), ClientError> {
         let partitions: Vec<PartitionLeader> =
             self.positions.iter().map(|position| position.leader).collect();
-        let connection = self.cluster.connect_to(leader_of(&topic, &partitions)?).await?;
-        self.connection = Some(connection.clone());
-        Ok(connection)
+        let routes = self.cluster.routes(&self.topic.name, &partitions).await?;
+        for (position, route) in self.positions.iter_mut().zip(&routes) {
+            position.route = Some(route.clone());
+        }
+        for route in routes {
+            if !self.pending.iter().any(|(asked, _)| Rc::ptr_eq(asked, &route)) {
+                self.send(route).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The new batches of an answer; moves the positions behind them.
@@ -222,8 +232,11 @@ impl Fetcher {
         if response.error_code != 0 {
             return Err(ClientError::broker("cannot fetch", response.error_code, None));
         }
+        let mut told: Vec<_> = response.responses.into_iter().flat_map(|topic| topic.partitions).collect();
+        // Errors first: no position may move over records that are then dropped with the answer.
+        told.sort_by_key(|data| data.error_code == 0);
         let mut all = Vec::new();
-        for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
+        for data in told {
             let place = self
                 .positions
                 .binary_search_by_key(&data.partition_index, |position| position.leader.partition);

@@ -1,6 +1,6 @@
 //! One connection's produce requests: batches out, acknowledgements in, retries in order.
 //!
-//! A [`Lane`] has the partitions of one thread that one broker leads. Its task takes at most one batch per ready
+//! A [`Lane`] has the partitions of one thread that one broker leads at first. Its task takes at most one batch per ready
 //! partition into a request, keeps several requests in flight, and counts latencies when answers come. When something
 //! retriable fails (the connection, a partition) and the run allows retries, the lane stops sending, waits until
 //! nothing is in flight, connects anew and sends what was not acknowledged, in the old order and with the old
@@ -235,9 +235,9 @@ impl Lane {
         self.stats.replace(SendStats::new())
     }
 
-    /// Sends over one connection until all is done or something fails.
+    /// Sends over one connection to each leader until all is done or something fails.
     async fn session(self: &Rc<Self>) -> Result<(), ClientError> {
-        let connection = self.connect().await?;
+        let routes = self.cluster.routes(&self.topic.name, &self.partitions).await?;
         let answers: Rc<Answers> = Rc::default();
         let replies = Rc::new(Queue::new(self.settings.in_flight));
         let collect = collect(self.clone(), replies.clone(), answers.clone());
@@ -254,9 +254,9 @@ impl Lane {
                     break failed.cause.take().map_or(Ok(()), Err);
                 }
             } else if in_flight < self.settings.in_flight {
-                let batches = self.take_batches()?;
+                let batches = self.take_batches(&routes)?;
                 if !batches.is_empty() {
-                    match self.send(&connection, batches).await {
+                    match self.send(&routes[batches[0].slot], batches).await {
                         Ok(Some((request, reply))) => {
                             in_flight += 1;
                             // There is room: the queue holds as many as may be in flight.
@@ -271,7 +271,7 @@ impl Lane {
                     continue;
                 }
                 if in_flight == 0 && self.finished.get() && self.accumulator.borrow().is_empty() {
-                    break connection.flush().await;
+                    break flush(&routes).await;
                 }
             }
             self.changed.notified().await;
@@ -286,17 +286,18 @@ impl Lane {
         ended
     }
 
-    async fn connect(&self) -> Result<Rc<Connection>, ClientError> {
-        let topic = self.cluster.topic(&self.topic.name).await?;
-        self.cluster.connect_to(leader_of(&topic, &self.partitions)?).await
-    }
-
     /// The batches of the next request: at most one per partition, as Kafka wants it.
-    fn take_batches(&self) -> Result<Vec<Batch>, ClientError> {
+    fn take_batches(&self, routes: &[Rc<Connection>]) -> Result<Vec<Batch>, ClientError> {
+        let goes_with = |taken: &[Batch], slot: usize| {
+            taken.first().is_none_or(|first| Rc::ptr_eq(&routes[first.slot], &routes[slot]))
+        };
         let (mut batches, mut bytes) = (Vec::<Batch>::new(), 0);
         let mut again = self.again.borrow_mut();
         while let Some(batch) = again.front() {
-            if batches.iter().any(|taken| taken.slot == batch.slot) || !fits(bytes, batch) {
+            if batches.iter().any(|taken| taken.slot == batch.slot)
+                || !fits(bytes, batch)
+                || !goes_with(&batches, batch.slot)
+            {
                 return Ok(batches);
             }
             bytes += batch.bytes.len();
@@ -307,7 +308,7 @@ impl Lane {
         let mut taken_slots = vec![false; self.partitions.len()];
         while !retrying
             && bytes < PRODUCE_REQUEST_BYTES_MAX
-            && accumulator.next_slot().is_some_and(|slot| !taken_slots[slot])
+            && accumulator.next_slot().is_some_and(|slot| !taken_slots[slot] && goes_with(&batches, slot))
         {
             let taken = accumulator.take(self.producer.identity);
             let taken =
@@ -427,6 +428,13 @@ impl Lane {
     }
 }
 
+async fn flush(routes: &[Rc<Connection>]) -> Result<(), ClientError> {
+    for same in routes.chunk_by(Rc::ptr_eq) {
+        same[0].flush().await?;
+    }
+    Ok(())
+}
+
 fn fits(bytes: usize, batch: &Batch) -> bool {
     bytes == 0 || bytes + batch.bytes.len() <= PRODUCE_REQUEST_BYTES_MAX
 }
@@ -453,20 +461,4 @@ async fn collect(
         answers.borrow_mut().push_back((request, answer));
         lane.changed.notify_all();
     }
-}
-
-/// The one broker that leads `partitions` now.
-pub(crate) fn leader_of(topic: &Topic, partitions: &[PartitionLeader]) -> Result<i32, ClientError> {
-    let leader = |ours: &PartitionLeader| {
-        let place = topic.partitions.binary_search_by_key(&ours.partition, |found| found.partition);
-        place.ok().map(|place| topic.partitions[place].leader)
-    };
-    let mut leaders = partitions.iter().filter_map(leader);
-    let first =
-        leaders.next().ok_or_else(|| ClientError::Usage("the topic lost its partitions".to_owned()))?;
-    if leaders.any(|leader| leader != first) {
-        let what = "partitions of one connection have got different leaders: start the run anew";
-        return Err(ClientError::Usage(what.to_owned()));
-    }
-    Ok(first)
 }

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ pub(crate) const LATEST: i64 = -1;
 pub(crate) struct Cluster {
     access: Access,
     timeout: Duration,
-    /// `host:port` by broker id, from the last metadata.
+    /// `host:port` by broker id, also of those that metadata have left out since.
     brokers: RefCell<HashMap<i32, String>>,
     asking: RefCell<Option<Rc<Connection>>>,
 }
@@ -85,7 +86,13 @@ impl Cluster {
         if let Some(connection) = &*self.asking.borrow() {
             return Ok(connection.clone());
         }
-        let connection = Rc::new(Connection::open(&self.access.bootstrap, &self.access.security).await?);
+        let mut others: Vec<String> = self.brokers.borrow().values().cloned().collect();
+        let mut opened = Connection::open(&self.access.bootstrap, &self.access.security).await;
+        while let Some(other) = others.pop().filter(|_| opened.as_ref().is_err_and(ClientError::is_retriable))
+        {
+            opened = Connection::open(&other, &self.access.security).await.or(opened);
+        }
+        let connection = Rc::new(opened?);
         *self.asking.borrow_mut() = Some(connection.clone());
         Ok(connection)
     }
@@ -229,7 +236,7 @@ impl Cluster {
         };
         let brokers =
             response.brokers.iter().map(|broker| (broker.node_id, address(&broker.host, broker.port)));
-        *self.brokers.borrow_mut() = brokers.collect();
+        self.brokers.borrow_mut().extend(brokers);
         let described = response.topics.into_iter().next();
         let described =
             described.ok_or_else(|| ClientError::Corrupt(format!("metadata without topic {name}")))?;
@@ -244,9 +251,47 @@ impl Cluster {
     /// A new connection to the broker of this id.
     pub(crate) async fn connect_to(&self, broker: i32) -> Result<Rc<Connection>, ClientError> {
         let address = self.brokers.borrow().get(&broker).cloned();
-        let address =
-            address.ok_or_else(|| ClientError::Corrupt(format!("metadata without broker {broker}")))?;
+        let address = address.ok_or_else(|| {
+            ClientError::broker(
+                format!("metadata without broker {broker}"),
+                ErrorCode::LeaderNotAvailable.code(),
+                None,
+            )
+        })?;
         Ok(Rc::new(Connection::open(&address, &self.access.security).await?))
+    }
+
+    /// These partitions with the leaders that they have now.
+    async fn leaders_now(
+        &self,
+        topic: &str,
+        partitions: &[PartitionLeader],
+    ) -> Result<Vec<PartitionLeader>, ClientError> {
+        let all = self.topic(topic).await?.partitions;
+        let now = |ours: &PartitionLeader| {
+            Some(all[all.binary_search_by_key(&ours.partition, |each| each.partition).ok()?])
+        };
+        partitions
+            .iter()
+            .map(now)
+            .collect::<Option<_>>()
+            .ok_or_else(|| ClientError::Usage("the topic lost its partitions".to_owned()))
+    }
+
+    /// For each of these partitions a new connection to its leader; those of one leader share it.
+    pub(crate) async fn routes(
+        &self,
+        topic: &str,
+        partitions: &[PartitionLeader],
+    ) -> Result<Vec<Rc<Connection>>, ClientError> {
+        let (mut routes, mut open) = (Vec::new(), HashMap::new());
+        for PartitionLeader { leader, .. } in self.leaders_now(topic, partitions).await? {
+            if let Entry::Vacant(new) = open.entry(leader) {
+                new.insert(self.connect_to(leader).await?);
+            }
+            routes.push(open[&leader].clone());
+        }
+        Ok(routes)
     }
 
     /// A producer id and epoch for an idempotent producer.
@@ -285,13 +330,15 @@ impl Cluster {
         timestamp: i64,
         isolation: Isolation,
     ) -> Result<HashMap<i32, i64>, ClientError> {
-        let began = reactor::now();
+        let (began, mut partitions) = (reactor::now(), partitions.to_vec());
         loop {
-            match self.list_offsets(topic, partitions, timestamp, isolation).await {
+            match self.list_offsets(topic, &partitions, timestamp, isolation).await {
                 Err(error) if error.is_retriable() && began.elapsed() < self.timeout => {}
                 done => return done,
             }
+            self.forget_connection();
             reactor::sleep(RETRY_PAUSE).await;
+            partitions = self.leaders_now(topic, &partitions).await.unwrap_or(partitions);
         }
     }
 

@@ -338,6 +338,10 @@ async fn read_frames(shared: Rc<Shared>) {
             let _ = shared.outbox.try_push(Vec::new());
         }
         match received {
+            Ok(0) if shared.next_correlation.get() == 2 => {
+                return shared
+                    .end("the broker closed it at the first request: does it want a login (--sasl-user)?");
+            }
             Ok(0) => return shared.end("the broker closed it"),
             Ok(_) => {}
             Err(error) => return shared.end(&error.to_string()),

@@ -86,7 +86,10 @@ impl fmt::Display for ClientError {
             Self::Login { address, user, why } => write!(f, "{address} does not let {user} in: {why}"),
             Self::Lost { address, why } => write!(f, "lost the connection to {address}: {why}"),
             Self::Timeout { address, what } => write!(f, "no answer from {address} in time: {what}"),
-            Self::Frame { address, cause } => write!(f, "{address} does not speak Kafka's protocol: {cause}"),
+            Self::Frame { address, cause } => write!(
+                f,
+                "{address} does not speak Kafka's protocol: {cause}; if it speaks TLS, give --tls or --tls-ca"
+            ),
             Self::Decode { api, cause } => write!(f, "cannot read the answer to {}: {cause}", api.name()),
             Self::Unsupported { address, api } => {
                 write!(f, "{address} and this client share no version of {}", api.name())

@@ -204,6 +204,9 @@ fn in_words(error: &rustls::Error) -> String {
         }
         rustls::Error::InvalidMessage(_) => "the broker does not speak TLS on this port".to_owned(),
         rustls::Error::AlertReceived(alert) => format!("the broker refused it ({alert:?})"),
+        other if other.to_string().contains("CaUsedAsEndEntity") => {
+            "its certificate is self-signed: name that in --tls-ca".to_owned()
+        }
         other => other.to_string(),
     }
 }
