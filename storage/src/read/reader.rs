@@ -147,15 +147,12 @@ async fn read_segment(log: &Log, wanted: Wanted) -> Result<ControlFlow<Read, Off
     if header.next_offset() > wanted.limit.0 {
         // Nothing of the batch is shown yet, if it is what it says.
         turn.take().await;
-        return reader
-            .checked(position, Some(header.base_offset))
-            .await
-            .map(|_| ControlFlow::Break(Read::default()));
+        return reader.check_anew(position, &header).await.map(|()| ControlFlow::Break(Read::default()));
     }
     let is_passed_over = header.next_offset() < wanted.limit.0 && log.sight == Sight::Committed;
     if header.is_hole() && is_passed_over && !planted(Planted::ReaderStandsAtHole) {
         // Who believed a damaged one would pass over records.
-        reader.checked(position, Some(header.base_offset)).await?;
+        reader.check_anew(position, &header).await?;
         reactor::give_way().await;
         return Ok(ControlFlow::Continue(Offset(header.next_offset())));
     }
@@ -490,6 +487,10 @@ async fn find(
         }
         // Where it ends and the next one begins agree, or that one is refused: what else it holds is not asked for.
         expected = Some(header.next_offset());
+        if position + header.size as u64 >= end {
+            // There is no next one.
+            reader.check_anew(position, &header).await?;
+        }
         position += header.size as u64;
         if reactor::should_yield() {
             reactor::yield_now().await;

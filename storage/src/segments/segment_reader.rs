@@ -87,6 +87,15 @@ impl<'a> SegmentReader<'a> {
         Ok(header)
     }
 
+    /// For a header that is the reason to give nothing of its batch: no consumer could see that it has rotted since it was checked.
+    pub(crate) async fn check_anew(
+        &mut self,
+        position: u64,
+        header: &BatchHeader,
+    ) -> Result<(), StorageError> {
+        if self.is_in_file(position) { self.check(position, header).await } else { Ok(()) }
+    }
+
     /// What lies in memory has never been on a disk that it came from.
     fn is_in_file(&self, position: u64) -> bool {
         let core = self.log.cell.core.borrow();

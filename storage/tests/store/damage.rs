@@ -1,12 +1,14 @@
 //! Bits flipped anywhere in a shard's files: a refusal that names the place, or the very bytes that were appended.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use storage::types::{LogId, Offset};
 use storage::{Known, Log, LogConfig, LogSpec, ReadError, StorageError, StoreOptions};
-use wire::kafka::record_batch::Batches;
+use wire::kafka::record_batch::{Batches, HEADER_LEN};
 
 use crate::support::{append, batch_at, folder, open, options, run, spec_with, try_open, value};
 
@@ -77,6 +79,7 @@ async fn read_until_refused(log: &Log) -> (Vec<(i64, Bytes)>, Option<ReadError>)
             Ok(read) => read.into_bytes().await.unwrap(),
             Err(error) => return (out, Some(error)),
         };
+        assert!(!bytes.is_empty(), "nothing at {from}, without a word");
         // The last one may be cut, as in Kafka's protocol.
         for batch in Batches::new(bytes).map_while(Result::ok) {
             from = Offset(batch.header.next_offset());
@@ -159,6 +162,40 @@ fn a_flipped_bit_anywhere_is_named_or_harmless() {
     }
     println!("{named} named, {harmless} harmless");
     assert!(named > rounds / 10 && harmless > 0);
+}
+
+/// No next batch contradicts it. What was read before is not checked again, but then a consumer must get it, and can.
+#[test]
+fn no_bit_of_the_last_header_of_a_segment_lets_a_reader_stand_without_a_word() {
+    let dir = folder();
+    fill(dir.path());
+    let is_first = |path: &PathBuf| {
+        path.to_string_lossy().contains("topic-1-") && path.ends_with("00000000000000000000.log")
+    };
+    let (path, options) = (files(dir.path()).into_iter().find(is_first).unwrap(), known(dir.path()));
+    let good = std::fs::read(&path).unwrap();
+    let all: Vec<_> =
+        Batches::new(good.clone().into()).map_while(Result::ok).map(|batch| batch.header).collect();
+    let (last, before) = all.split_last().unwrap();
+    let (offset, position) = (Offset(last.base_offset), before.iter().map(|each| each.size).sum::<usize>());
+    run(move || async move {
+        let (store, _) = open(options, &specs()).await;
+        let (log, file) =
+            (store.create_log(specs().remove(0)).unwrap(), File::options().write(true).open(path).unwrap());
+        let read = async || log.read(offset, 5000, Offset::MAX).await.map(|read| read.parts.len());
+        for was_read in [false, true] {
+            for (at, bit) in (0..8 * HEADER_LEN).map(|bit| (position + bit / 8, bit % 8)) {
+                file.write_all_at(&[good[at] ^ 1 << bit], at as u64).unwrap();
+                assert!(
+                    read().await.ok().is_none_or(|parts| was_read && parts > 0),
+                    "bit {bit} of byte {}",
+                    at - position
+                );
+                file.write_all_at(&[good[at]], at as u64).unwrap();
+            }
+            assert!(read().await.unwrap() > 0);
+        }
+    });
 }
 
 #[test]
