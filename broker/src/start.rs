@@ -67,8 +67,11 @@ impl Broker {
             .map_err(|(address, error)| StartError::Listen { address, error })?;
         let admin = config.admin_address.map(check::bind_admin).transpose()?;
         let console = Console::new(&config, &addresses).map_err(StartError::Security)?;
-        let admin = admin.map(|port| port.showing(console, config.operation.lag_series_max as usize));
+        let mut admin = admin.map(|port| port.showing(console, config.operation.lag_series_max as usize));
         let (folder, is_alone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
+        if let Some(port) = admin.as_mut().filter(|_| !is_alone) {
+            port.tell_of_joining().map_err(|error| StartError::Admin { address: port.address(), error })?;
+        }
         let reserve_bytes = config.store.free_bytes_min;
         let admin_address = admin.as_ref().map(AdminPort::address);
         let (pin, spin) = (config.server.pin_cores, Duration::from_micros(config.server.idle_spin_us));

@@ -88,7 +88,6 @@ spec:
             {{- range $index, $secret := .Values.mountSecrets }}
             - {name: secret-{{ $index }}, mountPath: /etc/corelane/{{ $secret }}, readOnly: true}
             {{- end }}
-          # A node that waits for the others does not answer yet.
           startupProbe: {httpGet: {path: /health/live, port: admin}, periodSeconds: 2, failureThreshold: 43200}
           livenessProbe: {httpGet: {path: /health/live, port: admin}, timeoutSeconds: 5}
           readinessProbe: {httpGet: {path: /health/ready, port: admin}, periodSeconds: 2, timeoutSeconds: 5}

@@ -181,7 +181,7 @@ impl Console {
 
 async fn guard(
     State(console): State<Arc<Console>>,
-    ConnectInfo(Caller(from)): ConnectInfo<Caller>,
+    ConnectInfo(Caller { from, .. }): ConnectInfo<Caller>,
     request: Request,
     next: Next,
 ) -> Response {

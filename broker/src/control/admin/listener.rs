@@ -7,13 +7,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::AsFd as _;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
+use axum::extract::{ConnectInfo, Request};
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
 use axum::serve::{IncomingStream, Listener};
+use futures_util::future::{Either, select};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -52,6 +57,8 @@ struct Places {
 struct Place {
     /// The same socket once more, to end it from outside.
     socket: std::net::TcpStream,
+    /// And its question, during which nobody may look at the socket.
+    ousted: Arc<Notify>,
     from: IpAddr,
     has_asked: bool,
     answered: Option<Instant>,
@@ -69,7 +76,15 @@ impl Bounded {
         let socket = std::net::TcpStream::from(stream.as_fd().try_clone_to_owned()?);
         let id = self.next;
         self.next += 1;
-        let place = Place { socket, from, has_asked: false, answered: None, heard: Instant::now() };
+        let ousted = Arc::new(Notify::new());
+        let place = Place {
+            socket,
+            ousted: Arc::clone(&ousted),
+            from,
+            has_asked: false,
+            answered: None,
+            heard: Instant::now(),
+        };
         self.places.open().insert(id, place);
         let end = Box::pin(sleep(ADMIN_FIRST_QUESTION_WITHIN));
         Ok(Connection {
@@ -78,6 +93,7 @@ impl Bounded {
             opened: Instant::now(),
             end,
             is_asking: false,
+            ousted,
             places: Arc::clone(&self.places),
         })
     }
@@ -113,12 +129,27 @@ impl Listener for Bounded {
 }
 
 /// The other end of a connection.
-#[derive(Clone, Copy)]
-pub(super) struct Caller(pub(super) SocketAddr);
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) from: SocketAddr,
+    ousted: Arc<Notify>,
+}
+
+/// Gives a question up when its connection has to make room.
+pub(super) async fn unless_ousted(
+    ConnectInfo(caller): ConnectInfo<Caller>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match select(pin!(caller.ousted.notified()), pin!(next.run(request))).await {
+        Either::Left(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+        Either::Right((response, _)) => response,
+    }
+}
 
 impl Connected<IncomingStream<'_, Bounded>> for Caller {
     fn connect_info(stream: IncomingStream<'_, Bounded>) -> Self {
-        Self(*stream.remote_addr())
+        Self { from: *stream.remote_addr(), ousted: Arc::clone(&stream.io().ousted) }
     }
 }
 
@@ -151,6 +182,7 @@ impl Places {
                 {
                     // It may have gone by itself.
                     let _ = silent.socket.shutdown(Shutdown::Both);
+                    silent.ousted.notify_one();
                 }
             }
             left.await;
@@ -175,6 +207,7 @@ pub(super) struct Connection {
     end: Pin<Box<Sleep>>,
     /// Bytes have come since the last went.
     is_asking: bool,
+    ousted: Arc<Notify>,
     places: Arc<Places>,
 }
 

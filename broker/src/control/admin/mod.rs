@@ -11,6 +11,7 @@
 
 mod console;
 mod families;
+mod joining;
 mod listener;
 mod observer;
 mod open_metrics;
@@ -89,6 +90,7 @@ pub struct AdminPort {
     address: SocketAddr,
     console: Option<Console>,
     lag_series_max: usize,
+    joining: Option<joining::Answering>,
 }
 
 impl AdminPort {
@@ -100,13 +102,22 @@ impl AdminPort {
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        Ok(Self { listener, address, console: None, lag_series_max: 0 })
+        Ok(Self { listener, address, console: None, lag_series_max: 0, joining: None })
     }
 
     /// With what it shows beside health and the node's own metrics.
     #[must_use]
     pub fn showing(self, console: Console, lag_series_max: usize) -> Self {
         Self { console: Some(console), lag_series_max, ..self }
+    }
+
+    /// Until it is served it says that the node waits for its cluster.
+    ///
+    /// # Errors
+    /// The operating system refuses a thread.
+    pub fn tell_of_joining(&mut self) -> io::Result<()> {
+        self.joining = Some(joining::answer(self.listener.try_clone()?)?);
+        Ok(())
     }
 
     /// Where it is, with the port that "any" became.
@@ -139,6 +150,7 @@ impl AdminPort {
         shards: Vec<async_channel::Sender<Ask>>,
         published: watch::Receiver<Published>,
     ) {
+        drop(self.joining);
         let listener = match tokio::net::TcpListener::from_std(self.listener) {
             Ok(listener) => Bounded::new(listener, ADMIN_CONNECTIONS_MAX),
             Err(error) => {
@@ -159,7 +171,8 @@ impl AdminPort {
             .route("/health/live", get(live))
             .route("/health/ready", get(ready))
             .with_state(node)
-            .merge(self.console.map(Console::routes).unwrap_or_default());
+            .merge(self.console.map(Console::routes).unwrap_or_default())
+            .layer(axum::middleware::from_fn(listener::unless_ousted));
         if let Err(error) =
             axum::serve(listener, router.into_make_service_with_connect_info::<Caller>()).await
         {
