@@ -18,8 +18,8 @@ def sized(value):
     return struct.pack(">i", len(value)) + value
 
 
-def request(key, version, body=b""):
-    return sized(struct.pack(">hhi", key, version, 1) + text("talk") + body)
+def request(key, version, body=b"", client="talk"):
+    return sized(struct.pack(">hhi", key, version, 1) + text(client) + body)
 
 
 class Talk:

@@ -4,7 +4,7 @@
 //! producer. All runs in tasks of its own, which go on when nobody waits.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -25,16 +25,43 @@ use crate::coordinator::transaction::limits::PARKED_MAX;
 use crate::coordinator::{Caller, Record, Reply, log_bytes};
 use crate::limits::{COMMIT_WAITS_MAX, POSITIONS_STEP};
 use crate::shard::PartitionId;
+use crate::shard::shard::Shard;
 use crate::shard::transactions::{Marked, Marker, Seen, Writer};
 
 /// Upon this clients ask again.
 const AGAIN: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+
+/// They are written one after the other, and hold memory that others wait for. Clients send one at a time.
+const COMMITS_A_WRITER_MAX: usize = 4;
 
 /// The producers for which something is being done.
 #[derive(Default)]
 pub(super) struct Writers {
     busy: RefCell<BTreeSet<i64>>,
     freed: Notify,
+    /// How many commits of each are under way.
+    commits: RefCell<BTreeMap<i64, usize>>,
+}
+
+/// One of these.
+struct UnderWay<'a>(&'a Writers, i64);
+
+impl Writers {
+    fn begin_commit(&self, producer: i64) -> Result<UnderWay<'_>, ErrorCode> {
+        let mut all = self.commits.borrow_mut();
+        *Some(all.entry(producer).or_default())
+            .filter(|count| **count < COMMITS_A_WRITER_MAX)
+            .ok_or(AGAIN)? += 1;
+        Ok(UnderWay(self, producer))
+    }
+}
+
+impl Drop for UnderWay<'_> {
+    fn drop(&mut self) {
+        let mut all = self.0.commits.borrow_mut();
+        let left = all.remove(&self.1).filter(|count| *count > 1);
+        all.extend(left.map(|count| (self.1, count - 1)));
+    }
 }
 
 impl GroupHost {
@@ -46,17 +73,20 @@ impl GroupHost {
     /// `TxnOffsetCommit` of a writer whom the partition admits.
     pub async fn commit_within(
         self: &Rc<Self>,
+        shard: Rc<Shard>,
         writer: Writer,
         caller: Caller,
         positions: Positions,
     ) -> Result<Reply, ErrorCode> {
-        let (host, Positions { request, weight, .. }) = (Rc::clone(self), positions);
+        let (host, Positions { mut request, weight, .. }) = (Rc::clone(self), positions);
+        let _counted = self.writers.begin_commit(writer.id)?;
         let _turn = self.turn(weight, log_bytes(&request)).await;
         let commit = async move {
             let (partition, load) = (&host.partition, host.loads.get());
             if !partition.admits(writer) {
                 return Err(AGAIN);
             }
+            request.topics.retain(|topic| shard.image().topic_by_id(&topic.topic_id).is_some());
             let (response, held) =
                 host.look(|groups, now| groups.hold(writer.id, &caller, &request, now))??;
             if held.is_empty() {

@@ -12,8 +12,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use reactor::Priority;
 use reactor::planted::{Planted, planted};
-use reactor::sync::{Notify, Semaphore};
+use reactor::sync::Notify;
 use storage::Origin;
+use storage::fair_turns::FairTurns;
 use storage::types::{LeaderEpoch, Offset};
 use tracing::warn;
 use wire::kafka::marker::Outcome;
@@ -36,7 +37,7 @@ pub struct TransactionHost {
     pub(super) shared: Rc<Shared>,
     pub(super) ids: RefCell<BTreeMap<Str, Kept>>,
     /// From a decision until it is staged.
-    pub(super) turn: Semaphore,
+    pub(super) turn: Rc<FairTurns>,
     /// Why it does not serve.
     pub(super) closed: Cell<Option<ErrorCode>>,
     /// It has opened or stopped, or a transaction is complete.
@@ -69,7 +70,7 @@ impl TransactionHost {
             partition,
             shared,
             ids: RefCell::default(),
-            turn: Semaphore::new(1),
+            turn: FairTurns::new(1),
             closed: Cell::new(Some(ErrorCode::CoordinatorLoadInProgress)),
             changed: Notify::new(),
             timeouts: RefCell::default(),
@@ -93,7 +94,7 @@ impl TransactionHost {
     ) -> Result<(Writer, Stamp), ErrorCode> {
         let until = reactor::now() + PARKED_MAX;
         let stepped = loop {
-            let turn = self.turn.acquire(1).await;
+            let turn = self.turn.take(origin).await;
             if self.outruns_snapshots(id) {
                 // A disk that fills makes one due without any append.
                 self.has_upkeep.notify_all();
@@ -143,9 +144,14 @@ impl TransactionHost {
         ))
     }
 
-    /// All of them are committed. Nobody waits for the record that says so.
+    /// Who is charged for an id.
+    pub fn origin_of(&self, id: &str) -> Origin {
+        self.ids.borrow().get(id).map_or(Origin::UNKNOWN, |kept| kept.origin)
+    }
+
+    /// All its markers are committed. Nobody waits for the record that says so.
     pub async fn complete(self: &Rc<Self>, id: &Str) -> Result<(), ErrorCode> {
-        let _turn = self.turn.acquire(1).await;
+        let _turn = self.turn.take(self.origin_of(id)).await;
         self.step(id, &Ask::Complete, Origin::UNKNOWN).await.map(|_| self.changed.notify_all())
     }
 
@@ -299,20 +305,26 @@ impl TransactionHost {
     }
 
     /// Who is charged for the next state of an id, if there is room. The last quarter is for the transactions of ids that there are, and
-    /// for an address that holds little. What was loaded is of no known client, and does not count against that.
+    /// half of that for addresses that hold little, the less the more. What was loaded is of no known client, and does not count against
+    /// these; it becomes the asker's if he has room for all of it.
     fn holder(&self, id: &Str, next: &Transaction, asker: Origin) -> Result<Origin, ErrorCode> {
         let (memory, limit) = (&self.shared.memory, self.shared.memory.limit());
-        let (origin, more, open) = match self.ids.borrow().get(id) {
-            Some(kept) => (
-                if kept.origin == Origin::UNKNOWN { asker } else { kept.origin },
-                next.bytes().saturating_sub(kept.state.bytes()),
-                limit,
-            ),
-            None => (asker, id.len() + next.bytes(), limit / 4 * 3),
+        let (all, loaded) = (id.len() + next.bytes(), memory.held_by_address(Origin::UNKNOWN));
+        let kept = self.ids.borrow().get(id).map(|kept| (kept.origin, id.len() + kept.state.bytes()));
+        let (origin, more, open) = match kept {
+            Some((origin, bytes)) if origin == Origin::UNKNOWN => (asker, all, limit / 8 * 7 + bytes),
+            Some((origin, bytes)) => (origin, all.saturating_sub(bytes), limit / 8 * 7),
+            None => (asker, all, limit / 4 * 3),
         };
-        let holds_little = memory.held_by_address(origin) + more <= limit / 16;
-        let open = if holds_little { limit + memory.held_by_address(Origin::UNKNOWN) } else { open };
-        if more == 0 || memory.allow(origin, more, open) {
+        let open = match memory.held_by_address(origin) + more {
+            held if held <= limit / 256 => limit + loaded,
+            held if held <= limit / 16 => limit / 16 * 15 + loaded,
+            _ => open,
+        };
+        if memory.allow(origin, more, open) {
+            return Ok(origin);
+        }
+        if let Some((origin, _)) = kept.filter(|(_, bytes)| all <= *bytes) {
             return Ok(origin);
         }
         if self.shared.shard.log_pace.allows() {

@@ -19,9 +19,9 @@ pub const PARKED_MAX: Duration = Duration::from_millis(500);
 /// A batch waits so long for its coordinator, and the requests behind it with it. Then its client sends it again.
 pub const ADMITTED_WITHIN: Duration = Duration::from_secs(1);
 /// Transactions of a shard whose markers are on their way at a time.
-pub const ENDING_MAX: u64 = 1_024;
+pub const ENDING_MAX: usize = 1_024;
 /// The same of those with more than [`WIDE_FROM`] partitions, which wait for each other: a marker takes 2 KB of its leader's memory.
-pub const WIDE_ENDING_MAX: u64 = 64;
+pub const WIDE_ENDING_MAX: usize = 64;
 /// See [`WIDE_ENDING_MAX`].
 pub const WIDE_FROM: usize = 16;
 /// An id that takes more memory than this is not served while snapshots fall behind the log.

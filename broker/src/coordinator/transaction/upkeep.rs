@@ -68,7 +68,7 @@ impl TransactionHost {
             let unread = if tries <= LOADS_AWAITED { Unread::Awaited } else { Unread::GivenUp };
             let take = |(id, state): Record| _ = self.put(&id, state.map(|state| (state, Origin::UNKNOWN)));
             let read = match log.flushed_above(Offset(log.end_offset().0 - 1)).await {
-                Ok(_) => load::read(&log.with_uncommitted(), unread, records::decode_batch, take).await,
+                Ok(()) => load::read(&log.with_uncommitted(), unread, records::decode_batch, take).await,
                 Err(_) => Err("its end is not durable".to_owned()),
             };
             match read {
@@ -101,17 +101,18 @@ impl TransactionHost {
 
     /// Takes up what is open, before any request.
     async fn open(self: &Rc<Self>) {
-        let (_turn, mut after) = (self.turn.acquire(1).await, None);
+        let (_turn, mut after) = (self.turn.take(Origin::UNKNOWN).await, None);
         if self.is_gone() {
             return;
         }
         self.closed.set(None);
+        let believed_ms = self.partition.log.ages().now().0;
         let take_up = |id: &Str, Kept { state, .. }: &Kept| {
             let timeout_ms = i64::from(state.timeout_ms);
             self.enter(
                 id,
                 state.status,
-                timeout_ms - self.now_ms().saturating_sub(state.began_ms).clamp(0, timeout_ms),
+                timeout_ms - believed_ms.saturating_sub(state.began_ms).clamp(0, timeout_ms),
             );
         };
         while self.walk(&mut after, take_up) {
@@ -150,7 +151,7 @@ impl TransactionHost {
 
     async fn time_out(self: &Rc<Self>) {
         // First: by then the id may have another transaction.
-        let _turn = self.turn.acquire(1).await;
+        let _turn = self.turn.take(Origin::UNKNOWN).await;
         let Some(id) = self.timeouts.borrow_mut().take_due(monotonic_ms()) else { return };
         if self.step(&id, &Ask::TimeOut, Origin::UNKNOWN).await.is_err() {
             return self.timeouts.borrow_mut().set(id, monotonic_ms() + TIMEOUT_AGAIN_MS);
@@ -175,7 +176,7 @@ impl TransactionHost {
             longest_ms - (longest_ms - KEPT_MS_MIN).max(0) * crowding / (CROWDED.1 - CROWDED.0)
         };
         while let Some(now) = self.partition.log.time_of_expiry() {
-            let (turn, mut idle) = (self.turn.acquire(1).await, Vec::new());
+            let (turn, mut idle) = (self.turn.take(Origin::UNKNOWN).await, Vec::new());
             let is_idle = |kept: &Kept| {
                 !kept.state.status.is_open()
                     && now.0.saturating_sub(kept.state.changed_ms) >= kept_ms(kept.origin)
@@ -232,7 +233,7 @@ impl TransactionHost {
         let start = log.end_offset();
         loop {
             self.committed(log.end_offset()).await?;
-            let (turn, mut some) = (self.turn.acquire(1).await, Vec::new());
+            let (turn, mut some) = (self.turn.take(Origin::UNKNOWN).await, Vec::new());
             if !self.walk(&mut after, |id, kept| some.push((id.clone(), kept.state.clone()))) {
                 drop(turn);
                 // With the tombstones of those that it has not met.

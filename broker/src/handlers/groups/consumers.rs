@@ -129,7 +129,8 @@ pub async fn describe(
             }
         }
     };
-    let groups = Box::pin(at_homes(context, each_once(body.group_ids).await, Str::as_str, describe)).await?;
+    let groups =
+        Box::pin(at_homes(context, each_once(body.group_ids).await, super::shard_of, describe)).await?;
     answer_long(context, request, ConsumerGroupDescribeResponse { groups, ..Default::default() }).await
 }
 

@@ -92,12 +92,17 @@ where
     }
 }
 
-/// Asks about many groups, each on the shard of its home, by one call for each shard. For those who have a turn that others wait for: each
+/// That of a group's home, if it is on this node.
+fn shard_of(context: &Context, group: &Str) -> Option<ShardId> {
+    home(context, group).ok().map(|(shard, _)| shard)
+}
+
+/// Asks about many groups or transactions, each on the shard of its home, by one call for each shard. For those who have a turn that others wait for: each
 /// call may have to wait for a poll of every client there. The answers are in their order; `ask` waits for nothing but the core.
 pub async fn at_homes<A, T, F, Fut>(
     context: &Rc<Context>,
     asked: Vec<A>,
-    group: fn(&A) -> &str,
+    shard_of: fn(&Context, &A) -> Option<ShardId>,
     ask: F,
 ) -> Result<Vec<T>, Refusal>
 where
@@ -108,7 +113,7 @@ where
 {
     let (mut by_shard, mut order) = (BTreeMap::<ShardId, Vec<A>>::new(), Vec::with_capacity(asked.len()));
     paced::each(asked, |one| {
-        let home = home(context, group(&one)).ok().map(|(shard, _)| shard);
+        let home = shard_of(context, &one);
         // Whoever is not served by this broker is told so here.
         let shard = home.filter(|shard| context.answers_for(*shard)).unwrap_or(context.shard.index);
         by_shard.entry(shard).or_default().push(one);
@@ -393,7 +398,7 @@ pub async fn describe(
         })
     };
     let (allowed, denied) = describable(context, request, each_once(body.groups).await, Str::as_str).await;
-    let mut groups = at_homes(context, allowed, Str::as_str, describe).await?;
+    let mut groups = at_homes(context, allowed, shard_of, describe).await?;
     paced::each(&mut groups, |group| {
         if body.include_authorized_operations && group.error_code == 0 {
             group.authorized_operations = context

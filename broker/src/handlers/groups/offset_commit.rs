@@ -13,7 +13,7 @@ use wire::kafka::offset_commit::{
 };
 use wire::kafka::{ErrorCode, Str, Uuid};
 
-use super::{at_home, caller, code_of};
+use super::{at_home, caller};
 use crate::coordinator::host::Positions;
 use crate::coordinator::{Reply, log_bytes};
 use crate::handlers::response::{Response, answer_paced};
@@ -63,10 +63,29 @@ pub async fn decide(
         reactor::give_way().await;
     }
     known.reverse();
-    let mut codes = Codes::new();
+    let (mut codes, mut of_all) = (Codes::new(), None);
     for topics in in_parts(&body.group_id, known) {
         let part = OffsetCommitRequest { topics, ..body.clone() };
-        commit(context, request, part, within.clone(), by_id, &mut codes).await?;
+        // Else each part might wait as long for the same refusal.
+        let told = match of_all {
+            Some(code) => Err(code),
+            None => commit(context, request, part.clone(), within.clone()).await?,
+        };
+        let told = match told {
+            Ok(told) => told,
+            Err(code) => refused(part, *of_all.insert(code)).await,
+        };
+        for topic in told.topics {
+            if topic
+                .partitions
+                .first()
+                .is_some_and(|first| first.error_code == ErrorCode::InvalidGroupId.code())
+            {
+                of_all = Some(ErrorCode::InvalidGroupId);
+            }
+            let codes = codes.entry(key(&topic.name, topic.topic_id, by_id)).or_default();
+            codes.extend(topic.partitions.iter().map(|each| (each.partition_index, each.error_code)));
+        }
     }
     let mut topics = Vec::with_capacity(asked.len());
     for topic in asked {
@@ -123,18 +142,15 @@ fn in_parts(group: &str, topics: Vec<OffsetCommitRequestTopic>) -> Vec<Vec<Offse
     parts
 }
 
-/// Hands positions to their group's coordinator, and notes what became of each. Those of a client that leaves while they wait for their
+/// Hands positions to their group's coordinator, and tells what became of each. Those of a client that leaves while they wait for their
 /// turn are given up, and what it has sent behind them.
 async fn commit(
     context: &Rc<Context>,
     request: &Incoming,
     body: OffsetCommitRequest,
     within: Option<Within>,
-    by_id: bool,
-    codes: &mut Codes,
-) -> Result<(), Refusal> {
+) -> Result<Result<OffsetCommitResponse, ErrorCode>, Refusal> {
     let (caller, group) = (caller(context, request), body.group_id.clone());
-    let sent = body.topics.clone();
     // A few bytes of a request may be very many in the log.
     let bytes = log_bytes(&body);
     // Who does not read his answers is not charged any more.
@@ -149,27 +165,12 @@ async fn commit(
             Some(within) => Box::pin(offsets::hold(&owner, &host, within, caller, positions)).await.map(Some),
         }
     }));
-    let answered = match request.peer.presence.while_here(wanted, asked).await {
-        Ok(None) => return Err(Refusal::Left),
-        Ok(Some(reply)) => Ok(reply),
-        Err(code) => Err(code),
-    };
-    match answered {
-        Ok(Reply::OffsetCommit(response)) => {
-            for topic in response.topics {
-                let codes = codes.entry(key(&topic.name, topic.topic_id, by_id)).or_default();
-                codes.extend(topic.partitions.iter().map(|each| (each.partition_index, each.error_code)));
-            }
-        }
-        other => {
-            let code = code_of(other);
-            for topic in sent {
-                let codes = codes.entry(key(&topic.name, topic.topic_id, by_id)).or_default();
-                codes.extend(topic.partitions.iter().map(|each| (each.partition_index, code)));
-            }
-        }
+    match request.peer.presence.while_here(wanted, asked).await {
+        Ok(None) => Err(Refusal::Left),
+        Ok(Some(Reply::OffsetCommit(response))) => Ok(Ok(response)),
+        Ok(Some(_)) => Ok(Err(ErrorCode::UnknownServerError)),
+        Err(code) => Ok(Err(code)),
     }
-    Ok(())
 }
 
 fn named_as(topic: &OffsetCommitRequestTopic, by_id: bool) -> TopicRef<'_> {

@@ -83,7 +83,8 @@ pub async fn handle(
         let session = session.clone();
         async move { fetch(&context, (session, arrived), (group, known_at), (version, isolation)).await }
     };
-    let fetched = at_homes(context, groups, |group| group.group_id.as_str(), fetch).await?;
+    let fetched =
+        at_homes(context, groups, |context, group| super::shard_of(context, &group.group_id), fetch).await?;
     check_heeded(context, request.session.software, &fetched)?;
     // Until they are encoded the texts are the group's own.
     let has_long_texts = !is_long && texts_bytes(&fetched) > limits::POSITION_TEXTS_SHORT_BYTES;

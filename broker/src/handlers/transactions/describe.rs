@@ -12,12 +12,15 @@ use wire::kafka::describe_transactions::{
 use wire::kafka::list_transactions::{self as listed, ListTransactionsRequest, ListTransactionsResponse};
 use wire::kafka::{ErrorCode, Str};
 
-use super::{at_home, check_id};
+use super::{at_home, check_id, home};
 use crate::coordinator::transaction::limits::{FILTERS_BESIDE_A_PATTERN_MAX, ID_BYTES};
 use crate::coordinator::transaction::state::{Status, Transaction};
+use crate::handlers::groups::at_homes;
 use crate::handlers::response::{Response, answer, answer_long};
 use crate::handlers::{Context, Incoming, Refusal, paced};
+use crate::ids::ShardId;
 use crate::limits::FRAME_SMALL_BYTES;
+use crate::metadata::image::Owner;
 use crate::metadata::view::{Access, Operation};
 
 /// States that Kafka has a name for, and in which no transaction is ever seen.
@@ -104,46 +107,59 @@ pub async fn list(
     answer_long(context, request, response).await
 }
 
-/// Answers a `DescribeTransactions` request. An id that is found is told once, however often it is named.
+/// Answers a `DescribeTransactions` request. An id is told once, however often it is named.
 pub async fn describe(
     context: &Rc<Context>,
     request: &Incoming,
     body: DescribeTransactionsRequest,
 ) -> Result<Response, Refusal> {
     let _long = request.long_turn(context, body.transactional_ids.len()).await?;
-    let (mut transaction_states, mut told) =
-        (Vec::with_capacity(body.transactional_ids.len()), BTreeSet::new());
-    for transactional_id in body.transactional_ids {
-        reactor::give_way().await;
-        if told.contains(&transactional_id) {
-            continue;
+    let (mut asked, mut named) = (Vec::new(), BTreeSet::new());
+    paced::each(body.transactional_ids, |id| {
+        if named.insert(id.clone()) {
+            asked.push((check_id(context, request, &id, Access::Describe), id));
         }
-        let found = find(context, request, &transactional_id)
-            .await
-            .inspect(|_| _ = told.insert(transactional_id.clone()));
-        let found = found.unwrap_or_else(|code| described::TransactionState {
-            error_code: code.code(),
-            ..Default::default()
-        });
+    })
+    .await;
+    let find = |owner, (allowed, id): (Result<(), ErrorCode>, Str)| async move {
+        (find(&owner, allowed, &id).await, id)
+    };
+    let all = Box::pin(at_homes(context, asked, |context, (_, id)| shard_of(context, id), find)).await?;
+    let mut transaction_states = Vec::with_capacity(all.len());
+    for (found, transactional_id) in all {
+        reactor::give_way().await;
+        let found = match found {
+            Ok(state) => tell(context, request, state).await,
+            Err(code) => described::TransactionState { error_code: code.code(), ..Default::default() },
+        };
         transaction_states.push(described::TransactionState { transactional_id, ..found });
     }
     answer_long(context, request, DescribeTransactionsResponse { transaction_states, ..Default::default() })
         .await
 }
 
+fn shard_of(context: &Context, id: &str) -> Option<ShardId> {
+    let image = context.shard.image();
+    if let Owner::Shard(shard) = image.owner_of(home(&image, id)?) { Some(shard) } else { None }
+}
+
 async fn find(
-    context: &Rc<Context>,
-    request: &Incoming,
+    owner: &Rc<Context>,
+    allowed: Result<(), ErrorCode>,
     id: &Str,
-) -> Result<described::TransactionState, ErrorCode> {
-    check_id(context, request, id, Access::Describe)?;
-    let (image, own, unknown) = (context.shard.image(), id.clone(), ErrorCode::TransactionalIdNotFound);
-    image.transactions_topic().ok_or(unknown)?;
-    let state = at_home(context, id, move |host| async move { host.describe(&own) }).await?.ok_or(unknown)?;
+) -> Result<Transaction, ErrorCode> {
+    allowed?;
+    let (own, unknown) = (id.clone(), ErrorCode::TransactionalIdNotFound);
+    owner.shard.image().transactions_topic().ok_or(unknown)?;
+    at_home(owner, id, move |host| async move { host.describe(&own) }).await?.ok_or(unknown)
+}
+
+async fn tell(context: &Context, request: &Incoming, state: Transaction) -> described::TransactionState {
+    let image = context.shard.image();
     let seen = state.partitions.into_iter().filter(|(topic, _)| {
         image.seen_by(&request.session).quietly().may(topic, Operation::Describe).is_ok()
     });
-    Ok(described::TransactionState {
+    described::TransactionState {
         transaction_state: name_of(state.status),
         transaction_timeout_ms: state.timeout_ms,
         transaction_start_time_ms: state.began_ms,
@@ -154,7 +170,7 @@ async fn find(
         )
         .await,
         ..Default::default()
-    })
+    }
 }
 
 impl Filter {

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use futures_util::future::{Either, join_all, select};
 use reactor::Priority;
 use reactor::planted::{Planted, planted};
-use reactor::sync::Semaphore;
 use storage::Purpose;
+use storage::fair_turns::FairTurns;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
@@ -39,9 +39,9 @@ struct Unmarked {
 
 /// For as long as the shard lives.
 pub async fn send_all(context: Rc<Context>) {
-    let room = Rc::new([ENDING_MAX, WIDE_ENDING_MAX].map(Semaphore::new));
+    let room = [ENDING_MAX, WIDE_ENDING_MAX].map(FairTurns::new);
     while let Ok(decided) = context.transactions.decided.recv().await {
-        reactor::spawn(Priority::Latency, "markers", end(Rc::clone(&context), decided, Rc::clone(&room)))
+        reactor::spawn(Priority::Latency, "markers", end(Rc::clone(&context), decided, room.clone()))
             .detach();
         reactor::give_way().await;
     }
@@ -72,7 +72,7 @@ pub(super) async fn write(owner: &Context, Mark { marker, partitions }: Mark) ->
     outcomes
 }
 
-async fn end(context: Rc<Context>, (host, id): Decided, room: Rc<[Semaphore; 2]>) {
+async fn end(context: Rc<Context>, (host, id): Decided, room: [Rc<FairTurns>; 2]) {
     let Some((marker, partitions)) = host.marker(&id).await else { return };
     let all = partitions.into_iter().flat_map(|(topic, all)| {
         all.into_iter().map(move |index| Unmarked {
@@ -84,7 +84,7 @@ async fn end(context: Rc<Context>, (host, id): Decided, room: Rc<[Semaphore; 2]>
     });
     let (mut left, mut pause, mut logged) = (paced::collect(all).await, MARKED_AGAIN_AFTER.0, reactor::now());
     while !host.is_gone() {
-        let turn = room[usize::from(left.len() > WIDE_FROM)].acquire(1).await;
+        let turn = room[usize::from(left.len() > WIDE_FROM)].take_many(host.origin_of(&id), 1).await;
         left = Box::pin(send(&context, marker, left)).await;
         if (left.is_empty() || planted(Planted::CompleteBeforeMarkers))
             && Box::pin(host.complete(&id)).await.is_ok()

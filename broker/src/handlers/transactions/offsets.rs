@@ -93,7 +93,7 @@ pub async fn hold(
     let writer = within.writer;
     owner.shard.image_since(positions.known_at).await;
     match admission::admit(owner, within, vec![host.id()]).await {
-        Ok(()) => host.commit_within(writer, caller, positions).await,
+        Ok(()) => host.commit_within(Rc::clone(&owner.shard), writer, caller, positions).await,
         Err(ErrorCode::TransactionAbortable) if caller.api_version < ABORTABLE_FROM => {
             Err(ErrorCode::InvalidTxnState)
         }

@@ -10,7 +10,7 @@
 //! one another, stand in a queue of their own.
 //!
 //! So whoever fills the memory and sends slowly would keep all others waiting. Therefore some of it is [apart](apart). Where none is, one
-//! short frame of each address may pass those who go on, with all that it needs.
+//! short frame of each address may pass those who go on, with all that it needs; what comes free meanwhile is kept for it.
 
 mod apart;
 
@@ -185,6 +185,8 @@ pub struct Claims {
     apart: Rc<Apart>,
     /// Bytes of frames that have passed the others, by [`network`].
     passed: RefCell<BTreeMap<u64, u64>>,
+    /// Bytes of those that would, if so much were free.
+    passing: Cell<u64>,
 }
 
 impl Claims {
@@ -199,6 +201,7 @@ impl Claims {
             wanted: Cell::new(0),
             apart: Apart::new(apart),
             passed: RefCell::default(),
+            passing: Cell::new(0),
         })
     }
 
@@ -247,7 +250,7 @@ impl Claims {
     /// The same when there is room. `look` is called again and again until then.
     pub async fn begin(self: &Rc<Self>, len: u64, first: u64, peer: SocketAddr, look: impl Fn()) -> Claim {
         assert!(len <= self.total(), "it would wait for ever");
-        let _wanted = Wanted::new(self, len);
+        let _wanted = Wanted::new(&self.wanted, len);
         let frame = self.frame(len);
         let in_turn = pin!(self.begin_in_turn(frame, first, peer, look));
         match select(in_turn, pin!(self.apart.lend(frame.number, len, peer))).await {
@@ -279,8 +282,10 @@ impl Claims {
         if self.apart.total() > 0 || len > most / 2 {
             return std::future::pending().await;
         }
+        let mut kept = None;
         loop {
             reactor::sleep(limits::FRAME_STALL_LOOK).await;
+            drop(kept);
             let (mut passed, mut ledger) = (self.passed.borrow_mut(), self.ledger.borrow_mut());
             // It would never have all that it needs.
             let needs_all =
@@ -291,7 +296,15 @@ impl Claims {
                 passed.insert(network, len);
                 return Claim { of: self.clone(), frame, whole: None, passed_for: Some(network) };
             }
+            kept = (is_open && has_place).then(|| Wanted::new(&self.passing, len));
         }
+    }
+
+    /// Not of what is kept for those who pass, as long as whole frames will give back enough for both.
+    fn lend(&self, frame: &mut Frame, bytes: u64) -> bool {
+        let mut ledger = self.ledger.borrow_mut();
+        let both = bytes + self.passing.get().min(ledger.total / limits::FRAMES_PASSING_ONE_IN);
+        (both <= ledger.free || both > ledger.total - ledger.begun_hold) && ledger.lend(frame, bytes)
     }
 
     async fn begin_first(self: &Rc<Self>, queue: &Queue, frame: Frame, first: u64, look: impl Fn()) -> Claim {
@@ -307,7 +320,7 @@ impl Claims {
     }
 
     fn lend_first(self: &Rc<Self>, mut frame: Frame, first: u64) -> Option<Claim> {
-        let lent = self.going_on.borrow().is_empty() && self.ledger.borrow_mut().lend(&mut frame, first);
+        let lent = self.going_on.borrow().is_empty() && self.lend(&mut frame, first);
         lent.then(|| self.claim(frame, None))
     }
 
@@ -358,7 +371,7 @@ impl Claim {
 
     /// So many bytes more, if nobody has to be waited for.
     pub fn try_go_on(&mut self, bytes: u64) -> bool {
-        let lent = self.is_first() && self.of.ledger.borrow_mut().lend(&mut self.frame, bytes);
+        let lent = self.is_first() && self.of.lend(&mut self.frame, bytes);
         if lent {
             self.of.changed();
         }
@@ -377,7 +390,7 @@ impl Claim {
     /// The same when there is room. `look` is called again and again until then.
     pub async fn go_on(&mut self, bytes: u64, peer: SocketAddr, look: impl Fn()) {
         let of = self.of.clone();
-        let _wanted = Wanted::new(&of, self.frame.lacks);
+        let _wanted = Wanted::new(&of.wanted, self.frame.lacks);
         let whole = pin!(of.apart.lend(self.frame.number, self.frame.lacks, peer));
         let Either::Right((whole, _)) = select(pin!(self.go_on_in_turn(bytes, look)), whole).await else {
             return;
@@ -428,18 +441,18 @@ impl Drop for Going<'_> {
 }
 
 /// What one who waits lacks.
-struct Wanted<'a>(&'a Claims, u64);
+struct Wanted<'a>(&'a Cell<u64>, u64);
 
 impl<'a> Wanted<'a> {
-    fn new(of: &'a Claims, bytes: u64) -> Self {
-        of.wanted.set(of.wanted.get() + bytes);
+    fn new(of: &'a Cell<u64>, bytes: u64) -> Self {
+        of.set(of.get() + bytes);
         Wanted(of, bytes)
     }
 }
 
 impl Drop for Wanted<'_> {
     fn drop(&mut self) {
-        self.0.wanted.set(self.0.wanted.get() - self.1);
+        self.0.set(self.0.get() - self.1);
     }
 }
 
@@ -481,6 +494,24 @@ mod tests {
             assert!(begin(2).await.is_err() && begin(3).await.is_ok());
             drop(first);
             assert!(begin(2).await.is_ok());
+        };
+        reactor::Builder::new("test").run(test).unwrap();
+    }
+
+    #[test]
+    fn what_comes_free_is_kept_for_a_frame_that_would_pass() {
+        let test = || async {
+            let claims = Claims::new(TOTAL, 0);
+            let mut long = claims.try_begin(450, 10).unwrap();
+            let mut served: Vec<_> = std::iter::from_fn(|| claims.try_begin(10, 10)).collect();
+            let mut short = pin!(claims.begin(20, 20, from(2), || {}));
+            assert!(reactor::timeout(2 * limits::FRAME_STALL_LOOK, &mut short).await.is_err());
+            assert_eq!(
+                [(); 3].map(|()| served.pop().map(drop).is_some() && long.try_go_on(10)),
+                [false, false, true]
+            );
+            drop(short.await);
+            assert!(long.try_go_on(20));
         };
         reactor::Builder::new("test").run(test).unwrap();
     }

@@ -384,18 +384,19 @@ fn expressions_that_match_nothing_need_room_too() {
 #[test]
 fn members_that_wait_for_their_plan_have_its_room_already() {
     let mut bed = bed_with(GroupPolicy::default(), 1 << 20);
-    for member in 0..400 {
+    let join = |bed: &mut Bed, member: usize| {
         bed.send_beat(&Request {
             group_id: (member / 50).to_string().into(),
             ..joining(&format!("{member:01000}"), &[])
         });
-        while !bed.appends.is_empty() {
-            bed.finish(Ok(()));
-        }
-    }
+        bed.run(0);
+    };
+    (0..400).for_each(|member| join(&mut bed, member));
     let admitted = bed.memory.used();
-    assert!(!bed.jobs.is_empty() && admitted > 1 << 19, "{admitted}");
-    bed.run(100);
+    assert!(admitted > 1 << 19, "{admitted}");
+    // Until the next plan of each group is due.
+    bed.run(2_000);
+    (0..400).step_by(50).for_each(|member| join(&mut bed, member));
     assert!(bed.memory.used() < admitted + admitted / 20, "{} after {admitted}", bed.memory.used());
 }
 
@@ -421,6 +422,8 @@ fn a_member_that_has_chosen_the_next_id_keeps_it_for_itself() {
         bed.beat(&joining("x", &["a"]));
         assert_eq!(join(&mut bed, 9, &next, None).unwrap().error_code, 0);
         bed.beat(&at("x", -1));
+        bed.run(2_000);
+        join(&mut bed, 9, &next, None);
         join(&mut bed, 9, &next, None);
         assert!(bed.described().is_none(), "it is classic again");
         join(&mut bed, version, "", instance);
