@@ -172,6 +172,8 @@ pub enum Planted {
     StartPassesTransaction,
     /// A damaged leader lets a move take the last other member.
     MoveDropsSound,
+    /// A replica passes its check unread.
+    CheckReadsNothing,
     /// A coordinator goes on without the last other member before it knows that it can read its own replica.
     AloneBeforeLoad,
     /// Damage that may be anywhere is taken to be in the first record.

@@ -13,7 +13,7 @@
 //!
 //! It touches finished segments only, which writeback and recovery are through with.
 
-mod due;
+pub(crate) mod due;
 mod filter;
 mod key_map;
 mod keys;

@@ -252,6 +252,12 @@ impl Log {
         self.cell.core.borrow().cleaned_up_to()
     }
 
+    /// When compaction is tried again, if it has failed for more than want of room.
+    pub fn uncleanable_until(&self) -> Option<reactor::Instant> {
+        let put_off = crate::compaction::due::put_off(&self.cell.core.borrow())?;
+        put_off.is_uncleanable.then_some(put_off.until)
+    }
+
     /// Every replica, a dead one too, has durably [cleaned](Self::cleaned_up_to) below this offset. A replicated log removes tombstones only
     /// there: else a replica that gets its records from another one could keep an old value for ever. Whoever opens the log says so again.
     pub fn set_cleaned_everywhere(&self, below: Offset) {

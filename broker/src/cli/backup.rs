@@ -287,8 +287,10 @@ fn check_metadata(files: &[(PathBuf, Vec<u8>)], version: u64) -> Result<(), CliE
 
 fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
     let path = backup.join(MANIFEST);
-    let text = fs::read_to_string(&path)
-        .map_err(|error| CliError::Unwell(format!("{}: {error}; that is no whole backup", path.display())))?;
+    let text = fs::read_to_string(&path).map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => CliError::of_file(&path)(error),
+        _ => CliError::Unwell(format!("{}: {error}; that is no whole backup", path.display())),
+    })?;
     let damaged = |path: &Path| {
         CliError::Unwell(format!(
             "{} is not as it was written; see docs/backup.md for what can be saved",

@@ -14,11 +14,11 @@ use crate::ids::NodeId;
 use crate::metadata::topic_name::OFFSETS_TOPIC;
 use crate::quorum::Point;
 
-/// Begins it; answers where another node is, which can be asked until the end.
+/// Begins it; answers where the other nodes are, of which one can be asked until the end.
 pub(super) fn remove(server: &str, node: i32) -> Result<String, CliError> {
     let seen = ask(server, (node, REMOVE), "is not removed")?;
-    let other = seen.nodes.into_iter().find(|(id, other)| *id != node && other.is_up);
-    Ok(other.and_then(|(_, other)| other.address).unwrap_or_else(|| server.to_owned()))
+    let others = seen.nodes.into_iter().filter(|(id, other)| *id != node && other.is_up);
+    Ok(others.filter_map(|(_, other)| other.address).chain([server.to_owned()]).collect::<Vec<_>>().join(","))
 }
 
 pub(super) fn keep(server: &str, node: i32) -> Result<String, CliError> {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use reactor::Pace;
 use storage::types::Offset;
 
-use super::{Replica, Streams};
+use super::{Replica, Streams, checking};
 use crate::limits::{CLEANED_TOLD_EVERY, PARTITIONS_STEP};
 
 impl Replica {
@@ -29,6 +29,7 @@ pub(super) async fn run(streams: Rc<Streams>) {
             let log = &replica.partition.log;
             last = Bound::Excluded(log.id());
             tell(&streams, &replica);
+            checking::after_compaction(&streams, &replica);
             if log.cleaned_up_to() != replica.cleaned.get() && !log.is_offline() {
                 log.note_changed();
                 further.push((log.cleaned_up_to(), Rc::clone(&replica)));

@@ -248,18 +248,20 @@ pub(super) fn add_cold(
     if !is_still(led, copy, (opening, feed)) {
         return;
     }
-    let whole = Batches::new(bytes.clone())
-        .map_while(Result::ok)
-        .take_while(|batch| batch.header.next_offset() <= offsets.end.0);
-    let whole: Vec<Batch> = whole.collect();
-    if let Some(batch) = first_damaged(&whole, offsets.start, led.partition.leadership().epoch.0) {
+    let mut whole: Vec<Batch> = Batches::new(bytes.clone()).map_while(Result::ok).collect();
+    let damaged = first_damaged(&whole, offsets.start, led.partition.leadership().epoch.0);
+    if damaged.is_some() || (whole.is_empty() && !bytes.is_empty()) {
         if streams.shard.log_pace.allows() {
-            let error = format!("the batch at offset {} is damaged", batch.header.base_offset);
+            let error = format!(
+                "the batch at offset {} is damaged",
+                damaged.map_or(offsets.start.0, |batch| batch.header.base_offset)
+            );
             warn!(partition = %led.partition.log.name(), %error, "records cannot be read for a follower");
         }
         led.partition.note_damage();
         return close(streams, led, copy);
     }
+    whole.retain(|batch| batch.header.next_offset() <= offsets.end.0);
     if whole.iter().any(|batch| batch.header.is_hole()) {
         owe_producers(led, copy);
     }
@@ -296,7 +298,7 @@ pub(super) fn add_cold(
 }
 
 /// Of batches that were read from an offset on, by a leader of this epoch. No checksum covers their offsets and epochs.
-fn first_damaged(all: &[Batch], from: Offset, newest_epoch: i32) -> Option<&Batch> {
+pub(super) fn first_damaged(all: &[Batch], from: Offset, newest_epoch: i32) -> Option<&Batch> {
     let (mut next, mut epochs) = (None, i32::MIN..=newest_epoch);
     all.iter().find(|Batch { header, bytes }| {
         let follows = next.map_or(header.next_offset() > from.0, |next| next == header.base_offset);

@@ -12,6 +12,7 @@ use storage::{Log, ReadError, StorageError};
 use tracing::warn;
 use wire::kafka::record_batch::Batches;
 
+use super::checking::Check;
 use super::{Peer, Replica, Streams, leading};
 use crate::control::commands::change_replicas::Asked;
 use crate::limits::{REPLICAS_WAITED_FOR, UNREACHED_IN_SYNC};
@@ -51,6 +52,7 @@ pub(super) struct Led {
     /// Since when appends are held for a successor.
     pub(super) hands_over: Cell<Option<Instant>>,
     pub(super) began: Instant,
+    pub(super) check: Cell<Check>,
     /// None until it is wanted: see [`Self::may_go_on_alone`].
     is_tail_sound: OnceCell<Rc<Cell<bool>>>,
     /// Neither of the two is tried before.
@@ -247,6 +249,7 @@ fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark)
         waits_for_joiner: Cell::new(None),
         hands_over: Cell::new(None),
         began: now,
+        check: Cell::new(Check::Needless),
         is_tail_sound: OnceCell::new(),
         not_before: Cell::new(now),
     });
@@ -269,6 +272,14 @@ impl Led {
         let described = replica.described.borrow().0.clone();
         self.preferred.set(described.replicas[0].log);
         self.leaving.set(described.leaving().map(|leaving| leaving.log));
+        let stays_alone = described
+            .moving
+            .as_ref()
+            .zip(described.leading())
+            .is_some_and(|(moving, own)| moving.to == [own.node] && moving.from.contains(&own.node));
+        if stays_alone == (self.check.get() == Check::Needless) {
+            self.check.set(if stays_alone { Check::Owed } else { Check::Needless });
+        }
         let is_asked = described.moving.as_ref().is_some_and(|moving| moving.from == moving.to);
         if !self.is_asked_to_yield.replace(is_asked) && is_asked {
             self.not_before.set(reactor::now());

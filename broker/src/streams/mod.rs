@@ -6,6 +6,7 @@
 
 mod answering;
 pub mod calls;
+mod checking;
 mod cleaning;
 mod cut_off;
 mod failover;
@@ -62,6 +63,8 @@ pub struct Streams {
     outgoing: RefCell<BTreeMap<Peer, Rc<Stream>>>,
     grown: Rc<Grown>,
     damaged: Rc<Damaged>,
+    /// Held while a piece of a replica is checked.
+    checks: Semaphore,
     /// Leaders that are not at rest, and those of them that cannot wait for the next look.
     watched: RefCell<BTreeSet<LogId>>,
     urgent: RefCell<BTreeSet<LogId>>,
@@ -98,6 +101,8 @@ struct Replica {
     copies_min: Cell<usize>,
     /// Of a coordinator.
     is_internal: bool,
+    /// As it was last seen of its log.
+    uncleanable_until: Cell<Option<Instant>>,
     /// One at a time: a cut, a mark, another start, and whoever says what the log has.
     turn: Semaphore,
     /// Whose items it takes: the connection, and the opening on that.
@@ -167,6 +172,7 @@ impl Streams {
             outgoing: RefCell::default(),
             grown: Rc::default(),
             damaged: Rc::default(),
+            checks: Semaphore::new(1),
             watched: RefCell::default(),
             urgent: RefCell::default(),
             tend: Notify::new(),
@@ -292,6 +298,7 @@ impl Streams {
                 described,
                 copies_min,
                 is_internal,
+                uncleanable_until: Cell::new(None),
                 turn,
                 opened,
                 begun,

@@ -12,6 +12,7 @@ use reactor::{Instant, Pace};
 use storage::types::{LogId, Offset};
 use tracing::warn;
 
+use super::checking::{self, Check};
 use super::led::{Copy, Led, Producers, State};
 use super::{Streams, feeding};
 use crate::control::command::Mode;
@@ -47,7 +48,8 @@ pub(super) async fn tend(streams: Rc<Streams>) {
         }
         let mut pace = Pace::every(PARTITIONS_STEP);
         for log in logs {
-            if streams.led(log).is_some_and(|led| !look_at(&streams, &led)) {
+            if let Some(led) = streams.led(log).filter(|led| !look_at(&streams, led)) {
+                checking::before_move(&streams, &led);
                 streams.watched.borrow_mut().insert(log);
             }
             pace.step().await;
@@ -219,7 +221,7 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
             && (is_gone
                 || hinders
                 || (seen.behind_for >= streams.lag_max && !is_to_blame)
-                || leaves(seen)
+                || (leaves(seen) && (members > 2 || is_checked(led)))
                 || seen.copy.is_offline.get())
             && (members > 2 || (led.may_go_on_alone() && !is_needed(streams, led, seen.copy)))
     };
@@ -260,6 +262,11 @@ fn change_set(streams: &Streams, led: &Led, all: &[Seen<'_>], stands_for: Durati
     if let Some(request) = led.rule.borrow().request() {
         streams.ask_for(led.partition.log.id(), Asked::Set(request));
     }
+}
+
+/// Whether it is known if this replica is sound, as far as a move must know.
+fn is_checked(led: &Led) -> bool {
+    matches!(led.check.get(), Check::Needless | Check::Passed) || led.partition.keeps_damage()
 }
 
 /// Whether the last other member stays because it may have what this replica cannot read: outside the set any move deletes it.

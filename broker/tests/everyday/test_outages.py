@@ -4,6 +4,7 @@ import shutil
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from bed import Case, eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -104,3 +105,13 @@ class Outages(Case):
             wide.commit_transaction(30)
         with self.subTest("a marker is all that comes to the leader"):
             transactional(first, "empty")
+
+    def test_two_nodes_are_removed_at_once(self):
+        *_, third = nodes = self.three({"cores": 1, "min.insync.replicas": 1, "default.replication.factor": 1}, {})
+        await_ready(nodes)
+        values(third, "topic create t -p 30")
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda number: third.do("cluster", "remove", number), (1, 2)))
+        for node in nodes[:2]:
+            node.broker.wipe()
+        self.assertEqual({each["leader"] for each in value(third, "topic describe t")["partitions"]}, {3})

@@ -77,7 +77,8 @@ fn first_and_count(variable: &str, few: u64) -> (u64, u64) {
 
 fn log_if_asked() {
     if let Ok(filter) = EnvFilter::try_from_default_env() {
-        tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).init();
+        // Unless it logs already.
+        let _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).try_init();
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) struct Due {
 }
 
 /// What keeps a log from its next pass.
-pub(super) fn put_off(core: &LogCore) -> Option<PutOff> {
+pub(crate) fn put_off(core: &LogCore) -> Option<PutOff> {
     let put_off = core.cleaning.as_ref()?.put_off?;
     (reactor::now() < put_off.until && put_off.start == core.start).then_some(put_off)
 }

@@ -26,10 +26,19 @@ fn run(seed: u64, planted: Option<Planted>) {
         let subject = Subject::filled(&stage, kind, &replicas).await;
         let damaged = *random.pick(&replicas) as usize - 1;
         tracing::info!(?kind, ?replicas, damaged = damaged + 1, "TROUBLE");
-        stage.damage(damaged, VICTIM).await;
-        stage.start(damaged).await;
+        let is_calm = random.one_in(3);
+        stage.stop(damaged).await;
+        if is_calm {
+            // It has loaded by then.
+            stage.start(damaged).await;
+            sleep(10 * SECOND).await;
+            stage.rot(damaged, VICTIM).await;
+        } else {
+            stage.damage(damaged, VICTIM).await;
+            stage.start(damaged).await;
+        }
         for step in 0..random.range(5..25) {
-            next_trouble(&stage, &subject, &random, step).await;
+            next_trouble(&stage, &subject, &random, (step, is_calm)).await;
             pause(&random, *random.pick(&[5_000, 500_000, 4_000_000])).await;
         }
         for node in 0..nodes {
@@ -42,8 +51,9 @@ fn run(seed: u64, planted: Option<Planted>) {
     });
 }
 
-async fn next_trouble(stage: &Stage, subject: &Subject, random: &Random, step: u64) {
-    let (node, trouble) = (random.below(stage.nodes as u64) as usize, random.below(14));
+async fn next_trouble(stage: &Stage, subject: &Subject, random: &Random, (step, is_calm): (u64, bool)) {
+    let (node, trouble) =
+        (random.below(stage.nodes as u64) as usize, random.range(if is_calm { 4..10 } else { 0..14 }));
     tracing::info!(at_ms = reactor::now().as_ns() / 1_000_000, node = node + 1, trouble, "TROUBLE");
     match trouble {
         0 | 1 => stage.kill(node).await,
@@ -53,11 +63,10 @@ async fn next_trouble(stage: &Stage, subject: &Subject, random: &Random, step: u
             pause(random, 6_000_000).await;
             stage.act(move |sim, machines| sim.resume(machines[node])).await;
         }
-        // Records are not read before they are left with one replica: docs/cluster.md, Limits.
+        // Writers of records do not wait for a check when the other replica is down: docs/cluster.md, Limits.
         4..7 => {
-            subject
-                .move_to(&some_nodes(random, stage.nodes, 1 + usize::from(subject.kind == Kind::Records)))
-                .await
+            let least = 1 + usize::from(subject.kind == Kind::Records && !is_calm);
+            subject.move_to(&some_nodes(random, stage.nodes, least)).await;
         }
         7 => _ = subject.write(&format!("step-{step}.")).await,
         8 | 9 => _ = subject.serves().await,
@@ -86,5 +95,5 @@ fn damage_of_many_seeds_to_one_replica_loses_nothing() {
 #[test]
 #[ignore = "takes minutes"]
 fn what_damage_must_not_lead_to_is_found() {
-    assert_found([Planted::MoveDropsSound, Planted::AloneBeforeLoad], run);
+    assert_found([Planted::CheckReadsNothing, Planted::MoveDropsSound, Planted::AloneBeforeLoad], run);
 }

@@ -129,9 +129,15 @@ impl Stage {
         }
     }
 
-    /// Stops a node, and flips a bit wherever its segments have this text.
+    /// Stops a node, and lets that rot.
     pub(super) async fn damage(&self, node: usize, text: &'static str) {
         self.stop(node).await;
+        self.rot(node, text).await;
+        self.kill(node).await;
+    }
+
+    /// Flips a bit wherever the segments of a node have this text.
+    pub(super) async fn rot(&self, node: usize, text: &'static str) {
         let flip = move |files: Vec<(String, u64)>| async move {
             let mut flipped = 0;
             for path in
@@ -154,6 +160,5 @@ impl Stage {
         })
         .await;
         sleep(SECOND / 10).await;
-        self.kill(node).await;
     }
 }

@@ -179,3 +179,18 @@ fn a_leader_that_is_cut_off_sends_writers_and_readers_of_transactions_away() {
         assert_eq!(told.responses[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower.code());
     });
 }
+
+#[test]
+fn a_coordinator_whose_clock_has_jumped_does_not_abort_what_it_takes_over() {
+    play(None, &[], async |stage| {
+        let (writer, at) = (begin(ID).await, coordinator(0, ID).await.address);
+        assert_eq!(send(&mut to(leader()), &record_of(ID, writer)).await, ErrorCode::None);
+        let old = (0..3).find(|node| address(*node) == at).unwrap();
+        for step in 1..3 {
+            stage.act(move |sim, all| sim.set_wall_clock(all[(old + step) % 3], 30 * 86_400_000, 0)).await;
+        }
+        stage.kill(old).await;
+        sleep(5 * SECOND).await;
+        commit((old + 1) % 3, ID, writer).await;
+    });
+}

@@ -1,5 +1,6 @@
 //! What attackers have found, step by step: each without and with the bug that they found.
 
+use broker::start::simulated::shards;
 use reactor::planted::Planted;
 use reactor::sleep;
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -115,9 +116,48 @@ fn damage_that_a_search_has_met_may_be_anywhere() {
             subject.ask_leader(7, &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }).await;
         assert_ne!(told.unwrap().topics[0].partitions[0].error_code, 0);
         trim(&subject, 1).await;
-        subject.move_to(&[1]).await;
-        !gets_members(&subject, 1, 20).await
+        sleep(SECOND).await;
+        shards().iter().flat_map(|shard| shard.partitions()).any(|each| each.failed_file().is_some())
     });
+}
+
+#[test]
+fn what_stays_alone_is_read_first_though_it_was_read_before() {
+    for kind in [Kind::Records, Kind::Positions, Kind::Transactions] {
+        holds_but_for(Planted::CheckReadsNothing, async move |stage| {
+            let subject = Subject::filled(&stage, kind, &[1, 2]).await;
+            stage.stop(0).await;
+            stage.start(0).await;
+            sleep(20 * SECOND).await;
+            assert!(subject.serves().await);
+            stage.rot(0, VICTIM).await;
+            let sound: Vec<_> =
+                subject.described().unwrap().replicas[1..].iter().map(|replica| replica.log).collect();
+            subject.move_to(&[1]).await;
+            sleep(20 * SECOND).await;
+            subject.described().unwrap().replicas.iter().any(|replica| sound.contains(&replica.log))
+        });
+    }
+}
+
+#[test]
+fn a_replica_whose_compaction_meets_damage_is_filled_anew() {
+    for node in [0, 1] {
+        holds_but_for(Planted::CheckReadsNothing, async move |stage| {
+            let subject = Subject::filled(&stage, Kind::Records, &[1, 2, 3]).await;
+            let log = || subject.described().unwrap().replicas[node].log;
+            let damaged = log();
+            stage.damage(node, VICTIM).await;
+            stage.start(node).await;
+            sleep(10 * SECOND).await;
+            subject.set("cleanup.policy", "compact").await;
+            subject.set("max.compaction.lag.ms", "500").await;
+            subject.write_surely("more").await;
+            within(20, async || log() != damaged).await
+                && gets_members(&subject, 3, 10).await
+                && subject.serves_within(5).await
+        });
+    }
 }
 
 /// Node 2 lacks what is damaged on node 1, and the disk of node 3 is lost.

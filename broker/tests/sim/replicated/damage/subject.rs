@@ -6,6 +6,7 @@ use broker::coordinator::limits::SNAPSHOT_APPENDED_MIN;
 use broker::metadata::partition::Partition;
 use broker::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use reactor::sleep;
+use storage::limits::QUIET_WRITTEN_MAX;
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
@@ -32,7 +33,7 @@ use crate::workload::consumer::joined;
 /// The name that is damaged.
 pub(super) const VICTIM: &str = "victim";
 
-/// What a name is: a value, a group, a transactional id.
+/// What a name is: a key, a group, a transactional id.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Kind {
     Records,
@@ -53,6 +54,8 @@ impl Subject {
     pub(super) async fn new(stage: &Stage, kind: Kind, replicas: &[i32]) -> Self {
         // Else a snapshot may leave the damage behind before anybody meets it.
         stage.act(|sim, _| sim.set_knob(&SNAPSHOT_APPENDED_MIN, 5_000)).await;
+        // A stop leaves no record in the commit log alone.
+        stage.act(|sim, _| sim.set_knob(&QUIET_WRITTEN_MAX, 2_048)).await;
         let topic = [TOPIC, OFFSETS_TOPIC, TRANSACTIONS_TOPIC][kind as usize];
         for name in std::collections::BTreeSet::from([TOPIC, topic]) {
             let assignments =
@@ -120,7 +123,8 @@ impl Subject {
                 let mut batch = BatchBuilder::new(Codec::None);
                 batch.push(&NewRecord {
                     timestamp: reactor::wall_clock_ms(),
-                    value: Some(name.as_bytes()),
+                    key: Some(name.as_bytes()),
+                    value: Some(b"x"),
                     ..NewRecord::default()
                 });
                 let told = self.ask_leader(12, &produce_request((TOPIC, 0), batch, -1)).await?;
