@@ -13,7 +13,7 @@
 //!
 //! It touches finished segments only, which writeback and recovery are through with.
 
-pub(crate) mod due;
+mod due;
 mod filter;
 mod key_map;
 mod keys;
@@ -84,7 +84,7 @@ async fn look(inner: &Rc<StoreInner>) -> std::collections::BinaryHeap<(Due, crat
             crate::retention::date_by_files(&log).await;
             end_old_segment(&log);
             let core = log.cell.core.borrow();
-            uncleanable += u64::from(due::put_off(&core).is_some_and(|put_off| put_off.is_uncleanable));
+            uncleanable += u64::from(core.put_off().is_some_and(|put_off| put_off.is_uncleanable));
             if let Some(found) = due::of(&core, &inner.ages) {
                 due_bytes += found.dirty_bytes;
                 due.push((found, id));

@@ -254,7 +254,7 @@ impl Log {
 
     /// When compaction is tried again, if it has failed for more than want of room.
     pub fn uncleanable_until(&self) -> Option<reactor::Instant> {
-        let put_off = crate::compaction::due::put_off(&self.cell.core.borrow())?;
+        let put_off = self.cell.core.borrow().put_off()?;
         put_off.is_uncleanable.then_some(put_off.until)
     }
 

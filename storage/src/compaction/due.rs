@@ -1,7 +1,6 @@
 //! Which logs are due, and how much of them may be compacted: Kafka's rules (KIP-58, KIP-354). No I/O.
 
 use crate::data_dir::age_clock::AgeClock;
-use crate::log_state::cleaning::PutOff;
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCore};
 use crate::options::Compaction;
@@ -20,16 +19,10 @@ pub(super) struct Due {
     pub(super) segments: usize,
 }
 
-/// What keeps a log from its next pass.
-pub(crate) fn put_off(core: &LogCore) -> Option<PutOff> {
-    let put_off = core.cleaning.as_ref()?.put_off?;
-    (reactor::now() < put_off.until && put_off.start == core.start).then_some(put_off)
-}
-
 /// None when the log is not.
 pub(super) fn of(core: &LogCore, ages: &AgeClock) -> Option<Due> {
     let config = core.config.compaction?;
-    if core.segments.len() == 1 || core.health != Health::Serving || put_off(core).is_some() {
+    if core.segments.len() == 1 || core.health != Health::Serving || core.put_off().is_some() {
         return None;
     }
     let (now, clean_below) = (ages.now_for_records(), core.cleaned_up_to().max(core.start));

@@ -36,6 +36,12 @@ pub(crate) struct PutOff {
 }
 
 impl LogCore {
+    /// What keeps it from its next pass.
+    pub(crate) fn put_off(&self) -> Option<PutOff> {
+        let put_off = self.cleaning.as_ref()?.put_off?;
+        (reactor::now() < put_off.until && put_off.start == self.start).then_some(put_off)
+    }
+
     pub(crate) fn cleaning_mut(&mut self) -> &mut Cleaning {
         self.cleaning.get_or_insert_default()
     }

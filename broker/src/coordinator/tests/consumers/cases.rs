@@ -422,9 +422,15 @@ fn a_member_that_has_chosen_the_next_id_keeps_it_for_itself() {
         bed.beat(&joining("x", &["a"]));
         assert_eq!(join(&mut bed, 9, &next, None).unwrap().error_code, 0);
         bed.beat(&at("x", -1));
-        bed.run(2_000);
-        join(&mut bed, 9, &next, None);
-        join(&mut bed, 9, &next, None);
+        let generation_id = join(&mut bed, 9, &next, None).unwrap().generation_id;
+        let beat = HeartbeatRequest {
+            group_id: "g".into(),
+            member_id: next.clone(),
+            generation_id,
+            ..Default::default()
+        };
+        bed.groups.heartbeat(&beat, bed.now);
+        bed.run(100);
         assert!(bed.described().is_none(), "it is classic again");
         join(&mut bed, version, "", instance);
         assert_eq!(join(&mut bed, 9, &next, None).unwrap().members.len(), 2);

@@ -14,11 +14,10 @@ use super::{SECOND, Stage};
 const UNCLEAN: &str = "unclean.leader.election.enable";
 const COPIES_MIN: &str = "min.insync.replicas";
 
-/// On three nodes.
-fn holds_but_for(bug: Planted, case: impl AsyncFnOnce(Stage) -> bool + Copy + 'static) {
+fn holds_but_for(bug: Planted, nodes: usize, case: impl AsyncFnOnce(Stage) -> bool + Copy + 'static) {
     crate::log_if_asked();
     assert_eq!(
-        [None, Some(bug)].map(|planted| Stage::play((1, 3), planted, 400 * SECOND, case)),
+        [None, Some(bug)].map(|planted| Stage::play((1, nodes), planted, 400 * SECOND, case)),
         [true, false]
     );
 }
@@ -64,7 +63,7 @@ async fn lose_disk(stage: &Stage, node: usize) {
 
 #[test]
 fn a_move_waits_also_while_the_sound_replica_restarts() {
-    holds_but_for(Planted::MoveDropsSound, async |stage| {
+    holds_but_for(Planted::MoveDropsSound, 3, async |stage| {
         let subject = Subject::filled(&stage, Kind::Records, &[1, 2]).await;
         damage_first(&stage, &subject).await;
         assert!(!subject.serves().await);
@@ -83,7 +82,7 @@ fn a_move_waits_also_while_the_sound_replica_restarts() {
 fn damage_that_is_trimmed_away_hinders_no_move() {
     // A consumer finds it, or the leader who fills a third replica.
     for is_fetched in [true, false] {
-        holds_but_for(Planted::TrimmedDamageStays, async move |stage| {
+        holds_but_for(Planted::TrimmedDamageStays, 3, async move |stage| {
             let subject =
                 Subject::filled(&stage, Kind::Records, if is_fetched { &[1, 2] } else { &[1] }).await;
             damage_first(&stage, &subject).await;
@@ -103,7 +102,7 @@ fn damage_that_is_trimmed_away_hinders_no_move() {
 
 #[test]
 fn damage_that_a_search_has_met_may_be_anywhere() {
-    holds_but_for(Planted::DamageAtStart, async |stage| {
+    holds_but_for(Planted::DamageAtStart, 3, async |stage| {
         let subject = Subject::new(&stage, Kind::Records, &[1, 2]).await;
         sleep(SECOND).await;
         let timestamp = reactor::wall_clock_ms();
@@ -124,18 +123,17 @@ fn damage_that_a_search_has_met_may_be_anywhere() {
 #[test]
 fn what_stays_alone_is_read_first_though_it_was_read_before() {
     for kind in [Kind::Records, Kind::Positions, Kind::Transactions] {
-        holds_but_for(Planted::CheckReadsNothing, async move |stage| {
+        holds_but_for(Planted::CheckReadsNothing, 2, async move |stage| {
             let subject = Subject::filled(&stage, kind, &[1, 2]).await;
             stage.stop(0).await;
             stage.start(0).await;
             sleep(20 * SECOND).await;
             assert!(subject.serves().await);
             stage.rot(0, VICTIM).await;
-            let sound: Vec<_> =
-                subject.described().unwrap().replicas[1..].iter().map(|replica| replica.log).collect();
+            let sound = subject.described().unwrap().replicas[1].log;
             subject.move_to(&[1]).await;
             sleep(20 * SECOND).await;
-            subject.described().unwrap().replicas.iter().any(|replica| sound.contains(&replica.log))
+            subject.described().unwrap().replicas.iter().any(|replica| replica.log == sound)
         });
     }
 }
@@ -143,7 +141,7 @@ fn what_stays_alone_is_read_first_though_it_was_read_before() {
 #[test]
 fn a_replica_whose_compaction_meets_damage_is_filled_anew() {
     for node in [0, 1] {
-        holds_but_for(Planted::CheckReadsNothing, async move |stage| {
+        holds_but_for(Planted::CheckReadsNothing, 3, async move |stage| {
             let subject = Subject::filled(&stage, Kind::Records, &[1, 2, 3]).await;
             let log = || subject.described().unwrap().replicas[node].log;
             let damaged = log();
@@ -181,7 +179,7 @@ async fn lose_the_sound_copy(stage: &Stage, kind: Kind) -> Subject {
 #[test]
 fn a_damaged_coordinator_goes_on_alone_where_a_loss_is_allowed() {
     for kind in [Kind::Positions, Kind::Transactions] {
-        holds_but_for(Planted::DamagedWaitsForGood, async move |stage| {
+        holds_but_for(Planted::DamagedWaitsForGood, 3, async move |stage| {
             let subject = lose_the_sound_copy(&stage, kind).await;
             subject.set(UNCLEAN, "true").await;
             subject.set(COPIES_MIN, "1").await;
@@ -193,7 +191,7 @@ fn a_damaged_coordinator_goes_on_alone_where_a_loss_is_allowed() {
 #[test]
 fn a_snapshot_that_leaves_damage_behind_is_owed_until_it_succeeds() {
     for kind in [Kind::Positions, Kind::Transactions] {
-        holds_but_for(Planted::SnapshotOwedOnce, async move |stage| {
+        holds_but_for(Planted::SnapshotOwedOnce, 3, async move |stage| {
             let subject = Subject::filled(&stage, kind, &[1, 2, 3]).await;
             subject.set(COPIES_MIN, "2").await;
             stage.kill(1).await;
