@@ -168,7 +168,16 @@ fn a_flipped_bit_anywhere_is_named_or_harmless() {
 #[test]
 fn no_bit_of_the_last_header_of_a_segment_lets_a_reader_stand_without_a_word() {
     let dir = folder();
-    fill(dir.path());
+    let options = options(dir.path());
+    run(move || async move {
+        let (store, _) = open(options, &specs()).await;
+        let log = store.create_log(specs().remove(0)).unwrap();
+        // So little that the index does not know of the third.
+        for length in [50, 50, 50, 19_800] {
+            append(&store, &log, &batch_at(&value(0, length), 1_000_000)).await;
+        }
+        store.close().await.unwrap();
+    });
     let is_first = |path: &PathBuf| {
         path.to_string_lossy().contains("topic-1-") && path.ends_with("00000000000000000000.log")
     };

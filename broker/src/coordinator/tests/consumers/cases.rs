@@ -383,20 +383,17 @@ fn expressions_that_match_nothing_need_room_too() {
 
 #[test]
 fn members_that_wait_for_their_plan_have_its_room_already() {
-    let mut bed = bed_with(GroupPolicy::default(), 1 << 20);
+    let mut bed = bed();
     let join = |bed: &mut Bed, member: usize| {
-        bed.send_beat(&Request {
-            group_id: (member / 50).to_string().into(),
-            ..joining(&format!("{member:01000}"), &[])
-        });
-        bed.run(0);
+        bed.send_beat(&joining(&format!("{member:01000}"), &["a"]));
+        bed.run(1);
+        bed.described().unwrap().group_state == "Assigning"
     };
-    (0..400).for_each(|member| join(&mut bed, member));
+    assert_eq!((0..50).filter(|member| join(&mut bed, *member)).count(), 49);
     let admitted = bed.memory.used();
-    assert!(admitted > 1 << 19, "{admitted}");
-    // Until the next plan of each group is due.
+    // Until the next plan is due.
     bed.run(2_000);
-    (0..400).step_by(50).for_each(|member| join(&mut bed, member));
+    assert!(!join(&mut bed, 0));
     assert!(bed.memory.used() < admitted + admitted / 20, "{} after {admitted}", bed.memory.used());
 }
 
