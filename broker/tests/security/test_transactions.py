@@ -3,9 +3,10 @@
 import contextlib
 import itertools
 import socket
+import statistics
 import struct
 import threading
-import time
+from timeit import timeit
 
 from bed import Case, command, eventually
 from talk import Talk, request, text
@@ -106,21 +107,22 @@ class Transactions(Case):
                 self.assertLessEqual(node.metric(hops) - before, 3 * len(writers))
 
     def test_thousands_of_requests_of_one_address_keep_no_other_from_its_coordinator(self):
-        node, is_over = self.with_topic(SMALL | {"transactions.bytes": 16 << 20}, 1), threading.Event()
+        node, is_over = self.with_topic({"cores": 1, "transaction.state.log.num.partitions": 2}, 1), threading.Event()
         self.addCleanup(is_over.set)
 
         def flood(talk, sent):
             with contextlib.suppress(OSError):
                 while not is_over.is_set():
-                    talk.socket.sendall(sent * 2000)
+                    talk.socket.sendall(sent * (50_000 // len(sent)))
 
-        # None reads: the answers are short.
-        inits = [request(22, 0, text(f"eve-{number}") + struct.pack(">i", 9000)) for number in range(1000)]
+        # None reads: the answers are short. A text that is there twice has an even hash.
+        inits = [request(22, 0, text(2 * f"{number:0450}") + struct.pack(">i", 9000)) for number in range(1000)]
         talks = [(Talk(node, "PLAINTEXT", source="127.0.0.2"), sent) for sent in inits + [request(12, 0, bytes(8))] * 200]
         for each in talks:
             each[0].socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16384)
             threading.Thread(target=flood, args=each, daemon=True).start()
         # Appends wait for a moment, and a line forms.
-        self.assertEqual(command("backup", "create", "in-line", "--data", node.broker.data)[0], 0)
-        end = time.monotonic() + 30
-        self.assertTrue(all(Writer(node, 1, "bob").has_begun and time.monotonic() < end for _ in range(30)))
+        for number in range(4):
+            self.assertEqual(command("backup", "create", f"in-line-{number}", "--data", node.broker.data)[0], 0)
+        beside, apart = map(statistics.median, zip(*([timeit(lambda: Writer(node, 1, name), number=1) for name in ("aa", "ab")] for _ in range(9))))
+        self.assertLess(beside, 10 * apart + 0.1)
