@@ -2,7 +2,7 @@
 # own, so that all of it goes when it ends. With WITH_DEBIAN=1, $DEBIAN is an archive of a small Debian, made once.
 # shellcheck shell=bash
 . "$(dirname "${BASH_SOURCE[0]}")/../program.sh"
-DEBIAN=$TARGET/deploy/bookworm.tar
+DEBIAN=$TARGET/deploy/bookworm-gcc.tar
 
 # Type, mount point and options of each hierarchy of cgroups, and where this process is in it.
 hierarchies() {
@@ -40,7 +40,7 @@ if [ $$ != 1 ] || [ -z "${SANDBOX:-}" ]; then
     if [ -n "${WITH_DEBIAN:-}" ] && [ ! -e "$DEBIAN" ]; then
         need mmdebstrap
         mkdir -p "${DEBIAN%/*}"
-        unshare --mount mmdebstrap --quiet --variant=apt --include=systemd,passwd,rpm,ca-certificates bookworm "$DEBIAN.new.tar"
+        unshare --mount mmdebstrap --quiet --variant=apt --include=systemd,passwd,rpm,ca-certificates,gcc,libc6-dev,make bookworm "$DEBIAN.new.tar"
         mv "$DEBIAN.new.tar" "$DEBIAN"
     fi
     # /tmp may lie in memory, where a broker keeps no records.
