@@ -48,6 +48,7 @@ mod store;
 mod sweep;
 mod truncate;
 pub mod types;
+mod verify;
 mod writeback;
 
 #[cfg(test)]
@@ -84,3 +85,4 @@ pub use shares::Weight;
 pub use shares::{Origin, Shares};
 pub use still::{RingPart, Still};
 pub use store::Store;
+pub use verify::Verified;

@@ -52,6 +52,13 @@ pub fn serves_uncommitted() -> bool {
     SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).any(serves))
 }
 
+/// Whether a shard that coordinates no transactions has memory of some.
+pub fn keeps_transactions() -> bool {
+    let keeps =
+        |context: Rc<Context>| context.transactions.all().is_empty() && context.transactions.used_bytes() > 0;
+    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).any(keeps))
+}
+
 /// As some shard knows it.
 pub fn controller() -> Option<crate::ids::NodeId> {
     SHARDS.with_borrow(|shards| {

@@ -6,12 +6,10 @@ use std::rc::Rc;
 
 use reactor::Priority;
 use reactor::planted::{Planted, planted};
+use storage::Verified;
 use storage::types::Offset;
-use storage::{Log, ReadError};
 use tracing::warn;
-use wire::kafka::record_batch::{Batch, Batches};
 
-use super::feeding::first_damaged;
 use super::led::Led;
 use super::{Replica, Streams};
 use crate::limits::{REPLICAS_LOOKED_AT_EVERY, STREAM_COLD_BYTES};
@@ -25,12 +23,6 @@ pub(super) enum Check {
     Owed,
     Running,
     Passed,
-}
-
-enum Piece {
-    SoundBelow(Offset),
-    DamagedAt(Offset),
-    NotNow,
 }
 
 /// Begins the check that a leader owes. Known damage needs none, until it is trimmed.
@@ -72,37 +64,18 @@ async fn passes(streams: &Streams, own: &Partition, end: Offset, is_wanted: impl
         if at >= end || !is_wanted() {
             return at >= end;
         }
-        let piece = read(&own.log, at, end).await;
+        let piece = own.log.verify(at, STREAM_COLD_BYTES.count(), end).await;
         drop(turn);
         match piece {
-            Piece::SoundBelow(next) => at = next,
-            // Else its files may have been cut or deleted meanwhile.
-            Piece::DamagedAt(offset) if is_wanted() && at >= own.log.start_offset() => {
-                warn!(partition = %own.log.name(), %offset, "a replica is damaged");
-                own.note_damage_below(Offset(offset.0 + 1));
+            Verified::SoundBelow(next) => at = next,
+            // Else its files may have been cut meanwhile.
+            Verified::DamagedBelow(below) if is_wanted() => {
+                warn!(partition = %own.log.name(), %below, "a replica is damaged");
+                own.note_damage_below(below);
                 return false;
             }
             _ => reactor::sleep(REPLICAS_LOOKED_AT_EVERY).await,
         }
         reactor::give_way().await;
-    }
-}
-
-/// The storage checks bytes only when they are first read.
-async fn read(log: &Log, at: Offset, end: Offset) -> Piece {
-    let bytes = match log.with_uncommitted().read(at, STREAM_COLD_BYTES.count(), end).await {
-        Ok(read) => read.into_bytes().await.map_err(|error| storage::is_lost(&error)),
-        Err(error) => Err(matches!(error, ReadError::Storage(cause) if cause.is_damage())),
-    };
-    let all: Vec<Batch> = match bytes {
-        Ok(bytes) if !bytes.is_empty() => Batches::new(bytes).map_while(Result::ok).collect(),
-        Err(true) => Vec::new(),
-        _ => return Piece::NotNow,
-    };
-    let damaged = first_damaged(&all, at, i32::MAX);
-    let sound = all.iter().take_while(|batch| !damaged.is_some_and(|first| std::ptr::eq(first, *batch)));
-    match sound.last().map(|batch| Offset(batch.header.next_offset())) {
-        Some(next) if damaged.is_none() => Piece::SoundBelow(next),
-        next => Piece::DamagedAt(next.unwrap_or(at)),
     }
 }

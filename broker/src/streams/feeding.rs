@@ -298,7 +298,7 @@ pub(super) fn add_cold(
 }
 
 /// Of batches that were read from an offset on, by a leader of this epoch. No checksum covers their offsets and epochs.
-pub(super) fn first_damaged(all: &[Batch], from: Offset, newest_epoch: i32) -> Option<&Batch> {
+fn first_damaged(all: &[Batch], from: Offset, newest_epoch: i32) -> Option<&Batch> {
     let (mut next, mut epochs) = (None, i32::MIN..=newest_epoch);
     all.iter().find(|Batch { header, bytes }| {
         let follows = next.map_or(header.next_offset() > from.0, |next| next == header.base_offset);

@@ -155,7 +155,7 @@ const STORAGE_FLOORS: [&[&str]; 13] = [
     &["checkpointer", "freeing", "deletion", "sweep", "lost_segments"],
     &["maintenance", "still", "recovery", "folder_check"],
     &["append", "truncate", "log_start", "retention", "log", "damage"],
-    &["compaction"],
+    &["compaction", "verify"],
     &["store"],
     &["hand_over"],
 ];

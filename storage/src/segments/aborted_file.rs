@@ -18,7 +18,7 @@ use crate::log_state::transactions::{EndedTransaction, Filed};
 use crate::log_state::{Health, LogCell};
 use crate::shard_state::StoreInner;
 
-const ENTRY_BYTES: usize = 32;
+pub(crate) const ENTRY_BYTES: usize = 32;
 
 /// Before a checkpoint. What cannot be written, on a full disk or before the log has a folder, stays in memory and so in the checkpoint.
 pub(crate) async fn write_due(inner: &StoreInner, cell: &LogCell) {
@@ -113,6 +113,6 @@ async fn write(dir: &Path, number: u64, content: Vec<u8>) -> io::Result<()> {
     reactor::fs::sync_dir(dir).await
 }
 
-fn path(dir: &Path, number: u64) -> PathBuf {
+pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("aborted-{number}.txnindex"))
 }

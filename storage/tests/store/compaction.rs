@@ -10,7 +10,9 @@ use reactor::sim::{MachineId, Options, Simulation};
 use reactor::{File, OpenOptions, sleep};
 use storage::limits::{ENDED_UNWRITTEN_MAX, SEGMENT_ENDED_FROM_BYTES, SEGMENT_OPEN_MS_MIN};
 use storage::types::{LeaderEpoch, Offset, Timestamp};
-use storage::{CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, Weight};
+use storage::{
+    CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, Verified, Weight,
+};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::record::{Record, Records};
@@ -452,6 +454,21 @@ fn a_replica_lets_no_batch_grow_beyond_what_a_follower_takes() {
             cleaned(&alone).await;
             until(|| store.stats().uncleanable_logs == 1).await;
             assert!(alone.size_bytes() > most as u64 && replica.size_bytes() == batch.len() as u64);
+        });
+    });
+}
+
+#[test]
+fn a_verification_comes_to_an_end_that_lies_in_a_hole_by_then() {
+    on_machines(|simulation, machine| {
+        on(simulation, machine, || async {
+            let (store, _) = open(here(), &[]).await;
+            let log = store.create_log(table(1, EAGER)).unwrap();
+            fill(&store, &log, 3).await;
+            store.set_cleaner(Some(CLEANER));
+            cleaned(&log).await;
+            let verified = log.verify(Offset(0), 1, Offset(1)).await;
+            assert!(matches!(verified, Verified::SoundBelow(Offset(2..))), "{verified:?}");
         });
     });
 }

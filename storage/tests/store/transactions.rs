@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reactor::sim::Random;
 use storage::types::{LeaderEpoch, Offset};
-use storage::{Append, Log, LogConfig, LogSpec, Purpose, Replicas, Source};
+use storage::{Append, Log, LogConfig, LogSpec, Purpose, Replicas, Source, Verified};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::marker::Outcome;
@@ -142,5 +142,34 @@ fn a_cut_marker_ends_nothing_when_its_log_is_replayed_as_the_only_replica() {
     run(move || async move {
         let (store, _) = open(second, &[spec(1)]).await;
         assert_eq!(found(&store.create_log(spec(1)).unwrap(), 1 << 20).await, (2, Vec::new()));
+    });
+}
+
+#[test]
+fn a_verification_finds_what_rots_in_any_file_though_memory_has_it() {
+    let dir = folder();
+    let options = options(dir.path());
+    run(move || async move {
+        let (store, _) = open(options, &[replica()]).await;
+        let log = store.create_log(replica()).unwrap();
+        grow(&log, &mut Model::new(), &Random::new(0, "transactions")).await;
+        store.checkpoint().await.unwrap();
+        let is_sound = async || {
+            let mut at = log.start_offset();
+            while let Verified::SoundBelow(next) = log.verify(at, 5_000, Offset::MAX).await {
+                at = next;
+            }
+            !matches!(log.verify(at, 5_000, Offset::MAX).await, Verified::DamagedBelow(_))
+        };
+        for path in [files(&log).remove(0), log.folder().join("00000000000000000000.log")] {
+            assert!(is_sound().await);
+            let good = std::fs::read(&path).unwrap();
+            std::fs::write(&path, [&good[..40], &[!good[40]], &good[41..]].concat()).unwrap();
+            assert!(!is_sound().await, "{path:?}");
+            std::fs::write(&path, &good).unwrap();
+            std::fs::remove_file(&path).unwrap();
+            assert!(!is_sound().await, "{path:?}");
+            std::fs::write(&path, good).unwrap();
+        }
     });
 }

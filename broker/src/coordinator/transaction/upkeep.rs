@@ -28,12 +28,13 @@ impl TransactionHost {
     /// From the image of this version, which has all topics that the coordinator before knew, until it is stopped.
     pub(super) async fn live(self: Rc<Self>, version: u64) {
         self.shared.shard.image_since(version).await;
-        let Some(is_whole) = self.load().await.filter(|_| !self.is_gone()) else { return };
-        self.partition.note_loaded(self.epoch);
-        // What was read may be cut until then.
-        if self.committed(self.partition.log.end_offset()).await.is_ok() {
-            self.open().await;
-            join(self.keep_time(), self.keep_short(is_whole)).await;
+        if let Some(is_whole) = self.load().await.filter(|_| !self.is_gone()) {
+            self.partition.note_loaded(self.epoch);
+            // What was read may be cut until then.
+            if self.committed(self.partition.log.end_offset()).await.is_ok() {
+                self.open().await;
+                join(self.keep_time(), self.keep_short(is_whole)).await;
+            }
         }
         self.forget_all().await;
     }

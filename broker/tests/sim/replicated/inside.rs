@@ -12,7 +12,7 @@ use broker::metadata::records::Record;
 use broker::shard::PartitionId;
 use broker::shard::partition::Role;
 use broker::shard::shard::Shard;
-use broker::start::simulated::{beliefs, serves_uncommitted, shards};
+use broker::start::simulated::{beliefs, keeps_transactions, serves_uncommitted, shards};
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::clients::TOPIC;
@@ -213,6 +213,7 @@ pub(super) fn are_alike(nodes: usize, may_forget: &BTreeSet<PartitionId>) -> boo
     // Those of the groups grow, one after the other, when a node has come.
     let least = image.staying().count().min(3);
     all.iter().all(|shard| shard.image().version() == version)
+        && !keeps_transactions()
         && image.partitions().all(|(topic, each)| !topic.internal || each.replicas.len() >= least)
         && image.topics().all(|topic| topic.partitions.iter().all(|partition| are_alike(topic.id, partition)))
 }

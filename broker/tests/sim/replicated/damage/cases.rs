@@ -1,6 +1,6 @@
 //! What attackers have found, step by step: each without and with the bug that they found.
 
-use broker::start::simulated::shards;
+use broker::start::simulated::{keeps_transactions, shards};
 use reactor::planted::Planted;
 use reactor::sleep;
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -207,4 +207,18 @@ fn a_snapshot_that_leaves_damage_behind_is_owed_until_it_succeeds() {
             gets_members(&subject, 3, 30).await && subject.serves_within(5).await
         });
     }
+}
+
+#[test]
+fn a_coordinator_that_gives_way_while_it_loads_gives_its_memory_back() {
+    Stage::play((1, 2), None, 100 * SECOND, async |stage| {
+        let subject = Subject::filled(&stage, Kind::Transactions, &[1, 2]).await;
+        stage.damage(0, VICTIM).await;
+        stage.start(0).await;
+        sleep(10 * SECOND).await;
+        subject.move_to(&[2, 1]).await;
+        sleep(10 * SECOND).await;
+        assert!(shards().iter().flat_map(|shard| shard.partitions()).any(|each| each.is_damaged()));
+        assert!(subject.serves().await && !keeps_transactions());
+    });
 }
