@@ -552,6 +552,8 @@ pub const UNREACHED_IN_SYNC: Duration = Duration::from_secs(1);
 pub const REPLICAS_WAITED_FOR: Duration = Duration::from_secs(5);
 /// Batches of a request that are out of order, and for which followers are asked who leads. The others are to come again.
 pub const GAPS_SETTLED_MAX: usize = 4;
+/// For so many batches of a request that are then refused their owner is asked, one after the other.
+pub const REFUSALS_ASKED_MAX: usize = 16;
 /// For how long a commit of positions waits for replicas, as in Kafka.
 pub const COMMIT_WAITS_MAX: Duration = Duration::from_secs(5);
 /// For how long a leader holds appends back so that its successor has all of them,

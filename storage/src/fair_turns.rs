@@ -118,7 +118,12 @@ impl FairTurns {
 
     /// Waits for them. Nobody who wants less comes before one whose turn it is.
     pub async fn take_many(self: &Rc<Self>, origin: Origin, count: usize) -> FairTurn {
-        self.wait(origin, (count.min(self.total), Duration::ZERO, Keeps::default()), None).await
+        self.take_many_keeping(origin, count, Keeps::default()).await
+    }
+
+    /// The same for one who keeps from others meanwhile what they may wait for.
+    pub async fn take_many_keeping(self: &Rc<Self>, origin: Origin, count: usize, keeps: Keeps) -> FairTurn {
+        self.wait(origin, (count.min(self.total), Duration::ZERO, keeps), None).await
     }
 
     async fn wait(

@@ -25,6 +25,7 @@ use futures_util::future::{Either, select};
 use reactor::planted::{Planted, planted};
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Instant, Priority};
+use storage::fair_line::Keeps;
 use storage::fair_turns::FairTurn;
 use storage::types::{LeaderEpoch, Offset};
 use storage::{Origin, Promise, Purpose, Weight};
@@ -67,6 +68,8 @@ pub struct Positions {
     pub arrived: Instant,
     /// Whether its sender sends much.
     pub weight: Weight,
+    /// What its request keeps from others while they wait for their turn.
+    pub keeps: Keeps,
 }
 
 /// Why records did not get into the log.
@@ -180,12 +183,12 @@ impl GroupHost {
     /// To be waited for before positions are brought that take so many bytes in the log, and held until they are durable. The
     /// coordinator's records are written in the order in which it decides on them, so who sends much waits before that, until little
     /// is on its way of others who do; clients take turns. Who sends little does not wait, unless very many do the same.
-    pub async fn turn(&self, weight: Weight, bytes: usize) -> Option<FairTurn> {
+    pub async fn turn(&self, weight: Weight, bytes: usize, keeps: Keeps) -> Option<FairTurn> {
         let pending = &self.shared.memory.pending;
         if weight == Weight::Light && pending.used() <= pending.limit() / 2 {
             return None;
         }
-        Some(self.shared.heavy.take_many(Origin::of_task(), bytes).await)
+        Some(self.shared.heavy.take_many_keeping(Origin::of_task(), bytes, keeps).await)
     }
 
     /// `OffsetCommit`. Topics that are gone when the coordinator decides are not in the
@@ -198,12 +201,12 @@ impl GroupHost {
         self: &Rc<Self>,
         shard: &Shard,
         caller: &Caller,
-        Positions { mut request, known_at, arrived, weight }: Positions,
+        Positions { mut request, known_at, arrived, weight, keeps }: Positions,
         mut unwanted: oneshot::Receiver<()>,
     ) -> Result<Option<Reply>, ErrorCode> {
         // Else a topic that is newer than this shard's image would look like one that is gone.
         shard.image_since(known_at).await;
-        let turn = pin!(self.turn(weight, log_bytes(&request)));
+        let turn = pin!(self.turn(weight, log_bytes(&request), keeps));
         let Either::Left((_turn, _)) = select(turn, &mut unwanted).await else { return Ok(None) };
         let arrived_ns = arrived.as_ns();
         let is_passed = self.coordinator.borrow().has_newer_commit(&request.group_id, arrived_ns);

@@ -102,10 +102,15 @@ impl Incoming {
     }
 
     /// Which memories that others wait for it has a part of: none, or one of those for frames, and perhaps work.
-    fn keeps(&self) -> Keeps {
+    pub fn keeps(&self) -> Keeps {
         let sizes = [0, limits::FRAME_SMALL_BYTES, limits::FRAME_LARGE_BYTES];
         let frame = sizes.iter().filter(|bytes| self.charge.bytes() > **bytes).count();
         Keeps(2 * frame as u8 + u8::from(self.work.is_some()))
+    }
+
+    /// While this lives, one that has work is not kept waiting by all else that its client has to do: others wait for that work.
+    pub fn hurry(&self) -> Option<reactor::Awaited> {
+        self.work.as_ref().map(|_| reactor::awaited())
     }
 
     /// Whether others wait for memory of which it has a part.

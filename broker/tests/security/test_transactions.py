@@ -1,15 +1,18 @@
-"""What the transactions of one client may do to others."""
+"""What the transactions and the wide requests of one client may do to others."""
 
 import contextlib
 import itertools
+import selectors
 import socket
 import statistics
 import struct
 import threading
+import time
 from timeit import timeit
 
 from bed import Case, command, eventually
-from talk import Talk, request, text
+from confluent_kafka.admin import AdminClient, NewTopic
+from talk import Talk, request, sized, text
 
 SMALL = {"cores": 1, "transactions.bytes": 1 << 20, "transaction.state.log.num.partitions": 1}
 NUMBERS = itertools.count()
@@ -17,6 +20,25 @@ NUMBERS = itertools.count()
 
 def array(items):
     return struct.pack(">i", len(items)) + b"".join(items)
+
+
+def positions(topic, count, offset):
+    return text(topic) + array([struct.pack(">iqh", index, offset, 0) for index in range(count)])
+
+
+def commit(group, some):
+    return request(8, 2, text(group) + struct.pack(">ihq", -1, 0, -1) + array([some]))
+
+
+def produce(count, record):
+    """So many batches for two partitions."""
+    checked, crc = struct.pack(">hiqqqhii", 0, 0, 1, 1, -1, -1, -1, 1) + record, 0xFFFFFFFF
+    for byte in checked:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    batch = sized(bytes(8) + sized(struct.pack(">ibI", 0, 2, crc ^ 0xFFFFFFFF) + checked))
+    return request(0, 3, struct.pack(">hhi", -1, -1, 9000) + array([text("t") + array([struct.pack(">i", each % 2) + batch for each in range(count)])]))
 
 
 class Writer:
@@ -42,6 +64,31 @@ class Transactions(Case):
         eventually(lambda: Writer(node, 1, "bob").has_begun)
         return node
 
+    def flood(self, node, requests):
+        """Each again and again on a connection of its own, from one address, until the broker ends."""
+        ready = selectors.DefaultSelector()
+        for sent in requests:
+            talk = Talk(node, "PLAINTEXT", source="127.0.0.2").socket
+            talk.setblocking(False)
+            talk.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, max(16384, len(sent)))
+            ready.register(talk, selectors.EVENT_READ | selectors.EVENT_WRITE, [b"", memoryview(sent * (1 + 20_000 // len(sent)))])
+
+        def go_on():
+            with contextlib.suppress(ConnectionError):
+                while True:
+                    for (talk, _, _, left), events in ready.select():
+                        if events & selectors.EVENT_READ:
+                            talk.recv(1 << 20)
+                        if events & selectors.EVENT_WRITE:
+                            unsent = left[0] or left[1]
+                            left[0] = unsent[talk.send(unsent) :]
+                    time.sleep(0.05)
+            for each in ready.get_map().values():
+                each.fileobj.close()
+
+        threading.Thread(target=go_on, daemon=True).start()
+        time.sleep(1.5)
+
     def test_wide_ones_of_some_addresses_leave_room_for_a_narrow_one(self):
         node = self.with_topic(SMALL, 2048)
         for eve in [Writer(node, 2 + number // 40, f"eve-{number}") for number in range(200)]:
@@ -66,11 +113,8 @@ class Transactions(Case):
         node = self.with_topic({}, 10_000)
         late, other = Writer(node, 1, "late"), Talk(node, "PLAINTEXT")
 
-        def positions(topic, count, offset):
-            return text(topic) + array([struct.pack(">iqh", index, offset, 0) for index in range(count)])
-
         def commits():
-            return other.exchange(request(8, 2, text("g") + struct.pack(">ihq", -1, 0, -1) + array([positions("u", 1, 7)])))[-2:] == bytes(2)
+            return other.exchange(commit("g", positions("u", 1, 7)))[-2:] == bytes(2)
 
         def told(topic):
             """The offset and the code of its first partition, unless a transaction has that."""
@@ -96,10 +140,9 @@ class Transactions(Case):
         node = self.with_topic({}, 5000)
         hops, writers = "corelane_mesh_calls_total", [Writer(node, 1, "eve") for _ in range(12)]
         writers[0].talk.exchange(request(10, 0, text("g")))
-        positions = array([text("t") + array([struct.pack(">iqh", index, 1, 0) for index in range(5000)])])
         for sent in (
             request(65, 0, b"\0\x65" + b"".join(b"\3%02d" % each for each in range(100)) + b"\0"),
-            request(28, 0, text("eve") + text("g" * 30_000) + writers[-1].writer + positions),
+            request(28, 0, text("eve") + text("g" * 30_000) + writers[-1].writer + array([positions("t", 5000, 1)])),
         ):
             with self.subTest(sent[5]):
                 before = node.metric(hops)
@@ -107,22 +150,48 @@ class Transactions(Case):
                 self.assertLessEqual(node.metric(hops) - before, 3 * len(writers))
 
     def test_thousands_of_requests_of_one_address_keep_no_other_from_its_coordinator(self):
-        node, is_over = self.with_topic({"cores": 1, "transaction.state.log.num.partitions": 2}, 1), threading.Event()
-        self.addCleanup(is_over.set)
-
-        def flood(talk, sent):
-            with contextlib.suppress(OSError):
-                while not is_over.is_set():
-                    talk.socket.sendall(sent * (50_000 // len(sent)))
-
-        # None reads: the answers are short. A text that is there twice has an even hash.
+        node = self.with_topic({"cores": 1, "transaction.state.log.num.partitions": 2}, 1)
+        # A text that is there twice has an even hash.
         inits = [request(22, 0, text(2 * f"{number:0450}") + struct.pack(">i", 9000)) for number in range(1000)]
-        talks = [(Talk(node, "PLAINTEXT", source="127.0.0.2"), sent) for sent in inits + [request(12, 0, bytes(8))] * 200]
-        for each in talks:
-            each[0].socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16384)
-            threading.Thread(target=flood, args=each, daemon=True).start()
+        self.flood(node, inits + [request(12, 0, bytes(8))] * 200)
         # Appends wait for a moment, and a line forms.
         for number in range(4):
             self.assertEqual(command("backup", "create", f"in-line-{number}", "--data", node.broker.data)[0], 0)
         beside, apart = map(statistics.median, zip(*([timeit(lambda: Writer(node, 1, name), number=1) for name in ("aa", "ab")] for _ in range(9))))
         self.assertLess(beside, 10 * apart + 0.1)
+
+    def test_wide_commits_behind_their_own_clients_line_keep_no_other_waiting(self):
+        node = self.with_topic({"cores": 1}, 10_000)
+        bob = Talk(node, "PLAINTEXT")
+        bob.exchange(request(10, 0, text("g")))
+        self.flood(node, [commit("e" * 1024, positions("t", 200, 1))] * 1000 + [commit("e" * 1024, positions("t", 10_000, 1))] * 12)
+        self.assertLess(timeit(lambda: bob.exchange(commit("g", positions("t", 3000, 1))), number=3), 15)
+
+    def test_batches_that_are_refused_cost_few_calls_between_shards(self):
+        node, hops = self.with_topic({}, 2), "corelane_mesh_calls_total"
+        before = node.metric(hops)
+        self.assertTrue(Talk(node, "PLAINTEXT").exchange(produce(1000, b"\x7f" + bytes(8))))
+        self.assertLessEqual(node.metric(hops) - before, 16)
+
+    def test_thousands_who_wait_for_a_transaction_that_cannot_end_keep_no_other_from_beginning(self):
+        first, second, third = nodes = self.three({"cores": 1, "min.insync.replicas": 1}, {})
+        eventually(lambda: all(command("cluster", "status", "-s", node.at("PLAINTEXT"))[0] == 0 for node in nodes))
+        admin, places = AdminClient({"bootstrap.servers": first.at("PLAINTEXT"), "log_level": 0}), {"__transaction_state": 1, "__consumer_offsets": 2, "t": 3}
+        for made in admin.create_topics([NewTopic(name, 1, replica_assignment=[[node]]) for name, node in places.items()] + [NewTopic("u", 1)]).values():
+            made.result()
+        eventually(lambda: Writer(first, 2, "eve").has_begun)
+        eve = Writer(first, 2, "eve")
+        eventually(lambda: eve.adds([0]))
+        third.broker.stop()
+        eve.ask(26, 0, eve.writer + b"\0")
+
+        def within(who):
+            return request(28, 0, text(who.name) + text("g") + who.writer + array([positions("u", 1, 1)]))
+
+        self.flood(second, [within(eve)] * 5000)
+        taken = 0
+        for number in range(8):
+            bob = Writer(first, 1, f"bob-{number}")
+            bob.ask(25, 0, bob.writer + text("g"))
+            taken += Talk(second, "PLAINTEXT").exchange(within(bob))[-2:] == bytes(2)
+        self.assertGreater(taken, 4)

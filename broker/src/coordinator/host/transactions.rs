@@ -78,9 +78,9 @@ impl GroupHost {
         caller: Caller,
         positions: Positions,
     ) -> Result<Reply, ErrorCode> {
-        let (host, Positions { mut request, weight, .. }) = (Rc::clone(self), positions);
+        let (host, Positions { mut request, weight, keeps, .. }) = (Rc::clone(self), positions);
         let _counted = self.writers.begin_commit(writer.id)?;
-        let _turn = self.turn(weight, log_bytes(&request)).await;
+        let _turn = self.turn(weight, log_bytes(&request), keeps).await;
         let commit = async move {
             let (partition, load) = (&host.partition, host.loads.get());
             if !partition.admits(writer) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_channel::oneshot;
 use futures_util::future::join;
 use reactor::Builder;
+use storage::fair_line::Keeps;
 use storage::types::{LeaderEpoch, LogId};
 use storage::{Catalog, Direct, LogConfig, LogSpec, Replicas, Store, StoreOptions, Weight};
 use wire::kafka::consumer_offsets::{GroupMetadataValue, MemberMetadata};
@@ -290,11 +291,11 @@ fn a_late_position_of_a_deleted_topic_takes_the_place_of_none_in_its_successor()
             host.commit(
                 &shard,
                 &caller,
-                Positions { request, known_at, arrived: reactor::now(), weight },
+                Positions { request, known_at, arrived: reactor::now(), weight, keeps: Keeps::default() },
                 unwanted,
             )
         };
-        let of_others = host.turn(Weight::Heavy, usize::MAX).await;
+        let of_others = host.turn(Weight::Heavy, usize::MAX, Keeps::default()).await;
         let since = async {
             // Another shard knows the new topic already.
             let early = commit(position_of(2, 5), 2, Weight::Light, unwanted);
@@ -325,7 +326,8 @@ fn positions_of_a_client_that_has_gone_are_taken_unless_later_ones_were() {
             let _wanted = is_here.then_some(wanted);
             let arrived = begun + std::time::Duration::from_millis(offset.into());
             let request = position_of(1, offset.into());
-            let positions = Positions { request, known_at: 0, arrived, weight: Weight::Light };
+            let positions =
+                Positions { request, known_at: 0, arrived, weight: Weight::Light, keeps: Keeps::default() };
             (host.commit(&shard, &caller, positions, unwanted).await.unwrap().is_some(), offset_in(&host, 1))
         };
         assert_eq!(commit(8, false).await, (true, 8), "it commits and closes");
@@ -346,9 +348,14 @@ fn positions_that_wait_for_their_turn_are_given_up_when_their_client_has_gone() 
         let caller = Caller { api_version: 9, ..Caller::default() };
         let commit = |offset, weight, unwanted| {
             let (request, arrived) = (position_of(1, offset), reactor::now());
-            host.commit(&shard, &caller, Positions { request, known_at: 0, arrived, weight }, unwanted)
+            host.commit(
+                &shard,
+                &caller,
+                Positions { request, known_at: 0, arrived, weight, keeps: Keeps::default() },
+                unwanted,
+            )
         };
-        let of_others = host.turn(Weight::Heavy, usize::MAX).await;
+        let of_others = host.turn(Weight::Heavy, usize::MAX, Keeps::default()).await;
         let (wanted, unwanted) = oneshot::channel();
         let (_wanted, light_unwanted) = oneshot::channel();
         let since = async {

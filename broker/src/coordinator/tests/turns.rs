@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use reactor::{Builder, Priority};
+use storage::fair_line::Keeps;
 use storage::{Origin, StoreOptions, Weight};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -65,13 +66,13 @@ fn who_commits_much_waits_for_others_who_do_and_nobody_else_does() {
     let path = dir.path().to_path_buf();
     let run = move || async move {
         let host = open(&partitions(&path, 1).await[0]).await;
-        let first = host.turn(Weight::Heavy, usize::MAX).now_or_never();
+        let first = host.turn(Weight::Heavy, usize::MAX, Keeps::default()).now_or_never();
         assert!(first.is_some());
-        assert!(host.turn(Weight::Heavy, 1).now_or_never().is_none());
-        assert!(host.turn(Weight::Light, usize::MAX).now_or_never().is_some());
+        assert!(host.turn(Weight::Heavy, 1, Keeps::default()).now_or_never().is_none());
+        assert!(host.turn(Weight::Light, usize::MAX, Keeps::default()).now_or_never().is_some());
         commit(&host, &"light".into(), "t".into()).await;
         drop(first);
-        assert!(host.turn(Weight::Heavy, 1).now_or_never().is_some());
+        assert!(host.turn(Weight::Heavy, 1, Keeps::default()).now_or_never().is_some());
     };
     Builder::new("test").run(run).unwrap();
 }

@@ -110,6 +110,7 @@ impl TransactionHost {
             if reactor::now() >= until {
                 return Err(code);
             }
+            let _parked = self.shared.parked.take_many_now(origin, 1).ok_or(code)?;
             let _ = reactor::timeout(until.since(reactor::now()), self.ready(id)).await;
         };
         self.check_open()?;

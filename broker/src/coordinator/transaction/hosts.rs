@@ -6,9 +6,11 @@ use std::rc::Rc;
 
 use async_channel::{Receiver, Sender};
 use storage::Shares;
+use storage::fair_turns::FairTurns;
 use wire::kafka::Str;
 
 use super::host::TransactionHost;
+use super::limits::{ADMISSIONS_MAX, PARKED_ASKS_MAX};
 use crate::config::transaction::TransactionSettings;
 use crate::shard::partition::Partition;
 use crate::shard::shard::Shard;
@@ -21,6 +23,7 @@ pub(super) struct Shared {
     pub(super) shard: Rc<Shard>,
     pub(super) expiration_ms: i64,
     pub(super) memory: Shares,
+    pub(super) parked: Rc<FairTurns>,
     pub(super) decided: Sender<Decided>,
 }
 
@@ -30,6 +33,8 @@ pub struct TransactionHosts {
     hosts: RefCell<BTreeMap<i32, Rc<TransactionHost>>>,
     /// Of all of them.
     pub decided: Receiver<Decided>,
+    /// See [`ADMISSIONS_MAX`].
+    pub admissions: Rc<FairTurns>,
 }
 
 impl TransactionHosts {
@@ -37,9 +42,14 @@ impl TransactionHosts {
     pub fn new(shard: Rc<Shard>, settings: &TransactionSettings) -> Self {
         let ((sender, decided), memory) =
             (async_channel::unbounded(), Shares::new(settings.bytes_max as usize));
-        let shared =
-            Rc::new(Shared { shard, expiration_ms: settings.expiration_ms.into(), memory, decided: sender });
-        Self { shared, hosts: RefCell::default(), decided }
+        let shared = Rc::new(Shared {
+            shard,
+            expiration_ms: settings.expiration_ms.into(),
+            memory,
+            parked: FairTurns::new(PARKED_ASKS_MAX),
+            decided: sender,
+        });
+        Self { shared, hosts: RefCell::default(), decided, admissions: FairTurns::new(ADMISSIONS_MAX) }
     }
 
     /// Begins with a partition that this shard leads by the image of some version, unless it has.

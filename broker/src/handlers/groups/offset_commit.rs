@@ -54,6 +54,7 @@ pub async fn decide(
         Err(code) => return Ok(refused(body, code).await.topics),
     };
     let by_id = request.header.api_version >= IDS_FROM;
+    let _awaited = request.hurry();
     let asked = body.topics.clone();
     // Of a partition that is named several times the last position counts.
     let mut named = HashSet::new();
@@ -157,7 +158,7 @@ async fn commit(
     let weight = request.charge.sender.as_ref().map_or(Weight::Heavy, |sender| sender.weigh(bytes));
     let known_at = context.shard.image().version();
     let arrived = request.peer.presence.sent(request.arrived);
-    let positions = Positions { request: body, known_at, arrived, weight };
+    let positions = Positions { request: body, known_at, arrived, weight, keeps: request.keeps() };
     let (wanted, unwanted) = oneshot::channel();
     let asked = pin!(at_home(context, &group, move |owner, host| async move {
         match within {

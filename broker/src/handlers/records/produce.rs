@@ -144,6 +144,7 @@ pub async fn begin(
     let version = request.header.api_version;
     let bytes = request.body.left();
     let body: ProduceRequest = decode(context, request).await?;
+    let _awaited = request.hurry();
     let acks = Acks::from_wire(body.acks);
     let mut staging = Staging::new(context, acks, request);
     if let Some(id) = &body.transactional_id {
@@ -215,6 +216,8 @@ struct Staging<'a> {
     records_named_left: usize,
     /// See [`Partition::settle`].
     gaps_left: usize,
+    /// See [`limits::REFUSALS_ASKED_MAX`].
+    asks_left: usize,
     long: RequestChecks<'a>,
     admitted: Admitted,
 }
@@ -236,6 +239,7 @@ impl<'a> Staging<'a> {
             calls: Vec::new(),
             records_named_left: limits::ERRORS_EXPLAINED_MAX,
             gaps_left: limits::GAPS_SETTLED_MAX,
+            asks_left: limits::REFUSALS_ASKED_MAX,
             admitted: Admitted::default(),
             long,
         }
@@ -258,7 +262,12 @@ impl<'a> Staging<'a> {
             && refused.stops(named(), &numbered)
         {
             // The refused one may have gone to another node, which has led meanwhile.
-            match Box::pin(in_order::may_follow(self.context, target, records.as_deref())).await {
+            let may = match self.asks_left {
+                0 => None,
+                _ => Box::pin(in_order::may_follow(self.context, target, records.as_deref())).await,
+            };
+            self.asks_left = self.asks_left.saturating_sub(usize::from(may != Some(true)));
+            match may {
                 Some(true) => refused.forget(named(), numbered.producer),
                 Some(false) => return Slot::failed(in_order::behind_refused(self.context).code().into()),
                 None => return Slot::failed(ErrorCode::NotLeaderOrFollower.into()),
@@ -363,13 +372,14 @@ impl<'a> Staging<'a> {
         self.records_named_left -= rejection.reason.records().len();
         let id = target.id;
         let log_start_offset = match rejection.found_in {
-            FoundIn::Request => -1,
-            FoundIn::Records => {
+            FoundIn::Records if self.asks_left > 0 => {
+                self.asks_left -= 1;
                 let start = move |owner: Rc<Context>| async move {
                     owner.shard.partition(id).map_or(-1, |partition| partition.log_start_offset())
                 };
                 self.context.on_shard(target.shard, start).await.unwrap_or(-1)
             }
+            FoundIn::Records | FoundIn::Request => -1,
         };
         Slot::Known(Err(PartitionError::rejected(rejection, log_start_offset)))
     }

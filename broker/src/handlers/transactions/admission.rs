@@ -142,9 +142,16 @@ async fn ask_coordinator(owner: &Rc<Context>, admit: Admit) -> Result<Stamp, Err
     let (image, again) = (owner.shard.image(), ErrorCode::CoordinatorNotAvailable);
     let coordinator =
         home(&image, &admit.within.transactional_id).and_then(|home| leader_of(&image, home)).ok_or(again)?;
-    let Ok(Answer::Admitted(stamp)) =
-        reactor::timeout(ADMITTED_WITHIN, call(owner, coordinator, Call::Admit(admit))).await
-    else {
+    let asked = async {
+        let _turn = match owner.streams {
+            Some(_) => {
+                Some(owner.transactions.admissions.take_many(Origin::from_bits(admit.within.origin), 1).await)
+            }
+            None => None,
+        };
+        call(owner, coordinator, Call::Admit(admit)).await
+    };
+    let Ok(Answer::Admitted(stamp)) = reactor::timeout(ADMITTED_WITHIN, asked).await else {
         return Err(again);
     };
     stamp.map_err(|code| match ErrorCode::from_code(code) {
