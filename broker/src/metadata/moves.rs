@@ -34,13 +34,13 @@ impl Partition {
     /// How many copies `min.insync.replicas` can ask for.
     pub fn copies(&self) -> usize {
         let counted = self.replicas.iter().filter(|replica| !replica.growing).count();
-        self.kept(|replica| replica.in_sync).map_or(counted, |kept| counted.min(kept))
+        self.kept().map_or(counted, |kept| counted.min(kept))
     }
 
-    /// How many replicas a move keeps. They become fewer only when all of its nodes have one that `has_come`: that may be never.
-    fn kept(&self, has_come: fn(&Replica) -> bool) -> Option<usize> {
+    /// How many replicas a move keeps. They become fewer only when all of its nodes have one that is in sync: that may be never.
+    fn kept(&self) -> Option<usize> {
         let Move { from, to } = self.moving.as_deref()?;
-        Some(match to.iter().filter(|node| self.replica_on(**node).is_some_and(has_come)).count() {
+        Some(match to.iter().filter(|node| self.replica_on(**node).is_some_and(|own| own.in_sync)).count() {
             0 => usize::MAX,
             all if all == to.len() => all,
             _ => to.len().max(from.len()),
@@ -56,8 +56,7 @@ impl Partition {
     pub fn leaving(&self) -> Option<&Replica> {
         self.moving.as_ref()?;
         let are_too_many = |so: fn(&Replica) -> bool| {
-            self.kept(so)
-                .is_some_and(|kept| kept < self.replicas.iter().filter(|replica| so(replica)).count())
+            self.kept().is_some_and(|kept| kept < self.replicas.iter().filter(|replica| so(replica)).count())
         };
         let (members, counted) =
             (are_too_many(|replica| replica.in_sync), are_too_many(|replica| !replica.growing));

@@ -249,7 +249,7 @@ pub(super) fn add_cold(
         return;
     }
     let mut whole: Vec<Batch> = Batches::new(bytes.clone()).map_while(Result::ok).collect();
-    let damaged = first_damaged(&whole, offsets.start, led.partition.leadership().epoch.0);
+    let damaged = first_damaged(&whole, offsets.start, |at| led.partition.log.epoch_at(at));
     if damaged.is_some() || (whole.is_empty() && !bytes.is_empty()) {
         if streams.shard.log_pace.allows() {
             let error = format!(
@@ -297,16 +297,21 @@ pub(super) fn add_cold(
     }
 }
 
-/// Of batches that were read from an offset on, by a leader of this epoch. No checksum covers their offsets and epochs.
-fn first_damaged(all: &[Batch], from: Offset, newest_epoch: i32) -> Option<&Batch> {
-    let (mut next, mut epochs) = (None, i32::MIN..=newest_epoch);
+/// Of batches that were read from an offset on, in a log with this history. No checksum covers their offsets and epochs.
+fn first_damaged(
+    all: &[Batch],
+    from: Offset,
+    epoch_at: impl Fn(Offset) -> Option<LeaderEpoch>,
+) -> Option<&Batch> {
+    let mut next = None;
     all.iter().find(|Batch { header, bytes }| {
         let follows = next.map_or(header.next_offset() > from.0, |next| next == header.base_offset);
         // A hole may have none.
         let has_epoch = !header.is_hole() || header.partition_leader_epoch >= 0;
-        let fits = !has_epoch || epochs.contains(&header.partition_leader_epoch);
-        (next, epochs) =
-            (Some(header.next_offset()), header.partition_leader_epoch.max(*epochs.start())..=newest_epoch);
+        let fits = !has_epoch
+            || epoch_at(Offset(header.base_offset))
+                .is_none_or(|epoch| epoch.0 == header.partition_leader_epoch);
+        next = Some(header.next_offset());
         !follows || !fits || header.verify_crc(bytes).is_err()
     })
 }
@@ -454,12 +459,13 @@ mod tests {
         let damaged = |three: [(i64, i32); 3]| {
             let bytes = three.map(|(base, epoch)| hole(base, 1, epoch)).concat();
             let all: Vec<Batch> = Batches::new(bytes.into()).map(Result::unwrap).collect();
-            first_damaged(&all, Offset(11), 5).map(|batch| batch.header.base_offset)
+            first_damaged(&all, Offset(11), |at| Some(LeaderEpoch(if at.0 < 14 { 3 } else { 5 })))
+                .map(|batch| batch.header.base_offset)
         };
         assert_eq!(damaged([(10, 3), (12, -1), (14, 5)]), None);
         assert_eq!(damaged([(8, 3), (12, 3), (14, 3)]), Some(8));
         assert_eq!(damaged([(10, 3), (12, 3), (6, 3)]), Some(6));
-        assert_eq!(damaged([(10, 3), (12, 7), (14, 7)]), Some(12));
+        assert_eq!(damaged([(10, 3), (12, 5), (14, 5)]), Some(12));
         assert_eq!(damaged([(10, 3), (12, -1), (14, 2)]), Some(14));
     }
 }

@@ -310,9 +310,10 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
     // It will not answer, so what `acks=1` has left here alone would be cut.
     let best = members().filter(|seen| seen.is_fed).map(|seen| seen.copy.end.get()).max();
     let has_sent_all = best.is_none_or(|best| best >= Some(log.flushed_offset()));
+    // A move that leaves it alone would bring it back, and its check would begin anew.
     let is_unwell = led.lead.followers.get() == Followers::Silent
-        || (streams.shard.store.is_full() && has_sent_all)
-        || led.partition.is_damaged();
+        || (streams.shard.store.is_full() && has_sent_all && led.check.get() == Check::Needless)
+        || led.partition.keeps_damage();
     if others_can && is_unwell && streams.replica(log.id()).is_some_and(|replica| replica.gives_way()) {
         return streams.ask_for(log.id(), Asked::Close(epoch));
     }

@@ -186,3 +186,14 @@ fn no_member_leaves_for_a_replica_that_is_behind_or_for_a_second_target() {
     cluster.move_to(&[4]);
     assert_eq!((cluster.replicas(), cluster.leaving()), (vec![-4, 1, 2], None));
 }
+
+#[test]
+fn none_goes_for_a_restart_while_the_one_that_is_to_stay_is_behind() {
+    let mut cluster = Cluster::with(&[2, 3, 4]);
+    cluster.set_in_sync(4, false);
+    cluster.move_to(&[4]);
+    cluster.set_in_sync(3, false);
+    assert_eq!(cluster.replicas(), [-4, 2, -3]);
+    cluster.set_in_sync(4, true);
+    assert_eq!(cluster.replicas(), [4, 2]);
+}

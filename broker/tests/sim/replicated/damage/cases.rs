@@ -94,8 +94,13 @@ fn damage_that_is_trimmed_away_hinders_no_move() {
             }
             trim(&subject, 2).await;
             assert!(gets_members(&subject, 2, 20).await);
+            sleep(10 * SECOND).await;
+            let epoch = subject.described().unwrap().leader_epoch;
+            // A check may take long, and ends with its leadership.
+            sleep(40 * SECOND).await;
+            let stays = subject.described().unwrap().leader_epoch == epoch;
             subject.move_to(&[1]).await;
-            gets_members(&subject, 1, 20).await && subject.serves_within(5).await
+            stays && gets_members(&subject, 1, 20).await && subject.serves_within(5).await
         });
     }
 }
