@@ -126,6 +126,12 @@ impl FairTurns {
         self.wait(origin, (count.min(self.total), Duration::ZERO, keeps), None).await
     }
 
+    /// The same where each takes so much that they are few: he is [`Awaited`].
+    pub async fn take_many_awaited(self: &Rc<Self>, origin: Origin, count: usize) -> FairTurn {
+        self.wait(origin, (count.min(self.total), Duration::ZERO, Keeps::default()), Some(reactor::awaited()))
+            .await
+    }
+
     async fn wait(
         self: &Rc<Self>,
         origin: Origin,

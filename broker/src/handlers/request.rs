@@ -108,11 +108,6 @@ impl Incoming {
         Keeps(2 * frame as u8 + u8::from(self.work.is_some()))
     }
 
-    /// While this lives, one that has work is not kept waiting by all else that its client has to do: others wait for that work.
-    pub fn hurry(&self) -> Option<reactor::Awaited> {
-        self.work.as_ref().map(|_| reactor::awaited())
-    }
-
     /// Whether others wait for memory of which it has a part.
     pub fn keeps_others_waiting(&self) -> bool {
         self.charge.is_wanted() || self.work.as_ref().is_some_and(|work| work.is_over(Duration::ZERO))

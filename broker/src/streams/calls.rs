@@ -139,8 +139,14 @@ impl Streams {
                 awaited: RefCell::default(),
                 has_awaited: Notify::new(),
             });
-            reactor::spawn(Priority::Latency, "calls", Rc::clone(self).keep_line(to, Rc::clone(&line)))
-                .detach();
+            // It serves all clients, not the one who needs it first.
+            reactor::spawn_for(
+                reactor::Share::OWN,
+                Priority::Latency,
+                "calls",
+                Rc::clone(self).keep_line(to, Rc::clone(&line)),
+            )
+            .detach();
             line
         }))
     }

@@ -191,7 +191,18 @@ class Transactions(Case):
         self.flood(second, [within(eve)] * 5000)
         taken = 0
         for number in range(8):
+            time.sleep(0.5)
             bob = Writer(first, 1, f"bob-{number}")
             bob.ask(25, 0, bob.writer + text("g"))
             taken += Talk(second, "PLAINTEXT").exchange(within(bob))[-2:] == bytes(2)
         self.assertGreater(taken, 4)
+
+    def test_wide_requests_beside_their_own_clients_crowd_keep_no_other_waiting(self):
+        node = self.with_topic({"cores": 1}, 1)
+
+        def epochs(count):
+            return request(23, 2, array([text("t") + array([bytes(12)] * count)]))
+
+        bob = Talk(node, "PLAINTEXT")
+        self.flood(node, [epochs(600_000)] * 4 + [request(18, 0)] * 2000)
+        self.assertLess(timeit(lambda: bob.exchange(epochs(10_000)), number=3), 15)

@@ -18,7 +18,7 @@ pub const IDS_STEP: usize = 200;
 pub const PARKED_MAX: Duration = Duration::from_millis(500);
 /// So many of a shard at a time; more are told at once. They may hold places among the calls of other nodes.
 pub const PARKED_ASKS_MAX: usize = 1_024;
-/// What a shard of a cluster asks coordinators at a time. Clients take turns here, for among calls they do not.
+/// What a shard asks coordinators on other nodes at a time. Clients take turns here, for among calls they do not.
 pub const ADMISSIONS_MAX: usize = 512;
 /// A batch waits so long for its coordinator, and the requests behind it with it. Then its client sends it again.
 pub const ADMITTED_WITHIN: Duration = Duration::from_secs(1);

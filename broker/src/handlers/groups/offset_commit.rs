@@ -54,7 +54,6 @@ pub async fn decide(
         Err(code) => return Ok(refused(body, code).await.topics),
     };
     let by_id = request.header.api_version >= IDS_FROM;
-    let _awaited = request.hurry();
     let asked = body.topics.clone();
     // Of a partition that is named several times the last position counts.
     let mut named = HashSet::new();

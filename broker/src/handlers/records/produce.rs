@@ -144,7 +144,6 @@ pub async fn begin(
     let version = request.header.api_version;
     let bytes = request.body.left();
     let body: ProduceRequest = decode(context, request).await?;
-    let _awaited = request.hurry();
     let acks = Acks::from_wire(body.acks);
     let mut staging = Staging::new(context, acks, request);
     if let Some(id) = &body.transactional_id {

@@ -143,13 +143,14 @@ async fn ask_coordinator(owner: &Rc<Context>, admit: Admit) -> Result<Stamp, Err
     let coordinator =
         home(&image, &admit.within.transactional_id).and_then(|home| leader_of(&image, home)).ok_or(again)?;
     let asked = async {
-        let _turn = match owner.streams {
-            Some(_) => {
-                Some(owner.transactions.admissions.take_many(Origin::from_bits(admit.within.origin), 1).await)
-            }
-            None => None,
-        };
-        call(owner, coordinator, Call::Admit(admit)).await
+        if coordinator.0 == image.local_node() {
+            return call(owner, coordinator, Call::Admit(admit)).await;
+        }
+        let turn = owner.transactions.admissions.take_many(Origin::from_bits(admit.within.origin), 1).await;
+        let owner = Rc::clone(owner);
+        // A call keeps its place though nobody waits for it any more, and so its turn.
+        let calling = async move { (call(&owner, coordinator, Call::Admit(admit)).await, turn).0 };
+        reactor::spawn(reactor::Priority::Latency, "call", calling).await
     };
     let Ok(Answer::Admitted(stamp)) = reactor::timeout(ADMITTED_WITHIN, asked).await else {
         return Err(again);

@@ -116,7 +116,7 @@ impl Work {
 
     /// Waits until there is room for so much work of a client; one that is larger than the limit is at work alone.
     pub async fn begin(&self, origin: Origin, bytes: usize) -> FairTurn {
-        self.bytes[usize::from(bytes >= limits::WORK_HEAVY_BYTES)].take_many(origin, bytes).await
+        self.bytes[usize::from(bytes >= limits::WORK_HEAVY_BYTES)].take_many_awaited(origin, bytes).await
     }
 
     fn copy(&self) -> MemoryUse {
