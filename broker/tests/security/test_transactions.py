@@ -188,7 +188,7 @@ class Transactions(Case):
         def within(who):
             return request(28, 0, text(who.name) + text("g") + who.writer + array([positions("u", 1, 1)]))
 
-        self.flood(second, [within(eve)] * 5000)
+        self.flood(second, [within(eve)] * 5000 + [request(18, 0)] * 500)
         taken = 0
         for number in range(8):
             time.sleep(0.5)
@@ -204,5 +204,5 @@ class Transactions(Case):
             return request(23, 2, array([text("t") + array([bytes(12)] * count)]))
 
         bob = Talk(node, "PLAINTEXT")
-        self.flood(node, [epochs(600_000)] * 4 + [request(18, 0)] * 2000)
+        self.flood(node, [epochs(300_000)] * 4 + [request(18, 0) * 2000] * 1000)
         self.assertLess(timeit(lambda: bob.exchange(epochs(10_000)), number=3), 15)
