@@ -386,7 +386,8 @@ where
 #[derive(Clone, Copy, Debug)]
 pub struct Standing {
     share: Share,
-    is_awaited: bool,
+    /// Whether others wait for it.
+    pub is_awaited: bool,
 }
 
 /// That of the current task.

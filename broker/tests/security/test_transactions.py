@@ -30,15 +30,18 @@ def commit(group, some):
     return request(8, 2, text(group) + struct.pack(">ihq", -1, 0, -1) + array([some]))
 
 
-def produce(count, record):
-    """So many batches for two partitions."""
-    checked, crc = struct.pack(">hiqqqhii", 0, 0, 1, 1, -1, -1, -1, 1) + record, 0xFFFFFFFF
+def batch(record=b"\x0c\0\0\0\1\1\0", producer=(-1, -1, -1)):
+    checked, crc = struct.pack(">hiqqqhii", 0, 0, 1, 1, *producer, 1) + record, 0xFFFFFFFF
     for byte in checked:
         crc ^= byte
         for _ in range(8):
             crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
-    batch = sized(bytes(8) + sized(struct.pack(">ibI", 0, 2, crc ^ 0xFFFFFFFF) + checked))
-    return request(0, 3, struct.pack(">hhi", -1, -1, 9000) + array([text("t") + array([struct.pack(">i", each % 2) + batch for each in range(count)])]))
+    return sized(bytes(8) + sized(struct.pack(">ibI", 0, 2, crc ^ 0xFFFFFFFF) + checked))
+
+
+def produce(batches):
+    """For two partitions in turn."""
+    return request(0, 3, struct.pack(">hhi", -1, -1, 9000) + array([text("t") + array([struct.pack(">i", at % 2) + each for at, each in enumerate(batches)])]))
 
 
 class Writer:
@@ -169,9 +172,20 @@ class Transactions(Case):
 
     def test_batches_that_are_refused_cost_few_calls_between_shards(self):
         node, hops = self.with_topic({}, 2), "corelane_mesh_calls_total"
-        before = node.metric(hops)
-        self.assertTrue(Talk(node, "PLAINTEXT").exchange(produce(1000, b"\x7f" + bytes(8))))
-        self.assertLessEqual(node.metric(hops) - before, 16)
+        talk, numbered = Talk(node, "PLAINTEXT"), [batch(producer=(7, 0, each // 2)) for each in range(1000)]
+        talk.exchange(produce(numbered[:2]))
+        # For their records; and for their checksums, each behind a refused one of a known producer.
+        for refused in ([batch(b"\x7f" + bytes(8))] * 1000, [each[:-1] + b"x" for each in numbered[2:]]):
+            before = node.metric(hops)
+            self.assertTrue(talk.exchange(produce(refused)))
+            self.assertLessEqual(node.metric(hops) - before, 16)
+
+    def test_wide_produces_of_a_client_that_outruns_the_disk_keep_no_other_waiting(self):
+        node = self.with_topic({"cores": 1}, 2)
+        # A value of 2^17 bytes.
+        bob, large = Talk(node, "PLAINTEXT"), batch(b"\x90\x80\x10\0\0\0\1\x80\x80\x10" + bytes(1 + (1 << 17)))
+        self.flood(node, [produce([large] * 2)] * 100 + [produce([batch()] * 3000)] * 5)
+        self.assertLess(timeit(lambda: bob.exchange(produce([batch()] * 400)), number=3), 15)
 
     def test_thousands_who_wait_for_a_transaction_that_cannot_end_keep_no_other_from_beginning(self):
         first, second, third = nodes = self.three({"cores": 1, "min.insync.replicas": 1}, {})

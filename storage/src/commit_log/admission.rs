@@ -23,7 +23,7 @@ use reactor::sync::Notify;
 use super::format::{ENTRY_BYTES, HEADER_BYTES};
 use super::{CommitLimits, CommitLog, Inner};
 use crate::error::{StageError, StorageError};
-use crate::fair_line::Place;
+use crate::fair_line::{Keeps, Place};
 use crate::limits::{
     BATCH_BYTES_MAX, BESIDE_LARGE_ONE_IN, BLOCK, COMMIT_EAGER_BYTES, HEAVY_AHEAD_BYTES,
     KEPT_FOR_LIGHT_ONE_IN, RING_RESERVE_ONE_IN, SECTOR,
@@ -267,11 +267,13 @@ impl CommitLog {
                 }
             }
         }
+        // Who keeps others waiting already may bring thousands of batches, and must not stand behind all of his client with each.
+        let keeps = Keeps(reactor::standing().is_awaited.into());
         // Whose turn it is keeps those behind him waiting until he has staged.
         let _awaited = reactor::awaited();
         let notify = Rc::new(Notify::new());
-        // Of one client they go in the order in which they came.
-        let place = queue.borrow_mut().add(origin, 0, Rc::clone(&notify));
+        // Else those of one client go in the order in which they came.
+        let place = queue.borrow_mut().add_keeping(origin, 0, keeps, Rc::clone(&notify));
         let _queued = Queued { inner: &self.inner, weight, place };
         let mut notified = false;
         loop {

@@ -217,6 +217,7 @@ struct Staging<'a> {
     gaps_left: usize,
     /// See [`limits::REFUSALS_ASKED_MAX`].
     asks_left: usize,
+    has_work: bool,
     long: RequestChecks<'a>,
     admitted: Admitted,
 }
@@ -239,6 +240,7 @@ impl<'a> Staging<'a> {
             records_named_left: limits::ERRORS_EXPLAINED_MAX,
             gaps_left: limits::GAPS_SETTLED_MAX,
             asks_left: limits::REFUSALS_ASKED_MAX,
+            has_work: request.work.is_some(),
             admitted: Admitted::default(),
             long,
         }
@@ -280,6 +282,8 @@ impl<'a> Staging<'a> {
         match &slot {
             // What a log has refused is noted there.
             Slot::Known(Err(error)) if !error.is_of_the_log() => {
+                // The next of its producer would be asked about.
+                self.asks_left = self.asks_left.saturating_sub(1);
                 refused.note(named(), numbered, (error.code, self.too_large));
             }
             _ if !refused.is_empty() => refused.has_passed(named(), &numbered),
@@ -407,6 +411,7 @@ impl<'a> Staging<'a> {
             let (from, forgot) =
                 (self.context.shard.index, self.context.shard.refused_batches.has_forgotten(self.origin));
             let call = ProduceCall {
+                has_work: self.has_work,
                 from,
                 connection,
                 forgot,

@@ -37,6 +37,8 @@ pub struct ProduceCall {
     pub(super) too_large: TooLarge,
     pub(super) origin: Origin,
     pub(super) weight: Weight,
+    /// Its request has work, for which others may wait.
+    pub(super) has_work: bool,
     pub(super) appends: Vec<(PartitionId, Checked)>,
     pub(super) acks: Acks,
     /// Told when all are durable, or with [`Acks::None`] when they are staged.
@@ -113,6 +115,7 @@ pub async fn serve_lane(context: Rc<Context>, calls: Receiver<ProduceCall>) {
 
 /// Stages what a call brings. Its answer comes by itself.
 async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
+    let _awaited = call.has_work.then(reactor::awaited);
     let ProduceCall { from, connection, forgot, too_large, origin, weight, .. } = call;
     let ProduceCall { appends, acks, answer, grown, .. } = call;
     let mut staged = Vec::with_capacity(appends.len());
