@@ -209,7 +209,8 @@ fn a_commit_log_that_fails_turns_readiness_red_and_a_restart_green() {
     let mut broker = Broker::spawn_in(None, &faults.env(), &[]);
     await_ready(&broker, 200, "ok");
     let topic = Admin::new(&broker).create("poisoned", 1);
-    faults.set(&["write */ring-* EIO"]);
+    // That of the first partition. The other shard may write for reasons of its own.
+    faults.set(&["write */shard-0/ring-* EIO"]);
     assert_eq!(produce(&broker, &topic, 1).1, 1, "refused");
     await_ready(&broker, 503, "the commit log has failed, produce is refused");
     assert_eq!(get(&broker, "/health/live"), (200, "ok\n".to_owned()), "reads go on: it is not dead");
