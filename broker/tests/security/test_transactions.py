@@ -30,13 +30,22 @@ def commit(group, some):
     return request(8, 2, text(group) + struct.pack(">ihq", -1, 0, -1) + array([some]))
 
 
-def batch(record=b"\x0c\0\0\0\1\1\0", producer=(-1, -1, -1)):
-    checked, crc = struct.pack(">hiqqqhii", 0, 0, 1, 1, *producer, 1) + record, 0xFFFFFFFF
+def varint(number):
+    """Of three bytes."""
+    return bytes([number << 1 & 127 | 128, number >> 6 & 127 | 128, number >> 13])
+
+
+def batch(record=b"\x0c\0\0\0\1\1\0", producer=(-1, -1, -1), count=1):
+    checked, crc = struct.pack(">hiqqqhii", 0, count - 1, 1, 1, *producer, count) + record, 0xFFFFFFFF
     for byte in checked:
         crc ^= byte
         for _ in range(8):
             crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
     return sized(bytes(8) + sized(struct.pack(">ibI", 0, 2, crc ^ 0xFFFFFFFF) + checked))
+
+
+def batch_of(value_bytes):
+    return batch(varint(value_bytes + 8) + b"\0\0\0\1" + varint(value_bytes) + bytes(value_bytes + 1))
 
 
 def produce(batches):
@@ -182,10 +191,23 @@ class Transactions(Case):
 
     def test_wide_produces_of_a_client_that_outruns_the_disk_keep_no_other_waiting(self):
         node = self.with_topic({"cores": 1}, 2)
-        # A value of 2^17 bytes.
-        bob, large = Talk(node, "PLAINTEXT"), batch(b"\x90\x80\x10\0\0\0\1\x80\x80\x10" + bytes(1 + (1 << 17)))
+        bob, large = Talk(node, "PLAINTEXT"), batch_of(1 << 17)
         self.flood(node, [produce([large] * 2)] * 100 + [produce([batch()] * 3000)] * 5)
         self.assertLess(timeit(lambda: bob.exchange(produce([batch()] * 400)), number=3), 15)
+
+    def test_a_produce_of_tiny_batches_behind_its_own_clients_wide_bulk_keeps_no_other_waiting(self):
+        node = self.with_topic({"cores": 1}, 2)
+        bob = Talk(node, "PLAINTEXT")
+        self.flood(node, [produce([batch()] * 100_000)] + [produce([batch_of(40_000)] * 210)] * 6)
+        self.assertLess(timeit(lambda: bob.exchange(produce([batch()] * 5000)), number=2), 15)
+
+    def test_large_produces_beside_their_own_clients_crowd_keep_no_other_waiting(self):
+        node = self.with_topic({"cores": 1}, 2)
+        # Each takes long to check, and is refused for its last record.
+        many = batch(b"".join(b"\x10\0\0%b\1\1\0" % varint(at % 99_999) for at in range(100_000)), count=100_000)
+        bob, large = Talk(node, "PLAINTEXT"), produce([batch_of(1 << 17)] * 16)
+        self.flood(node, [produce([many] * 20)] * 12 + [request(18, 0) * 2000] * 1000)
+        self.assertLess(timeit(lambda: bob.exchange(large), number=3), 15)
 
     def test_thousands_who_wait_for_a_transaction_that_cannot_end_keep_no_other_from_beginning(self):
         first, second, third = nodes = self.three({"cores": 1, "min.insync.replicas": 1}, {})

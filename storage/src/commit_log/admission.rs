@@ -268,12 +268,13 @@ impl CommitLog {
             }
         }
         // Who keeps others waiting already may bring thousands of batches, and must not stand behind all of his client with each.
-        let keeps = Keeps(reactor::standing().is_awaited.into());
+        // Nor behind the large ones of others who do. Else those of one client go in the order in which they came.
+        let (keeps, work) =
+            if reactor::standing().is_awaited { (Keeps(1), bytes as u64) } else { (Keeps(0), 0) };
         // Whose turn it is keeps those behind him waiting until he has staged.
         let _awaited = reactor::awaited();
         let notify = Rc::new(Notify::new());
-        // Else those of one client go in the order in which they came.
-        let place = queue.borrow_mut().add_keeping(origin, 0, keeps, Rc::clone(&notify));
+        let place = queue.borrow_mut().add_keeping(origin, work, keeps, Rc::clone(&notify));
         let _queued = Queued { inner: &self.inner, weight, place };
         let mut notified = false;
         loop {
