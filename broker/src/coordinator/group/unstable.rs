@@ -215,6 +215,15 @@ impl<T> GroupCoordinator<T> {
         all
     }
 
+    /// Whose positions [`Self::settle_some`] would write, and their bytes at most.
+    pub fn to_settle(&self, producer: i64, skipped: usize) -> (Origin, usize) {
+        let held = self.unstable.by_producer.get(&producer).into_iter().flat_map(BTreeMap::values);
+        let some = held.skip(skipped).take(POSITIONS_STEP);
+        some.fold((Origin::UNKNOWN, 0), |(_, bytes), (record, (origin, _))| {
+            (*origin, bytes + record.pending_bytes())
+        })
+    }
+
     /// The transaction has committed: lets [`POSITIONS_STEP`] of its positions count. They stay held until its marker is committed, so
     /// that what comes meanwhile has a rank, and to do this twice changes nothing.
     pub fn settle_some(&mut self, producer: i64, skipped: usize, token: T, now: Now) -> Outputs<T> {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use reactor::Priority;
 use reactor::sync::Notify;
 use storage::Purpose;
+use storage::fair_turns::FairTurns;
 use storage::types::{Offset, ProducerId};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
@@ -20,7 +21,7 @@ use wire::kafka::record_batch::{Batch, BatchError, NO_SEQUENCE};
 use super::{GroupHost, Positions};
 use crate::coordinator::group::appends::client_error;
 use crate::coordinator::group::records::{self, PassedOver};
-use crate::coordinator::limits::BATCH_BYTES_MAX;
+use crate::coordinator::limits::{BATCH_BYTES_MAX, HEAVY_POSITIONS_BYTES};
 use crate::coordinator::transaction::limits::PARKED_MAX;
 use crate::coordinator::{Caller, Record, Reply, log_bytes};
 use crate::limits::{COMMIT_WAITS_MAX, POSITIONS_STEP};
@@ -35,12 +36,20 @@ const AGAIN: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 const COMMITS_A_WRITER_MAX: usize = 4;
 
 /// The producers for which something is being done.
-#[derive(Default)]
 pub(super) struct Writers {
     busy: RefCell<BTreeSet<i64>>,
     freed: Notify,
     /// How many commits of each are under way.
     commits: RefCell<BTreeMap<i64, usize>>,
+    /// Bytes of committed positions that stand in line with plain commits.
+    settling: Rc<FairTurns>,
+}
+
+impl Default for Writers {
+    fn default() -> Self {
+        let settling = FairTurns::new(HEAVY_POSITIONS_BYTES);
+        Self { busy: RefCell::default(), freed: Notify::new(), commits: RefCell::default(), settling }
+    }
 }
 
 /// One of these.
@@ -120,12 +129,14 @@ impl GroupHost {
             }
             let held = || host.look(|groups, _| groups.held_count(producer));
             for skipped in (0..if marker.commits { held()? } else { 0 }).step_by(POSITIONS_STEP) {
+                let (origin, bytes) = host.look(|groups, _| groups.to_settle(producer, skipped))?;
+                let _turn = host.writers.settling.take_many(origin, bytes).await;
+                host.check_load(load)?;
                 let written =
                     host.ask(|groups, token, now| groups.settle_some(producer, skipped, token, now)).await?;
                 if written != Reply::Settled(Ok(())) {
                     return Err(AGAIN);
                 }
-
                 reactor::give_way().await;
             }
             host.check_load(load)?;
