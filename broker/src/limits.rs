@@ -554,6 +554,10 @@ pub const REPLICAS_WAITED_FOR: Duration = Duration::from_secs(5);
 pub const GAPS_SETTLED_MAX: usize = 4;
 /// For so many batches of a request that are then refused their owner is asked, one after the other.
 pub const REFUSALS_ASKED_MAX: usize = 16;
+/// Produces that are not answered after so long give back their frames and their work,
+pub const PRODUCE_PARKED_AFTER: Duration = Duration::from_millis(100);
+/// and without room to be parked in they keep them from others for so long: then their connection is closed.
+pub const NOT_PARKED_PRODUCE_MAX: Duration = Duration::from_secs(1);
 /// For how long a commit of positions waits for replicas, as in Kafka.
 pub const COMMIT_WAITS_MAX: Duration = Duration::from_secs(5);
 /// For how long a leader holds appends back so that its successor has all of them,

@@ -81,11 +81,13 @@ pub enum Closed {
     Login,
     /// Its login was over, and not renewed.
     Expired,
+    /// Its produces waited for replicas with memory that others needed.
+    Backlog,
 }
 
 impl Closed {
     /// All reasons.
-    pub const ALL: [Closed; 8] = [
+    pub const ALL: [Closed; 9] = [
         Closed::ConnectionsPerIpMax,
         Closed::Idle,
         Closed::Stuck,
@@ -94,6 +96,7 @@ impl Closed {
         Closed::Handshake,
         Closed::Login,
         Closed::Expired,
+        Closed::Backlog,
     ];
 
     /// The reason's label.
@@ -107,6 +110,7 @@ impl Closed {
             Closed::Handshake => "tls",
             Closed::Login => "login",
             Closed::Expired => "login_expired",
+            Closed::Backlog => "backlog",
         }
     }
 }

@@ -168,6 +168,10 @@ pub enum Planted {
     LateMarkerCounts,
     /// A leader writes no marker for a transaction that only other replicas know.
     MarksWhatItKnows,
+    /// A produce keeps its frame and its work until the followers have answered.
+    LateProduceKeepsAll,
+    /// One address may have all turns to send markers.
+    MarkersOfOneAddress,
     /// A log of positions is shortened over those of an open transaction, which are not written again.
     StartPassesTransaction,
     /// A damaged leader lets a move take the last other member.

@@ -19,7 +19,6 @@ use crate::metrics::Metrics;
 use crate::shard::budgets::requests::Charge;
 
 /// What is left of a request when its part that fixes order is done.
-#[expect(clippy::large_enum_variant, reason = "a box would be one more allocation for each request")]
 pub enum Reply {
     /// Appends that are on their way to the disk.
     Produce(ProduceReply),

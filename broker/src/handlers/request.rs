@@ -110,7 +110,7 @@ impl Incoming {
 
     /// Whether others wait for memory of which it has a part.
     pub fn keeps_others_waiting(&self) -> bool {
-        self.charge.is_wanted() || self.work.as_ref().is_some_and(|work| work.is_over(Duration::ZERO))
+        is_wanted(&self.charge, self.work.as_ref())
     }
 
     /// Waits for what others have now. Who has left does not: else he would keep his connection, and his place before himself.
@@ -163,6 +163,11 @@ impl Incoming {
     }
 }
 
+/// Whether others wait for memory of which these are parts.
+pub(super) fn is_wanted(frame: &Charge, work: Option<&FairTurn>) -> bool {
+    frame.is_wanted() || work.is_some_and(|work| work.is_over(Duration::ZERO))
+}
+
 /// Whether a request that waits for the disk has given back the memory that others wait for.
 pub enum Parked {
     /// It has, and keeps this.
@@ -202,6 +207,8 @@ pub enum Refusal {
     CoordinatorMoved,
     /// Its login has ended while it waited.
     LoginOver,
+    /// Its batches are late, and keep memory from others.
+    Backlog,
     /// The broker is stopping.
     Stopping,
 }
@@ -220,6 +227,9 @@ impl std::fmt::Display for Refusal {
             Refusal::CutOff => write!(f, "this node is cut off from others, and does not know who leads"),
             Refusal::LoginOver => write!(f, "its request has outlived its login"),
             Refusal::CoordinatorMoved => write!(f, "the coordinator of its group has moved"),
+            Refusal::Backlog => {
+                write!(f, "too many batches wait for slow replicas, and others for their memory")
+            }
             Refusal::Stopping => write!(f, "the broker is stopping"),
         }
     }

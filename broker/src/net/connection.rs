@@ -54,6 +54,8 @@ struct Queue {
     share: Cell<Share>,
     /// Until when nothing is read, and no request begun, because of a quota (KIP-219).
     muted_until: Cell<Option<Instant>>,
+    /// When its produces were last found late.
+    parked_at: Cell<Instant>,
 }
 
 /// Serves `socket`, which came from an address by a listener, until either side closes it.
@@ -225,6 +227,7 @@ fn refused(context: &Context, peer: SocketAddr, refusal: &Refusal) {
     match refusal {
         Refusal::Left => return,
         Refusal::CutOff | Refusal::CoordinatorMoved => {}
+        Refusal::Backlog => context.shard.metrics.closed(Closed::Backlog),
         Refusal::LoginOver => context.shard.metrics.closed(Closed::Expired),
         _ => context.shard.metrics.closed(Closed::Malformed),
     }
@@ -248,7 +251,10 @@ async fn write(context: Rc<Context>, stream: Rc<Transport>, queue: Rc<Queue>, ac
             if !appends {
                 queue.unmuted(&context, presence).await;
             }
-            let finished = next.finish(metrics).await;
+            let finished = match queue.wait_for_replicas(&context, &mut next).await {
+                Ok(()) => next.finish(metrics).await,
+                Err(refusal) => Err(refusal),
+            };
             drop(next); // it may be charged with much
             match finished {
                 Ok(None) => {}
@@ -308,6 +314,7 @@ impl Queue {
             broken: Cell::new(false),
             share: Cell::new(reactor::share()),
             muted_until: Cell::new(None),
+            parked_at: Cell::new(Instant::from_ns(0)),
         }
     }
 
@@ -411,6 +418,24 @@ impl Queue {
     /// The client does not read: what waits here gives back what others want. How many bytes are still held, and no longer charged.
     fn let_go(&self) -> usize {
         self.replies.borrow_mut().iter_mut().map(Reply::let_go).sum()
+    }
+
+    /// In a cluster, waits until a produce can be answered. While it is late, it and those behind it are parked.
+    async fn wait_for_replicas(&self, context: &Context, head: &mut Reply) -> Result<(), Refusal> {
+        let (Reply::Produce(head), Some(_)) = (head, &context.streams) else { return Ok(()) };
+        loop {
+            let late = self.parked_at.get().max(head.arrived()) + limits::PRODUCE_PARKED_AFTER;
+            if let Either::Left(_) = select(pin!(head.wait()), pin!(reactor::sleep_until(late))).await {
+                return Ok(());
+            }
+            self.parked_at.set(reactor::now());
+            head.park(context)?;
+            for reply in self.replies.borrow_mut().iter_mut() {
+                if let Reply::Produce(behind) = reply {
+                    behind.park(context)?;
+                }
+            }
+        }
     }
 
     /// The head, if it is an answer that needs no more waiting.

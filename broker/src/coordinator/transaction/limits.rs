@@ -22,7 +22,7 @@ pub const PARKED_ASKS_MAX: usize = 1_024;
 pub const ADMISSIONS_MAX: usize = 512;
 /// A batch waits so long for its coordinator, and the requests behind it with it. Then its client sends it again.
 pub const ADMITTED_WITHIN: Duration = Duration::from_secs(1);
-/// Transactions of a shard whose markers are on their way at a time.
+/// Transactions of a shard whose markers are on their way at a time; and half as many again whose markers were late.
 pub const ENDING_MAX: usize = 1_024;
 /// The same of those with more than [`WIDE_FROM`] partitions, which wait for each other: a marker takes 2 KB of its leader's memory.
 pub const WIDE_ENDING_MAX: usize = 64;
@@ -34,6 +34,8 @@ pub const LARGE_FROM_BYTES: usize = 2 << 10;
 pub const MARKERS_AT_ONCE: usize = 128;
 /// It waits so long: the coordinator sends none of that transaction again meanwhile, to whomever.
 pub const MARKED_WITHIN: Duration = Duration::from_secs(5);
+/// When that was in vain, for those that follow in the call.
+pub const MARKED_BEHIND_LATE_WITHIN: Duration = Duration::from_millis(100);
 /// The first and the longest pause before markers are sent again.
 pub const MARKED_AGAIN_AFTER: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 /// Who waits for a marker looks so often whether another leads by now.

@@ -3,9 +3,10 @@
 //! The check (CRC, records, timestamps) runs where the connection is, so that it spreads over the cores. Batches
 //! of partitions of this shard are staged at once; the others go out as one call per owner, on a lane that keeps
 //! their order. What is left is a [`ProduceReply`] that waits for commits. It holds few request bytes, but for what lies between
-//! the shards: so long as another shard has not answered, the request stays charged here. What a producer with `acks=0` sends
+//! the shards: the request stays charged here for that ([`between`]). What a producer with `acks=0` sends
 //! to another shard leaves such a reply too, until it is staged; nothing is sent for it.
 
+mod between;
 mod in_order;
 mod lane;
 mod refused;
@@ -37,13 +38,13 @@ use crate::metadata::client_quotas::Quota;
 use crate::metadata::view::{AskedPartition, Operation, TopicRef};
 use crate::shard::budgets::long_checks::{Crowded, Need, RequestChecks};
 use crate::shard::budgets::recent_bytes::Sender;
-use crate::shard::budgets::requests::Charge;
 use crate::shard::error_codes::AppendError;
 use crate::shard::partition::{Appended, Partition};
 use crate::shard::refused_batches::{Numbered, Stream, TooLarge};
 use crate::shard::shard::Target;
 use crate::shard::validate::{self, Checked, Depth, FoundIn, Rejection};
 use crate::shard::{Acks, PartitionId};
+use between::{Between, RemoteCall};
 use in_order::Sent;
 pub use lane::{ProduceCall, serve_lane};
 use refused::{PartitionError, partition_response};
@@ -84,11 +85,6 @@ enum Slot {
     Remote { call: usize, index: usize },
 }
 
-struct RemoteCall {
-    answer: oneshot::Receiver<Vec<AppendOutcome>>,
-    outcomes: Option<Vec<AppendOutcome>>,
-}
-
 /// The partitions of one topic of the request, by index, in order.
 struct TopicSlots {
     name: Str,
@@ -107,32 +103,10 @@ pub struct ProduceReply {
     has_slices: bool,
     /// What the topics take.
     kept_bytes: usize,
+    origin: Origin,
+    /// The first topic, and its first slot, that [`Self::wait`] has not seen to its end.
+    awaited: (usize, usize),
     between: Between,
-}
-
-/// What a request has between the shards. The frame stays charged until the owners have answered, also when the client is gone
-/// before.
-struct Between {
-    calls: Vec<RemoteCall>,
-    /// Of the frame, and of what it was taken apart into.
-    charged: Option<(Charge, Option<FairTurn>)>,
-}
-
-impl Drop for Between {
-    fn drop(&mut self) {
-        let Some(charged) = self.charged.take() else { return };
-        if self.calls.iter_mut().all(RemoteCall::is_ready) {
-            return;
-        }
-        let mut calls = std::mem::take(&mut self.calls);
-        let wait = async move {
-            for call in &mut calls {
-                call.wait().await;
-            }
-            drop(charged);
-        };
-        reactor::spawn(Priority::Latency, "produce-wait", wait).detach();
-    }
 }
 
 /// Checks and stages every batch of the request. Also for how long its client is held back. Without a reply, the client wants
@@ -143,6 +117,8 @@ pub async fn begin(
 ) -> Result<(Option<ProduceReply>, Duration), Refusal> {
     let version = request.header.api_version;
     let bytes = request.body.left();
+    // There is room for few such frames.
+    let _awaited = (request.frame_bytes > limits::FRAME_LARGE_BYTES).then(reactor::awaited);
     let body: ProduceRequest = decode(context, request).await?;
     let acks = Acks::from_wire(body.acks);
     let mut staging = Staging::new(context, acks, request);
@@ -174,19 +150,28 @@ pub async fn begin(
         topics.push(TopicSlots { name, topic_id: topic.topic_id, slots });
     }
     staging.send().await;
-    let calls = staging.calls;
+    let (calls, origin) = (staging.calls, staging.origin);
     let throttle = throttle::charge(context, Quota::ProducerByteRate, request, bytes).await;
     if acks == Some(Acks::None) && calls.is_empty() {
         return answer_nothing(&topics).map(|()| (None, throttle));
     }
     let arrived = request.arrived;
     let (header, charge) = (std::mem::take(&mut request.header), std::mem::take(&mut request.charge));
-    let work = request.work.take();
     let header = RequestHeader { client_id: None, ..header };
-    let charged = (!calls.is_empty() || work.is_some()).then_some((charge, work));
-    let between = Between { calls, charged };
-    let has_slices = !is_large;
-    let reply = ProduceReply { acks, header, arrived, throttle, topics, has_slices, kept_bytes, between };
+    let between = Between::new(calls, charge, request.work.take());
+    let (has_slices, awaited) = (!is_large, (0, 0));
+    let reply = ProduceReply {
+        acks,
+        header,
+        arrived,
+        throttle,
+        topics,
+        has_slices,
+        kept_bytes,
+        origin,
+        awaited,
+        between,
+    };
     Ok((Some(reply), throttle))
 }
 
@@ -217,7 +202,7 @@ struct Staging<'a> {
     gaps_left: usize,
     /// See [`limits::REFUSALS_ASKED_MAX`].
     asks_left: usize,
-    has_work: bool,
+    is_awaited: bool,
     long: RequestChecks<'a>,
     admitted: Admitted,
 }
@@ -240,7 +225,7 @@ impl<'a> Staging<'a> {
             records_named_left: limits::ERRORS_EXPLAINED_MAX,
             gaps_left: limits::GAPS_SETTLED_MAX,
             asks_left: limits::REFUSALS_ASKED_MAX,
-            has_work: request.work.is_some(),
+            is_awaited: request.work.is_some() || request.frame_bytes > limits::FRAME_LARGE_BYTES,
             admitted: Admitted::default(),
             long,
         }
@@ -406,12 +391,13 @@ impl<'a> Staging<'a> {
         for (shard, Deferred { appends, grown }) in std::mem::take(&mut self.remote) {
             let (answer, answered) = oneshot::channel();
             let grown = (!grown.is_empty()).then(|| kept_until_staged(grown));
+            let (staging, staged) = self.context.streams.is_some().then(oneshot::channel).unzip();
             let (connection, too_large) = (self.connection, self.too_large);
             let (origin, weight) = (self.origin, self.weight);
             let (from, forgot) =
                 (self.context.shard.index, self.context.shard.refused_batches.has_forgotten(self.origin));
             let call = ProduceCall {
-                has_work: self.has_work,
+                is_awaited: self.is_awaited,
                 from,
                 connection,
                 forgot,
@@ -422,11 +408,12 @@ impl<'a> Staging<'a> {
                 acks,
                 answer,
                 grown,
+                staging,
             };
             // A shard that is gone drops the sender, which the receiver shows.
             self.context.shard.metrics.hops.add(1);
             let _ = self.context.produce_lane.send(shard, call).await;
-            self.calls.push(RemoteCall { answer: answered, outcomes: None });
+            self.calls.push(RemoteCall::new(answered, staged));
         }
     }
 }
@@ -453,7 +440,11 @@ impl Slot {
 
     /// Bytes that it keeps elsewhere.
     fn kept_bytes(&self) -> usize {
-        if let Slot::Known(Err(error)) = self { error.kept_bytes() } else { 0 }
+        match self {
+            Slot::Known(Err(error)) => error.kept_bytes(),
+            Slot::Remote { .. } => size_of::<lane::Staged>() + size_of::<AppendOutcome>(),
+            Slot::Known(Ok(_)) | Slot::Local { .. } => 0,
+        }
     }
 }
 
@@ -504,15 +495,52 @@ impl ProduceReply {
     /// Gives back the memory of the frame, and what the request is charged with if the owners have all of it. How many bytes it keeps
     /// uncharged.
     pub fn let_go(&mut self) -> usize {
+        self.detach();
+        if self.between.is_staged() {
+            self.between.charged = None;
+        }
+        if self.between.charged.is_some() { 0 } else { self.kept_bytes }
+    }
+
+    /// It is late, or one before it is: gives back what others may wait for. Refused when it has kept them waiting for want of room.
+    pub fn park(&mut self, context: &Context) -> Result<(), Refusal> {
+        self.detach();
+        // As little as those keep uncharged whose partitions are all on this shard.
+        let bytes = if self.kept_bytes <= limits::PARKED_LITTLE_BYTES { 0 } else { self.kept_bytes };
+        self.between.park(|| context.shard.memory.parked.hold_within_half(self.origin, bytes))
+    }
+
+    fn detach(&mut self) {
         if std::mem::take(&mut self.has_slices) {
             for topic in &mut self.topics {
                 topic.name = topic.name.detached();
             }
         }
-        if self.between.calls.iter_mut().all(RemoteCall::is_ready) {
-            self.between.charged = None;
+    }
+
+    /// Waits for all that [`Self::finish`] would. It may be dropped, and goes on from there the next time.
+    pub async fn wait(&mut self) {
+        for call in &mut self.between.calls {
+            call.wait().await;
         }
-        if self.between.charged.is_some() { 0 } else { self.kept_bytes }
+        if self.acks == Some(Acks::None) {
+            return;
+        }
+        if let Some((frame, _)) = &mut self.between.charged {
+            drop(std::mem::take(frame));
+        }
+        let mut pace = Pace::every(limits::PARTITIONS_STEP);
+        while let Some(topic) = self.topics.get_mut(self.awaited.0) {
+            for (_, slot) in &mut topic.slots[self.awaited.1..] {
+                if let Slot::Local { partition, appended } = slot {
+                    let outcome = Outcome::wait(partition, *appended).await;
+                    *slot = Slot::Known(outcome.map_err(|failed| PartitionError::from(&failed)));
+                }
+                self.awaited.1 += 1;
+                pace.step().await;
+            }
+            self.awaited = (self.awaited.0 + 1, 0);
+        }
     }
 
     /// Whether [`Self::finish`] returns without waiting.
@@ -527,17 +555,14 @@ impl ProduceReply {
     /// Waits until every append is durable or has failed, and encodes the answer. With `acks=0` there is none: an append that
     /// failed closes the connection.
     pub async fn finish(&mut self) -> Result<Option<Response>, Refusal> {
-        let Between { calls, charged } = &mut self.between;
-        for call in &mut *calls {
-            call.wait().await;
-        }
+        self.wait().await;
         if self.acks == Some(Acks::None) {
             answer_nothing(&self.topics)?;
-            let failed = calls.iter().any(RemoteCall::has_failed);
+            let failed = self.between.calls.iter().any(RemoteCall::has_failed);
             return if failed { Err(Refusal::UnacknowledgedAppendFailed) } else { Ok(None) };
         }
         // Work is charged until the answer is made.
-        let _work = charged.take().map(|(_frame, work)| work);
+        let _work = self.between.charged.take();
         let mut responses = Vec::with_capacity(self.topics.len());
         let named: usize = self.topics.iter().map(|topic| topic.slots.len()).sum();
         let (mut leaders, mut explanations_left) = (Leaders::default(), limits::ERRORS_EXPLAINED_MAX);
@@ -548,9 +573,7 @@ impl ProduceReply {
                 pace.step().await;
                 let result = match slot {
                     Slot::Known(result) => result,
-                    Slot::Local { partition, appended } => Outcome::wait(&partition, appended)
-                        .await
-                        .map_err(|failed| PartitionError::from(&failed)),
+                    Slot::Local { .. } => unreachable!("all were waited for"),
                     Slot::Remote { call, index } => self.between.calls[call].outcome(index),
                 };
                 let leader = match &result {
@@ -591,43 +614,12 @@ impl Leaders {
     }
 }
 
-impl RemoteCall {
-    fn is_ready(&mut self) -> bool {
-        if self.outcomes.is_none() {
-            self.outcomes = match self.answer.try_recv() {
-                Ok(outcomes) => outcomes,
-                Err(oneshot::Canceled) => Some(Vec::new()),
-            };
-        }
-        self.outcomes.is_some()
-    }
-
-    async fn wait(&mut self) {
-        if self.outcomes.is_none() {
-            self.outcomes = Some((&mut self.answer).await.unwrap_or_default());
-        }
-    }
-
-    /// Whether an append failed, or nobody answers for it.
-    fn has_failed(&self) -> bool {
-        self.outcomes.as_ref().is_none_or(|all| all.is_empty() || all.iter().any(Result::is_err))
-    }
-
-    /// An owner that went away answers for nothing: its clients look up the leader again.
-    fn outcome(&self, index: usize) -> Result<Outcome, PartitionError> {
-        match self.outcomes.as_ref().and_then(|outcomes| outcomes.get(index)) {
-            Some(Ok(outcome)) => Ok(*outcome),
-            Some(Err(failed)) => Err(failed.into()),
-            None => Err((&Failed::NOT_LEADER).into()),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::shard::budgets::requests::Charge;
 
     #[test]
     fn a_reply_that_waits_for_its_client_keeps_nothing_of_what_was_received() {
@@ -642,7 +634,9 @@ mod tests {
             topics,
             has_slices: true,
             kept_bytes: 100,
-            between: Between { calls: Vec::new(), charged: None },
+            origin: Origin::UNKNOWN,
+            awaited: (0, 0),
+            between: Between::new(Vec::new(), Charge::default(), None),
         };
         assert!(!received.is_unique());
         assert_eq!(reply.let_go(), 100);

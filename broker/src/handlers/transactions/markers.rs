@@ -1,5 +1,6 @@
 //! Markers: sent for each transaction that is decided, again and again until all are committed; and written by the leaders that get them.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
@@ -7,16 +8,16 @@ use std::rc::Rc;
 use futures_util::future::{Either, join_all, select};
 use reactor::Priority;
 use reactor::planted::{Planted, planted};
-use storage::Purpose;
-use storage::fair_turns::FairTurns;
+use storage::fair_turns::{FairTurn, FairTurns};
+use storage::{Origin, Purpose};
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::calls::{Leader, call, leader_of};
 use crate::coordinator::transaction::hosts::Decided;
 use crate::coordinator::transaction::limits::{
-    ENDING_LOGGED_AFTER, ENDING_MAX, LEADER_LOOKED_AT_EVERY, MARKED_AGAIN_AFTER, MARKED_WITHIN,
-    MARKERS_AT_ONCE, WIDE_ENDING_MAX, WIDE_FROM,
+    ENDING_LOGGED_AFTER, ENDING_MAX, LEADER_LOOKED_AT_EVERY, MARKED_AGAIN_AFTER, MARKED_BEHIND_LATE_WITHIN,
+    MARKED_WITHIN, MARKERS_AT_ONCE, WIDE_ENDING_MAX, WIDE_FROM,
 };
 use crate::handlers::{Context, paced};
 use crate::metadata::image::MetadataImage;
@@ -37,11 +38,34 @@ struct Unmarked {
     sure_of: Option<Seen>,
 }
 
+/// Turns to have markers on their way. One may last for as long as a follower is slow, so no address has more than half.
+struct Room {
+    of_all: Rc<FairTurns>,
+    /// No more than an [`Origin`] has places.
+    by_address: RefCell<BTreeMap<usize, Rc<FairTurns>>>,
+}
+
+/// By whether the transaction is wide, and whether its last try has waited in vain.
+type Rooms = [[Room; 2]; 2];
+
+impl Room {
+    fn new(turns: usize) -> Self {
+        Self { of_all: FairTurns::new(turns), by_address: RefCell::default() }
+    }
+
+    async fn take(&self, origin: Origin) -> [FairTurn; 2] {
+        let parts = if planted(Planted::MarkersOfOneAddress) { 1 } else { 2 };
+        let half = || FairTurns::new(self.of_all.total() / parts);
+        let own = Rc::clone(self.by_address.borrow_mut().entry(origin.client().1).or_insert_with(half));
+        [own.take_many(origin, 1).await, self.of_all.take_many(origin, 1).await]
+    }
+}
+
 /// For as long as the shard lives.
 pub async fn send_all(context: Rc<Context>) {
-    let room = [ENDING_MAX, WIDE_ENDING_MAX].map(FairTurns::new);
+    let rooms = Rc::new([ENDING_MAX, WIDE_ENDING_MAX].map(|turns| [turns, turns / 2].map(Room::new)));
     while let Ok(decided) = context.transactions.decided.recv().await {
-        reactor::spawn(Priority::Latency, "markers", end(Rc::clone(&context), decided, room.clone()))
+        reactor::spawn(Priority::Latency, "markers", end(Rc::clone(&context), decided, Rc::clone(&rooms)))
             .detach();
         reactor::give_way().await;
     }
@@ -61,9 +85,12 @@ pub(super) async fn write(owner: &Context, Mark { marker, partitions }: Mark) ->
                 .await
         })
     };
-    let mut outcomes = Vec::with_capacity(partitions.len());
+    let (mut outcomes, mut within) = (Vec::with_capacity(partitions.len()), MARKED_WITHIN);
     for some in partitions.chunks(MARKERS_AT_ONCE) {
-        let all = join_all(some.iter().map(|one| reactor::timeout(MARKED_WITHIN, mark(one)))).await;
+        let all = join_all(some.iter().map(|one| reactor::timeout(within, mark(one)))).await;
+        if all.iter().any(Result::is_err) {
+            within = MARKED_BEHIND_LATE_WITHIN;
+        }
         outcomes.extend(
             all.into_iter().map(|marked| marked.map_or(TOO_LATE, |marked| marked.unwrap_or(ELSEWHERE))),
         );
@@ -72,7 +99,7 @@ pub(super) async fn write(owner: &Context, Mark { marker, partitions }: Mark) ->
     outcomes
 }
 
-async fn end(context: Rc<Context>, (host, id): Decided, room: [Rc<FairTurns>; 2]) {
+async fn end(context: Rc<Context>, (host, id): Decided, rooms: Rc<Rooms>) {
     let Some((marker, partitions)) = host.marker(&id).await else { return };
     let all = partitions.into_iter().flat_map(|(topic, all)| {
         all.into_iter().map(move |index| Unmarked {
@@ -84,7 +111,9 @@ async fn end(context: Rc<Context>, (host, id): Decided, room: [Rc<FairTurns>; 2]
     });
     let (mut left, mut pause, mut logged) = (paced::collect(all).await, MARKED_AGAIN_AFTER.0, reactor::now());
     while !host.is_gone() {
-        let turn = room[usize::from(left.len() > WIDE_FROM)].take_many(host.origin_of(&id), 1).await;
+        let is_late = left.iter().any(|one| one.heard == TOO_LATE);
+        let room = &rooms[usize::from(left.len() > WIDE_FROM)][usize::from(is_late)];
+        let turn = room.take(host.origin_of(&id)).await;
         left = Box::pin(send(&context, marker, left)).await;
         if (left.is_empty() || planted(Planted::CompleteBeforeMarkers))
             && Box::pin(host.complete(&id)).await.is_ok()

@@ -55,6 +55,12 @@ impl Account {
         self.shares.allow(origin, 2 * bytes, self.shares.limit()).then(|| self.hold(origin, bytes))?
     }
 
+    /// The same for those who may fill half of it at most.
+    pub fn hold_within_half(self: &Rc<Self>, origin: Origin, bytes: usize) -> Option<Held> {
+        let fits = bytes == 0 || self.shares.allow(origin, bytes, self.shares.limit() / 2);
+        fits.then(|| self.hold(origin, bytes))?
+    }
+
     /// Charges bytes to nobody, whatever the limit says.
     pub fn hold_anyway(self: &Rc<Self>, bytes: usize) -> Held {
         self.shares.take(Origin::UNKNOWN, bytes);

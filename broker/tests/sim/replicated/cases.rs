@@ -1,5 +1,6 @@
 //! What attackers have found and chance does not lead to, step by step: three nodes, one partition, one client.
 
+mod slow_follower;
 mod transactions;
 
 use std::time::Duration;

@@ -25,6 +25,8 @@ type Act = Box<dyn FnOnce(&Simulation, &[MachineId])>;
 pub(super) struct Stage {
     pub(super) seed: u64,
     pub(super) nodes: usize,
+    /// Of the nodes that it starts from now on.
+    pub(super) program: Program,
     next: Rc<RefCell<Option<Act>>>,
     processes: Rc<RefCell<Vec<Option<Process>>>>,
 }
@@ -47,8 +49,10 @@ impl Stage {
         planted.inspect(|bug| sim.plant(*bug));
         simulated::forget_votes();
         let processes = Rc::new(RefCell::new((0..nodes).map(|_| None).collect()));
-        let (stage, outcome) =
-            (Stage { seed, nodes, next: Rc::default(), processes }, Rc::new(RefCell::new(None)));
+        let (stage, outcome) = (
+            Stage { seed, nodes, program: Program::default(), next: Rc::default(), processes },
+            Rc::new(RefCell::new(None)),
+        );
         let start = |node| {
             let machine = sim.machine(4 << 30, None);
             sim.set_address(machine, address(node).ip());
@@ -74,7 +78,7 @@ impl Stage {
     fn spawn(&self, sim: &Simulation, machine: MachineId, node: usize) {
         let ((stop, stopping), (end, ended)) = (async_channel::bounded(1), async_channel::bounded(1));
         self.processes.borrow_mut()[node] = Some(Process { stop, ended });
-        let config = config(self.seed, (node, self.nodes), Program::default());
+        let config = config(self.seed, (node, self.nodes), self.program);
         sim.start(machine, move || async move {
             let broker = Broker::start(config, address(node), 2).await.unwrap();
             let _ = stopping.recv().await;
@@ -87,6 +91,18 @@ impl Stage {
     pub(super) async fn act(&self, act: impl FnOnce(&Simulation, &[MachineId]) + 'static) {
         self.next.replace(Some(Box::new(act)));
         sleep(Duration::from_micros(1)).await;
+    }
+
+    /// Lets a client at another address do something.
+    pub(super) async fn elsewhere<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
+        let (tell, told) = async_channel::bounded(1);
+        self.act(move |sim, _| {
+            let machine = sim.machine(1 << 20, None);
+            sim.set_address(machine, [10, 0, 1, 2].into());
+            sim.start(machine, move || async move { tell.send(work.await).await.unwrap() });
+        })
+        .await;
+        told.recv().await.unwrap()
     }
 
     /// Unless it runs.

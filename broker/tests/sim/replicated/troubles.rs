@@ -80,6 +80,14 @@ pub(super) struct Program {
     is_old: bool,
     is_direct: bool,
     only_votes: bool,
+    more_lag_ms: u64,
+}
+
+impl Program {
+    /// A follower that is a minute behind stays in sync.
+    pub(super) fn patient() -> Self {
+        Self { more_lag_ms: 60_000, ..Self::default() }
+    }
 }
 
 pub(super) fn config(seed: u64, (node, count): (usize, usize), program: Program) -> BrokerConfig {
@@ -92,7 +100,7 @@ pub(super) fn config(seed: u64, (node, count): (usize, usize), program: Program)
         ("cluster.version.max", if program.is_old { OLDEST } else { NEWEST }.to_string()),
         ("listen", if program.is_direct { "direct" } else { "shared" }.to_owned()),
         ("replicas", if program.only_votes { "none" } else { "any" }.to_owned()),
-        ("replica.lag.time.max.ms", random.range(300..4_000).to_string()),
+        ("replica.lag.time.max.ms", (random.range(300..4_000) + program.more_lag_ms).to_string()),
         ("leader.imbalance.check.interval.seconds", random.range(1..4).to_string()),
         ("min.insync.replicas", random.range(1..3).to_string()),
         ("cluster.repair.after.seconds", random.pick(&[2, 5, 1_800]).to_string()),
@@ -134,6 +142,7 @@ impl World {
             );
             let shards = random.range(1..3) as u32;
             let program = Program {
+                more_lag_ms: 0,
                 is_old: are_old && index < count,
                 is_direct: false,
                 only_votes: has_witness && index == 1,

@@ -6,10 +6,12 @@
 use std::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::rc::Rc;
 
 use async_channel::Receiver;
 use futures_channel::oneshot;
+use futures_util::future::{Either, select};
 use reactor::{Pace, Priority};
 use storage::{Origin, Weight};
 
@@ -37,15 +39,20 @@ pub struct ProduceCall {
     pub(super) too_large: TooLarge,
     pub(super) origin: Origin,
     pub(super) weight: Weight,
-    /// Its request has work, for which others may wait.
-    pub(super) has_work: bool,
+    /// Its request has work or a large frame, for which others may wait.
+    pub(super) is_awaited: bool,
     pub(super) appends: Vec<(PartitionId, Checked)>,
     pub(super) acks: Acks,
     /// Told when all are durable, or with [`Acks::None`] when they are staged.
     pub(super) answer: oneshot::Sender<Vec<AppendOutcome>>,
     /// Of batches that have grown: dropped when they are staged, which gives back their room.
     pub(super) grown: Option<oneshot::Sender<()>>,
+    /// In a cluster, where the answer may wait for followers: dropped when all are staged.
+    pub(super) staging: Option<oneshot::Sender<()>>,
 }
+
+/// What became of a batch at first; nothing if its partition is not here.
+pub(super) type Staged = Option<(Rc<Partition>, Result<Appended, AppendError>)>;
 
 /// Calls that do not keep others waiting: those of each connection in order, by a task that works for its client. Their requests stay
 /// charged where they came from, which bounds them.
@@ -115,9 +122,9 @@ pub async fn serve_lane(context: Rc<Context>, calls: Receiver<ProduceCall>) {
 
 /// Stages what a call brings. Its answer comes by itself.
 async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
-    let _awaited = call.has_work.then(reactor::awaited);
+    let _awaited = call.is_awaited.then(reactor::awaited);
     let ProduceCall { from, connection, forgot, too_large, origin, weight, .. } = call;
-    let ProduceCall { appends, acks, answer, grown, .. } = call;
+    let ProduceCall { appends, acks, mut answer, grown, staging, .. } = call;
     let mut staged = Vec::with_capacity(appends.len());
     for (id, checked) in appends {
         pace.step().await;
@@ -132,9 +139,10 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
         staged
             .push(Some((partition, appended.inspect(|appended| count_append(context, &checked, *appended)))));
     }
-    drop(grown);
+    let is_charged_to_its_end = staging.is_none();
+    drop((grown, staging));
     if acks == Acks::None {
-        let outcome = |each: Option<(Rc<Partition>, Result<Appended, AppendError>)>| {
+        let outcome = |each: Staged| {
             let (at, appended) = each.ok_or(Failed::NOT_LEADER)?;
             appended.map(|one| Outcome::of(&at, one)).map_err(|error| Failed::of(&at, error))
         };
@@ -143,19 +151,28 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
         return;
     }
     reactor::spawn_for(share_of(origin), Priority::Latency, "produce-wait", async move {
-        let (mut outcomes, mut gaps_left) = (Vec::with_capacity(staged.len()), limits::GAPS_SETTLED_MAX);
-        let mut pace = Pace::every(limits::PARTITIONS_STEP);
-        for append in staged {
-            pace.step().await;
-            outcomes.push(match append {
-                Some((partition, Ok(appended))) => Outcome::wait(&partition, appended).await,
-                Some((partition, Err(error))) => {
-                    Err(Failed::of(&partition, partition.settle(error, &mut gaps_left).await))
-                }
-                None => Err(Failed::NOT_LEADER),
-            });
+        let outcomes = pin!(outcomes_of(staged));
+        if is_charged_to_its_end {
+            let _ = answer.send(outcomes.await);
+        } else if let Either::Left((outcomes, _)) = select(outcomes, answer.cancellation()).await {
+            let _ = answer.send(outcomes);
         }
-        let _ = answer.send(outcomes);
     })
     .detach();
+}
+
+async fn outcomes_of(staged: Vec<Staged>) -> Vec<AppendOutcome> {
+    let (mut outcomes, mut gaps_left) = (Vec::with_capacity(staged.len()), limits::GAPS_SETTLED_MAX);
+    let mut pace = Pace::every(limits::PARTITIONS_STEP);
+    for append in staged {
+        pace.step().await;
+        outcomes.push(match append {
+            Some((partition, Ok(appended))) => Outcome::wait(&partition, appended).await,
+            Some((partition, Err(error))) => {
+                Err(Failed::of(&partition, partition.settle(error, &mut gaps_left).await))
+            }
+            None => Err(Failed::NOT_LEADER),
+        });
+    }
+    outcomes
 }

@@ -60,7 +60,7 @@ async fn commit(by: usize, id: &str, writer: Producer) {
 }
 
 /// Of each replica with an open transaction: whether its log starts behind the first record of that.
-fn open_in(topic: &str) -> Vec<bool> {
+pub(super) fn open_in(topic: &str) -> Vec<bool> {
     let id = inside::newest().unwrap().topic(topic).unwrap().id;
     let all = broker::start::simulated::shards()
         .into_iter()
