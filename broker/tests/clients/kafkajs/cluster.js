@@ -67,13 +67,22 @@ function shapes(partitions) {
   }))
 }
 
+/** Where leaders move, one for each partition: KafkaJS drops what moves to a broker that has answered that send already (docs/clients.md). */
+function sends(messages) {
+  if (!process.env.RESTART_SECONDS) return [messages]
+  return [...new Set(messages.map(m => m.partition))].map(partition => messages.filter(m => m.partition === partition))
+}
+
 /** Sends and fills in the offset that the broker answered, where it did. */
 async function send(topicName, messages, producerConfig = {}, sendConfig = {}) {
   const producer = kafka.producer({ allowAutoTopicCreation: false, ...producerConfig })
   await producer.connect()
   try {
-    const answers = await producer.send({ topic: topicName, messages, ...sendConfig })
-    const next = new Map((answers || []).map(a => [a.partition, BigInt(a.baseOffset)]))
+    const answers = []
+    for (const some of sends(messages)) {
+      answers.push(...((await producer.send({ topic: topicName, messages: some, ...sendConfig })) || []))
+    }
+    const next = new Map(answers.map(a => [a.partition, BigInt(a.baseOffset)]))
     for (const message of messages) {
       const offset = next.get(message.partition)
       if (offset === undefined || offset < 0n) continue
@@ -116,7 +125,7 @@ class Member {
   }
 
   async wait(count) {
-    await eventually(`${count} records, ${this.records.length} came`, () => {
+    await eventually(`${count} records`, () => {
       if (this.crash) throw this.crash
       return this.records.length >= count
     })
