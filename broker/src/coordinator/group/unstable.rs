@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Range;
 use std::rc::Rc;
 
 use storage::Origin;
@@ -37,6 +38,8 @@ pub(super) struct Unstable {
     /// And by rank.
     by_producer: BTreeMap<i64, BTreeMap<i64, Charged>>,
     counts: BTreeMap<OffsetKey, u32>,
+    /// The rank of the one that the log has for sure, by producer.
+    logged: BTreeMap<(i64, OffsetKey), i64>,
     /// The highest that there is.
     rank: i64,
     /// Of all, by [`Record::weight`].
@@ -50,6 +53,7 @@ impl Unstable {
         Self {
             by_producer: BTreeMap::new(),
             counts: BTreeMap::new(),
+            logged: BTreeMap::new(),
             rank: 0,
             weight: 0,
             held: [memory, memory.spare()].map(Held::nothing),
@@ -89,15 +93,30 @@ impl Unstable {
         true
     }
 
-    fn pop(&mut self, producer: i64) -> Option<OffsetKey> {
+    /// The rank of a position that is needless now that the log has this one; which may be its own.
+    fn note_logged(&mut self, producer: i64, record: &Record) -> Option<i64> {
+        let (key, value) = position(record)?;
+        self.by_producer.get(&producer)?.get(&value.rank)?;
+        let newest = self.logged.entry((producer, key.clone())).or_insert(value.rank);
+        let older = value.rank.min(*newest);
+        *newest = value.rank.max(*newest);
+        (older < *newest).then_some(older)
+    }
+
+    fn remove(&mut self, producer: i64, rank: i64) -> Option<OffsetKey> {
         let all = self.by_producer.get_mut(&producer)?;
-        let (record, (origin, which)) = all.pop_last()?.1;
+        let (record, (origin, which)) = all.remove(&rank)?;
         if all.is_empty() {
             self.by_producer.remove(&producer);
         }
         self.held[which].give_back(origin, record.pending_bytes());
         self.weight -= record.weight();
         let key = position(&record)?.0.clone();
+        if let Entry::Occupied(logged) = self.logged.entry((producer, key.clone()))
+            && *logged.get() == rank
+        {
+            logged.remove();
+        }
         match self.counts.entry(key.clone()) {
             Entry::Occupied(count) if *count.get() == 1 => _ = count.remove(),
             count => *count.or_default() -= 1,
@@ -155,7 +174,7 @@ impl<T> GroupCoordinator<T> {
         Ok((response, records))
     }
 
-    /// Whether its group has each of these positions, and no transaction holds one.
+    /// Whether its group has each of these positions.
     fn has_all(&self, request: &OffsetCommitRequest) -> bool {
         let Some(group) = self.offsets.group(&request.group_id) else { return false };
         request.topics.iter().all(|topic| {
@@ -174,6 +193,21 @@ impl<T> GroupCoordinator<T> {
                 self.offsets.begin(key, &value.metadata, Origin::UNKNOWN);
             }
         }
+        self.replace_held(producer, records);
+    }
+
+    /// These are committed in the log, so earlier ones of their transaction in the same partitions can never count.
+    pub fn replace_held(&mut self, producer: i64, records: &[Record]) {
+        for record in records {
+            if let Some(needless) = self.unstable.note_logged(producer, record) {
+                self.release_one(producer, needless);
+            }
+        }
+    }
+
+    /// The highest rank that it has of this producer.
+    pub fn newest_held(&self, producer: i64) -> Option<i64> {
+        self.unstable.by_producer.get(&producer)?.keys().next_back().copied()
     }
 
     /// How many it has of this producer.
@@ -181,13 +215,14 @@ impl<T> GroupCoordinator<T> {
         self.unstable.by_producer.get(&producer).map_or(0, BTreeMap::len)
     }
 
-    /// Those behind the first so many, as far as they are written in one go.
-    pub fn some_held(&self, producer: i64, skipped: usize) -> Vec<Record> {
+    /// The first of those with these ranks, as far as they are written in one go; their ranks are taken from the range.
+    pub fn some_held(&self, producer: i64, ranks: &mut Range<i64>) -> Vec<Record> {
         let (all, mut bytes) =
-            (self.unstable.by_producer.get(&producer).into_iter().flat_map(BTreeMap::values), 0);
-        let some = all.skip(skipped).map_while(|(record, _)| {
+            (self.unstable.by_producer.get(&producer).map(|all| all.range(ranks.clone())), 0);
+        let some = all.into_iter().flatten().map_while(|(rank, (record, _))| {
             (bytes < RECORD_SHORT_BYTES).then(|| {
                 bytes += record.pending_bytes();
+                ranks.start = rank + 1;
                 record.clone()
             })
         });
@@ -257,7 +292,13 @@ impl<T> GroupCoordinator<T> {
     /// Forgets the newest so many of a producer.
     pub fn release(&mut self, producer: i64, count: usize) {
         for _ in 0..count {
-            let Some(key) = self.unstable.pop(producer) else { return };
+            let Some(rank) = self.newest_held(producer) else { return };
+            self.release_one(producer, rank);
+        }
+    }
+
+    fn release_one(&mut self, producer: i64, rank: i64) {
+        if let Some(key) = self.unstable.remove(producer, rank) {
             self.offsets.end(&key);
             self.drop_if_void(&key.group);
         }

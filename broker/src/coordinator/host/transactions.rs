@@ -112,6 +112,9 @@ impl GroupHost {
             host.wait(Some(staged.map_err(|error| client_error(error.code()))?))
                 .await
                 .map_err(client_error)?;
+            if host.check_load(load).is_ok() {
+                host.coordinator.borrow_mut().replace_held(writer.id, &held);
+            }
             Ok(Reply::OffsetCommit(response))
         };
         reactor::timeout(COMMIT_WAITS_MAX, self.alone(writer, commit))
@@ -158,15 +161,16 @@ impl GroupHost {
         let (log, mut after, mut last, mut bytes) = (&self.partition.log, None, None, 0);
         while let Some((id, open)) = log.next_open_transaction(after) {
             after = Some(id);
-            let (writer, mut done) = (Writer { id: id.0, epoch: open.epoch.0 }, 0);
-            let count = if open.first < start { self.coordinator.borrow().held_count(id.0) } else { 0 };
+            let writer = Writer { id: id.0, epoch: open.epoch.0 };
+            // One that is replaced meanwhile has a successor among these, or behind `start`.
+            let newest = self.coordinator.borrow().newest_held(id.0).filter(|_| open.first < start);
+            let mut ranks = newest.map_or(0..0, |newest| i64::MIN..newest.saturating_add(1));
             let is_open = || log.open_transaction(id) == Some(open);
-            while done < count && is_open() {
-                let some = self.coordinator.borrow().some_held(id.0, done);
+            while is_open() {
+                let some = self.coordinator.borrow().some_held(id.0, &mut ranks);
                 if some.is_empty() {
                     break;
                 }
-                done += some.len();
                 match self
                     .partition
                     .append_own(batch_of(writer, &some), || self.check_load(load).is_ok() && is_open())

@@ -115,7 +115,7 @@ async fn open_on(
     host
 }
 
-async fn until_open(host: &Rc<GroupHost>) {
+pub(super) async fn until_open(host: &Rc<GroupHost>) {
     while host.look(|_, _| ()).is_err() {
         reactor::sleep(std::time::Duration::from_millis(1)).await;
     }

@@ -9,6 +9,7 @@ mod members;
 mod offsets;
 mod random;
 mod reload;
+mod settling;
 mod shares;
 mod shell;
 mod shortening;
