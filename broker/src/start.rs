@@ -65,7 +65,8 @@ impl Broker {
         check::folders(&config)?;
         let addresses = listener::reserve(&addresses, patience)
             .map_err(|(address, error)| StartError::Listen { address, error })?;
-        let admin = config.admin_address.map(check::bind_admin).transpose()?;
+        let admin =
+            config.admin_address.map(|address| check::wait_for_admin(address, patience)).transpose()?;
         let console = Console::new(&config, &addresses).map_err(StartError::Security)?;
         let mut admin = admin.map(|port| port.showing(console, config.operation.lag_series_max as usize));
         let (folder, is_alone) = (config.data_dir().to_path_buf(), config.cluster.is_none());

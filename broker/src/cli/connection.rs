@@ -40,6 +40,8 @@ pub(super) struct Connection {
     /// When the login is to be renewed.
     renews_at: Option<Instant>,
     correlation_id: i32,
+    /// It has had an answer that nobody gets before a login.
+    is_let_in: bool,
     /// The versions that the broker knows, by key.
     versions: BTreeMap<i16, (i16, i16)>,
     /// Why the next answer may take long.
@@ -85,6 +87,7 @@ impl Connection {
             stream,
             renews_at: None,
             correlation_id: 0,
+            is_let_in: false,
             versions: BTreeMap::new(),
             reason: None,
             patience,
@@ -179,7 +182,7 @@ impl Connection {
     ) -> Result<R::Response, CliError> {
         let version = self.version::<R>(max)?;
         self.exchange(request, version).map_err(|error| {
-            let is_first = self.correlation_id == 2 && access::login().is_none();
+            let is_first = !self.is_let_in && access::login().is_none();
             if is_first && error.passes() && self.wants_login() {
                 return CliError::ShutOut(format!(
                     "{} wants a login: give --sasl-user and --sasl-password-file",
@@ -209,6 +212,7 @@ impl Connection {
         if header.correlation_id != self.correlation_id {
             return Err(CliError::Protocol("a response to another request".to_owned()));
         }
+        self.is_let_in |= R::API_KEY != ApiVersionsRequest::API_KEY;
         Ok(R::Response::decode(&mut reader, version)?)
     }
 

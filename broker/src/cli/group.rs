@@ -197,8 +197,9 @@ fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
         let answer =
             coordinator(cluster, id)?.call(&DeleteGroupsRequest { groups_names: vec![id.into()] })?;
         let code = CliError::one(answer.results)?.error_code;
-        let why =
-            (code == ErrorCode::NonEmptyGroup.code()).then_some("it has members; stop its consumers first");
+        let why = (code == ErrorCode::NonEmptyGroup.code()).then_some(
+            "it has members; stop its consumers first. Or a transaction has positions of it: `corelane transactions list --open`",
+        );
         CliError::check(|| format!("group {id} is not deleted"), code, why)
     })?;
     output::done(&format!("deleted group {id}"))

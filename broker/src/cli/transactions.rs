@@ -79,7 +79,8 @@ fn abort(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
     }
     let request = InitProducerIdRequest {
         transactional_id: Some(id.into()),
-        transaction_timeout_ms,
+        // The bound may have been lowered since. The next producer brings its own.
+        transaction_timeout_ms: transaction_timeout_ms.min(1_000),
         ..Default::default()
     };
     persistently(|| {

@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use reactor::fs;
 use storage::StorageError;
@@ -208,7 +209,22 @@ pub(super) fn addresses(
     Ok(taken)
 }
 
-pub(super) fn bind_admin(address: SocketAddr) -> Result<AdminPort, StartError> {
+/// A process that was killed gives up its ports one after the other.
+pub(super) fn wait_for_admin(address: SocketAddr, patience: Duration) -> Result<AdminPort, StartError> {
+    let until = reactor::now() + patience.min(Duration::from_secs(1));
+    loop {
+        match bind_admin(address) {
+            Err(StartError::Admin { error, .. })
+                if error.kind() == ErrorKind::AddrInUse && reactor::now() < until =>
+            {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            bound => return bound,
+        }
+    }
+}
+
+fn bind_admin(address: SocketAddr) -> Result<AdminPort, StartError> {
     let bound = AdminPort::bind(address).or_else(|error| match listener::without_ipv6(address, &error) {
         Some(address) => AdminPort::bind(address),
         None => Err(error),

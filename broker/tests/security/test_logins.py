@@ -267,3 +267,4 @@ class Logins(Case):
         ):
             ended = command("user", "list", "-s", node.at(protocol), *words)
             self.assertTrue(ended[0] == code and said in ended[1], (words, ended))
+        self.assertIn("wants a login", command("cluster", "status", "-s", node.at("SASL_PLAINTEXT"))[1])

@@ -148,6 +148,34 @@ class Transactions(Case):
         eventually(lambda: told(b"t") == (1, 0) and told(b"u")[1] == 0)
         self.assertEqual(told(b"u"), (7, 0))
 
+    def test_positions_that_are_sent_again_and_again_take_their_memory_once(self):
+        node = self.with_topic({"groups.bytes": 1 << 20}, 100)
+        ann = Writer(node, 1, "ann")
+        ann.talk.exchange(request(10, 0, text("g")))
+
+        def holds(offset):
+            return ann.ask(28, 0, text("g") + ann.writer + array([positions("t", 100, offset)]))[-2:] == bytes(2)
+
+        eventually(lambda: ann.ask(25, 0, ann.writer + text("g")) and holds(0))
+        self.assertTrue(all(map(holds, range(1000))))
+        self.assertIn("transactions list", command("group", "delete", "g", "-s", node.at("PLAINTEXT"))[1])
+        node.broker.stop()
+        node.broker.start()
+        ann.talk = Talk(node, "PLAINTEXT")
+        eventually(lambda: ann.ask(26, 0, ann.writer + b"\1")[-2:] == bytes(2))
+        asked = request(9, 1, text("g") + array([text("t") + array([struct.pack(">i", each) for each in range(100)])]))
+        eventually(lambda: ann.talk.exchange(asked).count(struct.pack(">q", 999)) == 100)
+
+    def test_one_with_a_time_out_that_is_allowed_no_more_can_be_aborted(self):
+        node = self.with_topic({}, 1)
+        self.assertTrue(Writer(node, 1, "ann").adds([0]))
+        node.broker.stop()
+        node.options += ["--set", "transaction.max.timeout.ms=60000"]
+        # A process that was killed may keep its admin port for a moment.
+        threading.Timer(0.3, socket.create_server(("127.0.0.1", node.broker.port + 5)).close).start()
+        node.broker.start()
+        node.do("transactions", "abort", "ann")
+
     def test_many_ids_or_refused_positions_cost_few_calls_between_shards(self):
         node = self.with_topic({}, 5000)
         hops, writers = "corelane_mesh_calls_total", [Writer(node, 1, "eve") for _ in range(12)]
