@@ -556,7 +556,9 @@ pub const GAPS_SETTLED_MAX: usize = 4;
 pub const REFUSALS_ASKED_MAX: usize = 16;
 /// Produces that are not answered after so long give back their frames and their work,
 pub const PRODUCE_PARKED_AFTER: Duration = Duration::from_millis(100);
-/// and without room to be parked in they keep them from others for so long: then their connection is closed.
+/// and are parked in so much memory of a shard;
+pub const REPLICATING_BYTES_MAX: Knob = Knob::new("REPLICATING_BYTES_MAX", 16 * MIB, KIB..16 * KIB);
+/// without room there they keep them from others for so long: then their connection is closed.
 pub const NOT_PARKED_PRODUCE_MAX: Duration = Duration::from_secs(1);
 /// For how long a commit of positions waits for replicas, as in Kafka.
 pub const COMMIT_WAITS_MAX: Duration = Duration::from_secs(5);

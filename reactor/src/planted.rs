@@ -172,6 +172,12 @@ pub enum Planted {
     LateProduceKeepsAll,
     /// One address may have all turns to send markers.
     MarkersOfOneAddress,
+    /// A sound leader gives way to a follower whose disk stalls, and that cannot go on without it.
+    GivesWayToStalled,
+    /// A follower says whom it follows only when all before that is synced.
+    ConfirmsBehindDisk,
+    /// Followers that are known to confirm late are waited for no longer than others.
+    NeverPatient,
     /// A log of positions is shortened over those of an open transaction, which are not written again.
     StartPassesTransaction,
     /// A damaged leader lets a move take the last other member.

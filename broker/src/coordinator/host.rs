@@ -253,7 +253,8 @@ impl GroupHost {
         self.check_open()?;
         if self.newest_at.get().is_none_or(|known| known <= arrived) {
             let asked = reactor::now();
-            if !self.partition.still_leads(self.epoch).await {
+            let patience = crate::limits::COMMIT_WAITS_MAX.saturating_sub(arrived.elapsed());
+            if !self.partition.still_leads_within(self.epoch, patience).await {
                 // Its followers may only be slow, and librdkafka does not ask again when it is sent away.
                 return self.check_open().and(Err(ErrorCode::CoordinatorLoadInProgress));
             }

@@ -43,6 +43,8 @@ pub struct Lead {
     pub confirmed: Cell<u64>,
     /// Nobody waits for so many any more.
     pub overdue: Cell<u64>,
+    /// The last that was waited for took long.
+    pub was_late: Cell<bool>,
     /// The nodes of members that miss less than a second.
     pub close_behind: RefCell<Vec<NodeId>>,
     /// When it began, no other replica had ever been in sync.

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use reactor::planted::{Planted, planted};
@@ -120,6 +121,14 @@ pub struct Appended {
     purpose: Purpose,
     /// In another one the same offsets may be another's records.
     epoch: LeaderEpoch,
+}
+
+impl Appended {
+    /// As if no follower had to have it.
+    #[must_use]
+    pub fn by_leader(self) -> Self {
+        Self { acks: Acks::Leader, ..self }
+    }
 }
 
 impl Partition {
@@ -351,6 +360,11 @@ impl Partition {
     /// Asks the followers whether another has been elected. Who has not heard of his successor lacks what that one has taken, and must
     /// not tell a producer that a batch is missing, nor a consumer that an offset is: clients give up upon that, or begin anew.
     pub async fn still_leads(&self, epoch: LeaderEpoch) -> bool {
+        self.still_leads_within(epoch, Duration::ZERO).await
+    }
+
+    /// The same for who cannot go on without it. Followers that were late the last time, and have answered since, get so much time.
+    pub async fn still_leads_within(&self, epoch: LeaderEpoch, patience: Duration) -> bool {
         let leads = || self.leadership() == (Leadership { role: Role::Leader, epoch });
         let Some(lead) = self.lead.borrow().clone().filter(|_| leads()) else { return leads() };
         let doubt = lead.doubts.get() + 1;
@@ -365,7 +379,10 @@ impl Partition {
                 self.moved.notified().await;
             }
         };
-        let _ = reactor::timeout(crate::limits::HELD_MAX, answered).await;
+        let (asked, is_patient) = (reactor::now(), lead.was_late.get() && !planted(Planted::NeverPatient));
+        let within = if is_patient { patience.max(limits::HELD_MAX) } else { limits::HELD_MAX };
+        let _ = reactor::timeout(within, answered).await;
+        lead.was_late.set(asked.elapsed() >= limits::HELD_MAX);
         lead.overdue.set(lead.overdue.get().max(doubt));
         lead.confirmed.get() >= doubt
     }

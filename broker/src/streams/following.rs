@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use async_channel::Receiver;
 use bytes::Bytes;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use reactor::planted::{Planted, planted};
 use reactor::sync::Notify;
 use reactor::{Pace, Priority, Shutdown, Task};
@@ -35,6 +35,9 @@ struct Following {
     frames: RefCell<VecDeque<Vec<Awaited>>>,
     /// What is said without being asked.
     news: RefCell<Vec<Item<Reply>>>,
+    /// Replies to [`Order::Confirm`], which need nothing of the disk.
+    confirmed: RefCell<Vec<Item<Reply>>>,
+    has_confirmed: Notify,
     /// More of a long frame has come. Its leader is told, or he would give up on one that takes seconds, and begin with it again.
     has_read_on: Cell<bool>,
     has_frame: Notify,
@@ -170,6 +173,8 @@ pub(super) async fn accept(streams: Rc<Streams>, followed: Receiver<Followed>) {
             number,
             frames: RefCell::default(),
             news: RefCell::default(),
+            confirmed: RefCell::default(),
+            has_confirmed: Notify::new(),
             cleaned: RefCell::default(),
             recorded: RefCell::default(),
             has_recorded: Notify::new(),
@@ -253,7 +258,11 @@ impl Following {
                 opened.replica.opened.set(None);
                 Some(Awaited::Nothing(opened.reply(None)))
             }
-            Order::Confirm(doubt) => Some(Awaited::Nothing(opened.reply(Some(Reply::Confirmed(doubt))))),
+            Order::Confirm(doubt) => {
+                self.confirmed.borrow_mut().push(opened.reply(Some(Reply::Confirmed(doubt))));
+                self.has_confirmed.notify_one();
+                None
+            }
             Order::Batches(_) => match opened.append(bytes).await {
                 Ok(end) => Some(Awaited::Batches(opened, end)),
                 Err(error) => {
@@ -363,6 +372,22 @@ impl Following {
         }
     }
 
+    /// Its reply. Groups and transactions wait for what is confirmed meanwhile.
+    async fn confirm_until(&self, awaited: Awaited) -> io::Result<Item<Reply>> {
+        let mut reply = pin!(awaited.reply());
+        loop {
+            if let Either::Left((reply, _)) =
+                select(reply.as_mut(), pin!(self.has_confirmed.notified())).await
+            {
+                return Ok(reply);
+            }
+            if !self.confirmed.borrow().is_empty() && !planted(Planted::ConfirmsBehindDisk) {
+                frame::send(&self.connection, &Up { done: 0, items: self.confirmed.take() }, Vec::new())
+                    .await?;
+            }
+        }
+    }
+
     /// All frames that are done with by the time at which one is share a reply.
     async fn reply_to_all(&self) -> io::Result<()> {
         let (mut up, mut pace) = (Up::default(), Pace::every(PARTITIONS_STEP));
@@ -371,6 +396,7 @@ impl Following {
                 self.frames.borrow().front().is_some_and(|next| next.iter().all(Awaited::is_done));
             up.items.append(&mut self.news.borrow_mut());
             if (self.has_read_on.take() || up.done > 0 || !up.items.is_empty()) && !is_next_done {
+                up.items.append(&mut self.confirmed.borrow_mut());
                 frame::send(&self.connection, &std::mem::take(&mut up), Vec::new()).await?;
             }
             let Some(next) = self.frames.borrow_mut().pop_front() else {
@@ -378,7 +404,7 @@ impl Following {
                 continue;
             };
             for awaited in next {
-                up.items.push(awaited.reply().await);
+                up.items.push(self.confirm_until(awaited).await?);
                 pace.step().await;
             }
             up.done += 1;

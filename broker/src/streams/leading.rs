@@ -48,6 +48,8 @@ pub(super) struct Stream {
     /// Since when it waits for a word of the follower.
     pub(super) waits_since: Cell<Option<Instant>>,
     pub(super) open_since: Cell<Option<Instant>>,
+    /// The last call was taken.
+    pub(super) is_reached: Cell<bool>,
     pub(super) fenced_since: Cell<Option<Instant>>,
     /// Of the follower's process when it was called. Nothing else tells an idle stream that its machine was started anew.
     pub(super) life: Cell<Option<u64>>,
@@ -194,6 +196,10 @@ impl Stream {
     async fn hear_all(&self, streams: &Streams, connection: &Transport) -> io::Result<()> {
         loop {
             let (Up { done, items }, _) = frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
+            // That comes also from one whose disk hangs.
+            let only_confirms = done == 0
+                && !items.is_empty()
+                && items.iter().all(|item| matches!(item.said, Reply::Confirmed(_)));
             let mut pace = Pace::every(PARTITIONS_STEP);
             for item in items {
                 if let Some((led, copy)) = self.copy(LogId(item.log)) {
@@ -220,7 +226,9 @@ impl Stream {
                 streams.shard.metrics.frames_answered.add(1);
                 streams.shard.metrics.frames_waited_us.add(sent.elapsed().as_micros() as u64);
             }
-            self.waits_since.set((!self.unanswered.borrow().is_empty()).then(reactor::now));
+            if !only_confirms {
+                self.waits_since.set((!self.unanswered.borrow().is_empty()).then(reactor::now));
+            }
             if was_full || self.may_send_cold() {
                 self.wake.notify_one();
             }
@@ -240,12 +248,14 @@ async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
         } {
             let connection = Transport::take_over(connection);
             stream.open_since.set(Some(reactor::now()));
+            stream.is_reached.set(true);
             stream.for_each(|_, copy| stream.offer(copy.log)).await;
             let (sending, hearing) =
                 (pin!(stream.send_all(&streams, &connection)), pin!(stream.hear_all(&streams, &connection)));
             let (reading, given_up) = (pin!(stream.read_all(&streams)), pin!(stream.give_up.notified()));
             select(select(hearing, sending), select(reading, given_up)).await;
         }
+        stream.is_reached.set(stream.open_since.get().is_some());
         if stream.open_since.take().is_some() {
             stream.unanswered.take();
             stream.read.take();

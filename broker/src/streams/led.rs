@@ -132,6 +132,7 @@ pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderE
         doubts: Cell::new(0),
         confirmed: Cell::new(0),
         overdue: Cell::new(0),
+        was_late: Cell::new(false),
         close_behind: RefCell::default(),
         was_only_copy: replica
             .described

@@ -283,6 +283,16 @@ fn is_needed(streams: &Streams, led: &Led, last: &Copy) -> bool {
     }
 }
 
+/// Whether giving way would only cut what `acks=1` has left here: this replica has done its part and reaches the others, and these are too
+/// few to commit without it.
+fn gains_nothing(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
+    let live = || all.iter().filter(|seen| seen.fenced_for.is_none());
+    led.rule.borrow().high_watermark().is_some_and(|committed| committed < led.partition.log.flushed_offset())
+        && live().count() < led.copies_min.get()
+        && live().all(|seen| streams.stream(seen.copy.peer).is_some_and(|stream| stream.is_reached.get()))
+        && !planted(Planted::GivesWayToStalled)
+}
+
 /// To the preferred leader when that has long been back, or is asked for; to any member when this replica leaves, stops, or is unwell.
 /// Appends are held until the
 /// successor has all, so that the election chooses him and `acks=1` loses nothing. If no closing comes it goes on: an election is safe at any time.
@@ -311,7 +321,7 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
     let best = members().filter(|seen| seen.is_fed).map(|seen| seen.copy.end.get()).max();
     let has_sent_all = best.is_none_or(|best| best >= Some(log.flushed_offset()));
     // A move that leaves it alone would bring it back, and its check would begin anew.
-    let is_unwell = led.lead.followers.get() == Followers::Silent
+    let is_unwell = (led.lead.followers.get() == Followers::Silent && !gains_nothing(streams, led, all))
         || (streams.shard.store.is_full() && has_sent_all && led.check.get() == Check::Needless)
         || led.partition.keeps_damage();
     if others_can && is_unwell && streams.replica(log.id()).is_some_and(|replica| replica.gives_way()) {

@@ -49,7 +49,7 @@ impl Driver {
     /// Starts an operation that ends with an event of the disk.
     fn on_disk(&self, keep: Keep, event: impl FnOnce(OpId) -> Event) -> Op {
         let id = self.begin(keep);
-        self.world.after_disk_time(event(id));
+        self.world.after_disk_time(self.machine.disk_delay_ns.get(), event(id));
         Op::new(id)
     }
 

@@ -55,6 +55,11 @@ impl Simulation {
         self.world.machine(machine.0).is_paused.set(false);
     }
 
+    /// What is asked of a machine's disk from now on takes so much longer.
+    pub fn delay_disk(&self, machine: MachineId, delay: Duration) {
+        self.world.machine(machine.0).disk_delay_ns.set(delay.as_nanos() as u64);
+    }
+
     /// Lets one machine's wall clock jump: now it is `wrong_ms` ahead of the others', and from now on it gains `drift_ppm` microseconds
     /// a second. Both may be negative. The monotonic clock is one for all.
     pub fn set_wall_clock(&self, machine: MachineId, wrong_ms: i64, drift_ppm: i64) {

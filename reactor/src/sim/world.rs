@@ -85,6 +85,8 @@ pub(crate) struct Machine {
     pub(super) is_off: Cell<bool>,
     /// Its reactors get no turns.
     pub(super) is_paused: Cell<bool>,
+    /// What each operation of its disk takes more.
+    pub(super) disk_delay_ns: Cell<u64>,
     pub(super) wall_clock: Cell<WallClock>,
 }
 
@@ -99,6 +101,7 @@ impl Machine {
             address: Cell::new(None),
             is_off: Cell::new(false),
             is_paused: Cell::new(false),
+            disk_delay_ns: Cell::new(0),
             wall_clock: Cell::default(),
         }
     }
@@ -220,14 +223,14 @@ impl World {
     }
 
     /// After the time that a disk takes: mostly tens of microseconds, at times milliseconds.
-    pub(crate) fn after_disk_time(&self, event: Event) {
+    pub(crate) fn after_disk_time(&self, delay_ns: u64, event: Event) {
         let random = &self.disk_random;
         let us = match random.below(100) {
             0 => random.range(1_000..20_000),
             1..=10 => random.range(200..1_000),
             _ => random.range(15..200),
         };
-        self.at(Self::now_ns() + us * 1_000 * self.slowness.get() + random.below(1_000), event);
+        self.at(Self::now_ns() + delay_ns + us * 1_000 * self.slowness.get() + random.below(1_000), event);
     }
 
     pub(super) fn machine(&self, id: u32) -> Rc<Machine> {
@@ -357,7 +360,7 @@ impl World {
         drop(disk);
         match (pair.1, &result) {
             // The link holds: the sync begins when the write has ended.
-            (Some(op), Ok(())) => self.after_disk_time(Event::Sync { reactor: key, op, handle, up_to }),
+            (Some(op), Ok(())) => self.after_disk_time(0, Event::Sync { reactor: key, op, handle, up_to }),
             (Some(op), Err(_)) => {
                 self.soon(Event::Finish { reactor: key, op, result: -libc::ECANCELED });
             }

@@ -158,7 +158,7 @@ impl TransactionHost {
 
     /// Whether there has been no other coordinator until this was called.
     pub async fn check_newest(&self) -> Result<(), ErrorCode> {
-        let leads = self.partition.still_leads(self.epoch).await;
+        let leads = self.partition.still_leads_within(self.epoch, crate::limits::COMMIT_WAITS_MAX).await;
         self.check_open().and(if leads { Ok(()) } else { Err(ErrorCode::CoordinatorNotAvailable) })
     }
 

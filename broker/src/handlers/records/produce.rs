@@ -391,7 +391,7 @@ impl<'a> Staging<'a> {
         for (shard, Deferred { appends, grown }) in std::mem::take(&mut self.remote) {
             let (answer, answered) = oneshot::channel();
             let grown = (!grown.is_empty()).then(|| kept_until_staged(grown));
-            let (staging, staged) = self.context.streams.is_some().then(oneshot::channel).unzip();
+            let (storing, stored) = self.context.streams.is_some().then(oneshot::channel).unzip();
             let (connection, too_large) = (self.connection, self.too_large);
             let (origin, weight) = (self.origin, self.weight);
             let (from, forgot) =
@@ -408,12 +408,12 @@ impl<'a> Staging<'a> {
                 acks,
                 answer,
                 grown,
-                staging,
+                storing,
             };
             // A shard that is gone drops the sender, which the receiver shows.
             self.context.shard.metrics.hops.add(1);
             let _ = self.context.produce_lane.send(shard, call).await;
-            self.calls.push(RemoteCall::new(answered, staged));
+            self.calls.push(RemoteCall::new(answered, stored));
         }
     }
 }
@@ -496,7 +496,7 @@ impl ProduceReply {
     /// uncharged.
     pub fn let_go(&mut self) -> usize {
         self.detach();
-        if self.between.is_staged() {
+        if self.between.is_stored() {
             self.between.charged = None;
         }
         if self.between.charged.is_some() { 0 } else { self.kept_bytes }
@@ -504,10 +504,22 @@ impl ProduceReply {
 
     /// It is late, or one before it is: gives back what others may wait for. Refused when it has kept them waiting for want of room.
     pub fn park(&mut self, context: &Context) -> Result<(), Refusal> {
+        if self.between.charged.is_none() || !self.is_durable_here() {
+            return Ok(());
+        }
         self.detach();
         // As little as those keep uncharged whose partitions are all on this shard.
         let bytes = if self.kept_bytes <= limits::PARKED_LITTLE_BYTES { 0 } else { self.kept_bytes };
-        self.between.park(|| context.shard.memory.parked.hold_within_half(self.origin, bytes))
+        self.between.park(|| context.shard.memory.replicating.hold(self.origin, bytes))
+    }
+
+    /// Commits become durable in their order, so the last batch tells it.
+    fn is_durable_here(&self) -> bool {
+        let last = self.topics.iter().flat_map(|topic| &topic.slots).rev().find_map(|(_, slot)| match slot {
+            Slot::Local { partition, appended } => Some(partition.is_acknowledged(appended.by_leader())),
+            Slot::Known(_) | Slot::Remote { .. } => None,
+        });
+        last != Some(false)
     }
 
     fn detach(&mut self) {

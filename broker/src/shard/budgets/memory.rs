@@ -55,12 +55,6 @@ impl Account {
         self.shares.allow(origin, 2 * bytes, self.shares.limit()).then(|| self.hold(origin, bytes))?
     }
 
-    /// The same for those who may fill half of it at most.
-    pub fn hold_within_half(self: &Rc<Self>, origin: Origin, bytes: usize) -> Option<Held> {
-        let fits = bytes == 0 || self.shares.allow(origin, bytes, self.shares.limit() / 2);
-        fits.then(|| self.hold(origin, bytes))?
-    }
-
     /// Charges bytes to nobody, whatever the limit says.
     pub fn hold_anyway(self: &Rc<Self>, bytes: usize) -> Held {
         self.shares.take(Origin::UNKNOWN, bytes);
@@ -136,6 +130,8 @@ impl Work {
 pub struct Memory {
     /// Of requests that wait for time, or for what others do.
     pub parked: Rc<Account>,
+    /// Of produces that wait for followers alone.
+    pub replicating: Rc<Account>,
     /// Of fetch sessions.
     pub sessions: Rc<Account>,
     /// Of what was read and is not sent yet.
@@ -157,6 +153,7 @@ impl Memory {
     pub fn new(budgets: &Budgets) -> Memory {
         Memory {
             parked: Account::new("parked", budgets.parked_bytes),
+            replicating: Account::new("replicating", limits::REPLICATING_BYTES_MAX.get()),
             sessions: Account::new("sessions", budgets.session_bytes),
             reads: PartLists::new(budgets.read_bytes),
             answers: Rc::new(Unread::new(budgets.answer_bytes)),
@@ -178,9 +175,10 @@ impl Memory {
     }
 
     /// All accounts but that of requests.
-    pub fn copy(&self) -> [MemoryUse; 8] {
+    pub fn copy(&self) -> [MemoryUse; 9] {
         [
             self.parked.copy(),
+            self.replicating.copy(),
             self.work.copy(),
             self.produce_work.copy(),
             self.admin_work.copy(),

@@ -130,7 +130,8 @@ impl Partition {
         self.check_settled().map_err(|_| AppendError::NotLeader)?;
         self.log.flushed_above(Offset(end.0 - 1)).await.map_err(AppendError::Storage)?;
         self.committed_for(Purpose::Data, end, epoch).await?;
-        if self.still_leads(epoch).await { Ok(()) } else { Err(AppendError::NotLeader) }
+        let leads = self.still_leads_within(epoch, crate::limits::COMMIT_WAITS_MAX).await;
+        if leads { Ok(()) } else { Err(AppendError::NotLeader) }
     }
 
     /// Stages a small batch that a coordinator has made, also on a full disk, if it `is_wanted` then.

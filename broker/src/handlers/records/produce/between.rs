@@ -1,7 +1,7 @@
 //! What a request has between the shards, and what it is charged with until it is answered.
 //!
-//! All clients of a shard wait for the same disk, but not for the same followers. So a request that is staged and late gives back its
-//! frame and its work, and is counted as parked (decision 0033).
+//! All clients of a shard wait for the same disk, but not for the same followers. So a request that is late, and durable on this node, gives back its
+//! frame and its work, and is parked (decision 0033).
 
 use futures_channel::oneshot::{Canceled, Receiver};
 use reactor::planted::{Planted, planted};
@@ -16,7 +16,7 @@ use crate::limits;
 use crate::shard::budgets::memory::Held;
 use crate::shard::budgets::requests::Charge;
 
-/// The frame stays charged until the owners have staged, also when the client is gone before.
+/// The frame stays charged until the owners have stored it, also when the client is gone before.
 pub(super) struct Between {
     pub(super) calls: Vec<RemoteCall>,
     /// Of the frame, and of what it was taken apart into.
@@ -29,8 +29,8 @@ pub(super) struct Between {
 
 pub(super) struct RemoteCall {
     answer: Receiver<Vec<AppendOutcome>>,
-    /// See [`ProduceCall::staging`](super::ProduceCall::staging).
-    staged: Option<Receiver<()>>,
+    /// See [`ProduceCall::storing`](super::ProduceCall::storing).
+    stored: Option<Receiver<()>>,
     outcomes: Option<Vec<AppendOutcome>>,
 }
 
@@ -41,13 +41,13 @@ impl Between {
     }
 
     /// Whether no other shard needs the frame any more.
-    pub(super) fn is_staged(&mut self) -> bool {
-        self.calls.iter_mut().all(RemoteCall::is_staged)
+    pub(super) fn is_stored(&mut self) -> bool {
+        self.calls.iter_mut().all(RemoteCall::is_stored)
     }
 
     /// Changes what is charged for `room`, as soon as that can be.
     pub(super) fn park(&mut self, room: impl FnOnce() -> Option<Held>) -> Result<(), Refusal> {
-        if self.charged.is_none() || !self.is_staged() || planted(Planted::LateProduceKeepsAll) {
+        if self.charged.is_none() || !self.is_stored() || planted(Planted::LateProduceKeepsAll) {
             return Ok(());
         }
         self.parked = room();
@@ -65,14 +65,14 @@ impl Between {
 impl Drop for Between {
     fn drop(&mut self) {
         let Some(charged) = self.charged.take() else { return };
-        if self.is_staged() {
+        if self.is_stored() {
             return;
         }
         let calls = std::mem::take(&mut self.calls);
         let wait = async move {
             for mut call in calls {
-                match call.staged {
-                    Some(staged) => _ = staged.await,
+                match call.stored {
+                    Some(stored) => _ = stored.await,
                     None => call.wait().await,
                 }
             }
@@ -83,12 +83,12 @@ impl Drop for Between {
 }
 
 impl RemoteCall {
-    pub(super) fn new(answer: Receiver<Vec<AppendOutcome>>, staged: Option<Receiver<()>>) -> Self {
-        Self { answer, staged, outcomes: None }
+    pub(super) fn new(answer: Receiver<Vec<AppendOutcome>>, stored: Option<Receiver<()>>) -> Self {
+        Self { answer, stored, outcomes: None }
     }
 
-    fn is_staged(&mut self) -> bool {
-        self.is_ready() || self.staged.as_mut().is_some_and(|staged| staged.try_recv().is_err())
+    fn is_stored(&mut self) -> bool {
+        self.is_ready() || self.stored.as_mut().is_some_and(|stored| stored.try_recv().is_err())
     }
 
     pub(super) fn is_ready(&mut self) -> bool {

@@ -47,8 +47,8 @@ pub struct ProduceCall {
     pub(super) answer: oneshot::Sender<Vec<AppendOutcome>>,
     /// Of batches that have grown: dropped when they are staged, which gives back their room.
     pub(super) grown: Option<oneshot::Sender<()>>,
-    /// In a cluster, where the answer may wait for followers: dropped when all are staged.
-    pub(super) staging: Option<oneshot::Sender<()>>,
+    /// In a cluster, where the answer may wait for followers: dropped when all are durable here.
+    pub(super) storing: Option<oneshot::Sender<()>>,
 }
 
 /// What became of a batch at first; nothing if its partition is not here.
@@ -124,7 +124,7 @@ pub async fn serve_lane(context: Rc<Context>, calls: Receiver<ProduceCall>) {
 async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
     let _awaited = call.is_awaited.then(reactor::awaited);
     let ProduceCall { from, connection, forgot, too_large, origin, weight, .. } = call;
-    let ProduceCall { appends, acks, mut answer, grown, staging, .. } = call;
+    let ProduceCall { appends, acks, mut answer, grown, storing, .. } = call;
     let mut staged = Vec::with_capacity(appends.len());
     for (id, checked) in appends {
         pace.step().await;
@@ -139,8 +139,7 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
         staged
             .push(Some((partition, appended.inspect(|appended| count_append(context, &checked, *appended)))));
     }
-    let is_charged_to_its_end = staging.is_none();
-    drop((grown, staging));
+    drop(grown);
     if acks == Acks::None {
         let outcome = |each: Staged| {
             let (at, appended) = each.ok_or(Failed::NOT_LEADER)?;
@@ -151,10 +150,14 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut Pace) {
         return;
     }
     reactor::spawn_for(share_of(origin), Priority::Latency, "produce-wait", async move {
-        let outcomes = pin!(outcomes_of(staged));
-        if is_charged_to_its_end {
-            let _ = answer.send(outcomes.await);
-        } else if let Either::Left((outcomes, _)) = select(outcomes, answer.cancellation()).await {
+        let Some(storing) = storing else { return drop(answer.send(outcomes_of(staged).await)) };
+        if let Some((partition, Ok(last))) = staged.iter().flatten().rfind(|(_, each)| each.is_ok()) {
+            // A failure is met again below.
+            let _ = partition.acknowledged(last.by_leader()).await;
+        }
+        // From now on nobody is charged for this when the client has gone.
+        drop(storing);
+        if let Either::Left((outcomes, _)) = select(pin!(outcomes_of(staged)), answer.cancellation()).await {
             let _ = answer.send(outcomes);
         }
     })

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use broker::coordinator::transaction::limits::{WIDE_ENDING_MAX, WIDE_FROM};
-use broker::limits::{NOT_PARKED_PRODUCE_MAX, STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES};
-use broker::metadata::topic_name::TRANSACTIONS_TOPIC;
+use broker::limits::{
+    NOT_PARKED_PRODUCE_MAX, REPLICATING_BYTES_MAX, STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES,
+};
+use broker::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use broker::shard::budgets::memory::Held;
 use broker::start::simulated::shards;
 use reactor::planted::Planted;
 use reactor::sim::{Link, Random};
@@ -17,14 +20,17 @@ use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest};
 
 use super::transactions::open_in;
-use super::{Client, ErrorCode, SECOND, Stage, address, inside, produce_request, send, to};
+use super::{
+    Client, ErrorCode, SECOND, Stage, address, inside, leader, move_to, position_request, produce,
+    produce_request, record, send, to,
+};
 use crate::replicated::troubles::Program;
 
 const SLOW: &str = "slow";
 const QUICK: &str = "quick";
 const PARTITIONS: usize = WIDE_FROM + 1;
 
-/// The first node leads all; the last follows in [`SLOW`] alone. All limits are as usual.
+/// The first node leads all; the last follows in [`SLOW`] and for the groups. All limits are as usual.
 fn play<T: 'static>(planted: Option<Planted>, case: impl AsyncFnOnce(Stage) -> T + 'static) -> T {
     let seed = (0..100).find(|seed| Random::new(*seed, "knobs").one_in(4)).unwrap();
     Stage::play((seed, 3), planted, 120 * SECOND, async move |mut stage| {
@@ -47,8 +53,14 @@ fn play<T: 'static>(planted: Option<Planted>, case: impl AsyncFnOnce(Stage) -> T
                 ..Default::default()
             }
         };
-        let topics =
-            [(SLOW, PARTITIONS, 2), (QUICK, PARTITIONS, 1), (TRANSACTIONS_TOPIC, 1, 1)].map(topic).into();
+        let topics = [
+            (SLOW, PARTITIONS, 2),
+            (QUICK, PARTITIONS, 1),
+            (TRANSACTIONS_TOPIC, 1, 1),
+            (OFFSETS_TOPIC, 1, 2),
+        ]
+        .map(topic)
+        .into();
         let made =
             to(0).ask(7, &CreateTopicsRequest { topics, timeout_ms: 5_000, ..Default::default() }).await;
         assert!(made.unwrap().topics.iter().all(|topic| topic.error_code == 0));
@@ -110,6 +122,20 @@ async fn served(all: Vec<Client>) -> usize {
     count
 }
 
+fn fill_up() -> Vec<Held> {
+    shards().iter().map(|shard| shard.memory.replicating.hold_anyway(REPLICATING_BYTES_MAX.count())).collect()
+}
+
+/// Their topic has grown to three replicas.
+async fn need_it_for_groups(stage: &Stage) {
+    stage.stop(1).await;
+    sleep(5 * SECOND).await;
+}
+
+async fn delay_disk(stage: &Stage, node: usize, delay: Duration) {
+    stage.act(move |sim, machines| sim.delay_disk(machines[node], delay)).await;
+}
+
 /// Of frames, of work, and parked.
 fn charged() -> [u64; 3] {
     let of = |kind| {
@@ -121,7 +147,7 @@ fn charged() -> [u64; 3] {
             .sum()
     };
     let frames = shards().iter().map(|shard| shard.request_budget.snapshot().used_bytes).sum();
-    [frames, of("produce_work"), of("parked")]
+    [frames, of("produce_work"), of("replicating")]
 }
 
 #[test]
@@ -148,10 +174,7 @@ fn without_room_for_that_they_give_way_to_others() {
     let is_served = |planted| {
         play(planted, async |stage| {
             slow_down(&stage).await;
-            let fill = |shard: &std::rc::Rc<broker::shard::shard::Shard>| {
-                shard.memory.parked.hold_anyway(shard.memory.parked.copy().limit_bytes as usize / 2)
-            };
-            let _full: Vec<_> = shards().iter().map(fill).collect();
+            let _full = fill_up();
             for _ in 0..30 {
                 let ask = async { to(0).ask(12, &wide(SLOW, 2_000)).await };
                 reactor::spawn(Priority::Latency, "crowd", ask).detach();
@@ -162,6 +185,77 @@ fn without_room_for_that_they_give_way_to_others() {
         })
     };
     assert_eq!([None, Some(Planted::LateProduceKeepsAll)].map(is_served), [Some(ErrorCode::None), None]);
+}
+
+#[test]
+fn nobody_is_closed_for_a_stall_of_the_leaders_own_disk() {
+    play(None, async |stage| {
+        let _full = fill_up();
+        delay_disk(&stage, 0, 2 * NOT_PARKED_PRODUCE_MAX).await;
+        let ask = |_| {
+            reactor::spawn(Priority::Latency, "crowd", async { send(&mut to(0), &wide(QUICK, 2_000)).await })
+        };
+        let all: Vec<_> = (0..20).map(ask).collect();
+        sleep(SECOND).await;
+        delay_disk(&stage, 0, Duration::ZERO).await;
+        for each in all {
+            assert_eq!(each.await, ErrorCode::None);
+        }
+    });
+}
+
+#[test]
+fn a_group_gets_its_positions_while_it_waits_for_its_disk() {
+    let is_told = |planted| {
+        play(planted, async |stage| {
+            need_it_for_groups(&stage).await;
+            delay_disk(&stage, 2, 2 * SECOND).await;
+            assert_eq!(
+                send(&mut to(0), &ProduceRequest { acks: 1, ..wide(SLOW, PARTITIONS) }).await,
+                ErrorCode::None
+            );
+            to(0).ask(7, &position_request()).await.unwrap().error_code == 0
+        })
+    };
+    assert_eq!([None, Some(Planted::ConfirmsBehindDisk)].map(is_told), [true, false]);
+}
+
+#[test]
+fn and_at_the_second_try_when_the_way_to_it_is_long() {
+    let is_told = |planted| {
+        play(planted, async |stage| {
+            need_it_for_groups(&stage).await;
+            stage
+                .act(|sim, machines| sim.set_links(machines[0], machines[2], Link::Slow(SECOND * 3 / 10)))
+                .await;
+            assert_ne!(to(0).ask(7, &position_request()).await.unwrap().error_code, 0);
+            sleep(SECOND).await;
+            to(0).ask(7, &position_request()).await.unwrap().error_code == 0
+        })
+    };
+    assert_eq!([None, Some(Planted::NeverPatient)].map(is_told), [true, false]);
+}
+
+#[test]
+fn a_stall_of_its_disk_loses_nothing_that_the_leader_has() {
+    let end = |planted| {
+        super::play(planted, &[("min.insync.replicas", "2")], async |stage| {
+            let (old, follower) = (leader(), (leader() + 1) % 3);
+            let id = |node| inside::node_at(&inside::newest().unwrap(), address(node)).unwrap().0;
+            to(0).ask(0, &move_to(vec![id(old), id(follower)])).await.unwrap();
+            sleep(20 * SECOND).await;
+            assert_eq!(produce(&mut to(old), 0).await, ErrorCode::None);
+            delay_disk(&stage, follower, 6 * SECOND).await;
+            for sequence in 1..10 {
+                assert_eq!(send(&mut to(old), &record((1, sequence), 1)).await, ErrorCode::None);
+                sleep(SECOND / 2).await;
+                delay_disk(&stage, follower, Duration::ZERO).await;
+            }
+            sleep(10 * SECOND).await;
+            shards().iter().flat_map(|shard| shard.partitions()).any(|each| each.high_watermark() == 10)
+        })
+    };
+    assert_eq!([None, Some(Planted::GivesWayToStalled)].map(end), [true, false]);
 }
 
 /// A record for each partition; gives what commits them.
