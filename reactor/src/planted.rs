@@ -174,6 +174,8 @@ pub enum Planted {
     MarkersOfOneAddress,
     /// A sound leader gives way to a follower whose disk stalls, and that cannot go on without it.
     GivesWayToStalled,
+    /// The time for which followers were down counts against their leader.
+    GivesWayToReturned,
     /// A follower says whom it follows only when all before that is synced.
     ConfirmsBehindDisk,
     /// Followers that are known to confirm late are waited for no longer than others.

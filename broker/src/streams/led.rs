@@ -57,6 +57,8 @@ pub(super) struct Led {
     is_tail_sound: OnceCell<Rc<Cell<bool>>>,
     /// Neither of the two is tried before.
     pub(super) not_before: Cell<Instant>,
+    /// When no other could have done better, for the last time.
+    pub(super) excused_at: Cell<Option<Instant>>,
 }
 
 /// A follower's replica, as its leader knows it.
@@ -253,6 +255,7 @@ fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark)
         check: Cell::new(Check::Needless),
         is_tail_sound: OnceCell::new(),
         not_before: Cell::new(now),
+        excused_at: Cell::new(None),
     });
     replica.led.replace(Some(Rc::clone(&led)));
     for copy in &led.copies {

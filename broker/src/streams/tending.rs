@@ -283,14 +283,26 @@ fn is_needed(streams: &Streams, led: &Led, last: &Copy) -> bool {
     }
 }
 
-/// Whether giving way would only cut what `acks=1` has left here: this replica has done its part and reaches the others, and these are too
-/// few to commit without it.
+/// Whether giving way would only cut what `acks=1` has left here: this replica has done its part and reaches the others, and the members
+/// among them are too few to commit without it.
 fn gains_nothing(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
     let live = || all.iter().filter(|seen| seen.fenced_for.is_none());
-    led.rule.borrow().high_watermark().is_some_and(|committed| committed < led.partition.log.flushed_offset())
-        && live().count() < led.copies_min.get()
+    led.rule.borrow().high_watermark().is_none_or(|committed| committed < led.partition.log.flushed_offset())
+        && live().filter(|seen| seen.is_member).count() < led.copies_min.get()
         && live().all(|seen| streams.stream(seen.copy.peer).is_some_and(|stream| stream.is_reached.get()))
         && !planted(Planted::GivesWayToStalled)
+}
+
+/// Whether the high watermark has long stood still in a time in which another might have done better. One that has just come back has
+/// had no time to be fed.
+fn is_in_the_way(streams: &Streams, led: &Led, all: &[Seen<'_>], others_can: bool) -> bool {
+    let followers = led.lead.followers.get();
+    let are_away = (followers == Followers::TooFew || !others_can) && !planted(Planted::GivesWayToReturned);
+    if are_away || (followers == Followers::Silent && gains_nothing(streams, led, all)) {
+        led.excused_at.set(Some(reactor::now()));
+    }
+    followers == Followers::Silent
+        && led.excused_at.get().is_none_or(|at| at.elapsed() >= REPLICAS_WAITED_FOR)
 }
 
 /// To the preferred leader when that has long been back, or is asked for; to any member when this replica leaves, stops, or is unwell.
@@ -321,7 +333,7 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
     let best = members().filter(|seen| seen.is_fed).map(|seen| seen.copy.end.get()).max();
     let has_sent_all = best.is_none_or(|best| best >= Some(log.flushed_offset()));
     // A move that leaves it alone would bring it back, and its check would begin anew.
-    let is_unwell = (led.lead.followers.get() == Followers::Silent && !gains_nothing(streams, led, all))
+    let is_unwell = is_in_the_way(streams, led, all, others_can)
         || (streams.shard.store.is_full() && has_sent_all && led.check.get() == Check::Needless)
         || led.partition.keeps_damage();
     if others_can && is_unwell && streams.replica(log.id()).is_some_and(|replica| replica.gives_way()) {

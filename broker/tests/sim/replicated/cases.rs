@@ -1,6 +1,7 @@
 //! What attackers have found and chance does not lead to, step by step: three nodes, one partition, one client.
 
 mod slow_follower;
+mod sound_leader;
 mod transactions;
 
 use std::time::Duration;

@@ -20,10 +20,7 @@ use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest};
 
 use super::transactions::open_in;
-use super::{
-    Client, ErrorCode, SECOND, Stage, address, inside, leader, move_to, position_request, produce,
-    produce_request, record, send, to,
-};
+use super::{Client, ErrorCode, SECOND, Stage, address, inside, position_request, produce_request, send, to};
 use crate::replicated::troubles::Program;
 
 const SLOW: &str = "slow";
@@ -132,7 +129,7 @@ async fn need_it_for_groups(stage: &Stage) {
     sleep(5 * SECOND).await;
 }
 
-async fn delay_disk(stage: &Stage, node: usize, delay: Duration) {
+pub(super) async fn delay_disk(stage: &Stage, node: usize, delay: Duration) {
     stage.act(move |sim, machines| sim.delay_disk(machines[node], delay)).await;
 }
 
@@ -234,28 +231,6 @@ fn and_at_the_second_try_when_the_way_to_it_is_long() {
         })
     };
     assert_eq!([None, Some(Planted::NeverPatient)].map(is_told), [true, false]);
-}
-
-#[test]
-fn a_stall_of_its_disk_loses_nothing_that_the_leader_has() {
-    let end = |planted| {
-        super::play(planted, &[("min.insync.replicas", "2")], async |stage| {
-            let (old, follower) = (leader(), (leader() + 1) % 3);
-            let id = |node| inside::node_at(&inside::newest().unwrap(), address(node)).unwrap().0;
-            to(0).ask(0, &move_to(vec![id(old), id(follower)])).await.unwrap();
-            sleep(20 * SECOND).await;
-            assert_eq!(produce(&mut to(old), 0).await, ErrorCode::None);
-            delay_disk(&stage, follower, 6 * SECOND).await;
-            for sequence in 1..10 {
-                assert_eq!(send(&mut to(old), &record((1, sequence), 1)).await, ErrorCode::None);
-                sleep(SECOND / 2).await;
-                delay_disk(&stage, follower, Duration::ZERO).await;
-            }
-            sleep(10 * SECOND).await;
-            shards().iter().flat_map(|shard| shard.partitions()).any(|each| each.high_watermark() == 10)
-        })
-    };
-    assert_eq!([None, Some(Planted::GivesWayToStalled)].map(end), [true, false]);
 }
 
 /// A record for each partition; gives what commits them.
