@@ -246,8 +246,8 @@ pub(super) const FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Connections,
             name: "corelane_connections_closed_total",
-            meaning: "connections closed by us, by `reason`: `max_connections_per_ip`; `idle` (nothing was received or sent for `connections.max.idle.ms`); `stuck` (a request that began, and no byte of it came for a minute); `malformed` (what no Kafka client sends); `tls`, `login`, `login_expired` (`client turned away` in the log says why); `crowd` (few descriptors were left, and its address had the most, and an eighth of them at least)",
-            worry: "`crowd` grows: raise LimitNOFILE, or set `max.connections.per.ip`. `malformed` or `stuck` grow: look at the peer in the log, which has ten such lines a second and shard at most and says how many were left out",
+            meaning: "connections closed by us, by `reason`: `max_connections_per_ip`; `idle` (nothing was received or sent for `connections.max.idle.ms`); `stuck` (a request that began, and no byte of it came for a minute); `malformed` (what no Kafka client sends); `tls`, `login`, `login_expired` (`client turned away` in the log says why); `crowd` (few descriptors were left, and its address had the most, and an eighth of them at least); `backlog` (too many of its batches waited for replicas)",
+            worry: "`backlog` grows: look for a slow node. `crowd` grows: raise LimitNOFILE, or set `max.connections.per.ip`. `malformed` or `stuck` grow: look at the peer in the log, which has ten such lines a second and shard at most and says how many were left out",
         },
         read: Read::Whole(closed),
     },
