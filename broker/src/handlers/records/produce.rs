@@ -10,26 +10,22 @@ mod between;
 mod in_order;
 mod lane;
 mod refused;
+mod reply;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use reactor::{Instant, Pace, Priority};
+use reactor::{Pace, Priority};
 use storage::{Origin, Weight};
-use wire::kafka::ApiKey;
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::header::RequestHeader;
-use wire::kafka::produce::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceRequest, ProduceResponse,
-    TopicProduceResponse,
-};
+use wire::kafka::produce::ProduceRequest;
 use wire::kafka::{Str, Uuid};
 
 use crate::config::store::RecordValidation;
-use crate::handlers::brokers::{Broker, Elsewhere, Leader};
+use crate::handlers::brokers::Elsewhere;
 use crate::handlers::request::decode;
-use crate::handlers::response::Response;
 use crate::handlers::transactions::admission::Admitted;
 use crate::handlers::{Context, Incoming, Refusal, throttle};
 use crate::ids::ShardId;
@@ -47,11 +43,9 @@ use crate::shard::{Acks, PartitionId};
 use between::{Between, RemoteCall};
 use in_order::Sent;
 pub use lane::{ProduceCall, serve_lane};
-use refused::{PartitionError, partition_response};
+use refused::PartitionError;
+pub use reply::ProduceReply;
 use storage::fair_turns::FairTurn;
-
-/// The first version whose answer names the leader.
-const LEADERS_FROM: i16 = 10;
 
 /// What one other shard is to append, and the room that it takes here for batches that have grown.
 #[derive(Default)]
@@ -90,23 +84,6 @@ struct TopicSlots {
     name: Str,
     topic_id: Uuid,
     slots: Vec<(i32, Slot)>,
-}
-
-/// A produce request whose batches are staged.
-pub struct ProduceReply {
-    acks: Option<Acks>,
-    header: RequestHeader,
-    arrived: Instant,
-    throttle: Duration,
-    topics: Vec<TopicSlots>,
-    /// Their names are slices of the frame, which may lie in memory with many others.
-    has_slices: bool,
-    /// What the topics take.
-    kept_bytes: usize,
-    origin: Origin,
-    /// The first topic, and its first slot, that [`Self::wait`] has not seen to its end.
-    awaited: (usize, usize),
-    between: Between,
 }
 
 /// Checks and stages every batch of the request. Also for how long its client is held back. Without a reply, the client wants
@@ -483,176 +460,5 @@ impl Outcome {
             append_time_ms: appended.append_time_ms,
             log_start_offset: partition.log_start_offset(),
         }
-    }
-}
-
-impl ProduceReply {
-    /// When the request had come.
-    pub fn arrived(&self) -> Instant {
-        self.arrived
-    }
-
-    /// Gives back the memory of the frame, and what the request is charged with if the owners have all of it. How many bytes it keeps
-    /// uncharged.
-    pub fn let_go(&mut self) -> usize {
-        self.detach();
-        if self.between.is_stored() {
-            self.between.charged = None;
-        }
-        if self.between.charged.is_some() { 0 } else { self.kept_bytes }
-    }
-
-    /// It is late, or one before it is: gives back what others may wait for. Refused when it has kept them waiting for want of room.
-    pub fn park(&mut self, context: &Context) -> Result<(), Refusal> {
-        if self.between.charged.is_none() || !self.is_durable_here() {
-            return Ok(());
-        }
-        self.detach();
-        // As little as those keep uncharged whose partitions are all on this shard.
-        let bytes = if self.kept_bytes <= limits::PARKED_LITTLE_BYTES { 0 } else { self.kept_bytes };
-        self.between.park(|| context.shard.memory.replicating.hold(self.origin, bytes))
-    }
-
-    /// Commits become durable in their order, so the last batch tells it.
-    fn is_durable_here(&self) -> bool {
-        let last = self.topics.iter().flat_map(|topic| &topic.slots).rev().find_map(|(_, slot)| match slot {
-            Slot::Local { partition, appended } => Some(partition.is_acknowledged(appended.by_leader())),
-            Slot::Known(_) | Slot::Remote { .. } => None,
-        });
-        last != Some(false)
-    }
-
-    fn detach(&mut self) {
-        if std::mem::take(&mut self.has_slices) {
-            for topic in &mut self.topics {
-                topic.name = topic.name.detached();
-            }
-        }
-    }
-
-    /// Waits for all that [`Self::finish`] would. It may be dropped, and goes on from there the next time.
-    pub async fn wait(&mut self) {
-        for call in &mut self.between.calls {
-            call.wait().await;
-        }
-        if self.acks == Some(Acks::None) {
-            return;
-        }
-        if let Some((frame, _)) = &mut self.between.charged {
-            drop(std::mem::take(frame));
-        }
-        let mut pace = Pace::every(limits::PARTITIONS_STEP);
-        while let Some(topic) = self.topics.get_mut(self.awaited.0) {
-            for (_, slot) in &mut topic.slots[self.awaited.1..] {
-                if let Slot::Local { partition, appended } = slot {
-                    let outcome = Outcome::wait(partition, *appended).await;
-                    *slot = Slot::Known(outcome.map_err(|failed| PartitionError::from(&failed)));
-                }
-                self.awaited.1 += 1;
-                pace.step().await;
-            }
-            self.awaited = (self.awaited.0 + 1, 0);
-        }
-    }
-
-    /// Whether [`Self::finish`] returns without waiting.
-    pub fn is_ready(&mut self) -> bool {
-        let local = self.topics.iter().flat_map(|topic| &topic.slots).all(|(_, slot)| match slot {
-            Slot::Local { partition, appended } => partition.is_acknowledged(*appended),
-            Slot::Known(_) | Slot::Remote { .. } => true,
-        });
-        local && self.between.calls.iter_mut().all(RemoteCall::is_ready)
-    }
-
-    /// Waits until every append is durable or has failed, and encodes the answer. With `acks=0` there is none: an append that
-    /// failed closes the connection.
-    pub async fn finish(&mut self) -> Result<Option<Response>, Refusal> {
-        self.wait().await;
-        if self.acks == Some(Acks::None) {
-            answer_nothing(&self.topics)?;
-            let failed = self.between.calls.iter().any(RemoteCall::has_failed);
-            return if failed { Err(Refusal::UnacknowledgedAppendFailed) } else { Ok(None) };
-        }
-        // Work is charged until the answer is made.
-        let _work = self.between.charged.take();
-        let mut responses = Vec::with_capacity(self.topics.len());
-        let named: usize = self.topics.iter().map(|topic| topic.slots.len()).sum();
-        let (mut leaders, mut explanations_left) = (Leaders::default(), limits::ERRORS_EXPLAINED_MAX);
-        let mut pace = Pace::every(limits::PARTITIONS_STEP);
-        for TopicSlots { name, topic_id, slots } in std::mem::take(&mut self.topics) {
-            let mut partition_responses = Vec::with_capacity(slots.len());
-            for (index, slot) in slots {
-                pace.step().await;
-                let result = match slot {
-                    Slot::Known(result) => result,
-                    Slot::Local { .. } => unreachable!("all were waited for"),
-                    Slot::Remote { call, index } => self.between.calls[call].outcome(index),
-                };
-                let leader = match &result {
-                    Err(error) if self.header.api_version >= LEADERS_FROM => {
-                        leaders.note(error.leader.as_deref())
-                    }
-                    _ => LeaderIdAndEpoch::default(),
-                };
-                let response = partition_response(index, result, &mut explanations_left);
-                partition_responses.push(PartitionProduceResponse { current_leader: leader, ..response });
-            }
-            responses.push(TopicProduceResponse { name, topic_id, partition_responses });
-        }
-        let throttle_time_ms = throttle::throttle_ms(self.throttle);
-        let node_endpoints = leaders.endpoints;
-        let body = ProduceResponse { responses, throttle_time_ms, node_endpoints };
-        if named > limits::PARTITIONS_ASKED_AT_ONCE {
-            return Ok(Some(Response::encode_paced(ApiKey::Produce, &self.header, body, &mut []).await));
-        }
-        Ok(Some(Response::encode(ApiKey::Produce, &self.header, &body, &mut [])))
-    }
-}
-
-/// Leaders that an answer names, each once (KIP-951).
-#[derive(Default)]
-struct Leaders {
-    endpoints: Vec<NodeEndpoint>,
-}
-
-impl Leaders {
-    fn note(&mut self, leader: Option<&Leader>) -> LeaderIdAndEpoch {
-        let Some(Leader { broker, epoch }) = leader else { return LeaderIdAndEpoch::default() };
-        if self.endpoints.iter().all(|known| known.node_id != broker.id) {
-            let Broker { id, host, port, rack } = broker.clone();
-            self.endpoints.push(NodeEndpoint { node_id: id, host, port, rack });
-        }
-        LeaderIdAndEpoch { leader_id: broker.id, leader_epoch: *epoch }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::shard::budgets::requests::Charge;
-
-    #[test]
-    fn a_reply_that_waits_for_its_client_keeps_nothing_of_what_was_received() {
-        let received = Bytes::from(vec![b'x'; 16_000]);
-        let name = Str::try_from(received.slice(8_000..8_010)).unwrap();
-        let topics = vec![TopicSlots { name, topic_id: Uuid::ZERO, slots: Vec::new() }];
-        let mut reply = ProduceReply {
-            acks: Some(Acks::All),
-            header: RequestHeader::default(),
-            arrived: Instant::from_ns(0),
-            throttle: Duration::ZERO,
-            topics,
-            has_slices: true,
-            kept_bytes: 100,
-            origin: Origin::UNKNOWN,
-            awaited: (0, 0),
-            between: Between::new(Vec::new(), Charge::default(), None),
-        };
-        assert!(!received.is_unique());
-        assert_eq!(reply.let_go(), 100);
-        assert!(received.is_unique());
-        assert_eq!(&*reply.topics[0].name, "xxxxxxxxxx");
     }
 }
