@@ -245,6 +245,10 @@ pub const FRAME_STALL_LOOK: Duration = Duration::from_millis(50);
 pub const FRAME_PROGRESS_SECONDS: u64 = 60;
 /// How long a start waits for its address before it asks whether somebody who lives has it.
 pub const NEIGHBOUR_ASKED_AFTER: Duration = Duration::from_secs(1);
+/// How much later than its listeners a process that has ended may give up its admin port.
+pub const ADMIN_PORT_WAITED_FOR: Duration = Duration::from_secs(1);
+/// The pause of a start whose address is in use.
+pub const BOUND_AGAIN_AFTER: Duration = Duration::from_millis(5);
 /// Connections that a shard's listener may queue before they are accepted.
 pub const LISTEN_BACKLOG: u32 = 1024;
 /// Seconds that a start on a folder in use before waits for its address, which a broker killed just before may hold.

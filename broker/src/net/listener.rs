@@ -79,7 +79,7 @@ fn hold(address: SocketAddr, patience: Duration) -> std::io::Result<std::net::Tc
                 {
                     return Err(error);
                 }
-                std::thread::sleep(Duration::from_millis(5));
+                std::thread::sleep(limits::BOUND_AGAIN_AFTER);
             }
             bound => return bound,
         }

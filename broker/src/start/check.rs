@@ -21,6 +21,7 @@ use crate::control::ControlError;
 use crate::control::admin::AdminPort;
 use crate::control::metadata_log::MetadataLog;
 use crate::ids::NodeId;
+use crate::limits;
 use crate::metadata::records::Record;
 use crate::net::listener;
 
@@ -211,13 +212,13 @@ pub(super) fn addresses(
 
 /// A process that was killed gives up its ports one after the other.
 pub(super) fn wait_for_admin(address: SocketAddr, patience: Duration) -> Result<AdminPort, StartError> {
-    let until = reactor::now() + patience.min(Duration::from_secs(1));
+    let until = reactor::now() + patience.min(limits::ADMIN_PORT_WAITED_FOR);
     loop {
         match bind_admin(address) {
             Err(StartError::Admin { error, .. })
                 if error.kind() == ErrorKind::AddrInUse && reactor::now() < until =>
             {
-                std::thread::sleep(Duration::from_millis(5));
+                std::thread::sleep(limits::BOUND_AGAIN_AFTER);
             }
             bound => return bound,
         }
