@@ -29,6 +29,8 @@ pub(super) const TOPIC_BYTES: usize = 448;
 pub(super) const POSITION_BYTES: usize = 192;
 /// Of a position's text, what [`POSITION_BYTES`] has room for.
 pub(super) const POSITION_TEXT_BYTES: usize = 32;
+/// What finds a position within a transaction, beside its record.
+pub(super) const UNSTABLE_INDEX_BYTES: usize = 160;
 /// A member, its texts not counted.
 pub(super) const MEMBER_BYTES: usize = 2_048;
 /// What is set aside for each member's assignment, so that it fits when it comes.

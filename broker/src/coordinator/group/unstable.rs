@@ -20,7 +20,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::appends::After;
 use super::effects::{Caller, Now, Outputs, Reply};
 use super::group_coordinator::GroupCoordinator;
-use super::memory::{GroupMemory, Held};
+use super::memory::{GroupMemory, Held, UNSTABLE_INDEX_BYTES};
 use super::offset_requests::pending_bytes;
 use super::records::{OffsetKey, Record};
 use crate::coordinator::limits::RECORD_SHORT_BYTES;
@@ -88,7 +88,7 @@ impl Unstable {
         let Entry::Vacant(place) = all.entry(value.rank) else { return false };
         place.insert((record.clone(), (origin, which)));
         *self.counts.entry(key.clone()).or_default() += 1;
-        self.held[which].take(origin, record.pending_bytes());
+        self.held[which].take(origin, held_bytes(record));
         self.weight += record.weight();
         true
     }
@@ -109,7 +109,7 @@ impl Unstable {
         if all.is_empty() {
             self.by_producer.remove(&producer);
         }
-        self.held[which].give_back(origin, record.pending_bytes());
+        self.held[which].give_back(origin, held_bytes(&record));
         self.weight -= record.weight();
         let key = position(&record)?.0.clone();
         if let Entry::Occupied(logged) = self.logged.entry((producer, key.clone()))
@@ -148,9 +148,11 @@ impl<T> GroupCoordinator<T> {
             }
             Err(code) => return Err(code),
         }
-        let ([usual, spare], bytes) = (&self.unstable.held, pending_bytes(request));
+        let ([usual, spare], pending) = (&self.unstable.held, pending_bytes(request));
+        let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let bytes = pending + count * UNSTABLE_INDEX_BYTES;
         // Their texts are charged once more, as those of any position.
-        let is_spared = !usual.memory().lets_anybody_grow(caller.origin, 2 * bytes);
+        let is_spared = !usual.memory().lets_anybody_grow(caller.origin, bytes + pending);
         if is_spared {
             if !self.has_all(request) {
                 return Err(ErrorCode::InvalidCommitOffsetSize);
@@ -188,7 +190,7 @@ impl<T> GroupCoordinator<T> {
             let Some((key, value)) = position(record) else { continue };
             self.unstable.note_rank(record);
             let is_spared =
-                !self.unstable.held[0].memory().lets_anybody_grow(Origin::UNKNOWN, record.pending_bytes());
+                !self.unstable.held[0].memory().lets_anybody_grow(Origin::UNKNOWN, held_bytes(record));
             if self.unstable.push(producer, record, (Origin::UNKNOWN, is_spared.into())) {
                 self.offsets.begin(key, &value.metadata, Origin::UNKNOWN);
             }
@@ -308,6 +310,10 @@ impl<T> GroupCoordinator<T> {
     pub fn note_marker(&mut self) {
         self.growth.add(1);
     }
+}
+
+fn held_bytes(record: &Record) -> usize {
+    record.pending_bytes() + UNSTABLE_INDEX_BYTES
 }
 
 fn position(record: &Record) -> Option<(&OffsetKey, &OffsetCommitValue)> {
