@@ -176,6 +176,12 @@ pub enum Planted {
     GivesWayToStalled,
     /// The time for which followers were down counts against their leader.
     GivesWayToReturned,
+    /// So does the time in which they read their logs.
+    GivesWayToStarting,
+    /// A damaged leader gives way to a follower that has come back before it has fed him.
+    DamagedLeavesReturned,
+    /// A full one does, to whoever is live.
+    FullLeavesUnfed,
     /// A follower says whom it follows only when all before that is synced.
     ConfirmsBehindDisk,
     /// Followers that are known to confirm late are waited for no longer than others.

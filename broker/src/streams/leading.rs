@@ -53,6 +53,8 @@ pub(super) struct Stream {
     pub(super) fenced_since: Cell<Option<Instant>>,
     /// Of the follower's process when it was called. Nothing else tells an idle stream that its machine was started anew.
     pub(super) life: Cell<Option<u64>>,
+    /// The follower was fenced or started anew, and has not answered since. A node takes calls long before it has read its logs.
+    was_away: Cell<bool>,
     /// Ends the connection.
     pub(super) give_up: Notify,
 }
@@ -90,6 +92,10 @@ pub(super) fn stream_to(streams: &Rc<Streams>, peer: Peer) -> Rc<Stream> {
 }
 
 impl Stream {
+    pub(super) fn is_starting(&self) -> bool {
+        self.was_away.get() && self.is_reached.get() && !planted(Planted::GivesWayToStarting)
+    }
+
     pub(super) fn add(&self, led: &Rc<Led>, copy: &Rc<Copy>) {
         self.copies.borrow_mut().insert(copy.log, (Rc::clone(led), Rc::clone(copy)));
         self.offer(copy.log);
@@ -227,6 +233,7 @@ impl Stream {
                 streams.shard.metrics.frames_waited_us.add(sent.elapsed().as_micros() as u64);
             }
             if !only_confirms {
+                self.was_away.set(false);
                 self.waits_since.set((!self.unanswered.borrow().is_empty()).then(reactor::now));
             }
             if was_full || self.may_send_cold() {
@@ -240,7 +247,10 @@ impl Stream {
 async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
     while !stream.copies.borrow().is_empty() {
         let is_live = streams.shard.image().is_live(peer.0);
-        stream.life.set(streams.shard.image().life_of(peer.0));
+        let life = streams.shard.image().life_of(peer.0);
+        if stream.life.replace(life).is_some_and(|before| Some(before) != life) || !is_live {
+            stream.was_away.set(true);
+        }
         if let Some(connection) = if is_live {
             streams.cluster.dial(streams.shard.index, peer, messages::Line::Stream).await
         } else {

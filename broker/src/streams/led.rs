@@ -59,6 +59,8 @@ pub(super) struct Led {
     pub(super) not_before: Cell<Instant>,
     /// When no other could have done better, for the last time.
     pub(super) excused_at: Cell<Option<Instant>>,
+    /// When the others were too few to elect a leader, for the last time, and where the log ended then.
+    pub(super) alone_until: Cell<Option<(Instant, Offset)>>,
 }
 
 /// A follower's replica, as its leader knows it.
@@ -256,6 +258,7 @@ fn go_on(streams: &Rc<Streams>, replica: &Replica, lead: Rc<Lead>, (epoch, mark)
         is_tail_sound: OnceCell::new(),
         not_before: Cell::new(now),
         excused_at: Cell::new(None),
+        alone_until: Cell::new(None),
     });
     replica.led.replace(Some(Rc::clone(&led)));
     for copy in &led.copies {

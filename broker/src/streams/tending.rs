@@ -293,16 +293,59 @@ fn gains_nothing(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
         && !planted(Planted::GivesWayToStalled)
 }
 
+/// Whether the members that have started are too few to elect a leader.
+fn is_alone(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
+    let is_starting =
+        |seen: &Seen<'_>| streams.stream(seen.copy.peer).is_some_and(|stream| stream.is_starting());
+    all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none() && !is_starting(seen)).count()
+        < led.rule.borrow().set().answers_needed()
+}
+
 /// Whether the high watermark has long stood still in a time in which another might have done better. One that has just come back has
 /// had no time to be fed.
-fn is_in_the_way(streams: &Streams, led: &Led, all: &[Seen<'_>], others_can: bool) -> bool {
+fn is_in_the_way(streams: &Streams, led: &Led, all: &[Seen<'_>], is_alone: bool) -> bool {
     let followers = led.lead.followers.get();
-    let are_away = (followers == Followers::TooFew || !others_can) && !planted(Planted::GivesWayToReturned);
+    let are_away = (followers == Followers::TooFew || is_alone) && !planted(Planted::GivesWayToReturned);
     if are_away || (followers == Followers::Silent && gains_nothing(streams, led, all)) {
         led.excused_at.set(Some(reactor::now()));
     }
     followers == Followers::Silent
         && led.excused_at.get().is_none_or(|at| at.elapsed() >= REPLICAS_WAITED_FOR)
+}
+
+/// Whether members that have come back are about to get what `acks=1` has left here meanwhile.
+fn owes_returned(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
+    led.alone_until.get().is_some_and(|(at, end)| {
+        !has_passed_on(all, end)
+            && at.elapsed() < if is_feeding(led) { streams.lag_max } else { REPLICAS_WAITED_FOR }
+            && !planted(Planted::DamagedLeavesReturned)
+    })
+}
+
+fn has_passed_on(all: &[Seen<'_>], end: Offset) -> bool {
+    all.iter().any(|seen| seen.is_member && seen.fenced_for.is_none() && seen.copy.end.get() >= Some(end))
+}
+
+/// Whether it is full or damaged, and has passed on what it can: it will not answer the election, so what `acks=1` has left here alone is cut.
+fn is_unfit(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
+    // A move that leaves it alone would bring it back, and its check would begin anew.
+    let is_full = streams.shard.store.is_full() && led.check.get() == Check::Needless;
+    (is_full && (has_passed_on(all, led.partition.log.flushed_offset()) || planted(Planted::FullLeavesUnfed)))
+        || (led.partition.keeps_damage() && !owes_returned(streams, led, all))
+}
+
+/// A damaged replica beside which there are enough sound ones.
+fn to_renew(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> Option<LogId> {
+    let is_damaged = led.partition.is_damaged();
+    if led.lead.close_behind.borrow().len() + usize::from(!is_damaged) < COPIES_BESIDE_DAMAGED {
+        None
+    } else if is_damaged {
+        (!owes_returned(streams, led, all)).then(|| led.partition.log.id())
+    } else {
+        all.iter()
+            .find(|seen| seen.copy.is_offline.get() && seen.fenced_for.is_none())
+            .map(|seen| seen.copy.log)
+    }
 }
 
 /// To the preferred leader when that has long been back, or is asked for; to any member when this replica leaves, stops, or is unwell.
@@ -316,26 +359,17 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
     if others_can && (streams.shard.store.is_poisoned() || log.is_offline()) {
         return streams.ask_for(log.id(), Asked::Close(epoch));
     }
-    let offline = all
-        .iter()
-        .find(|seen| seen.copy.is_offline.get() && seen.fenced_for.is_none())
-        .map(|seen| seen.copy.log);
-    let sound = led.lead.close_behind.borrow().len() + usize::from(!led.partition.is_damaged());
-    if let Some(damaged) =
-        led.partition.is_damaged().then(|| log.id()).or(offline).filter(|_| sound >= COPIES_BESIDE_DAMAGED)
-    {
+    let is_alone = is_alone(streams, led, all);
+    if is_alone {
+        led.alone_until.set(Some((now, log.flushed_offset())));
+    }
+    if let Some(damaged) = to_renew(streams, led, all) {
         if streams.shard.log_pace.allows() {
             warn!(partition = %log.name(), log = %damaged, "a damaged replica is given up, and filled anew");
         }
         return streams.ask_for(log.id(), Asked::Renew(epoch, damaged));
     }
-    // It will not answer, so what `acks=1` has left here alone would be cut.
-    let best = members().filter(|seen| seen.is_fed).map(|seen| seen.copy.end.get()).max();
-    let has_sent_all = best.is_none_or(|best| best >= Some(log.flushed_offset()));
-    // A move that leaves it alone would bring it back, and its check would begin anew.
-    let is_unwell = is_in_the_way(streams, led, all, others_can)
-        || (streams.shard.store.is_full() && has_sent_all && led.check.get() == Check::Needless)
-        || led.partition.keeps_damage();
+    let is_unwell = is_in_the_way(streams, led, all, is_alone) || is_unfit(streams, led, all);
     if others_can && is_unwell && streams.replica(log.id()).is_some_and(|replica| replica.gives_way()) {
         return streams.ask_for(log.id(), Asked::Close(epoch));
     }
@@ -348,7 +382,11 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
             seen.copy.log == led.preferred.get()
                 && (steady_for >= streams.leaders_return_after || led.is_asked_to_yield.get())
         };
-        seen.is_fed && if streams.is_stopping.get() { others_can } else { is_back }
+        if streams.is_stopping.get() {
+            others_can && matches!(seen.copy.state.get(), State::Feeding(_))
+        } else {
+            seen.is_fed && is_back
+        }
     };
     let set_appends = |appends| {
         led.lead.appends.set(appends);

@@ -45,6 +45,7 @@ impl Stage {
         within: Duration,
         case: impl AsyncFnOnce(Stage) -> T + 'static,
     ) -> T {
+        crate::log_if_asked();
         let sim = Simulation::new(Options::new(seed));
         planted.inspect(|bug| sim.plant(*bug));
         simulated::forget_votes();

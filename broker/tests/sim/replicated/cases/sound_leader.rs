@@ -7,7 +7,20 @@ use reactor::planted::Planted;
 use reactor::sleep;
 
 use super::slow_follower::delay_disk;
-use super::{ErrorCode, SECOND, Stage, address, inside, leader, move_to, play, produce, record, send, to};
+use super::{
+    BatchBuilder, Codec, ErrorCode, NewRecord, ProduceRequest, SECOND, Stage, TOPIC, address, inside, leader,
+    move_to, play, produce, produce_request, record, send, to,
+};
+
+/// Moves the partition to two nodes and commits a record. Leader and follower.
+async fn on_two() -> [usize; 2] {
+    let pair = [leader(), (leader() + 1) % 3];
+    let id = |node| inside::node_at(&inside::newest().unwrap(), address(node)).unwrap().0;
+    to(0).ask(0, &move_to(pair.map(id).into())).await.unwrap();
+    sleep(20 * SECOND).await;
+    assert_eq!(produce(&mut to(pair[0]), 0).await, ErrorCode::None);
+    pair
+}
 
 /// Two replicas, both needed. The trouble gets leader and follower; then records are written, and the follower is started if it is down.
 fn keeps_all(
@@ -16,25 +29,33 @@ fn keeps_all(
     trouble: impl AsyncFnOnce(&Stage, [usize; 2]) + 'static,
 ) -> bool {
     play(planted, &[("min.insync.replicas", "2")], async move |stage| {
-        let pair = [leader(), (leader() + 1) % 3];
-        let id = |node| inside::node_at(&inside::newest().unwrap(), address(node)).unwrap().0;
-        to(0).ask(0, &move_to(pair.map(id).into())).await.unwrap();
-        sleep(20 * SECOND).await;
-        assert_eq!(produce(&mut to(pair[0]), 0).await, ErrorCode::None);
+        let pair = on_two().await;
         trouble(&stage, pair).await;
-        let mut client = to(leader());
-        for _ in 0..records {
-            assert_eq!(send(&mut client, &record((-1, -1), 1)).await, ErrorCode::None);
-            sleep(SECOND / 2).await;
-            delay_disk(&stage, pair[1], Duration::ZERO).await;
-        }
-        stage.start(pair[1]).await;
-        sleep(15 * SECOND).await;
-        shards()
-            .iter()
-            .flat_map(|shard| shard.partitions())
-            .any(|each| each.high_watermark() > i64::from(records))
+        survive(&stage, records, pair[1], pair[1]).await
     })
+}
+
+/// Whether so many records, two a second, are taken and kept. The first meets the stall of one node; after the last another is started.
+async fn survive(stage: &Stage, records: i32, stalled: usize, down: usize) -> bool {
+    let mut client = to(leader());
+    for _ in 0..records {
+        if send(&mut client, &record((-1, -1), 1)).await != ErrorCode::None {
+            return false;
+        }
+        sleep(SECOND / 2).await;
+        delay_disk(stage, stalled, Duration::ZERO).await;
+    }
+    stage.start(down).await;
+    sleep(15 * SECOND).await;
+    are_committed(records)
+}
+
+/// So many behind the first.
+fn are_committed(records: i32) -> bool {
+    shards()
+        .iter()
+        .flat_map(|shard| shard.partitions())
+        .any(|each| each.high_watermark() > i64::from(records))
 }
 
 #[test]
@@ -64,4 +85,54 @@ fn when_it_has_led_until_its_disk_stalled() {
         })
     };
     assert_eq!([None, Some(Planted::GivesWayToStalled)].map(keeps), [true, false]);
+}
+
+#[test]
+fn when_its_disk_stalls_and_a_third_replica_comes_back() {
+    let keeps = |planted| {
+        play(planted, &[("min.insync.replicas", "2")], async |stage| {
+            let [stalled, down] = [1, 2].map(|step| (leader() + step) % 3);
+            assert_eq!(produce(&mut to(leader()), 0).await, ErrorCode::None);
+            stage.stop(down).await;
+            sleep(4 * SECOND).await;
+            delay_disk(&stage, stalled, 15 * SECOND).await;
+            survive(&stage, 24, stalled, down).await
+        })
+    };
+    assert_eq!([None, Some(Planted::GivesWayToStalled)].map(keeps), [true, false]);
+}
+
+#[test]
+fn when_it_is_restarted_and_the_leaders_disk_is_full() {
+    let keeps = |planted| {
+        play(planted, &[("min.insync.replicas", "2")], async |stage| {
+            let [own, follower] = on_two().await;
+            stage.stop(follower).await;
+            stage
+                .act(move |sim, machines| {
+                    sim.set_capacity(machines[own], sim.used(machines[own]) + (4 << 20))
+                })
+                .await;
+            let (mut client, mut taken) = (to(own), 0);
+            while send(&mut client, &large()).await == ErrorCode::None {
+                taken += 1;
+            }
+            assert!(shards().iter().any(|shard| shard.store.is_full()));
+            stage.start(follower).await;
+            sleep(15 * SECOND).await;
+            are_committed(taken)
+        })
+    };
+    assert_eq!([None, Some(Planted::FullLeavesUnfed)].map(keeps), [true, false]);
+}
+
+fn large() -> ProduceRequest {
+    let mut batch = BatchBuilder::new(Codec::None);
+    let value = vec![0; 1 << 16];
+    batch.push(&NewRecord {
+        timestamp: reactor::wall_clock_ms(),
+        value: Some(&value),
+        ..NewRecord::default()
+    });
+    produce_request((TOPIC, 0), batch, 1)
 }

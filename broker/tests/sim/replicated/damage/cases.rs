@@ -227,3 +227,25 @@ fn a_coordinator_that_gives_way_while_it_loads_gives_its_memory_back() {
         assert!(subject.serves().await && !keeps_transactions());
     });
 }
+
+#[test]
+fn a_damaged_leader_feeds_one_that_comes_back_before_it_gives_way() {
+    for bug in [Planted::DamagedLeavesReturned, Planted::GivesWayToStarting] {
+        holds_but_for(bug, 3, async |stage| {
+            let subject = Subject::filled(&stage, Kind::Records, &[1, 2]).await;
+            damage_first(&stage, &subject).await;
+            subject.set(COPIES_MIN, "2").await;
+            sleep(SECOND).await;
+            stage.stop(1).await;
+            sleep(3 * SECOND).await;
+            assert!(!subject.serves().await);
+            for _ in 0..30 {
+                subject.write_with("alone", 1).await.unwrap();
+                sleep(SECOND / 10).await;
+            }
+            stage.act(|sim, machines| sim.delay_disk(machines[1], SECOND / 20)).await;
+            stage.start(1).await;
+            subject.serves_within(60).await
+        });
+    }
+}

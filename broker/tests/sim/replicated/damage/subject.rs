@@ -118,6 +118,10 @@ impl Subject {
 
     /// `None` unless it is acknowledged.
     pub(super) async fn write(&self, name: &str) -> Option<()> {
+        self.write_with(name, -1).await
+    }
+
+    pub(super) async fn write_with(&self, name: &str, acks: i16) -> Option<()> {
         let (code, offset) = match self.kind {
             Kind::Records => {
                 let mut batch = BatchBuilder::new(Codec::None);
@@ -127,7 +131,7 @@ impl Subject {
                     value: Some(b"x"),
                     ..NewRecord::default()
                 });
-                let told = self.ask_leader(12, &produce_request((TOPIC, 0), batch, -1)).await?;
+                let told = self.ask_leader(12, &produce_request((TOPIC, 0), batch, acks)).await?;
                 let told = &told.responses[0].partition_responses[0];
                 (told.error_code, told.base_offset)
             }
