@@ -554,6 +554,8 @@ pub const FENCED_IN_SYNC: Duration = Duration::from_secs(2);
 pub const UNREACHED_IN_SYNC: Duration = Duration::from_secs(1);
 /// For how long it stands still before producers with `acks=all` are told that replicas are missing.
 pub const REPLICAS_WAITED_FOR: Duration = Duration::from_secs(5);
+/// For how long a leader blames followers that take its calls and do not answer. From then on it may be its own link.
+pub const EXCUSED_MAX: Duration = Duration::from_secs(30);
 /// Batches of a request that are out of order, and for which followers are asked who leads. The others are to come again.
 pub const GAPS_SETTLED_MAX: usize = 4;
 /// For so many batches of a request that are then refused their owner is asked, one after the other.

@@ -182,6 +182,12 @@ pub enum Planted {
     DamagedLeavesReturned,
     /// A full one does, to whoever is live.
     FullLeavesUnfed,
+    /// A leader whose link passes nothing but calls blames its followers for ever.
+    ExcusedForGood,
+    /// One whose reads for them hang believes that they get on.
+    HungReadGetsOn,
+    /// A produce that waits for the disk of its own shard is closed as one that waits for followers.
+    ParkedBeforeDurable,
     /// A follower says whom it follows only when all before that is synced.
     ConfirmsBehindDisk,
     /// Followers that are known to confirm late are waited for no longer than others.

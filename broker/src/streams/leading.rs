@@ -23,7 +23,8 @@ use super::{Peer, Streams};
 use crate::cluster::frame;
 use crate::cluster::messages;
 use crate::limits::{
-    DIAL_PAUSE, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX, STREAM_COLD_ONE_IN, STREAM_WINDOW_BYTES,
+    DIAL_PAUSE, EXCUSED_MAX, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX, REPLICAS_WAITED_FOR, STREAM_COLD_ONE_IN,
+    STREAM_WINDOW_BYTES,
 };
 use crate::transport::Transport;
 
@@ -47,14 +48,16 @@ pub(super) struct Stream {
     unanswered_bytes: Cell<usize>,
     /// Since when it waits for a word of the follower.
     pub(super) waits_since: Cell<Option<Instant>>,
+    /// Since when it waits for a read of this node's disk.
+    reads_since: Cell<Option<Instant>>,
     pub(super) open_since: Cell<Option<Instant>>,
     /// The last call was taken.
     pub(super) is_reached: Cell<bool>,
     pub(super) fenced_since: Cell<Option<Instant>>,
     /// Of the follower's process when it was called. Nothing else tells an idle stream that its machine was started anew.
     pub(super) life: Cell<Option<u64>>,
-    /// The follower was fenced or started anew, and has not answered since. A node takes calls long before it has read its logs.
-    was_away: Cell<bool>,
+    /// When the follower was last fenced or started anew, unless it has answered since. A node takes calls long before it has read its logs.
+    away_until: Cell<Option<Instant>>,
     /// Ends the connection.
     pub(super) give_up: Notify,
 }
@@ -92,8 +95,15 @@ pub(super) fn stream_to(streams: &Rc<Streams>, peer: Peer) -> Rc<Stream> {
 }
 
 impl Stream {
+    pub(super) fn read_hangs(&self) -> bool {
+        self.reads_since.get().is_some_and(|since| since.elapsed() >= REPLICAS_WAITED_FOR)
+            && !planted(Planted::HungReadGetsOn)
+    }
+
     pub(super) fn is_starting(&self) -> bool {
-        self.was_away.get() && self.is_reached.get() && !planted(Planted::GivesWayToStarting)
+        self.away_until.get().is_some_and(|at| at.elapsed() < EXCUSED_MAX)
+            && self.is_reached.get()
+            && !planted(Planted::GivesWayToStarting)
     }
 
     pub(super) fn add(&self, led: &Rc<Led>, copy: &Rc<Copy>) {
@@ -189,7 +199,10 @@ impl Stream {
                 continue;
             };
             if let Some((led, copy)) = self.copy(log) {
-                match feeding::read_cold(streams, &led, &copy).await {
+                self.reads_since.set(Some(reactor::now()));
+                let read = feeding::read_cold(streams, &led, &copy).await;
+                self.reads_since.set(None);
+                match read {
                     Some(read) => drop(self.read.replace(Some(((led, copy), read)))),
                     None => self.due.borrow_mut().push(log),
                 }
@@ -233,7 +246,7 @@ impl Stream {
                 streams.shard.metrics.frames_waited_us.add(sent.elapsed().as_micros() as u64);
             }
             if !only_confirms {
-                self.was_away.set(false);
+                self.away_until.set(None);
                 self.waits_since.set((!self.unanswered.borrow().is_empty()).then(reactor::now));
             }
             if was_full || self.may_send_cold() {
@@ -249,7 +262,7 @@ async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
         let is_live = streams.shard.image().is_live(peer.0);
         let life = streams.shard.image().life_of(peer.0);
         if stream.life.replace(life).is_some_and(|before| Some(before) != life) || !is_live {
-            stream.was_away.set(true);
+            stream.away_until.set(Some(reactor::now()));
         }
         if let Some(connection) = if is_live {
             streams.cluster.dial(streams.shard.index, peer, messages::Line::Stream).await
@@ -271,6 +284,7 @@ async fn keep(streams: Rc<Streams>, stream: Rc<Stream>, peer: Peer) {
             stream.read.take();
             stream.unanswered_bytes.set(0);
             stream.waits_since.set(None);
+            stream.reads_since.set(None);
             let close = |led: &Led, copy: &Copy| {
                 copy.state.set(State::Closed(reactor::now()));
                 streams.hurry(led.partition.log.id());

@@ -18,9 +18,9 @@ use super::{Streams, feeding};
 use crate::control::command::Mode;
 use crate::control::commands::change_replicas::{Asked, ChangeReplicas};
 use crate::limits::{
-    COPIES_BESIDE_DAMAGED, FENCED_IN_SYNC, HANDED_OVER_AGAIN_AFTER, HELD_MAX, PARTITIONS_A_CHANGE,
-    PARTITIONS_STEP, REPLICAS_LOOKED_AT_EVERY, REPLICAS_WAITED_FOR, STOP_FEEDS_FOR, STOP_STEP,
-    STREAM_SILENCE, UNCLEAN_AFTER, UNREACHED_IN_SYNC,
+    COPIES_BESIDE_DAMAGED, EXCUSED_MAX, FENCED_IN_SYNC, HANDED_OVER_AGAIN_AFTER, HELD_MAX,
+    PARTITIONS_A_CHANGE, PARTITIONS_STEP, REPLICAS_LOOKED_AT_EVERY, REPLICAS_WAITED_FOR, STOP_FEEDS_FOR,
+    STOP_STEP, STREAM_SILENCE, UNCLEAN_AFTER, UNREACHED_IN_SYNC,
 };
 use crate::replication::in_sync::Change;
 use crate::replication::leader::{Leader, Wait};
@@ -78,6 +78,9 @@ async fn look_at_streams(streams: &Streams) {
 struct Seen<'a> {
     copy: &'a Copy,
     is_member: bool,
+    is_starting: bool,
+    /// Of this node, for its stream.
+    read_hangs: bool,
     fenced_for: Option<Duration>,
     open_for: Option<Duration>,
     /// It is being fed, and has the mark.
@@ -89,7 +92,7 @@ impl Seen<'_> {
     /// Also before its mark, and behind what its stream carries for others: a stream that stood still would have been given up.
     fn gets_on(&self) -> bool {
         match self.copy.state.get() {
-            _ if self.fenced_for.is_some() => false,
+            _ if self.fenced_for.is_some() || self.read_hangs => false,
             State::Closed(_) => false,
             State::Feeding(_) => true,
             _ => self.open_for > Some(STREAM_SILENCE + REPLICAS_LOOKED_AT_EVERY),
@@ -115,8 +118,8 @@ fn has(led: &Led, copy: &Copy) -> Offset {
     copy.end.get().or(sent).unwrap_or(led.rule.borrow().mark()).max(led.partition.log.start_offset())
 }
 
-/// Whether it is at rest.
-fn look_at(streams: &Streams, led: &Led) -> bool {
+/// Those to whom something is due are offered to their streams.
+fn see_all<'a>(streams: &Streams, led: &'a Led) -> Vec<Seen<'a>> {
     let (log, now) = (&led.partition.log, reactor::now());
     let end = log.end_offset();
     let see = |copy: &'_ Rc<Copy>| {
@@ -142,8 +145,19 @@ fn look_at(streams: &Streams, led: &Led) -> bool {
         copy.unfed_since.set(copy.unfed_since.get().or(Some(now)).filter(|_| !is_fed));
         let unfed_for = copy.unfed_since.get().map_or(Duration::ZERO, |since| now.since(since));
         let behind_for = if unfed_for >= streams.lag_max { unfed_for } else { behind_for };
-        all.push(Seen { copy, is_member, fenced_for, open_for, is_fed, behind_for });
+        let (is_starting, read_hangs) = streams
+            .stream(copy.peer)
+            .map_or((false, false), |stream| (stream.is_starting(), stream.read_hangs()));
+        all.push(Seen { copy, is_member, is_starting, read_hangs, fenced_for, open_for, is_fed, behind_for });
     }
+    all
+}
+
+/// Whether it is at rest.
+fn look_at(streams: &Streams, led: &Led) -> bool {
+    let log = &led.partition.log;
+    let end = log.end_offset();
+    let all = see_all(streams, led);
     let committed = led.rule.borrow().high_watermark();
     // For anything more: followers that are far behind and go on are no reason to give way.
     let next = committed.map_or(end, |committed| Offset(committed.0 + 1).min(end));
@@ -287,17 +301,23 @@ fn is_needed(streams: &Streams, led: &Led, last: &Copy) -> bool {
 /// among them are too few to commit without it.
 fn gains_nothing(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
     let live = || all.iter().filter(|seen| seen.fenced_for.is_none());
+    // Its streams are given up again and again; another leader might get it into the set.
+    let is_kept_out = |seen: &Seen<'_>| {
+        led.awaits.get().1.elapsed() >= EXCUSED_MAX
+            && !seen.is_starting
+            && seen.open_for <= Some(STREAM_SILENCE + UNREACHED_IN_SYNC)
+            && !planted(Planted::ExcusedForGood)
+    };
     led.rule.borrow().high_watermark().is_none_or(|committed| committed < led.partition.log.flushed_offset())
-        && live().filter(|seen| seen.is_member).count() < led.copies_min.get()
+        && live().filter(|seen| seen.is_member || is_kept_out(seen)).count() < led.copies_min.get()
         && live().all(|seen| streams.stream(seen.copy.peer).is_some_and(|stream| stream.is_reached.get()))
+        && live().all(|seen| !seen.read_hangs)
         && !planted(Planted::GivesWayToStalled)
 }
 
 /// Whether the members that have started are too few to elect a leader.
-fn is_alone(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
-    let is_starting =
-        |seen: &Seen<'_>| streams.stream(seen.copy.peer).is_some_and(|stream| stream.is_starting());
-    all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none() && !is_starting(seen)).count()
+fn is_alone(led: &Led, all: &[Seen<'_>]) -> bool {
+    all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none() && !seen.is_starting).count()
         < led.rule.borrow().set().answers_needed()
 }
 
@@ -359,7 +379,7 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
     if others_can && (streams.shard.store.is_poisoned() || log.is_offline()) {
         return streams.ask_for(log.id(), Asked::Close(epoch));
     }
-    let is_alone = is_alone(streams, led, all);
+    let is_alone = is_alone(led, all);
     if is_alone {
         led.alone_until.set(Some((now, log.flushed_offset())));
     }

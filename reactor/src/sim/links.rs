@@ -32,6 +32,8 @@ pub enum Link {
     Slow(Duration),
     /// All connections together get so many bytes a second through; not 0.
     Thin(u64),
+    /// A connection stands still from when it sends more than so many bytes at once, as behind a black hole of the path MTU (RFC 2923).
+    Narrow(usize),
 }
 
 /// From one machine to another, or to itself.
@@ -63,6 +65,21 @@ struct Line {
     next_ns: Option<u64>,
     /// When the last packet of each socket arrives, as long as it has not. A socket may be closed before.
     last_arrival_ns: BTreeMap<u64, u64>,
+    /// What a narrow link has not let through, by socket.
+    stuck: BTreeMap<u64, Vec<Packet>>,
+}
+
+impl Line {
+    /// Whether it was another.
+    fn change(&mut self, link: Link) -> bool {
+        if std::mem::replace(&mut self.link, link) == link {
+            return false;
+        }
+        for packet in std::mem::take(&mut self.stuck).into_values().flatten().rev() {
+            self.waiting.push_front(packet);
+        }
+        true
+    }
 }
 
 /// All directions that were ever used.
@@ -115,6 +132,13 @@ impl World {
         line.last_arrival_ns.retain(|_, at_ns| *at_ns >= now_ns);
         while !is_silent && line.next_ns.is_none() {
             let Some(mut packet) = line.waiting.pop_front() else { return };
+            if let (Link::Narrow(most), Some(socket)) = (line.link, packet.behind)
+                && (line.stuck.contains_key(&socket)
+                    || matches!(&packet.event, NetEvent::Arrive { bytes, .. } if bytes.len() > most))
+            {
+                line.stuck.entry(socket).or_default().push(packet);
+                continue;
+            }
             let mut at_ns = now_ns;
             match (line.link, &mut packet.event) {
                 (Link::Slow(more), _) => at_ns += more.as_nanos() as u64,
@@ -149,8 +173,8 @@ impl World {
         assert!(self.is_linked(route), "links are between two machines that have addresses");
         assert!(link != Link::Thin(0), "a link that takes nothing is silent");
         self.trace.note("link", u64::from(route.from), u64::from(route.to));
-        let before = std::mem::replace(&mut self.links.borrow_mut().0.entry(route).or_default().link, link);
-        if before != link {
+        let has_changed = self.links.borrow_mut().0.entry(route).or_default().change(link);
+        if has_changed {
             self.send_again(|changed| changed == route);
         }
     }
@@ -167,9 +191,9 @@ impl World {
     /// A machine has lost its power, and with it all that had not left it.
     pub(super) fn forget_waiting(&self, machine: u32) {
         let links = &mut self.links.borrow_mut().0;
-        links
-            .iter_mut()
-            .filter(|(route, _)| route.from == machine)
-            .for_each(|(_, line)| line.waiting.clear());
+        links.iter_mut().filter(|(route, _)| route.from == machine).for_each(|(_, line)| {
+            line.waiting.clear();
+            line.stuck.clear();
+        });
     }
 }

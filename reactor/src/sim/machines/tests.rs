@@ -281,7 +281,7 @@ fn what_waits_for_a_thin_link_goes_with_its_machine_and_comes_at_once_when_the_l
 
 #[test]
 fn bytes_stay_in_order_however_links_change() {
-    let links = [Link::Open, Link::Silent, Link::Slow(SECOND), Link::Thin(100_000)];
+    let links = [Link::Open, Link::Silent, Link::Slow(SECOND), Link::Thin(100_000), Link::Narrow(1_000)];
     for seed in 1..40 {
         let (bed, random) = (Bed::new(seed), crate::sim::Random::new(seed, "links"));
         bed.send_soon(MUCH);

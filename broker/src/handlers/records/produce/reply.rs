@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reactor::planted::{Planted, planted};
 use reactor::{Instant, Pace};
 use storage::Origin;
 use wire::kafka::ApiKey;
@@ -72,7 +73,7 @@ impl ProduceReply {
             Slot::Local { partition, appended } => Some(partition.is_acknowledged(appended.by_leader())),
             Slot::Known(_) | Slot::Remote { .. } => None,
         });
-        last != Some(false)
+        last != Some(false) || planted(Planted::ParkedBeforeDurable)
     }
 
     fn detach(&mut self) {

@@ -9,6 +9,7 @@ use broker::limits::{
 use broker::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use broker::shard::budgets::memory::Held;
 use broker::start::simulated::shards;
+use futures_util::future::join_all;
 use reactor::planted::Planted;
 use reactor::sim::{Link, Random};
 use reactor::{Priority, sleep};
@@ -186,19 +187,28 @@ fn without_room_for_that_they_give_way_to_others() {
 
 #[test]
 fn nobody_is_closed_for_a_stall_of_the_leaders_own_disk() {
-    play(None, async |stage| {
-        let _full = fill_up();
-        delay_disk(&stage, 0, 2 * NOT_PARKED_PRODUCE_MAX).await;
-        let ask = |_| {
-            reactor::spawn(Priority::Latency, "crowd", async { send(&mut to(0), &wide(QUICK, 2_000)).await })
-        };
-        let all: Vec<_> = (0..20).map(ask).collect();
-        sleep(SECOND).await;
-        delay_disk(&stage, 0, Duration::ZERO).await;
-        for each in all {
-            assert_eq!(each.await, ErrorCode::None);
-        }
-    });
+    let are_served = |planted| {
+        play(planted, async |stage| {
+            let _full = fill_up();
+            delay_disk(&stage, 0, 3 * NOT_PARKED_PRODUCE_MAX).await;
+            // Each for one partition: some of the shard of their connection, some of the other.
+            let ask = |index| {
+                let mut request = wide(QUICK, if index < 4 { 300 } else { 2_000 });
+                request.topic_data[0].partition_data.iter_mut().for_each(|each| each.index = index % 4);
+                reactor::spawn(Priority::Latency, "crowd", async move { to(0).ask(12, &request).await })
+            };
+            // The first are staged; the others want what these are charged with.
+            let mut all: Vec<_> = (0..4).map(ask).collect();
+            sleep(SECOND / 10).await;
+            all.extend((4..24).map(ask));
+            sleep(SECOND).await;
+            delay_disk(&stage, 0, Duration::ZERO).await;
+            let mut answers = join_all(all).await.into_iter();
+            answers
+                .all(|each| each.is_ok_and(|each| each.responses[0].partition_responses[0].error_code == 0))
+        })
+    };
+    assert_eq!([None, Some(Planted::ParkedBeforeDurable)].map(are_served), [true, false]);
 }
 
 #[test]

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use broker::limits::EXCUSED_MAX;
 use broker::start::simulated::shards;
 use reactor::planted::Planted;
 use reactor::sleep;
 
 use super::slow_follower::delay_disk;
 use super::{
-    BatchBuilder, Codec, ErrorCode, NewRecord, ProduceRequest, SECOND, Stage, TOPIC, address, inside, leader,
-    move_to, play, produce, produce_request, record, send, to,
+    BatchBuilder, Codec, ErrorCode, Link, NewRecord, ProduceRequest, SECOND, Stage, TOPIC, address, inside,
+    leader, move_to, play, produce, produce_request, record, send, to,
 };
 
 /// Moves the partition to two nodes and commits a record. Leader and follower.
@@ -124,6 +125,50 @@ fn when_it_is_restarted_and_the_leaders_disk_is_full() {
         })
     };
     assert_eq!([None, Some(Planted::FullLeavesUnfed)].map(keeps), [true, false]);
+}
+
+#[test]
+fn but_not_for_ever_when_the_leaders_link_passes_only_small_packets() {
+    let gives_way = |planted| {
+        play(planted, &[("min.insync.replicas", "2")], async |stage| {
+            let [own, member, down] = [0, 1, 2].map(|step| (leader() + step) % 3);
+            stage.stop(down).await;
+            sleep(15 * SECOND).await;
+            for other in [member, down] {
+                stage
+                    .act(move |sim, machines| {
+                        sim.set_link(machines[own], machines[other], Link::Narrow(4_000))
+                    })
+                    .await;
+            }
+            assert_eq!(send(&mut to(own), &large()).await, ErrorCode::None);
+            stage.start(down).await;
+            sleep(EXCUSED_MAX + 20 * SECOND).await;
+            produce(&mut to(leader()), 0).await == ErrorCode::None
+        })
+    };
+    assert_eq!([None, Some(Planted::ExcusedForGood)].map(gives_way), [true, false]);
+}
+
+#[test]
+fn nor_when_the_leader_cannot_read_it() {
+    let gives_way = |planted| {
+        play(planted, &[("min.insync.replicas", "2")], async |stage| {
+            let [own, follower] = on_two().await;
+            stage
+                .act(move |sim, machines| {
+                    sim.set_link(machines[own], machines[follower], Link::Thin(500_000))
+                })
+                .await;
+            for _ in 0..150 {
+                assert_eq!(send(&mut to(own), &large()).await, ErrorCode::None);
+            }
+            delay_disk(&stage, own, 100 * SECOND).await;
+            sleep(25 * SECOND).await;
+            leader() == follower
+        })
+    };
+    assert_eq!([None, Some(Planted::HungReadGetsOn)].map(gives_way), [true, false]);
 }
 
 fn large() -> ProduceRequest {
