@@ -186,6 +186,8 @@ pub enum Planted {
     ExcusedForGood,
     /// One whose reads for them hang believes that they get on.
     HungReadGetsOn,
+    /// One that stops does not wait for a follower below its mark.
+    StopsBeforeMark,
     /// A produce that waits for the disk of its own shard is closed as one that waits for followers.
     ParkedBeforeDurable,
     /// A follower says whom it follows only when all before that is synced.

@@ -122,6 +122,12 @@ pub(super) enum State {
     Marking(Feed),
 }
 
+impl State {
+    pub(super) fn has_feed(self) -> bool {
+        matches!(self, Self::Feeding(_) | Self::Marking(_))
+    }
+}
+
 /// A replica is told to lead. Appends wait until its mark is durable.
 pub(super) fn begin(streams: &Rc<Streams>, replica: &Rc<Replica>, epoch: LeaderEpoch) {
     let start_min = replica.described.borrow().0.start_min;

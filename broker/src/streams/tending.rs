@@ -13,6 +13,7 @@ use storage::types::{LogId, Offset};
 use tracing::warn;
 
 use super::checking::{self, Check};
+use super::leading::Stream;
 use super::led::{Copy, Led, Producers, State};
 use super::{Streams, feeding};
 use crate::control::command::Mode;
@@ -78,9 +79,7 @@ async fn look_at_streams(streams: &Streams) {
 struct Seen<'a> {
     copy: &'a Copy,
     is_member: bool,
-    is_starting: bool,
-    /// Of this node, for its stream.
-    read_hangs: bool,
+    stream: Option<Rc<Stream>>,
     fenced_for: Option<Duration>,
     open_for: Option<Duration>,
     /// It is being fed, and has the mark.
@@ -92,11 +91,20 @@ impl Seen<'_> {
     /// Also before its mark, and behind what its stream carries for others: a stream that stood still would have been given up.
     fn gets_on(&self) -> bool {
         match self.copy.state.get() {
-            _ if self.fenced_for.is_some() || self.read_hangs => false,
+            _ if self.fenced_for.is_some() || self.read_hangs() => false,
             State::Closed(_) => false,
             State::Feeding(_) => true,
             _ => self.open_for > Some(STREAM_SILENCE + REPLICAS_LOOKED_AT_EVERY),
         }
+    }
+
+    fn is_starting(&self) -> bool {
+        self.stream.as_deref().is_some_and(Stream::is_starting)
+    }
+
+    /// One of this node, for its stream.
+    fn read_hangs(&self) -> bool {
+        self.stream.as_deref().is_some_and(Stream::read_hangs)
     }
 
     fn is_close_behind(&self) -> bool {
@@ -145,10 +153,8 @@ fn see_all<'a>(streams: &Streams, led: &'a Led) -> Vec<Seen<'a>> {
         copy.unfed_since.set(copy.unfed_since.get().or(Some(now)).filter(|_| !is_fed));
         let unfed_for = copy.unfed_since.get().map_or(Duration::ZERO, |since| now.since(since));
         let behind_for = if unfed_for >= streams.lag_max { unfed_for } else { behind_for };
-        let (is_starting, read_hangs) = streams
-            .stream(copy.peer)
-            .map_or((false, false), |stream| (stream.is_starting(), stream.read_hangs()));
-        all.push(Seen { copy, is_member, is_starting, read_hangs, fenced_for, open_for, is_fed, behind_for });
+        let stream = streams.stream(copy.peer);
+        all.push(Seen { copy, is_member, stream, fenced_for, open_for, is_fed, behind_for });
     }
     all
 }
@@ -299,34 +305,32 @@ fn is_needed(streams: &Streams, led: &Led, last: &Copy) -> bool {
 
 /// Whether giving way would only cut what `acks=1` has left here: this replica has done its part and reaches the others, and the members
 /// among them are too few to commit without it.
-fn gains_nothing(streams: &Streams, led: &Led, all: &[Seen<'_>]) -> bool {
+fn gains_nothing(led: &Led, all: &[Seen<'_>]) -> bool {
     let live = || all.iter().filter(|seen| seen.fenced_for.is_none());
-    // Its streams are given up again and again; another leader might get it into the set.
-    let is_kept_out = |seen: &Seen<'_>| {
-        led.awaits.get().1.elapsed() >= EXCUSED_MAX
-            && !seen.is_starting
-            && seen.open_for <= Some(STREAM_SILENCE + UNREACHED_IN_SYNC)
-            && !planted(Planted::ExcusedForGood)
-    };
+    let is_overdue = led.awaits.get().1.elapsed() >= EXCUSED_MAX && !planted(Planted::ExcusedForGood);
+    // All its streams are given up again and again; another leader might get more into the set.
+    let may_be_the_link = is_overdue
+        && live()
+            .all(|seen| !seen.is_starting() && seen.open_for <= Some(STREAM_SILENCE + UNREACHED_IN_SYNC));
     led.rule.borrow().high_watermark().is_none_or(|committed| committed < led.partition.log.flushed_offset())
-        && live().filter(|seen| seen.is_member || is_kept_out(seen)).count() < led.copies_min.get()
-        && live().all(|seen| streams.stream(seen.copy.peer).is_some_and(|stream| stream.is_reached.get()))
-        && live().all(|seen| !seen.read_hangs)
+        && live().filter(|seen| seen.is_member || may_be_the_link).count() < led.copies_min.get()
+        && live().all(|seen| seen.stream.as_ref().is_some_and(|stream| stream.is_reached.get()))
+        && !(is_overdue && live().any(Seen::read_hangs))
         && !planted(Planted::GivesWayToStalled)
 }
 
 /// Whether the members that have started are too few to elect a leader.
 fn is_alone(led: &Led, all: &[Seen<'_>]) -> bool {
-    all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none() && !seen.is_starting).count()
+    all.iter().filter(|seen| seen.is_member && seen.fenced_for.is_none() && !seen.is_starting()).count()
         < led.rule.borrow().set().answers_needed()
 }
 
 /// Whether the high watermark has long stood still in a time in which another might have done better. One that has just come back has
 /// had no time to be fed.
-fn is_in_the_way(streams: &Streams, led: &Led, all: &[Seen<'_>], is_alone: bool) -> bool {
+fn is_in_the_way(led: &Led, all: &[Seen<'_>], is_alone: bool) -> bool {
     let followers = led.lead.followers.get();
     let are_away = (followers == Followers::TooFew || is_alone) && !planted(Planted::GivesWayToReturned);
-    if are_away || (followers == Followers::Silent && gains_nothing(streams, led, all)) {
+    if are_away || (followers == Followers::Silent && gains_nothing(led, all)) {
         led.excused_at.set(Some(reactor::now()));
     }
     followers == Followers::Silent
@@ -389,7 +393,7 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
         }
         return streams.ask_for(log.id(), Asked::Renew(epoch, damaged));
     }
-    let is_unwell = is_in_the_way(streams, led, all, is_alone) || is_unfit(streams, led, all);
+    let is_unwell = is_in_the_way(led, all, is_alone) || is_unfit(streams, led, all);
     if others_can && is_unwell && streams.replica(log.id()).is_some_and(|replica| replica.gives_way()) {
         return streams.ask_for(log.id(), Asked::Close(epoch));
     }
@@ -403,7 +407,9 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
                 && (steady_for >= streams.leaders_return_after || led.is_asked_to_yield.get())
         };
         if streams.is_stopping.get() {
-            others_can && matches!(seen.copy.state.get(), State::Feeding(_))
+            others_can
+                && seen.copy.state.get().has_feed()
+                && (seen.is_fed || !planted(Planted::StopsBeforeMark))
         } else {
             seen.is_fed && is_back
         }
@@ -482,7 +488,7 @@ fn is_feeding(led: &Led) -> bool {
     let members = || led.copies.iter().filter(|copy| led.rule.borrow().set().has(copy.log));
     led.is_current()
         && members().all(|copy| copy.end.get() < Some(led.partition.log.flushed_offset()))
-        && members().any(|copy| matches!(copy.state.get(), State::Feeding(_)))
+        && members().any(|copy| copy.state.get().has_feed())
 }
 
 impl Streams {

@@ -111,7 +111,7 @@ fn when_it_is_restarted_and_the_leaders_disk_is_full() {
             stage.stop(follower).await;
             stage
                 .act(move |sim, machines| {
-                    sim.set_capacity(machines[own], sim.used(machines[own]) + (4 << 20))
+                    sim.set_capacity(machines[own], sim.used(machines[own]) + (4 << 20));
                 })
                 .await;
             let (mut client, mut taken) = (to(own), 0);
@@ -128,6 +128,37 @@ fn when_it_is_restarted_and_the_leaders_disk_is_full() {
 }
 
 #[test]
+fn when_the_leader_stops_before_it_is_at_the_mark() {
+    let keeps = |planted| {
+        play(planted, &[("min.insync.replicas", "2")], async |stage| {
+            let [own, follower] = on_two().await;
+            stage.stop(follower).await;
+            for at in 0..24 {
+                if at == 20 {
+                    stage.stop(own).await;
+                    stage.start(own).await;
+                    sleep(10 * SECOND).await;
+                }
+                assert_eq!(send(&mut to(own), &large()).await, ErrorCode::None);
+            }
+            stage
+                .act(move |sim, machines| {
+                    sim.set_link(machines[own], machines[follower], Link::Thin(500_000));
+                })
+                .await;
+            stage.start(follower).await;
+            sleep(2 * SECOND).await;
+            stage.stop(own).await;
+            sleep(3 * SECOND).await;
+            stage.start(own).await;
+            sleep(15 * SECOND).await;
+            are_committed(24)
+        })
+    };
+    assert_eq!([None, Some(Planted::StopsBeforeMark)].map(keeps), [true, false]);
+}
+
+#[test]
 fn but_not_for_ever_when_the_leaders_link_passes_only_small_packets() {
     let gives_way = |planted| {
         play(planted, &[("min.insync.replicas", "2")], async |stage| {
@@ -137,7 +168,7 @@ fn but_not_for_ever_when_the_leaders_link_passes_only_small_packets() {
             for other in [member, down] {
                 stage
                     .act(move |sim, machines| {
-                        sim.set_link(machines[own], machines[other], Link::Narrow(4_000))
+                        sim.set_link(machines[own], machines[other], Link::Narrow(4_000));
                     })
                     .await;
             }
@@ -157,13 +188,15 @@ fn nor_when_the_leader_cannot_read_it() {
             let [own, follower] = on_two().await;
             stage
                 .act(move |sim, machines| {
-                    sim.set_link(machines[own], machines[follower], Link::Thin(500_000))
+                    sim.set_link(machines[own], machines[follower], Link::Thin(500_000));
                 })
                 .await;
             for _ in 0..150 {
                 assert_eq!(send(&mut to(own), &large()).await, ErrorCode::None);
             }
             delay_disk(&stage, own, 100 * SECOND).await;
+            sleep(EXCUSED_MAX).await;
+            assert_eq!(leader(), own);
             sleep(25 * SECOND).await;
             leader() == follower
         })
