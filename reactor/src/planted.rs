@@ -188,6 +188,8 @@ pub enum Planted {
     HungReadGetsOn,
     /// One that stops does not wait for a follower below its mark.
     StopsBeforeMark,
+    /// It takes appends again in the moment in which a slow follower has all.
+    StoppingTakesAgain,
     /// A produce that waits for the disk of its own shard is closed as one that waits for followers.
     ParkedBeforeDurable,
     /// A follower says whom it follows only when all before that is synced.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures_util::future::select;
 use indexmap::IndexSet;
@@ -23,8 +24,7 @@ use super::{Peer, Streams};
 use crate::cluster::frame;
 use crate::cluster::messages;
 use crate::limits::{
-    DIAL_PAUSE, EXCUSED_MAX, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX, REPLICAS_WAITED_FOR, STREAM_COLD_ONE_IN,
-    STREAM_WINDOW_BYTES,
+    DIAL_PAUSE, EXCUSED_MAX, PARTITIONS_STEP, PEER_FRAME_BYTES_MAX, STREAM_COLD_ONE_IN, STREAM_WINDOW_BYTES,
 };
 use crate::transport::Transport;
 
@@ -95,8 +95,8 @@ pub(super) fn stream_to(streams: &Rc<Streams>, peer: Peer) -> Rc<Stream> {
 }
 
 impl Stream {
-    pub(super) fn read_hangs(&self) -> bool {
-        self.reads_since.get().is_some_and(|since| since.elapsed() >= REPLICAS_WAITED_FOR)
+    pub(super) fn read_hangs_for(&self, time: Duration) -> bool {
+        self.reads_since.get().is_some_and(|since| since.elapsed() >= time)
             && !planted(Planted::HungReadGetsOn)
     }
 

@@ -91,7 +91,7 @@ impl Seen<'_> {
     /// Also before its mark, and behind what its stream carries for others: a stream that stood still would have been given up.
     fn gets_on(&self) -> bool {
         match self.copy.state.get() {
-            _ if self.fenced_for.is_some() || self.read_hangs() => false,
+            _ if self.fenced_for.is_some() || self.read_hangs_for(REPLICAS_WAITED_FOR) => false,
             State::Closed(_) => false,
             State::Feeding(_) => true,
             _ => self.open_for > Some(STREAM_SILENCE + REPLICAS_LOOKED_AT_EVERY),
@@ -103,8 +103,8 @@ impl Seen<'_> {
     }
 
     /// One of this node, for its stream.
-    fn read_hangs(&self) -> bool {
-        self.stream.as_deref().is_some_and(Stream::read_hangs)
+    fn read_hangs_for(&self, time: Duration) -> bool {
+        self.stream.as_deref().is_some_and(|stream| stream.read_hangs_for(time))
     }
 
     fn is_close_behind(&self) -> bool {
@@ -315,7 +315,7 @@ fn gains_nothing(led: &Led, all: &[Seen<'_>]) -> bool {
     led.rule.borrow().high_watermark().is_none_or(|committed| committed < led.partition.log.flushed_offset())
         && live().filter(|seen| seen.is_member || may_be_the_link).count() < led.copies_min.get()
         && live().all(|seen| seen.stream.as_ref().is_some_and(|stream| stream.is_reached.get()))
-        && !(is_overdue && live().any(Seen::read_hangs))
+        && !live().any(|seen| seen.read_hangs_for(EXCUSED_MAX))
         && !planted(Planted::GivesWayToStalled)
 }
 
@@ -425,7 +425,12 @@ fn hand_over(streams: &Streams, led: &Led, all: &[Seen<'_>]) {
             led.hands_over.set(Some(now));
             set_appends(Appends::Held);
         }
-        Some(since) if now.since(since) >= HELD_MAX && !(streams.is_stopping.get() && is_feeding(led)) => {
+        // What one that stops took now would stay with it.
+        Some(since)
+            if now.since(since) >= HELD_MAX
+                && (!streams.is_stopping.get()
+                    || (planted(Planted::StoppingTakesAgain) && !is_feeding(led))) =>
+        {
             led.hands_over.set(None);
             led.not_before.set(now + HANDED_OVER_AGAIN_AFTER);
             set_appends(Appends::Taken);
@@ -473,9 +478,13 @@ pub(super) async fn hand_over_all(streams: &Streams) {
         }
         pace.step().await;
     }
+    let mut fed_until = began;
     while let Some(led) = handed.last() {
+        if is_feeding(led) {
+            fed_until = reactor::now();
+        }
         let is_open = led.is_current() || streams.leaderless.borrow().contains(&led.partition.log.id());
-        if is_open && began.elapsed() < if is_feeding(led) { STOP_FEEDS_FOR } else { 2 * HELD_MAX } {
+        if is_open && fed_until.elapsed() < 2 * HELD_MAX && began.elapsed() < STOP_FEEDS_FOR {
             reactor::sleep(STOP_STEP).await;
         } else {
             handed.pop();

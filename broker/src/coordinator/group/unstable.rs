@@ -152,7 +152,7 @@ impl<T> GroupCoordinator<T> {
         let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         let bytes = pending + count * UNSTABLE_INDEX_BYTES;
         // Their texts are charged once more, as those of any position.
-        let is_spared = !usual.memory().lets_anybody_grow(caller.origin, bytes + pending);
+        let is_spared = !usual.memory().lets_anybody_grow(caller.origin, 2 * pending);
         if is_spared {
             if !self.has_all(request) {
                 return Err(ErrorCode::InvalidCommitOffsetSize);

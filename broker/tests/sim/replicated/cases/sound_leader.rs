@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use broker::limits::EXCUSED_MAX;
 use broker::start::simulated::shards;
+use futures_util::future::join;
 use reactor::planted::Planted;
 use reactor::sleep;
 
@@ -156,6 +157,38 @@ fn when_the_leader_stops_before_it_is_at_the_mark() {
         })
     };
     assert_eq!([None, Some(Planted::StopsBeforeMark)].map(keeps), [true, false]);
+}
+
+#[test]
+fn when_the_leader_stops_under_load_while_it_is_seconds_behind() {
+    let keeps = |planted| {
+        play(planted, &[("min.insync.replicas", "2")], async |stage| {
+            let [own, follower] = on_two().await;
+            stage
+                .act(move |sim, machines| {
+                    sim.set_link(machines[own], machines[follower], Link::Thin(500_000));
+                })
+                .await;
+            for _ in 0..20 {
+                assert_eq!(send(&mut to(own), &large()).await, ErrorCode::None);
+            }
+            let write = async {
+                let (mut client, mut taken) = (to(own), 20);
+                sleep(SECOND / 4).await;
+                while let Ok(told) = client.ask(12, &large()).await {
+                    taken += i32::from(told.responses[0].partition_responses[0].error_code == 0);
+                    sleep(SECOND / 1_000).await;
+                }
+                taken
+            };
+            let (taken, ()) = join(write, stage.stop(own)).await;
+            sleep(3 * SECOND).await;
+            stage.start(own).await;
+            sleep(15 * SECOND).await;
+            taken == 20 && are_committed(taken)
+        })
+    };
+    assert_eq!([None, Some(Planted::StoppingTakesAgain)].map(keeps), [true, false]);
 }
 
 #[test]
