@@ -70,7 +70,20 @@ function shapes(partitions) {
 /** Where leaders move, one for each partition: KafkaJS drops what moves to a broker that has answered that send already (docs/clients.md). */
 function sends(messages) {
   if (!process.env.RESTART_SECONDS) return [messages]
-  return [...new Set(messages.map(m => m.partition))].map(partition => messages.filter(m => m.partition === partition))
+  const place = m => m.partition ?? m.key?.toString() ?? m
+  return [...new Set(messages.map(place))].map(each => messages.filter(m => place(m) === each))
+}
+
+/** The answers. What the client has dropped fails here, and so is not taken for a loss of the broker. */
+async function sendBy(producer, request) {
+  const answers = []
+  for (const messages of sends(request.messages)) {
+    answers.push(...((await producer.send({ ...request, messages })) || []))
+  }
+  for (const { partition } of request.acks === 0 ? [] : request.messages) {
+    assert.ok(partition === undefined || answers.some(a => a.partition === partition), `no answer for partition ${partition}`)
+  }
+  return answers
 }
 
 /** Sends and fills in the offset that the broker answered, where it did. */
@@ -78,10 +91,7 @@ async function send(topicName, messages, producerConfig = {}, sendConfig = {}) {
   const producer = kafka.producer({ allowAutoTopicCreation: false, ...producerConfig })
   await producer.connect()
   try {
-    const answers = []
-    for (const some of sends(messages)) {
-      answers.push(...((await producer.send({ topic: topicName, messages: some, ...sendConfig })) || []))
-    }
+    const answers = await sendBy(producer, { topic: topicName, messages, ...sendConfig })
     const next = new Map(answers.map(a => [a.partition, BigInt(a.baseOffset)]))
     for (const message of messages) {
       const offset = next.get(message.partition)
@@ -175,6 +185,6 @@ function compare(sent, got) {
 }
 
 module.exports = {
-  admin, brokerCount, bytes, compare, CompressionTypes, eventually, kafka, led, Member, name, pause, readAll, send, shapes,
-  topic,
+  admin, brokerCount, bytes, compare, CompressionTypes, eventually, kafka, led, Member, name, pause, readAll, send, sendBy,
+  shapes, topic,
 }

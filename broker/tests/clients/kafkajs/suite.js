@@ -7,7 +7,7 @@ const { ConfigResourceTypes } = require('kafkajs')
 const { check, close, fails } = require('./check')
 const cluster = require('./cluster')
 const {
-  admin, brokerCount, bytes, compare, CompressionTypes, eventually, kafka, led, Member, name, pause, readAll, send, shapes,
+  admin, brokerCount, bytes, compare, CompressionTypes, eventually, kafka, led, Member, name, pause, readAll, send, sendBy, shapes,
   topic
 } = cluster
 
@@ -83,7 +83,7 @@ async function produceChecks() {
     await producer.connect()
     const sent = Array.from({ length: 20000 }, (_, i) => ({ partition: i % 4, value: Buffer.from(String(i)) }))
     for (let i = 0; i < sent.length; i += 400) {
-      await producer.send({ topic: t, messages: sent.slice(i, i + 400) })
+      await sendBy(producer, { topic: t, messages: sent.slice(i, i + 400) })
     }
     await producer.disconnect()
     compare(sent, await readAll(t, sent.length))
