@@ -123,7 +123,7 @@ pub trait Field: Sized {
         async move { self.write(w, form) }
     }
 
-    /// Elements of the arrays in the value.
+    /// Elements of the arrays in the value, at any depth; long texts count as many. Counting ends once they are too many for one go.
     #[inline]
     fn elements(&self) -> usize {
         0
@@ -157,6 +157,8 @@ pub trait Nullable: Field {
     }
     /// Writes a value or a null.
     fn write_nullable(this: Option<&Self>, w: &mut Writer, form: Form);
+    /// Writes what stands before a value that is not null: nothing, where its length tells.
+    fn write_present(_w: &mut Writer) {}
 }
 
 /// Whether a version has the field: `4+` or `8-10`.
@@ -533,10 +535,13 @@ macro_rules! message_struct {
                 w: &mut $crate::kafka::writer::Writer,
                 form: $crate::kafka::message::Form,
             ) {
-                w.put_i8(if this.is_some() { 1 } else { -1 });
-                if let Some(this) = this {
-                    $crate::kafka::message::Field::write(this, w, form);
-                }
+                let Some(this) = this else { return w.put_i8(-1) };
+                Self::write_present(w);
+                $crate::kafka::message::Field::write(this, w, form);
+            }
+
+            fn write_present(w: &mut $crate::kafka::writer::Writer) {
+                w.put_i8(1);
             }
         }
     };

@@ -226,6 +226,11 @@ impl Field for Uuid {
 
 impl Field for Str {
     #[inline]
+    fn elements(&self) -> usize {
+        self.len() / ELEMENT_BYTES
+    }
+
+    #[inline]
     fn least_len(form: Form) -> usize {
         if form.flexible { 1 } else { 2 }
     }
@@ -269,6 +274,11 @@ impl Nullable for Str {
 }
 
 impl Field for Bytes {
+    #[inline]
+    fn elements(&self) -> usize {
+        self.len() / ELEMENT_BYTES
+    }
+
     #[inline]
     fn least_len(form: Form) -> usize {
         if form.flexible { 1 } else { 4 }
@@ -398,7 +408,14 @@ impl<T: Field> Field for Vec<T> {
 
     #[inline]
     fn elements(&self) -> usize {
-        self.len()
+        let mut count = self.len();
+        for element in self {
+            if count > ELEMENTS_STEP {
+                break;
+            }
+            count += element.elements();
+        }
+        count
     }
 }
 
@@ -479,6 +496,16 @@ impl<T: Nullable> Field for Option<T> {
     #[inline]
     fn write(&self, w: &mut Writer, form: Form) {
         T::write_nullable(self.as_ref(), w, form);
+    }
+
+    async fn write_paced(&self, w: &mut Writer, form: Form, pace: &mut impl Pace) {
+        match self {
+            Some(value) if T::HOLDS_ARRAYS => {
+                T::write_present(w);
+                value.write_paced(w, form, pace).await;
+            }
+            _ => self.write(w, form),
+        }
     }
 
     fn is_null(&self) -> bool {
