@@ -70,7 +70,10 @@ fn check<M: Message + PartialEq + Debug>(bytes: &Bytes, version: i16) -> bool {
     assert_eq!(slow.left(), r.left(), "paced: {bytes:?}");
     let mut w = Writer::new();
     message.encode(&mut w, version);
-    let again = M::decode(&mut Reader::new(w.finish().into_contiguous()), version);
+    let (written, mut slow) = (w.finish().into_contiguous(), Writer::new());
+    at_once(message.encode_paced(&mut slow, version, &mut EveryStep));
+    assert_eq!(slow.finish().into_contiguous(), written, "paced: {bytes:?}");
+    let again = M::decode(&mut Reader::new(written), version);
     assert_eq!(again.as_ref(), Ok(&message), "{bytes:?}");
     true
 }

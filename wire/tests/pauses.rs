@@ -1,6 +1,6 @@
 //! Long answers are written and freed with pauses, whichever of their arrays is long and however deep it lies.
 
-#[allow(dead_code, reason = "only its list is used")]
+#[allow(dead_code, reason = "no seed is needed")]
 mod apis;
 
 use std::pin::pin;
@@ -39,8 +39,7 @@ fn pauses(work: impl AsyncFnOnce(&mut Counted)) -> usize {
 }
 
 /// The arrays of the answer to `R` that get too few pauses, by [`Stretch::array`].
-fn hurried<R: Request<Response: Sample>>(text_bytes: usize) -> Vec<String> {
-    let version = *R::VERSIONS.end();
+fn hurried<R: Request<Response: Sample>>(version: i16, text_bytes: usize) -> Vec<String> {
     let mut found = Vec::new();
     for array in 0.. {
         let mut dice = Dice::stretched(Stretch::new(array, ANSWER_BYTES, text_bytes, 0));
@@ -68,7 +67,12 @@ fn every_long_answer_has_pauses() {
     let mut found = Vec::new();
     macro_rules! each {
         ($module:ident $request:ident $response:ident) => {
-            found.extend([1, 8000].into_iter().flat_map(hurried::<wire::kafka::$module::$request>));
+            let versions = apis::versions::<wire::kafka::$module::$request>();
+            for version in [*versions.start(), *versions.end()] {
+                for text_bytes in [1, 8000] {
+                    found.extend(hurried::<wire::kafka::$module::$request>(version, text_bytes));
+                }
+            }
         };
     }
     for_each_api!(each);

@@ -21,8 +21,12 @@ use crate::support::Broker;
 const FULL: (usize, f64) = ((4 << 20) - (64 << 10), 15.0);
 /// The same in any build: what goes over an array for each of its elements takes seconds with these too.
 const SMALL: (usize, f64) = (256 << 10, 150.0);
-/// Bytes of each text, at least, and all numbers that are not in the long array.
-const SHAPES: [(usize, i8); 3] = [(1, 0), (1, -1), (32_767, 0)];
+/// Bytes of each text, at least; all numbers that are not in the long array; whether the arrays in it are empty.
+const SHAPES: [(usize, i8, bool); 3] = [(1, 0, false), (1, -1, false), (32_767, 0, false)];
+/// With `MANY=full`.
+const HOLLOW: [(usize, i8, bool); 2] = [(1, -1, true), (32_767, -1, true)];
+/// The frame of a produce may be longer than others, and all of it names.
+const PRODUCE_NAMES_BYTES: usize = 32 << 20;
 
 pub(crate) type Make = fn(i16, &mut Dice) -> Vec<u8>;
 
@@ -79,16 +83,22 @@ fn arrays_as_long_as_they_may_be_hold_no_core() {
     let mut before = Look::at(&broker).stalls();
     let mut failed = Vec::new();
     for (key, version, make) in requests() {
-        for (text_bytes, outside) in SHAPES {
+        let hollow = HOLLOW.into_iter().filter(|_| crate::scale().judged);
+        for (text_bytes, outside, is_hollow) in SHAPES.into_iter().chain(hollow) {
+            let is_names = key == ApiKey::Produce && is_hollow && text_bytes > 1;
+            let bytes = if is_names { PRODUCE_NAMES_BYTES } else { bytes };
             for array in 0.. {
-                let mut dice = Dice::stretched(Stretch::new(array, bytes, text_bytes, outside));
+                let mut dice =
+                    Dice::stretched(Stretch::new(array, bytes, text_bytes, outside).hollow(is_hollow));
                 let request = make(version, &mut dice);
                 if dice.arrays() <= array {
                     break;
                 }
                 let begun = Instant::now();
                 let answer = throw(&broker, &request);
-                let what = format!("{key:?} v{version}, array {array}, texts of {text_bytes}, {outside}");
+                let what = format!(
+                    "{key:?} v{version}, array {array}, texts of {text_bytes}, {outside}, hollow {is_hollow}"
+                );
                 let (sent, took) = (request.len(), begun.elapsed().as_secs_f64());
                 let now = Look::at(&broker).stalls();
                 let held = now.longer_than(&before);

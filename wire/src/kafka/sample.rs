@@ -26,6 +26,7 @@ pub struct Stretch {
     pub text_bytes: usize,
     /// All numbers outside of the array.
     pub outside: i8,
+    is_hollow: bool,
     begun: usize,
     /// Of the element of the long array, from 1; outside of it 0.
     element: u64,
@@ -34,7 +35,13 @@ pub struct Stretch {
 impl Stretch {
     /// As the fields say.
     pub fn new(array: usize, bytes: usize, text_bytes: usize, outside: i8) -> Self {
-        Self { array, bytes, text_bytes, outside, begun: 0, element: 0 }
+        Self { array, bytes, text_bytes, outside, is_hollow: false, begun: 0, element: 0 }
+    }
+
+    /// Whether the arrays inside of the long one are empty.
+    #[must_use]
+    pub fn hollow(self, is_hollow: bool) -> Self {
+        Self { is_hollow, ..self }
     }
 
     fn number(&self) -> i64 {
@@ -191,6 +198,9 @@ impl<T: Sample> Sample for Vec<T> {
         };
         let is_long = stretch.begin();
         let mut all = Vec::new();
+        if stretch.is_hollow && stretch.element > 0 {
+            return all;
+        }
         loop {
             if let Some(stretch) = dice.stretch.as_mut().filter(|_| is_long) {
                 stretch.element += 1;

@@ -125,6 +125,7 @@ pub async fn begin(
         // A slice of it would keep all of the frame.
         let name = if is_large { topic.name.detached() } else { topic.name };
         topics.push(TopicSlots { name, topic_id: topic.topic_id, slots });
+        pace.step().await;
     }
     staging.send().await;
     let (calls, origin) = (staging.calls, staging.origin);

@@ -106,6 +106,7 @@ impl ProduceReply {
                 pace.step().await;
             }
             self.awaited = (self.awaited.0 + 1, 0);
+            pace.step().await;
         }
     }
 
@@ -130,7 +131,6 @@ impl ProduceReply {
         // Work is charged until the answer is made.
         let _work = self.between.charged.take();
         let mut responses = Vec::with_capacity(self.topics.len());
-        let named: usize = self.topics.iter().map(|topic| topic.slots.len()).sum();
         let (mut leaders, mut explanations_left) = (Leaders::default(), limits::ERRORS_EXPLAINED_MAX);
         let mut pace = Pace::every(limits::PARTITIONS_STEP);
         for TopicSlots { name, topic_id, slots } in std::mem::take(&mut self.topics) {
@@ -152,11 +152,12 @@ impl ProduceReply {
                 partition_responses.push(PartitionProduceResponse { current_leader: leader, ..response });
             }
             responses.push(TopicProduceResponse { name, topic_id, partition_responses });
+            pace.step().await;
         }
         let throttle_time_ms = throttle::throttle_ms(self.throttle);
         let node_endpoints = leaders.endpoints;
         let body = ProduceResponse { responses, throttle_time_ms, node_endpoints };
-        if named > limits::PARTITIONS_ASKED_AT_ONCE {
+        if self.kept_bytes > limits::ENCODE_STEP_BYTES {
             return Ok(Some(Response::encode_paced(ApiKey::Produce, &self.header, body, &mut []).await));
         }
         Ok(Some(Response::encode(ApiKey::Produce, &self.header, &body, &mut [])))
