@@ -244,9 +244,20 @@ async def send(t, records, **config):
     return records
 
 
+class Consumer(AIOKafkaConsumer):
+    async def stop(self):
+        """aiokafka 0.14 cancels a fetch that waits for a node that is down, and lets that escape before it closes its connections."""
+        try:
+            await super().stop()
+        except asyncio.CancelledError:
+            if "RESTART_SECONDS" not in os.environ or not self._fetcher._closed:
+                raise
+            await self._client.close()
+
+
 def consumer(**config):
     config = {"auto_offset_reset": "earliest", "enable_auto_commit": False, "fetch_max_wait_ms": 50, **config}
-    return AIOKafkaConsumer(**CONNECT, **config)
+    return Consumer(**CONNECT, **config)
 
 
 async def member(t, group, **config):

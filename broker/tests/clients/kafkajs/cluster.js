@@ -120,7 +120,10 @@ class Member {
       this.joins++
       this.assigned = Object.values(payload.memberAssignment).flat().sort()
     })
-    this.consumer.on(this.consumer.events.CRASH, ({ payload }) => (this.crash = payload.error))
+    this.consumer.on(this.consumer.events.CRASH, ({ payload }) => {
+      // This is how it looks for a coordinator that has gone.
+      if (!(process.env.RESTART_SECONDS && payload.restart)) this.crash = payload.error
+    })
   }
 
   async start(topicName, { fromBeginning = true, autoCommit = false } = {}) {
