@@ -101,11 +101,9 @@ fn a_cluster_gives_one_trace_for_one_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
-const PLANTED: [Planted; 39] = [
+const PLANTED: [Planted; 37] = [
     Planted::CutMarkerEnds,
     Planted::CompleteBeforeMarkers,
-    Planted::LateMarkerCounts,
-    Planted::StableAtStaging,
     Planted::BeginsAnywhere,
     Planted::AnyMemberLeads,
     Planted::AcceptsAfterAnswer,

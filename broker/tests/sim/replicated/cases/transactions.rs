@@ -1,13 +1,16 @@
 //! Those of transactions.
 
+use broker::coordinator::partition_of;
+use broker::metadata::topic_name::TRANSACTIONS_TOPIC;
 use reactor::planted::Planted;
 use reactor::sim::Link;
 use reactor::sleep;
+use wire::kafka::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use wire::kafka::end_txn::EndTxnRequest;
-use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::produce::ProduceRequest;
@@ -48,15 +51,25 @@ fn record_of(id: &str, writer: Producer) -> ProduceRequest {
     ProduceRequest { transactional_id: Some(id.into()), ..produce_request((TOPIC, 0), batch, -1) }
 }
 
-async fn commit(by: usize, id: &str, writer: Producer) {
-    let ask = EndTxnRequest {
+fn commit_of(id: &str, writer: Producer) -> EndTxnRequest {
+    EndTxnRequest {
         transactional_id: id.into(),
         producer_id: writer.id,
         producer_epoch: writer.epoch,
         committed: true,
-    };
-    assert_eq!(coordinator(by, id).await.ask(5, &ask).await.unwrap().error_code, 0);
+    }
+}
+
+async fn commit(by: usize, id: &str, writer: Producer) {
+    assert_eq!(coordinator(by, id).await.ask(5, &commit_of(id, writer)).await.unwrap().error_code, 0);
     sleep(5 * SECOND).await;
+}
+
+async fn read_committed(node: usize) -> PartitionData {
+    let partitions = vec![FetchPartition::default()];
+    let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
+    let ask = FetchRequest { isolation_level: 1, topics, ..Default::default() };
+    to(node).ask(12, &ask).await.unwrap().responses.remove(0).partitions.remove(0)
 }
 
 /// Of each replica with an open transaction: whether its log starts behind the first record of that.
@@ -167,16 +180,7 @@ fn a_leader_that_is_cut_off_sends_writers_and_readers_of_transactions_away() {
         }
         sleep(10 * SECOND).await;
         assert_eq!(send(&mut to(old), &record_of("b", next)).await, ErrorCode::NotLeaderOrFollower);
-        let topics = vec![FetchTopic {
-            topic: TOPIC.into(),
-            partitions: vec![FetchPartition::default()],
-            ..Default::default()
-        }];
-        let told = to(old)
-            .ask(12, &FetchRequest { isolation_level: 1, topics, ..Default::default() })
-            .await
-            .unwrap();
-        assert_eq!(told.responses[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower.code());
+        assert_eq!(read_committed(old).await.error_code, ErrorCode::NotLeaderOrFollower.code());
     });
 }
 
@@ -193,4 +197,75 @@ fn a_coordinator_whose_clock_has_jumped_does_not_abort_what_it_takes_over() {
         sleep(5 * SECOND).await;
         commit((old + 1) % 3, ID, writer).await;
     });
+}
+
+/// In the first protocol, whose transactions share an epoch; as soon as this node coordinates it.
+async fn write_in_one_epoch(node: usize, writer: Producer) {
+    let add = AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: ID.into(),
+        v3_and_below_producer_id: writer.id,
+        v3_and_below_producer_epoch: writer.epoch,
+        v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: TOPIC.into(), partitions: vec![0] }],
+        ..Default::default()
+    };
+    loop {
+        let told = to(node).ask(3, &add).await.unwrap();
+        if told.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0 {
+            break;
+        }
+        sleep(SECOND / 100).await;
+    }
+    let told = to(leader()).ask(11, &record_of(ID, writer)).await.unwrap();
+    assert_eq!(told.responses[0].partition_responses[0].error_code, 0);
+}
+
+/// Chance seldom gets there: what a node that is gone has sent does not count, so the coordinator must move while its node lives.
+#[test]
+fn the_marker_of_a_former_coordinator_does_not_end_the_next_transaction() {
+    let left_open = |planted, step| {
+        play(planted, &[], async move |stage| {
+            let (writer, mut client) = (begin(ID).await, coordinator(0, ID).await);
+            let old = (0..3).find(|node| address(*node) == client.address).unwrap();
+            let (leads, next) = ((old + step) % 3, (old + 3 - step) % 3);
+            let image = inside::newest().unwrap();
+            let id = |node| inside::node_at(&image, address(node)).unwrap().0;
+            to(0).ask(0, &move_to(vec![id(leads), id(next)])).await.unwrap();
+            sleep(10 * SECOND).await;
+            write_in_one_epoch(old, writer).await;
+            stage.act(move |sim, all| sim.set_link(all[old], all[leads], Link::Slow(3 * SECOND / 10))).await;
+            assert_eq!(client.ask(3, &commit_of(ID, writer)).await.unwrap().error_code, 0);
+            sleep(SECOND / 100).await;
+            let count = image.topic(TRANSACTIONS_TOPIC).unwrap().partitions.len();
+            let mut away = move_to(vec![id(next), id(leads)]);
+            away.topics[0].name = TRANSACTIONS_TOPIC.into();
+            away.topics[0].partitions[0].partition_index = partition_of(ID, count as u32) as i32;
+            to(next).ask(0, &away).await.unwrap();
+            write_in_one_epoch(next, Producer { base_sequence: 1, ..writer }).await;
+            sleep(5 * SECOND).await;
+            open_in(TOPIC).len()
+        })
+    };
+    for step in 1..3 {
+        assert_eq!([None, Some(Planted::LateMarkerCounts)].map(|planted| left_open(planted, step)), [2, 0]);
+    }
+}
+
+#[test]
+fn a_transaction_is_not_stable_while_only_the_leader_has_its_marker() {
+    let stable = |planted| {
+        play(planted, &[], async |stage| {
+            let (writer, mut client) = (begin(ID).await, coordinator(0, ID).await);
+            let leads = (0..3).find(|node| address(*node) == client.address).unwrap();
+            let (follows, image) = ((leads + 1) % 3, inside::newest().unwrap());
+            let id = |node| inside::node_at(&image, address(node)).unwrap().0;
+            to(0).ask(0, &move_to(vec![id(leads), id(follows)])).await.unwrap();
+            sleep(10 * SECOND).await;
+            assert_eq!(send(&mut to(leads), &record_of(ID, writer)).await, ErrorCode::None);
+            stage.act(move |sim, all| sim.pause(all[follows])).await;
+            assert_eq!(client.ask(5, &commit_of(ID, writer)).await.unwrap().error_code, 0);
+            sleep(SECOND / 10).await;
+            read_committed(leads).await.last_stable_offset
+        })
+    };
+    assert_eq!([None, Some(Planted::StableAtStaging)].map(stable), [0, 1]);
 }
