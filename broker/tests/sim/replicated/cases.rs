@@ -484,3 +484,25 @@ fn a_refusal_of_an_earlier_leadership_lets_no_batch_begin() {
         }
     });
 }
+
+#[test]
+fn a_recovery_gives_no_epoch_again_that_its_survivor_has_missed() {
+    let is_new = |planted| {
+        play(planted, &[], async |stage| {
+            let epoch = || inside::newest().unwrap().topic(TOPIC).unwrap().partitions[0].leader_epoch;
+            stage.kill(0).await;
+            sleep(3 * SECOND).await;
+            for only in [2, 3, 2, 3, 2, 3] {
+                to(1).ask(0, &move_to(vec![only])).await.unwrap();
+                sleep(2 * SECOND).await;
+            }
+            let missed = epoch();
+            stage.kill(1).await;
+            stage.kill(2).await;
+            stage.recover_first().await;
+            sleep(5 * SECOND).await;
+            epoch() > missed
+        })
+    };
+    assert_eq!([None, Some(Planted::NumbersTwice)].map(is_new), [true, false]);
+}

@@ -101,7 +101,7 @@ fn a_cluster_gives_one_trace_for_one_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
-const PLANTED: [Planted; 37] = [
+const PLANTED: [Planted; 36] = [
     Planted::CutMarkerEnds,
     Planted::CompleteBeforeMarkers,
     Planted::BeginsAnywhere,
@@ -134,7 +134,6 @@ const PLANTED: [Planted; 37] = [
     Planted::ClosingForgotten,
     Planted::SyncedBeforeRefusal,
     Planted::ServesBeforeCommit,
-    Planted::NumbersTwice,
     Planted::ObserverKeepsLeader,
     Planted::ReplicaForgetsAlone,
     Planted::AgreesAlone,
