@@ -506,3 +506,40 @@ fn a_recovery_gives_no_epoch_again_that_its_survivor_has_missed() {
     };
     assert_eq!([None, Some(Planted::NumbersTwice)].map(is_new), [true, false]);
 }
+
+/// Whether it sees the request or its own age first is a race, so it sleeps several times.
+#[test]
+fn a_controller_that_has_slept_agrees_to_nothing_by_its_old_image() {
+    const NAME: &str = "file.delete.delay.ms";
+    async fn set(client: &mut Client, value: &'static str) -> bool {
+        let configs =
+            vec![AlterableConfig { name: NAME.into(), value: Some(value.into()), ..Default::default() }];
+        let resources = vec![AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs }];
+        let told = client.ask(0, &IncrementalAlterConfigsRequest { resources, ..Default::default() }).await;
+        told.is_ok_and(|told| told.responses[0].error_code == 0)
+    }
+    let is_lost = |planted| {
+        play(planted, &[], async |stage| {
+            for _ in 0..16 {
+                let old = simulated::controller().unwrap().0 as usize - 1;
+                let mut client = to(old);
+                assert!(set(&mut client, "1").await);
+                stage.act(move |sim, all| sim.pause(all[old])).await;
+                sleep(2 * SECOND).await;
+                assert!(set(&mut to((old + 1) % 3), "2").await);
+                let wakes = async {
+                    sleep(SECOND / 10).await;
+                    stage.act(move |sim, all| sim.resume(all[old])).await;
+                    sleep(2 * SECOND).await;
+                };
+                let (has_agreed, ()) = futures_util::future::join(set(&mut client, "1"), wakes).await;
+                let image = inside::newest().unwrap();
+                if has_agreed && image.topic(TOPIC).unwrap().overrides.get(NAME).unwrap() != "1" {
+                    return true;
+                }
+            }
+            false
+        })
+    };
+    assert_eq!([None, Some(Planted::AgreesAlone)].map(is_lost), [false, true]);
+}

@@ -101,7 +101,7 @@ fn a_cluster_gives_one_trace_for_one_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
-const PLANTED: [Planted; 36] = [
+const PLANTED: [Planted; 35] = [
     Planted::CutMarkerEnds,
     Planted::CompleteBeforeMarkers,
     Planted::BeginsAnywhere,
@@ -136,7 +136,6 @@ const PLANTED: [Planted; 36] = [
     Planted::ServesBeforeCommit,
     Planted::ObserverKeepsLeader,
     Planted::ReplicaForgetsAlone,
-    Planted::AgreesAlone,
     Planted::StreamOutlivesNode,
 ];
 
