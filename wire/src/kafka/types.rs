@@ -275,11 +275,6 @@ impl Nullable for Str {
 
 impl Field for Bytes {
     #[inline]
-    fn elements(&self) -> usize {
-        self.len() / ELEMENT_BYTES
-    }
-
-    #[inline]
     fn least_len(form: Form) -> usize {
         if form.flexible { 1 } else { 4 }
     }
