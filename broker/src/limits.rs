@@ -347,6 +347,8 @@ pub const CLEANER_BACKOFF_MAX: Duration = Duration::from_secs(365 * 86_400);
 pub const STOP_GRACE_SECONDS: u64 = 10;
 /// A client that has taken nothing of its answer for so long is not waited for: a packet that was lost has come again by then.
 pub const STOP_UNREAD_MAX: Duration = Duration::from_secs(1);
+/// How long a stopping shard waits for logins that are under way: TLS and SCRAM take six round trips.
+pub const STOP_LOGINS_WITHIN: Duration = Duration::from_secs(1);
 /// How often a stopping shard looks whether that is done.
 pub const STOP_STEP: Duration = Duration::from_millis(5);
 /// How long records are searched for by time for one request: less than clients wait for an answer.

@@ -65,6 +65,10 @@ pub async fn serve(
     from: (SocketAddr, ListenerId),
     all: Rc<Connections>,
 ) {
+    // It was accepted before, and nobody would wait for its login.
+    if all.is_stopping() {
+        return;
+    }
     let _open = context.shard.request_budget.open();
     let registered = all.register(socket.clone(), from);
     all.note_stranger(registered.activity.peer());
@@ -108,14 +112,10 @@ async fn read(reading: Reading<'_>, stream: &Rc<Transport>) {
     let mut reader = FrameReader::new(stream.clone(), share, frame_bytes_max, context.shard.clone());
     // Very many small requests may have come with one receive, and none of them may have to wait.
     let mut pace = Pace::every(limits::FRAMES_STEP);
-    let mut login = None;
-    if !context.gate(peer).offers.is_empty() {
-        match Box::pin(reading.log_in(None, &mut reader, stream)).await {
-            Ok(first) => login = Some(first),
-            Err(error) => return reading.end(stream, &error).await,
-        }
-    }
-    all.note_known(peer);
+    let mut login = match reading.first_login(&mut reader, stream).await {
+        Ok(login) => login,
+        Err(error) => return reading.end(stream, &error).await,
+    };
     loop {
         pace.step().await;
         queue.unmuted_or_left(context, stream, &peer.presence).await;
@@ -175,13 +175,33 @@ async fn read(reading: Reading<'_>, stream: &Rc<Transport>) {
 }
 
 impl<'a> Reading<'a> {
+    /// None where the listener asks for none.
+    async fn first_login(
+        self,
+        reader: &mut FrameReader,
+        stream: &Transport,
+    ) -> Result<Option<LoggedIn<'a>>, FrameError> {
+        if self.context.gate(self.activity.peer()).offers.is_empty() {
+            self.all.note_known(self.activity);
+            return Ok(None);
+        }
+        Box::pin(self.log_in(None, reader, stream)).await.map(Some)
+    }
+
     async fn log_in(
         self,
         before: Option<LoggedIn<'a>>,
         reader: &mut FrameReader,
         stream: &Transport,
     ) -> Result<LoggedIn<'a>, FrameError> {
-        let Self { context, queue, activity, .. } = self;
+        let Self { context, queue, activity, all } = self;
+        if before.is_some() {
+            // Nobody would wait for it.
+            if all.is_stopping() {
+                return Err(FrameError::Closed);
+            }
+            activity.renews_login();
+        }
         let say = async |answer| {
             queue.is_used.set(true);
             activity.frame_read();
@@ -190,7 +210,9 @@ impl<'a> Reading<'a> {
         };
         let login =
             Box::pin(entrance::log_in((context, activity.peer()), before, (reader, stream.socket()), say));
-        activity.unless_closed(login).await.unwrap_or(Err(FrameError::Closed))
+        let logged_in = activity.unless_closed(login).await.unwrap_or(Err(FrameError::Closed))?;
+        all.note_known(activity);
+        Ok(logged_in)
     }
 
     /// No frame comes. In place of the first there may be another protocol.

@@ -44,6 +44,8 @@ pub struct Activity {
     next_frame: Cell<NextFrame>,
     /// Requests that were read and not yet answered: such a connection is not idle.
     in_flight: Cell<usize>,
+    /// A handshake or a login is under way, the first or one that renews it.
+    logs_in: Cell<bool>,
     /// It was told to end.
     closing: Cell<bool>,
     closes: Notify,
@@ -86,6 +88,16 @@ impl Activity {
     /// Requests that were read and not yet answered.
     pub fn in_flight(&self) -> usize {
         self.in_flight.get()
+    }
+
+    /// Its client logs in again, until [`Connections::note_known`].
+    pub fn renews_login(&self) {
+        self.logs_in.set(true);
+    }
+
+    fn stop_reading(&self) {
+        self.peer.presence.leave();
+        let _ = self.stream.shutdown(Shutdown::Read);
     }
 
     /// Ends it; its task sees that by itself. False: it was told so before.
@@ -207,6 +219,7 @@ impl Connections {
             sending: Cell::new(false),
             next_frame: Cell::new(NextFrame::None),
             in_flight: Cell::new(0),
+            logs_in: Cell::new(true),
             closing: Cell::new(false),
             closes: Notify::new(),
         });
@@ -225,7 +238,15 @@ impl Connections {
     }
 
     /// He has.
-    pub fn note_known(&self, peer: &Peer) {
+    pub fn note_known(&self, activity: &Activity) {
+        self.forget_stranger(&activity.peer);
+        activity.logs_in.set(false);
+        if self.is_stopping() {
+            activity.stop_reading();
+        }
+    }
+
+    fn forget_stranger(&self, peer: &Peer) {
         self.strangers.borrow_mut().remove(&peer.connection);
         self.strangers_by_network.borrow_mut().remove(&(network(peer.address().ip()), peer.connection));
     }
@@ -238,7 +259,7 @@ impl Connections {
             }
             failed.insert(network(peer.address().ip()), reactor::now());
         }
-        self.note_known(peer);
+        self.forget_stranger(peer);
     }
 
     fn has_failed(&self, address: SocketAddr) -> bool {
@@ -295,12 +316,33 @@ impl Connections {
         self.open.borrow().len()
     }
 
-    /// No further request is read from any connection; what was read is answered.
+    /// No further request is read from any connection; what was read is answered. Logins go on: see [`Self::finish_logins`].
     pub fn stop_reading(&self) {
         self.stopping.set(true);
-        for activity in self.open.borrow().values() {
-            activity.peer.presence.leave();
-            let _ = activity.stream.shutdown(Shutdown::Read);
+        for activity in self.open.borrow().values().filter(|activity| !activity.logs_in.get()) {
+            activity.stop_reading();
+        }
+    }
+
+    /// Gives the logins that are under way [`limits::STOP_LOGINS_WITHIN`], and closes the rest. Some clients take one that is cut off
+    /// for a wrong password, and try no other node.
+    pub async fn finish_logins(&self) {
+        let began = reactor::now();
+        let logins: Vec<_> = self
+            .open
+            .borrow()
+            .values()
+            .filter(|activity| activity.logs_in.get())
+            .map(Rc::downgrade)
+            .collect();
+        for login in logins {
+            let under_way = || login.upgrade().filter(|activity| activity.logs_in.get());
+            while under_way().is_some() && began.elapsed() < limits::STOP_LOGINS_WITHIN {
+                reactor::sleep(limits::STOP_STEP).await;
+            }
+            if let Some(late) = under_way() {
+                late.close();
+            }
         }
     }
 

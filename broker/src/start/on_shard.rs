@@ -333,6 +333,7 @@ async fn shut_down(context: &Rc<Context>, listeners: &Listeners, connections: &C
     context.groups.stop_all();
     context.transactions.stop_all();
     let deadline = reactor::now() + Duration::from_secs(limits::STOP_GRACE_SECONDS);
+    connections.finish_logins().await;
     while connections.any_served() && reactor::now() < deadline {
         reactor::sleep(limits::STOP_STEP).await;
     }
