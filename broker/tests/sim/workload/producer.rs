@@ -323,22 +323,26 @@ impl Session {
     }
 
     /// Others send records of their own with the numbers of the last batch. While the broker knows whose it is, as in the life in which
-    /// the producer began, they must not be told that theirs are stored. One of them may: it may take two names for the same.
+    /// the producer began, they must not be told that theirs are stored. One name in a thousand is taken for the
+    /// producer's (decision 0016), and seed 1798602737318 has two such: so more are tried while all are believed.
     async fn others_send(&self, shared: &Shared, mut producer: Producer, life: u32) {
         let Some(Last { first, count, .. }) = self.last.get() else { return };
         producer.base_sequence = first as i32;
-        let mut believed = 0;
-        for name in ["other", "another"] {
+        let (names, mut believed) = (["other", "another", "a third", "a fourth"], 0);
+        for (tried, name) in names.into_iter().enumerate() {
+            if tried >= 2 && believed < tried {
+                return;
+            }
             let writer = shared.history_mut().new_writer(self.topic, self.partition, Delivery::Plain);
             let other = Session { writer, gave_up: Cell::default(), last: Cell::default(), ..*self };
             let request = other.request(shared, first, count, Some(producer));
             let Ok(answer) = Client::new(shared.address, name).ask(VERSION, &request).await else { return };
             let code = answer.responses[0].partition_responses[0].error_code;
-            believed += u32::from(code == 0);
+            believed += usize::from(code == 0);
             let refused = code == ErrorCode::UnknownProducerId.code();
             shared.history_mut().counts.add("ids of others", u64::from(refused));
         }
-        if believed == 2 && shared.lives.get() == life {
+        if believed == names.len() && shared.lives.get() == life {
             let mut history = shared.history_mut();
             let place = history.place(self.topic, self.partition);
             let writer = self.writer;
