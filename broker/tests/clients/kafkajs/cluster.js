@@ -115,7 +115,9 @@ class Member {
     this.records = []
     this.assigned = null
     this.joins = 0
+    this.fetchedAtJoin = null
     this.crash = null
+    this.consumer.on(this.consumer.events.FETCH, () => (this.fetchedAtJoin = this.joins))
     this.consumer.on(this.consumer.events.GROUP_JOIN, ({ payload }) => {
       this.joins++
       this.assigned = Object.values(payload.memberAssignment).flat().sort()

@@ -7,7 +7,7 @@ const { ConfigResourceTypes } = require('kafkajs')
 const { check, close, fails } = require('./check')
 const cluster = require('./cluster')
 const {
-  admin, brokerCount, bytes, compare, CompressionTypes, eventually, kafka, led, Member, name, pause, readAll, send, sendBy, shapes,
+  admin, brokerCount, bytes, compare, CompressionTypes, eventually, kafka, led, Member, name, readAll, send, sendBy, shapes,
   topic
 } = cluster
 
@@ -154,10 +154,13 @@ async function consumeChecks() {
     await fill(t, 10)
     const member = new Member(name('latest-group'))
     await member.start(t, { fromBeginning: false })
-    await eventually('joined', () => member.assigned !== null)
-    await pause(500)
+    await eventually('fetched', () => member.fetchedAtJoin === member.joins)
+    const joins = member.fetchedAtJoin
     const { sent } = await fill(t, 5)
-    compare(sent, await member.wait(5))
+    // KafkaJS joins again when a leader moves, and without commits starts at the end once more.
+    const startedAgain = () => process.env.RESTART_SECONDS && member.joins > joins
+    await eventually('5 records', () => member.records.length >= 5 || startedAgain())
+    compare(startedAgain() ? sent.slice(0, member.records.length) : sent, member.records)
     await member.stop()
   })
   await check('delete records moves the beginning', async () => {
