@@ -496,3 +496,33 @@ fn a_link_to_a_folder_is_removed_without_what_it_points_to() {
         assert!(!link.exists() && real.join("kept").exists());
     });
 }
+
+#[test]
+fn a_reset_is_no_orderly_end_and_leaves_nothing_under_way() {
+    on_reactor(|| async {
+        let (near, far) = pair().await;
+        near.send_now(vec![Bytes::from(vec![0; 8 << 20])]).await.0.unwrap();
+        assert!(near.unacknowledged_bytes() > 0);
+        far.reset().unwrap();
+        assert_eq!(
+            near.recv().await.err().map(|error| error.kind()),
+            Some(std::io::ErrorKind::ConnectionReset)
+        );
+        assert_eq!(near.unacknowledged_bytes(), 0);
+    });
+}
+
+#[test]
+fn a_listener_that_closes_resets_who_was_not_taken() {
+    on_reactor(|| async {
+        let listener = support::listen();
+        let connect = async || reactor::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (_first, second) = (connect().await, connect().await);
+        let _taken = listener.accept().await.unwrap();
+        listener.close();
+        assert_eq!(
+            second.recv().await.err().map(|error| error.kind()),
+            Some(std::io::ErrorKind::ConnectionReset)
+        );
+    });
+}

@@ -233,7 +233,7 @@ impl Links {
         reactor::spawn(Priority::Latency, "peer-dial", calling).detach();
     }
 
-    /// Until the listener is closed. Kafka's clients are too early, and are closed.
+    /// Until the listener is closed. Kafka's clients are too early, and are reset.
     pub(super) async fn accept(self: Rc<Self>, listener: Rc<TcpListener>) {
         loop {
             match listener.accept().await {
@@ -320,6 +320,8 @@ impl Links {
         if !has_magic {
             *stream = self.own.secure(stream.socket().clone(), Certificates::answer).await?;
             if frame::exactly(stream, size_of::<i32>()).await? != MAGIC.to_be_bytes()[..] {
+                // A client takes an orderly end before its first answer for a mistake of its settings.
+                stream.socket().reset()?;
                 return Ok(None);
             }
         }

@@ -67,6 +67,7 @@ pub async fn serve(
 ) {
     // It was accepted before, and nobody would wait for its login.
     if all.is_stopping() {
+        let _ = socket.reset();
         return;
     }
     let _open = context.shard.request_budget.open();
@@ -155,7 +156,7 @@ async fn read(reading: Reading<'_>, stream: &Rc<Transport>) {
         if all.is_stopping() {
             return;
         }
-        activity.frame_read();
+        activity.frame_read(head.asks_versions());
         context.shard.metrics.received_bytes.add(frame.bytes.len() as u64 + 4);
         match handlers::begin(context, peer.clone(), frame.bytes, frame.charge).await {
             Ok(Begun { reply, throttle }) => {
@@ -204,7 +205,7 @@ impl<'a> Reading<'a> {
         }
         let say = async |answer| {
             queue.is_used.set(true);
-            activity.frame_read();
+            activity.frame_read(false);
             queue.push(Reply::Made(Box::new(answer)));
             queue.wait_until(|| queue.may_go_on(false)).await;
         };

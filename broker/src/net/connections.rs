@@ -46,6 +46,8 @@ pub struct Activity {
     in_flight: Cell<usize>,
     /// A handshake or a login is under way, the first or one that renews it.
     logs_in: Cell<bool>,
+    /// It has asked for nothing but versions so far.
+    is_new: Cell<bool>,
     /// It was told to end.
     closing: Cell<bool>,
     closes: Notify,
@@ -69,7 +71,8 @@ impl Activity {
     }
 
     /// A whole frame has arrived.
-    pub fn frame_read(&self) {
+    pub fn frame_read(&self, asks_versions: bool) {
+        self.is_new.set(self.is_new.get() && asks_versions);
         self.next_frame.set(NextFrame::None);
         self.in_flight.set(self.in_flight.get() + 1);
     }
@@ -98,6 +101,10 @@ impl Activity {
     fn stop_reading(&self) {
         self.peer.presence.leave();
         let _ = self.stream.shutdown(Shutdown::Read);
+        // franz-go takes an orderly end before its first answer for a mistake of its settings, and tries no other node.
+        if self.is_new.get() {
+            let _ = self.stream.reset();
+        }
     }
 
     /// Ends it; its task sees that by itself. False: it was told so before.
@@ -220,6 +227,7 @@ impl Connections {
             next_frame: Cell::new(NextFrame::None),
             in_flight: Cell::new(0),
             logs_in: Cell::new(true),
+            is_new: Cell::new(true),
             closing: Cell::new(false),
             closes: Notify::new(),
         });
@@ -324,7 +332,7 @@ impl Connections {
         }
     }
 
-    /// Gives the logins that are under way [`limits::STOP_LOGINS_WITHIN`], and closes the rest. Some clients take one that is cut off
+    /// Gives the logins that are under way [`limits::STOP_LOGINS_WITHIN`], and ends the rest. Some clients take one that is cut off
     /// for a wrong password, and try no other node.
     pub async fn finish_logins(&self) {
         let began = reactor::now();
@@ -340,7 +348,10 @@ impl Connections {
             while under_way().is_some() && began.elapsed() < limits::STOP_LOGINS_WITHIN {
                 reactor::sleep(limits::STOP_STEP).await;
             }
-            if let Some(late) = under_way() {
+            let Some(late) = under_way() else { continue };
+            late.stop_reading();
+            // Who renews his login may still be taking an answer.
+            if self.strangers.borrow().contains(&late.peer.connection) {
                 late.close();
             }
         }
@@ -354,12 +365,14 @@ impl Connections {
     /// Whether any client still waits for an answer, or takes one.
     pub fn any_served(&self) -> bool {
         let (open, now) = (self.open.borrow(), reactor::now());
+        let takes_answer = |activity: &&Rc<Activity>| {
+            // Its writer may be done, and its reader not waiting for the delivery yet.
+            activity.set_sending(activity.sending.get() || activity.stream.unacknowledged_bytes() > 0);
+            activity.sending.get() && activity.silent(now) < limits::STOP_UNREAD_MAX
+        };
+        // All are looked at: the silence of each counts from the first look.
         open.values().any(|activity| activity.in_flight() > 0)
-            || open.values().any(|activity| {
-                // Its writer may be done, and its reader not waiting for the delivery yet.
-                activity.set_sending(activity.sending.get() || activity.stream.unacknowledged_bytes() > 0);
-                activity.sending.get() && activity.silent(now) < limits::STOP_UNREAD_MAX
-            })
+            || open.values().filter(takes_answer).count() > 0
     }
 
     /// Shuts every connection down; their tasks end by themselves.
@@ -611,7 +624,7 @@ mod tests {
             for registered in open.iter().take(15) {
                 registered.activity.answered();
             }
-            open[29].activity.frame_read();
+            open[29].activity.frame_read(false);
             let closed = RefCell::new(Vec::new());
             let told = |activity: &Activity| closed.borrow_mut().push(activity.peer.connection);
             assert!(!all.has_room_for_more(21, told).await, "nobody has so many");

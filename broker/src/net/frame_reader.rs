@@ -60,6 +60,11 @@ impl Head {
         self.key == Some(ApiKey::OffsetCommit)
     }
 
+    /// Whether it only asks what the broker speaks.
+    pub fn asks_versions(&self) -> bool {
+        self.key == Some(ApiKey::ApiVersions)
+    }
+
     /// Whether it begins a login.
     pub fn logs_in(&self) -> bool {
         self.key == Some(ApiKey::SaslHandshake)

@@ -80,7 +80,7 @@ impl TcpListener {
         }
     }
 
-    /// Stops listening at once. Connections not yet taken are closed.
+    /// Stops listening at once. Connections not yet taken are reset, as the kernel resets those of its backlog.
     pub fn close(&self) {
         let _ = self.queue.listener().shut_down(libc::SHUT_RDWR);
         if let Some(operation) = self.queue.close() {

@@ -297,7 +297,7 @@ impl TcpStream {
         self.socket.moved_bytes()
     }
 
-    /// Bytes that were sent and have not reached the peer. It costs a call of the kernel.
+    /// Bytes that were sent and may yet reach the peer. It costs up to two calls of the kernel.
     pub fn unacknowledged_bytes(&self) -> u64 {
         self.socket.unacknowledged_bytes()
     }
@@ -368,6 +368,11 @@ impl TcpStream {
     /// This end's address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_address()
+    }
+
+    /// Ends the connection so that the peer gets `ECONNRESET`, and not the end of the stream. What it has not read may be lost.
+    pub fn reset(&self) -> io::Result<()> {
+        if self.is_given.get() { Ok(()) } else { self.socket.reset() }
     }
 
     /// Ends one or both directions now. Waiting receives and sends end.

@@ -99,7 +99,20 @@ impl Socket {
         let mut bytes: libc::c_int = 0;
         // SAFETY: the request writes one int, for which the pointer is valid.
         let answer = unsafe { libc::ioctl(self.raw(), libc::TIOCOUTQ, &raw mut bytes) };
-        if answer == 0 { u64::from(bytes.unsigned_abs()) } else { 0 }
+        // The kernel goes on counting what a reset has thrown away.
+        let is_under_way = answer == 0 && bytes > 0 && self.peer_address().is_ok();
+        if is_under_way { u64::from(bytes.unsigned_abs()) } else { 0 }
+    }
+
+    /// Dissolves the connection, as connect(2) does with `AF_UNSPEC`: at once, whoever else holds the descriptor.
+    pub(crate) fn reset(&self) -> io::Result<()> {
+        #[cfg(feature = "simulator")]
+        if self.simulated.is_some() {
+            return self.shut_down(libc::SHUT_RDWR);
+        }
+        let nobody = SocketAddress::unset();
+        // SAFETY: pointer and length describe `nobody`, which outlives the call.
+        sys::check(unsafe { libc::connect(self.raw(), nobody.as_ptr(), nobody.length) }.into()).map(drop)
     }
 
     pub(crate) fn raw(&self) -> RawFd {
@@ -303,7 +316,9 @@ impl AcceptQueue {
     /// Stops accepting for good. Returns the operation to cancel.
     pub(crate) fn close(&self) -> Option<OpId> {
         self.closed.set(true);
-        self.accepted.borrow_mut().clear();
+        for socket in self.accepted.take().into_iter().flatten() {
+            let _ = socket.reset();
+        }
         self.operation.get()
     }
 
@@ -320,9 +335,11 @@ impl AcceptQueue {
         let mut accepted = self.accepted.borrow_mut();
         if result >= 0 {
             // SAFETY: the kernel has just made it for us, and nobody else knows it.
-            let descriptor = unsafe { OwnedFd::from_raw_fd(result) };
-            if !self.closed.get() {
-                accepted.push_back(Ok(Socket::new(descriptor)));
+            let socket = Socket::new(unsafe { OwnedFd::from_raw_fd(result) });
+            if self.closed.get() {
+                let _ = socket.reset();
+            } else {
+                accepted.push_back(Ok(socket));
             }
         } else if result != -libc::ECANCELED {
             accepted.push_back(Err(io::Error::from_raw_os_error(-result)));

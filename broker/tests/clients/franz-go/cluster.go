@@ -39,10 +39,6 @@ func client(opts ...kgo.Opt) *kgo.Client {
 		must(os.Setenv("SSL_CERT_FILE", file), "trust")
 		base = append(base, kgo.DialTLS(), kgo.SASL(scram.Auth{User: "suite", Pass: "secret"}.AsSha512Mechanism()))
 	}
-	if os.Getenv("RESTART_SECONDS") != "" {
-		// As docs/clients.md advises for clusters.
-		base = append(base, kgo.AlwaysRetryEOF())
-	}
 	c, err := kgo.NewClient(append(base, opts...)...)
 	must(err, "client")
 	return c
