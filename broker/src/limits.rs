@@ -466,6 +466,8 @@ pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 pub const PEER_FRAME_BYTES_MAX: usize = 1 << 30;
 /// Between two calls of a node that does not answer.
 pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
+/// Calls in a row that are reset and made again sooner, without a word in the log.
+pub const DIALS_QUICK_MAX: u64 = 50;
 /// How often who was called for the quorum says that he is there; the caller gives up after four times as long.
 pub const LINK_BEAT: Duration = Duration::from_millis(500);
 /// Messages that wait for one node; more are lost.

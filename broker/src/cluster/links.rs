@@ -24,8 +24,8 @@ use crate::auth::certificates::Certificates;
 use crate::config::cluster::with_port;
 use crate::ids::{NodeId, ShardId};
 use crate::limits::{
-    DIAL_PAUSE, HANDSHAKE_WITHIN, HANDSHAKES_AN_ADDRESS_MAX, HANDSHAKES_MAX, LINK_BEAT, LINK_MESSAGES_MAX,
-    NODE_SILENCE, PEER_FRAME_BYTES_MAX,
+    DIAL_PAUSE, DIALS_QUICK_MAX, HANDSHAKE_WITHIN, HANDSHAKES_AN_ADDRESS_MAX, HANDSHAKES_MAX, LINK_BEAT,
+    LINK_MESSAGES_MAX, NODE_SILENCE, PEER_FRAME_BYTES_MAX,
 };
 use crate::metadata::records::seat::Knock;
 use crate::quorum::Member;
@@ -117,7 +117,7 @@ impl Links {
 
     /// Calls an entry again and again, unless that is this node.
     async fn keep(self: Rc<Self>, entry: String) {
-        let mut known = None;
+        let (mut known, mut resets) = (None, 0);
         while self.is_wanted(&entry) {
             let called = self.own.call(&entry, Purpose::Quorum).await.and_then(|(stream, other)| {
                 let member = self
@@ -126,6 +126,8 @@ impl Links {
                     .and_then(|member| member.ok_or_else(|| "its disk is of no node".to_owned()));
                 Ok((stream, member.map_err(frame::malformed)?, (other.life, other.told.version)))
             });
+            let is_reset = called.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset);
+            resets = if is_reset { resets + 1 } else { 0 };
             let life_of = |node| self.called.borrow().get(&node).map(|link| link.life);
             match called {
                 Ok((_, _, (life, _))) if life == self.own.identity.borrow().life => {
@@ -165,7 +167,7 @@ impl Links {
                         self.client.ask(Ask::Link { to, is_refused: true });
                     }
                     // The port of a process that was killed resets for a moment before it refuses.
-                    if error.kind() == io::ErrorKind::ConnectionReset {
+                    if is_reset && resets <= DIALS_QUICK_MAX {
                         reactor::sleep(DIAL_PAUSE / 10).await;
                         continue;
                     }
@@ -319,9 +321,12 @@ impl Links {
     async fn greet(&self, stream: &mut Transport, has_magic: bool) -> io::Result<Option<(Member, Purpose)>> {
         if !has_magic {
             *stream = self.own.secure(stream.socket().clone(), Certificates::answer).await?;
-            if frame::exactly(stream, size_of::<i32>()).await? != MAGIC.to_be_bytes()[..] {
-                // A client takes an orderly end before its first answer for a mistake of its settings.
-                stream.socket().reset()?;
+            let first = frame::exactly(stream, size_of::<i32>()).await?;
+            if first != MAGIC.to_be_bytes()[..] {
+                // An orderly end is taken for a wrong setting. Who begins with the length of a request has none.
+                if first.starts_with(&[0]) {
+                    stream.socket().reset()?;
+                }
                 return Ok(None);
             }
         }

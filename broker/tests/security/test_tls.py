@@ -125,3 +125,7 @@ class Nodes(Case):
         eventually(lambda: "not valid for name" in nodes[0].said())
         file("third.pem", OWN.read_text())
         nodes[2].do("cluster", "wait")
+
+    def test_a_node_without_tls_is_named(self):
+        nodes = self.three({}, {"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:PLAINTEXT"})
+        eventually(lambda: "does it speak TLS?" in nodes[0].said())
