@@ -1,24 +1,7 @@
-//! The broker as a library, so that tests can hold a shard.
+//! Assembles a broker from the crates under `broker/`: [`start`] brings up the shards and the control plane, and
+//! [`serve`] runs them as a process. The simulator starts its brokers through this library.
 #![forbid(unsafe_code)]
 
-pub mod args;
-pub mod auth;
-pub mod cli;
-pub mod cluster;
-pub mod config;
-pub mod control;
-pub mod coordinator;
-pub mod handlers;
-pub mod ids;
 pub mod limits;
-pub mod metadata;
-pub mod metrics;
-pub mod net;
-pub mod quorum;
-pub mod replication;
 pub mod serve;
-pub mod session;
-pub mod shard;
 pub mod start;
-pub mod streams;
-pub mod transport;

@@ -1,10 +1,10 @@
-//! `corelane`: the broker and its command line.
+//! The `corelane` binary: the broker and its command-line client.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
 
-use broker::args::{Args, Command};
-use broker::{cli, serve};
+use broker::serve;
+use broker_cli::args::{Args, Command};
 use clap::Parser as _;
 
 fn main() -> ExitCode {
@@ -14,6 +14,9 @@ fn main() -> ExitCode {
             serve.set.extend(json.then(|| "log.format=json".to_owned()));
             serve::run(&serve)
         }
-        command => cli::run(&command, if json { cli::Form::Json } else { cli::Form::Text }),
+        command => broker_cli::run(
+            &command,
+            if json { broker_cli::OutputFormat::Json } else { broker_cli::OutputFormat::Text },
+        ),
     }
 }

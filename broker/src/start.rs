@@ -1,9 +1,11 @@
-//! Composes a broker: data folder, control thread, one pinned shard per core, and their end.
+//! Starts and stops a broker: its data directory, its control thread, and one pinned shard per core.
 //!
-//! Order at start: lock the data folder; load metadata; recover every shard; only when all have recovered do the
-//! listeners open, so no client meets half a broker ([`bring_up`]). Order at stop: close the listeners; answer what is
-//! in flight; write back and checkpoint; stop the control thread. Leaving without all this is allowed at any moment:
-//! recovery then replays the commit log.
+//! Startup locks the data directory, loads the metadata and recovers every shard. The listeners open only
+//! after all shards have recovered, so clients never see a partly started broker ([`bring_up`]).
+//!
+//! Shutdown closes the listeners, finishes in-flight requests, completes writeback and a checkpoint, and
+//! stops the control thread. The process may also exit at any time without these steps; recovery then replays
+//! the commit log.
 
 mod backups;
 mod bring_up;
@@ -12,9 +14,9 @@ pub mod error;
 mod joining;
 mod layout;
 mod observe;
-mod on_shard;
 mod producer_expiry;
 mod replicas;
+mod shard_lifecycle;
 #[cfg(feature = "simulator")]
 pub mod simulated;
 
@@ -22,56 +24,59 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use broker_controller::admin::{AdminPort, Console, Phase};
+use broker_controller::{ControlPlane, ControlThread};
+use broker_kafka::net::listener;
+use broker_model::config::BrokerConfig;
+use broker_model::config::broker_ids::IDS_PER_NODE;
+use broker_model::config::listener::{Addresses, Listener, ListenerId, find_conflict};
+use broker_model::config::server::ListenMode;
+use broker_security::auth::listener_security::ListenerSecurity;
 use reactor::{Builder, JoinHandle};
 
-use crate::auth::gate::Gate;
-use crate::config::BrokerConfig;
-use crate::config::broker_ids::IDS_PER_NODE;
-use crate::config::listener::{Addresses, Listener, ListenerId, overlap};
-use crate::config::server::ListenMode;
-use crate::control::admin::{AdminPort, Console, Phase};
-use crate::control::{Control, ControlThread};
 use crate::limits;
-use crate::net::listener;
-use bring_up::{Threads, Up, bring_up};
+use bring_up::{Spawner, Started, bring_up};
 use error::StartError;
-pub use on_shard::Recovered;
-use on_shard::ShardSetup;
+pub use shard_lifecycle::ShardRecovery;
+use shard_lifecycle::ShardSetup;
 
-/// A running broker. Dropping it without [`Broker::stop`] leaves as a crash would.
+/// A running broker. Dropping it without calling [`Broker::stop`] is equivalent to a crash.
 pub struct Broker {
-    up: Up,
+    started: Started,
     threads: SystemThreads,
-    /// Where clients connect, by listener.
+    /// The bound addresses of each listener.
     pub addresses: Vec<Addresses>,
-    /// Where metrics and health are served, if anywhere.
+    /// The bound address of the admin port, or `None` if it is disabled.
     pub admin_address: Option<SocketAddr>,
-    /// The data folder was empty.
+    /// Whether the data directory was initialized by this start.
     pub is_new: bool,
 }
 
 impl Broker {
-    /// Starts everything and returns when clients can connect.
+    /// Starts the broker and returns once clients can connect.
     pub fn start(config: BrokerConfig) -> Result<Broker, StartError> {
-        // Nobody was killed on a new folder, unless it replaces that of a node: whoever has the port is somebody else.
+        // Wait for a port only if a killed predecessor may still hold it. A new data directory has no
+        // predecessor, unless it replaces the disk of a cluster node.
         let used_before = config.data_dir().join("format").exists();
-        let patience = Duration::from_secs(if used_before || config.cluster.is_some() {
+        let timeout = Duration::from_secs(if used_before || config.cluster.is_some() {
             limits::ADDRESS_WAIT_SECONDS
         } else {
             0
         });
-        let shards = shards(&config);
+        let shards = shard_count(&config);
         let addresses = all_addresses(&config, shards)?;
-        check::folders(&config)?;
-        let addresses = listener::reserve(&addresses, patience)
+        check::check_directories(&config)?;
+        let addresses = listener::reserve(&addresses, timeout)
             .map_err(|(address, error)| StartError::Listen { address, error })?;
         let admin =
-            config.admin_address.map(|address| check::wait_for_admin(address, patience)).transpose()?;
+            config.admin_address.map(|address| check::wait_for_admin(address, timeout)).transpose()?;
         let console = Console::new(&config, &addresses).map_err(StartError::Security)?;
-        let mut admin = admin.map(|port| port.showing(console, config.operation.lag_series_max as usize));
-        let (folder, is_alone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
-        if let Some(port) = admin.as_mut().filter(|_| !is_alone) {
-            port.tell_of_joining().map_err(|error| StartError::Admin { address: port.address(), error })?;
+        let mut admin =
+            admin.map(|port| port.with_console(console, config.operation.lag_series_max as usize));
+        let (dir, is_standalone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
+        if let Some(port) = admin.as_mut().filter(|_| !is_standalone) {
+            port.serve_while_joining()
+                .map_err(|error| StartError::Admin { address: port.address(), error })?;
         }
         let reserve_bytes = config.store.free_bytes_min;
         let admin_address = admin.as_ref().map(AdminPort::address);
@@ -79,82 +84,87 @@ impl Broker {
         let cpus = if pin { reactor::allowed_cpus() } else { Vec::new() };
         let mut threads =
             SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None, backups: Vec::new() };
-        let started = Builder::new("start").run(move || async move {
+        let result = Builder::new("start").run(move || async move {
             let up = bring_up(config, addresses.clone(), shards, &mut threads).await?;
             threads.set_phase(Phase::Serving);
             backups::listen(
-                &folder,
+                &dir,
                 reserve_bytes,
-                Some(std::mem::take(&mut threads.backups)).filter(|_| is_alone),
+                Some(std::mem::take(&mut threads.backups)).filter(|_| is_standalone),
             );
-            Ok(Broker { up, threads, addresses, admin_address, is_new: !used_before })
+            Ok(Broker { started: up, threads, addresses, admin_address, is_new: !used_before })
         });
-        started.map_err(StartError::Reactor)?
+        result.map_err(StartError::Reactor)?
     }
 
-    /// What [`Broker::start`] would be refused for, as far as that can be known without changing anything; else what somebody
-    /// should hear before it, one sentence each. A broker that uses the same folders and addresses goes on.
+    /// Runs the checks of [`Broker::start`] that need no changes on disk, and returns any warnings. It does
+    /// not disturb a running broker that uses the same directories and addresses.
     pub fn check(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
-        let addresses = all_addresses(config, shards(config))?;
-        check::folders(config)?;
-        Gate::all(config).map_err(StartError::Security)?;
-        let mut remarks = Self::doubts(config);
-        let copy = config.clone();
-        let look = move || async move {
+        let addresses = all_addresses(config, shard_count(config))?;
+        check::check_directories(config)?;
+        ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
+        let mut warnings = Self::warnings(config);
+        let owned_config = config.clone();
+        let inspect = move || async move {
             Ok::<_, StartError>((
-                check::contents(&copy).await?,
-                storage::has_older_format(copy.data_dir()).await?,
+                check::check_contents(&owned_config).await?,
+                storage::has_older_format(owned_config.data_dir()).await?,
             ))
         };
-        let (holder, is_older) = Builder::new("check").run(look).map_err(StartError::Reactor)??;
+        let (holder, is_older) = Builder::new("check").run(inspect).map_err(StartError::Reactor)??;
         if is_older {
-            let (folder, format) = (config.data_dir().display(), storage::FORMAT_VERSION);
-            remarks.push(format!("a start gives {folder} data format {format}, which the version before refuses: make a backup first"));
+            let (dir, format) = (config.data_dir().display(), storage::FORMAT_VERSION);
+            warnings.push(format!(
+                "starting will upgrade {dir} to data format {format}, which the previous version cannot \
+             read; make a backup first"
+            ));
         }
         Console::new(config, &addresses).map_err(StartError::Security)?;
-        let taken = check::addresses(&addresses, config.admin_address)?;
+        let taken = check::addresses_in_use(&addresses, config.admin_address)?;
         let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
         match holder {
             Some(holder) => {
-                let folder = config.data_dir().display();
-                remarks.push(format!("{holder} uses {folder} now: end it before this broker starts"));
+                let dir = config.data_dir().display();
+                warnings.push(format!("{dir} is in use by {holder}; stop it before starting this broker"));
             }
-            None if !taken.is_empty() => remarks.push(format!(
-                "another process has {} now: end it before this broker starts, or choose another address",
+            None if !taken.is_empty() => warnings.push(format!(
+                "another process is listening on {}; stop it before starting this broker, or choose \
+                 another address",
                 taken.join(" and ")
             )),
             None => {}
         }
-        Ok(remarks)
+        Ok(warnings)
     }
 
-    /// What somebody should hear who asks more than this machine has, or less of clients than he may think; one sentence each.
-    pub fn doubts(config: &BrokerConfig) -> Vec<String> {
-        let gates = Gate::all(config).unwrap_or_default();
-        check::doubts(config, shards(config))
+    /// Returns warnings about settings that exceed this machine's resources or that secure listeners less
+    /// than the operator may expect.
+    pub fn warnings(config: &BrokerConfig) -> Vec<String> {
+        let gates = ListenerSecurity::for_all_listeners(config).unwrap_or_default();
+        check::warnings(config, shard_count(config))
             .into_iter()
-            .chain(gates.iter().flat_map(|gate| gate.doubts.clone()))
+            .chain(gates.iter().flat_map(|gate| gate.warnings.clone()))
             .collect()
     }
 
-    /// What recovery found and how commits are made durable, by shard.
-    pub fn recovered(&self) -> &[Recovered] {
-        &self.up.recovered
+    /// Returns each shard's recovery report and sync method.
+    pub fn recovered(&self) -> &[ShardRecovery] {
+        &self.started.recovered
     }
 
-    /// A folder of this broker whose path leads to another one by now: a disk was mounted over it, or it was moved. The broker goes
-    /// on in its own, but no start will find that.
-    pub fn displaced(&self) -> Option<&Path> {
-        self.up.displaced()
+    /// Returns a storage directory whose path now resolves to a different directory, because it was moved or
+    /// mounted over. The broker keeps using the original, but a restart would not find it.
+    pub fn displaced_dir(&self) -> Option<&Path> {
+        self.started.displaced_dir()
     }
 
-    /// Answers what is in flight, writes back, checkpoints, and returns when all threads have ended.
+    /// Finishes in-flight requests, completes writeback and a checkpoint, and waits for all threads to exit.
     pub fn stop(self) {
         self.threads.set_phase(Phase::Stopping);
-        self.up.stop_shards();
+        self.started.stop_shards();
         for shard in self.threads.shards {
             if let Err(error) = shard.join() {
-                tracing::error!(%error, "a shard did not end as it should");
+                tracing::error!(%error, "shard did not shut down cleanly");
             }
         }
         if let Some(control) = self.threads.control {
@@ -163,28 +173,29 @@ impl Broker {
     }
 }
 
-fn shards(config: &BrokerConfig) -> u32 {
+fn shard_count(config: &BrokerConfig) -> u32 {
     config.server.cores.unwrap_or_else(available_cores)
 }
 
-/// What all listeners of a node need, beside each other and beside the admin port.
+/// Computes the addresses of all listeners, and checks that they conflict neither with each other nor with
+/// the admin port.
 fn all_addresses(config: &BrokerConfig, shards: u32) -> Result<Vec<Addresses>, StartError> {
-    let of = |listener: &Listener| addresses(config, listener, listener.address, shards);
-    let mut all = config.listeners.iter().map(of).collect::<Result<Vec<_>, _>>()?;
-    let admin = config.admin_address.map(|shared| Addresses { shared, of_shards: Vec::new() });
+    let addresses_for = |listener: &Listener| listener_addresses(config, listener, listener.address, shards);
+    let mut all = config.listeners.iter().map(addresses_for).collect::<Result<Vec<_>, _>>()?;
+    let admin = config.admin_address.map(|shared| Addresses { shared, per_shard: Vec::new() });
     all.extend(admin);
-    if let Some((one, other, address)) = overlap(&all) {
+    if let Some((one, other, address)) = find_conflict(&all) {
         let listener = |id: ListenerId| config.listeners.get(id.0);
         let name =
             |id| listener(id).map_or_else(|| "admin.listener".to_owned(), |listener| listener.name.clone());
-        return Err(StartError::Overlap { listeners: [name(one), name(other)], address });
+        return Err(StartError::AddressConflict { listeners: [name(one), name(other)], address });
     }
     all.truncate(config.listeners.len());
     Ok(all)
 }
 
-/// Where the shards of a node listen when one of its listeners is at `shared`.
-fn addresses(
+/// Computes the per-shard addresses of a listener whose shared address is `shared`.
+fn listener_addresses(
     config: &BrokerConfig,
     listener: &Listener,
     shared: SocketAddr,
@@ -200,23 +211,23 @@ fn addresses(
     Addresses::new(shared, mode, shards).ok_or_else(no_port)
 }
 
-/// Cores that this process may run on.
+/// Returns the number of cores available to this process.
 fn available_cores() -> u32 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32)
 }
 
-/// The threads of this process.
+/// Runs the broker's components on operating system threads.
 struct SystemThreads {
-    /// The cores that shards are pinned to, in turn; none: they are not.
+    /// The CPUs that shards are pinned to, assigned round-robin. Empty if pinning is disabled.
     cpus: Vec<usize>,
-    /// How long an idle shard looks for work before it sleeps.
+    /// How long an idle shard busy-polls before it sleeps.
     spin: Duration,
     shards: Vec<JoinHandle<()>>,
-    /// Until the control thread has it.
+    /// The admin port, until it is handed to the control thread.
     admin: Option<AdminPort>,
     control: Option<ControlThread>,
-    /// To each shard.
-    backups: Vec<async_channel::Sender<backups::Hold>>,
+    /// The channel for backup requests to each shard.
+    backups: Vec<async_channel::Sender<backups::BackupBarrier>>,
 }
 
 impl SystemThreads {
@@ -227,34 +238,34 @@ impl SystemThreads {
     }
 }
 
-impl Threads for SystemThreads {
+impl Spawner for SystemThreads {
     fn check_free(&self, addresses: &[Addresses]) -> Result<(), StartError> {
         let free = listener::reserve(addresses, Duration::ZERO);
         free.map(drop).map_err(|(address, error)| StartError::Listen { address, error })
     }
 
-    fn start_control(&mut self, control: Control) -> Result<(), StartError> {
+    fn start_control(&mut self, control: ControlPlane) -> Result<(), StartError> {
         self.control = Some(ControlThread::start(control, self.admin.take())?);
         Ok(())
     }
 
-    fn start_cluster(&mut self, setup: crate::cluster::Setup) -> Result<(), StartError> {
-        // It ends with the control thread, and has nothing to finish.
+    fn start_cluster(&mut self, setup: broker_controller::cluster::ClusterSetup) -> Result<(), StartError> {
+        // The thread exits with the control thread and needs no cleanup, so its handle is dropped.
         Builder::new("cluster")
-            .spawn(move || crate::cluster::run(setup))
+            .spawn(move || broker_controller::cluster::run(setup))
             .map(drop)
             .map_err(StartError::Reactor)
     }
 
     fn start_shard(&mut self, mut setup: ShardSetup) -> Result<(), StartError> {
-        let (wanted, holds) = async_channel::bounded(1);
-        self.backups.push(wanted);
-        setup.backups = Some(holds);
+        let (sender, receiver) = async_channel::bounded(1);
+        self.backups.push(sender);
+        setup.backups = Some(receiver);
         let index = setup.index.0;
         let builder = Builder::new(format!("shard-{index}"))
             .spin(self.spin)
             .cpu((!self.cpus.is_empty()).then(|| self.cpus[index as usize % self.cpus.len()]));
-        self.shards.push(builder.spawn(move || on_shard::run(setup)).map_err(StartError::Reactor)?);
+        self.shards.push(builder.spawn(move || shard_lifecycle::run(setup)).map_err(StartError::Reactor)?);
         Ok(())
     }
 }

@@ -1,9 +1,12 @@
-//! Records on their way into batches, one line of open batches per partition.
+//! Accumulates records into batches, with one queue of open batches per partition.
 //!
-//! As in the Java client: records gather in a partition's newest batch until it is full; a partition is *ready* when
-//! its oldest batch is full or has lingered; the sender takes the oldest batch of each ready partition, however full
-//! it is by then. So a slow broker makes batches grow instead of queues of small ones. Sequences are given when a
-//! batch is taken, in the order of sending. Pure: no clock, no socket.
+//! This works like the Java producer's `RecordAccumulator`. Records are appended to a partition's newest
+//! batch until it is full. A partition is *ready* when its oldest batch is full or its linger time has
+//! elapsed. The sender takes the oldest batch of each ready partition at whatever size it has reached, so a
+//! slow broker leads to larger batches rather than a long queue of small ones.
+//!
+//! Sequence numbers are assigned when a batch is taken, so they follow the send order. The module does no I/O
+//! and never reads the clock.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -19,55 +22,56 @@ use wire::kafka::record_batch::{BatchError, BatchHeader, HEADER_LEN, set_crc};
 use crate::limits::SPARE_BUFFERS_MAX;
 use crate::records::RecordSource;
 
-/// How records become batches.
+/// Producer settings that control batching and compression.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchSettings {
-    /// A batch takes no more records when it would exceed this, but always takes one.
+    /// Maximum batch size in bytes. A batch always accepts its first record, even a larger one.
     pub(crate) batch_bytes: usize,
     /// How long an incomplete batch waits for more records.
     pub(crate) linger: Duration,
     pub(crate) codec: Codec,
 }
 
-/// From when the latency of a batch's records counts.
+/// The point in time from which the latency of a batch's records is measured.
 #[derive(Clone, Debug)]
-pub(crate) enum Intended {
-    /// Each record from its own intended time (open loop), with how many in a row have the same.
-    Each(Vec<(Instant, u32)>),
-    /// All from the moment the request is sent (closed loop).
-    Sending,
+pub(crate) enum LatencyStart {
+    /// Open loop: the intended send time of each record, run-length encoded as `(time, count)`.
+    PerRecord(Vec<(Instant, u32)>),
+    /// Closed loop: the time at which the request is sent.
+    OnSend,
 }
 
-/// The producer that batches are from.
+/// The producer ID and epoch that are written into each batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Identity {
+pub(crate) struct ProducerIdentity {
     pub(crate) id: i64,
     pub(crate) epoch: i16,
-    /// Its batches belong to its transaction.
+    /// Whether batches are marked as transactional.
     pub(crate) transactional: bool,
 }
 
 /// A batch ready to be sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
-    /// Place of its partition in the accumulator.
+    /// Index of the batch's partition in the accumulator.
     pub(crate) slot: usize,
     pub(crate) bytes: Bytes,
     pub(crate) records: u32,
-    /// Number in the partition of its first record.
+    /// Per-partition record number of the first record.
     pub(crate) first_number: u64,
-    /// Bytes of its values.
+    /// Total size of the record values.
     pub(crate) value_bytes: u64,
-    pub(crate) intended: Intended,
-    /// What it is a copy of.
+    pub(crate) latency_start: LatencyStart,
+    /// The template that this batch was copied from, if any.
     template: Option<Template>,
 }
 
-/// A full batch made once and sent again and again with new header fields: what a load is made of when it need not
-/// differ from batch to batch.
+/// A full batch that is built once and sent repeatedly with new header fields.
+///
+/// Templates keep the client's CPU cost low when the content does not have to vary between batches.
 #[derive(Clone, Debug)]
 pub(crate) struct Template {
-    /// Copies that were sent and acknowledged, to be sent again.
+    /// Acknowledged copies of the batch, kept for reuse.
     spare: Rc<RefCell<Vec<BytesMut>>>,
     bytes: Bytes,
     records: u32,
@@ -75,18 +79,19 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// As many of the next records as `settings` allow in a batch. The one that finds no room is left with the source.
+    /// Builds a template from as many records of `source` as fit into one batch. The first record that does
+    /// not fit remains the source's current record.
     pub(crate) fn new(source: &mut RecordSource, settings: BatchSettings) -> Result<Self, BatchError> {
         let mut builder = BatchBuilder::new(settings.codec);
         let mut value_bytes = 0;
         loop {
             let record = source.record();
-            if !has_room(&builder, payload_len(&record), settings.batch_bytes) {
+            if !has_capacity(&builder, payload_len(&record), settings.batch_bytes) {
                 break;
             }
             builder.push(&record);
             value_bytes += record.value.map_or(0, <[u8]>::len) as u64;
-            source.draw();
+            source.advance();
         }
         let records = builder.record_count() as u32;
         Ok(Self { spare: Rc::default(), bytes: builder.build()?, records, value_bytes })
@@ -100,7 +105,8 @@ impl Template {
         self.value_bytes
     }
 
-    /// The batch, written now and by `producer`, outside of transactions.
+    /// Returns a copy of the batch with the given timestamp and producer fields. The copy is never
+    /// transactional.
     fn batch(&self, timestamp: i64, producer: Option<Producer>) -> Result<Bytes, BatchError> {
         let mut header = BatchHeader::parse(&self.bytes)?;
         header.base_timestamp = timestamp;
@@ -118,18 +124,18 @@ impl Template {
     }
 }
 
-/// Bytes of key, value and headers.
+/// Returns an upper bound on the size in bytes of a record's key, value and headers.
 fn payload_len(record: &NewRecord<'_>) -> usize {
-    /// What a header costs at most besides name and value: two lengths.
+    /// Maximum encoding overhead of a header in bytes: the lengths of its name and value.
     const HEADER_OVERHEAD: usize = 4;
     let len = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
     let headers = record.headers.iter().map(|(name, value)| name.len() + len(*value) + HEADER_OVERHEAD);
     len(record.key) + len(record.value) + headers.sum::<usize>()
 }
 
-/// Whether a batch takes one more record with so many bytes of payload.
-fn has_room(builder: &BatchBuilder, payload_len: usize, batch_bytes: usize) -> bool {
-    /// What a record costs at most besides its payload: varints of lengths, times, offset and counts.
+/// Returns whether a record with `payload_len` bytes of payload fits into the batch.
+fn has_capacity(builder: &BatchBuilder, payload_len: usize, batch_bytes: usize) -> bool {
+    /// Maximum encoding overhead of a record in bytes: the varints for lengths, timestamp, offset and counts.
     const RECORD_OVERHEAD: usize = 24;
     builder.record_count() == 0 || builder.size() + payload_len + RECORD_OVERHEAD <= batch_bytes
 }
@@ -143,7 +149,7 @@ struct OpenBatch {
     content: Content,
     first_number: u64,
     value_bytes: u64,
-    intended: Intended,
+    latency_start: LatencyStart,
     opened: Instant,
 }
 
@@ -155,15 +161,15 @@ struct Slot {
     is_ready: bool,
 }
 
-/// The open batches of the partitions that one connection leads to.
+/// The open batches of the partitions that are served by one connection.
 pub(crate) struct Accumulator {
     settings: BatchSettings,
     slots: Vec<Slot>,
-    /// Slots whose oldest batch may be sent, oldest first.
+    /// Slots whose oldest batch can be sent, in the order in which they became ready.
     ready: VecDeque<usize>,
-    /// Slots with a batch that lingers, in the order of opening; may name batches that are gone.
+    /// Linger deadlines and their slots, in ascending order. An entry may outlive its batch.
     lingering: VecDeque<(Instant, usize)>,
-    /// Memory of batches that were acknowledged.
+    /// Buffers of acknowledged batches, kept for reuse.
     spare: Vec<Vec<u8>>,
 }
 
@@ -178,8 +184,8 @@ impl Accumulator {
         }
     }
 
-    /// Takes back the memory of a batch that was acknowledged, if nobody else holds it.
-    pub(crate) fn give_back(&mut self, batch: Batch) {
+    /// Keeps the buffer of an acknowledged batch for reuse, unless it is still shared.
+    pub(crate) fn recycle(&mut self, batch: Batch) {
         let Ok(mut bytes) = batch.bytes.try_into_mut() else { return };
         if let Some(template) = batch.template {
             let mut spare = template.spare.borrow_mut();
@@ -192,12 +198,13 @@ impl Accumulator {
         }
     }
 
-    /// Number that the next record of `slot` gets.
+    /// Returns the record number that the next record of `slot` will get.
     pub(crate) fn next_number(&self, slot: usize) -> u64 {
         self.slots[slot].next_number
     }
 
-    /// Adds a record, due at `intended`, at `now`; says whether its partition has become ready.
+    /// Appends a record whose intended send time is `intended`. Returns `true` if this made the partition
+    /// ready.
     pub(crate) fn push(
         &mut self,
         slot: usize,
@@ -208,62 +215,63 @@ impl Accumulator {
         let value_len = record.value.map_or(0, <[u8]>::len);
         let payload_len = payload_len(record);
         let batch_bytes = self.settings.batch_bytes;
-        let line = &mut self.slots[slot];
-        let takes = line.batches.back().is_some_and(|batch| {
-            matches!(&batch.content, Content::Records(builder) if has_room(builder, payload_len, batch_bytes))
+        let queue = &mut self.slots[slot];
+        let fits = queue.batches.back().is_some_and(|batch| {
+            matches!(&batch.content, Content::Records(builder) if has_capacity(builder, payload_len, batch_bytes))
         });
-        if !takes {
+        if !fits {
             let buffer = self.spare.pop().unwrap_or_default();
-            line.batches.push_back(OpenBatch {
+            queue.batches.push_back(OpenBatch {
                 content: Content::Records(BatchBuilder::new_in(buffer, self.settings.codec)),
-                first_number: line.next_number,
+                first_number: queue.next_number,
                 value_bytes: 0,
-                intended: Intended::Each(Vec::new()),
+                latency_start: LatencyStart::PerRecord(Vec::new()),
                 opened: now,
             });
             if !self.settings.linger.is_zero() {
                 self.lingering.push_back((now + self.settings.linger, slot));
             }
         }
-        line.next_number += 1;
+        queue.next_number += 1;
         let mut is_full = false;
-        if let Some(OpenBatch { content: Content::Records(builder), value_bytes, intended: times, .. }) =
-            line.batches.back_mut()
+        if let Some(OpenBatch {
+            content: Content::Records(builder), value_bytes, latency_start: times, ..
+        }) = queue.batches.back_mut()
         {
             builder.push(record);
             *value_bytes += value_len as u64;
-            if let Intended::Each(times) = times {
+            if let LatencyStart::PerRecord(times) = times {
                 match times.last_mut() {
                     Some((last, count)) if *last == intended => *count += 1,
                     _ => times.push((intended, 1)),
                 }
             }
-            is_full = !has_room(builder, payload_len, batch_bytes);
+            is_full = !has_capacity(builder, payload_len, batch_bytes);
         }
-        let is_ready = is_full || line.batches.len() > 1 || self.settings.linger.is_zero();
+        let is_ready = is_full || queue.batches.len() > 1 || self.settings.linger.is_zero();
         is_ready && self.make_ready(slot)
     }
 
-    /// Adds a whole batch, in a closed loop.
+    /// Appends a full batch copied from `template`. Used in closed-loop mode.
     pub(crate) fn push_template(&mut self, slot: usize, template: &Template, timestamp: i64, now: Instant) {
-        let line = &mut self.slots[slot];
-        line.batches.push_back(OpenBatch {
+        let queue = &mut self.slots[slot];
+        queue.batches.push_back(OpenBatch {
             content: Content::Template(template.clone(), timestamp),
-            first_number: line.next_number,
+            first_number: queue.next_number,
             value_bytes: template.value_bytes,
-            intended: Intended::Sending,
+            latency_start: LatencyStart::OnSend,
             opened: now,
         });
-        line.next_number += u64::from(template.records);
+        queue.next_number += u64::from(template.records);
         self.make_ready(slot);
     }
 
-    /// When the next batch has lingered long enough.
+    /// Returns the earliest linger deadline, if there is one.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.lingering.front().map(|(deadline, _)| *deadline)
     }
 
-    /// Makes partitions ready whose batches have lingered long enough; says whether there was one.
+    /// Marks partitions as ready whose linger time has elapsed. Returns `true` if there were any.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         let mut any = false;
         while let Some((deadline, slot)) =
@@ -279,7 +287,7 @@ impl Accumulator {
         any
     }
 
-    /// Makes everything ready: no more records come.
+    /// Marks all partitions with pending records as ready, regardless of their linger time.
     pub(crate) fn flush(&mut self) {
         for slot in 0..self.slots.len() {
             if !self.slots[slot].batches.is_empty() {
@@ -294,32 +302,32 @@ impl Accumulator {
         !self.ready.is_empty()
     }
 
-    /// The partition whose batch [`Accumulator::take`] would take.
+    /// Returns the slot whose batch [`Accumulator::take`] would return next.
     pub(crate) fn next_slot(&self) -> Option<usize> {
         self.ready.front().copied()
     }
 
-    /// Whether no record waits.
+    /// Returns `true` if no records are pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.slots.iter().all(|slot| slot.batches.is_empty())
     }
 
-    /// Takes the oldest batch of the partition that has been ready longest. With a producer it gets the partition's next
-    /// sequences.
-    pub(crate) fn take(&mut self, identity: Option<Identity>) -> Result<Option<Batch>, BatchError> {
+    /// Removes and returns the oldest batch of the partition that has been ready the longest. If `identity`
+    /// is given, the batch gets the partition's next sequence numbers.
+    pub(crate) fn take(&mut self, identity: Option<ProducerIdentity>) -> Result<Option<Batch>, BatchError> {
         let Some(slot) = self.ready.pop_front() else { return Ok(None) };
-        let line = &mut self.slots[slot];
-        line.is_ready = false;
-        let Some(open) = line.batches.pop_front() else { return Ok(None) };
-        if !line.batches.is_empty() {
-            // The oldest of several is closed, whatever is in it.
+        let queue = &mut self.slots[slot];
+        queue.is_ready = false;
+        let Some(open) = queue.batches.pop_front() else { return Ok(None) };
+        if !queue.batches.is_empty() {
+            // Remaining batches are sent without waiting for their linger time.
             self.make_ready(slot);
         }
-        let line = &mut self.slots[slot];
-        let producer = identity.map(|Identity { id, epoch, .. }| Producer {
+        let queue = &mut self.slots[slot];
+        let producer = identity.map(|ProducerIdentity { id, epoch, .. }| Producer {
             id,
             epoch,
-            base_sequence: line.next_sequence,
+            base_sequence: queue.next_sequence,
         });
         let transactional = identity.is_some_and(|identity| identity.transactional);
         let (records, bytes, template) = match open.content {
@@ -336,14 +344,15 @@ impl Accumulator {
                 (template.records, template.batch(timestamp, producer)?, Some(template))
             }
         };
-        // Sequences go from i32::MAX to 0.
-        line.next_sequence =
-            ((i64::from(line.next_sequence) + i64::from(records)) & i64::from(i32::MAX)) as i32;
-        let (first_number, value_bytes, intended) = (open.first_number, open.value_bytes, open.intended);
-        Ok(Some(Batch { slot, bytes, records, first_number, value_bytes, intended, template }))
+        // Sequence numbers wrap around from `i32::MAX` to 0.
+        queue.next_sequence =
+            ((i64::from(queue.next_sequence) + i64::from(records)) & i64::from(i32::MAX)) as i32;
+        let (first_number, value_bytes, latency_start) =
+            (open.first_number, open.value_bytes, open.latency_start);
+        Ok(Some(Batch { slot, bytes, records, first_number, value_bytes, latency_start, template }))
     }
 
-    /// Says whether it was not.
+    /// Marks `slot` as ready. Returns `false` if it already was.
     fn make_ready(&mut self, slot: usize) -> bool {
         let is_new = !self.slots[slot].is_ready;
         if is_new {
@@ -357,7 +366,7 @@ impl Accumulator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::distributions::Keys;
+    use crate::distributions::KeyDistribution;
     use crate::records::RecordShape;
 
     fn accumulator(batch_bytes: usize, linger_ms: u64) -> Accumulator {
@@ -374,29 +383,29 @@ mod tests {
         accumulator.push(slot, &record, now, now);
     }
 
-    fn idempotent(id: i64, epoch: i16) -> Identity {
-        Identity { id, epoch, transactional: false }
+    fn idempotent(id: i64, epoch: i16) -> ProducerIdentity {
+        ProducerIdentity { id, epoch, transactional: false }
     }
 
     #[test]
-    fn batches_of_a_transaction_say_so() {
+    fn transactional_flag_is_set_in_batch_header() {
         let mut accumulator = accumulator(10_000, 0);
         for transactional in [true, false] {
             push(&mut accumulator, 0, at(1));
-            let identity = Identity { id: 5, epoch: 1, transactional };
+            let identity = ProducerIdentity { id: 5, epoch: 1, transactional };
             let batch = accumulator.take(Some(identity)).unwrap().unwrap();
             assert_eq!(header(&batch).attributes.is_transactional(), transactional);
         }
     }
 
     fn header(batch: &Batch) -> BatchHeader {
-        let header = BatchHeader::parse(&batch.bytes).expect("a batch");
-        header.verify_crc(&batch.bytes).expect("its CRC");
+        let header = BatchHeader::parse(&batch.bytes).expect("valid batch header");
+        header.verify_crc(&batch.bytes).expect("valid batch CRC");
         header
     }
 
     #[test]
-    fn without_linger_a_record_is_ready_at_once() {
+    fn record_is_ready_immediately_without_linger() {
         let mut accumulator = accumulator(10_000, 0);
         push(&mut accumulator, 0, at(1));
         let batch = accumulator.take(None).unwrap().unwrap();
@@ -405,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_batch_lingers_and_a_full_one_does_not() {
+    fn only_partial_batches_linger() {
         let mut accumulator = accumulator(400, 10);
         push(&mut accumulator, 0, at(1));
         assert!(!accumulator.has_ready());
@@ -415,12 +424,12 @@ mod tests {
         for _ in 0..3 {
             push(&mut accumulator, 1, at(20));
         }
-        assert!(accumulator.has_ready(), "full");
+        assert!(accumulator.has_ready(), "a full batch should be ready");
         assert!(header(&accumulator.take(None).unwrap().unwrap()).size <= 400);
     }
 
     #[test]
-    fn a_deadline_of_a_batch_that_is_gone_does_not_send_its_successor_early() {
+    fn stale_linger_deadline_does_not_send_next_batch_early() {
         let mut accumulator = accumulator(400, 10);
         for _ in 0..3 {
             push(&mut accumulator, 0, at(1));
@@ -433,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_grow_while_nobody_takes_them() {
+    fn batch_grows_until_taken() {
         let mut accumulator = accumulator(10_000, 0);
         for _ in 0..20 {
             push(&mut accumulator, 0, at(1));
@@ -442,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_and_numbers_follow_each_other() {
+    fn sequences_and_record_numbers_are_contiguous() {
         let mut accumulator = accumulator(300, 0);
         for _ in 0..7 {
             push(&mut accumulator, 0, at(1));
@@ -454,7 +463,7 @@ mod tests {
             assert_eq!((header.producer_id, header.producer_epoch), (9, 2));
             assert_eq!(header.base_sequence as u64, next[batch.slot]);
             assert_eq!(batch.first_number, next[batch.slot]);
-            assert!(matches!(&batch.intended, Intended::Each(times)
+            assert!(matches!(&batch.latency_start, LatencyStart::PerRecord(times)
                     if times.iter().map(|(_, count)| count).sum::<u32>() == batch.records));
             next[batch.slot] += u64::from(batch.records);
         }
@@ -462,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_is_a_full_batch_with_fresh_fields() {
+    fn template_yields_full_batches_with_new_header_fields() {
         for codec in [Codec::None, Codec::Lz4] {
             let settings = BatchSettings { batch_bytes: 4096, linger: Duration::ZERO, codec };
             let template = Template::new(&mut source("fixed:100", "0:0"), settings).unwrap();
@@ -481,7 +490,7 @@ mod tests {
     fn source(sizes: &str, headers: &str) -> RecordSource {
         let shape = RecordShape {
             sizes: sizes.parse().unwrap(),
-            keys: Keys::None,
+            keys: KeyDistribution::None,
             headers: headers.parse().unwrap(),
             compressibility: None,
         };
@@ -489,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_with_headers_and_all_sizes_stays_within_its_bytes() {
+    fn batch_with_headers_and_mixed_sizes_respects_size_limit() {
         let settings = BatchSettings { batch_bytes: 4096, linger: Duration::ZERO, codec: Codec::None };
         let mut source = source("uniform:1-900", "3:20");
         for _ in 0..50 {
@@ -501,42 +510,42 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_comes_back_is_used_again_and_what_it_held_is_gone() {
+    fn recycled_buffer_is_cleared_and_reused() {
         let mut accumulator = accumulator(10_000, 0);
         let batches = |accumulator: &mut Accumulator, records: usize| {
             (0..records).for_each(|_| push(accumulator, 0, at(1)));
             accumulator.take(None).unwrap().unwrap()
         };
         let first = batches(&mut accumulator, 20);
-        let place = first.bytes.as_ptr();
-        accumulator.give_back(first);
+        let address = first.bytes.as_ptr();
+        accumulator.recycle(first);
         let second = batches(&mut accumulator, 3);
-        assert_eq!((second.bytes.as_ptr(), second.records), (place, 3));
+        assert_eq!((second.bytes.as_ptr(), second.records), (address, 3));
         assert_eq!(header(&second).size, second.bytes.len());
         let held = second.bytes.clone();
-        accumulator.give_back(second);
+        accumulator.recycle(second);
         let third = batches(&mut accumulator, 3);
-        assert_ne!(third.bytes.as_ptr(), place, "somebody still reads it");
+        assert_ne!(third.bytes.as_ptr(), address, "a shared buffer must not be reused");
         assert_eq!(third.bytes, held);
     }
 
     #[test]
-    fn a_template_that_comes_back_gets_another_header_only() {
+    fn recycled_template_only_rewrites_header() {
         let settings = BatchSettings { batch_bytes: 4096, linger: Duration::ZERO, codec: Codec::None };
         let template = Template::new(&mut source("fixed:100", "0:0"), settings).unwrap();
         let mut accumulator = Accumulator::new(1, settings);
         accumulator.push_template(0, &template, 1234, at(1));
         let first = accumulator.take(Some(idempotent(7, 0))).unwrap().unwrap();
-        let (place, body) = (first.bytes.as_ptr(), first.bytes[HEADER_LEN..].to_vec());
-        accumulator.give_back(first);
+        let (address, body) = (first.bytes.as_ptr(), first.bytes[HEADER_LEN..].to_vec());
+        accumulator.recycle(first);
         accumulator.push_template(0, &template, 1235, at(1));
         let second = accumulator.take(Some(idempotent(7, 0))).unwrap().unwrap();
-        assert_eq!((second.bytes.as_ptr(), header(&second).max_timestamp), (place, 1235));
+        assert_eq!((second.bytes.as_ptr(), header(&second).max_timestamp), (address, 1235));
         assert_eq!(second.bytes[HEADER_LEN..], body);
     }
 
     #[test]
-    fn a_flush_leaves_nothing() {
+    fn flush_makes_all_batches_ready() {
         let mut accumulator = accumulator(400, 1000);
         for _ in 0..5 {
             push(&mut accumulator, 0, at(1));

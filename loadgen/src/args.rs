@@ -1,4 +1,5 @@
-//! The command line. A scenario's parts are the same commands with the same options, so there is one list of them.
+//! Command-line arguments. The parts of a scenario use the same commands and options, so these definitions
+//! serve both.
 
 mod cluster;
 mod invocation;
@@ -22,13 +23,13 @@ pub(crate) use read::ReadArgs;
 pub(crate) use transaction::TransactionArgs;
 pub(crate) use write::WriteArgs;
 
-use crate::client::{Access, ClientError};
+use crate::client::{ClientError, ConnectConfig};
 
-/// Load, latency and verification of any broker that speaks the Kafka protocol.
+/// Load generator, latency benchmark and verifier for any Kafka-compatible broker.
 ///
-/// Exit status: 0 when all went well, also when it was interrupted (SIGINT, SIGTERM: what was done until then is
-/// reported; a second signal ends it at once); 1 when verification found a fault or a stated check was not met; 2 when
-/// the run could not be made or broke off.
+/// Exit status: 0 on success, 1 if verification or a threshold check failed, 2 if the run could not start or
+/// was aborted by an error. SIGINT or SIGTERM stops the run, reports the results so far and counts as
+/// success; a second signal exits immediately.
 #[derive(Debug, Parser)]
 #[command(name = "loadgen", version)]
 pub(crate) struct Arguments {
@@ -39,27 +40,27 @@ pub(crate) struct Arguments {
 }
 
 #[derive(Debug, Clone, Subcommand)]
-#[allow(clippy::large_enum_variant, reason = "there is one of it for each part of a run")]
+#[allow(clippy::large_enum_variant, reason = "only one value exists per part of a run")]
 pub(crate) enum Command {
-    /// Write records, flat out or at a rate.
+    /// Produce records at maximum throughput or at a given rate.
     Produce(ProduceArgs),
-    /// Read records.
+    /// Consume records.
     Consume(ConsumeArgs),
-    /// Write and read, and measure from the intended time of a record until it is read.
+    /// Produce and consume, and measure end-to-end latency from each record's intended send time.
     Latency(LatencyArgs),
-    /// Write and read numbered records; count lost, duplicate, reordered and altered ones.
+    /// Produce and consume numbered records, and count lost, duplicate, reordered and corrupt ones.
     Verify(VerifyArgs),
-    /// Write, read and verify for a long time, and check what is stated: latency, rate, errors, memory.
+    /// Run a long verification and check thresholds for latency, throughput, errors and memory.
     Soak(SoakArgs),
-    /// Open connections and keep them idle, or open and close them again and again.
+    /// Open connections and keep them idle, or repeatedly close and reopen them.
     Connections(ConnectionsArgs),
-    /// Create many topics, look at them, delete them.
+    /// Create, describe and delete many topics.
     Topics(TopicsArgs),
-    /// Consumer groups whose members come and go: times to join and to rebalance.
+    /// Measure join and rebalance times of consumer groups whose members join and leave.
     Groups(GroupsArgs),
-    /// Several of these at once or one after the other, as a file says.
+    /// Run several commands concurrently or in sequence, as described in a scenario file.
     Scenario(ScenarioArgs),
-    /// Measure what this machine and a broker on it can do, for capacity plans (`perf-reports plan`).
+    /// Profile this machine and a broker running on it, for capacity planning (`perf-reports plan`).
     Profile(ProfileArgs),
 }
 
@@ -69,11 +70,11 @@ pub(crate) struct ProduceArgs {
     pub(crate) target: TargetArgs,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
-    /// Write with a producer id and sequences.
+    /// Use an idempotent producer.
     #[arg(long)]
     pub(crate) idempotent: bool,
-    /// Make each record anew. Without it a closed loop without keys makes a few full batches and sends them again and
-    /// again, which costs this program least.
+    /// Generate every record individually. By default, a closed loop without keys builds a few full batches
+    /// and sends them repeatedly, which minimizes client CPU usage.
     #[arg(long)]
     pub(crate) fresh: bool,
     #[command(flatten)]
@@ -86,29 +87,28 @@ pub(crate) struct ConsumeArgs {
     pub(crate) target: TargetArgs,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
-    /// Stop after this many records; without it at the ends that the partitions have at the start.
+    /// Stop after this many records. By default, stop at the end offsets that the partitions had at startup.
     #[arg(long)]
     pub(crate) records: Option<u64>,
-    /// Stop after this time, even if records are left.
+    /// Stop after this many seconds, even if records remain.
     #[arg(long, value_name = "S", value_parser = parse::seconds)]
     pub(crate) seconds: Option<f64>,
-    /// Where to begin.
+    /// Position to start consuming from.
     #[arg(short, long, default_value = "beginning")]
-    pub(crate) from: From,
-    /// Read no faster than this many records per second: a slow consumer. 0: as fast as the broker gives.
+    pub(crate) from: StartPosition,
+    /// Maximum records per second, to simulate a slow consumer; 0 means unlimited.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
     pub(crate) rate: f64,
-    /// Check the CRC of every batch.
+    /// Verify the CRC of every batch.
     #[arg(long)]
     pub(crate) check_crcs: bool,
-    /// Take every record out of its batch, as a program that uses them must; without it only the headers of batches are
-    /// looked at.
+    /// Decode every record, as an application would. By default, only batch headers are read.
     #[arg(long)]
     pub(crate) walk: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum From {
+pub(crate) enum StartPosition {
     #[value(alias = "earliest")]
     Beginning,
     #[value(alias = "latest")]
@@ -123,7 +123,7 @@ pub(crate) struct LatencyArgs {
     pub(crate) write: WriteArgs,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
-    /// Write with a producer id and sequences.
+    /// Use an idempotent producer.
     #[arg(long)]
     pub(crate) idempotent: bool,
 }
@@ -136,7 +136,7 @@ pub(crate) struct VerifyArgs {
     pub(crate) write: WriteArgs,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
-    /// Write without producer id and sequences: retries may then show as duplicates.
+    /// Disable idempotence. Retries may then show up as duplicates.
     #[arg(long)]
     pub(crate) not_idempotent: bool,
     #[command(flatten)]
@@ -147,19 +147,19 @@ pub(crate) struct VerifyArgs {
 pub(crate) struct SoakArgs {
     #[command(flatten)]
     pub(crate) verify: VerifyArgs,
-    /// Fails when the p99 from intended time to acknowledgement is above this.
+    /// Fail if the p99 latency from intended send time to acknowledgement exceeds this value.
     #[arg(long, value_name = "MS", value_parser = parse::seconds)]
     pub(crate) p99_ms_max: Option<f64>,
-    /// Fails when a record takes longer than this.
+    /// Fail if the produce latency of any record exceeds this value.
     #[arg(long, value_name = "MS", value_parser = parse::seconds)]
     pub(crate) latency_ms_max: Option<f64>,
-    /// Fails when less than this part of the records that were due is acknowledged, from 0.0 to 1.0.
-    #[arg(long, value_name = "PART", value_parser = parse::part)]
+    /// Fail if less than this fraction (0.0 to 1.0) of the scheduled records is acknowledged.
+    #[arg(long, value_name = "FRACTION", value_parser = parse::fraction)]
     pub(crate) done_part_min: Option<f64>,
-    /// Fails when more requests than this fail, even if they work when they are made again.
+    /// Fail if more than this many requests fail, even if their retries succeed.
     #[arg(long, value_name = "N")]
     pub(crate) errors_max: Option<u64>,
-    /// Fails when the broker's resident memory ever is above this; needs --pid or --metrics.
+    /// Fail if the broker's peak resident memory exceeds this value. Requires --pid or --metrics.
     #[arg(long, value_name = "MB", value_parser = parse::seconds)]
     pub(crate) resident_mb_max: Option<f64>,
 }
@@ -168,16 +168,16 @@ pub(crate) struct SoakArgs {
 pub(crate) struct ConnectionsArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// Connections to hold.
+    /// Number of connections to keep open.
     #[arg(long, default_value_t = 100, value_parser = parse::count)]
     pub(crate) count: usize,
-    /// How long to hold them, once they are open.
+    /// How long to keep the connections after all are open, in seconds.
     #[arg(long, default_value_t = 10.0, value_name = "S", value_parser = parse::seconds)]
     pub(crate) seconds: f64,
-    /// Connections to open per second at first; 0: as fast as it goes.
+    /// Connections to open per second during ramp-up; 0 means unlimited.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
     pub(crate) rate: f64,
-    /// Connections to close and open anew per second, in all; 0: they stay idle.
+    /// Total connections to close and reopen per second; 0 leaves them idle.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
     pub(crate) churn: f64,
 }
@@ -186,25 +186,25 @@ pub(crate) struct ConnectionsArgs {
 pub(crate) struct TopicsArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// Topics to create.
+    /// Number of topics to create.
     #[arg(long, default_value_t = 100, value_parser = parse::count)]
     pub(crate) count: usize,
-    /// Partitions of each.
+    /// Partitions per topic.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) partitions: i32,
-    /// Replication factor; -1 is the broker's default.
+    /// Replication factor; -1 uses the broker's default.
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     pub(crate) replication_factor: i16,
-    /// Topics in one request.
+    /// Topics per request.
     #[arg(long, default_value_t = 10, value_parser = parse::topics_per_request)]
     pub(crate) batch: usize,
-    /// How their names begin; a number follows.
+    /// Topic name prefix, to which a number is appended.
     #[arg(long, default_value = "loadgen-topics-")]
     pub(crate) prefix: String,
-    /// Do not delete them.
+    /// Do not delete the topics afterwards.
     #[arg(long, conflicts_with = "only_delete")]
     pub(crate) keep: bool,
-    /// Create none: delete what a run with --keep has left.
+    /// Only delete the topics left by an earlier run with --keep.
     #[arg(long)]
     pub(crate) only_delete: bool,
 }
@@ -213,42 +213,43 @@ pub(crate) struct TopicsArgs {
 pub(crate) struct GroupsArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
-    /// Groups.
+    /// Number of consumer groups.
     #[arg(long, default_value_t = 1, value_parser = parse::count)]
     pub(crate) groups: usize,
-    /// Members of each.
+    /// Members per group.
     #[arg(long, default_value_t = 3, value_parser = parse::count)]
     pub(crate) members: usize,
-    /// How long members come and go, once all groups are whole.
+    /// How long members keep joining and leaving after the groups are stable, in seconds.
     #[arg(long, default_value_t = 10.0, value_name = "S", value_parser = parse::seconds)]
     pub(crate) seconds: f64,
-    /// In each group, this many times a second a member leaves and another joins; 0: none does.
+    /// Members replaced per second in each group; 0 disables churn.
     #[arg(long, default_value_t = 0.5, value_parser = parse::rate)]
     pub(crate) churn: f64,
-    /// Time between heartbeats.
+    /// Heartbeat interval.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     pub(crate) heartbeat_ms: u64,
+    /// Session timeout of each member.
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(i32).range(1000..))]
     pub(crate) session_timeout_ms: i32,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ScenarioArgs {
-    /// The scenario. docs/benchmarking.md says how they are written; scenarios/ has ten.
+    /// The scenario file. See docs/benchmarking.md for the format and scenarios/ for examples.
     pub(crate) file: PathBuf,
-    /// For all parts that do not say otherwise.
+    /// Defaults for all parts that do not set these options.
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// Another value for a key: of one part, or of all that have it.
+    /// Override a setting in one part, or in all parts that support it.
     #[arg(long, value_name = "[PART.]KEY=VALUE", value_parser = parse::name_and_value)]
     pub(crate) set: Vec<(String, String)>,
-    /// Only read the file and say whether it is right.
+    /// Validate the file without running it.
     #[arg(long)]
     pub(crate) check: bool,
 }
 
 impl Command {
-    /// As it is called on the command line.
+    /// Returns the name of the subcommand.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Produce(_) => "produce",
@@ -264,21 +265,22 @@ impl Command {
         }
     }
 
-    /// Whom it talks to.
+    /// Returns the bootstrap server address.
     pub(crate) fn bootstrap(&self) -> &str {
-        self.way().map_or_else(|args| &args.bootstrap, |cluster| &cluster.bootstrap)
+        self.cluster_args().map_or_else(|args| &args.bootstrap, |cluster| &cluster.bootstrap)
     }
 
-    /// The way there.
-    pub(crate) fn access(&self) -> Result<Access, ClientError> {
-        match self.way() {
-            Ok(cluster) => cluster.access(),
-            Err(args) => args.access(),
+    /// Builds the client configuration, reading any certificate and password files.
+    pub(crate) fn connect_config(&self) -> Result<ConnectConfig, ClientError> {
+        match self.cluster_args() {
+            Ok(cluster) => cluster.connect_config(),
+            Err(args) => args.connect_config(),
         }
     }
 
-    /// Options of the cluster; a profile, which is of one broker on this machine, has its own.
-    fn way(&self) -> Result<&ClusterArgs, &ProfileArgs> {
+    /// Returns the cluster options, or `Err` with the `profile` command's options. That command targets a
+    /// single local broker and defines its own connection options.
+    fn cluster_args(&self) -> Result<&ClusterArgs, &ProfileArgs> {
         match self {
             Self::Produce(args) => Ok(&args.target.cluster),
             Self::Consume(args) => Ok(&args.target.cluster),
@@ -304,17 +306,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_produce_run_is_read() {
+    fn parses_produce_options() {
         let line = "loadgen produce --bootstrap b:1 --topic t --partitions 6 --acks 1 --codec lz4 --linger-ms 2.5 \
                     --topic-config durability=fsync --replication-factor -1 --size uniform:10-20 --keys zipf:9,1";
         let Command::Produce(args) = Arguments::try_parse_from(line.split_whitespace()).unwrap().command
         else {
-            panic!("another command");
+            panic!("expected the produce command");
         };
         let settings = args.write.send_settings(args.target.timeout(), Duration::ZERO);
         assert_eq!((settings.acks, settings.batches.codec), (1, Codec::Lz4));
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn rejects_invalid_option_values() {
         for bad in [
             "--threads 0",
             "--pin 99999",
@@ -348,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_says_what_it_is_called() {
+    fn command_name_matches_subcommand() {
         for name in ["produce", "consume", "latency", "verify", "soak", "connections", "topics", "groups"] {
             let arguments = Arguments::try_parse_from(["loadgen", name]).unwrap();
             assert_eq!(arguments.command.name(), name);

@@ -1,8 +1,9 @@
-//! When records are due: the open loop.
+//! Open-loop scheduling: computes the intended send time of each record.
 //!
-//! A closed loop that waits for a slow answer also stops asking, and so hides the slowness from its own figures
-//! (coordinated omission). Here each record has an intended time that depends on the rate, and perhaps on chance, alone;
-//! it is sent as soon after that as the machine can, and its latency counts from the intended time.
+//! A closed loop stops sending while it waits for a slow response, so its results under-report the stall
+//! (coordinated omission). In an open loop, a record's intended send time depends only on the rate and,
+//! optionally, a random number generator. The record is sent as soon as possible after that time, and its
+//! latency is measured from it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -12,36 +13,36 @@ use std::time::Duration;
 
 use reactor::Instant;
 
-use crate::random::Random;
-use crate::rate_curve::{CurvePlace, RateCurve};
+use crate::random::Rng;
+use crate::rate_curve::{CurveCursor, RateCurve};
 
-/// What `--arrivals` asks for.
+/// The parsed value of `--arrivals`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct ArrivalsWish {
+pub(crate) struct ArrivalsSpec {
     text: String,
     spacing: Spacing,
     shape: Shape,
 }
 
-/// Whether the gaps between records are all alike, or drawn.
+/// Whether the gaps between records are equal or random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spacing {
     Even,
-    /// Each record comes without regard to the others, as from many senders that know nothing of each other.
+    /// Records arrive independently of each other, as they would from many uncoordinated producers.
     Poisson,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Shape {
-    /// The one rate of `--rate`.
+    /// The constant rate given by `--rate`.
     Constant,
     Curve(RateCurve),
     Replay(PathBuf),
-    /// No intended times: the next record when there is room.
+    /// Closed loop: there are no intended send times, and the next record is sent when there is capacity.
     Closed,
 }
 
-impl FromStr for ArrivalsWish {
+impl FromStr for ArrivalsSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -58,69 +59,68 @@ impl FromStr for ArrivalsWish {
             Some(("bursts", rest)) => Shape::Curve(RateCurve::bursts(rest)?),
             Some(("replay", file)) if !file.is_empty() => Shape::Replay(PathBuf::from(file)),
             _ => {
-                let known = "constant, poisson, steps:SECONDS:RATE,RATE,…, ramp:RATE-RATE:SECONDS, \
+                let syntax = "constant, poisson, steps:SECONDS:RATE,RATE,…, ramp:RATE-RATE:SECONDS, \
                              bursts:RATE,PEAK:EVERY,FOR, replay:FILE, poisson:SHAPE or closed";
-                return Err(format!("expected {known}"));
+                return Err(format!("expected {syntax}"));
             }
         };
         Ok(Self { text: text.to_owned(), spacing, shape })
     }
 }
 
-impl fmt::Display for ArrivalsWish {
+impl fmt::Display for ArrivalsSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-/// How records are to arrive, for all threads of a part together.
+/// The combined arrival pattern of all threads of a part.
 #[derive(Clone, Debug)]
-pub(crate) struct Pattern {
+pub(crate) struct ArrivalPattern {
     curve: Arc<RateCurve>,
     spacing: Spacing,
 }
 
-impl Pattern {
-    /// The pattern of `--arrivals` and `--rate`; `None` is the closed loop. Reads the file of a replay.
-    pub(crate) fn new(wish: Option<&ArrivalsWish>, rate: f64) -> Result<Option<Self>, String> {
-        let Some(wish) = wish else {
-            let constant = || Self::of(RateCurve::constant(rate), Spacing::Even);
+impl ArrivalPattern {
+    /// Builds the pattern from `--arrivals` and `--rate`, reading the replay file if there is one. Returns
+    /// `None` for a closed loop.
+    pub(crate) fn new(spec: Option<&ArrivalsSpec>, rate: f64) -> Result<Option<Self>, String> {
+        let Some(spec) = spec else {
+            let constant = || Self::from_curve(RateCurve::constant(rate), Spacing::Even);
             return Ok((rate > 0.0).then(constant));
         };
-        let curve = match &wish.shape {
+        let curve = match &spec.shape {
             Shape::Constant if rate > 0.0 => RateCurve::constant(rate),
-            Shape::Constant => return Err(format!("--arrivals {wish} needs --rate")),
+            Shape::Constant => return Err(format!("--arrivals {spec} needs --rate")),
             _ if rate > 0.0 => {
-                return Err(format!(
-                    "--arrivals {wish} says by itself how fast records come: leave --rate out"
-                ));
+                return Err(format!("--arrivals {spec} defines its own rate; omit --rate"));
             }
             Shape::Closed => return Ok(None),
             Shape::Curve(curve) => curve.clone(),
             Shape::Replay(file) => read_curve(file)?,
         };
-        Ok(Some(Self::of(curve, wish.spacing)))
+        Ok(Some(Self::from_curve(curve, spec.spacing)))
     }
 
-    fn of(curve: RateCurve, spacing: Spacing) -> Self {
+    fn from_curve(curve: RateCurve, spacing: Spacing) -> Self {
         Self { curve: Arc::new(curve), spacing }
     }
 
-    /// How long records come; `None`: for ever.
+    /// Returns the duration of the pattern in seconds, or `None` if it never ends.
     pub(crate) fn seconds(&self) -> Option<f64> {
         self.curve.seconds()
     }
 
-    /// The arrivals of thread `thread` of so many, from `start` on.
+    /// Returns one thread's arrivals, beginning at `start`. `thread` is `(thread index, thread count)`.
     pub(crate) fn start(&self, start: Instant, thread: (usize, usize), seed: u64) -> Arrivals {
-        let random = match self.spacing {
+        let rng = match self.spacing {
             Spacing::Even => None,
-            Spacing::Poisson => Some(Random::stream(seed, &[2, thread.0 as u64])),
+            Spacing::Poisson => Some(Rng::stream(seed, &[2, thread.0 as u64])),
         };
-        Arrivals::new(start, self.curve.clone(), thread, random)
+        Arrivals::new(start, self.curve.clone(), thread, rng)
     }
 
-    /// What comes, for people.
+    /// Returns a human-readable description of the pattern.
     pub(crate) fn describe(&self) -> String {
         let spacing = match self.spacing {
             Spacing::Even => "evenly spaced",
@@ -132,56 +132,59 @@ impl Pattern {
 
 fn read_curve(file: &Path) -> Result<RateCurve, String> {
     let csv =
-        std::fs::read_to_string(file).map_err(|why| format!("cannot read {}: {why}", file.display()))?;
-    RateCurve::replay(&csv).map_err(|why| format!("{}: {why}", file.display()))
+        std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    RateCurve::replay(&csv).map_err(|error| format!("{}: {error}", file.display()))
 }
 
-/// The intended times of one thread, without drift: the n-th is computed from n, not from the one before. The threads
-/// of a part take the records of the whole in turn.
+/// The intended send times of one thread. The threads of a part take records from the pattern round-robin.
+///
+/// The time of the n-th record is computed from n rather than from the previous time, so the schedule does
+/// not drift.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrivals {
     start: Instant,
     curve: Arc<RateCurve>,
-    place: CurvePlace,
-    random: Option<Random>,
+    cursor: CurveCursor,
+    rng: Option<Rng>,
     threads: f64,
-    /// How many records of all threads come before the next one; of chance, how many are expected.
-    before: f64,
+    /// Number of records, across all threads, that precede the next one. For Poisson arrivals this is the
+    /// expected number.
+    records_before: f64,
     next: Option<Instant>,
 }
 
 impl Arrivals {
-    fn new(start: Instant, curve: Arc<RateCurve>, thread: (usize, usize), random: Option<Random>) -> Self {
-        let (threads, before) = (thread.1 as f64, thread.0 as f64);
+    fn new(start: Instant, curve: Arc<RateCurve>, thread: (usize, usize), rng: Option<Rng>) -> Self {
+        let (threads, records_before) = (thread.1 as f64, thread.0 as f64);
         let mut arrivals =
-            Self { start, curve, place: CurvePlace::default(), random, threads, before, next: None };
-        if let Some(random) = &mut arrivals.random {
-            arrivals.before = random.exponential() * threads;
+            Self { start, curve, cursor: CurveCursor::default(), rng, threads, records_before, next: None };
+        if let Some(rng) = &mut arrivals.rng {
+            arrivals.records_before = rng.exponential() * threads;
         }
-        arrivals.look();
+        arrivals.schedule_next();
         arrivals
     }
 
-    /// When the time of the curve began.
+    /// Returns the time at which the rate curve starts.
     pub(crate) fn start(&self) -> Instant {
         self.start
     }
 
-    /// The intended time of the next record; `None` when no more come.
+    /// Returns the intended send time of the next record, or `None` if the pattern has ended.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.next
     }
 
-    /// Takes the next record if it is due at `now`.
+    /// Consumes the next arrival and returns its intended send time, if it is due at `now`.
     pub(crate) fn take(&mut self, now: Instant) -> Option<Instant> {
         let due = self.next.filter(|due| *due <= now)?;
-        self.before += self.random.as_mut().map_or(1.0, Random::exponential) * self.threads;
-        self.look();
+        self.records_before += self.rng.as_mut().map_or(1.0, Rng::exponential) * self.threads;
+        self.schedule_next();
         Some(due)
     }
 
-    fn look(&mut self) {
-        let seconds = self.curve.time_of(&mut self.place, self.before);
+    fn schedule_next(&mut self) {
+        let seconds = self.curve.time_of(&mut self.cursor, self.records_before);
         let offset = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         self.next = offset.map(|offset| self.start + offset);
     }
@@ -191,18 +194,18 @@ impl Arrivals {
 mod tests {
     use super::*;
 
-    fn pattern(wish: &str, rate: f64) -> Pattern {
-        Pattern::new(Some(&wish.parse().unwrap()), rate).unwrap().unwrap()
+    fn pattern(spec: &str, rate: f64) -> ArrivalPattern {
+        ArrivalPattern::new(Some(&spec.parse().unwrap()), rate).unwrap().unwrap()
     }
 
-    fn taken(mut arrivals: Arrivals, until: Instant) -> Vec<u64> {
+    fn drain(mut arrivals: Arrivals, until: Instant) -> Vec<u64> {
         std::iter::from_fn(|| arrivals.take(until)).map(Instant::as_ns).collect()
     }
 
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn the_intended_times_keep_the_rate_however_late_they_are_taken() {
+    fn intended_times_keep_the_rate_when_taken_late() {
         let mut arrivals = pattern("constant", 1000.0).start(Instant::from_ns(1_000), (0, 1), 0);
         let late = Instant::from_ns(1_000 + 2_500_000);
         let taken: Vec<u64> = std::iter::from_fn(|| arrivals.take(late)).map(Instant::as_ns).collect();
@@ -211,59 +214,60 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_does_not_drift() {
-        let arrivals = Pattern::new(None, 3.0).unwrap().unwrap().start(Instant::from_ns(0), (0, 1), 0);
+    fn rate_does_not_drift() {
+        let arrivals = ArrivalPattern::new(None, 3.0).unwrap().unwrap().start(Instant::from_ns(0), (0, 1), 0);
         let hour = Instant::from_ns(3600 * SECOND - 1);
-        assert_eq!(taken(arrivals, hour).len(), 3 * 3600);
+        assert_eq!(drain(arrivals, hour).len(), 3 * 3600);
     }
 
     #[test]
-    fn threads_take_turns_and_make_up_the_whole() {
+    fn thread_schedules_interleave_into_full_pattern() {
         let pattern = pattern("constant", 100.0);
         let end = Instant::from_ns(SECOND - 1);
-        let thread = |index| taken(pattern.start(Instant::from_ns(0), (index, 3), 0), end);
+        let thread = |index| drain(pattern.start(Instant::from_ns(0), (index, 3), 0), end);
         let mut all: Vec<u64> = (0..3).flat_map(thread).collect();
         all.sort_unstable();
-        assert_eq!(all, taken(pattern.start(Instant::from_ns(0), (0, 1), 0), end));
+        assert_eq!(all, drain(pattern.start(Instant::from_ns(0), (0, 1), 0), end));
         assert_eq!(all.len(), 100);
     }
 
     #[test]
-    fn chance_keeps_the_rate_and_has_the_gaps_of_poisson() {
+    fn poisson_arrivals_have_expected_rate_and_gaps() {
         for threads in [1, 4] {
             let pattern = pattern("poisson", 1000.0);
             let end = Instant::from_ns(50 * SECOND);
-            let thread = |index| taken(pattern.start(Instant::from_ns(0), (index, threads), 9), end);
+            let thread = |index| drain(pattern.start(Instant::from_ns(0), (index, threads), 9), end);
             let mut all: Vec<u64> = (0..threads).flat_map(thread).collect();
             all.sort_unstable();
             assert!((49_000..51_000).contains(&all.len()), "{threads}: {}", all.len());
-            // A gap is longer than the mean with probability 1/e.
+            // A gap exceeds the mean with probability 1/e.
             let long = all.windows(2).filter(|pair| pair[1] - pair[0] > SECOND / 1000).count();
-            let share = long as f64 / all.len() as f64;
-            assert!((share - (-1.0_f64).exp()).abs() < 0.01, "{threads}: {share}");
+            let fraction = long as f64 / all.len() as f64;
+            assert!((fraction - (-1.0_f64).exp()).abs() < 0.01, "{threads}: {fraction}");
         }
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_times() {
+    fn same_seed_gives_same_times() {
         let pattern = pattern("poisson:steps:1:500,100", 0.0);
         let times =
-            |seed| taken(pattern.start(Instant::from_ns(0), (0, 1), seed), Instant::from_ns(u64::MAX));
+            |seed| drain(pattern.start(Instant::from_ns(0), (0, 1), seed), Instant::from_ns(u64::MAX));
         assert_eq!(times(1), times(1));
         assert_ne!(times(1), times(2));
-        assert!((500..700).contains(&times(1).len()), "ends with the curve");
+        assert!((500..700).contains(&times(1).len()), "arrivals should end with the curve");
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_what_would() {
+    fn rejects_invalid_arrivals_with_hint() {
         for bad in ["", "often", "poisson:often", "poisson:closed", "replay:", "steps:1"] {
-            assert!(bad.parse::<ArrivalsWish>().is_err(), "{bad}");
+            assert!(bad.parse::<ArrivalsSpec>().is_err(), "{bad}");
         }
-        let refuse = |wish: &str, rate| Pattern::new(Some(&wish.parse().unwrap()), rate).unwrap_err();
-        assert!(refuse("poisson", 0.0).contains("needs --rate"));
-        assert!(refuse("ramp:1-5:10", 7.0).contains("leave --rate out"));
-        assert!(refuse("replay:/nowhere.csv", 0.0).contains("cannot read /nowhere.csv"));
-        assert!(Pattern::new(None, 0.0).unwrap().is_none());
-        assert!(Pattern::new(Some(&"closed".parse().unwrap()), 0.0).unwrap().is_none());
+        let error_of =
+            |spec: &str, rate| ArrivalPattern::new(Some(&spec.parse().unwrap()), rate).unwrap_err();
+        assert!(error_of("poisson", 0.0).contains("needs --rate"));
+        assert!(error_of("ramp:1-5:10", 7.0).contains("omit --rate"));
+        assert!(error_of("replay:/nowhere.csv", 0.0).contains("cannot read /nowhere.csv"));
+        assert!(ArrivalPattern::new(None, 0.0).unwrap().is_none());
+        assert!(ArrivalPattern::new(Some(&"closed".parse().unwrap()), 0.0).unwrap().is_none());
     }
 }

@@ -1,10 +1,10 @@
-//! The bound on what one thread has written and nobody has acknowledged.
+//! Tracks a thread's unacknowledged records, so that the producer can apply backpressure.
 
 use std::cell::Cell;
 
 use reactor::sync::Notify;
 
-/// Records, and bytes of their values, handed to a thread's lanes and not yet acknowledged.
+/// The number and value bytes of records that a thread has queued or sent but that are not yet acknowledged.
 #[derive(Default)]
 pub(crate) struct Backlog {
     bytes: Cell<usize>,
@@ -14,7 +14,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Whether less than `limit` bytes wait; `None` when a lane has failed and the run is over.
+    /// Returns whether fewer than `limit` bytes are unacknowledged, or `None` if a sender has failed.
     pub(crate) fn is_below(&self, limit: usize) -> Option<bool> {
         (!self.failed.get()).then(|| self.bytes.get() < limit)
     }
@@ -24,7 +24,7 @@ impl Backlog {
         self.shrunk.notified().await;
     }
 
-    /// Whether nothing waits; `None` as for [`Backlog::is_below`].
+    /// Returns whether all records are acknowledged, or `None` if a sender has failed.
     pub(crate) fn is_empty(&self) -> Option<bool> {
         (!self.failed.get()).then(|| self.records.get() == 0)
     }
@@ -40,7 +40,7 @@ impl Backlog {
         self.shrunk.notify_all();
     }
 
-    /// The run is over: nobody waits any longer.
+    /// Marks the run as failed and wakes all waiters.
     pub(crate) fn fail(&self) {
         self.failed.set(true);
         self.shrunk.notify_all();

@@ -1,9 +1,10 @@
-//! A Kafka client, just enough to load a broker: its own, so that its cost is known and small.
+//! A minimal Kafka client for generating load. It is purpose-built so that its overhead is small and known.
 //!
-//! [`Connection`] is one socket with pipelined requests: frames go out in the order they are handed over, answers
-//! come back in that order, as Kafka promises. [`Cluster`] knows the brokers, creates the topic, finds the leaders and
-//! asks for offsets. Versions are negotiated per connection. [`Access`] says how to come to a cluster: TLS and a login, if
-//! any. Everything lives on the reactor of one thread.
+//! [`Connection`] is one socket with pipelined requests. Requests are sent in submission order, and the
+//! protocol guarantees that responses arrive in the same order. API versions are negotiated per connection.
+//! [`Cluster`] tracks the brokers, creates topics, finds partition leaders and lists offsets.
+//! [`ConnectConfig`] holds the bootstrap address and the TLS and SASL settings. A client is confined to the
+//! reactor of one thread.
 
 mod cluster;
 mod connection;
@@ -13,9 +14,9 @@ mod sasl;
 mod security;
 mod transport;
 
-pub(crate) use cluster::{Cluster, ClusterFacts, EARLIEST, LATEST, PartitionLeader, Topic, TopicSpec};
-pub(crate) use connection::{Connection, Reply};
+pub(crate) use cluster::{Cluster, ClusterInfo, EARLIEST, LATEST, PartitionLeader, Topic, TopicSpec};
+pub(crate) use connection::{Connection, PendingResponse};
 pub(crate) use error::ClientError;
-pub(crate) use isolation::Isolation;
-pub(crate) use sasl::{Login, Mechanism, Secret};
-pub(crate) use security::{Access, OwnCertificate, Security, Tls};
+pub(crate) use isolation::IsolationLevel;
+pub(crate) use sasl::{Credentials, Mechanism, Secret};
+pub(crate) use security::{ClientCertificate, ConnectConfig, Security, Tls};

@@ -1,4 +1,5 @@
-//! The commands. Each finds what it needs on the broker, shares the work out to threads, and makes one report of theirs.
+//! The subcommands. Each one prepares the cluster, distributes the work across threads and merges their
+//! results into one report.
 
 mod connections;
 mod consume;
@@ -14,7 +15,7 @@ use crate::client::ClientError;
 use crate::part::Context;
 use crate::report::Report;
 
-/// Runs a command to its report.
+/// Runs a command and returns its report.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, ClientError> {
     match command {
         Command::Produce(args) => produce::run(args, context),
@@ -26,16 +27,16 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, Client
         Command::Topics(args) => topics::run(args, context),
         Command::Groups(args) => groups::run(args, context),
         Command::Profile(_) => Err(ClientError::Usage("a profile cannot be part of a run".to_owned())),
-        Command::Scenario(_) => Err(ClientError::Usage("a scenario cannot be part of another".to_owned())),
+        Command::Scenario(_) => Err(ClientError::Usage("scenarios cannot be nested".to_owned())),
     }
 }
 
-/// Megabytes (10⁶) per second.
+/// Returns the throughput in megabytes (10⁶ bytes) per second, or 0 if no time has elapsed.
 fn mb_per_second(bytes: u64, seconds: f64) -> f64 {
     if seconds > 0.0 { bytes as f64 / 1e6 / seconds } else { 0.0 }
 }
 
-/// Things per second.
+/// Returns the rate per second, or 0 if no time has elapsed.
 fn per_second(count: u64, seconds: f64) -> f64 {
     if seconds > 0.0 { count as f64 / seconds } else { 0.0 }
 }

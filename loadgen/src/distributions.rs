@@ -1,18 +1,18 @@
-//! What records are like: sizes and keys, as they are written on the command line, and drawn.
+//! Distributions of record sizes and keys, and the shape of headers: parsing and sampling.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::limits::{LOGNORMAL_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::random::{Random, Zipf};
+use crate::random::{Rng, Zipf};
 
-/// How many bytes values have.
+/// The distribution of value sizes in bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Sizes {
+pub(crate) enum SizeDistribution {
     Fixed(usize),
-    /// Every size from the first to the last is as likely.
+    /// Uniform between the two bounds, inclusive.
     Uniform(usize, usize),
-    /// Many small ones and a long tail, as what people write: the logarithm is normal.
+    /// Log-normal: many small values and a long tail, typical of user-generated content.
     Lognormal {
         median: f64,
         sigma: f64,
@@ -20,21 +20,22 @@ pub(crate) enum Sizes {
     },
 }
 
-impl Sizes {
-    /// The next size; not below `least`.
-    pub(crate) fn draw(&self, random: &mut Random, least: usize) -> usize {
-        let drawn = match *self {
+impl SizeDistribution {
+    /// Samples a size of at least `min_bytes`.
+    pub(crate) fn sample(&self, rng: &mut Rng, min_bytes: usize) -> usize {
+        let sampled = match *self {
             Self::Fixed(size) => size,
-            Self::Uniform(first, last) => first + random.below((last - first) as u64 + 1) as usize,
+            Self::Uniform(first, last) => first + rng.below((last - first) as u64 + 1) as usize,
             Self::Lognormal { median, sigma, max } => {
-                ((median * (sigma * random.normal()).exp()) as usize).min(max)
+                ((median * (sigma * rng.normal()).exp()) as usize).min(max)
             }
         };
-        drawn.max(least)
+        sampled.max(min_bytes)
     }
 
-    /// Whether every value has room for `bytes`, or may be made larger: a tail has no size of its own to keep.
-    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+    /// Returns whether every value can hold `bytes`. Log-normal samples may be rounded up, so only their
+    /// maximum matters.
+    pub(crate) fn can_hold(&self, bytes: usize) -> bool {
         match *self {
             Self::Fixed(size) => size >= bytes,
             Self::Uniform(first, _) => first >= bytes,
@@ -43,7 +44,7 @@ impl Sizes {
     }
 }
 
-impl FromStr for Sizes {
+impl FromStr for SizeDistribution {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -59,7 +60,7 @@ impl FromStr for Sizes {
                 let (first, last) = rest.split_once('-').ok_or("expected uniform:A-B")?;
                 let (first, last) = (size(first)?, size(last)?);
                 if first > last {
-                    return Err(format!("{first} is above {last}"));
+                    return Err(format!("lower bound {first} is greater than upper bound {last}"));
                 }
                 Ok(Self::Uniform(first, last))
             }
@@ -70,7 +71,7 @@ impl FromStr for Sizes {
                     [median, sigma, max] => (size(median)?, sigma, size(max)?),
                     _ => return Err("expected lognormal:MEDIAN,SIGMA[,MAX]".to_owned()),
                 };
-                let sigma = number(sigma, 0.0, 10.0)?;
+                let sigma = parse_number(sigma, 0.0, 10.0)?;
                 Ok(Self::Lognormal { median: median as f64, sigma, max })
             }
             _ => Err("expected N, fixed:N, uniform:A-B or lognormal:MEDIAN,SIGMA[,MAX]".to_owned()),
@@ -78,7 +79,7 @@ impl FromStr for Sizes {
     }
 }
 
-impl fmt::Display for Sizes {
+impl fmt::Display for SizeDistribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fixed(size) => write!(f, "fixed:{size}"),
@@ -88,17 +89,17 @@ impl fmt::Display for Sizes {
     }
 }
 
-/// Which keys records have.
+/// The distribution of record keys.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Keys {
+pub(crate) enum KeyDistribution {
     None,
-    /// So many keys, each as likely.
+    /// The given number of equally likely keys.
     Uniform(u64),
-    /// So many keys, the n-th in proportion to `1 / n^skew`.
+    /// `(count, skew)`: the n-th of `count` keys has a probability proportional to `1 / n^skew`.
     Zipf(u64, f64),
 }
 
-impl FromStr for Keys {
+impl FromStr for KeyDistribution {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -112,40 +113,41 @@ impl FromStr for Keys {
             Some(("uniform", keys)) => count(keys).map(Self::Uniform),
             Some(("zipf", rest)) => {
                 let (keys, skew) = rest.split_once(',').ok_or("expected zipf:N,S")?;
-                Ok(Self::Zipf(count(keys)?, number(skew, 0.0, 10.0)?))
+                Ok(Self::Zipf(count(keys)?, parse_number(skew, 0.0, 10.0)?))
             }
             _ => Err("expected none, uniform:N or zipf:N,S".to_owned()),
         }
     }
 }
 
-/// Draws the keys of one thread. The threads of a part share the keys out among themselves, so that a key is always
-/// drawn by the same thread and so always goes to the same partition.
+/// Samples the keys of one thread. The threads of a part use disjoint keys, so a key always comes from the
+/// same thread and goes to the same partition.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum KeyDraw {
+pub(crate) enum KeySampler {
     Uniform(u64),
     Zipf(Zipf),
 }
 
-impl KeyDraw {
-    /// This thread's keys, one at least; `None` without keys.
-    pub(crate) fn new(keys: Keys, threads: u64) -> Option<Self> {
+impl KeySampler {
+    /// Creates a sampler over one thread's part of the keys (at least one key). Returns `None` if records
+    /// have no keys.
+    pub(crate) fn new(keys: KeyDistribution, threads: u64) -> Option<Self> {
         match keys {
-            Keys::None => None,
-            Keys::Uniform(count) => Some(Self::Uniform(count.div_ceil(threads))),
-            Keys::Zipf(count, skew) => Some(Self::Zipf(Zipf::new(count.div_ceil(threads), skew))),
+            KeyDistribution::None => None,
+            KeyDistribution::Uniform(count) => Some(Self::Uniform(count.div_ceil(threads))),
+            KeyDistribution::Zipf(count, skew) => Some(Self::Zipf(Zipf::new(count.div_ceil(threads), skew))),
         }
     }
 
-    pub(crate) fn draw(&self, random: &mut Random) -> u64 {
+    pub(crate) fn sample(&self, rng: &mut Rng) -> u64 {
         match self {
-            Self::Uniform(count) => random.below(*count),
-            Self::Zipf(zipf) => zipf.draw(random),
+            Self::Uniform(count) => rng.below(*count),
+            Self::Zipf(zipf) => zipf.sample(rng),
         }
     }
 }
 
-/// Headers of every record: how many, and the bytes of each one's value.
+/// The number of headers per record and the size of each header value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeaderShape {
     pub(crate) count: usize,
@@ -157,22 +159,22 @@ impl FromStr for HeaderShape {
 
     fn from_str(text: &str) -> Result<Self, String> {
         use crate::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
-        let wrong = || format!("expected N:BYTES, to {HEADERS_MAX}:{HEADER_BYTES_MAX}");
-        let (count, bytes) = text.split_once(':').ok_or_else(wrong)?;
+        let invalid = || format!("expected N:BYTES, at most {HEADERS_MAX}:{HEADER_BYTES_MAX}");
+        let (count, bytes) = text.split_once(':').ok_or_else(invalid)?;
         match (count.parse(), bytes.parse()) {
             (Ok(count), Ok(bytes)) if count <= HEADERS_MAX && bytes <= HEADER_BYTES_MAX => {
                 Ok(Self { count, bytes })
             }
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         }
     }
 }
 
-/// A finite number from `least` to `most`.
-pub(crate) fn number(text: &str, least: f64, most: f64) -> Result<f64, String> {
+/// Parses a number in the range `min..=max`.
+pub(crate) fn parse_number(text: &str, min: f64, max: f64) -> Result<f64, String> {
     match text.parse::<f64>() {
-        Ok(number) if (least..=most).contains(&number) => Ok(number),
-        _ => Err(format!("{text:?} is not a number from {least} to {most}")),
+        Ok(number) if (min..=max).contains(&number) => Ok(number),
+        _ => Err(format!("{text:?} is not a number from {min} to {max}")),
     }
 }
 
@@ -181,28 +183,28 @@ mod tests {
     use super::*;
 
     fn sizes(text: &str) -> Vec<usize> {
-        let (sizes, mut random) = (text.parse::<Sizes>().unwrap(), Random::stream(1, &[]));
-        (0..20_000).map(|_| sizes.draw(&mut random, 1)).collect()
+        let (sizes, mut rng) = (text.parse::<SizeDistribution>().unwrap(), Rng::stream(1, &[]));
+        (0..20_000).map(|_| sizes.sample(&mut rng, 1)).collect()
     }
 
     #[test]
-    fn sizes_are_drawn_as_written() {
+    fn fixed_and_uniform_sizes_match_spec() {
         assert!(sizes("100").iter().chain(&sizes("fixed:100")).all(|size| *size == 100));
         let uniform = sizes("uniform:10-20");
         for size in 10..=20 {
-            let share = uniform.iter().filter(|drawn| **drawn == size).count();
-            assert!((1_500..2_200).contains(&share), "{size}: {share}");
+            let count = uniform.iter().filter(|drawn| **drawn == size).count();
+            assert!((1_500..2_200).contains(&count), "{size}: {count}");
         }
         assert!(uniform.iter().all(|size| (10..=20).contains(size)));
     }
 
     #[test]
-    fn a_lognormal_size_has_its_median_and_its_tail_and_its_end() {
+    fn lognormal_sizes_match_median_tail_and_max() {
         let mut drawn = sizes("lognormal:1000,1.0,20000");
         drawn.sort_unstable();
         let median = drawn[drawn.len() / 2];
         assert!((950..1050).contains(&median), "{median}");
-        // e^1 above the median lies at a deviation of 1: 84.1 %.
+        // One standard deviation above the median (a factor of e) is the 84.1th percentile.
         let above = drawn[drawn.len() * 841 / 1000];
         assert!((2500..2950).contains(&above), "{above}");
         assert_eq!(drawn.last(), Some(&20_000));
@@ -210,35 +212,35 @@ mod tests {
 
     #[test]
     fn values_are_never_too_small_for_their_stamp() {
-        let (sizes, mut random) = ("lognormal:20,2".parse::<Sizes>().unwrap(), Random::stream(1, &[]));
-        assert!((0..1000).all(|_| sizes.draw(&mut random, 16) >= 16));
-        assert!(sizes.has_room_for(16) && !Sizes::Fixed(15).has_room_for(16));
+        let (sizes, mut rng) = ("lognormal:20,2".parse::<SizeDistribution>().unwrap(), Rng::stream(1, &[]));
+        assert!((0..1000).all(|_| sizes.sample(&mut rng, 16) >= 16));
+        assert!(sizes.can_hold(16) && !SizeDistribution::Fixed(15).can_hold(16));
     }
 
     #[test]
-    fn nonsense_is_refused_with_what_was_expected() {
+    fn rejects_invalid_distributions() {
         for bad in ["", "0", "uniform:5", "uniform:9-5", "lognormal:5", "lognormal:5,x", "triangle:4", "-3"] {
-            assert!(bad.parse::<Sizes>().is_err(), "{bad}");
+            assert!(bad.parse::<SizeDistribution>().is_err(), "{bad}");
         }
         for bad in ["", "uniform", "uniform:0", "zipf:5", "zipf:5,-1", "both"] {
-            assert!(bad.parse::<Keys>().is_err(), "{bad}");
+            assert!(bad.parse::<KeyDistribution>().is_err(), "{bad}");
         }
         for bad in ["", "3", "3:", "1000:1", "1:1000000"] {
             assert!(bad.parse::<HeaderShape>().is_err(), "{bad}");
         }
-        assert_eq!("zipf:10,0.9".parse(), Ok(Keys::Zipf(10, 0.9)));
+        assert_eq!("zipf:10,0.9".parse(), Ok(KeyDistribution::Zipf(10, 0.9)));
         assert_eq!("3:40".parse(), Ok(HeaderShape { count: 3, bytes: 40 }));
     }
 
     #[test]
-    fn keys_are_spread_as_written() {
+    fn keys_follow_their_distribution() {
         let count = |keys: &str| {
-            let draw = KeyDraw::new(keys.parse().unwrap(), 1).unwrap();
-            let mut random = Random::stream(5, &[]);
-            (0..10_000).filter(|_| draw.draw(&mut random) == 0).count()
+            let sampler = KeySampler::new(keys.parse().unwrap(), 1).unwrap();
+            let mut rng = Rng::stream(5, &[]);
+            (0..10_000).filter(|_| sampler.sample(&mut rng) == 0).count()
         };
         assert!((70..130).contains(&count("uniform:100")), "{}", count("uniform:100"));
         assert!(count("zipf:100,1.0") > 1500, "{}", count("zipf:100,1.0"));
-        assert!(KeyDraw::new(Keys::None, 1).is_none());
+        assert!(KeySampler::new(KeyDistribution::None, 1).is_none());
     }
 }

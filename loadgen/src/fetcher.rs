@@ -1,9 +1,9 @@
-//! One connection's fetches: positions in, batches out.
+//! The consumer's fetch loop: tracks the fetch position of each partition and returns record batches.
 //!
-//! The next fetch leaves as soon as the answer's batch headers are seen, before anybody looks at the records, so the
-//! broker works while this thread does. After a retriable failure the fetcher connects anew and goes on from its
-//! positions, as long as the run allows; no record is skipped or given twice. Where its partitions have got several leaders, their
-//! answers are taken in turn.
+//! The next Fetch request is sent as soon as the batch headers of a response are parsed, so the broker works
+//! while this thread processes the records. After a retriable failure, the fetcher reconnects and resumes
+//! from its positions until the retry timeout expires. No record is skipped or returned twice. If the
+//! partitions have moved to different leaders, the responses of those leaders are processed round-robin.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -16,59 +16,60 @@ use wire::kafka::Records;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use wire::kafka::record_batch::{Batch, Batches};
 
-use crate::client::Isolation;
-use crate::client::{ClientError, Cluster, Connection, LATEST, PartitionLeader, Reply, Topic};
-use crate::limits::RETRY_PAUSE;
-use crate::visible::Visible;
+use crate::batch_filter::BatchFilter;
+use crate::client::IsolationLevel;
+use crate::client::{ClientError, Cluster, Connection, LATEST, PartitionLeader, PendingResponse, Topic};
+use crate::limits::RETRY_BACKOFF;
 
-/// How much to ask for, and how long to wait for it.
+/// Fetch sizes, wait times and timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchSettings {
     pub(crate) max_wait: Duration,
     pub(crate) min_bytes: i32,
     pub(crate) max_bytes: i32,
     pub(crate) partition_max_bytes: i32,
-    pub(crate) isolation: Isolation,
-    /// How long an answer may take beyond `max_wait`.
+    pub(crate) isolation: IsolationLevel,
+    /// How long a response may take in addition to `max_wait`.
     pub(crate) timeout: Duration,
-    /// How long to go on trying after a retriable failure.
-    pub(crate) retry_for: Duration,
+    /// How long to keep retrying after a retriable failure.
+    pub(crate) retry_timeout: Duration,
 }
 
-/// New batches of one partition.
-pub(crate) struct Fetched {
+/// The new batches of one partition.
+pub(crate) struct FetchedPartition {
     pub(crate) partition: i32,
     pub(crate) batches: Vec<Batch>,
-    /// Offsets between them of what consumers are not shown: marks of transactions, and what aborted ones wrote.
-    pub(crate) hidden: Vec<Range<i64>>,
+    /// Offset ranges that were filtered out: control batches and batches of aborted transactions.
+    pub(crate) filtered: Vec<Range<i64>>,
 }
 
 struct Position {
     leader: PartitionLeader,
-    route: Option<Rc<Connection>>,
+    connection: Option<Rc<Connection>>,
     next_offset: i64,
-    /// Where the log ended when it was last heard of.
+    /// The most recently reported high watermark.
     high_watermark: i64,
-    /// Read no further; `i64::MAX` without an end.
+    /// The offset at which to stop (exclusive), or `i64::MAX` to never stop.
     end: i64,
 }
 
-/// The reading side of one connection.
+/// Fetches a set of partitions that initially have the same leader.
 pub(crate) struct Fetcher {
     cluster: Rc<Cluster>,
     topic: Topic,
     settings: FetchSettings,
-    /// Ascending by partition.
+    /// The fetch positions, sorted by partition.
     positions: Vec<Position>,
-    /// One for each leader; none while it is not connected.
-    pending: VecDeque<(Rc<Connection>, Reply<FetchRequest>)>,
+    /// The in-flight request to each leader. Empty while disconnected.
+    pending: VecDeque<(Rc<Connection>, PendingResponse<FetchRequest>)>,
     failing_since: Option<Instant>,
     requests: u64,
     failures: u64,
 }
 
 impl Fetcher {
-    /// Reads `partitions` of one leader, each from and to an offset (`i64::MAX`: for ever).
+    /// Creates a fetcher for `partitions`, each given with its start and end offset. An end of `i64::MAX`
+    /// means unbounded.
     pub(crate) fn new(
         cluster: Rc<Cluster>,
         topic: Topic,
@@ -77,7 +78,7 @@ impl Fetcher {
     ) -> Self {
         let position = |(leader, next_offset, end)| Position {
             leader,
-            route: None,
+            connection: None,
             next_offset,
             high_watermark: next_offset,
             end,
@@ -98,7 +99,7 @@ impl Fetcher {
         }
     }
 
-    /// Reads each partition no further than its end here; those not named as before.
+    /// Sets the offsets at which to stop. Partitions that are not in `ends` are unchanged.
     pub(crate) fn set_ends(&mut self, ends: &HashMap<i32, i64>) {
         for position in &mut self.positions {
             if let Some(end) = ends.get(&position.leader.partition) {
@@ -108,29 +109,30 @@ impl Fetcher {
         self.positions.retain(|position| position.next_offset < position.end);
     }
 
-    /// Whether every partition was read to its end.
+    /// Returns whether every partition has reached its end offset.
     pub(crate) fn is_done(&self) -> bool {
         self.positions.is_empty()
     }
 
-    /// Requests answered so far.
+    /// Returns the number of responses received so far.
     pub(crate) fn requests(&self) -> u64 {
         self.requests
     }
 
-    /// Requests that failed so far and were made again.
+    /// Returns the number of failed requests that were retried.
     pub(crate) fn failures(&self) -> u64 {
         self.failures
     }
 
-    /// Records that the log has and that were not read, as of the newest answers.
+    /// Returns the total consumer lag in records, as of the latest responses.
     pub(crate) fn lag(&self) -> i64 {
         let behind = |position: &Position| position.high_watermark.min(position.end) - position.next_offset;
         self.positions.iter().map(|position| behind(position).max(0)).sum()
     }
 
-    /// Asks where the logs end now, for who reads so slowly that answers are old news.
-    pub(crate) async fn learn_lag(&mut self) -> Result<(), ClientError> {
+    /// Refreshes the high watermarks with `ListOffsets`. A slow consumer needs this because its Fetch
+    /// responses are stale.
+    pub(crate) async fn refresh_lag(&mut self) -> Result<(), ClientError> {
         let partitions: Vec<PartitionLeader> =
             self.positions.iter().map(|position| position.leader).collect();
         let ends = self.cluster.offsets(&self.topic.name, &partitions, LATEST).await?;
@@ -142,10 +144,10 @@ impl Fetcher {
         Ok(())
     }
 
-    /// The next batches; none when the broker had nothing new for as long as it was to wait.
-    pub(crate) async fn next(&mut self) -> Result<Vec<Fetched>, ClientError> {
+    /// Returns the next batches. The result is empty if no new records arrived within `max_wait`.
+    pub(crate) async fn next(&mut self) -> Result<Vec<FetchedPartition>, ClientError> {
         loop {
-            let error = match self.attempt().await {
+            let error = match self.fetch_once().await {
                 Ok(fetched) => {
                     self.failing_since = None;
                     return Ok(fetched);
@@ -153,39 +155,39 @@ impl Fetcher {
                 Err(error) => error,
             };
             let since = *self.failing_since.get_or_insert_with(reactor::now);
-            if !error.is_retriable() || since.elapsed() >= self.settings.retry_for {
+            if !error.is_retriable() || since.elapsed() >= self.settings.retry_timeout {
                 return Err(error);
             }
             self.failures += 1;
             self.pending.clear();
-            self.cluster.forget_connection();
-            reactor::sleep(RETRY_PAUSE).await;
+            self.cluster.reset_connection();
+            reactor::sleep(RETRY_BACKOFF).await;
         }
     }
 
-    async fn attempt(&mut self) -> Result<Vec<Fetched>, ClientError> {
+    async fn fetch_once(&mut self) -> Result<Vec<FetchedPartition>, ClientError> {
         if self.pending.is_empty() {
             self.connect().await?;
         }
-        let Some((connection, reply)) = self.pending.pop_front() else { return Ok(Vec::new()) };
-        let limit = self.settings.max_wait + self.settings.timeout;
-        let response = reactor::timeout(limit, reply.wait()).await.unwrap_or_else(|_| {
+        let Some((connection, pending_response)) = self.pending.pop_front() else { return Ok(Vec::new()) };
+        let timeout = self.settings.max_wait + self.settings.timeout;
+        let response = reactor::timeout(timeout, pending_response.wait()).await.unwrap_or_else(|_| {
             let address = connection.address().to_owned();
-            Err(ClientError::Timeout { address, what: "Fetch".to_owned() })
+            Err(ClientError::Timeout { address, context: "Fetch".to_owned() })
         })?;
         self.requests += 1;
-        let fetched = self.take(response)?;
+        let fetched = self.process_response(response)?;
         self.positions.retain(|position| position.next_offset < position.end);
         if self.send(connection).await.is_err() {
-            // It shows again at the next call.
+            // The next call reconnects and reports the error if it persists.
             self.pending.clear();
         }
         Ok(fetched)
     }
 
     async fn send(&mut self, connection: Rc<Connection>) -> Result<(), ClientError> {
-        let is_there = |position: &&Position| {
-            position.route.as_ref().is_some_and(|route| Rc::ptr_eq(route, &connection))
+        let uses_connection = |position: &&Position| {
+            position.connection.as_ref().is_some_and(|route| Rc::ptr_eq(route, &connection))
         };
         let partition = |position: &Position| FetchPartition {
             partition: position.leader.partition,
@@ -201,13 +203,13 @@ impl Fetcher {
             topics: vec![FetchTopic {
                 topic: self.topic.name.clone(),
                 topic_id: self.topic.id,
-                partitions: self.positions.iter().filter(is_there).map(partition).collect(),
+                partitions: self.positions.iter().filter(uses_connection).map(partition).collect(),
             }],
             ..FetchRequest::default()
         };
         if !request.topics[0].partitions.is_empty() {
-            let reply = connection.send(&request).await?;
-            self.pending.push_back((connection, reply));
+            let pending_response = connection.send(&request).await?;
+            self.pending.push_back((connection, pending_response));
         }
         Ok(())
     }
@@ -215,55 +217,62 @@ impl Fetcher {
     async fn connect(&mut self) -> Result<(), ClientError> {
         let partitions: Vec<PartitionLeader> =
             self.positions.iter().map(|position| position.leader).collect();
-        let routes = self.cluster.routes(&self.topic.name, &partitions).await?;
-        for (position, route) in self.positions.iter_mut().zip(&routes) {
-            position.route = Some(route.clone());
+        let connections = self.cluster.connect_to_leaders(&self.topic.name, &partitions).await?;
+        for (position, route) in self.positions.iter_mut().zip(&connections) {
+            position.connection = Some(route.clone());
         }
-        for route in routes {
-            if !self.pending.iter().any(|(asked, _)| Rc::ptr_eq(asked, &route)) {
+        for route in connections {
+            if !self.pending.iter().any(|(busy, _)| Rc::ptr_eq(busy, &route)) {
                 self.send(route).await?;
             }
         }
         Ok(())
     }
 
-    /// The new batches of an answer; moves the positions behind them.
-    fn take(&mut self, response: FetchResponse) -> Result<Vec<Fetched>, ClientError> {
+    /// Extracts the new batches from a response and advances the fetch positions past them.
+    fn process_response(&mut self, response: FetchResponse) -> Result<Vec<FetchedPartition>, ClientError> {
         if response.error_code != 0 {
             return Err(ClientError::broker("cannot fetch", response.error_code, None));
         }
-        let mut told: Vec<_> = response.responses.into_iter().flat_map(|topic| topic.partitions).collect();
-        // Errors first: no position may move over records that are then dropped with the answer.
-        told.sort_by_key(|data| data.error_code == 0);
+        let mut partitions: Vec<_> =
+            response.responses.into_iter().flat_map(|topic| topic.partitions).collect();
+        // Handle errors first. An error discards the whole response, so no position may have advanced by
+        // then.
+        partitions.sort_by_key(|data| data.error_code == 0);
         let mut all = Vec::new();
-        for data in told {
-            let place = self
+        for data in partitions {
+            let index = self
                 .positions
                 .binary_search_by_key(&data.partition_index, |position| position.leader.partition);
-            // Asked for, but read to its end meanwhile.
-            let Ok(place) = place else { continue };
-            let position = &mut self.positions[place];
+            // The partition reached its end offset after the request was sent.
+            let Ok(index) = index else { continue };
+            let position = &mut self.positions[index];
             if data.error_code != 0 {
                 let name = self.topic.name.as_str();
-                let what =
-                    format!("cannot fetch {name}-{} at {}", data.partition_index, position.next_offset);
-                return Err(ClientError::broker(what, data.error_code, None));
+                let context = format!(
+                    "cannot fetch {name}-{} at offset {}",
+                    data.partition_index, position.next_offset
+                );
+                return Err(ClientError::broker(context, data.error_code, None));
             }
             position.high_watermark = data.high_watermark;
             let Records::Bytes(parts) = data.records else { continue };
-            let mut fetched =
-                Fetched { partition: data.partition_index, batches: Vec::new(), hidden: Vec::new() };
-            let mut visible = Visible::new(data.aborted_transactions.unwrap_or_default());
+            let mut fetched = FetchedPartition {
+                partition: data.partition_index,
+                batches: Vec::new(),
+                filtered: Vec::new(),
+            };
+            let mut filter = BatchFilter::new(data.aborted_transactions.unwrap_or_default());
             for part in parts {
-                position.take(part, &mut visible, &mut fetched).map_err(|why| {
+                position.advance(part, &mut filter, &mut fetched).map_err(|reason| {
                     ClientError::Corrupt(format!(
-                        "{}-{}: {why}",
+                        "{}-{}: {reason}",
                         self.topic.name.as_str(),
                         data.partition_index
                     ))
                 })?;
             }
-            if !(fetched.batches.is_empty() && fetched.hidden.is_empty()) {
+            if !(fetched.batches.is_empty() && fetched.filtered.is_empty()) {
                 all.push(fetched);
             }
         }
@@ -272,20 +281,26 @@ impl Fetcher {
 }
 
 impl Position {
-    /// Takes the batches that end behind the position; the last may be cut and is fetched again.
-    fn take(&mut self, bytes: Bytes, visible: &mut Visible, out: &mut Fetched) -> Result<(), String> {
+    /// Collects the batches that end after the fetch position, and advances it. A truncated last batch is
+    /// left for the next fetch.
+    fn advance(
+        &mut self,
+        bytes: Bytes,
+        filter: &mut BatchFilter,
+        out: &mut FetchedPartition,
+    ) -> Result<(), String> {
         for batch in Batches::new(bytes) {
             let batch = batch.map_err(|error| error.to_string())?;
-            let shows = visible.shows(&batch)?;
+            let is_visible = filter.accept(&batch)?;
             let (first, next) = (batch.header.base_offset, batch.header.next_offset());
             if next <= self.next_offset {
                 continue;
             }
             self.next_offset = next;
-            if shows {
+            if is_visible {
                 out.batches.push(batch);
             } else {
-                out.hidden.push(first..next);
+                out.filtered.push(first..next);
             }
         }
         Ok(())

@@ -1,6 +1,8 @@
-//! A member of a classic consumer group: joins, takes its assignment, sends heartbeats, joins anew when told to, leaves.
+//! A consumer group member that uses the classic protocol: it joins, syncs, heartbeats, rejoins on rebalances
+//! and leaves.
 //!
-//! It reads nothing: what is looked at is the group itself. Who leads hands the partitions round.
+//! The member consumes no records, because only group coordination is measured. The group leader assigns
+//! partitions round-robin.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -18,42 +20,42 @@ use wire::kafka::leave_group::{LeaveGroupRequest, MemberIdentity};
 use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use wire::kafka::{ErrorCode, Str};
 
-use crate::client::{Access, ClientError, Connection};
-use crate::limits::RETRY_PAUSE;
+use crate::client::{ClientError, ConnectConfig, Connection};
+use crate::limits::RETRY_BACKOFF;
 use crate::tally::Tally;
 
-/// Name of the latency from the first member's joining until all of a new group have their assignments. Brokers wait for
-/// more members then (`group.initial.rebalance.delay.ms`), so it is not mixed with what comes later.
+/// Name of the latency from the first member's join until all members of a new group have assignments. It is
+/// reported separately from later rebalances because it includes `group.initial.rebalance.delay.ms`.
 pub(crate) const FORM: &str = "form";
-/// Name of the latency from asking to join a group that exists until the first assignment.
+/// Name of the latency from a new member's first `JoinGroup` to an existing group until its first assignment.
 pub(crate) const JOIN: &str = "join";
-/// Name of the latency from a member's coming or going until the whole group has its assignments.
+/// Name of the latency from a membership change until all members have assignments.
 pub(crate) const REBALANCE: &str = "rebalance";
 
 const PROTOCOL: &str = "range";
 const PROTOCOL_TYPE: &str = "consumer";
 
-/// How members behave.
+/// Settings shared by all members.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberSettings {
-    pub(crate) access: Access,
+    pub(crate) connect_config: ConnectConfig,
     pub(crate) topic: String,
     pub(crate) partitions: usize,
-    pub(crate) heartbeat: Duration,
+    pub(crate) heartbeat_interval: Duration,
     pub(crate) session_timeout_ms: i32,
     pub(crate) timeout: Duration,
 }
 
-/// A group as its members on this thread see it together.
+/// Group state shared by its members, which all run on one thread.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) name: String,
-    /// Members that are to belong to it now.
-    pub(crate) wanted: Cell<usize>,
-    /// The newest generation, and members that have its assignment.
+    /// The number of members that the group should currently have.
+    pub(crate) expected_members: Cell<usize>,
+    /// The latest generation, and the number of members that have an assignment for it.
     generation: Cell<(i32, usize)>,
-    /// When the first change that is not yet settled began.
-    changed: Cell<Option<Instant>>,
+    /// The start of the current rebalance, or `None` if the group is stable.
+    rebalance_started: Cell<Option<Instant>>,
     pub(crate) rebalances: Cell<u64>,
 }
 
@@ -62,70 +64,72 @@ impl Group {
         Rc::new(Self { name, generation: Cell::new((-1, 0)), ..Self::default() })
     }
 
-    /// A member comes or goes, from now on.
-    pub(crate) fn change(&self, wanted: usize) {
-        self.wanted.set(wanted);
-        if self.changed.get().is_none() {
-            self.changed.set(Some(reactor::now()));
+    /// Sets the expected member count and starts the rebalance timer, unless it is already running.
+    pub(crate) fn begin_rebalance(&self, expected_members: usize) {
+        self.expected_members.set(expected_members);
+        if self.rebalance_started.get().is_none() {
+            self.rebalance_started.set(Some(reactor::now()));
         }
     }
 
-    /// Whether all members have the assignment of one generation.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.changed.get().is_none()
+    /// Returns whether all members have an assignment of the same generation.
+    pub(crate) fn is_stable(&self) -> bool {
+        self.rebalance_started.get().is_none()
     }
 
-    /// Whether all members were once there.
+    /// Returns whether the group has completed its first rebalance.
     fn is_formed(&self) -> bool {
         self.rebalances.get() > 0
     }
 
-    /// A member has its assignment of `generation`.
-    fn assigned(&self, generation: i32, members: Option<usize>, tally: &Tally) {
+    /// Records that a member received its assignment for `generation`. Only the leader passes `members`, the
+    /// member count reported by the coordinator.
+    fn on_assigned(&self, generation: i32, members: Option<usize>, tally: &Tally) {
         let (newest, count) = self.generation.get();
         if generation < newest {
             return;
         }
         let count = if generation > newest { 1 } else { count + 1 };
         self.generation.set((generation, count));
-        // The leader knows how many the broker counts: one that has left without a word is not waited for.
-        let whole = members.is_none_or(|members| members == self.wanted.get());
-        if count == self.wanted.get()
-            && whole
-            && let Some(began) = self.changed.take()
+        // The coordinator's member count must match too: it may still include a member that left without
+        // `LeaveGroup`.
+        let count_matches = members.is_none_or(|members| members == self.expected_members.get());
+        if count == self.expected_members.get()
+            && count_matches
+            && let Some(started) = self.rebalance_started.take()
         {
             let name = if self.is_formed() { REBALANCE } else { FORM };
-            tally.record(name, began.elapsed(), 1);
+            tally.record(name, started.elapsed(), 1);
             self.rebalances.set(self.rebalances.get() + 1);
         }
     }
 }
 
-/// Asks a member to leave.
+/// Signals a member to leave its group.
 #[derive(Default)]
-pub(crate) struct Leaving {
-    asked: Cell<bool>,
-    told: Notify,
+pub(crate) struct LeaveSignal {
+    requested: Cell<bool>,
+    notify: Notify,
 }
 
-impl Leaving {
-    pub(crate) fn ask(&self) {
-        self.asked.set(true);
-        self.told.notify_all();
+impl LeaveSignal {
+    pub(crate) fn request(&self) {
+        self.requested.set(true);
+        self.notify.notify_all();
     }
 }
 
-/// A member at work.
+/// A running group member.
 pub(crate) struct Member {
     settings: Rc<MemberSettings>,
     group: Rc<Group>,
     tally: Rc<Tally>,
-    leaving: Rc<Leaving>,
+    leave_signal: Rc<LeaveSignal>,
     id: RefCell<Str>,
 }
 
-/// Where a member stands in its group.
-struct Joined {
+/// The generation that a member has joined.
+struct Membership {
     generation: i32,
 }
 
@@ -134,46 +138,48 @@ impl Member {
         settings: Rc<MemberSettings>,
         group: Rc<Group>,
         tally: Rc<Tally>,
-        leaving: Rc<Leaving>,
+        leave_signal: Rc<LeaveSignal>,
     ) -> Self {
-        Self { settings, group, tally, leaving, id: RefCell::new(Str::from_static("")) }
+        Self { settings, group, tally, leave_signal, id: RefCell::new(Str::from_static("")) }
     }
 
-    /// Belongs to the group until it is to leave or the run ends, then leaves.
+    /// Joins the group and heartbeats until the leave signal is set or the run ends, then leaves.
     pub(crate) async fn run(self) -> Result<(), ClientError> {
-        let connection = self.coordinator().await?;
-        let (began, is_new) = (reactor::now(), !self.group.is_formed());
+        let connection = self.connect_to_coordinator().await?;
+        let (started, is_new_group) = (reactor::now(), !self.group.is_formed());
         let mut joined = self.join(&connection).await?;
-        if !is_new {
-            self.tally.record(JOIN, began.elapsed(), 1);
+        if !is_new_group {
+            self.tally.record(JOIN, started.elapsed(), 1);
         }
-        while !self.leaving.asked.get() {
-            let told = reactor::timeout(self.settings.heartbeat, self.leaving.told.notified());
-            // A heartbeat is due when nobody has said anything else.
-            if !matches!(self.tally.unless_stopped(told).await, Some(Err(_))) {
+        while !self.leave_signal.requested.get() {
+            let signaled =
+                reactor::timeout(self.settings.heartbeat_interval, self.leave_signal.notify.notified());
+            // Send a heartbeat only if the wait timed out. Otherwise the member must leave.
+            if !matches!(self.tally.unless_stopped(signaled).await, Some(Err(_))) {
                 break;
             }
-            if !self.beat(&connection, &joined).await? {
+            if !self.heartbeat(&connection, &joined).await? {
                 joined = self.join(&connection).await?;
             }
         }
         self.leave(&connection).await
     }
 
-    /// Finds the broker of the group, as long as it takes.
-    async fn coordinator(&self) -> Result<Connection, ClientError> {
-        let asking =
-            Connection::open(&self.settings.access.bootstrap, &self.settings.access.security).await?;
-        let is_new = asking.version::<FindCoordinatorRequest>()? >= 4;
+    /// Finds the group coordinator and connects to it, retrying until the timeout expires.
+    async fn connect_to_coordinator(&self) -> Result<Connection, ClientError> {
+        let bootstrap =
+            Connection::open(&self.settings.connect_config.bootstrap, &self.settings.connect_config.security)
+                .await?;
+        let is_v4_or_later = bootstrap.version::<FindCoordinatorRequest>()? >= 4;
         let name = Str::from(self.group.name.as_str());
         let request = FindCoordinatorRequest {
-            key: if is_new { Str::default() } else { name.clone() },
-            coordinator_keys: if is_new { vec![name] } else { Vec::new() },
+            key: if is_v4_or_later { Str::default() } else { name.clone() },
+            coordinator_keys: if is_v4_or_later { vec![name] } else { Vec::new() },
             ..FindCoordinatorRequest::default()
         };
-        let began = reactor::now();
+        let started = reactor::now();
         loop {
-            let response = asking.call_within(self.settings.timeout, &request).await?;
+            let response = bootstrap.call_with_timeout(self.settings.timeout, &request).await?;
             self.tally.count_request();
             let found = response.coordinators.first();
             let (code, host, port) = match found {
@@ -183,17 +189,18 @@ impl Member {
             if code == 0 {
                 let host = if host.contains(':') { format!("[{host}]") } else { host };
                 let address = format!("{host}:{port}");
-                return Connection::open(&address, &self.settings.access.security).await;
+                return Connection::open(&address, &self.settings.connect_config.security).await;
             }
-            self.retry("cannot find the coordinator of", code, began).await?;
+            self.back_off("cannot find the coordinator of group", code, started).await?;
         }
     }
 
-    /// Joins and takes an assignment, again until a generation stays long enough for that.
-    async fn join(&self, connection: &Connection) -> Result<Joined, ClientError> {
-        let began = reactor::now();
+    /// Runs `JoinGroup` and `SyncGroup`, and repeats them until a generation lasts long enough to complete
+    /// both.
+    async fn join(&self, connection: &Connection) -> Result<Membership, ClientError> {
+        let started = reactor::now();
         loop {
-            let response = self.ask_to_join(connection).await?;
+            let response = self.send_join_group(connection).await?;
             let code = response.error_code;
             if !response.member_id.is_empty() {
                 *self.id.borrow_mut() = response.member_id.clone();
@@ -205,23 +212,23 @@ impl Member {
                 *self.id.borrow_mut() = Str::default();
             }
             if code != 0 {
-                self.retry("cannot join", code, began).await?;
+                self.back_off("cannot join group", code, started).await?;
                 continue;
             }
-            let leads = response.leader == *self.id.borrow();
-            let members = leads.then_some(response.members.len());
-            let code = self.sync(connection, &response, leads).await?;
+            let is_leader = response.leader == *self.id.borrow();
+            let members = is_leader.then_some(response.members.len());
+            let code = self.sync(connection, &response, is_leader).await?;
             if code == 0 {
-                self.group.assigned(response.generation_id, members, &self.tally);
-                return Ok(Joined { generation: response.generation_id });
+                self.group.on_assigned(response.generation_id, members, &self.tally);
+                return Ok(Membership { generation: response.generation_id });
             }
             if code != ErrorCode::RebalanceInProgress.code() {
-                self.retry("cannot take an assignment of", code, began).await?;
+                self.back_off("cannot sync group", code, started).await?;
             }
         }
     }
 
-    async fn ask_to_join(&self, connection: &Connection) -> Result<JoinGroupResponse, ClientError> {
+    async fn send_join_group(&self, connection: &Connection) -> Result<JoinGroupResponse, ClientError> {
         let request = JoinGroupRequest {
             group_id: Str::from(self.group.name.as_str()),
             session_timeout_ms: self.settings.session_timeout_ms,
@@ -234,9 +241,9 @@ impl Member {
             }],
             ..JoinGroupRequest::default()
         };
-        // The broker waits for the others before it answers.
-        let limit = self.settings.timeout + Duration::from_millis(self.settings.session_timeout_ms as u64);
-        let response = connection.call_within(limit, &request).await;
+        // The coordinator delays the response until the other members have joined.
+        let timeout = self.settings.timeout + Duration::from_millis(self.settings.session_timeout_ms as u64);
+        let response = connection.call_with_timeout(timeout, &request).await;
         self.tally.count_request();
         response
     }
@@ -245,9 +252,9 @@ impl Member {
         &self,
         connection: &Connection,
         joined: &JoinGroupResponse,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<i16, ClientError> {
-        let members: &[JoinGroupResponseMember] = if leads { &joined.members } else { &[] };
+        let members: &[JoinGroupResponseMember] = if is_leader { &joined.members } else { &[] };
         let assignment = |(index, member): (usize, &JoinGroupResponseMember)| SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),
             assignment: assignment(&self.settings.topic, self.settings.partitions, (index, members.len())),
@@ -261,90 +268,98 @@ impl Member {
             assignments: members.iter().enumerate().map(assignment).collect(),
             ..SyncGroupRequest::default()
         };
-        let limit = self.settings.timeout + Duration::from_millis(self.settings.session_timeout_ms as u64);
-        let response = connection.call_within(limit, &request).await?;
+        let timeout = self.settings.timeout + Duration::from_millis(self.settings.session_timeout_ms as u64);
+        let response = connection.call_with_timeout(timeout, &request).await?;
         self.tally.count_request();
         Ok(response.error_code)
     }
 
-    /// Says that it is alive; `false`: it has to join anew.
-    async fn beat(&self, connection: &Connection, joined: &Joined) -> Result<bool, ClientError> {
+    /// Sends a heartbeat. Returns `false` if the member must rejoin.
+    async fn heartbeat(&self, connection: &Connection, joined: &Membership) -> Result<bool, ClientError> {
         let request = HeartbeatRequest {
             group_id: Str::from(self.group.name.as_str()),
             generation_id: joined.generation,
             member_id: self.id.borrow().clone(),
             ..HeartbeatRequest::default()
         };
-        let response = connection.call_within(self.settings.timeout, &request).await?;
+        let response = connection.call_with_timeout(self.settings.timeout, &request).await?;
         self.tally.count_request();
-        let anew = [ErrorCode::RebalanceInProgress, ErrorCode::IllegalGeneration, ErrorCode::UnknownMemberId];
+        let rejoin_errors =
+            [ErrorCode::RebalanceInProgress, ErrorCode::IllegalGeneration, ErrorCode::UnknownMemberId];
         match response.error_code {
             0 => Ok(true),
-            code if anew.iter().any(|known| known.code() == code) => Ok(false),
-            code => Err(ClientError::broker(format!("heartbeat in {}", self.group.name), code, None)),
+            code if rejoin_errors.iter().any(|known| known.code() == code) => Ok(false),
+            code => Err(ClientError::broker(
+                format!("heartbeat failed for group {}", self.group.name),
+                code,
+                None,
+            )),
         }
     }
 
     async fn leave(&self, connection: &Connection) -> Result<(), ClientError> {
-        let is_new = connection.version::<LeaveGroupRequest>()? >= 3;
+        let is_v3_or_later = connection.version::<LeaveGroupRequest>()? >= 3;
         let id = self.id.borrow().clone();
         let member = || MemberIdentity { member_id: id.clone(), ..MemberIdentity::default() };
         let request = LeaveGroupRequest {
             group_id: Str::from(self.group.name.as_str()),
-            member_id: if is_new { Str::default() } else { id.clone() },
-            members: if is_new { vec![member()] } else { Vec::new() },
+            member_id: if is_v3_or_later { Str::default() } else { id.clone() },
+            members: if is_v3_or_later { vec![member()] } else { Vec::new() },
         };
-        let response = connection.call_within(self.settings.timeout, &request).await?;
+        let response = connection.call_with_timeout(self.settings.timeout, &request).await?;
         self.tally.count_request();
-        let inner = response.members.iter().map(|member| member.error_code).find(|code| *code != 0);
-        match inner.unwrap_or(response.error_code) {
+        let member_error = response.members.iter().map(|member| member.error_code).find(|code| *code != 0);
+        match member_error.unwrap_or(response.error_code) {
             0 => Ok(()),
-            // Gone already.
+            // The member was already removed.
             code if code == ErrorCode::UnknownMemberId.code() => Ok(()),
-            code => Err(ClientError::broker(format!("cannot leave {}", self.group.name), code, None)),
+            code => Err(ClientError::broker(format!("cannot leave group {}", self.group.name), code, None)),
         }
     }
 
-    /// Waits a little after a failure that passes; any other, or one that lasts, is an error.
-    async fn retry(&self, what: &str, code: i16, began: Instant) -> Result<(), ClientError> {
+    /// Backs off after a retriable error. Returns the error if it is not retriable, the timeout has expired
+    /// or the run is stopping.
+    async fn back_off(&self, context: &str, code: i16, started: Instant) -> Result<(), ClientError> {
         self.tally.count_error();
-        let error = ClientError::broker(format!("{what} {}", self.group.name), code, None);
-        let anew = [ErrorCode::RebalanceInProgress, ErrorCode::IllegalGeneration, ErrorCode::UnknownMemberId];
-        let passes = error.is_retriable() || anew.iter().any(|known| known.code() == code);
-        if !passes || began.elapsed() >= self.settings.timeout || self.tally.must_stop() {
+        let error = ClientError::broker(format!("{context} {}", self.group.name), code, None);
+        let rejoin_errors =
+            [ErrorCode::RebalanceInProgress, ErrorCode::IllegalGeneration, ErrorCode::UnknownMemberId];
+        let is_retriable = error.is_retriable() || rejoin_errors.iter().any(|known| known.code() == code);
+        if !is_retriable || started.elapsed() >= self.settings.timeout || self.tally.is_stopping() {
             return Err(error);
         }
-        reactor::sleep(RETRY_PAUSE).await;
+        reactor::sleep(RETRY_BACKOFF).await;
         Ok(())
     }
 }
 
-/// What a member wants to read (`ConsumerProtocolSubscription`, version 0).
+/// Encodes a subscription to `topic` (`ConsumerProtocolSubscription`, version 0).
 fn subscription(topic: &str) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
     bytes.put_i32(1);
-    put_text(&mut bytes, topic);
+    put_string(&mut bytes, topic);
     bytes.put_i32(-1);
     bytes.freeze()
 }
 
-/// A member's part of the partitions (`ConsumerProtocolAssignment`, version 0).
+/// Encodes a round-robin assignment (`ConsumerProtocolAssignment`, version 0). `member` is `(member index,
+/// member count)`.
 fn assignment(topic: &str, partitions: usize, member: (usize, usize)) -> Bytes {
-    let own: Vec<usize> = (member.0..partitions).step_by(member.1.max(1)).collect();
+    let assigned: Vec<usize> = (member.0..partitions).step_by(member.1.max(1)).collect();
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
     bytes.put_i32(1);
-    put_text(&mut bytes, topic);
-    bytes.put_i32(own.len() as i32);
-    for partition in own {
+    put_string(&mut bytes, topic);
+    bytes.put_i32(assigned.len() as i32);
+    for partition in assigned {
         bytes.put_i32(partition as i32);
     }
     bytes.put_i32(-1);
     bytes.freeze()
 }
 
-fn put_text(bytes: &mut BytesMut, text: &str) {
+fn put_string(bytes: &mut BytesMut, text: &str) {
     bytes.put_i16(text.len() as i16);
     bytes.put_slice(text.as_bytes());
 }
@@ -354,7 +369,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn assignments_share_all_partitions_out() {
+    fn assignments_cover_all_partitions() {
         assert_eq!(subscription("ab"), Bytes::from_static(b"\0\0\0\0\0\x01\0\x02ab\xff\xff\xff\xff"));
         let count = |member| {
             let bytes = assignment("ab", 7, (member, 3));

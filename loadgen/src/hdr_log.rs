@@ -1,4 +1,4 @@
-//! The standard `HdrHistogram` interval log: what its own tools, and any other that reads it, can plot.
+//! Writes the standard `HdrHistogram` interval log, which existing tools can plot.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -11,7 +11,7 @@ use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 use crate::client::ClientError;
 use crate::histogram::Histogram;
 
-/// A log being written.
+/// An open interval log.
 pub(crate) struct HdrLog {
     path: PathBuf,
     file: BufWriter<File>,
@@ -19,21 +19,22 @@ pub(crate) struct HdrLog {
 }
 
 impl HdrLog {
-    /// Begins a log of a run that started at `started`. An existing file is replaced.
+    /// Creates the log for a run that began at `started`, replacing any existing file.
     pub(crate) fn create(path: &Path, started: SystemTime) -> Result<Self, ClientError> {
-        let cannot = |cause| ClientError::Local { what: format!("cannot write {}", path.display()), cause };
-        let mut file = BufWriter::new(File::create(path).map_err(cannot)?);
+        let write_error =
+            |cause| ClientError::Local { context: format!("cannot write {}", path.display()), cause };
+        let mut file = BufWriter::new(File::create(path).map_err(write_error)?);
         let mut serializer = V2DeflateSerializer::new();
         IntervalLogWriterBuilder::new()
             .add_comment("[Histogram log format version 1.3]")
             .add_comment("values in microseconds, a tag for each latency of each part")
             .with_start_time(started)
             .begin_log_with(&mut file, &mut serializer)
-            .map_err(cannot)?;
+            .map_err(write_error)?;
         Ok(Self { path: path.to_owned(), file, serializer })
     }
 
-    /// Adds the latencies of an interval, if there are any.
+    /// Appends the histogram of one interval, given as `(start, length)`. Empty histograms are skipped.
     pub(crate) fn write(
         &mut self,
         tag: &str,
@@ -51,17 +52,17 @@ impl HdrLog {
                 log.write_histogram(latencies.as_micros(), interval.0, interval.1, Tag::new(&tag))
                     .map_err(|cause| cause.to_string())
             });
-        written.map_err(|why| self.cannot(why))
+        written.map_err(|reason| self.write_error(reason))
     }
 
-    /// Brings everything to the file.
+    /// Flushes buffered output to the file.
     pub(crate) fn finish(mut self) -> Result<(), ClientError> {
-        self.file.flush().map_err(|cause| self.cannot(cause.to_string()))
+        self.file.flush().map_err(|cause| self.write_error(cause.to_string()))
     }
 
-    fn cannot(&self, why: String) -> ClientError {
-        let what = format!("cannot write {}", self.path.display());
-        ClientError::Local { what, cause: std::io::Error::other(why) }
+    fn write_error(&self, reason: String) -> ClientError {
+        let context = format!("cannot write {}", self.path.display());
+        ClientError::Local { context, cause: std::io::Error::other(reason) }
     }
 }
 
@@ -73,9 +74,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_read_by_the_standard_reader() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("run.hlog");
+    fn log_is_readable_by_standard_reader() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("run.hlog");
         let mut log = HdrLog::create(&path, SystemTime::now()).unwrap();
         let mut latencies = Histogram::new();
         latencies.record(Duration::from_millis(7), 3);
@@ -91,9 +92,9 @@ mod tests {
         for entry in IntervalLogIterator::new(&text) {
             let LogEntry::Interval(interval) = entry.unwrap() else { continue };
             assert_eq!(interval.tag().map(|tag| tag.as_str().to_owned()).as_deref(), Some("a_part.latency"));
-            let packed = base64(interval.encoded_histogram());
+            let encoded = base64(interval.encoded_histogram());
             let read: hdrhistogram::Histogram<u64> =
-                Deserializer::new().deserialize(&mut packed.as_slice()).unwrap();
+                Deserializer::new().deserialize(&mut encoded.as_slice()).unwrap();
             counts.push((interval.start_timestamp().as_secs(), read.len(), read.value_at_quantile(0.5)));
         }
         assert_eq!(counts.len(), 2);
@@ -101,7 +102,7 @@ mod tests {
         assert!(counts.iter().all(|(.., median)| (6_990..=7_010).contains(median)), "{counts:?}");
     }
 
-    /// The bytes of a text in base64.
+    /// Decodes base64.
     fn base64(text: &str) -> Vec<u8> {
         const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
         let (mut bytes, mut bits, mut count) = (Vec::new(), 0_u32, 0);

@@ -1,44 +1,45 @@
-//! Latencies of a run, to three digits, from a microsecond to an hour.
+//! A latency histogram with three significant digits and a range of one microsecond to one hour.
 
 use std::time::Duration;
 
-/// Counts of latencies. Threads fill their own and add them up at the end.
+/// A latency histogram. Each thread records into its own, and they are merged afterwards.
 #[derive(Clone, Debug)]
 pub(crate) struct Histogram {
     micros: hdrhistogram::Histogram<u64>,
 }
 
-/// Longest latency that is told apart from longer ones.
-const LONGEST: Duration = Duration::from_secs(3600);
+/// The highest trackable latency. Higher values are clamped to it.
+const MAX_LATENCY: Duration = Duration::from_secs(3600);
 
-/// Significant decimal digits.
-const DIGITS: u8 = 3;
+/// Precision of the histogram in significant decimal digits.
+const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// Percentiles that are reported.
+/// The reported percentiles and their names.
 pub(crate) const PERCENTILES: [(&str, f64); 5] =
     [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("max", 100.0)];
 
 impl Histogram {
     pub(crate) fn new() -> Self {
-        let micros = hdrhistogram::Histogram::new_with_bounds(1, LONGEST.as_micros() as u64, DIGITS);
-        // The bounds are constants that the crate accepts.
+        let micros =
+            hdrhistogram::Histogram::new_with_bounds(1, MAX_LATENCY.as_micros() as u64, SIGNIFICANT_DIGITS);
+        // The bounds are valid constants, so this cannot fail.
         Self { micros: micros.unwrap_or_else(|error| unreachable!("histogram bounds: {error}")) }
     }
 
-    /// Counts `count` latencies of this length; shorter than a microsecond counts as one.
+    /// Records `latency` `count` times, rounded up to whole microseconds.
     pub(crate) fn record(&mut self, latency: Duration, count: u64) {
         let micros = u64::try_from(latency.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
         self.micros.saturating_record_n(micros.max(1), count);
     }
 
-    /// Adds what another thread counted.
+    /// Merges `other` into this histogram.
     pub(crate) fn add(&mut self, other: &Self) {
-        // Same bounds, so everything fits.
+        // Both histograms have the same bounds, so this cannot fail.
         let added = self.micros.add(&other.micros);
         assert!(added.is_ok());
     }
 
-    /// Forgets everything.
+    /// Removes all recorded values.
     pub(crate) fn reset(&mut self) {
         self.micros.reset();
     }
@@ -47,7 +48,7 @@ impl Histogram {
         self.micros.len()
     }
 
-    /// The latency that `percent` of the counted ones do not exceed, in milliseconds; 0 without any.
+    /// Returns the latency at percentile `percent` in milliseconds, or 0 if the histogram is empty.
     pub(crate) fn percentile_ms(&self, percent: f64) -> f64 {
         if self.micros.is_empty() { 0.0 } else { self.micros.value_at_percentile(percent) as f64 / 1000.0 }
     }
@@ -64,20 +65,21 @@ impl Histogram {
         if self.micros.is_empty() { 0.0 } else { self.micros.stdev() / 1000.0 }
     }
 
-    /// Percent and milliseconds, enough to draw the spectrum: ever closer to 100, as far as the count carries.
+    /// Returns `(percentile, milliseconds)` points for a percentile plot. The points approach 100 as closely
+    /// as the sample count allows.
     pub(crate) fn spectrum(&self) -> Vec<(f64, f64)> {
         let mut percents = vec![0.0, 10.0, 20.0, 30.0, 40.0, 50.0, 60.0, 70.0, 80.0, 90.0];
-        let mut beyond = 10.0;
-        // Three points to each power of ten, while a latency at least lies beyond.
-        while self.count() as f64 * beyond / 100.0 > 1.0 {
-            percents.extend([0.5, 0.25, 0.1].map(|part| 100.0 - beyond * part));
-            beyond /= 10.0;
+        let mut tail_percent = 10.0;
+        // Add three points per decade while the tail still contains more than one sample.
+        while self.count() as f64 * tail_percent / 100.0 > 1.0 {
+            percents.extend([0.5, 0.25, 0.1].map(|fraction| 100.0 - tail_percent * fraction));
+            tail_percent /= 10.0;
         }
         percents.push(100.0);
         percents.into_iter().map(|percent| (percent, self.percentile_ms(percent))).collect()
     }
 
-    /// In microseconds, as the log of intervals wants it.
+    /// Returns the underlying histogram, whose values are microseconds.
     pub(crate) fn as_micros(&self) -> &hdrhistogram::Histogram<u64> {
         &self.micros
     }
@@ -88,19 +90,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_those_of_what_was_recorded() {
+    fn percentiles_match_recorded_values() {
         let mut histogram = Histogram::new();
         for ms in 1..=1000 {
             histogram.record(Duration::from_millis(ms), 1);
         }
         for (percent, expected) in [(50.0, 500.0), (99.0, 990.0), (100.0, 1000.0)] {
-            let found = histogram.percentile_ms(percent);
-            assert!((found - expected).abs() <= expected / 500.0, "{percent}: {found}");
+            let actual = histogram.percentile_ms(percent);
+            assert!((actual - expected).abs() <= expected / 500.0, "{percent}: {actual}");
         }
     }
 
     #[test]
-    fn threads_add_up() {
+    fn histograms_merge() {
         let (mut one, mut two) = (Histogram::new(), Histogram::new());
         one.record(Duration::from_millis(1), 10);
         two.record(Duration::from_millis(9), 1);
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spectrum_ascends_to_the_maximum_and_goes_as_far_as_the_count() {
+    fn spectrum_ascends_to_max_with_resolution_of_sample_count() {
         let mut histogram = Histogram::new();
         for ms in 1..=1000 {
             histogram.record(Duration::from_millis(ms), 1);
@@ -121,11 +123,11 @@ mod tests {
         assert!((spectrum.last().unwrap().1 - 1000.0).abs() < 2.0);
         let close = spectrum[spectrum.len() - 2].0;
         assert!((99.8..100.0).contains(&close), "{close}");
-        assert_eq!(Histogram::new().spectrum().len(), 11, "of nothing");
+        assert_eq!(Histogram::new().spectrum().len(), 11, "spectrum of an empty histogram");
     }
 
     #[test]
-    fn absurd_latencies_are_counted_at_the_ends() {
+    fn out_of_range_latencies_are_clamped() {
         let mut histogram = Histogram::new();
         histogram.record(Duration::ZERO, 1);
         histogram.record(Duration::MAX, 1);

@@ -1,4 +1,4 @@
-//! The machine that loadgen runs on, as far as the system tells.
+//! Describes the machine that loadgen runs on, based on `/proc`.
 
 use std::fs;
 
@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 const UNKNOWN: &str = "unknown";
 
-/// What a run cannot be repeated without.
+/// The host properties needed to reproduce a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Host {
     name: String,
     kernel: String,
     cpu_model: String,
-    /// That this process may use.
+    /// Number of cores available to this process.
     cores: usize,
     memory_bytes: u64,
 }
@@ -34,13 +34,13 @@ impl Host {
     }
 }
 
-/// The first processor's name; architectures name it differently.
+/// Returns the model of the first CPU. The field name depends on the architecture.
 fn cpu_model(cpuinfo: &str) -> String {
-    let named = |name: &str| {
+    let field = |name: &str| {
         let line = cpuinfo.lines().find(|line| line.starts_with(name))?;
         Some(line.split_once(':')?.1.trim().to_owned())
     };
-    let model = named("model name").or_else(|| named("Processor")).or_else(|| named("CPU part"));
+    let model = field("model name").or_else(|| field("Processor")).or_else(|| field("CPU part"));
     model.unwrap_or_else(|| UNKNOWN.to_owned())
 }
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_files_are_read() {
+    fn parses_proc_files() {
         assert_eq!(cpu_model("processor\t: 0\nmodel name\t: A: CPU\nmodel name\t: B\n"), "A: CPU");
         assert_eq!(cpu_model(""), UNKNOWN);
         assert_eq!(memory_bytes("MemTotal:    1000 kB\nMemFree: 1 kB\n"), 1_024_000);

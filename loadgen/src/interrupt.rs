@@ -1,26 +1,28 @@
-//! SIGINT and SIGTERM: the first ends the run with a report, the second ends the program.
+//! Handles SIGINT and SIGTERM. The first signal ends the run with a report, and the second exits immediately.
 
 use crate::client::ClientError;
 use crate::tally::StopFlag;
 
-/// Exit status after a second signal, as shells have it for SIGINT.
-const IMPATIENT: i32 = 130;
+/// Exit status after a second signal, following the shell convention for SIGINT.
+const EXIT_INTERRUPTED: i32 = 130;
 
-/// From now on signals set the flag. Must come before any thread is started.
-pub(crate) fn watch() -> Result<StopFlag, ClientError> {
-    let cannot = |cause| ClientError::Local { what: "cannot wait for signals".to_owned(), cause };
-    reactor::signal::block().map_err(cannot)?;
+/// Starts handling signals and returns the flag that they set. Must be called before any other thread is
+/// spawned.
+pub(crate) fn install_handler() -> Result<StopFlag, ClientError> {
+    let signal_error =
+        |cause| ClientError::Local { context: "cannot install the signal handler".to_owned(), cause };
+    reactor::signal::block().map_err(signal_error)?;
     let stop = StopFlag::default();
-    let set = stop.clone();
+    let flag = stop.clone();
     let wait = || async move {
         while reactor::signal::termination().await.is_ok() {
-            if set.is_set() {
-                std::process::exit(IMPATIENT);
+            if flag.is_set() {
+                std::process::exit(EXIT_INTERRUPTED);
             }
-            set.set();
+            flag.set();
         }
     };
-    // It waits for as long as the program lives.
-    reactor::Builder::new("loadgen-signals").spawn(wait).map_err(ClientError::no_reactor)?;
+    // The thread is detached and runs until the process exits.
+    reactor::Builder::new("loadgen-signals").spawn(wait).map_err(ClientError::reactor_failed)?;
     Ok(stop)
 }

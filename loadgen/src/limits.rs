@@ -1,115 +1,115 @@
-//! Named bounds of this crate.
+//! Size limits, timeouts and polling intervals of the load generator.
 
 use std::time::Duration;
 
-/// Bytes of one response frame that are believed; above it the broker is out of its mind.
+/// Maximum size of a response frame. Larger frames are treated as a protocol error.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// Bytes asked for from a socket at once; what a large frame still lacks is asked for whole.
+/// Size of one socket read. The remainder of a larger frame is requested in a single read.
 pub(crate) const RECV_BYTES: usize = 256 << 10;
 
-/// Requests handed to a connection and not yet written to its socket.
+/// Maximum requests queued on a connection but not yet written to its socket.
 pub(crate) const OUTBOX_REQUESTS_MAX: usize = 64;
 
-/// Bytes of record batches in one produce request, as `max.request.size` of the Java client.
+/// Maximum bytes of record batches per Produce request, like the Java client's `max.request.size`.
 pub(crate) const PRODUCE_REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// Records written by one thread and not yet acknowledged may hold this many bytes, as `buffer.memory`.
+/// Maximum unacknowledged bytes per thread, like the Java client's `buffer.memory`.
 pub(crate) const UNACKNOWLEDGED_BYTES_MAX: usize = 32 << 20;
 
-/// Buffers of acknowledged batches that a connection keeps for the next ones.
+/// Maximum buffers of acknowledged batches that a connection keeps for reuse.
 pub(crate) const SPARE_BUFFERS_MAX: usize = 64;
 
-/// Bytes that a compressed batch may have when it is read back.
+/// Maximum size of a fetched batch after decompression.
 pub(crate) const DECOMPRESSED_BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// Longest time to wait for a TCP connection.
+/// Timeout for establishing a TCP connection, and for each handshake that follows.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest time for renewing a login, which waits behind the requests that are in flight.
-pub(crate) const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for SASL re-authentication, which has to wait behind in-flight requests.
+pub(crate) const REAUTH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause before a coordinator is asked again that has not ended the transaction before yet, as that of the Java client.
-pub(crate) const CONCURRENT_PAUSE: Duration = Duration::from_millis(20);
+/// Backoff after a `CONCURRENT_TRANSACTIONS` error, as in the Java client.
+pub(crate) const CONCURRENT_TRANSACTIONS_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Steps of a login: SCRAM has two.
-pub(crate) const LOGIN_STEPS_MAX: usize = 4;
+/// Maximum round trips in a SASL exchange. SCRAM needs two.
+pub(crate) const SASL_ROUND_TRIPS_MAX: usize = 4;
 
-/// Pause before a broker is tried again.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Backoff before a failed request is retried.
+pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Threads of one run.
+/// Maximum number of worker threads.
 pub(crate) const THREADS_MAX: usize = 256;
 
-/// Records of one partition that `verify` can tell apart: a bit each.
+/// Maximum records per partition that `verify` can track, at one bit each.
 pub(crate) const VERIFIED_RECORDS_MAX: u64 = 1 << 32;
 
-/// Bytes of one value.
+/// Maximum size of a record value.
 pub(crate) const VALUE_BYTES_MAX: usize = 64 * PRODUCE_REQUEST_BYTES_MAX;
 
-/// Largest value of a lognormal distribution that names no other: a little below the usual limit of brokers.
+/// Default maximum of a log-normal size distribution, just below the usual broker limit.
 pub(crate) const LOGNORMAL_BYTES_MAX: usize = 1_000_000;
 
-/// Bytes that values are made of, again and again: more than a batch and more than the window of any codec at its
-/// usual level.
+/// Size of the pool from which record values are taken. It exceeds a batch, and the window of every codec at
+/// its default level.
 pub(crate) const PAYLOAD_POOL_BYTES: usize = 4 << 20;
 
-/// Headers of a record.
+/// Maximum headers per record.
 pub(crate) const HEADERS_MAX: usize = 16;
 
-/// Bytes of a header's value.
+/// Maximum size of a header value.
 pub(crate) const HEADER_BYTES_MAX: usize = 4096;
 
-/// Full batches of a thread that are made once and sent again and again by a closed loop.
+/// Number of batch templates that each thread cycles through in a closed loop.
 pub(crate) const TEMPLATES_MAX: usize = 8;
 
-/// Windows of figures on their way to the recorder.
+/// Capacity of the channel that carries statistics windows to the recorder.
 pub(crate) const WINDOWS_QUEUED_MAX: usize = 4096;
 
-/// Shortest interval of the series.
+/// Shortest reporting interval.
 pub(crate) const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// How often threads look whether the run is to end.
-pub(crate) const STOP_LOOK: Duration = Duration::from_millis(50);
+/// How often threads check the stop flag.
+pub(crate) const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long an interrupted run waits for what is in flight.
+/// How long an interrupted run waits for in-flight requests.
 pub(crate) const INTERRUPTED_GRACE: Duration = Duration::from_secs(3);
 
-/// Bytes of a page of metrics.
+/// Maximum size of a metrics response.
 pub(crate) const METRICS_BYTES_MAX: u64 = 32 << 20;
 
-/// Samples of a page of metrics that are kept.
+/// Maximum samples kept from one metrics scrape.
 pub(crate) const METRICS_SAMPLES_MAX: usize = 5000;
 
-/// Longest wait for a page of metrics.
+/// Timeout for each socket operation of a metrics scrape.
 pub(crate) const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Segments of a rate curve.
+/// Maximum segments in a rate curve.
 pub(crate) const CURVE_SEGMENTS_MAX: usize = 1_000_000;
 
-/// Parts of a scenario.
+/// Maximum parts in a scenario.
 pub(crate) const PARTS_MAX: usize = 256;
 
-/// Connections, topics, groups or members that one run may ask for.
-pub(crate) const THINGS_MAX: usize = 1_000_000;
+/// Maximum number of connections, topics, groups or members that a run may request.
+pub(crate) const RESOURCE_COUNT_MAX: usize = 1_000_000;
 
-/// Connections that a thread opens at the same time.
-pub(crate) const OPENING_MAX: usize = 64;
+/// Maximum connections that one thread opens concurrently.
+pub(crate) const CONCURRENT_CONNECTS_MAX: usize = 64;
 
-/// Topics in one request to create or delete them.
+/// Maximum topics per `CreateTopics` or `DeleteTopics` request.
 pub(crate) const TOPICS_PER_REQUEST_MAX: usize = 10_000;
 
-/// How often a point of a profile is looked at while it is made.
-pub(crate) const PROFILE_LOOK: Duration = Duration::from_millis(100);
+/// Polling interval while a profile point is measured.
+pub(crate) const PROFILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Bytes of a block that a profile writes to the disk or reads from it.
+/// Block size of the profile's disk benchmark.
 pub(crate) const PROFILE_BLOCK_BYTES: usize = 1 << 20;
 
-/// Bytes handed to a loopback socket at once.
+/// Size of one send in the profile's loopback benchmark.
 pub(crate) const PROFILE_LOOPBACK_SEND_BYTES: usize = 256 << 10;
 
-/// Longest wait between two points until the broker has nothing left to do.
-pub(crate) const PROFILE_SETTLE_MAX: Duration = Duration::from_secs(10);
+/// Maximum wait for the broker to become idle between two profile points.
+pub(crate) const PROFILE_IDLE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Longest wait for the disk space of topics that were deleted.
+/// Maximum wait for deleted topics to release their disk space.
 pub(crate) const PROFILE_SPACE_WAIT_MAX: Duration = Duration::from_secs(90);

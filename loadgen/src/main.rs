@@ -1,20 +1,27 @@
-//! Load and latency of any broker that speaks the Kafka protocol, and whether it keeps what it took.
+//! Load generator, latency benchmark and verifier for any Kafka-compatible broker.
 //!
-//! A black box: it knows the wire protocol and nothing of any broker. The straight line of a run: [`args`] → [`run`]
-//! (its [`part`]s side by side) → [`commands`] (find the topic, share its partitions out) → [`threads`] (a reactor
-//! each) → [`lanes`] (when records come, [`arrivals`]; what they are like, [`records`]) → [`accumulator`] (records into
-//! batches) → [`sender`] (batches into requests, latencies) → [`client`]; and back through [`fetcher`]. Each thread
-//! keeps a [`tally`]; the [`recorder`] puts them together, interval by interval; what was found becomes a [`report`]
-//! and a [`run_file`].
+//! loadgen treats the broker as a black box and relies only on the wire protocol. A run passes through these
+//! modules:
 //!
-//! Honest figures: in an open loop latency counts from the intended time; in a closed one it counts from sending and is
-//! named so; the broker's CPU time is read from `/proc` next to the client's own.
+//! 1. [`args`] parses the command line, and [`run`] starts each [`part`] concurrently.
+//! 2. [`commands`] looks up the topic and distributes its partitions across [`threads`], each with its own
+//!    reactor.
+//! 3. The thread's [`producer`] takes send times from [`arrivals`] and contents from [`records`].
+//! 4. [`accumulator`] collects records into batches, and [`sender`] sends them through [`client`] and
+//!    measures their latency. [`fetcher`] consumes them.
+//! 5. Each thread counts into a [`tally`], and the [`recorder`] merges the tallies interval by interval.
+//! 6. The results become a [`report`] and a [`run_file`].
+//!
+//! In an open loop, latency is measured from each record's intended send time, which avoids coordinated
+//! omission. In a closed loop it is measured from the actual send, and the report says so. The CPU time of
+//! both the broker and the client is read from `/proc`.
 #![forbid(unsafe_code)]
 
 mod accumulator;
 mod args;
 mod arrivals;
 mod backlog;
+mod batch_filter;
 mod client;
 mod commands;
 mod distributions;
@@ -24,12 +31,12 @@ mod hdr_log;
 mod histogram;
 mod host;
 mod interrupt;
-mod lanes;
 mod limits;
 mod metrics;
 mod part;
 mod payload;
 mod process;
+mod producer;
 mod profile;
 mod progress;
 mod random;
@@ -46,9 +53,8 @@ mod tally;
 mod threads;
 mod transaction;
 mod usage_series;
+mod usage_source;
 mod verify;
-mod visible;
-mod watched;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -59,30 +65,30 @@ use part::Part;
 use run::{Outcome, Run};
 use scenario::Scenario;
 
-/// Exit status when verification found a fault, or a stated check was not met.
-const FAULTY: u8 = 1;
+/// Exit status when verification or a threshold check failed.
+const EXIT_CHECK_FAILED: u8 = 1;
 
-/// Exit status when the run could not be made or broke off, as for a wrong command line.
-const BROKEN_OFF: u8 = 2;
+/// Exit status when the run could not start or was aborted by an error. Usage errors have the same status.
+const EXIT_ERROR: u8 = 2;
 
 fn main() -> ExitCode {
-    let line: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
-    let invocation = Invocation::read(&line).unwrap_or_else(|error| error.exit());
+    let argv: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let invocation = Invocation::parse(&argv).unwrap_or_else(|error| error.exit());
     let prints_json = invocation.output.prints_json();
-    match perform(invocation, line) {
-        Ok(outcome) if prints_json => tell(&Outcome { reports: Vec::new(), ..outcome }),
-        Ok(outcome) => tell(&outcome),
+    match execute(invocation, argv) {
+        Ok(outcome) if prints_json => print_outcome(&Outcome { reports: Vec::new(), ..outcome }),
+        Ok(outcome) => print_outcome(&outcome),
         Err(error) => {
             eprintln!("loadgen: {error}");
-            ExitCode::from(BROKEN_OFF)
+            ExitCode::from(EXIT_ERROR)
         }
     }
 }
 
-fn perform(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome, ClientError> {
+fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome, ClientError> {
     let Invocation { output, command, settings } = invocation;
     if let Command::Profile(args) = &command {
-        return profile::make(args, &output, command_line, interrupt::watch()?);
+        return profile::run_profile(args, &output, command_line, interrupt::install_handler()?);
     }
     let name = command.name().to_owned();
     let (parts, scenario) = match command {
@@ -94,7 +100,7 @@ fn perform(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
                 } else {
                     println!("{}: {} parts", record.file, parts.len());
                 }
-                return Ok(Outcome::nothing());
+                return Ok(Outcome::empty());
             }
             (parts, Some(record))
         }
@@ -104,23 +110,23 @@ fn perform(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
             (vec![part], None)
         }
     };
-    let stop = interrupt::watch()?;
-    Run { command: name, command_line, output, parts, scenario, stop }.perform()
+    let stop = interrupt::install_handler()?;
+    Run { command: name, command_line, output, parts, scenario, stop }.execute()
 }
 
-/// Prints what was found, and says how it ended.
-fn tell(outcome: &Outcome) -> ExitCode {
-    for (place, (name, report)) in outcome.reports.iter().enumerate() {
+/// Prints the reports and failures, and returns the exit status.
+fn print_outcome(outcome: &Outcome) -> ExitCode {
+    for (index, (name, report)) in outcome.reports.iter().enumerate() {
         if outcome.reports.len() > 1 {
-            println!("{}[{name}]", if place > 0 { "\n" } else { "" });
+            println!("{}[{name}]", if index > 0 { "\n" } else { "" });
         }
         print!("{report}");
     }
     if outcome.interrupted {
-        eprintln!("loadgen: interrupted: this is what was done until then");
+        eprintln!("loadgen: interrupted; results are partial");
     }
     for fault in &outcome.faults {
         eprintln!("loadgen: {fault}");
     }
-    if outcome.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(FAULTY) }
+    if outcome.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) }
 }

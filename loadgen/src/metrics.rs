@@ -1,4 +1,5 @@
-//! A broker's page of metrics, over plain HTTP, in the text format of Prometheus and `OpenMetrics`.
+//! Scrapes a broker's metrics endpoint over plain HTTP and parses the Prometheus or `OpenMetrics` text
+//! format.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
@@ -9,7 +10,7 @@ use crate::client::ClientError;
 use crate::limits::{METRICS_BYTES_MAX, METRICS_SAMPLES_MAX, METRICS_TIMEOUT};
 use crate::process::Usage;
 
-/// Where the page is.
+/// The URL of a metrics endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MetricsUrl {
     host: String,
@@ -41,16 +42,17 @@ impl std::fmt::Display for MetricsUrl {
     }
 }
 
-/// One look at a page: samples by name and labels. Buckets of histograms are left out.
+/// The samples of one scrape, keyed by metric name and labels. Histogram buckets are omitted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Scrape(pub(crate) BTreeMap<String, f64>);
 
 impl MetricsUrl {
-    /// Fetches the page.
+    /// Fetches and parses the metrics.
     pub(crate) fn scrape(&self) -> Result<Scrape, ClientError> {
-        let cannot = |cause| ClientError::Local { what: format!("cannot read metrics at {self}"), cause };
-        let page = self.get().map_err(cannot)?;
-        Ok(Scrape::parse(&page))
+        let scrape_error =
+            |cause| ClientError::Local { context: format!("cannot read metrics at {self}"), cause };
+        let text = self.get().map_err(scrape_error)?;
+        Ok(Scrape::parse(&text))
     }
 
     fn get(&self) -> io::Result<String> {
@@ -58,16 +60,16 @@ impl MetricsUrl {
         let mut stream = TcpStream::connect_timeout(&address, METRICS_TIMEOUT)?;
         stream.set_read_timeout(Some(METRICS_TIMEOUT))?;
         stream.set_write_timeout(Some(METRICS_TIMEOUT))?;
-        // Of version 1.0, whose answers come in one piece.
+        // HTTP/1.0 rules out chunked responses.
         let request =
             format!("GET {} HTTP/1.0\r\nHost: {}\r\nAccept: text/plain\r\n\r\n", self.path, self.host);
-        // At once: who answers may close after the first piece.
+        // Send the request in one write, because the server may close the connection after its first read.
         stream.write_all(request.as_bytes())?;
-        let mut answer = Vec::new();
-        stream.take(METRICS_BYTES_MAX).read_to_end(&mut answer)?;
-        let answer = String::from_utf8(answer).map_err(io::Error::other)?;
+        let mut response = Vec::new();
+        stream.take(METRICS_BYTES_MAX).read_to_end(&mut response)?;
+        let response = String::from_utf8(response).map_err(io::Error::other)?;
         let (head, body) =
-            answer.split_once("\r\n\r\n").ok_or_else(|| io::Error::other("the answer is not HTTP"))?;
+            response.split_once("\r\n\r\n").ok_or_else(|| io::Error::other("invalid HTTP response"))?;
         let status = head.split_ascii_whitespace().nth(1).unwrap_or_default();
         if status != "200" {
             return Err(io::Error::other(format!("HTTP status {status}")));
@@ -77,12 +79,12 @@ impl MetricsUrl {
 }
 
 impl Scrape {
-    fn parse(page: &str) -> Self {
-        let samples = page.lines().filter_map(sample).filter(|(name, _)| !is_bucket(name));
+    fn parse(text: &str) -> Self {
+        let samples = text.lines().filter_map(parse_sample).filter(|(name, _)| !is_bucket(name));
         Self(samples.take(METRICS_SAMPLES_MAX).collect())
     }
 
-    /// What the broker says it used; `None` when its page has no CPU time.
+    /// Returns the resource usage that the broker reports, or `None` if it exports no CPU time.
     pub(crate) fn usage(&self) -> Option<Usage> {
         let get = |name: &str| self.0.get(name).copied();
         let resident = get("process_resident_memory_bytes").unwrap_or(0.0) as u64;
@@ -95,8 +97,8 @@ impl Scrape {
         })
     }
 
-    /// The labels of a sample whose name ends with `_build_info`.
-    pub(crate) fn build(&self) -> Option<BTreeMap<String, String>> {
+    /// Returns the labels of the first sample whose name ends in `_build_info`.
+    pub(crate) fn build_info(&self) -> Option<BTreeMap<String, String>> {
         let is_build = |name: &str| name.split('{').next().is_some_and(|name| name.ends_with("_build_info"));
         let name = self.0.keys().find(|name| is_build(name))?;
         let labels = name.split_once('{')?.1.strip_suffix('}')?;
@@ -108,8 +110,9 @@ impl Scrape {
     }
 }
 
-/// Name with labels, and value, of a line; `None` for a comment, or what is no sample.
-fn sample(line: &str) -> Option<(String, f64)> {
+/// Parses a line into the metric name, including labels, and the value. Returns `None` for comments and
+/// malformed lines.
+fn parse_sample(line: &str) -> Option<(String, f64)> {
     if line.starts_with('#') {
         return None;
     }
@@ -122,15 +125,15 @@ fn sample(line: &str) -> Option<(String, f64)> {
     Some((name.to_owned(), value))
 }
 
-/// Where labels that begin with a brace end; a brace in a value does not count.
+/// Returns the position after the brace that closes `labels`. Braces in quoted values are ignored.
 fn labels_end(labels: &str) -> Option<usize> {
     let (mut quoted, mut escaped) = (false, false);
-    for (place, byte) in labels.bytes().enumerate() {
+    for (index, byte) in labels.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,
             b'\\' if quoted => escaped = true,
             b'"' => quoted = !quoted,
-            b'}' if !quoted => return Some(place + 1),
+            b'}' if !quoted => return Some(index + 1),
             _ => {}
         }
     }
@@ -152,43 +155,43 @@ mod tests {
         odd{label=\"a } \\\" b\",other=\"c\"} 7 1234567\nbroker_build_info{version=\"1.2\"} 1\nbroken\n# EOF\n";
 
     #[test]
-    fn a_page_is_read_without_its_buckets() {
+    fn parsing_skips_histogram_buckets() {
         let scrape = Scrape::parse(PAGE);
         assert_eq!(scrape.0.len(), 4, "{scrape:?}");
         assert_eq!(scrape.0.get("odd{label=\"a } \\\" b\",other=\"c\"}"), Some(&7.0));
         let usage = scrape.usage().unwrap();
         assert_eq!((usage.cpu_seconds, usage.resident_bytes), (12.5, 1 << 20));
-        assert_eq!(scrape.build().unwrap().get("version").map(String::as_str), Some("1.2"));
+        assert_eq!(scrape.build_info().unwrap().get("version").map(String::as_str), Some("1.2"));
         assert!(Scrape::default().usage().is_none());
     }
 
     #[test]
-    fn addresses_are_read() {
-        for (text, shown) in [
+    fn parses_urls() {
+        for (text, expected) in [
             ("http://a:1", "http://a:1/metrics"),
             ("http://a:1/", "http://a:1/metrics"),
             ("http://a/x/y", "http://a:80/x/y"),
             ("http://[::1]:9/m", "http://[::1]:9/m"),
         ] {
-            assert_eq!(text.parse::<MetricsUrl>().unwrap().to_string(), shown);
+            assert_eq!(text.parse::<MetricsUrl>().unwrap().to_string(), expected);
         }
         assert!("https://a".parse::<MetricsUrl>().is_err() && "http://".parse::<MetricsUrl>().is_err());
     }
 
     #[test]
-    fn a_page_comes_over_http_and_a_refusal_is_said() {
-        for (status, works) in [("200 OK", true), ("503 Not Ready", false)] {
+    fn scrape_succeeds_only_on_http_200() {
+        for (status, expect_ok) in [("200 OK", true), ("503 Not Ready", false)] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let url: MetricsUrl = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
             let server = std::thread::spawn(move || {
                 let (mut stream, _) = listener.accept().unwrap();
-                let mut asked = [0; 256];
-                let count = stream.read(&mut asked).unwrap();
-                assert!(asked[..count].starts_with(b"GET /metrics HTTP/1.0\r\n"));
+                let mut request = [0; 256];
+                let count = stream.read(&mut request).unwrap();
+                assert!(request[..count].starts_with(b"GET /metrics HTTP/1.0\r\n"));
                 write!(stream, "HTTP/1.0 {status}\r\nContent-Type: text/plain\r\n\r\n{PAGE}").unwrap();
             });
             let scraped = url.scrape();
-            assert_eq!(scraped.is_ok(), works, "{scraped:?}");
+            assert_eq!(scraped.is_ok(), expect_ok, "{scraped:?}");
             server.join().unwrap();
         }
     }

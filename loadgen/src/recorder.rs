@@ -1,8 +1,8 @@
-//! The thread that puts a run together while it goes on: the windows of all threads into intervals, beside them what
-//! processes used; the log of histograms and the line that says how it goes come out of it.
+//! The recorder thread. It merges the statistics windows of all worker threads into intervals, samples
+//! process resource usage, and updates the histogram log and the progress line.
 //!
-//! An interval is closed a fifth of an interval after its end, when its windows have come. What comes later counts in
-//! the next one.
+//! An interval is closed a fifth of an interval after its end, to give the windows time to arrive. Later
+//! windows are counted in the next interval.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,30 +17,30 @@ use crate::client::ClientError;
 use crate::hdr_log::HdrLog;
 use crate::histogram::Histogram;
 use crate::limits::WINDOWS_QUEUED_MAX;
-use crate::progress::{Progress, Standing};
+use crate::progress::{PartProgress, Progress};
 use crate::report::{Rows, Value};
 use crate::tally::{Goal, Message, Window};
 use crate::usage_series::{UsageRecord, UsageSeries};
-use crate::watched::Watched;
+use crate::usage_source::UsageSource;
 
-/// What to record, and where to.
+/// The recorder's inputs and outputs.
 pub(crate) struct RecorderSettings {
     pub(crate) started: Instant,
     pub(crate) interval: Duration,
     pub(crate) parts: Vec<String>,
-    pub(crate) watched: Option<Watched>,
+    pub(crate) usage_source: Option<UsageSource>,
     pub(crate) hdr: Option<HdrLog>,
     pub(crate) progress: Option<Progress>,
 }
 
-/// What was recorded.
+/// The time series and resource usage of a finished run.
 pub(crate) struct Recording {
     pub(crate) parts: Vec<PartRecord>,
     pub(crate) client: Option<UsageRecord>,
     pub(crate) broker: Option<UsageRecord>,
 }
 
-/// The series of a part.
+/// The timing and intervals of one part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartRecord {
     pub(crate) start_s: f64,
@@ -48,7 +48,7 @@ pub(crate) struct PartRecord {
     pub(crate) intervals: Vec<IntervalRecord>,
 }
 
-/// A member of `parts[].intervals` in the run file.
+/// An element of `parts[].intervals` in the run file.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct IntervalRecord {
     start_s: f64,
@@ -62,62 +62,62 @@ pub(crate) struct IntervalRecord {
     latencies: BTreeMap<&'static str, Rows>,
 }
 
-/// A running recorder.
+/// A handle to the recorder thread.
 pub(crate) struct Recorder {
     thread: JoinHandle<Result<Recording, ClientError>>,
 }
 
 impl Recorder {
-    /// Starts recording. The recorder ends when the last clone of the sender is gone.
+    /// Starts the recorder thread, which runs until every clone of the returned sender is dropped.
     pub(crate) fn start(settings: RecorderSettings) -> Result<(Self, SyncSender<Message>), ClientError> {
         let (sender, messages) = sync_channel(WINDOWS_QUEUED_MAX);
-        let record = move || Work::new(settings).run(&messages);
+        let record = move || RecorderState::new(settings).run(&messages);
         let thread = thread::Builder::new().name("loadgen-recorder".to_owned()).spawn(record);
-        let thread =
-            thread.map_err(|cause| ClientError::Local { what: "cannot start a thread".to_owned(), cause })?;
+        let thread = thread
+            .map_err(|cause| ClientError::Local { context: "cannot start a thread".to_owned(), cause })?;
         Ok((Self { thread }, sender))
     }
 
-    /// Waits for the end; all senders must be gone.
+    /// Waits for the recorder to finish. All senders must have been dropped.
     pub(crate) fn finish(self) -> Result<Recording, ClientError> {
         self.thread.join().unwrap_or_else(|_| {
             let cause = io::Error::other("its thread panicked");
-            Err(ClientError::Local { what: "the recorder failed".to_owned(), cause })
+            Err(ClientError::Local { context: "the recorder failed".to_owned(), cause })
         })
     }
 }
 
-/// A part being recorded.
-struct Part {
+/// The recorder's state for one part.
+struct PartState {
     name: String,
     began: Option<Instant>,
     ended: Option<Instant>,
     goal: Goal,
     records: u64,
     errors: u64,
-    /// Windows of intervals that are not closed, by number.
+    /// The merged windows of intervals that are still open, by interval number.
     open: BTreeMap<u64, Window>,
-    /// Number of the oldest interval that is not closed.
+    /// The number of the oldest open interval.
     next: u64,
     intervals: Vec<IntervalRecord>,
-    /// The newest closed interval, for the line of progress.
-    newest: Option<(Window, f64)>,
+    /// The most recently closed interval, for the progress line.
+    latest: Option<(Window, f64)>,
 }
 
-struct Work {
+struct RecorderState {
     started: Instant,
     interval: Duration,
-    parts: Vec<Part>,
+    parts: Vec<PartState>,
     client: UsageSeries,
     broker: Option<UsageSeries>,
     hdr: Option<HdrLog>,
     progress: Option<Progress>,
 }
 
-impl Work {
+impl RecorderState {
     fn new(settings: RecorderSettings) -> Self {
-        let RecorderSettings { started, interval, parts, watched, hdr, progress } = settings;
-        let part = |name| Part {
+        let RecorderSettings { started, interval, parts, usage_source, hdr, progress } = settings;
+        let part = |name| PartState {
             name,
             began: None,
             ended: None,
@@ -127,14 +127,14 @@ impl Work {
             open: BTreeMap::new(),
             next: 0,
             intervals: Vec::new(),
-            newest: None,
+            latest: None,
         };
         Self {
             started,
             interval,
             parts: parts.into_iter().map(part).collect(),
-            client: UsageSeries::own(started),
-            broker: watched.map(|watched| UsageSeries::broker(watched, started)),
+            client: UsageSeries::client(started),
+            broker: usage_source.map(|usage_source| UsageSeries::broker(usage_source, started)),
             hdr,
             progress,
         }
@@ -142,52 +142,52 @@ impl Work {
 
     fn run(mut self, messages: &Receiver<Message>) -> Result<Recording, ClientError> {
         let grace = self.interval / 5;
-        let mut looked = 0;
+        let mut sampled = 0;
         let mut closed = 0;
         loop {
-            let look_at = self.boundary(looked + 1);
+            let sample_at = self.boundary(sampled + 1);
             let close_at = self.boundary(closed + 1) + grace;
             let now = reactor::now();
-            match messages.recv_timeout(look_at.min(close_at).since(now)) {
-                Ok(message) => self.take(message),
+            match messages.recv_timeout(sample_at.min(close_at).since(now)) {
+                Ok(message) => self.handle(message),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             let now = reactor::now();
-            if now >= look_at {
-                self.look(now);
-                // A look that took long is not made up for.
-                looked = self.intervals_before(reactor::now()).max(looked + 1);
+            if now >= sample_at {
+                self.sample_usage(now);
+                // Skip any sampling deadlines that were missed while sampling.
+                sampled = self.intervals_before(reactor::now()).max(sampled + 1);
             }
             if now >= close_at {
                 closed += 1;
-                self.close_to(closed)?;
-                self.show(now);
+                self.close_before(closed)?;
+                self.show_progress(now);
             }
         }
         self.finish()
     }
 
-    /// When interval `number` begins, from 0.
+    /// Returns the start time of interval `number`, counted from 0.
     fn boundary(&self, number: u64) -> Instant {
         self.started + Duration::from_nanos((self.interval.as_nanos() as u64).saturating_mul(number))
     }
 
-    /// Intervals that are over at `at`.
+    /// Returns the number of intervals that are complete at `at`.
     fn intervals_before(&self, at: Instant) -> u64 {
         at.since(self.started).as_nanos() as u64 / self.interval.as_nanos() as u64
     }
 
-    fn take(&mut self, message: Message) {
+    fn handle(&mut self, message: Message) {
         match message {
-            Message::Began { part, at, goal } => {
+            Message::Started { part, at, goal } => {
                 let number = self.intervals_before(at);
                 let part = &mut self.parts[part];
                 (part.began, part.goal) = (Some(at), goal);
                 part.next = part.next.max(number);
             }
-            Message::Counted { part, from, to, window } => {
-                // A window ends a little after the interval that it is of.
+            Message::Stats { part, from, to, window } => {
+                // Windows end slightly after their interval, so assign each one by its midpoint.
                 let number = self.intervals_before(from + to.since(from) / 2);
                 let part = &mut self.parts[part];
                 part.records += window.records;
@@ -198,21 +198,21 @@ impl Work {
         }
     }
 
-    fn look(&mut self, now: Instant) {
-        self.client.look(self.started, now);
+    fn sample_usage(&mut self, now: Instant) {
+        self.client.sample(self.started, now);
         if let Some(broker) = &mut self.broker {
-            broker.look(self.started, now);
+            broker.sample(self.started, now);
         }
     }
 
-    /// Closes the intervals below `number` of all parts that are going on.
-    fn close_to(&mut self, number: u64) -> Result<(), ClientError> {
+    /// Closes the intervals below `number` for all parts that have started.
+    fn close_before(&mut self, number: u64) -> Result<(), ClientError> {
         for index in 0..self.parts.len() {
             let part = &self.parts[index];
             let Some(began) = part.began else { continue };
-            // What came too late may count in an interval behind the end.
-            let newest = part.open.last_key_value().map_or(0, |(interval, _)| interval + 1);
-            let end = |ended| (self.intervals_before(ended) + 1).max(newest);
+            // A late window may have been assigned to an interval after the part's end.
+            let latest = part.open.last_key_value().map_or(0, |(interval, _)| interval + 1);
+            let end = |ended| (self.intervals_before(ended) + 1).max(latest);
             let last = part.ended.map_or(number, |ended| number.min(end(ended)));
             for interval in part.next..last {
                 let window = self.parts[index].open.remove(&interval).unwrap_or_default();
@@ -239,7 +239,7 @@ impl Work {
                 hdr.write(&format!("{}.{name}", part.name), (start, length), histogram)?;
             }
         }
-        let counted = window.latencies.iter().filter(|(_, histogram)| histogram.count() > 0);
+        let non_empty = window.latencies.iter().filter(|(_, histogram)| histogram.count() > 0);
         part.intervals.push(IntervalRecord {
             start_s: start.as_secs_f64(),
             seconds: length.as_secs_f64(),
@@ -249,31 +249,31 @@ impl Work {
             requests: window.requests,
             errors: window.errors,
             lag: window.lag,
-            latencies: counted.map(|(name, histogram)| (name, percentiles(histogram))).collect(),
+            latencies: non_empty.map(|(name, histogram)| (name, percentiles(histogram))).collect(),
         });
         part.next = number + 1;
-        part.newest = Some((window, length.as_secs_f64()));
+        part.latest = Some((window, length.as_secs_f64()));
         Ok(())
     }
 
-    fn show(&mut self, now: Instant) {
+    fn show_progress(&mut self, now: Instant) {
         let Some(progress) = &mut self.progress else { return };
-        let going_on = self.parts.iter().filter(|part| part.began.is_some() && part.ended.is_none());
-        let standing = |part: &Part| Standing {
+        let running = self.parts.iter().filter(|part| part.began.is_some() && part.ended.is_none());
+        let to_progress = |part: &PartState| PartProgress {
             name: part.name.clone(),
             elapsed_s: part.began.map_or(0.0, |began| now.since(began).as_secs_f64()),
             goal: part.goal,
             records: part.records,
             errors: part.errors,
-            newest: part.newest.clone(),
+            latest: part.latest.clone(),
         };
-        progress.show(now.since(self.started), &going_on.map(standing).collect::<Vec<_>>());
+        progress.show(now.since(self.started), &running.map(to_progress).collect::<Vec<_>>());
     }
 
     fn finish(mut self) -> Result<Recording, ClientError> {
         let now = reactor::now();
-        self.look(now);
-        self.close_to(self.intervals_before(now) + 1)?;
+        self.sample_usage(now);
+        self.close_before(self.intervals_before(now) + 1)?;
         if let Some(progress) = &mut self.progress {
             progress.clear();
         }
@@ -281,7 +281,7 @@ impl Work {
             hdr.finish()?;
         }
         let started = self.started;
-        let record = |part: Part| PartRecord {
+        let record = |part: PartState| PartRecord {
             start_s: part.began.map_or(0.0, |began| began.since(started).as_secs_f64()),
             seconds: part.began.map_or(0.0, |began| part.ended.unwrap_or(now).since(began).as_secs_f64()),
             intervals: part.intervals,
@@ -294,7 +294,7 @@ impl Work {
     }
 }
 
-/// Figures of a latency in an interval.
+/// Returns the count and percentiles of one interval's histogram.
 fn percentiles(histogram: &Histogram) -> Rows {
     let mut rows = vec![("count".to_owned(), Value::Count(histogram.count()))];
     for (name, percent) in crate::histogram::PERCENTILES {
@@ -311,8 +311,14 @@ mod tests {
 
     fn recorder(started: Instant) -> (Recorder, SyncSender<Message>) {
         let parts = vec!["a".to_owned(), "b".to_owned()];
-        let settings =
-            RecorderSettings { started, interval: INTERVAL, parts, watched: None, hdr: None, progress: None };
+        let settings = RecorderSettings {
+            started,
+            interval: INTERVAL,
+            parts,
+            usage_source: None,
+            hdr: None,
+            progress: None,
+        };
         Recorder::start(settings).unwrap()
     }
 
@@ -323,27 +329,29 @@ mod tests {
     }
 
     #[test]
-    fn windows_of_threads_become_intervals_without_gaps() {
+    fn merges_thread_windows_into_contiguous_intervals() {
         let started = reactor::now();
         let at = |ms| started + Duration::from_millis(ms);
         let (recorder, sender) = recorder(started);
         let send = |message| sender.send(message).unwrap();
-        send(Message::Began { part: 1, at: at(110), goal: Goal::default() });
-        // Two threads of the second interval, one a little late; none in the third; the last ends early.
-        send(Message::Counted { part: 1, from: at(110), to: at(200), window: Box::new(window(5)) });
-        send(Message::Counted { part: 1, from: at(110), to: at(209), window: Box::new(window(6)) });
-        send(Message::Counted { part: 1, from: at(300), to: at(355), window: Box::new(window(7)) });
+        send(Message::Started { part: 1, at: at(110), goal: Goal::default() });
+        // Two threads report the second interval, one of them slightly late. The third interval is empty, and
+        // the last one is cut short.
+        send(Message::Stats { part: 1, from: at(110), to: at(200), window: Box::new(window(5)) });
+        send(Message::Stats { part: 1, from: at(110), to: at(209), window: Box::new(window(6)) });
+        send(Message::Stats { part: 1, from: at(300), to: at(355), window: Box::new(window(7)) });
         send(Message::Ended { part: 1, at: at(355) });
         thread::sleep(Duration::from_millis(420));
         drop(sender);
         let recording = recorder.finish().unwrap();
 
-        assert!(recording.parts[0].intervals.is_empty(), "it never began");
+        assert!(recording.parts[0].intervals.is_empty(), "part 0 never started");
         let part = &recording.parts[1];
         assert!((part.start_s - 0.11).abs() < 1e-6 && (part.seconds - 0.245).abs() < 1e-6);
-        let counted: Vec<_> = part.intervals.iter().map(|each| (each.records, each.lag)).collect();
+        let counted: Vec<_> =
+            part.intervals.iter().map(|interval| (interval.records, interval.lag)).collect();
         assert_eq!(counted, [(11, 2), (0, 0), (7, 1)]);
-        let lengths: Vec<f64> = part.intervals.iter().map(|each| each.seconds).collect();
+        let lengths: Vec<f64> = part.intervals.iter().map(|interval| interval.seconds).collect();
         for (length, expected) in lengths.iter().zip([0.09, 0.1, 0.055]) {
             assert!((length - expected).abs() < 1e-6, "{lengths:?}");
         }
@@ -352,20 +360,20 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_too_late_counts_in_the_next_interval() {
+    fn late_window_counts_in_next_interval() {
         let started = reactor::now();
         let (recorder, sender) = recorder(started);
-        sender.send(Message::Began { part: 0, at: started, goal: Goal::default() }).unwrap();
+        sender.send(Message::Started { part: 0, at: started, goal: Goal::default() }).unwrap();
         thread::sleep(Duration::from_millis(250));
         let late = started + Duration::from_millis(100);
         sender
-            .send(Message::Counted { part: 0, from: started, to: late, window: Box::new(window(9)) })
+            .send(Message::Stats { part: 0, from: started, to: late, window: Box::new(window(9)) })
             .unwrap();
         thread::sleep(Duration::from_millis(50));
         sender.send(Message::Ended { part: 0, at: reactor::now() }).unwrap();
         drop(sender);
         let part = &recorder.finish().unwrap().parts[0];
-        assert_eq!(part.intervals.iter().map(|each| each.records).sum::<u64>(), 9);
+        assert_eq!(part.intervals.iter().map(|interval| interval.records).sum::<u64>(), 9);
         assert_eq!(part.intervals[0].records, 0);
     }
 }

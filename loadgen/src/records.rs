@@ -1,21 +1,23 @@
-//! Records as the command line wants them: sizes, keys, headers and payload, drawn from the run's seed.
+//! Generates records with the requested sizes, keys, headers and payload, deterministically from the run's
+//! seed.
 
 use std::ops::Range;
 
 use wire::kafka::batch_builder::NewRecord;
 
-use crate::distributions::{HeaderShape, KeyDraw, Keys, Sizes};
+use crate::distributions::{HeaderShape, KeyDistribution, KeySampler, SizeDistribution};
 use crate::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
-use crate::payload::Pool;
-use crate::random::{Random, mix};
+use crate::payload::PayloadPool;
+use crate::random::{Rng, mix};
 
-/// What records are like.
+/// The distributions from which records are generated.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct RecordShape {
-    pub(crate) sizes: Sizes,
-    pub(crate) keys: Keys,
+    pub(crate) sizes: SizeDistribution,
+    pub(crate) keys: KeyDistribution,
     pub(crate) headers: HeaderShape,
-    /// Part of the payload that a codec can take away; letters without a wish.
+    /// The fraction of the payload that compression can remove. If `None`, payloads are random capital
+    /// letters.
     pub(crate) compressibility: Option<f64>,
 }
 
@@ -40,58 +42,58 @@ const HEADER_NAMES: [&str; HEADERS_MAX] = [
 
 static HEADER_VALUE: [u8; HEADER_BYTES_MAX] = [b'h'; HEADER_BYTES_MAX];
 
-/// Bytes of a key: "key-" and the number of the key with 12 digits.
+/// Size of a key: `key-` followed by the 12-digit key number.
 const KEY_BYTES: usize = 16;
 
-/// Makes the records of one thread, one at a time, in place.
+/// Generates the records of one thread, one at a time, reusing its buffers.
 pub(crate) struct RecordSource {
     shape: RecordShape,
-    least_bytes: usize,
-    keys: Option<KeyDraw>,
-    /// This thread and the number of threads, which share the keys out.
+    min_value_bytes: usize,
+    keys: Option<KeySampler>,
+    /// `(thread index, thread count)`, which selects this thread's part of the keys.
     thread: (u64, u64),
     headers: Vec<(&'static str, Option<&'static [u8]>)>,
-    pool: Pool,
-    random: Random,
-    /// Where the value lies in the pool; if nowhere, it is in `value`.
-    piece: Option<Range<usize>>,
+    pool: PayloadPool,
+    rng: Rng,
+    /// The current value's range in the pool, or `None` if it was copied into `value`.
+    pool_range: Option<Range<usize>>,
     value: Vec<u8>,
     key: [u8; KEY_BYTES],
 }
 
 impl RecordSource {
-    /// The records of thread `thread` of so many. Values have at least `least_bytes`, for a stamp.
-    pub(crate) fn new(shape: RecordShape, seed: u64, thread: (usize, usize), least_bytes: usize) -> Self {
+    /// Creates the source for `thread`, given as `(thread index, thread count)`. Values have at least
+    /// `min_value_bytes`, to hold a stamp.
+    pub(crate) fn new(shape: RecordShape, seed: u64, thread: (usize, usize), min_value_bytes: usize) -> Self {
         let HeaderShape { count, bytes } = shape.headers;
-        let mut random = Random::stream(seed, &[1, thread.0 as u64]);
-        let pool = Pool::new(shape.compressibility, &mut random);
+        let mut rng = Rng::stream(seed, &[1, thread.0 as u64]);
+        let pool = PayloadPool::new(shape.compressibility, &mut rng);
         let mut source = Self {
             shape,
-            least_bytes,
-            keys: KeyDraw::new(shape.keys, thread.1 as u64),
+            min_value_bytes,
+            keys: KeySampler::new(shape.keys, thread.1 as u64),
             thread: (thread.0 as u64, thread.1 as u64),
             headers: HEADER_NAMES[..count].iter().map(|name| (*name, Some(&HEADER_VALUE[..bytes]))).collect(),
             pool,
-            random,
-            piece: None,
+            rng,
+            pool_range: None,
             value: Vec::new(),
             key: *b"key-000000000000",
         };
-        source.draw();
+        source.advance();
         source
     }
 
-    /// Makes the next record. With keys, says a number that is the same for the same key: by it the partition is
-    /// chosen.
-    pub(crate) fn draw(&mut self) -> Option<u64> {
-        let size = self.shape.sizes.draw(&mut self.random, self.least_bytes);
-        self.piece = self.pool.piece(size);
-        if self.piece.is_none() {
+    /// Generates the next record. If it has a key, returns the key's hash, which determines the partition.
+    pub(crate) fn advance(&mut self) -> Option<u64> {
+        let size = self.shape.sizes.sample(&mut self.rng, self.min_value_bytes);
+        self.pool_range = self.pool.next_range(size);
+        if self.pool_range.is_none() {
             self.pool.fill(&mut self.value, size);
         }
         let keys = self.keys.as_ref()?;
         let (thread, threads) = self.thread;
-        let mut number = keys.draw(&mut self.random) * threads + thread;
+        let mut number = keys.sample(&mut self.rng) * threads + thread;
         let hash = mix(number);
         for digit in self.key[4..].iter_mut().rev() {
             *digit = b'0' + (number % 10) as u8;
@@ -100,20 +102,20 @@ impl RecordSource {
         Some(hash)
     }
 
-    /// The value of the record, to be stamped.
+    /// Returns the current value for stamping, copying it out of the pool if necessary.
     pub(crate) fn value_mut(&mut self) -> &mut [u8] {
-        if let Some(piece) = self.piece.take() {
+        if let Some(pool_range) = self.pool_range.take() {
             self.value.clear();
-            self.value.extend_from_slice(self.pool.get(piece));
+            self.value.extend_from_slice(self.pool.get(pool_range));
         }
         &mut self.value
     }
 
-    /// The record; its time is for the sender to say.
+    /// Returns the current record. The sender sets its timestamp.
     pub(crate) fn record(&self) -> NewRecord<'_> {
         NewRecord {
             key: self.keys.as_ref().map(|_| &self.key[..]),
-            value: Some(self.piece.clone().map_or(&self.value, |piece| self.pool.get(piece))),
+            value: Some(self.pool_range.clone().map_or(&self.value, |pool_range| self.pool.get(pool_range))),
             headers: &self.headers,
             ..NewRecord::default()
         }
@@ -132,7 +134,7 @@ mod tests {
 
     fn shape(keys: &str) -> RecordShape {
         RecordShape {
-            sizes: Sizes::Uniform(20, 40),
+            sizes: SizeDistribution::Uniform(20, 40),
             keys: keys.parse().unwrap(),
             headers: HeaderShape { count: 2, bytes: 5 },
             compressibility: None,
@@ -142,18 +144,18 @@ mod tests {
     fn keys_of(source: &mut RecordSource) -> HashMap<Vec<u8>, u64> {
         let mut keys = HashMap::new();
         for _ in 0..2000 {
-            let hash = source.draw().unwrap();
+            let hash = source.advance().unwrap();
             let before = keys.insert(source.record().key.unwrap().to_vec(), hash);
-            assert!(before.is_none_or(|before| before == hash), "one key, one partition");
+            assert!(before.is_none_or(|before| before == hash), "a key should always have the same hash");
         }
         keys
     }
 
     #[test]
-    fn a_record_has_what_was_asked_for() {
+    fn records_match_requested_shape() {
         let mut source = RecordSource::new(shape("uniform:10"), 1, (0, 1), 0);
         for _ in 0..100 {
-            source.draw();
+            source.advance();
             let record = source.record();
             assert!((20..=40).contains(&record.value.unwrap().len()));
             assert_eq!(
@@ -166,11 +168,11 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_makes_the_same_records() {
+    fn same_seed_generates_same_records() {
         let records = |seed| {
             let mut source = RecordSource::new(shape("zipf:1000,0.9"), seed, (0, 1), 0);
             let draw = |_| {
-                source.draw();
+                source.advance();
                 (source.record().key.map(<[u8]>::to_vec), source.record().value.map(<[u8]>::to_vec))
             };
             (0..50).map(draw).collect::<Vec<_>>()
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_share_the_keys_out() {
+    fn threads_use_disjoint_keys() {
         let keys = |thread| keys_of(&mut RecordSource::new(shape("uniform:90"), 1, (thread, 3), 0));
         let all: Vec<_> = (0..3).flat_map(|thread| keys(thread).into_keys()).collect();
         assert_eq!((all.len(), all.iter().collect::<HashSet<_>>().len()), (90, 90));

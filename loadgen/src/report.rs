@@ -1,4 +1,4 @@
-//! What a part of a run found: lines for people, and members of the run file for programs.
+//! The results of one part of a run, printed as text or serialized into the run file.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use crate::histogram::{Histogram, PERCENTILES};
 use crate::process::Usage;
 
-/// A figure or a word.
+/// The value of a result or a setting.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Value {
     None,
@@ -18,8 +18,8 @@ pub(crate) enum Value {
 }
 
 impl Value {
-    /// What a text on the command line means.
-    pub(crate) fn of_text(text: &str) -> Self {
+    /// Infers a typed value from a command-line string.
+    pub(crate) fn infer(text: &str) -> Self {
         if let Ok(count) = text.parse() {
             return Self::Count(count);
         }
@@ -81,14 +81,14 @@ impl Serialize for Value {
             Self::None => serializer.serialize_unit(),
             Self::Flag(flag) => serializer.serialize_bool(*flag),
             Self::Count(count) => serializer.serialize_u64(*count),
-            // What is not finite becomes null.
+            // Non-finite numbers are serialized as `null`.
             Self::Number(number) => serializer.serialize_f64(*number),
             Self::Text(text) => serializer.serialize_str(text),
         }
     }
 }
 
-/// Names and values, in order. Names end with their unit.
+/// An ordered list of names and values. Names end with their unit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Rows(pub(crate) Vec<(String, Value)>);
 
@@ -102,7 +102,7 @@ impl Serialize for Rows {
     }
 }
 
-/// A latency over a whole part.
+/// A latency histogram over a whole part. `from` and `to` describe the measured span.
 #[derive(Clone, Debug)]
 pub(crate) struct Latency {
     pub(crate) name: &'static str,
@@ -111,7 +111,7 @@ pub(crate) struct Latency {
     pub(crate) histogram: Histogram,
 }
 
-/// The findings of a part.
+/// The results of one part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     rows: Rows,
@@ -128,16 +128,16 @@ impl Report {
         self.rows.0.push((name.into(), value.into()));
     }
 
-    /// A figure that was put.
+    /// Returns the numeric result called `name`, if there is one.
     pub(crate) fn number(&self, name: &str) -> Option<f64> {
-        match self.rows.0.iter().find(|(known, _)| known == name)?.1 {
+        match self.rows.0.iter().find(|(row_name, _)| row_name == name)?.1 {
             Value::Count(count) => Some(count as f64),
             Value::Number(number) => Some(number),
             Value::None | Value::Flag(_) | Value::Text(_) => None,
         }
     }
 
-    /// A latency: its percentiles among the figures, and its spectrum.
+    /// Adds a latency's percentiles and mean to the results, and keeps its histogram for the run file.
     pub(crate) fn put_latency(&mut self, latency: Latency) {
         for (suffix, percent) in PERCENTILES {
             let value = latency.histogram.percentile_ms(percent);
@@ -147,26 +147,27 @@ impl Report {
         self.latencies.push(latency);
     }
 
-    /// What process `who` used between two looks, and per work done in between.
-    pub(crate) fn put_usage(&mut self, who: &str, before: Usage, after: Usage, work: Work) {
+    /// Adds a process's resource usage between two samples, in total and per unit of `work`. Result names
+    /// start with `prefix`.
+    pub(crate) fn put_usage(&mut self, prefix: &str, before: Usage, after: Usage, work: WorkTotals) {
         let cpu = after.cpu_seconds - before.cpu_seconds;
-        self.put(format!("{who}_cpu_s"), cpu);
+        self.put(format!("{prefix}_cpu_s"), cpu);
         if work.bytes > 0 {
-            self.put(format!("{who}_cpu_s_per_gb"), cpu * 1e9 / work.bytes as f64);
+            self.put(format!("{prefix}_cpu_s_per_gb"), cpu * 1e9 / work.bytes as f64);
         }
         if work.records > 0 {
-            self.put(format!("{who}_cpu_s_per_million_records"), cpu * 1e6 / work.records as f64);
+            self.put(format!("{prefix}_cpu_s_per_million_records"), cpu * 1e6 / work.records as f64);
         }
         if work.requests > 0 {
-            self.put(format!("{who}_cpu_us_per_request"), cpu * 1e6 / work.requests as f64);
+            self.put(format!("{prefix}_cpu_us_per_request"), cpu * 1e6 / work.requests as f64);
         }
-        self.put(format!("{who}_resident_mb_max"), after.resident_bytes_max as f64 / 1e6);
+        self.put(format!("{prefix}_resident_mb_max"), after.resident_bytes_max as f64 / 1e6);
         if let (Some(before), Some(after)) = (before.written_bytes, after.written_bytes) {
-            self.put(format!("{who}_written_mb"), after.saturating_sub(before) as f64 / 1e6);
+            self.put(format!("{prefix}_written_mb"), after.saturating_sub(before) as f64 / 1e6);
         }
     }
 
-    /// The run failed, for this reason.
+    /// Marks the run as failed with the given message.
     pub(crate) fn fail(&mut self, fault: impl Into<String>) {
         self.faults.push(fault.into());
     }
@@ -192,9 +193,9 @@ impl fmt::Display for Report {
     }
 }
 
-/// What was done, to relate CPU time to.
+/// The amount of work done, used to normalize CPU time.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Work {
+pub(crate) struct WorkTotals {
     pub(crate) records: u64,
     /// Payload bytes.
     pub(crate) bytes: u64,
@@ -208,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_reads_as_lines_and_as_json() {
+    fn report_renders_as_text_and_json() {
         let mut report = Report::new();
         report.put("records", 3_u64);
         report.put("seconds", 0.25);
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_is_related_to_work() {
+    fn cpu_time_is_normalized_by_work() {
         let mut report = Report::default();
         let before = Usage { written_bytes: Some(0), ..Usage::default() };
         let after = Usage {
@@ -229,7 +230,7 @@ mod tests {
             written_bytes: Some(7_000_000),
             ..Usage::default()
         };
-        let work = Work { records: 1_000_000, bytes: 1_000_000_000, requests: 1000 };
+        let work = WorkTotals { records: 1_000_000, bytes: 1_000_000_000, requests: 1000 };
         report.put_usage("broker", before, after, work);
         assert_eq!(report.number("broker_cpu_s_per_gb"), Some(2.0));
         assert_eq!(report.number("broker_cpu_us_per_request"), Some(2000.0));
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_latency_is_reported_by_its_percentiles() {
+    fn latency_is_reported_as_percentiles() {
         let mut histogram = Histogram::new();
         histogram.record(Duration::from_millis(2), 10);
         let mut report = Report::new();
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_means_what_it_looks_like() {
+    fn infers_value_type_from_text() {
         let cases = [
             ("12", Value::Count(12)),
             ("-1", Value::Number(-1.0)),
@@ -256,8 +257,8 @@ mod tests {
             ("inf", Value::Text("inf".to_owned())),
             ("fixed:12", Value::Text("fixed:12".to_owned())),
         ];
-        for (text, meant) in cases {
-            assert_eq!(Value::of_text(text), meant);
+        for (text, expected) in cases {
+            assert_eq!(Value::infer(text), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The run file: what `--json` writes. `RUN_FORMAT.md` beside this crate says what each member means.
+//! The run file that `--json` writes. The fields are documented in this crate's `RUN_FORMAT.md`.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -14,10 +14,10 @@ use crate::recorder::IntervalRecord;
 use crate::report::{Latency, Rows};
 use crate::usage_series::UsageRecord;
 
-/// Rises when a member changes its meaning or goes.
+/// The format version. It is incremented when a field is removed or changes meaning.
 pub(crate) const FORMAT: u32 = 1;
 
-/// The whole file.
+/// The top-level object of a run file.
 #[derive(Serialize)]
 pub(crate) struct RunFile {
     pub(crate) format: u32,
@@ -36,13 +36,13 @@ pub(crate) struct RunFile {
     pub(crate) host: Host,
     pub(crate) broker: BrokerRecord,
     pub(crate) scenario: Option<ScenarioRecord>,
-    pub(crate) parts: Vec<PartMember>,
-    pub(crate) usage: UsageMember,
-    pub(crate) metrics: Option<MetricsMember>,
+    pub(crate) parts: Vec<PartEntry>,
+    pub(crate) usage: UsageEntry,
+    pub(crate) metrics: Option<MetricsEntry>,
     pub(crate) hdr: Option<String>,
 }
 
-/// This program.
+/// The name, version and build profile of loadgen.
 #[derive(Serialize)]
 pub(crate) struct Tool {
     name: &'static str,
@@ -51,13 +51,13 @@ pub(crate) struct Tool {
 }
 
 impl Tool {
-    pub(crate) fn this() -> Self {
+    pub(crate) fn current() -> Self {
         let build = if cfg!(debug_assertions) { "debug" } else { "release" };
         Self { name: "loadgen", version: env!("CARGO_PKG_VERSION"), build }
     }
 }
 
-/// Who was loaded.
+/// The broker under test.
 #[derive(Serialize)]
 pub(crate) struct BrokerRecord {
     pub(crate) bootstrap: String,
@@ -68,7 +68,7 @@ pub(crate) struct BrokerRecord {
     pub(crate) build: Option<BTreeMap<String, String>>,
 }
 
-/// Where the parts came from.
+/// The scenario file that defined the parts.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct ScenarioRecord {
     pub(crate) name: String,
@@ -77,19 +77,19 @@ pub(crate) struct ScenarioRecord {
 }
 
 #[derive(Serialize)]
-pub(crate) struct PartMember {
+pub(crate) struct PartEntry {
     pub(crate) name: String,
     pub(crate) command: &'static str,
     pub(crate) start_s: f64,
     pub(crate) seconds: f64,
     pub(crate) settings: Rows,
     pub(crate) results: Rows,
-    pub(crate) latencies: Vec<LatencyMember>,
+    pub(crate) latencies: Vec<LatencyEntry>,
     pub(crate) intervals: Vec<IntervalRecord>,
 }
 
 #[derive(Serialize)]
-pub(crate) struct LatencyMember {
+pub(crate) struct LatencyEntry {
     name: &'static str,
     from: &'static str,
     to: &'static str,
@@ -101,7 +101,7 @@ pub(crate) struct LatencyMember {
     spectrum: Vec<(f64, f64)>,
 }
 
-impl From<&Latency> for LatencyMember {
+impl From<&Latency> for LatencyEntry {
     fn from(latency: &Latency) -> Self {
         let histogram = &latency.histogram;
         Self {
@@ -119,13 +119,13 @@ impl From<&Latency> for LatencyMember {
 }
 
 #[derive(Serialize)]
-pub(crate) struct UsageMember {
+pub(crate) struct UsageEntry {
     pub(crate) client: Option<UsageRecord>,
     pub(crate) broker: Option<UsageRecord>,
 }
 
 #[derive(Serialize)]
-pub(crate) struct MetricsMember {
+pub(crate) struct MetricsEntry {
     #[serde(serialize_with = "as_text")]
     pub(crate) url: MetricsUrl,
     #[serde(serialize_with = "as_samples")]
@@ -138,7 +138,7 @@ fn as_text<S: Serializer>(url: &MetricsUrl, serializer: S) -> Result<S::Ok, S::E
     serializer.collect_str(url)
 }
 
-#[allow(clippy::ref_option, reason = "serde hands the field over so")]
+#[allow(clippy::ref_option, reason = "signature required by `serialize_with`")]
 fn as_samples<S: Serializer>(scrape: &Option<Scrape>, serializer: S) -> Result<S::Ok, S::Error> {
     match scrape {
         Some(scrape) => scrape.0.serialize(serializer),
@@ -147,35 +147,37 @@ fn as_samples<S: Serializer>(scrape: &Option<Scrape>, serializer: S) -> Result<S
 }
 
 impl RunFile {
-    /// Writes the file whole: beside its place first, so that a reader never sees half of it.
+    /// Replaces the file atomically by writing a temporary file and renaming it.
     pub(crate) fn write(&self, path: &Path) -> Result<(), ClientError> {
-        let cannot = |cause| ClientError::Local { what: format!("cannot write {}", path.display()), cause };
-        let mut json = serde_json::to_vec_pretty(self).map_err(|error| cannot(error.into()))?;
+        let write_error =
+            |cause| ClientError::Local { context: format!("cannot write {}", path.display()), cause };
+        let mut json = serde_json::to_vec_pretty(self).map_err(|error| write_error(error.into()))?;
         json.push(b'\n');
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(".part");
-        std::fs::write(&beside, json).map_err(cannot)?;
-        std::fs::rename(&beside, path).map_err(cannot)
+        let mut temp_path = path.as_os_str().to_owned();
+        temp_path.push(".part");
+        std::fs::write(&temp_path, json).map_err(write_error)?;
+        std::fs::rename(&temp_path, path).map_err(write_error)
     }
 }
 
-/// Writes `value` to standard output.
+/// Writes `value` to standard output as JSON.
 pub(crate) fn print_json(value: &impl Serialize) -> Result<(), ClientError> {
-    let cannot = |cause| ClientError::Local { what: "cannot write to standard output".to_owned(), cause };
-    let json = serde_json::to_string_pretty(value).map_err(|error| cannot(error.into()))?;
-    writeln!(std::io::stdout(), "{json}").map_err(cannot)
+    let write_error =
+        |cause| ClientError::Local { context: "cannot write to standard output".to_owned(), cause };
+    let json = serde_json::to_string_pretty(value).map_err(|error| write_error(error.into()))?;
+    writeln!(std::io::stdout(), "{json}").map_err(write_error)
 }
 
-/// A moment of the wall clock as RFC 3339 writes it, in UTC.
+/// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
 pub(crate) fn rfc_3339(unix_ms: u64) -> String {
     let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    let (year, month, day) = civil(days as i64);
+    let (year, month, day) = civil_from_days(days as i64);
     let (hour, minute, second) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1000)
 }
 
-/// Year, month and day of a day since 1970 (Hinnant, "chrono-Compatible Low-Level Date Algorithms").
-fn civil(days: i64) -> (i64, i64, i64) {
+/// Converts days since 1970 to year, month and day (Hinnant, "chrono-Compatible Low-Level Date Algorithms").
+fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
@@ -191,14 +193,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_written_as_everybody_reads_them() {
-        for (unix_ms, written) in [
+    fn formats_rfc_3339_timestamps() {
+        for (unix_ms, expected) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_827_696_789, "2000-02-29T12:34:56.789Z"),
             (1_798_761_599_999, "2026-12-31T23:59:59.999Z"),
             (1_709_164_800_000, "2024-02-29T00:00:00.000Z"),
         ] {
-            assert_eq!(rfc_3339(unix_ms), written);
+            assert_eq!(rfc_3339(unix_ms), expected);
         }
     }
 }

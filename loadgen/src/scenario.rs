@@ -1,7 +1,8 @@
-//! Scenario files: parts that run side by side or one after the other, each a command with its options.
+//! Parses scenario files. A scenario is a list of parts, each a command with options, that run concurrently
+//! or in sequence.
 //!
-//! The options of a part are those of the command line with `_` for `-`, read by the same code, so a file can say
-//! exactly what the command line can, and nothing is read that is not understood.
+//! A part's keys are the command-line options with `-` replaced by `_`, and the same parser handles both. A
+//! file can therefore express exactly what the command line can, and unknown keys are rejected.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -13,22 +14,22 @@ use toml::de::{DeTable, DeValue};
 
 use crate::args::{Invocation, ScenarioArgs, commands_and_options};
 use crate::client::ClientError;
-use crate::distributions::number;
+use crate::distributions::parse_number;
 use crate::limits::PARTS_MAX;
 use crate::part::Part;
 use crate::run_file::ScenarioRecord;
 
-/// Keys of a part that are not options of its command.
+/// Keys that configure the part itself rather than its command.
 const PART_KEYS: [&str; 5] = ["name", "command", "after", "delay_s", "count"];
 
-/// What a file asks for.
+/// A parsed scenario.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) parts: Vec<Part>,
     pub(crate) record: ScenarioRecord,
 }
 
-/// An option of a part: its key, its values, and where it stands, if it stands in the file.
+/// One option of a part. `span` is its location in the file, or `None` if it came from the command line.
 #[derive(Clone, Debug)]
 struct Setting {
     key: String,
@@ -36,8 +37,8 @@ struct Setting {
     span: Option<Range<usize>>,
 }
 
-/// A part as the file has it.
-struct Draft {
+/// A part as written in the file, before `count` is expanded and overrides are applied.
+struct PartSpec {
     name: String,
     command: String,
     after: Option<(String, Range<usize>)>,
@@ -48,26 +49,26 @@ struct Draft {
 }
 
 impl Scenario {
-    /// Reads the file, with what the command line says for all of its parts.
+    /// Reads the scenario file and applies the defaults and overrides from the command line.
     pub(crate) fn read(args: &ScenarioArgs) -> Result<Self, ClientError> {
         let text = std::fs::read_to_string(&args.file)
-            .map_err(|why| ClientError::Usage(format!("cannot read {}: {why}", args.file.display())))?;
-        Reading { path: &args.file, text: &text, args, commands: commands_and_options() }.read()
+            .map_err(|reason| ClientError::Usage(format!("cannot read {}: {reason}", args.file.display())))?;
+        ScenarioParser { path: &args.file, text: &text, args, commands: commands_and_options() }.parse()
     }
 }
 
-struct Reading<'a> {
+struct ScenarioParser<'a> {
     path: &'a Path,
     text: &'a str,
     args: &'a ScenarioArgs,
-    /// Options by command: name, and whether a value follows.
+    /// Each command's options, as the option name and whether it takes a value.
     commands: Vec<(String, Vec<(String, bool)>)>,
 }
 
-impl Reading<'_> {
-    fn read(&self) -> Result<Scenario, ClientError> {
+impl ScenarioParser<'_> {
+    fn parse(&self) -> Result<Scenario, ClientError> {
         let table = DeTable::parse(self.text)
-            .map_err(|error| self.wrong(&error.span().unwrap_or_default(), error.message()))?;
+            .map_err(|error| self.error_at(&error.span().unwrap_or_default(), error.message()))?;
         let table = table.into_inner();
         let (mut name, mut defaults, mut parts) = (None, Vec::new(), None);
         for (key, value) in &table {
@@ -77,137 +78,144 @@ impl Reading<'_> {
                 ("defaults", DeValue::Table(table)) => defaults = self.settings(table, &[])?,
                 ("part", DeValue::Array(array)) => parts = Some(array),
                 (known @ ("name" | "description"), _) => {
-                    return Err(self.wrong(&value.span(), format!("{known} must be a text")));
+                    return Err(self.error_at(&value.span(), format!("{known} must be a string")));
                 }
-                ("defaults", _) => return Err(self.wrong(&value.span(), "write [defaults]")),
-                ("part", _) => return Err(self.wrong(&value.span(), "write [[part]]")),
+                ("defaults", _) => return Err(self.error_at(&value.span(), "expected a [defaults] table")),
+                ("part", _) => return Err(self.error_at(&value.span(), "expected a [[part]] table")),
                 (unknown, _) => {
-                    let known = "a scenario has name, description, [defaults] and [[part]]";
-                    return Err(self.wrong(&key.span(), format!("unknown key {unknown:?}: {known}")));
+                    let known = "expected name, description, [defaults] or [[part]]";
+                    return Err(self.error_at(&key.span(), format!("unknown key {unknown:?}: {known}")));
                 }
             }
         }
         self.check_defaults(&defaults)?;
-        let mut drafts = Vec::new();
+        let mut specs = Vec::new();
         for part in parts.into_iter().flatten() {
             let DeValue::Table(table) = part.get_ref() else {
-                return Err(self.wrong(&part.span(), "write [[part]]"));
+                return Err(self.error_at(&part.span(), "expected a [[part]] table"));
             };
-            drafts.push(self.draft(table, part.span(), &defaults)?);
+            specs.push(self.parse_part(table, part.span(), &defaults)?);
         }
-        self.check_overrides(&drafts)?;
+        self.check_overrides(&specs)?;
         let stem = || self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let record = ScenarioRecord {
             name: name.unwrap_or_else(stem),
             file: self.path.display().to_string(),
             text: self.text.to_owned(),
         };
-        Ok(Scenario { parts: self.parts(&drafts)?, record })
+        Ok(Scenario { parts: self.expand_parts(&specs)?, record })
     }
 
-    fn draft(
+    fn parse_part(
         &self,
         table: &DeTable<'_>,
         span: Range<usize>,
         defaults: &[Setting],
-    ) -> Result<Draft, ClientError> {
+    ) -> Result<PartSpec, ClientError> {
         let text = |key: &str| {
             let Some((_, value)) = table.iter().find(|(known, _)| known.get_ref() == key) else {
                 return Ok(None);
             };
             match value.get_ref() {
                 DeValue::String(text) => Ok(Some((text.to_string(), value.span()))),
-                _ => Err(self.wrong(&value.span(), format!("{key} must be a text"))),
+                _ => Err(self.error_at(&value.span(), format!("{key} must be a string"))),
             }
         };
-        let (command, at) = text("command")?.ok_or_else(|| self.wrong(&span, "this part has no command"))?;
+        let (command, command_span) =
+            text("command")?.ok_or_else(|| self.error_at(&span, "this part has no command"))?;
         let options = self.options(&command).ok_or_else(|| {
             let known: Vec<&str> = self.part_commands().collect();
-            self.wrong(&at, format!("unknown command {command:?}; a part may be {}", known.join(", ")))
+            self.error_at(
+                &command_span,
+                format!("unknown command {command:?}; expected one of {}", known.join(", ")),
+            )
         })?;
         let name = text("name")?.map_or_else(|| command.clone(), |(name, _)| name);
-        let plain = |key: &str, least: f64, most: f64, default: f64| {
+        let numeric = |key: &str, min: f64, max: f64, default: f64| {
             let Some((_, value)) = table.iter().find(|(known, _)| known.get_ref() == key) else {
                 return Ok(default);
             };
-            let wrong = |why| self.wrong(&value.span(), format!("{key}: {why}"));
-            let text = scalar(value.get_ref()).ok_or_else(|| wrong("expected a number".to_owned()))?;
-            number(&text, least, most).map_err(wrong)
+            let invalid = |reason| self.error_at(&value.span(), format!("{key}: {reason}"));
+            let text = scalar(value.get_ref()).ok_or_else(|| invalid("expected a number".to_owned()))?;
+            parse_number(&text, min, max).map_err(invalid)
         };
-        let delay = Duration::from_secs_f64(plain("delay_s", 0.0, 1e6, 0.0)?);
-        let count = plain("count", 1.0, PARTS_MAX as f64, 1.0)? as usize;
+        let delay = Duration::from_secs_f64(numeric("delay_s", 0.0, 1e6, 0.0)?);
+        let count = numeric("count", 1.0, PARTS_MAX as f64, 1.0)? as usize;
         let mut settings = self.settings(table, &PART_KEYS)?;
         for setting in &settings {
             if !options.iter().any(|(known, _)| is_key_of(&setting.key, known)) {
                 let known: Vec<String> = options.iter().map(|(known, _)| known.replace('-', "_")).collect();
-                let what = format!(
-                    "unknown key {:?} of part {name:?}; {command} knows {}",
+                let message = format!(
+                    "unknown key {:?} in part {name:?}; {command} accepts {}",
                     setting.key,
                     known.join(", ")
                 );
-                return Err(self.wrong(&setting.span.clone().unwrap_or_default(), what));
+                return Err(self.error_at(&setting.span.clone().unwrap_or_default(), message));
             }
         }
-        let given = self.args.cluster.given();
-        let given = given.map(|(key, values)| Setting { key: key.to_owned(), values, span: None });
-        let given: Vec<Setting> = given.collect();
-        // What stands nearer to the part counts.
-        for setting in defaults.iter().chain(&given) {
+        let cli_defaults = self.args.cluster.scenario_defaults();
+        let cli_defaults =
+            cli_defaults.map(|(key, values)| Setting { key: key.to_owned(), values, span: None });
+        let cli_defaults: Vec<Setting> = cli_defaults.collect();
+        // The part's own settings take precedence over `[defaults]`, which take precedence over the command
+        // line.
+        for setting in defaults.iter().chain(&cli_defaults) {
             let is_known = options.iter().any(|(known, _)| is_key_of(&setting.key, known));
-            if is_known && !settings.iter().any(|own| own.key == setting.key) {
+            if is_known && !settings.iter().any(|existing| existing.key == setting.key) {
                 settings.push(setting.clone());
             }
         }
-        Ok(Draft { name, command, after: text("after")?, delay, count, settings, span })
+        Ok(PartSpec { name, command, after: text("after")?, delay, count, settings, span })
     }
 
-    /// The settings of a table, without those keys.
-    fn settings(&self, table: &DeTable<'_>, without: &[&str]) -> Result<Vec<Setting>, ClientError> {
+    /// Converts a table into settings, skipping the keys in `excluded`.
+    fn settings(&self, table: &DeTable<'_>, excluded: &[&str]) -> Result<Vec<Setting>, ClientError> {
         let mut settings = Vec::new();
         for (key, value) in table {
-            let name = present_name(key.get_ref().as_ref());
-            if without.contains(&name) {
+            let name = canonical_key(key.get_ref().as_ref());
+            if excluded.contains(&name) {
                 continue;
             }
             let values: Option<Vec<String>> = match value.get_ref() {
                 DeValue::Array(values) => values.iter().map(|value| scalar(value.get_ref())).collect(),
                 single => scalar(single).map(|value| vec![value]),
             };
-            let what =
-                || self.wrong(&value.span(), format!("{name} must be a text, a number, true or false"));
+            let type_error =
+                || self.error_at(&value.span(), format!("{name} must be a string, a number or a boolean"));
             settings.push(Setting {
                 key: name.to_owned(),
-                values: values.ok_or_else(what)?,
+                values: values.ok_or_else(type_error)?,
                 span: Some(key.span()),
             });
         }
         Ok(settings)
     }
 
-    /// A default must be an option of some command: a typing error is none.
+    /// Checks that every default is an option of some command, to catch typos.
     fn check_defaults(&self, defaults: &[Setting]) -> Result<(), ClientError> {
         for setting in defaults {
             let mut options = self.commands.iter().flat_map(|(_, options)| options);
             if !options.any(|(known, _)| is_key_of(&setting.key, known)) {
                 let span = setting.span.clone().unwrap_or_default();
-                return Err(self.wrong(&span, format!("unknown key {:?}: no command has it", setting.key)));
+                return Err(
+                    self.error_at(&span, format!("unknown key {:?}: no command accepts it", setting.key))
+                );
             }
         }
         Ok(())
     }
 
-    /// An override must meet a part.
-    fn check_overrides(&self, drafts: &[Draft]) -> Result<(), ClientError> {
+    /// Checks that every `--set` override applies to at least one part.
+    fn check_overrides(&self, specs: &[PartSpec]) -> Result<(), ClientError> {
         for (target, _) in &self.args.set {
             let (part, key) = split_target(target);
-            let meets =
-                drafts.iter().filter(|draft| part.is_none_or(|part| part == draft.name)).any(|draft| {
-                    let options = self.options(&draft.command).unwrap_or_default();
-                    options.iter().any(|(known, _)| is_key_of(key, known))
-                });
-            if !meets {
+            let applies = specs.iter().filter(|spec| part.is_none_or(|part| part == spec.name)).any(|spec| {
+                let options = self.options(&spec.command).unwrap_or_default();
+                options.iter().any(|(known, _)| is_key_of(key, known))
+            });
+            if !applies {
                 return Err(ClientError::Usage(format!(
-                    "--set {target}: no part of {} has it",
+                    "--set {target}: no part of {} accepts this key",
                     self.path.display()
                 )));
             }
@@ -215,34 +223,33 @@ impl Reading<'_> {
         Ok(())
     }
 
-    fn parts(&self, drafts: &[Draft]) -> Result<Vec<Part>, ClientError> {
-        if drafts.is_empty() {
+    fn expand_parts(&self, specs: &[PartSpec]) -> Result<Vec<Part>, ClientError> {
+        if specs.is_empty() {
             return Err(ClientError::Usage(format!("{} has no [[part]]", self.path.display())));
         }
         let mut parts: Vec<Part> = Vec::new();
-        // Draft of each part.
-        let mut origins: Vec<usize> = Vec::new();
+        // The index of the spec that each part was expanded from.
+        let mut spec_indexes: Vec<usize> = Vec::new();
         let mut names = BTreeSet::new();
-        for (index, draft) in drafts.iter().enumerate() {
-            if !names.insert(draft.name.as_str()) {
-                return Err(self.wrong(&draft.span, format!("two parts are called {:?}", draft.name)));
+        for (index, spec) in specs.iter().enumerate() {
+            if !names.insert(spec.name.as_str()) {
+                return Err(self.error_at(&spec.span, format!("duplicate part name {:?}", spec.name)));
             }
-            let after = match &draft.after {
+            let after = match &spec.after {
                 None => Vec::new(),
-                Some((before, span)) => {
-                    let earlier = drafts[..index].iter().position(|earlier| earlier.name == *before);
+                Some((dependency, span)) => {
+                    let earlier = specs[..index].iter().position(|earlier| earlier.name == *dependency);
                     let earlier = earlier.ok_or_else(|| {
-                        self.wrong(span, format!("no part {before:?} stands before this one"))
+                        self.error_at(span, format!("no part {dependency:?} is defined before this one"))
                     })?;
-                    (0..parts.len()).filter(|part| origins[*part] == earlier).collect()
+                    (0..parts.len()).filter(|part| spec_indexes[*part] == earlier).collect()
                 }
             };
-            for copy in 1..=draft.count {
-                let name =
-                    if draft.count > 1 { format!("{}-{copy}", draft.name) } else { draft.name.clone() };
-                let Invocation { command, settings, .. } = self.invocation(draft, copy)?;
-                parts.push(Part { name, command, settings, after: after.clone(), delay: draft.delay });
-                origins.push(index);
+            for copy in 1..=spec.count {
+                let name = if spec.count > 1 { format!("{}-{copy}", spec.name) } else { spec.name.clone() };
+                let Invocation { command, settings, .. } = self.invocation(spec, copy)?;
+                parts.push(Part { name, command, settings, after: after.clone(), delay: spec.delay });
+                spec_indexes.push(index);
             }
         }
         if parts.len() > PARTS_MAX {
@@ -254,47 +261,47 @@ impl Reading<'_> {
         Ok(parts)
     }
 
-    /// The command of a part's copy, read as if it had been typed.
-    fn invocation(&self, draft: &Draft, copy: usize) -> Result<Invocation, ClientError> {
-        let mut settings = draft.settings.clone();
+    /// Builds and parses the command line for copy number `copy` of a part.
+    fn invocation(&self, spec: &PartSpec, copy: usize) -> Result<Invocation, ClientError> {
+        let mut settings = spec.settings.clone();
         for (target, value) in &self.args.set {
             let (part, key) = split_target(target);
-            let options = self.options(&draft.command).unwrap_or_default();
-            if part.is_none_or(|part| part == draft.name)
+            let options = self.options(&spec.command).unwrap_or_default();
+            if part.is_none_or(|part| part == spec.name)
                 && options.iter().any(|(known, _)| is_key_of(key, known))
             {
                 settings.retain(|setting| setting.key != key);
                 settings.push(Setting { key: key.to_owned(), values: vec![value.clone()], span: None });
             }
         }
-        let mut line = vec!["loadgen".to_owned(), draft.command.clone()];
+        let mut argv = vec!["loadgen".to_owned(), spec.command.clone()];
         for setting in &settings {
             let option = setting.key.replace('_', "-");
-            let takes_value = self.options(&draft.command).unwrap_or_default();
+            let takes_value = self.options(&spec.command).unwrap_or_default();
             let takes_value = takes_value.iter().any(|(known, takes)| *known == option && *takes);
             for value in &setting.values {
                 match (takes_value, value.as_str()) {
                     (true, value) => {
-                        line.push(format!("--{option}={}", value.replace("{copy}", &copy.to_string())));
+                        argv.push(format!("--{option}={}", value.replace("{copy}", &copy.to_string())));
                     }
-                    (false, "true") => line.push(format!("--{option}")),
+                    (false, "true") => argv.push(format!("--{option}")),
                     (false, "false") => {}
                     (false, _) => {
-                        let span = setting.span.clone().unwrap_or_else(|| draft.span.clone());
-                        return Err(self.wrong(&span, format!("{} is true or false", setting.key)));
+                        let span = setting.span.clone().unwrap_or_else(|| spec.span.clone());
+                        return Err(self.error_at(&span, format!("{} must be true or false", setting.key)));
                     }
                 }
             }
         }
-        Invocation::read(&line).map_err(|error| {
+        Invocation::parse(&argv).map_err(|error| {
             let error = error.to_string();
-            let sentence = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
-            let named = settings.iter().find(|setting| {
+            let message = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
+            let culprit = settings.iter().find(|setting| {
                 let option = format!("--{}", setting.key.replace('_', "-"));
-                sentence.contains(&format!("{option} ")) || sentence.contains(&format!("{option}="))
+                message.contains(&format!("{option} ")) || message.contains(&format!("{option}="))
             });
-            let span = named.and_then(|setting| setting.span.clone()).unwrap_or_else(|| draft.span.clone());
-            self.wrong(&span, format!("part {:?}: {sentence}", draft.name))
+            let span = culprit.and_then(|setting| setting.span.clone()).unwrap_or_else(|| spec.span.clone());
+            self.error_at(&span, format!("part {:?}: {message}", spec.name))
         })
     }
 
@@ -307,37 +314,37 @@ impl Reading<'_> {
         found.map(|(_, options)| options.as_slice())
     }
 
-    /// Something at this place of the file is wrong.
-    fn wrong(&self, span: &Range<usize>, what: impl Display) -> ClientError {
+    /// Returns an error that names the file and the line of `span`.
+    fn error_at(&self, span: &Range<usize>, message: impl Display) -> ClientError {
         let before = self.text.as_bytes().iter().take(span.start);
         let line = before.filter(|byte| **byte == b'\n').count() + 1;
-        ClientError::Usage(format!("{}:{line}: {what}", self.path.display()))
+        ClientError::Usage(format!("{}:{line}: {message}", self.path.display()))
     }
 }
 
-/// Whether a command can be a part of a scenario.
+/// Returns whether `command` can be used in a scenario.
 fn is_part(command: &str) -> bool {
     !matches!(command, "scenario" | "profile")
 }
 
-/// Whether `key` is how a file writes the option `option`.
+/// Returns whether `key` is the scenario spelling of the command-line option `option`.
 fn is_key_of(key: &str, option: &str) -> bool {
     key.len() == option.len()
         && key.bytes().zip(option.bytes()).all(|(a, b)| (a == b && b != b'-') || (a, b) == (b'_', b'-'))
 }
 
-/// Part, if it is named, and key of an override.
+/// Splits the `[PART.]KEY` of an override into the optional part name and the key.
 fn split_target(target: &str) -> (Option<&str>, &str) {
     let (part, key) = target.split_once('.').map_or((None, target), |(part, key)| (Some(part), key));
-    (part, present_name(key))
+    (part, canonical_key(key))
 }
 
-/// Older scenarios call the server `bootstrap`.
-fn present_name(key: &str) -> &str {
+/// Maps the legacy key `bootstrap` to `server`.
+fn canonical_key(key: &str) -> &str {
     if key == "bootstrap" { "server" } else { key }
 }
 
-/// A value as the command line would have it.
+/// Converts a TOML scalar to its command-line form. Returns `None` for unsupported types.
 fn scalar(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
@@ -357,18 +364,17 @@ mod tests {
     use crate::report::Value;
 
     fn read(text: &str, line: &str) -> Result<Scenario, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("some.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("some.toml");
         std::fs::write(&file, text).unwrap();
-        read_file(&file, line).map_err(|error| error.replace(&format!("{}/", folder.path().display()), ""))
+        read_file(&file, line).map_err(|error| error.replace(&format!("{}/", dir.path().display()), ""))
     }
 
     fn read_file(file: &Path, line: &str) -> Result<Scenario, String> {
-        let words = ["loadgen", "scenario"].into_iter().map(str::to_owned);
-        let words =
-            words.chain([file.display().to_string()]).chain(line.split_whitespace().map(str::to_owned));
-        let invocation = Invocation::read(&words.collect::<Vec<_>>()).unwrap();
-        let Command::Scenario(args) = invocation.command else { panic!("another command") };
+        let args = ["loadgen", "scenario"].into_iter().map(str::to_owned);
+        let args = args.chain([file.display().to_string()]).chain(line.split_whitespace().map(str::to_owned));
+        let invocation = Invocation::parse(&args.collect::<Vec<_>>()).unwrap();
+        let Command::Scenario(args) = invocation.command else { panic!("expected the scenario command") };
         Scenario::read(&args).map_err(|error| error.to_string())
     }
 
@@ -398,7 +404,7 @@ check_crcs = false
     }
 
     #[test]
-    fn a_scenario_is_its_parts_as_if_they_had_been_typed() {
+    fn parts_are_parsed_like_command_lines() {
         let scenario = read(GOOD, "--bootstrap b:1 --set readers.seconds=5 --set topic=x-{copy}").unwrap();
         let names: Vec<&str> = scenario.parts.iter().map(|part| part.name.as_str()).collect();
         assert_eq!(names, ["fill", "readers-1", "readers-2", "readers-3"]);
@@ -418,39 +424,39 @@ check_crcs = false
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
+    fn errors_name_the_line() {
         let part = "[[part]]\ncommand = \"produce\"\n";
         let cases = [
             ("nmae = \"x\"\n".to_owned(), "some.toml:1: unknown key \"nmae\""),
             ("\n[defaults]\nraet = 5\n".to_owned(), "some.toml:3: unknown key \"raet\""),
-            (format!("{part}raet = 5\n"), "some.toml:3: unknown key \"raet\" of part \"produce\""),
+            (format!("{part}raet = 5\n"), "some.toml:3: unknown key \"raet\" in part \"produce\""),
             (format!("{part}from = \"latest\"\n"), "some.toml:3: unknown key \"from\""),
             (format!("{part}rate = \"fast\"\n"), "some.toml:3: part \"produce\": invalid value 'fast'"),
-            (format!("{part}idempotent = 3\n"), "some.toml:3: idempotent is true or false"),
-            (format!("{part}rate = {{ a = 1 }}\n"), "some.toml:3: rate must be a text"),
-            (format!("{part}after = \"x\"\n"), "some.toml:3: no part \"x\" stands before"),
+            (format!("{part}idempotent = 3\n"), "some.toml:3: idempotent must be true or false"),
+            (format!("{part}rate = {{ a = 1 }}\n"), "some.toml:3: rate must be a string"),
+            (format!("{part}after = \"x\"\n"), "some.toml:3: no part \"x\" is defined before"),
             (format!("{part}count = 0\n"), "some.toml:3: count"),
-            (format!("{part}{part}"), "some.toml:3: two parts are called \"produce\""),
+            (format!("{part}{part}"), "some.toml:3: duplicate part name \"produce\""),
             ("[[part]]\ncommand = \"destroy\"\n".to_owned(), "some.toml:2: unknown command \"destroy\""),
             ("[[part]]\ncommand = \"scenario\"\n".to_owned(), "some.toml:2: unknown command \"scenario\""),
             ("[[part]]\nrate = 1\n".to_owned(), "some.toml:1: this part has no command"),
-            ("part = 1\n".to_owned(), "some.toml:1: write [[part]]"),
+            ("part = 1\n".to_owned(), "some.toml:1: expected a [[part]] table"),
             ("name = \"x\"\n".to_owned(), "some.toml has no [[part]]"),
             ("name = \n".to_owned(), "some.toml:1: "),
         ];
-        for (text, why) in cases {
-            let refused = read(&text, "").unwrap_err();
-            assert!(refused.contains(why), "{text}\n{refused}\n{why}");
-            assert_eq!(refused.lines().count(), 1, "{refused}");
+        for (text, reason) in cases {
+            let error = read(&text, "").unwrap_err();
+            assert!(error.contains(reason), "{text}\n{error}\n{reason}");
+            assert_eq!(error.lines().count(), 1, "{error}");
         }
         assert!(read(GOOD, "--set readers.acks=1").unwrap_err().contains("no part of"));
     }
 
     #[test]
-    fn the_scenarios_that_come_along_are_read() {
-        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    fn bundled_scenarios_parse() {
+        let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scenarios");
         let mut found = Vec::new();
-        for entry in std::fs::read_dir(folder).unwrap() {
+        for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             let scenario = read_file(&path, "").unwrap();
             assert_eq!(scenario.record.name, path.file_stem().unwrap().to_string_lossy());
@@ -473,7 +479,7 @@ check_crcs = false
     }
 
     #[test]
-    fn the_server_may_still_be_called_bootstrap() {
+    fn legacy_bootstrap_key_is_accepted() {
         let text = "[[part]]\ncommand = \"produce\"\nbootstrap = \"b:1\"\n";
         assert_eq!(read(text, "").unwrap().parts[0].command.bootstrap(), "b:1");
         assert_eq!(read(text, "--set bootstrap=c:2").unwrap().parts[0].command.bootstrap(), "c:2");

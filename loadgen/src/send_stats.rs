@@ -1,4 +1,4 @@
-//! What was sent and acknowledged, how fast, and exactly which records.
+//! Producer statistics: totals, and exactly which records were acknowledged or aborted.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -8,34 +8,34 @@ use reactor::Instant;
 use crate::accumulator::Batch;
 use crate::transaction::Outcome;
 
-/// What a lane has sent and heard.
+/// The totals of one sender, or of several after merging.
 #[derive(Clone, Debug)]
 pub(crate) struct SendStats {
     pub(crate) records: u64,
     pub(crate) value_bytes: u64,
-    /// Bytes of the batches, as they lie in the log.
+    /// Total size of the batches as stored in the log, after compression.
     pub(crate) batch_bytes: u64,
     pub(crate) batches: u64,
     pub(crate) requests: u64,
-    /// Batches sent again.
+    /// Number of batches that were retried.
     pub(crate) retries: u64,
     pub(crate) last_ack: Option<Instant>,
-    /// Numbers of the acknowledged records by partition, ascending, disjoint.
-    pub(crate) acknowledged: Numbers,
-    /// Of those in the transaction that is open.
-    open: Numbers,
-    /// Of those in transactions that were aborted.
-    pub(crate) aborted: Numbers,
+    /// Records that were acknowledged and, if transactional, committed.
+    pub(crate) acknowledged: RecordRanges,
+    /// Records that were acknowledged in the open transaction.
+    open: RecordRanges,
+    /// Records of aborted transactions.
+    pub(crate) aborted: RecordRanges,
 }
 
-/// Numbers of records by partition, ascending, disjoint.
-pub(crate) type Numbers = HashMap<i32, Vec<Range<u64>>>;
+/// Ascending, disjoint ranges of record numbers, by partition.
+pub(crate) type RecordRanges = HashMap<i32, Vec<Range<u64>>>;
 
-/// Whether a batch counts when it is acknowledged, or when its transaction is committed.
+/// Whether a batch takes effect on acknowledgement or when its transaction commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Counts {
-    Now,
-    WhenCommitted,
+pub(crate) enum Visibility {
+    Immediate,
+    OnCommit,
 }
 
 impl SendStats {
@@ -48,9 +48,9 @@ impl SendStats {
             requests: 0,
             retries: 0,
             last_ack: None,
-            acknowledged: Numbers::new(),
-            open: Numbers::new(),
-            aborted: Numbers::new(),
+            acknowledged: RecordRanges::new(),
+            open: RecordRanges::new(),
+            aborted: RecordRanges::new(),
         }
     }
 
@@ -67,41 +67,48 @@ impl SendStats {
         self.aborted.extend(other.aborted);
     }
 
-    /// Records in transactions that were aborted.
+    /// Returns the number of records in aborted transactions.
     pub(crate) fn aborted_records(&self) -> u64 {
         self.aborted.values().flatten().map(|numbers| numbers.end - numbers.start).sum()
     }
 
-    /// The transaction has ended.
-    pub(crate) fn settle(&mut self, outcome: Outcome) {
-        let ended = match outcome {
+    /// Moves the records of the open transaction to `acknowledged` or `aborted`.
+    pub(crate) fn complete_transaction(&mut self, outcome: Outcome) {
+        let destination = match outcome {
             Outcome::Committed => &mut self.acknowledged,
             Outcome::Aborted => &mut self.aborted,
         };
         for (partition, ranges) in self.open.drain() {
             for numbers in ranges {
-                append(ended, partition, numbers);
+                append(destination, partition, numbers);
             }
         }
     }
 
-    /// Counts an acknowledged batch of `partition`.
-    pub(crate) fn acknowledge(&mut self, partition: i32, batch: &Batch, counts: Counts, now: Instant) {
+    /// Records an acknowledged batch of `partition`.
+    pub(crate) fn acknowledge(
+        &mut self,
+        partition: i32,
+        batch: &Batch,
+        visibility: Visibility,
+        now: Instant,
+    ) {
         self.records += u64::from(batch.records);
         self.value_bytes += batch.value_bytes;
         self.batch_bytes += batch.bytes.len() as u64;
         self.batches += 1;
         self.last_ack = Some(now);
         let numbers = batch.first_number..batch.first_number + u64::from(batch.records);
-        let known = if counts == Counts::Now { &mut self.acknowledged } else { &mut self.open };
-        append(known, partition, numbers);
+        let ranges =
+            if visibility == Visibility::Immediate { &mut self.acknowledged } else { &mut self.open };
+        append(ranges, partition, numbers);
     }
 }
 
-fn append(known: &mut Numbers, partition: i32, numbers: Range<u64>) {
-    let known = known.entry(partition).or_default();
-    match known.last_mut() {
+fn append(ranges: &mut RecordRanges, partition: i32, numbers: Range<u64>) {
+    let ranges = ranges.entry(partition).or_default();
+    match ranges.last_mut() {
         Some(last) if last.end == numbers.start => last.end = numbers.end,
-        _ => known.push(numbers),
+        _ => ranges.push(numbers),
     }
 }

@@ -1,11 +1,13 @@
-//! One connection's produce requests: batches out, acknowledgements in, retries in order.
+//! Sends Produce requests, processes their responses and retries failed batches in order.
 //!
-//! A [`Lane`] has the partitions of one thread that one broker leads at first. Its task takes at most one batch per ready
-//! partition into a request, keeps several requests in flight, and counts latencies when answers come. When something
-//! retriable fails (the connection, a partition) and the run allows retries, the lane stops sending, waits until
-//! nothing is in flight, connects anew and sends what was not acknowledged, in the old order and with the old
-//! sequences, before anything else; so with idempotence nothing is lost, doubled or reordered. Anything else ends the
-//! run with the error.
+//! A [`BrokerSender`] serves those partitions of a thread that initially have the same leader. Its task puts
+//! at most one batch per ready partition into each request, keeps several requests in flight, and records
+//! latencies as responses arrive.
+//!
+//! After a retriable connection or partition error, the sender stops sending and waits until nothing is in
+//! flight. It then reconnects and resends the unacknowledged batches first, in their original order and with
+//! their original sequence numbers. With idempotence, no record is therefore lost, duplicated or reordered.
+//! Any other error, or exceeding the retry timeout, ends the run.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -18,38 +20,38 @@ use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 
-use crate::accumulator::{Accumulator, Batch, BatchSettings, Identity, Intended, Template};
+use crate::accumulator::{Accumulator, Batch, BatchSettings, LatencyStart, ProducerIdentity, Template};
 use crate::backlog::Backlog;
-use crate::client::{ClientError, Cluster, Connection, PartitionLeader, Reply, Topic};
-use crate::limits::{PRODUCE_REQUEST_BYTES_MAX, RETRY_PAUSE};
-use crate::send_stats::{Counts, SendStats};
+use crate::client::{ClientError, Cluster, Connection, PartitionLeader, PendingResponse, Topic};
+use crate::limits::{PRODUCE_REQUEST_BYTES_MAX, RETRY_BACKOFF};
+use crate::send_stats::{SendStats, Visibility};
 use crate::tally::Tally;
-use crate::transaction::{Outcome, PRODUCE_MAX, Transaction};
+use crate::transaction::{Outcome, PRODUCE_VERSION_MAX, Transaction};
 
-/// How batches are sent.
+/// Producer settings for batching, acknowledgements and retries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendSettings {
     pub(crate) batches: BatchSettings,
     pub(crate) acks: i16,
-    /// Requests in flight per connection.
+    /// Maximum in-flight requests per connection.
     pub(crate) in_flight: usize,
-    /// How long an answer may take.
+    /// Request timeout.
     pub(crate) timeout: Duration,
-    /// How long to go on trying after a retriable failure; zero ends the run at the first.
-    pub(crate) retry_for: Duration,
+    /// How long to keep retrying after a retriable failure. Zero disables retries.
+    pub(crate) retry_timeout: Duration,
 }
 
-/// What the clocks say: looked at once for several records.
+/// A reading of the monotonic clock and the wall clock, shared by several records to save clock reads.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct ClockReading {
     now: Instant,
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     wall_ms: i64,
 }
 
-impl Moment {
-    /// By the clock for measuring.
-    pub(crate) fn at(self) -> Instant {
+impl ClockReading {
+    /// Returns the monotonic time.
+    pub(crate) fn instant(self) -> Instant {
         self.now
     }
 
@@ -58,75 +60,75 @@ impl Moment {
     }
 }
 
-/// Where a lane counts what it does.
+/// Where and how a sender records its statistics.
 #[derive(Clone)]
-pub(crate) struct Counting {
+pub(crate) struct SenderMetrics {
     pub(crate) tally: Rc<Tally>,
-    /// Under which name latencies are counted, from the intended time or from sending to the acknowledgement.
+    /// The name of the histogram for acknowledgement latencies.
     pub(crate) latency: &'static str,
-    pub(crate) done: Done,
+    pub(crate) completion: Completion,
 }
 
-/// As whom batches are written.
+/// The producer identity and transaction that a thread's senders share.
 #[derive(Clone, Default)]
-pub(crate) struct Producing {
-    pub(crate) identity: Option<Identity>,
-    /// Partitions are added to it before batches for them are sent.
+pub(crate) struct ProducerState {
+    pub(crate) identity: Option<ProducerIdentity>,
+    /// The transaction to which each partition is added before its first batch is sent.
     pub(crate) transaction: Option<Rc<Transaction>>,
 }
 
-/// When a record is where it belongs, and no longer lags.
+/// The point at which a record stops counting toward lag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Done {
+pub(crate) enum Completion {
     Acknowledged,
-    /// Somebody else counts it then.
-    Read,
+    /// When the record is consumed. The consumer updates the lag.
+    Consumed,
 }
 
-/// The sending side of one connection.
-pub(crate) struct Lane {
+/// Produces to the partitions of one thread that initially have the same leader.
+pub(crate) struct BrokerSender {
     cluster: Rc<Cluster>,
     topic: Topic,
-    /// The partitions, by slot.
+    /// The partitions, indexed by accumulator slot.
     partitions: Vec<PartitionLeader>,
     settings: SendSettings,
-    producer: Producing,
+    producer: ProducerState,
     backlog: Rc<Backlog>,
-    counting: Counting,
+    metrics: SenderMetrics,
     accumulator: RefCell<Accumulator>,
-    /// Batches to send again, before any other.
-    again: RefCell<VecDeque<Batch>>,
+    /// Batches to retry before any new batch is sent.
+    retry_queue: RefCell<VecDeque<Batch>>,
     changed: Notify,
     finished: Cell<bool>,
     stats: RefCell<SendStats>,
 }
 
-/// A request in flight.
+/// An in-flight Produce request.
 struct InFlight {
     batches: Vec<Batch>,
     sent: Instant,
 }
 
-/// What a session could not get acknowledged.
+/// The batches that a session could not get acknowledged, and the reason.
 #[derive(Default)]
-struct Failed {
-    /// Sent, in the order of sending.
+struct FailedBatches {
+    /// Batches that were sent, in send order.
     batches: Vec<Batch>,
-    /// Never sent, because the connection was gone.
+    /// Batches that could not be sent at all.
     unsent: Vec<Batch>,
     cause: Option<ClientError>,
 }
 
-type Answers = RefCell<VecDeque<(InFlight, Result<ProduceResponse, ClientError>)>>;
+type CompletedRequests = RefCell<VecDeque<(InFlight, Result<ProduceResponse, ClientError>)>>;
 
-impl Lane {
+impl BrokerSender {
     pub(crate) fn new(
         cluster: Rc<Cluster>,
         topic: Topic,
         partitions: Vec<PartitionLeader>,
         settings: SendSettings,
-        producer: Producing,
-        (backlog, counting): (Rc<Backlog>, Counting),
+        producer: ProducerState,
+        (backlog, metrics): (Rc<Backlog>, SenderMetrics),
     ) -> Rc<Self> {
         let accumulator = RefCell::new(Accumulator::new(partitions.len(), settings.batches));
         Rc::new(Self {
@@ -136,9 +138,9 @@ impl Lane {
             settings,
             producer,
             backlog,
-            counting,
+            metrics,
             accumulator,
-            again: RefCell::default(),
+            retry_queue: RefCell::default(),
             changed: Notify::new(),
             finished: Cell::new(false),
             stats: RefCell::new(SendStats::new()),
@@ -149,118 +151,118 @@ impl Lane {
         self.partitions[slot].partition
     }
 
-    /// Number that the next record of the partition gets.
+    /// Returns the record number that the next record of `slot` will get.
     pub(crate) fn next_number(&self, slot: usize) -> u64 {
         self.accumulator.borrow().next_number(slot)
     }
 
-    /// Hands over, at `moment`, a record that was due at `intended`.
-    pub(crate) fn push(&self, slot: usize, record: NewRecord<'_>, intended: Instant, moment: Moment) {
-        let record = NewRecord { timestamp: moment.wall_ms, ..record };
+    /// Queues a record whose intended send time is `intended`, and timestamps it from `clock`.
+    pub(crate) fn push(&self, slot: usize, record: NewRecord<'_>, intended: Instant, clock: ClockReading) {
+        let record = NewRecord { timestamp: clock.wall_ms, ..record };
         self.backlog.grow(1, record.value.map_or(0, <[u8]>::len) as u64);
         if let Some(transaction) = &self.producer.transaction {
-            transaction.count(moment.now);
+            transaction.count_record(clock.now);
         }
-        self.counting.tally.hand_over(1);
+        self.metrics.tally.count_queued(1);
         let mut accumulator = self.accumulator.borrow_mut();
-        if accumulator.push(slot, &record, intended, moment.now) {
+        if accumulator.push(slot, &record, intended, clock.now) {
             self.changed.notify_all();
         }
     }
 
-    /// Hands over a whole batch.
+    /// Queues a full batch copied from `template`.
     pub(crate) fn push_template(&self, slot: usize, template: &Template) {
         self.backlog.grow(u64::from(template.records()), template.value_bytes());
-        self.counting.tally.hand_over(u64::from(template.records()));
+        self.metrics.tally.count_queued(u64::from(template.records()));
         let mut accumulator = self.accumulator.borrow_mut();
         accumulator.push_template(slot, template, reactor::wall_clock_ms(), reactor::now());
         self.changed.notify_all();
     }
 
-    /// When [`Lane::expire`] has something to do next.
+    /// Returns the next time at which [`BrokerSender::expire`] should be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.accumulator.borrow().next_deadline()
     }
 
-    /// Sends batches that have lingered long enough.
+    /// Releases batches whose linger time has elapsed.
     pub(crate) fn expire(&self, now: Instant) {
         if self.accumulator.borrow_mut().expire(now) {
             self.changed.notify_all();
         }
     }
 
-    /// Sends also what is incomplete: the transaction is to end.
+    /// Releases all partial batches, so that the transaction can end.
     pub(crate) fn flush(&self) {
         self.accumulator.borrow_mut().flush();
         self.changed.notify_all();
     }
 
-    /// The transaction of what was acknowledged has ended.
-    pub(crate) fn settle_transaction(&self, outcome: Outcome) {
-        self.stats.borrow_mut().settle(outcome);
+    /// Applies the transaction's outcome to the records acknowledged in it.
+    pub(crate) fn complete_transaction(&self, outcome: Outcome) {
+        self.stats.borrow_mut().complete_transaction(outcome);
     }
 
-    /// No more records come: the lane's task ends when all are acknowledged.
+    /// Signals that no more records will be queued. The task ends once all are acknowledged.
     pub(crate) fn finish(&self) {
         self.accumulator.borrow_mut().flush();
         self.finished.set(true);
         self.changed.notify_all();
     }
 
-    /// The lane's task: sends until finished and answers the figures, or fails.
+    /// Runs the sender until it is finished and returns its statistics, or the error that stopped it.
     pub(crate) async fn run(self: Rc<Self>) -> Result<SendStats, ClientError> {
         let mut failing_since: Option<(Instant, u64)> = None;
         loop {
-            let Err(error) = self.session().await else { break };
-            self.counting.tally.count_error();
+            let Err(error) = self.run_session().await else { break };
+            self.metrics.tally.count_error();
             let records = self.stats.borrow().records;
-            // The patience starts anew whenever something was acknowledged in between.
+            // The retry timeout restarts whenever records were acknowledged since the last failure.
             let since = match failing_since {
                 Some((since, before)) if before == records => since,
                 _ => reactor::now(),
             };
             failing_since = Some((since, records));
-            if !error.is_retriable() || since.elapsed() >= self.settings.retry_for {
+            if !error.is_retriable() || since.elapsed() >= self.settings.retry_timeout {
                 self.backlog.fail();
                 return Err(error);
             }
-            self.cluster.forget_connection();
-            reactor::sleep(RETRY_PAUSE).await;
+            self.cluster.reset_connection();
+            reactor::sleep(RETRY_BACKOFF).await;
         }
         Ok(self.take_stats())
     }
 
-    /// The figures so far; they begin anew.
+    /// Returns the statistics so far and resets them.
     pub(crate) fn take_stats(&self) -> SendStats {
         self.stats.replace(SendStats::new())
     }
 
-    /// Sends over one connection to each leader until all is done or something fails.
-    async fn session(self: &Rc<Self>) -> Result<(), ClientError> {
-        let routes = self.cluster.routes(&self.topic.name, &self.partitions).await?;
-        let answers: Rc<Answers> = Rc::default();
-        let replies = Rc::new(Queue::new(self.settings.in_flight));
-        let collect = collect(self.clone(), replies.clone(), answers.clone());
-        let collector = reactor::spawn(Priority::Latency, "collect-acks", collect);
+    /// Connects to the current leaders and sends until the sender is finished or a failure occurs.
+    async fn run_session(self: &Rc<Self>) -> Result<(), ClientError> {
+        let connections = self.cluster.connect_to_leaders(&self.topic.name, &self.partitions).await?;
+        let completed: Rc<CompletedRequests> = Rc::default();
+        let pending = Rc::new(Queue::new(self.settings.in_flight));
+        let collect_task = collect_responses(self.clone(), pending.clone(), completed.clone());
+        let collector = reactor::spawn(Priority::Latency, "collect-acks", collect_task);
         let mut in_flight = 0;
-        let mut failed = Failed::default();
-        let ended = loop {
-            while let Some((request, answer)) = pop(&answers) {
+        let mut failed = FailedBatches::default();
+        let result = loop {
+            while let Some((request, result)) = pop(&completed) {
                 in_flight -= 1;
-                self.settle(request, answer, &mut failed);
+                self.handle_response(request, result, &mut failed);
             }
             if failed.cause.is_some() {
                 if in_flight == 0 {
                     break failed.cause.take().map_or(Ok(()), Err);
                 }
             } else if in_flight < self.settings.in_flight {
-                let batches = self.take_batches(&routes)?;
+                let batches = self.take_batches(&connections)?;
                 if !batches.is_empty() {
-                    match self.send(&routes[batches[0].slot], batches).await {
-                        Ok(Some((request, reply))) => {
+                    match self.send(&connections[batches[0].slot], batches).await {
+                        Ok(Some((request, pending_response))) => {
                             in_flight += 1;
-                            // There is room: the queue holds as many as may be in flight.
-                            let _ = replies.push((request, reply)).await;
+                            // This never waits, because the queue's capacity is the in-flight limit.
+                            let _ = pending.push((request, pending_response)).await;
                         }
                         Ok(None) => {}
                         Err((batches, error)) => {
@@ -271,44 +273,45 @@ impl Lane {
                     continue;
                 }
                 if in_flight == 0 && self.finished.get() && self.accumulator.borrow().is_empty() {
-                    break flush(&routes).await;
+                    break flush(&connections).await;
                 }
             }
             self.changed.notified().await;
         };
-        replies.close();
+        pending.close();
         collector.await;
         self.stats.borrow_mut().retries += failed.batches.len() as u64;
-        // What failed was sent before what still waits to be sent again.
+        // The failed batches precede those still in the retry queue.
         for batch in failed.batches.into_iter().chain(failed.unsent).rev() {
-            self.again.borrow_mut().push_front(batch);
+            self.retry_queue.borrow_mut().push_front(batch);
         }
-        ended
+        result
     }
 
-    /// The batches of the next request: at most one per partition, as Kafka wants it.
-    fn take_batches(&self, routes: &[Rc<Connection>]) -> Result<Vec<Batch>, ClientError> {
-        let goes_with = |taken: &[Batch], slot: usize| {
-            taken.first().is_none_or(|first| Rc::ptr_eq(&routes[first.slot], &routes[slot]))
+    /// Takes the batches for the next request. They all have the same leader, and Kafka allows at most one
+    /// per partition.
+    fn take_batches(&self, connections: &[Rc<Connection>]) -> Result<Vec<Batch>, ClientError> {
+        let same_leader = |taken: &[Batch], slot: usize| {
+            taken.first().is_none_or(|first| Rc::ptr_eq(&connections[first.slot], &connections[slot]))
         };
         let (mut batches, mut bytes) = (Vec::<Batch>::new(), 0);
-        let mut again = self.again.borrow_mut();
-        while let Some(batch) = again.front() {
+        let mut retry_queue = self.retry_queue.borrow_mut();
+        while let Some(batch) = retry_queue.front() {
             if batches.iter().any(|taken| taken.slot == batch.slot)
                 || !fits(bytes, batch)
-                || !goes_with(&batches, batch.slot)
+                || !same_leader(&batches, batch.slot)
             {
                 return Ok(batches);
             }
             bytes += batch.bytes.len();
-            batches.extend(again.pop_front());
+            batches.extend(retry_queue.pop_front());
         }
         let retrying = !batches.is_empty();
         let mut accumulator = self.accumulator.borrow_mut();
         let mut taken_slots = vec![false; self.partitions.len()];
         while !retrying
             && bytes < PRODUCE_REQUEST_BYTES_MAX
-            && accumulator.next_slot().is_some_and(|slot| !taken_slots[slot] && goes_with(&batches, slot))
+            && accumulator.next_slot().is_some_and(|slot| !taken_slots[slot] && same_leader(&batches, slot))
         {
             let taken = accumulator.take(self.producer.identity);
             let taken =
@@ -321,12 +324,13 @@ impl Lane {
         Ok(batches)
     }
 
-    /// Puts a request in flight; `None` when it is not answered and so already counts as acknowledged.
+    /// Sends a Produce request. Returns `None` with `acks=0`, where the batches count as acknowledged
+    /// immediately.
     async fn send(
         &self,
         connection: &Connection,
         batches: Vec<Batch>,
-    ) -> Result<Option<(InFlight, Reply<ProduceRequest>)>, (Vec<Batch>, ClientError)> {
+    ) -> Result<Option<(InFlight, PendingResponse<ProduceRequest>)>, (Vec<Batch>, ClientError)> {
         let data = |batch: &Batch| PartitionProduceData {
             index: self.partition(batch.slot),
             records: Some(batch.bytes.clone()),
@@ -348,9 +352,9 @@ impl Lane {
         };
         let sent = reactor::now();
         self.stats.borrow_mut().requests += 1;
-        self.counting.tally.count_request();
+        self.metrics.tally.count_request();
         if self.settings.acks == 0 {
-            if let Err(error) = connection.send_unanswered(&request).await {
+            if let Err(error) = connection.send_one_way(&request).await {
                 return Err((batches, error));
             }
             for batch in &batches {
@@ -358,12 +362,12 @@ impl Lane {
             }
             return Ok(None);
         }
-        let sending = match &self.producer.transaction {
-            Some(_) => connection.send_at_most(PRODUCE_MAX, &request).await,
+        let result = match &self.producer.transaction {
+            Some(_) => connection.send_with_max_version(PRODUCE_VERSION_MAX, &request).await,
             None => connection.send(&request).await,
         };
-        match sending {
-            Ok(reply) => Ok(Some((InFlight { batches, sent }, reply))),
+        match result {
+            Ok(pending_response) => Ok(Some((InFlight { batches, sent }, pending_response))),
             Err(error) => Err((batches, error)),
         }
     }
@@ -371,24 +375,31 @@ impl Lane {
     fn acknowledge(&self, batch: &Batch, sent: Instant) {
         let partition = self.partition(batch.slot);
         let now = reactor::now();
-        let Counting { tally, latency, done } = &self.counting;
-        match &batch.intended {
-            Intended::Sending => tally.record(latency, now.since(sent), u64::from(batch.records)),
-            Intended::Each(times) => tally
+        let SenderMetrics { tally, latency, completion } = &self.metrics;
+        match &batch.latency_start {
+            LatencyStart::OnSend => tally.record(latency, now.since(sent), u64::from(batch.records)),
+            LatencyStart::PerRecord(times) => tally
                 .record_each(latency, times.iter().map(|(due, count)| (now.since(*due), u64::from(*count)))),
         }
         tally.count_records(u64::from(batch.records), batch.value_bytes);
-        if *done == Done::Acknowledged {
-            tally.finish_records(u64::from(batch.records));
+        if *completion == Completion::Acknowledged {
+            tally.count_completed(u64::from(batch.records));
         }
-        let counts = if self.producer.transaction.is_some() { Counts::WhenCommitted } else { Counts::Now };
-        self.stats.borrow_mut().acknowledge(partition, batch, counts, now);
+        let visibility =
+            if self.producer.transaction.is_some() { Visibility::OnCommit } else { Visibility::Immediate };
+        self.stats.borrow_mut().acknowledge(partition, batch, visibility, now);
         self.backlog.shrink(u64::from(batch.records), batch.value_bytes);
     }
 
-    /// Counts what an answer acknowledges; adds what must be sent again, and why, to `failed`.
-    fn settle(&self, request: InFlight, answer: Result<ProduceResponse, ClientError>, failed: &mut Failed) {
-        let response = match answer {
+    /// Records the batches that a response acknowledges, and adds the others to `failed` along with the
+    /// error.
+    fn handle_response(
+        &self,
+        request: InFlight,
+        result: Result<ProduceResponse, ClientError>,
+        failed: &mut FailedBatches,
+    ) {
+        let response = match result {
             Ok(response) => response,
             Err(error) => {
                 failed.batches.extend(request.batches);
@@ -401,24 +412,25 @@ impl Lane {
         for batch in request.batches {
             let partition = self.partition(batch.slot);
             let Some(outcome) = outcomes.get(&partition) else {
-                let what = format!("the answer to Produce lacks partition {partition}");
-                failed.cause = Some(ClientError::Corrupt(what));
+                let message = format!("Produce response does not contain partition {partition}");
+                failed.cause = Some(ClientError::Corrupt(message));
                 failed.batches.push(batch);
                 continue;
             };
             let code = outcome.error_code;
-            // A duplicate is there already: an earlier attempt was written, its answer lost.
+            // A duplicate sequence means that an earlier attempt was written but its response was lost.
             if code == 0 || code == ErrorCode::DuplicateSequenceNumber.code() {
                 self.acknowledge(&batch, request.sent);
-                self.accumulator.borrow_mut().give_back(batch);
+                self.accumulator.borrow_mut().recycle(batch);
                 continue;
             }
-            // What followed a failed batch of its partition had to fail too, and does not say why.
-            let followed = failed.batches.iter().any(|earlier| earlier.slot == batch.slot);
-            if !(followed && code == ErrorCode::OutOfOrderSequenceNumber.code()) {
-                let what = format!("cannot produce to {}-{partition}", self.topic.name.as_str());
-                let error = ClientError::broker(what, code, outcome.error_message.as_deref());
-                // An error that ends the run is not hidden by one that would not.
+            // After a failed batch, later batches of the partition fail as out of order. That error hides the
+            // real cause, so it is not recorded.
+            let follows_failure = failed.batches.iter().any(|earlier| earlier.slot == batch.slot);
+            if !(follows_failure && code == ErrorCode::OutOfOrderSequenceNumber.code()) {
+                let context = format!("cannot produce to {}-{partition}", self.topic.name.as_str());
+                let error = ClientError::broker(context, code, outcome.error_message.as_deref());
+                // Never replace a fatal error.
                 if failed.cause.as_ref().is_none_or(ClientError::is_retriable) {
                     failed.cause = Some(error);
                 }
@@ -428,8 +440,8 @@ impl Lane {
     }
 }
 
-async fn flush(routes: &[Rc<Connection>]) -> Result<(), ClientError> {
-    for same in routes.chunk_by(Rc::ptr_eq) {
+async fn flush(connections: &[Rc<Connection>]) -> Result<(), ClientError> {
+    for same in connections.chunk_by(Rc::ptr_eq) {
         same[0].flush().await?;
     }
     Ok(())
@@ -439,26 +451,26 @@ fn fits(bytes: usize, batch: &Batch) -> bool {
     bytes == 0 || bytes + batch.bytes.len() <= PRODUCE_REQUEST_BYTES_MAX
 }
 
-fn pop(answers: &Answers) -> Option<(InFlight, Result<ProduceResponse, ClientError>)> {
-    answers.borrow_mut().pop_front()
+fn pop(completed: &CompletedRequests) -> Option<(InFlight, Result<ProduceResponse, ClientError>)> {
+    completed.borrow_mut().pop_front()
 }
 
-/// Waits for answers in the order of their requests.
-async fn collect(
-    lane: Rc<Lane>,
-    replies: Rc<Queue<(InFlight, Reply<ProduceRequest>)>>,
-    answers: Rc<Answers>,
+/// Awaits the responses in request order and passes them to the sender.
+async fn collect_responses(
+    sender: Rc<BrokerSender>,
+    pending: Rc<Queue<(InFlight, PendingResponse<ProduceRequest>)>>,
+    completed: Rc<CompletedRequests>,
 ) {
-    while let Some((request, reply)) = replies.pop().await {
-        let answer = reactor::timeout(lane.settings.timeout, reply.wait()).await;
-        let answer = answer.unwrap_or_else(|_| {
-            let address = lane.topic.name.as_str().to_owned();
+    while let Some((request, pending_response)) = pending.pop().await {
+        let result = reactor::timeout(sender.settings.timeout, pending_response.wait()).await;
+        let result = result.unwrap_or_else(|_| {
+            let topic = sender.topic.name.as_str().to_owned();
             Err(ClientError::Timeout {
-                address: format!("the leader of {address}"),
-                what: "Produce".to_owned(),
+                address: format!("the leader of {topic}"),
+                context: "Produce".to_owned(),
             })
         });
-        answers.borrow_mut().push_back((request, answer));
-        lane.changed.notify_all();
+        completed.borrow_mut().push_back((request, result));
+        sender.changed.notify_all();
     }
 }

@@ -1,8 +1,8 @@
-//! What a thread counts while it works, and how it hears that the run is to end.
+//! Per-thread statistics, and the stop signal of a run.
 //!
-//! Everything is plain cells of the thread. At each end of an interval a task of the thread sends what was counted since
-//! the last one to the recorder, which puts the threads together; so nothing is shared and nothing is locked while
-//! records go by. If the recorder is behind, the window stays open and goes out with the next.
+//! All counters are thread-local cells. At the end of each interval, a task on the thread sends the current
+//! window to the recorder, which merges the threads, so the hot path shares nothing and takes no locks. If
+//! the recorder's channel is full, the window stays open and is sent with the next one.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,9 +19,9 @@ use reactor::{Instant, Priority};
 
 use crate::arrivals::Arrivals;
 use crate::histogram::Histogram;
-use crate::limits::STOP_LOOK;
+use crate::limits::STOP_POLL_INTERVAL;
 
-/// Asked to end early, by a signal or because another part failed.
+/// A flag that ends the run early. It is set by a signal or by a failed part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StopFlag(Arc<AtomicBool>);
 
@@ -35,55 +35,55 @@ impl StopFlag {
     }
 }
 
-/// How far a part is to go.
+/// The record count and duration at which a part ends, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Goal {
     pub(crate) records: Option<u64>,
     pub(crate) seconds: Option<f64>,
 }
 
-/// What was counted in a time.
+/// The statistics of one time window.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
-    /// Records whose intended time was in it.
+    /// Records whose intended send time fell into the window.
     pub(crate) due: u64,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
     pub(crate) requests: u64,
     pub(crate) errors: u64,
-    /// At its end.
+    /// The lag in records at the end of the window.
     pub(crate) lag: u64,
     pub(crate) latencies: Latencies,
 }
 
-/// Histograms by name.
+/// Latency histograms by name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Latencies(Vec<(&'static str, Histogram)>);
 
 impl Latencies {
     pub(crate) fn record(&mut self, name: &'static str, latency: Duration, count: u64) {
-        self.of(name).record(latency, count);
+        self.histogram_mut(name).record(latency, count);
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
         for (name, histogram) in &other.0 {
-            self.of(name).add(histogram);
+            self.histogram_mut(name).add(histogram);
         }
     }
 
-    fn of(&mut self, name: &'static str) -> &mut Histogram {
-        let place = self.0.iter().position(|(known, _)| *known == name).unwrap_or_else(|| {
+    fn histogram_mut(&mut self, name: &'static str) -> &mut Histogram {
+        let index = self.0.iter().position(|(existing, _)| *existing == name).unwrap_or_else(|| {
             self.0.push((name, Histogram::new()));
             self.0.len() - 1
         });
-        &mut self.0[place].1
+        &mut self.0[index].1
     }
 
-    /// The histogram of this name, empty if nothing was counted.
+    /// Returns a copy of the named histogram, or an empty one if nothing was recorded.
     pub(crate) fn get(&self, name: &str) -> Histogram {
         self.0
             .iter()
-            .find(|(known, _)| *known == name)
+            .find(|(existing, _)| *existing == name)
             .map_or_else(Histogram::new, |(_, found)| found.clone())
     }
 
@@ -91,7 +91,7 @@ impl Latencies {
         self.0.iter().map(|(name, histogram)| (*name, histogram))
     }
 
-    /// Empties the histograms and keeps their memory.
+    /// Clears the histograms but keeps their allocations.
     fn reset(&mut self) {
         self.0.iter_mut().for_each(|(_, histogram)| histogram.reset());
     }
@@ -115,74 +115,74 @@ impl Window {
     }
 }
 
-/// What the recorder is told.
+/// A message to the recorder.
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// Part `part` begins to load the broker.
-    Began { part: usize, at: Instant, goal: Goal },
-    /// What a thread of it counted from one moment to another.
-    Counted { part: usize, from: Instant, to: Instant, window: Box<Window> },
-    /// It is over.
+    /// Part `part` has started generating load.
+    Started { part: usize, at: Instant, goal: Goal },
+    /// The statistics of one of the part's threads between `from` and `to`.
+    Stats { part: usize, from: Instant, to: Instant, window: Box<Window> },
+    /// The part has finished.
     Ended { part: usize, at: Instant },
 }
 
-/// A part's line to the recorder, and to whoever asks it to stop.
+/// A part's channel to the recorder, together with its stop flag.
 #[derive(Clone, Debug)]
-pub(crate) struct Link {
+pub(crate) struct RecorderLink {
     pub(crate) part: usize,
-    /// When the run started: intervals count from it.
+    /// The start of the run, from which intervals are counted.
     pub(crate) started: Instant,
     pub(crate) interval: Duration,
     pub(crate) stop: StopFlag,
     pub(crate) recorder: SyncSender<Message>,
 }
 
-impl Link {
-    /// The part begins.
+impl RecorderLink {
+    /// Reports that the part has started.
     pub(crate) fn begin(&self, goal: Goal) {
-        // Without a recorder nobody wants to know.
-        let _ = self.recorder.send(Message::Began { part: self.part, at: reactor::now(), goal });
+        // The recorder may already be gone, which is not an error.
+        let _ = self.recorder.send(Message::Started { part: self.part, at: reactor::now(), goal });
     }
 
-    /// The part is over.
+    /// Reports that the part has finished.
     pub(crate) fn end(&self) {
         let _ = self.recorder.send(Message::Ended { part: self.part, at: reactor::now() });
     }
 }
 
-/// Records that are going to be due.
+/// The remaining arrivals of an open loop.
 #[derive(Clone, Debug)]
-pub(crate) struct Expected {
+pub(crate) struct ArrivalSchedule {
     pub(crate) arrivals: Arrivals,
-    pub(crate) left: u64,
-    /// No more after this.
+    pub(crate) remaining: u64,
+    /// The time after which no more records are due.
     pub(crate) end: Option<Instant>,
 }
 
-/// The counts of one thread.
+/// The statistics of one thread.
 pub(crate) struct Tally {
-    link: Link,
+    link: RecorderLink,
     window: RefCell<Window>,
-    /// When the window was opened.
+    /// The start of the current window.
     opened: Cell<Instant>,
-    /// All windows that were sent.
+    /// The sum of all windows sent so far.
     total: RefCell<Window>,
-    /// A second hand that counts what is due.
-    clock: RefCell<Option<Expected>>,
-    /// Due, or handed over in a closed loop, and not yet done.
+    /// A copy of the open loop's arrivals, used to count due records even when the producer falls behind.
+    schedule: RefCell<Option<ArrivalSchedule>>,
+    /// The current lag: records that are due (open loop) or queued (closed loop) but not yet complete.
     outstanding: Cell<i64>,
     stop: Notify,
 }
 
 impl Tally {
-    /// Starts counting, and a task on this reactor that sends the counts.
-    pub(crate) fn start(link: Link) -> Rc<Self> {
+    /// Creates the tally and spawns the task that sends its windows to the recorder.
+    pub(crate) fn start(link: RecorderLink) -> Rc<Self> {
         let tally = Rc::new(Self {
             link,
             window: RefCell::default(),
             opened: Cell::new(reactor::now()),
             total: RefCell::default(),
-            clock: RefCell::default(),
+            schedule: RefCell::default(),
             outstanding: Cell::new(0),
             stop: Notify::new(),
         });
@@ -192,15 +192,15 @@ impl Tally {
 
     async fn tick(self: Rc<Self>) {
         let mut next = self.link.started;
-        let mut told = false;
+        let mut stop_notified = false;
         loop {
             let now = reactor::now();
             while next <= now {
                 next = next + self.link.interval;
             }
-            reactor::sleep_until(next.min(now + STOP_LOOK)).await;
-            if self.link.stop.is_set() && !told {
-                told = true;
+            reactor::sleep_until(next.min(now + STOP_POLL_INTERVAL)).await;
+            if self.link.stop.is_set() && !stop_notified {
+                stop_notified = true;
                 self.stop.notify_all();
             }
             let now = reactor::now();
@@ -210,23 +210,23 @@ impl Tally {
         }
     }
 
-    /// Whether the run was asked to end.
-    pub(crate) fn must_stop(&self) -> bool {
+    /// Returns whether the run is stopping.
+    pub(crate) fn is_stopping(&self) -> bool {
         self.link.stop.is_set()
     }
 
-    /// Sleeps until `deadline`, or less when the run is to end before.
+    /// Sleeps until `deadline` or until the run is stopping.
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
         let now = reactor::now();
-        if !self.must_stop() && deadline > now {
-            // Which of the two it was the caller asks.
+        if !self.is_stopping() && deadline > now {
+            // The caller checks which of the two happened.
             let _ = reactor::timeout(deadline.since(now), self.stop.notified()).await;
         }
     }
 
-    /// The output of `future`; `None` when the run is to end first.
+    /// Awaits `future`. Returns `None` if the run is stopped first.
     pub(crate) async fn unless_stopped<F: Future>(&self, future: F) -> Option<F::Output> {
-        if self.must_stop() {
+        if self.is_stopping() {
             return None;
         }
         let (mut future, mut stopped) = (pin!(future), pin!(self.stop.notified()));
@@ -239,33 +239,33 @@ impl Tally {
         .await
     }
 
-    /// So many more records, or less, wait to be read.
-    pub(crate) fn change_lag(&self, by: i64) {
-        self.outstanding.set(self.outstanding.get() + by);
+    /// Adds `delta` records to the lag.
+    pub(crate) fn add_lag(&self, delta: i64) {
+        self.outstanding.set(self.outstanding.get() + delta);
     }
 
-    /// Counts as due, from now on, what is to come.
-    pub(crate) fn expect(&self, expected: Expected) {
-        *self.clock.borrow_mut() = Some(expected);
+    /// Starts counting the arrivals of `schedule` as due.
+    pub(crate) fn start_schedule(&self, schedule: ArrivalSchedule) {
+        *self.schedule.borrow_mut() = Some(schedule);
     }
 
-    /// Nothing that is due from now on counts.
-    pub(crate) fn expect_no_more(&self) {
-        self.close(reactor::now());
-        if let Some(expected) = &mut *self.clock.borrow_mut() {
-            expected.left = 0;
+    /// Stops counting arrivals as due.
+    pub(crate) fn end_schedule(&self) {
+        self.update_lag(reactor::now());
+        if let Some(schedule) = &mut *self.schedule.borrow_mut() {
+            schedule.remaining = 0;
         }
     }
 
-    /// So many records were handed over in a closed loop.
-    pub(crate) fn hand_over(&self, records: u64) {
-        if self.clock.borrow().is_none() {
+    /// Adds queued records to the lag in a closed loop. In an open loop, the schedule accounts for them.
+    pub(crate) fn count_queued(&self, records: u64) {
+        if self.schedule.borrow().is_none() {
             self.outstanding.set(self.outstanding.get() + records as i64);
         }
     }
 
-    /// So many records that were due or handed over have come to where they belong.
-    pub(crate) fn finish_records(&self, records: u64) {
+    /// Removes completed records from the lag.
+    pub(crate) fn count_completed(&self, records: u64) {
         self.outstanding.set(self.outstanding.get() - records as i64);
     }
 
@@ -287,37 +287,37 @@ impl Tally {
         self.window.borrow_mut().latencies.record(name, latency, count);
     }
 
-    /// Several latencies of one name, each with how many there are of it.
+    /// Records several `(latency, count)` pairs under one name.
     pub(crate) fn record_each(&self, name: &'static str, latencies: impl Iterator<Item = (Duration, u64)>) {
         let mut window = self.window.borrow_mut();
-        let histogram = window.latencies.of(name);
+        let histogram = window.latencies.histogram_mut(name);
         latencies.for_each(|(latency, count)| histogram.record(latency, count));
     }
 
-    /// Sends the last window and gives back all that was counted.
+    /// Sends the last window and returns the totals.
     pub(crate) fn finish(&self) -> Window {
         let now = reactor::now();
-        self.close(now);
+        self.update_lag(now);
         let window = self.window.replace(Window::default());
         let mut total = self.total.take();
         total.add(&window);
-        // Counts add up over time; what lags is what lags in the end.
+        // Counters are summed over time, but the lag is the final value.
         total.lag = window.lag;
         let _ = self.link.recorder.send(self.message(now, window));
         total
     }
 
-    /// Counts what was due, and what is still to be done.
-    fn close(&self, now: Instant) {
+    /// Updates the window's due count and lag up to `now`.
+    fn update_lag(&self, now: Instant) {
         let mut due = 0_u64;
-        if let Some(expected) = &mut *self.clock.borrow_mut() {
-            let until = expected.end.map_or(now, |end| end.min(now));
-            while expected.left > 0 && expected.arrivals.take(until).is_some() {
-                expected.left -= 1;
+        if let Some(schedule) = &mut *self.schedule.borrow_mut() {
+            let until = schedule.end.map_or(now, |end| end.min(now));
+            while schedule.remaining > 0 && schedule.arrivals.take(until).is_some() {
+                schedule.remaining -= 1;
                 due += 1;
             }
         }
-        self.change_lag(due as i64);
+        self.add_lag(due as i64);
         let mut window = self.window.borrow_mut();
         window.due += due;
         window.lag = self.outstanding.get().max(0) as u64;
@@ -325,14 +325,14 @@ impl Tally {
 
     fn message(&self, now: Instant, window: Window) -> Message {
         let (part, from) = (self.link.part, self.opened.get());
-        Message::Counted { part, from, to: now, window: Box::new(window) }
+        Message::Stats { part, from, to: now, window: Box::new(window) }
     }
 
     fn send(&self, now: Instant) {
-        self.close(now);
+        self.update_lag(now);
         let window = self.window.borrow().clone();
         match self.link.recorder.try_send(self.message(now, window)) {
-            // The window stays open; the next takes it along.
+            // Keep the window open and send it with the next one.
             Err(TrySendError::Full(_)) => {}
             Ok(()) | Err(TrySendError::Disconnected(_)) => {
                 let mut window = self.window.borrow_mut();
@@ -349,25 +349,25 @@ pub(crate) mod tests {
     use std::sync::mpsc::{Receiver, sync_channel};
 
     use super::*;
-    use crate::arrivals::Pattern;
+    use crate::arrivals::ArrivalPattern;
 
-    /// A link whose messages come out of the receiver.
-    pub(crate) fn link(interval: Duration) -> (Link, Receiver<Message>) {
+    /// Returns a link and the receiver of its messages.
+    pub(crate) fn link(interval: Duration) -> (RecorderLink, Receiver<Message>) {
         let (recorder, messages) = sync_channel(100);
         let started = reactor::now();
-        (Link { part: 0, started, interval, stop: StopFlag::default(), recorder }, messages)
+        (RecorderLink { part: 0, started, interval, stop: StopFlag::default(), recorder }, messages)
     }
 
     fn windows(messages: &Receiver<Message>) -> Vec<Window> {
         let window = |message| match message {
-            Message::Counted { window, .. } => Some(*window),
-            Message::Began { .. } | Message::Ended { .. } => None,
+            Message::Stats { window, .. } => Some(*window),
+            Message::Started { .. } | Message::Ended { .. } => None,
         };
         messages.try_iter().filter_map(window).collect()
     }
 
     #[test]
-    fn each_interval_has_its_own_counts_and_they_add_up() {
+    fn windows_add_up_to_total() {
         let (link, messages) = link(Duration::from_millis(100));
         let work = || async move {
             let tally = Tally::start(link);
@@ -388,24 +388,24 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_due_is_counted_also_when_nobody_takes_it_and_lags() {
+    fn due_records_count_as_lag_even_if_not_produced() {
         let (link, messages) = link(Duration::from_millis(100));
         let work = || async move {
             let tally = Tally::start(link);
-            let pattern = Pattern::new(None, 1000.0).unwrap().unwrap();
+            let pattern = ArrivalPattern::new(None, 1000.0).unwrap().unwrap();
             let arrivals = pattern.start(reactor::now(), (0, 1), 0);
-            tally.expect(Expected { arrivals, left: 150, end: None });
+            tally.start_schedule(ArrivalSchedule { arrivals, remaining: 150, end: None });
             reactor::sleep(Duration::from_millis(330)).await;
-            tally.finish_records(40);
+            tally.count_completed(40);
             tally.finish()
         };
         let total = reactor::Builder::new("test").run(work).unwrap();
-        assert_eq!((total.due, total.lag), (150, 110), "no more than the run has");
+        assert_eq!((total.due, total.lag), (150, 110), "due records should be capped at the record limit");
         assert_eq!(windows(&messages).last().unwrap().lag, 110);
     }
 
     #[test]
-    fn a_sleeper_wakes_when_the_run_is_to_end() {
+    fn stop_flag_interrupts_sleep() {
         let (link, _messages) = link(Duration::from_secs(1));
         let stop = link.stop.clone();
         let work = || async move {
@@ -415,7 +415,7 @@ pub(crate) mod tests {
                 stop.set();
             });
             tally.sleep_until(began + Duration::from_secs(100)).await;
-            (tally.must_stop(), began.elapsed())
+            (tally.is_stopping(), began.elapsed())
         };
         let (stopped, slept) = reactor::Builder::new("test").run(work).unwrap();
         assert!(stopped && slept < Duration::from_secs(1), "{slept:?}");

@@ -1,4 +1,4 @@
-//! A reactor per thread, each with its share of the partitions.
+//! Distributes partitions across worker threads and runs one reactor per thread.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -8,32 +8,32 @@ use reactor::Builder;
 
 use crate::args::TargetArgs;
 use crate::client::{ClientError, Cluster, PartitionLeader, Topic};
-use crate::tally::{Link, Tally, Window};
+use crate::tally::{RecorderLink, Tally, Window};
 
-/// What one thread works on.
+/// The partitions assigned to one worker thread.
 #[derive(Clone, Debug)]
-pub(crate) struct Share {
-    /// Number of the thread, from 0.
+pub(crate) struct ThreadAssignment {
+    /// The thread's index, counted from 0.
     pub(crate) thread: usize,
-    /// Number of threads that have a share.
+    /// The total number of worker threads.
     pub(crate) threads: usize,
     pub(crate) topic: Topic,
     pub(crate) partitions: Vec<PartitionLeader>,
 }
 
-impl Share {
-    /// Number of the thread, and of threads.
-    pub(crate) fn place(&self) -> (usize, usize) {
+impl ThreadAssignment {
+    /// Returns `(thread index, thread count)`.
+    pub(crate) fn index_and_count(&self) -> (usize, usize) {
         (self.thread, self.threads)
     }
 
-    /// This thread's part of `total` things, the remainder going to the first threads.
-    pub(crate) fn part_of(&self, total: u64) -> u64 {
+    /// Returns this thread's portion of `total`. The remainder goes to the first threads.
+    pub(crate) fn portion_of(&self, total: u64) -> u64 {
         let (threads, thread) = (self.threads as u64, self.thread as u64);
         total / threads + u64::from(thread < total % threads)
     }
 
-    /// The partitions by leader.
+    /// Groups the partitions by leader.
     pub(crate) fn by_leader(&self) -> BTreeMap<i32, Vec<PartitionLeader>> {
         let mut groups: BTreeMap<i32, Vec<PartitionLeader>> = BTreeMap::new();
         for partition in &self.partitions {
@@ -43,53 +43,58 @@ impl Share {
     }
 }
 
-/// Finds the topic, or makes it, and shares its partitions out. Not more threads than partitions.
-pub(crate) fn share_out(target: &TargetArgs) -> Result<Vec<Share>, ClientError> {
-    let access = target.cluster.access()?;
+/// Looks up or creates the topic and assigns its partitions round-robin. Uses no more threads than there are
+/// partitions.
+pub(crate) fn assign_partitions(target: &TargetArgs) -> Result<Vec<ThreadAssignment>, ClientError> {
+    let connect_config = target.cluster.connect_config()?;
     let spec = target.topic_spec();
-    let find = || async move { Cluster::connect(&access).await?.ensure_topic(&spec).await };
-    let topic = Builder::new("loadgen-setup").run(find).map_err(ClientError::no_reactor)??;
+    let find = || async move { Cluster::connect(&connect_config).await?.ensure_topic(&spec).await };
+    let topic = Builder::new("loadgen-setup").run(find).map_err(ClientError::reactor_failed)??;
     let threads = target.cluster.threads.min(topic.partitions.len());
-    let share = |thread| Share {
+    let assignment = |thread| ThreadAssignment {
         thread,
         threads,
         topic: topic.clone(),
         partitions: topic.partitions.iter().skip(thread).step_by(threads).copied().collect(),
     };
-    Ok((0..threads).map(share).collect())
+    Ok((0..threads).map(assignment).collect())
 }
 
-/// Runs `work` on a reactor per share, the threads going round `cores` if there are any, and gathers the results, and
-/// what all threads counted; the first error counts.
-pub(crate) fn run<Given, T, Work, Doing>(
-    shares: Vec<Given>,
+/// Runs `work` for each assignment on its own reactor thread, pinned round-robin to `cores` if any are given.
+///
+/// Returns the results and the merged statistics of all threads, or the first error.
+pub(crate) fn run<Input, T, Work, Fut>(
+    assignments: Vec<Input>,
     cores: &[usize],
-    link: &Link,
+    link: &RecorderLink,
     work: Work,
 ) -> Result<(Vec<T>, Window), ClientError>
 where
-    Given: Send + 'static,
+    Input: Send + 'static,
     T: Send + 'static,
-    Work: FnOnce(Given, Rc<Tally>) -> Doing + Clone + Send + 'static,
-    Doing: Future<Output = Result<T, ClientError>> + 'static,
+    Work: FnOnce(Input, Rc<Tally>) -> Fut + Clone + Send + 'static,
+    Fut: Future<Output = Result<T, ClientError>> + 'static,
 {
-    let spawn = |(index, share): (usize, Given)| {
+    let spawn = |(index, assignment): (usize, Input)| {
         let (work, link) = (work.clone(), link.clone());
-        let counted = move || async move {
+        let thread_main = move || async move {
             let tally = Tally::start(link);
-            let result = work(share, tally.clone()).await;
+            let result = work(assignment, tally.clone()).await;
             let window = tally.finish();
             result.map(|result| (result, window))
         };
         let core = cores.get(index % cores.len().max(1)).copied();
-        Builder::new(format!("loadgen-{index}")).cpu(core).spawn(counted).map_err(ClientError::no_reactor)
+        Builder::new(format!("loadgen-{index}"))
+            .cpu(core)
+            .spawn(thread_main)
+            .map_err(ClientError::reactor_failed)
     };
-    let handles = shares.into_iter().enumerate().map(spawn).collect::<Result<Vec<_>, _>>()?;
-    // All are waited for, also when one has failed.
+    let handles = assignments.into_iter().enumerate().map(spawn).collect::<Result<Vec<_>, _>>()?;
+    // Join all threads, even if one has failed.
     let joined: Vec<_> = handles.into_iter().map(reactor::JoinHandle::join).collect();
     let (mut results, mut total) = (Vec::new(), Window::default());
     for joined in joined {
-        let (result, window) = joined.map_err(ClientError::no_reactor)??;
+        let (result, window) = joined.map_err(ClientError::reactor_failed)??;
         total.add(&window);
         results.push(result);
     }
@@ -105,9 +110,9 @@ mod tests {
     use crate::tally::StopFlag;
 
     #[test]
-    fn pinned_threads_go_round_the_cores_that_were_named() {
-        let (recorder, _kept) = mpsc::sync_channel(100);
-        let link = Link {
+    fn threads_are_pinned_round_robin() {
+        let (recorder, _receiver) = mpsc::sync_channel(100);
+        let link = RecorderLink {
             part: 0,
             started: reactor::now(),
             interval: Duration::from_secs(1),
@@ -115,22 +120,23 @@ mod tests {
             recorder,
         };
         let allowed = reactor::allowed_cpus();
-        let named: Vec<usize> = allowed.iter().copied().rev().take(2).collect();
+        let pinned: Vec<usize> = allowed.iter().copied().rev().take(2).collect();
         let cores_of = |cores: &[usize]| {
-            let seen = |(), _| async { Ok(reactor::allowed_cpus()) };
-            run(vec![(); 3], cores, &link, seen).unwrap().0
+            let affinity = |(), _| async { Ok(reactor::allowed_cpus()) };
+            run(vec![(); 3], cores, &link, affinity).unwrap().0
         };
-        let wanted: Vec<Vec<usize>> = (0..3).map(|thread| vec![named[thread % named.len()]]).collect();
-        assert_eq!(cores_of(&named), wanted);
-        assert_eq!(cores_of(&[]), vec![allowed; 3], "not asked for, not pinned");
+        let expected: Vec<Vec<usize>> = (0..3).map(|thread| vec![pinned[thread % pinned.len()]]).collect();
+        assert_eq!(cores_of(&pinned), expected);
+        assert_eq!(cores_of(&[]), vec![allowed; 3], "threads should not be pinned by default");
     }
 
     #[test]
-    fn shares_add_up_to_the_whole() {
+    fn portions_add_up_to_total() {
         let topic = Topic { name: "t".into(), id: wire::kafka::Uuid::ZERO, partitions: Vec::new() };
         for (threads, total) in [(1, 10), (3, 10), (4, 3), (7, 0)] {
-            let share = |thread| Share { thread, threads, topic: topic.clone(), partitions: Vec::new() };
-            let parts: Vec<u64> = (0..threads).map(|thread| share(thread).part_of(total)).collect();
+            let assignment =
+                |thread| ThreadAssignment { thread, threads, topic: topic.clone(), partitions: Vec::new() };
+            let parts: Vec<u64> = (0..threads).map(|thread| assignment(thread).portion_of(total)).collect();
             assert_eq!(parts.iter().sum::<u64>(), total);
             assert!(parts.iter().max().unwrap_or(&0) - parts.iter().min().unwrap_or(&0) <= 1);
         }

@@ -1,9 +1,9 @@
-//! The transactions of one thread, one after the other (KIP-98).
+//! Runs the consecutive transactions of one thread (KIP-98).
 //!
-//! The order of a transaction: a partition is added to it before the first batch for it is sent ([`Transaction::add`]); all
-//! batches are acknowledged before it is ended ([`Transaction::end`]). What the coordinator cannot do yet, and a coordinator
-//! that has gone or moved, are tried again for as long as the run allows. Requests are of the versions before KIP-890: every
-//! broker since 0.11 speaks them, and what they do is the same.
+//! A partition is added to the transaction before its first batch is sent ([`Transaction::add`]), and all
+//! batches are acknowledged before the transaction ends ([`Transaction::end`]). Retriable errors and
+//! coordinator changes are retried until the retry timeout expires. Requests use the versions that predate
+//! KIP-890, which have the same effect and which every broker since 0.11 supports.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -17,130 +17,139 @@ use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::{ErrorCode, Request, Str};
 
-use crate::client::{Access, ClientError, Connection};
-use crate::limits::{CONCURRENT_PAUSE, RETRY_PAUSE};
-use crate::random::Random;
+use crate::client::{ClientError, ConnectConfig, Connection};
+use crate::limits::{CONCURRENT_TRANSACTIONS_BACKOFF, RETRY_BACKOFF};
+use crate::random::Rng;
 
-/// Name of the latency from asking to commit until the broker has promised it.
+/// Name of the latency of an `EndTxn` request that commits.
 pub(crate) const COMMIT: &str = "commit";
-/// The same of aborting.
+/// Name of the latency of an `EndTxn` request that aborts.
 pub(crate) const ABORT: &str = "abort";
 
-/// Newest versions before KIP-890.
-const INIT_PRODUCER_ID_MAX: i16 = 4;
-const ADD_PARTITIONS_MAX: i16 = 3;
-const END_TXN_MAX: i16 = 4;
-pub(crate) const PRODUCE_MAX: i16 = 11;
+/// The highest `InitProducerId` version before KIP-890. The next three constants are the same limit for their
+/// APIs.
+const INIT_PRODUCER_ID_VERSION_MAX: i16 = 4;
+const ADD_PARTITIONS_VERSION_MAX: i16 = 3;
+const END_TXN_VERSION_MAX: i16 = 4;
+pub(crate) const PRODUCE_VERSION_MAX: i16 = 11;
 
-/// `key_type` of a transactional id.
-const TRANSACTIONAL_ID: i8 = 1;
+/// The `FindCoordinator` key type for transactional IDs.
+const KEY_TYPE_TRANSACTION: i8 = 1;
 
-/// When a transaction is ended.
+/// The record count or duration after which a transaction ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Every {
+pub(crate) enum TransactionLimit {
     Records(u64),
     Time(Duration),
 }
 
-/// What transactions are to be like.
+/// Settings of a transactional producer.
 #[derive(Clone, Debug)]
 pub(crate) struct TransactionPlan {
     pub(crate) prefix: String,
-    pub(crate) every: Every,
-    /// Part of them that is aborted.
-    pub(crate) abort_share: f64,
+    pub(crate) limit: TransactionLimit,
+    /// The fraction of transactions to abort.
+    pub(crate) abort_fraction: f64,
     pub(crate) timeout_ms: i32,
     pub(crate) seed: u64,
 }
 
-/// How one ended.
+/// How a transaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Committed,
     Aborted,
 }
 
-/// A transactional producer.
+/// A transactional producer and its current transaction.
 pub(crate) struct Transaction {
-    access: Access,
-    retry_for: Duration,
+    connect_config: ConnectConfig,
+    retry_timeout: Duration,
     id: Str,
     topic: Str,
     plan: TransactionPlan,
     coordinator: RefCell<Option<Rc<Connection>>>,
     producer: Cell<(i64, i16)>,
-    /// Partitions of the transaction that is open.
+    /// The partitions added to the open transaction.
     added: RefCell<BTreeSet<i32>>,
-    /// Records handed over in it, and when the first was.
+    /// The number of records in the open transaction, the first of which was queued at `started`.
     records: Cell<u64>,
-    began: Cell<Instant>,
-    chance: RefCell<Random>,
+    started: Cell<Instant>,
+    rng: RefCell<Rng>,
 }
 
 impl Transaction {
-    /// The producer of thread `thread`, fencing off whoever had its id before.
+    /// Initializes the producer of thread `thread`, which fences any earlier producer with the same
+    /// transactional ID.
     pub(crate) async fn open(
-        access: &Access,
-        retry_for: Duration,
+        connect_config: &ConnectConfig,
+        retry_timeout: Duration,
         topic: &Str,
         thread: usize,
         plan: TransactionPlan,
     ) -> Result<Rc<Self>, ClientError> {
         let transaction = Rc::new(Self {
-            access: access.clone(),
-            retry_for,
+            connect_config: connect_config.clone(),
+            retry_timeout,
             id: format!("{}{thread}", plan.prefix).into(),
             topic: topic.clone(),
-            chance: RefCell::new(Random::stream(plan.seed, &[3, thread as u64])),
+            rng: RefCell::new(Rng::stream(plan.seed, &[3, thread as u64])),
             plan,
             coordinator: RefCell::default(),
             producer: Cell::new((-1, -1)),
             added: RefCell::default(),
             records: Cell::new(0),
-            began: Cell::new(reactor::now()),
+            started: Cell::new(reactor::now()),
         });
         let request = InitProducerIdRequest {
             transactional_id: Some(transaction.id.clone()),
             transaction_timeout_ms: transaction.plan.timeout_ms,
             ..InitProducerIdRequest::default()
         };
-        let what = "cannot get a producer id for";
-        let given = transaction.ask(what, INIT_PRODUCER_ID_MAX, &request, |answer| answer.error_code).await?;
-        transaction.producer.set((given.producer_id, given.producer_epoch));
+        let context = "cannot get a producer ID for";
+        let response = transaction
+            .call_coordinator(context, INIT_PRODUCER_ID_VERSION_MAX, &request, |reply| reply.error_code)
+            .await?;
+        transaction.producer.set((response.producer_id, response.producer_epoch));
         Ok(transaction)
     }
 
-    /// Id and epoch of the producer.
+    /// Returns the producer ID and epoch.
     pub(crate) fn producer(&self) -> (i64, i16) {
         self.producer.get()
     }
 
-    /// The transactional id.
+    /// Returns the transactional ID.
     pub(crate) fn id(&self) -> &Str {
         &self.id
     }
 
-    /// A record belongs to the transaction.
-    pub(crate) fn count(&self, now: Instant) {
+    /// Counts one more record in the open transaction.
+    pub(crate) fn count_record(&self, now: Instant) {
         if self.records.get() == 0 {
-            self.began.set(now);
+            self.started.set(now);
         }
         self.records.set(self.records.get() + 1);
     }
 
-    /// Whether it is to end before another record is handed over.
+    /// Returns whether the transaction must end before another record is queued.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         let records = self.records.get();
-        match self.plan.every {
-            Every::Records(most) => records >= most,
-            Every::Time(longest) => records > 0 && now.since(self.began.get()) >= longest,
+        match self.plan.limit {
+            TransactionLimit::Records(max_records) => records >= max_records,
+            TransactionLimit::Time(max_duration) => {
+                records > 0 && now.since(self.started.get()) >= max_duration
+            }
         }
     }
 
-    /// When it will be due though no record comes.
+    /// Returns when the transaction reaches its time limit, or `None` if it is empty or limited by record
+    /// count.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        match self.plan.every {
-            Every::Time(longest) if !self.is_empty() => Some(self.began.get() + longest),
+        match self.plan.limit {
+            TransactionLimit::Time(max_duration) if !self.is_empty() => {
+                Some(self.started.get() + max_duration)
+            }
             _ => None,
         }
     }
@@ -149,7 +158,7 @@ impl Transaction {
         self.records.get() == 0
     }
 
-    /// Makes the partitions part of the transaction, those that are not yet.
+    /// Adds those of `partitions` that are not yet in the transaction.
     pub(crate) async fn add(&self, partitions: impl Iterator<Item = i32>) -> Result<(), ClientError> {
         let partitions: Vec<i32> = {
             let added = self.added.borrow();
@@ -169,31 +178,36 @@ impl Transaction {
             }],
             ..AddPartitionsToTxnRequest::default()
         };
-        self.ask("cannot add partitions to the transaction of", ADD_PARTITIONS_MAX, &request, |answer| {
-            let topics = answer.results_by_topic_v3_and_below.iter();
-            let mut codes = topics
-                .flat_map(|topic| &topic.results_by_partition)
-                .map(|result| result.partition_error_code)
-                // Refused only because another was.
-                .filter(|code| *code != ErrorCode::OperationNotAttempted.code());
-            codes.find(|code| *code != 0).unwrap_or(0)
-        })
+        self.call_coordinator(
+            "cannot add partitions to the transaction of",
+            ADD_PARTITIONS_VERSION_MAX,
+            &request,
+            |response| {
+                let topics = response.results_by_topic_v3_and_below.iter();
+                let mut codes = topics
+                    .flat_map(|topic| &topic.results_by_partition)
+                    .map(|result| result.partition_error_code)
+                    // This code only means that another partition failed.
+                    .filter(|code| *code != ErrorCode::OperationNotAttempted.code());
+                codes.find(|code| *code != 0).unwrap_or(0)
+            },
+        )
         .await?;
         self.added.borrow_mut().extend(partitions);
         Ok(())
     }
 
-    /// Commits it, or aborts it as chance will, and begins the next.
+    /// Commits the transaction, or aborts it with probability `abort_fraction`, and starts the next one.
     pub(crate) async fn end(&self) -> Result<Outcome, ClientError> {
-        let aborts = self.chance.borrow_mut().unit() < self.plan.abort_share;
+        let aborts = self.rng.borrow_mut().unit() < self.plan.abort_fraction;
         self.end_as(if aborts { Outcome::Aborted } else { Outcome::Committed }).await
     }
 
-    /// Ends it so, and begins the next.
+    /// Ends the transaction with `outcome` and starts the next one.
     pub(crate) async fn end_as(&self, outcome: Outcome) -> Result<Outcome, ClientError> {
         self.records.set(0);
         if self.added.borrow().is_empty() {
-            // The coordinator knows nothing of it.
+            // No partition was added, so the coordinator has no transaction to end.
             return Ok(outcome);
         }
         let (id, epoch) = self.producer.get();
@@ -203,78 +217,83 @@ impl Transaction {
             producer_epoch: epoch,
             committed: outcome == Outcome::Committed,
         };
-        self.ask("cannot end the transaction of", END_TXN_MAX, &request, |answer| answer.error_code).await?;
+        self.call_coordinator("cannot end the transaction of", END_TXN_VERSION_MAX, &request, |response| {
+            response.error_code
+        })
+        .await?;
         self.added.borrow_mut().clear();
         Ok(outcome)
     }
 
-    /// Asks the coordinator until it has an answer that is none of passing.
-    async fn ask<R: Request>(
+    /// Sends `request` to the coordinator, retrying until it succeeds, fails permanently or the retry timeout
+    /// expires. `code` extracts the error code from a response.
+    async fn call_coordinator<R: Request>(
         &self,
-        what: &str,
-        version_max: i16,
+        context: &str,
+        max_version: i16,
         request: &R,
         code: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ClientError> {
-        let began = reactor::now();
+        let started = reactor::now();
         loop {
-            let error = match self.attempt(version_max, request).await {
-                Ok(answer) => match code(&answer) {
-                    0 => return Ok(answer),
-                    code => ClientError::broker(format!("{what} {}", self.id.as_str()), code, None),
+            let error = match self.attempt(max_version, request).await {
+                Ok(response) => match code(&response) {
+                    0 => return Ok(response),
+                    code => ClientError::broker(format!("{context} {}", self.id.as_str()), code, None),
                 },
                 Err(error) => error,
             };
             let concurrent = matches!(&error, ClientError::Broker { code, .. }
                 if *code == ErrorCode::ConcurrentTransactions.code());
-            if !(concurrent || error.is_retriable()) || began.elapsed() >= self.retry_for {
+            if !(concurrent || error.is_retriable()) || started.elapsed() >= self.retry_timeout {
                 return Err(error);
             }
             if concurrent {
-                // The one before is still being written to its partitions.
-                reactor::sleep(CONCURRENT_PAUSE).await;
+                // The previous transaction's markers are still being written.
+                reactor::sleep(CONCURRENT_TRANSACTIONS_BACKOFF).await;
             } else {
                 self.coordinator.borrow_mut().take();
-                reactor::sleep(RETRY_PAUSE).await;
+                reactor::sleep(RETRY_BACKOFF).await;
             }
         }
     }
 
-    async fn attempt<R: Request>(&self, version_max: i16, request: &R) -> Result<R::Response, ClientError> {
-        let known = self.coordinator.borrow().clone();
-        let connection = match known {
+    async fn attempt<R: Request>(&self, max_version: i16, request: &R) -> Result<R::Response, ClientError> {
+        let cached = self.coordinator.borrow().clone();
+        let connection = match cached {
             Some(connection) => connection,
-            None => self.find().await?,
+            None => self.connect_to_coordinator().await?,
         };
-        connection.call_at_most(version_max, self.access.timeout, request).await
+        connection.call_with_max_version(max_version, self.connect_config.timeout, request).await
     }
 
-    /// Connects to the coordinator of the id.
-    async fn find(&self) -> Result<Rc<Connection>, ClientError> {
-        let asking = Connection::open(&self.access.bootstrap, &self.access.security).await?;
-        if asking.version::<AddPartitionsToTxnRequest>().is_err()
-            || asking.version::<EndTxnRequest>().is_err()
+    /// Finds the transaction coordinator and connects to it.
+    async fn connect_to_coordinator(&self) -> Result<Rc<Connection>, ClientError> {
+        let bootstrap =
+            Connection::open(&self.connect_config.bootstrap, &self.connect_config.security).await?;
+        if bootstrap.version::<AddPartitionsToTxnRequest>().is_err()
+            || bootstrap.version::<EndTxnRequest>().is_err()
         {
-            let what = format!("{} does not offer transactions", asking.address());
-            return Err(ClientError::Usage(what));
+            let context = format!("{} does not support transactions", bootstrap.address());
+            return Err(ClientError::Usage(context));
         }
-        let is_new = asking.version::<FindCoordinatorRequest>()? >= 4;
+        let is_v4_or_later = bootstrap.version::<FindCoordinatorRequest>()? >= 4;
         let request = FindCoordinatorRequest {
-            key: if is_new { Str::default() } else { self.id.clone() },
-            key_type: TRANSACTIONAL_ID,
-            coordinator_keys: if is_new { vec![self.id.clone()] } else { Vec::new() },
+            key: if is_v4_or_later { Str::default() } else { self.id.clone() },
+            key_type: KEY_TYPE_TRANSACTION,
+            coordinator_keys: if is_v4_or_later { vec![self.id.clone()] } else { Vec::new() },
         };
-        let found = asking.call_within(self.access.timeout, &request).await?;
-        let (code, host, port) = match found.coordinators.first() {
-            Some(one) => (one.error_code, one.host.as_str(), one.port),
-            None => (found.error_code, found.host.as_str(), found.port),
+        let response = bootstrap.call_with_timeout(self.connect_config.timeout, &request).await?;
+        let (code, host, port) = match response.coordinators.first() {
+            Some(coordinator) => (coordinator.error_code, coordinator.host.as_str(), coordinator.port),
+            None => (response.error_code, response.host.as_str(), response.port),
         };
         if code != 0 {
-            let what = format!("cannot find the coordinator of {}", self.id.as_str());
-            return Err(ClientError::broker(what, code, None));
+            let context = format!("cannot find the coordinator of {}", self.id.as_str());
+            return Err(ClientError::broker(context, code, None));
         }
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let connection = Rc::new(Connection::open(&address, &self.access.security).await?);
+        let connection = Rc::new(Connection::open(&address, &self.connect_config.security).await?);
         *self.coordinator.borrow_mut() = Some(connection.clone());
         Ok(connection)
     }

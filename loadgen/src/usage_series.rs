@@ -1,27 +1,27 @@
-//! What a process used, interval by interval.
+//! Samples the resource usage of a process once per interval.
 
 use reactor::Instant;
 use serde::Serialize;
 
 use crate::process::Usage;
-use crate::watched::Watched;
+use crate::usage_source::UsageSource;
 
-/// Who is looked at.
-enum Who {
-    Own,
-    Broker(Watched),
+/// The process being sampled.
+enum Target {
+    Client,
+    Broker(UsageSource),
 }
 
-/// Looks at a process again and again.
+/// A time series of one process's resource usage.
 pub(crate) struct UsageSeries {
-    who: Who,
+    target: Target,
     first: Option<(Instant, Usage)>,
     last: Option<(Instant, Usage)>,
     resident_bytes_max: u64,
     intervals: Vec<UsageInterval>,
 }
 
-/// A member of `usage.*.intervals` in the run file.
+/// An element of `usage.*.intervals` in the run file.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct UsageInterval {
     start_s: f64,
@@ -31,7 +31,7 @@ pub(crate) struct UsageInterval {
     written_bytes: Option<u64>,
 }
 
-/// A member of `usage` in the run file.
+/// The `usage.client` or `usage.broker` object in the run file.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct UsageRecord {
     source: &'static str,
@@ -43,27 +43,28 @@ pub(crate) struct UsageRecord {
 }
 
 impl UsageSeries {
-    /// Of this program.
-    pub(crate) fn own(now: Instant) -> Self {
-        Self::new(Who::Own, now)
+    /// Starts a series for loadgen itself.
+    pub(crate) fn client(now: Instant) -> Self {
+        Self::new(Target::Client, now)
     }
 
-    pub(crate) fn broker(watched: Watched, now: Instant) -> Self {
-        Self::new(Who::Broker(watched), now)
+    pub(crate) fn broker(usage_source: UsageSource, now: Instant) -> Self {
+        Self::new(Target::Broker(usage_source), now)
     }
 
-    fn new(who: Who, now: Instant) -> Self {
-        let mut series = Self { who, first: None, last: None, resident_bytes_max: 0, intervals: Vec::new() };
-        series.look(now, now);
+    fn new(target: Target, now: Instant) -> Self {
+        let mut series =
+            Self { target, first: None, last: None, resident_bytes_max: 0, intervals: Vec::new() };
+        series.sample(now, now);
         series
     }
 
-    /// Looks, and adds an interval since the last look. A process that is away, perhaps to be started again, is passed
-    /// over.
-    pub(crate) fn look(&mut self, started: Instant, now: Instant) {
-        let usage = match &self.who {
-            Who::Own => Usage::of("self").ok(),
-            Who::Broker(watched) => watched.usage().ok().flatten(),
+    /// Takes a sample and adds an interval since the previous one. The sample is skipped if the process is
+    /// unavailable, for example during a restart.
+    pub(crate) fn sample(&mut self, started: Instant, now: Instant) {
+        let usage = match &self.target {
+            Target::Client => Usage::of_process("self").ok(),
+            Target::Broker(usage_source) => usage_source.usage().ok().flatten(),
         };
         let Some(usage) = usage else { return };
         self.resident_bytes_max = self.resident_bytes_max.max(usage.resident_bytes_max);
@@ -82,13 +83,13 @@ impl UsageSeries {
         self.last = Some((now, usage));
     }
 
-    /// The whole; `None` when nothing was ever seen.
+    /// Returns the totals and intervals, or `None` if no sample succeeded.
     pub(crate) fn finish(self) -> Option<UsageRecord> {
         let ((_, first), (_, last)) = self.first.zip(self.last)?;
         Some(UsageRecord {
-            source: match &self.who {
-                Who::Own => "proc",
-                Who::Broker(watched) => watched.source(),
+            source: match &self.target {
+                Target::Client => "proc",
+                Target::Broker(usage_source) => usage_source.source(),
             },
             cpu_s: last.cpu_seconds - first.cpu_seconds,
             resident_bytes_max: self.resident_bytes_max,
@@ -108,15 +109,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intervals_add_up_to_the_whole() {
+    fn intervals_add_up_to_total() {
         let start = reactor::now();
-        let mut series = UsageSeries::own(start);
+        let mut series = UsageSeries::client(start);
         let mut number = 1_u64;
         for _ in 0..3 {
             while reactor::now().since(start).as_millis() % 40 != 39 {
                 number = number.wrapping_mul(3);
             }
-            series.look(start, reactor::now());
+            series.sample(start, reactor::now());
         }
         assert_ne!(number, 0);
         let record = series.finish().unwrap();
@@ -126,8 +127,8 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_not_there_has_no_figures() {
+    fn missing_process_has_no_usage() {
         let now = reactor::now();
-        assert!(UsageSeries::broker(Watched::Process(0), now).finish().is_none());
+        assert!(UsageSeries::broker(UsageSource::Process(0), now).finish().is_none());
     }
 }

@@ -1,34 +1,36 @@
-//! Nothing lost, nothing twice, nothing out of order, nothing altered: what a log must do, checked record by record.
+//! Detects lost, duplicate, reordered and corrupt records.
 //!
-//! A verified value names the run, the producer, the partition and the record's number in that partition, and carries
-//! a CRC-32C over all of itself, so that the check does not depend on the checksums of the protocol. Per partition one
-//! [`Checker`] reads everything that the log gives and keeps one bit per number; at the end it is told what was
-//! acknowledged. An acknowledged record that was not seen is lost. One that was seen without acknowledgement is no
-//! fault: the answer may have been what got lost.
+//! Each value contains the run ID, the producer, the partition and the record's number within that partition.
+//! It also carries its own CRC-32C, so verification does not depend on the protocol's checksums. One
+//! [`Checker`] per partition processes every consumed record and keeps one bit per record number. At the end,
+//! it compares those bits with the acknowledged records.
+//!
+//! An acknowledged record that was not consumed is lost. A consumed record that was never acknowledged is not
+//! a failure, because only its response may have been lost.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::limits::VERIFIED_RECORDS_MAX;
 
-/// Bytes at the start of a value that the check needs.
+/// Size of the verification stamp at the start of a value.
 pub(crate) const STAMP_BYTES: usize = 32;
 
 const MAGIC: [u8; 4] = *b"vfy1";
 
-/// Who wrote a record, and which of its records it is.
+/// The unique identity of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordId {
-    /// The same for all records of one run.
+    /// The run ID, shared by all records of a run.
     pub(crate) run: u64,
-    /// Which writer of the run.
+    /// The index of the producing thread.
     pub(crate) producer: u32,
     pub(crate) partition: i32,
-    /// Number of the record in its partition, from 0.
+    /// The record's number within its partition, counted from 0.
     pub(crate) number: u64,
 }
 
-/// Writes `id` and the CRC into `value`, which has at least [`STAMP_BYTES`].
+/// Writes `id` and the CRC into `value`, which must hold at least [`STAMP_BYTES`].
 pub(crate) fn stamp(value: &mut [u8], id: RecordId) {
     value[..4].copy_from_slice(&MAGIC);
     value[8..16].copy_from_slice(&id.run.to_be_bytes());
@@ -39,7 +41,7 @@ pub(crate) fn stamp(value: &mut [u8], id: RecordId) {
     value[4..8].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// What [`stamp`] wrote; `None` when the value is not one of ours or was altered.
+/// Returns the ID written by [`stamp`], or `None` if the value has no stamp or is corrupt.
 pub(crate) fn read_stamp(value: &[u8]) -> Option<RecordId> {
     let (magic, rest) = value.split_first_chunk::<4>()?;
     let (crc, body) = rest.split_first_chunk::<4>()?;
@@ -58,34 +60,35 @@ pub(crate) fn read_stamp(value: &[u8]) -> Option<RecordId> {
     })
 }
 
-/// What was found in one partition, or in all.
+/// The verification counts of one partition, or of several after merging.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// Records of this run that were read, each time.
+    /// Records of this run that were consumed, including duplicates.
     pub(crate) read: u64,
-    /// Read again after having been read.
+    /// Records that were consumed more than once, counted per repetition.
     pub(crate) duplicates: u64,
-    /// Read for the first time after one with a higher number.
+    /// Records first consumed after a record with a higher number.
     pub(crate) out_of_order: u64,
-    /// Not what was written, or in another partition than written to.
+    /// Records that were altered or found in the wrong partition.
     pub(crate) corrupt: u64,
-    /// Whole, but of another run: somebody else writes to the topic, or the log gives what it should have forgotten.
+    /// Intact records from another run. Either another client produces to the topic, or the log returned
+    /// stale data.
     pub(crate) foreign: u64,
-    /// Offsets that do not ascend by one from record to record.
+    /// Places where the offset did not increase by exactly one.
     pub(crate) offset_gaps: u64,
-    /// Acknowledged, but not read.
+    /// Records that were acknowledged but never consumed.
     pub(crate) lost: u64,
-    /// Read, though their transactions were aborted.
+    /// Records that were consumed although their transaction was aborted.
     pub(crate) aborted: u64,
-    /// Read, but not acknowledged: no fault.
+    /// Records that were consumed but never acknowledged. These are not failures.
     pub(crate) unacknowledged: u64,
 }
 
 impl Findings {
-    /// Whether the log did what it must.
+    /// Returns whether verification passed.
     pub(crate) fn is_clean(&self) -> bool {
-        let log = self.duplicates + self.out_of_order + self.corrupt + self.foreign + self.offset_gaps;
-        log + self.lost + self.aborted == 0
+        let anomalies = self.duplicates + self.out_of_order + self.corrupt + self.foreign + self.offset_gaps;
+        anomalies + self.lost + self.aborted == 0
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
@@ -101,26 +104,26 @@ impl Findings {
     }
 }
 
-/// Reads one partition along.
+/// Verifies the records of one partition as they are consumed.
 #[derive(Debug)]
 pub(crate) struct Checker {
     run: u64,
     producer: u32,
     partition: i32,
-    /// Numbers below this may exist; others are corrupt.
+    /// Exclusive upper bound on record numbers. Records beyond it count as corrupt.
     limit: u64,
-    /// Bit n: number n was read.
+    /// A bitmap of the record numbers consumed so far.
     seen: Vec<u64>,
     seen_count: u64,
     highest: Option<u64>,
     next_offset: Option<i64>,
-    /// Offsets to come that readers are not shown, ascending.
-    hidden: VecDeque<Range<i64>>,
+    /// Upcoming offset ranges that the consumer filters out, in ascending order.
+    filtered: VecDeque<Range<i64>>,
     findings: Findings,
 }
 
 impl Checker {
-    /// For one partition of a run that writes at most `limit` records to it, by one producer.
+    /// Creates a checker for the run, producer and partition in `id`, which receives at most `limit` records.
     pub(crate) fn new(id: RecordId, limit: u64) -> Self {
         assert!(limit <= VERIFIED_RECORDS_MAX);
         Self {
@@ -132,23 +135,24 @@ impl Checker {
             seen_count: 0,
             highest: None,
             next_offset: None,
-            hidden: VecDeque::new(),
+            filtered: VecDeque::new(),
             findings: Findings::default(),
         }
     }
 
-    /// These offsets, behind all that were hidden before, are not shown: that they are missing is no gap.
-    pub(crate) fn hide(&mut self, offsets: Range<i64>) {
-        self.hidden.push_back(offsets);
+    /// Declares `offsets` as filtered out, so that they do not count as a gap. Ranges must be added in
+    /// ascending order.
+    pub(crate) fn skip_offsets(&mut self, offsets: Range<i64>) {
+        self.filtered.push_back(offsets);
     }
 
-    /// Takes the next record of the log.
-    pub(crate) fn read(&mut self, offset: i64, value: &[u8]) {
-        while let Some(hidden) = self.hidden.front().filter(|hidden| hidden.start < offset) {
-            if self.next_offset == Some(hidden.start) {
-                self.next_offset = Some(hidden.end);
+    /// Checks the next consumed record.
+    pub(crate) fn check_record(&mut self, offset: i64, value: &[u8]) {
+        while let Some(range) = self.filtered.front().filter(|range| range.start < offset) {
+            if self.next_offset == Some(range.start) {
+                self.next_offset = Some(range.end);
             }
-            self.hidden.pop_front();
+            self.filtered.pop_front();
         }
         if self.next_offset.is_some_and(|expected| expected != offset) {
             self.findings.offset_gaps += 1;
@@ -171,15 +175,15 @@ impl Checker {
             self.findings.duplicates += 1;
             return;
         }
-        self.mark(id.number);
+        self.mark_seen(id.number);
         if self.highest.is_some_and(|highest| highest > id.number) {
             self.findings.out_of_order += 1;
         }
         self.highest = self.highest.max(Some(id.number));
     }
 
-    /// The findings, now that nothing more comes. Numbers that were acknowledged, and those whose transactions were aborted:
-    /// ascending, disjoint.
+    /// Returns the final counts. `acknowledged` and `aborted` are ascending, disjoint ranges of record
+    /// numbers.
     pub(crate) fn finish(mut self, acknowledged: &[Range<u64>], aborted: &[Range<u64>]) -> Findings {
         let acknowledged_count: u64 = acknowledged.iter().map(|range| range.end - range.start).sum();
         let lost =
@@ -187,8 +191,8 @@ impl Checker {
         self.findings.lost = lost as u64;
         let aborted = aborted.iter().flat_map(Range::clone).filter(|number| self.has_seen(*number)).count();
         self.findings.aborted = aborted as u64;
-        let due = acknowledged_count - self.findings.lost + self.findings.aborted;
-        self.findings.unacknowledged = self.seen_count - due;
+        let accounted_for = acknowledged_count - self.findings.lost + self.findings.aborted;
+        self.findings.unacknowledged = self.seen_count - accounted_for;
         self.findings
     }
 
@@ -197,7 +201,7 @@ impl Checker {
         word & (1 << (number % 64)) != 0
     }
 
-    fn mark(&mut self, number: u64) {
+    fn mark_seen(&mut self, number: u64) {
         let word = (number / 64) as usize;
         if self.seen.len() <= word {
             self.seen.resize(word + 1, 0);
@@ -224,48 +228,48 @@ mod tests {
     fn check(numbers: &[u64], acknowledged: &[Range<u64>]) -> Findings {
         let mut checker = Checker::new(id(0), 1000);
         for (offset, number) in numbers.iter().enumerate() {
-            checker.read(offset as i64, &value(id(*number)));
+            checker.check_record(offset as i64, &value(id(*number)));
         }
         checker.finish(acknowledged, &[])
     }
 
     #[test]
-    fn a_log_that_gives_what_it_took_is_clean() {
+    fn intact_log_is_clean() {
         let findings = check(&[0, 1, 2, 3], std::slice::from_ref(&(0..4)));
         assert_eq!(findings, Findings { read: 4, ..Findings::default() });
         assert!(findings.is_clean());
     }
 
     #[test]
-    fn an_acknowledged_record_that_is_not_there_is_lost() {
+    fn missing_acknowledged_record_is_lost() {
         let findings = check(&[0, 2], &[0..2, 2..4]);
-        assert_eq!(findings.lost, 2, "1 and 3");
+        assert_eq!(findings.lost, 2, "records 1 and 3 should be lost");
         assert!(!findings.is_clean());
     }
 
     #[test]
-    fn a_record_that_was_never_acknowledged_may_be_there_or_not() {
+    fn unacknowledged_record_is_not_a_failure() {
         let findings = check(&[0, 1, 2], std::slice::from_ref(&(0..2)));
         assert_eq!((findings.unacknowledged, findings.lost), (1, 0));
         assert!(findings.is_clean());
     }
 
     #[test]
-    fn a_record_read_twice_is_a_duplicate_and_not_out_of_order() {
+    fn repeated_record_is_duplicate_not_out_of_order() {
         let findings = check(&[0, 1, 2, 1, 2, 3], std::slice::from_ref(&(0..4)));
         assert_eq!((findings.duplicates, findings.out_of_order, findings.lost), (2, 0, 0));
         assert!(!findings.is_clean());
     }
 
     #[test]
-    fn a_record_that_comes_after_its_successor_is_out_of_order() {
+    fn record_after_its_successor_is_out_of_order() {
         let findings = check(&[0, 2, 1, 3], std::slice::from_ref(&(0..4)));
         assert_eq!((findings.duplicates, findings.out_of_order, findings.lost), (0, 1, 0));
         assert!(!findings.is_clean());
     }
 
     #[test]
-    fn any_altered_bit_is_corrupt() {
+    fn any_flipped_bit_is_detected() {
         let good = value(id(5));
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
@@ -277,37 +281,37 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_partition_or_number_is_corrupt_and_one_of_another_run_is_foreign() {
+    fn distinguishes_corrupt_from_foreign_records() {
         let mut checker = Checker::new(id(0), 10);
-        checker.read(0, &value(RecordId { partition: 4, ..id(0) }));
-        checker.read(1, &value(RecordId { run: 78, ..id(0) }));
-        checker.read(2, &value(id(10)));
-        checker.read(3, b"");
+        checker.check_record(0, &value(RecordId { partition: 4, ..id(0) }));
+        checker.check_record(1, &value(RecordId { run: 78, ..id(0) }));
+        checker.check_record(2, &value(id(10)));
+        checker.check_record(3, b"");
         let findings = checker.finish(&[], &[]);
         assert_eq!((findings.corrupt, findings.foreign, findings.read), (3, 1, 0));
         assert!(!findings.is_clean());
     }
 
     #[test]
-    fn a_jump_in_the_offsets_is_found() {
+    fn detects_offset_gap() {
         let mut checker = Checker::new(id(0), 10);
-        checker.read(100, &value(id(0)));
-        checker.read(102, &value(id(1)));
+        checker.check_record(100, &value(id(0)));
+        checker.check_record(102, &value(id(1)));
         assert_eq!(checker.finish(&[], &[]).offset_gaps, 1);
     }
 
     #[test]
-    fn what_aborted_transactions_wrote_must_not_be_read_and_its_place_is_no_gap() {
+    fn aborted_records_must_be_filtered_and_leave_no_gap() {
         const ABORTED: [Range<u64>; 2] = [1..2, 2..3];
-        let checker = |hidden: bool| {
+        let checker = |filtered: bool| {
             let mut checker = Checker::new(id(0), 100);
-            checker.read(10, &value(id(0)));
-            if hidden {
-                checker.hide(11..13);
-                checker.hide(13..14);
-                checker.read(14, &value(id(3)));
+            checker.check_record(10, &value(id(0)));
+            if filtered {
+                checker.skip_offsets(11..13);
+                checker.skip_offsets(13..14);
+                checker.check_record(14, &value(id(3)));
             } else {
-                (1..4).for_each(|number| checker.read(10 + number as i64, &value(id(number))));
+                (1..4).for_each(|number| checker.check_record(10 + number as i64, &value(id(number))));
             }
             checker.finish(&[0..1, 3..4], &ABORTED)
         };
@@ -319,11 +323,11 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_beside_hidden_offsets_is_still_one() {
+    fn detects_gap_next_to_filtered_offsets() {
         let mut checker = Checker::new(id(0), 100);
-        checker.read(10, &value(id(0)));
-        checker.hide(12..13);
-        checker.read(13, &value(id(1)));
+        checker.check_record(10, &value(id(0)));
+        checker.skip_offsets(12..13);
+        checker.check_record(13, &value(id(1)));
         assert_eq!(checker.finish(&[], &[]).offset_gaps, 1);
     }
 }

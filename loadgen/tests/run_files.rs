@@ -1,8 +1,8 @@
-//! What a run leaves behind: the run file, the log of histograms, and what an interruption makes of them.
+//! Tests of the run file and the histogram log, including those of interrupted runs.
 
 #![allow(clippy::unwrap_used)]
 
-#[allow(dead_code, reason = "not every file of tests plants every fault")]
+#[allow(dead_code, reason = "each test binary uses only part of the mock broker")]
 mod broker;
 
 use std::fs;
@@ -12,47 +12,51 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use broker::{Broker, Fault};
 use serde_json::Value;
 use tempfile::TempDir;
 use wire::kafka::ApiKey;
 
-/// A folder for files, and a broker.
-struct Place {
-    folder: TempDir,
+use broker::{Broker, Fault};
+
+/// A temporary working directory and a mock broker.
+struct Fixture {
+    dir: TempDir,
     broker: Broker,
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
-        Self { folder: tempfile::tempdir().unwrap(), broker: Broker::start(Fault::None) }
+        Self { dir: tempfile::tempdir().unwrap(), broker: Broker::start(Fault::None) }
     }
 
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
         let address = self.broker.address.to_string();
         command.args(line.split_whitespace()).args(["--bootstrap", &address, "--timeout-ms", "5000"]);
-        command.current_dir(self.folder.path());
+        command.current_dir(self.dir.path());
         command
     }
 
-    /// Runs with `--json`, expects this exit status, and reads the file.
+    /// Runs loadgen with `--json`, asserts its exit status and returns the parsed run file.
     fn run(&self, line: &str, status: i32) -> Value {
         let output = self.command(&format!("{line} --json run.json")).output().unwrap();
         assert_eq!(output.status.code(), Some(status), "{}", String::from_utf8_lossy(&output.stderr));
-        read(&self.folder.path().join("run.json"))
+        read(&self.dir.path().join("run.json"))
     }
 
-    /// Starts a run, and waits until the broker has answered one of its requests of an API.
-    fn start_until_answered(&self, line: &str, api: ApiKey) -> Child {
-        let before = self.broker.answered(api);
+    /// Starts loadgen and waits until the broker has responded to one of its `api` requests.
+    fn spawn_and_wait_for(&self, line: &str, api: ApiKey) -> Child {
+        let before = self.broker.response_count(api);
         let mut child = self.command(line).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let patience = Instant::now() + Duration::from_secs(60);
-        while self.broker.answered(api) == before {
-            if Instant::now() > patience || child.try_wait().unwrap().is_some() {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while self.broker.response_count(api) == before {
+            if Instant::now() > deadline || child.try_wait().unwrap().is_some() {
                 child.kill().unwrap();
                 let output = child.wait_with_output().unwrap();
-                panic!("{line}: no {api:?} was answered\n{}", String::from_utf8_lossy(&output.stderr));
+                panic!(
+                    "{line}: the broker sent no {api:?} response\n{}",
+                    String::from_utf8_lossy(&output.stderr)
+                );
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -68,21 +72,21 @@ fn sum(intervals: &Value, name: &str) -> u64 {
     intervals.as_array().unwrap().iter().map(|interval| interval[name].as_u64().unwrap()).sum()
 }
 
-/// From when to when an interval is, in seconds.
+/// Returns the start and end of an interval, in seconds.
 fn span(interval: &Value) -> (f64, f64) {
     let start = interval["start_s"].as_f64().unwrap();
     (start, start + interval["seconds"].as_f64().unwrap())
 }
 
 #[test]
-fn a_run_file_says_what_was_run_and_where_and_what_was_found() {
-    let place = Place::new();
+fn run_file_contains_settings_host_and_results() {
+    let fixture = Fixture::new();
     let pid = std::process::id();
     let line = format!(
         "latency --partitions 2 --rate 500 --seconds 1.3 --size 50 --interval 0.25 --seed 77 --pid {pid} \
          --note disk=none --hdr run.hlog"
     );
-    let run = place.run(&line, 0);
+    let run = fixture.run(&line, 0);
     assert_eq!((run["format"].as_u64(), run["command"].as_str()), (Some(1), Some("latency")));
     assert_eq!((run["seed"].as_u64(), run["interrupted"].as_bool()), (Some(77), Some(false)));
     assert_eq!((run["failed"].as_bool(), run["notes"]["disk"].as_str()), (Some(false), Some("none")));
@@ -101,12 +105,12 @@ fn a_run_file_says_what_was_run_and_where_and_what_was_found() {
     assert_eq!(results["records_due"].as_u64(), Some(records));
     assert!(results["broker_cpu_s"].is_number() && results["client_cpu_s"].is_number());
 
-    // How long the run takes to begin is the machine's.
+    // Startup time depends on the machine, so the number of intervals varies.
     let spans: Vec<_> = intervals.as_array().unwrap().iter().map(span).collect();
     assert!(spans.len() >= 5, "{intervals}");
     assert!(
-        spans.windows(2).all(|two| (two[0].1 - two[1].0).abs() < 1e-6),
-        "one follows the other: {intervals}"
+        spans.windows(2).all(|pair| (pair[0].1 - pair[1].0).abs() < 1e-6),
+        "intervals should be contiguous: {intervals}"
     );
     assert_eq!((sum(intervals, "records"), sum(intervals, "due")), (records, records));
     assert_eq!(sum(intervals, "errors"), 0);
@@ -126,21 +130,21 @@ fn a_run_file_says_what_was_run_and_where_and_what_was_found() {
         assert_eq!(spectrum.last().unwrap()[0].as_f64(), Some(100.0));
         assert_eq!(spectrum.last().unwrap()[1], latency["max_ms"]);
     }
-    for who in ["client", "broker"] {
-        let usage = &run["usage"][who];
+    for process in ["client", "broker"] {
+        let usage = &run["usage"][process];
         assert_eq!(usage["source"].as_str(), Some("proc"));
         assert!(usage["intervals"].as_array().unwrap().len() >= 4, "{usage}");
         assert!(usage["resident_bytes_max"].as_u64() > Some(1 << 20));
     }
-    let log = fs::read_to_string(place.folder.path().join("run.hlog")).unwrap();
+    let log = fs::read_to_string(fixture.dir.path().join("run.hlog")).unwrap();
     for tag in ["Tag=latency.end_to_end,", "Tag=latency.produce,"] {
         assert!(log.lines().filter(|line| line.starts_with(tag)).count() >= 4, "{log}");
     }
 }
 
 #[test]
-fn an_interrupted_run_reports_what_was_done() {
-    let place = Place::new();
+fn interrupted_run_reports_partial_results() {
+    let fixture = Fixture::new();
     for (signal, line) in [
         ("-INT", "produce --partitions 2 --rate 400 --seconds 60 --size 50"),
         ("-TERM", "produce --partitions 2 --seconds 60 --size 50"),
@@ -148,23 +152,24 @@ fn an_interrupted_run_reports_what_was_done() {
         ("-TERM", "verify --partitions 2 --rate 500 --size 50 --seconds 60 --topic v"),
         ("-INT", "consume --from latest --seconds 60"),
     ] {
-        // Then there is something to report.
+        // Wait for a response so that there is something to report.
         let api = if line.starts_with("consume") { ApiKey::Fetch } else { ApiKey::Produce };
-        let child = place.start_until_answered(&format!("{line} --json run.json"), api);
-        let asked = Instant::now();
+        let child = fixture.spawn_and_wait_for(&format!("{line} --json run.json"), api);
+        let signaled_at = Instant::now();
         assert!(Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
         let output = child.wait_with_output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(asked.elapsed() < Duration::from_secs(5), "{line}: {:?}", asked.elapsed());
+        assert!(signaled_at.elapsed() < Duration::from_secs(5), "{line}: {:?}", signaled_at.elapsed());
         if line.starts_with("verify") {
-            // The other runs wrote to the one log of this broker, and so there are foreign records in it.
+            // All topics of the mock broker share one log, so records of the earlier runs may count as
+            // foreign.
             assert!(output.status.code() == Some(1) || output.status.code() == Some(0), "{line}\n{stderr}");
         } else {
             assert_eq!(output.status.code(), Some(0), "{line}\n{stderr}");
         }
         assert!(stderr.contains("interrupted"), "{line}\n{stderr}");
-        assert!(!stderr.contains('\r'), "quiet when nobody looks");
-        let run = read(&place.folder.path().join("run.json"));
+        assert!(!stderr.contains('\r'), "no progress line should be written without a terminal");
+        let run = read(&fixture.dir.path().join("run.json"));
         assert_eq!(run["interrupted"].as_bool(), Some(true), "{line}");
         let part = &run["parts"][0];
         let done = part["results"]["records"].as_u64().unwrap();
@@ -175,28 +180,28 @@ fn an_interrupted_run_reports_what_was_done() {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_load() {
-    let place = Place::new();
+fn same_seed_generates_same_load() {
+    let fixture = Fixture::new();
     let line =
         "produce --partitions 2 --arrivals poisson --rate 2000 --records 500 --size uniform:1-1000 --seed";
     let bytes =
-        |seed: u64| place.run(&format!("{line} {seed}"), 0)["parts"][0]["results"]["value_bytes"].clone();
+        |seed: u64| fixture.run(&format!("{line} {seed}"), 0)["parts"][0]["results"]["value_bytes"].clone();
     let first = bytes(5);
     assert_eq!(first, bytes(5));
     assert_ne!(first, bytes(6));
 }
 
 #[test]
-fn arrivals_come_as_the_curve_says() {
-    let place = Place::new();
-    fs::write(place.folder.path().join("curve.csv"), "seconds,rate\n0,100\n0.5,1000\n1,0\n").unwrap();
+fn record_count_follows_rate_curve() {
+    let fixture = Fixture::new();
+    fs::write(fixture.dir.path().join("curve.csv"), "seconds,rate\n0,100\n0.5,1000\n1,0\n").unwrap();
     for (arrivals, expected) in [
         ("steps:0.5:100,1000", 550),
         ("replay:curve.csv", 550),
         ("ramp:0-1000:1", 500),
         ("closed --records 321", 321),
     ] {
-        let run = place.run(&format!("produce --partitions 1 --size 50 --arrivals {arrivals}"), 0);
+        let run = fixture.run(&format!("produce --partitions 1 --size 50 --arrivals {arrivals}"), 0);
         let results = &run["parts"][0]["results"];
         let records = results["records"].as_u64().unwrap();
         assert!(records.abs_diff(expected) <= 1, "{arrivals}: {records}");
@@ -206,11 +211,11 @@ fn arrivals_come_as_the_curve_says() {
 }
 
 #[test]
-fn a_page_of_metrics_is_kept_and_tells_what_the_broker_used() {
-    let page = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/m", page.local_addr().unwrap());
+fn metrics_are_recorded_and_provide_broker_usage() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/m", listener.local_addr().unwrap());
     std::thread::spawn(move || {
-        for (number, stream) in page.incoming().enumerate() {
+        for (number, stream) in listener.incoming().enumerate() {
             let mut stream = stream.unwrap();
             let _ = stream.read(&mut [0; 512]).unwrap();
             let text = format!(
@@ -221,8 +226,8 @@ fn a_page_of_metrics_is_kept_and_tells_what_the_broker_used() {
             stream.write_all(text.as_bytes()).unwrap();
         }
     });
-    let place = Place::new();
-    let run = place
+    let fixture = Fixture::new();
+    let run = fixture
         .run(&format!("produce --partitions 1 --rate 100 --seconds 0.6 --interval 0.2 --metrics {url}"), 0);
     assert_eq!(run["broker"]["build"]["version"].as_str(), Some("7"));
     let (first, last) = (&run["metrics"]["first"], &run["metrics"]["last"]);
@@ -238,13 +243,13 @@ fn a_page_of_metrics_is_kept_and_tells_what_the_broker_used() {
 }
 
 #[test]
-fn a_slow_consumer_is_slow_and_its_lag_is_known() {
-    let place = Place::new();
-    place.run("produce --partitions 1 --records 2000 --size 100 --batch-bytes 4000", 0);
-    let run = place.run("consume --rate 100 --seconds 1.2 --interval 0.25", 0);
+fn rate_limited_consumer_reports_lag() {
+    let fixture = Fixture::new();
+    fixture.run("produce --partitions 1 --records 2000 --size 100 --batch-bytes 4000", 0);
+    let run = fixture.run("consume --rate 100 --seconds 1.2 --interval 0.25", 0);
     let results = &run["parts"][0]["results"];
     let (records, lag) = (results["records"].as_u64().unwrap(), results["lag"].as_u64().unwrap());
-    // Three batches of about 30 at a time come from this broker.
+    // The mock broker returns three batches of about 30 records per fetch.
     assert!((90..=300).contains(&records), "{records}");
     assert_eq!(records + lag, 2000);
     let intervals = run["parts"][0]["intervals"].as_array().unwrap();
@@ -252,14 +257,14 @@ fn a_slow_consumer_is_slow_and_its_lag_is_known() {
 }
 
 #[test]
-fn a_scenario_runs_its_parts_in_their_order() {
-    let place = Place::new();
+fn scenario_runs_parts_in_dependency_order() {
+    let fixture = Fixture::new();
     let text = "name = \"two\"\n[defaults]\npartitions = 2\nsize = 50\n[[part]]\nname = \"fill\"\n\
                 command = \"produce\"\nrecords = 1000\n[[part]]\nname = \"read\"\ncommand = \"consume\"\n\
                 after = \"fill\"\n[[part]]\nname = \"tail\"\ncommand = \"latency\"\nafter = \"fill\"\n\
                 delay_s = 0.3\nrate = 200\nrecords = 100\n";
-    fs::write(place.folder.path().join("two.toml"), text).unwrap();
-    let run = place.run("scenario two.toml --set tail.records=60", 0);
+    fs::write(fixture.dir.path().join("two.toml"), text).unwrap();
+    let run = fixture.run("scenario two.toml --set tail.records=60", 0);
     assert_eq!((run["command"].as_str(), run["scenario"]["text"].as_str()), (Some("scenario"), Some(text)));
     let parts = run["parts"].as_array().unwrap();
     let names: Vec<&str> = parts.iter().map(|part| part["name"].as_str().unwrap()).collect();
@@ -271,14 +276,17 @@ fn a_scenario_runs_its_parts_in_their_order() {
         |part: usize| parts[part]["start_s"].as_f64().unwrap() + parts[part]["seconds"].as_f64().unwrap();
     assert!(parts[1]["start_s"].as_f64() >= Some(end(0) - 0.01));
     assert!(parts[2]["start_s"].as_f64() >= Some(end(0) + 0.29));
-    assert!(parts[0]["results"]["broker_cpu_s"].is_null(), "parts share the broker");
+    assert!(
+        parts[0]["results"]["broker_cpu_s"].is_null(),
+        "broker usage should not be attributed to one of several parts"
+    );
 }
 
 #[test]
-fn what_cannot_be_run_is_refused_in_one_sentence_and_leaves_no_file() {
-    let place = Place::new();
-    fs::write(place.folder.path().join("wrong.toml"), "[[part]]\ncommand = \"produce\"\nraet = 5\n").unwrap();
-    for (line, why) in [
+fn invalid_run_fails_with_one_line_error_and_no_file() {
+    let fixture = Fixture::new();
+    fs::write(fixture.dir.path().join("wrong.toml"), "[[part]]\ncommand = \"produce\"\nraet = 5\n").unwrap();
+    for (line, expected) in [
         ("scenario wrong.toml", "wrong.toml:3: unknown key \"raet\""),
         ("scenario missing.toml", "cannot read missing.toml"),
         ("scenario wrong.toml --check", "wrong.toml:3: unknown key"),
@@ -287,29 +295,29 @@ fn what_cannot_be_run_is_refused_in_one_sentence_and_leaves_no_file() {
         ("produce --topic nowhere", "topic nowhere does not exist"),
         ("latency --partitions 1 --size 8", "--size must be at least 16"),
         ("verify --partitions 1 --acks 0", "verify needs acknowledgements"),
-        ("produce --partitions 1 --pid 4194304", "cannot look at process"),
+        ("produce --partitions 1 --pid 4194304", "cannot read resource usage of process"),
         ("produce --partitions 1 --metrics http://127.0.0.1:1", "cannot read metrics at http://127.0.0.1:1"),
         ("produce --partitions 1 --records 5 --hdr /nowhere/x", "cannot write /nowhere/x"),
         ("soak --partitions 1 --seconds 1 --resident-mb-max 5", "--resident-mb-max needs --pid or --metrics"),
     ] {
-        let output = place.command(&format!("{line} --json run.json")).output().unwrap();
+        let output = fixture.command(&format!("{line} --json run.json")).output().unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{line}\n{stderr}");
-        assert!(stderr.starts_with("loadgen: ") && stderr.contains(why), "{line}\n{stderr}");
+        assert!(stderr.starts_with("loadgen: ") && stderr.contains(expected), "{line}\n{stderr}");
         assert_eq!(stderr.lines().count(), 1, "{line}\n{stderr}");
-        assert!(!place.folder.path().join("run.json").exists(), "{line}");
+        assert!(!fixture.dir.path().join("run.json").exists(), "{line}");
     }
-    let output = place.command("produce --size nonsense").output().unwrap();
+    let output = fixture.command("produce --size nonsense").output().unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8(output.stderr).unwrap().contains("expected N, fixed:N"));
 }
 
 #[test]
-fn json_without_a_file_is_all_that_is_printed() {
-    let place = Place::new();
-    let output = place.command("produce --partitions 1 --records 100 --json").output().unwrap();
+fn json_flag_without_file_prints_only_json() {
+    let fixture = Fixture::new();
+    let output = fixture.command("produce --partitions 1 --records 100 --json").output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let run: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(run["parts"][0]["results"]["records"], 100);
-    assert_eq!(fs::read_dir(place.folder.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(fixture.dir.path()).unwrap().count(), 0);
 }

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments of `perf-reports`.
 
 use std::path::PathBuf;
 
@@ -6,10 +6,11 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::units;
 
-/// Pages, comparisons, checks and capacity plans from the run files of loadgen (`--json`).
+/// Builds reports, comparisons, regression checks and capacity plans from loadgen run files (`loadgen
+/// --json`).
 ///
-/// Exit status: 0 when all went well, 1 when check found a regression or a plan cannot be met, 2 when the command could
-/// not be done.
+/// Exit status: 0 on success, 1 if check found a regression or a plan cannot be met, and 2 on any other
+/// error.
 #[derive(Debug, Parser)]
 #[command(name = "perf-reports", version)]
 pub(crate) struct Arguments {
@@ -18,13 +19,14 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// The command line of this process, which ends if that is wrong.
-    pub(crate) fn read() -> Self {
+    /// Parses the process's arguments, exiting on a usage error.
+    pub(crate) fn from_env() -> Self {
         let arguments = Self::parse();
         match &arguments.command {
-            // In `compare --json a.json b.json` what follows the flag is a run, and no file to write.
+            // In `compare --json a.json b.json`, the argument after the flag is a run file, not an output
+            // path.
             Command::Compare(args) if args.runs.len() % 2 == 1 => Self::parse_from(
-                std::env::args_os().map(|word| if word == "--json" { "--json=-".into() } else { word }),
+                std::env::args_os().map(|arg| if arg == "--json" { "--json=-".into() } else { arg }),
             ),
             _ => arguments,
         }
@@ -33,30 +35,34 @@ impl Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make one page of runs: figures, percentile spectrum, latency over time, load against latency, CPU, disk, memory.
+    /// Render runs as one report: metrics, latency percentiles, latency over time, throughput versus latency,
+    /// CPU, disk and memory.
     ///
-    /// The HTML file needs nothing else: charts are part of it, and it fetches nothing. Runs that differ in their rate alone
-    /// become one curve of load against latency; --note broker=NAME at the run names its line.
+    /// The HTML file is self-contained, with inline charts and no network requests. Runs that differ only in
+    /// their rate form one throughput-latency curve; pass --note broker=NAME to loadgen to label it.
     Render(RenderArgs),
-    /// Make the pages of brokers side by side, from a folder that a script of perf-reports/compare has filled.
+    /// Build a side-by-side broker report from a directory written by a script in perf-reports/compare.
     ///
-    /// Reads report.json and runs/, writes README.md, index.html and, of peers, chart.svg, and prints the tables.
+    /// Reads report.json and runs/, writes README.md, index.html and (for peer comparisons) chart.svg, and
+    /// prints the tables.
     Report(ReportArgs),
-    /// Compare two sides by runs that were made in turn (A B A B …), pair by pair.
+    /// Compare two variants pair by pair, using interleaved runs (A B A B …).
     ///
-    /// Of every figure: the median of both sides, the median, least and most of the pairs' ratios, and whether that allows
-    /// to call one side better. Runs that failed are refused, pairs of different workloads are named.
+    /// For each metric, shows both medians, the median, minimum and maximum of the paired ratios, and whether
+    /// the difference is significant. Failed runs are rejected, and pairs with different workloads are
+    /// flagged.
     Compare(CompareArgs),
-    /// Hold runs against a kept baseline of the same workload; exit with 1 if a figure got worse than is tolerated.
+    /// Check runs against a saved baseline of the same workload; exits with 1 if a metric regressed beyond
+    /// its tolerance.
     ///
-    /// Without tolerances of its own it checks rates, CPU and bytes written to 10 %, peak memory to 15 %, p50 and p99 to 25 %.
-    /// Several runs of one workload, here and in the baseline, count by their median.
+    /// The default tolerances are 10% for throughput, CPU and bytes written, 15% for peak memory, and 25% for
+    /// p50 and p99 latency. If a workload has several runs, here or in the baseline, their median is used.
     Check(CheckArgs),
-    /// Say which machines it takes to carry a load, from a profile of a host and a broker.
+    /// Estimate the hardware needed for a workload from a measured profile of a host and broker.
     ///
-    /// The profile holds measurements only (`perf-reports/PROFILE_FORMAT.md`, where the model is stated, too). Every plan says
-    /// what it assumed, what is extrapolated, and how far the model is off on points that it was not fitted to.
-    /// A plan that cannot be met is one sentence and exit status 1.
+    /// The profile contains only measurements; `perf-reports/PROFILE_FORMAT.md` describes it and the model.
+    /// Every plan lists its assumptions, what is extrapolated, and the model's error on points that were not
+    /// used for fitting. If the requirements cannot be met, the command prints the reason and exits with 1.
     #[command(
         after_help = "Example:\n  perf-reports plan --profile profile.json --ingress 200MB/s --retention 3d --p99 20ms --disk 30TB"
     )]
@@ -65,152 +71,155 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct RenderArgs {
-    /// Run files; a `*` in a file name stands for anything.
+    /// Run files; `*` in a file name is a wildcard.
     #[arg(required = true, value_name = "RUN.json")]
     pub(crate) runs: Vec<PathBuf>,
-    /// Write the page to this file.
+    /// Write the report as HTML to this file.
     #[arg(long, value_name = "FILE.html", required_unless_present_any = ["markdown", "json"])]
     pub(crate) out: Option<PathBuf>,
-    /// Write the figures as markdown to this file.
+    /// Write the report as Markdown to this file.
     #[arg(long, value_name = "FILE.md")]
     pub(crate) markdown: Option<PathBuf>,
-    /// Title of the page.
+    /// Title of the report.
     #[arg(long)]
     pub(crate) title: Option<String>,
-    /// A target for the 99th percentile, as 20ms: a line in the charts, and which runs keep it.
+    /// Target p99 latency, such as 20ms; it is drawn in the charts, and runs that miss it are listed.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
     pub(crate) p99: Option<f64>,
-    /// Print the figures as JSON.
+    /// Print the metrics as JSON.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// The folder with report.json.
+    /// Directory that contains report.json.
     pub(crate) folder: PathBuf,
-    /// Print JSON in place of text.
+    /// Print JSON instead of text.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CompareArgs {
-    /// Run files of both sides in turn: A1 B1 A2 B2 …
+    /// Run files of both sides, interleaved: A1 B1 A2 B2 …
     #[arg(value_name = "RUN.json", required_unless_present_all = ["a", "b"], conflicts_with_all = ["a", "b"])]
     pub(crate) runs: Vec<PathBuf>,
-    /// Run files of the first side; paired by the time of the runs.
+    /// Run files of the first side; runs are paired by start time.
     #[arg(long, num_args = 1.., value_name = "RUN.json", requires = "b")]
     pub(crate) a: Vec<PathBuf>,
     /// Run files of the second side.
     #[arg(long, num_args = 1.., value_name = "RUN.json", requires = "a")]
     pub(crate) b: Vec<PathBuf>,
-    /// What the first side is called.
+    /// Label of the first side.
     #[arg(long, default_value = "A")]
     pub(crate) name_a: String,
-    /// What the second side is called; ratios are of it to the first.
+    /// Label of the second side; ratios are second / first.
     #[arg(long, default_value = "B")]
     pub(crate) name_b: String,
-    /// Ratios whose median is within this factor of 1 are no difference, whatever their spread.
+    /// Treat a median ratio within this factor of 1 as no difference, regardless of the spread.
     #[arg(long, default_value_t = 1.02, value_parser = factor)]
     pub(crate) noise: f64,
-    /// Print JSON in place of text, or write it to FILE.
+    /// Print JSON instead of text, or write it to FILE.
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
-    /// Write the comparison as markdown to this file.
+    /// Write the comparison as Markdown to this file.
     #[arg(long, value_name = "FILE.md")]
     pub(crate) markdown: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Folder with the run files to measure by.
+    /// Directory with the baseline run files.
     #[arg(long, value_name = "DIR")]
     pub(crate) baseline: PathBuf,
     /// Run files to check.
     #[arg(required = true, value_name = "RUN.json")]
     pub(crate) runs: Vec<PathBuf>,
-    /// Tolerate this share for every figure: 0.1 lets it be 1.1 times as bad.
-    #[arg(long, value_name = "SHARE", value_parser = share)]
+    /// Tolerance for all checked metrics, as a fraction: 0.1 allows 10% worse.
+    #[arg(long, value_name = "FRACTION", value_parser = fraction)]
     pub(crate) tolerance: Option<f64>,
-    /// Tolerance of one figure, which is then checked whatever it is: `latency_p99.9_ms=0.5`
-    #[arg(long = "figure", value_name = "NAME=SHARE", value_parser = figure)]
+    /// Tolerance for one metric, which is then checked even if it is not by default, such as
+    /// `latency_p99.9_ms=0.5`.
+    #[arg(long = "figure", value_name = "NAME=FRACTION", value_parser = metric_tolerance)]
     pub(crate) figures: Vec<(String, f64)>,
-    /// Print JSON in place of text.
+    /// Print JSON instead of text.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// What was measured.
+    /// Profile written by `loadgen profile`.
     #[arg(long, value_name = "PROFILE.json")]
     pub(crate) profile: PathBuf,
-    /// Show the costs of the model, and what it predicts of points that it was not fitted to beside what was measured.
+    /// Show the fitted costs, and compare predictions with measurements for points that were not used for
+    /// fitting.
     #[arg(long)]
     pub(crate) validate: bool,
-    /// What producers write, after their compression: 200MB/s, 5TB/d; a bare number is MB/s.
+    /// Producer throughput after compression, such as 200MB/s or 5TB/d; a bare number is in MB/s.
     #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
     #[arg(required_unless_present = "validate", requires_all = ["retention", "p99"])]
     pub(crate) ingress: Option<f64>,
-    /// Size of a record; 1KiB is assumed.
+    /// Record size [default: 1KiB].
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
     pub(crate) record: Option<f64>,
-    /// Partitions of all topics, without their replicas; 100 are assumed.
+    /// Total number of partitions, not counting replicas [default: 100].
     #[arg(long, value_name = "COUNT", value_parser = count)]
     pub(crate) partitions: Option<f64>,
-    /// How long records are kept: 7d, 12h, 30m or 90s.
+    /// Retention time, such as 7d, 12h, 30m or 90s.
     #[arg(long, value_name = "TIME", value_parser = units::seconds, required_unless_present = "validate")]
     pub(crate) retention: Option<f64>,
-    /// Longest time from the intended moment of a record to its acknowledgement, of 99 in 100: 20ms.
+    /// Target p99 produce latency, from a record's intended send time to its acknowledgement, such as 20ms.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds, required_unless_present = "validate")]
     pub(crate) p99: Option<f64>,
-    /// How often each record is read.
-    #[arg(long, default_value_t = 1.0, value_parser = not_negative)]
+    /// Number of times each record is consumed.
+    #[arg(long, default_value_t = 1.0, value_parser = non_negative)]
     pub(crate) fan_out: f64,
-    /// Replicas of each partition.
+    /// Replication factor.
     #[arg(long = "replicas", value_name = "COUNT", alias = "replication", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(crate) replication: u32,
-    /// How much more ingress each year, in percent.
-    #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = |text: &str| not_negative(text.trim_end_matches('%')))]
+    /// Annual growth of the ingress, in percent.
+    #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = |text: &str| non_negative(text.trim_end_matches('%')))]
     pub(crate) growth: f64,
-    /// Plan for the ingress after so many years of growth.
-    #[arg(long, default_value_t = 1.0, value_parser = not_negative)]
+    /// Years of growth to plan for.
+    #[arg(long, default_value_t = 1.0, value_parser = non_negative)]
     pub(crate) years: f64,
-    /// Size of a producer's batch; 16KiB are assumed.
+    /// Producer batch size [default: 16KiB].
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
     pub(crate) batch: Option<f64>,
-    /// Percent of what is read that is no longer in memory.
+    /// Percentage of reads that are served from disk rather than memory.
     #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = percent)]
     pub(crate) cold: f64,
-    /// Cores of a machine; without it the plan chooses from 2 to 32.
+    /// Cores per machine [default: chosen from 2 to 32].
     #[arg(long = "cores", alias = "node-cores", value_name = "COUNT", value_parser = count)]
     pub(crate) node_cores: Option<f64>,
-    /// Size of a machine's disk, which every plan needs: 8TB; a bare number is GB.
+    /// Capacity of one disk, such as 8TB; required for a plan. A bare number is in GB.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1e9))]
     pub(crate) disk: Option<f64>,
-    /// What such a disk writes or reads without pause: 500MB/s. Without it the plan says what it must do.
+    /// Sustained throughput of one disk, such as 500MB/s. If omitted, the plan states the required
+    /// throughput.
     #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
     pub(crate) disk_speed: Option<f64>,
-    /// So many such disks may be striped into a machine's one volume.
+    /// Maximum number of disks striped into each machine's volume.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) disks_max: u32,
-    /// Network of a machine: 10Gbit/s, or 10; without it the plan chooses from 1 to 100.
+    /// Network bandwidth per machine, such as 10Gbit/s or 10 [default: chosen from 1 to 100 Gbit/s].
     #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, units::GBIT))]
     pub(crate) nic: Option<f64>,
-    /// Round trip between nodes, which replicas add to the latency.
+    /// Round-trip time between nodes, which replication adds to the latency.
     #[arg(long, value_name = "TIME", default_value = "0.5ms", value_parser = units::milliseconds)]
     pub(crate) round_trip: f64,
-    /// Plan to use this much of saturation, and of network and disks, in percent.
+    /// Maximum planned utilization of CPU, network and disk bandwidth, in percent.
     #[arg(long, value_name = "%", default_value_t = 70.0, value_parser = percent)]
     pub(crate) load_max: f64,
-    /// Nodes that may be gone; 1 if there are replicas, else 0.
+    /// Number of node failures to tolerate [default: 1 with replication, otherwise 0].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=31))]
     pub(crate) spare_nodes: Option<u32>,
-    /// Print JSON in place of text, or write it to FILE.
+    /// Print JSON instead of text, or write it to FILE.
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
-    /// Write the plan as a page with its curve to this file.
+    /// Write the plan with its charts as HTML to this file.
     #[arg(long, value_name = "FILE.html", conflicts_with = "validate")]
     pub(crate) out: Option<PathBuf>,
 }
@@ -222,27 +231,27 @@ fn factor(text: &str) -> Result<f64, String> {
     }
 }
 
-fn share(text: &str) -> Result<f64, String> {
+fn fraction(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if (0.0..=100.0).contains(&number) => Ok(number),
-        _ => Err("expected a share, as 0.1 for ten percent".to_owned()),
+        _ => Err("expected a fraction, such as 0.1 for 10%".to_owned()),
     }
 }
 
-fn figure(text: &str) -> Result<(String, f64), String> {
-    let (name, tolerance) = text.split_once('=').ok_or("expected NAME=SHARE")?;
-    Ok((name.to_owned(), share(tolerance)?))
+fn metric_tolerance(text: &str) -> Result<(String, f64), String> {
+    let (name, tolerance) = text.split_once('=').ok_or("expected NAME=FRACTION")?;
+    Ok((name.to_owned(), fraction(tolerance)?))
 }
 
-fn number(text: &str, sound: impl Fn(f64) -> bool, expected: &str) -> Result<f64, String> {
+fn number(text: &str, is_valid: impl Fn(f64) -> bool, expected: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
-        Ok(number) if number.is_finite() && sound(number) => Ok(number),
+        Ok(number) if number.is_finite() && is_valid(number) => Ok(number),
         _ => Err(format!("expected {expected}")),
     }
 }
 
-fn not_negative(text: &str) -> Result<f64, String> {
-    number(text, |number| number >= 0.0, "a number from 0 on")
+fn non_negative(text: &str) -> Result<f64, String> {
+    number(text, |number| number >= 0.0, "a non-negative number")
 }
 
 fn percent(text: &str) -> Result<f64, String> {
@@ -250,7 +259,7 @@ fn percent(text: &str) -> Result<f64, String> {
 }
 
 fn count(text: &str) -> Result<f64, String> {
-    number(text, |number| number >= 1.0 && number.fract() == 0.0, "a whole number from 1 on")
+    number(text, |number| number >= 1.0 && number.fract() == 0.0, "a positive integer")
 }
 
 #[cfg(test)]
@@ -259,60 +268,60 @@ mod tests {
 
     use super::*;
 
-    fn read(line: &str) -> Result<Command, String> {
-        let words = std::iter::once("perf-reports").chain(line.split_whitespace());
-        Arguments::try_parse_from(words).map(|arguments| arguments.command).map_err(|error| error.to_string())
+    fn parse(line: &str) -> Result<Command, String> {
+        let argv = std::iter::once("perf-reports").chain(line.split_whitespace());
+        Arguments::try_parse_from(argv).map(|arguments| arguments.command).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn sides_are_given_in_turn_or_by_name() {
-        assert!(matches!(read("compare a1 b1 a2 b2"), Ok(Command::Compare(args)) if args.runs.len() == 4));
-        let Ok(Command::Compare(args)) = read("compare --a a1 a2 --b b1 b2 --name-a old") else {
-            panic!("refused")
+    fn compare_accepts_interleaved_or_named_sides() {
+        assert!(matches!(parse("compare a1 b1 a2 b2"), Ok(Command::Compare(args)) if args.runs.len() == 4));
+        let Ok(Command::Compare(args)) = parse("compare --a a1 a2 --b b1 b2 --name-a old") else {
+            panic!("failed to parse")
         };
         assert_eq!((args.a.len(), args.b.len(), args.name_a.as_str()), (2, 2, "old"));
         for bad in ["compare", "compare --a a1", "compare x --a a1 --b b1", "compare a b --noise 0.5"] {
-            assert!(read(bad).is_err(), "{bad}");
+            assert!(parse(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn a_page_goes_somewhere() {
-        assert!(read("render run.json").is_err());
-        assert!(read("render run.json --markdown x.md").is_ok());
-        assert!(read("render --out x.html").is_err());
+    fn render_requires_input_and_output() {
+        assert!(parse("render run.json").is_err());
+        assert!(parse("render run.json --markdown x.md").is_ok());
+        assert!(parse("render --out x.html").is_err());
     }
 
     #[test]
-    fn tolerances_are_shares() {
-        let Ok(Command::Check(args)) = read("check --baseline d r --tolerance 0.2 --figure x=0.5") else {
-            panic!("refused")
+    fn tolerances_are_parsed_as_fractions() {
+        let Ok(Command::Check(args)) = parse("check --baseline d r --tolerance 0.2 --figure x=0.5") else {
+            panic!("failed to parse")
         };
         assert_eq!(args.figures, [("x".to_owned(), 0.5)]);
         for bad in ["--tolerance -1", "--tolerance ten", "--figure x", "--figure x=y"] {
-            assert!(read(&format!("check --baseline d r {bad}")).is_err(), "{bad}");
+            assert!(parse(&format!("check --baseline d r {bad}")).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn a_plan_is_asked_in_units_of_people() {
+    fn plan_parses_units_and_rejects_invalid_values() {
         let line = "plan --profile p --ingress 50 --record 1024 --partitions 60 --retention 7d --p99 20";
-        let Ok(Command::Plan(args)) = read(line) else { panic!("refused") };
+        let Ok(Command::Plan(args)) = parse(line) else { panic!("failed to parse") };
         assert_eq!((args.retention, args.replication), (Some(7.0 * 86_400.0), 1));
-        assert!(read("plan --profile p --validate").is_ok());
-        assert!(read("plan --profile p --ingress 50").is_err(), "the rest of the question is missing");
+        assert!(parse("plan --profile p --validate").is_ok());
+        assert!(parse("plan --profile p --ingress 50").is_err(), "--retention and --p99 are required");
         for bad in ["--retention 7", "--retention -1h", "--load-max 120", "--partitions 1.5", "--ingress 0"] {
             let name = bad.split(' ').next().unwrap();
             let words: Vec<&str> = line.split(' ').skip(1).collect();
             let kept: Vec<String> =
                 words.chunks(2).filter(|pair| pair[0] != name).map(|pair| pair.join(" ")).collect();
             let line = format!("plan {} {bad}", kept.join(" "));
-            assert!(read(&line).is_err(), "{line}");
+            assert!(parse(&line).is_err(), "{line}");
         }
     }
 }

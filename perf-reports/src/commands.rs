@@ -1,4 +1,4 @@
-//! What each command does with its files.
+//! The subcommands: each reads its input files, runs its analysis, and writes the output.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -11,20 +11,20 @@ use crate::check::{self, Tolerances};
 use crate::compare::{self, Settings};
 use crate::error::ReportError;
 use crate::paths::expand;
-use crate::plan::{self, Profile, Question, Unmet};
+use crate::plan::{self, PlanError, Profile, Requirements};
 use crate::render;
 use crate::report::Report;
 use crate::run::Run;
 
-/// The file of a `--json` that names none: standard output.
-const PRINTED: &str = "-";
+/// The `--json` path that means standard output.
+const STDOUT_PATH: &str = "-";
 
-/// How a command that was done has ended.
+/// The outcome of a command that ran to completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    Good,
-    /// A check found a regression, or a plan cannot be met; it was said.
-    Worse,
+    Passed,
+    /// A check found a regression, or a plan cannot be met. The reason has already been printed.
+    Failed,
 }
 
 pub(crate) fn run(command: &Command) -> Result<Outcome, ReportError> {
@@ -48,8 +48,8 @@ fn render(args: &RenderArgs) -> Result<Outcome, ReportError> {
         write(path, &document.markdown())?;
     }
     let summary = render::summary(&runs, args.p99) + "\n";
-    tell(&summary, &render::json(&runs), args.json.then_some(Path::new(PRINTED)))?;
-    Ok(Outcome::Good)
+    emit(&summary, &render::json(&runs), args.json.then_some(Path::new(STDOUT_PATH)))?;
+    Ok(Outcome::Passed)
 }
 
 fn report(args: &ReportArgs) -> Result<Outcome, ReportError> {
@@ -57,72 +57,73 @@ fn report(args: &ReportArgs) -> Result<Outcome, ReportError> {
     for (name, text) in report.files() {
         write(&args.folder.join(name), &text)?;
     }
-    tell(&report.text(), &report.json(), args.json.then_some(Path::new(PRINTED)))?;
-    Ok(Outcome::Good)
+    emit(&report.text(), &report.json(), args.json.then_some(Path::new(STDOUT_PATH)))?;
+    Ok(Outcome::Passed)
 }
 
 fn compare(args: &CompareArgs) -> Result<Outcome, ReportError> {
     let pairs = if args.runs.is_empty() {
-        compare::by_time(Run::read_all(&expand(&args.a)?)?, Run::read_all(&expand(&args.b)?)?)?
+        compare::pair_by_time(Run::read_all(&expand(&args.a)?)?, Run::read_all(&expand(&args.b)?)?)?
     } else {
-        compare::alternating(Run::read_all(&expand(&args.runs)?)?)?
+        compare::pair_alternating(Run::read_all(&expand(&args.runs)?)?)?
     };
     let settings = Settings { first: args.name_a.clone(), second: args.name_b.clone(), noise: args.noise };
     let comparison = compare::compare(&pairs, settings)?;
-    tell(&comparison.text(), &comparison.json(), args.json.as_deref())?;
+    emit(&comparison.text(), &comparison.json(), args.json.as_deref())?;
     if let Some(path) = &args.markdown {
         write(path, &comparison.document().markdown())?;
     }
-    Ok(Outcome::Good)
+    Ok(Outcome::Passed)
 }
 
 fn check(args: &CheckArgs) -> Result<Outcome, ReportError> {
-    let baseline = check::baseline(&args.baseline)?;
+    let baseline = check::load_baseline(&args.baseline)?;
     let runs = Run::read_all(&expand(&args.runs)?)?;
     let tolerances = Tolerances { all: args.tolerance, named: args.figures.iter().cloned().collect() };
-    let found = check::check(&runs, &baseline, &tolerances)?;
-    let json = json!({"kind": "check", "format": 1, "figures": found.figures,
-        "regressions": found.regressions, "doubts": found.doubts});
-    tell(&found.text(), &json, args.json.then_some(Path::new(PRINTED)))?;
-    for regression in &found.regressions {
+    let result = check::check(&runs, &baseline, &tolerances)?;
+    let json = json!({"kind": "check", "format": 1, "figures": result.metrics,
+        "regressions": result.regressions, "doubts": result.warnings});
+    emit(&result.text(), &json, args.json.then_some(Path::new(STDOUT_PATH)))?;
+    for regression in &result.regressions {
         eprintln!("perf-reports: {regression}");
     }
-    Ok(if found.regressions.is_empty() { Outcome::Good } else { Outcome::Worse })
+    Ok(if result.regressions.is_empty() { Outcome::Passed } else { Outcome::Failed })
 }
 
 fn plan(args: &PlanArgs) -> Result<Outcome, ReportError> {
     let profile = Profile::read(&args.profile)?;
-    let unusable =
-        |why: String| ReportError::asked(format!("{} cannot be used: {why}", args.profile.display()));
+    let unusable = |reason: String| {
+        ReportError::invalid_input(format!("{} cannot be used: {reason}", args.profile.display()))
+    };
     if args.validate {
-        let (model, validation) = plan::model(&profile).map_err(unusable)?;
+        let (model, validation) = plan::fit_and_validate(&profile).map_err(unusable)?;
         if args.ingress.is_none() {
-            tell(&validation.text(&model), &validation.full_json(&model), args.json.as_deref())?;
-        } else if args.json.as_deref() != Some(Path::new(PRINTED)) {
+            emit(&validation.text(&model), &validation.full_json(&model), args.json.as_deref())?;
+        } else if args.json.as_deref() != Some(Path::new(STDOUT_PATH)) {
             print(&validation.text(&model))?;
         }
     }
-    let Some(question) = question(args) else { return Ok(Outcome::Good) };
-    match plan::answer(&profile, &question) {
+    let Some(requirements) = requirements(args) else { return Ok(Outcome::Passed) };
+    match plan::compute_plan(&profile, &requirements) {
         Ok(plan) => {
-            tell(&plan.text(), &plan.json(), args.json.as_deref())?;
+            emit(&plan.text(), &plan.json(), args.json.as_deref())?;
             if let Some(path) = &args.out {
                 write(path, &plan.document().html())?;
             }
-            Ok(Outcome::Good)
+            Ok(Outcome::Passed)
         }
-        Err(Unmet::Profile(why)) => Err(unusable(why)),
-        Err(Unmet::Unknown(question)) => Err(ReportError::asked(question)),
-        Err(Unmet::Plan(why)) => {
-            eprintln!("perf-reports: {why}");
-            Ok(Outcome::Worse)
+        Err(PlanError::Profile(reason)) => Err(unusable(reason)),
+        Err(PlanError::MissingInput(message)) => Err(ReportError::invalid_input(message)),
+        Err(PlanError::Infeasible(reason)) => {
+            eprintln!("perf-reports: {reason}");
+            Ok(Outcome::Failed)
         }
     }
 }
 
-/// What is asked; nothing if only a validation is.
-fn question(args: &PlanArgs) -> Option<Question> {
-    Some(Question {
+/// Builds the planning requirements from the arguments. Returns `None` if only `--validate` was requested.
+fn requirements(args: &PlanArgs) -> Option<Requirements> {
+    Some(Requirements {
         ingress_bytes_per_s: args.ingress?,
         fan_out: args.fan_out,
         cold_share: args.cold / 100.0,
@@ -145,16 +146,17 @@ fn question(args: &PlanArgs) -> Option<Question> {
     })
 }
 
-/// Prints JSON where that is asked for, else text.
-fn tell(text: &str, json: &Value, json_to: Option<&Path>) -> Result<(), ReportError> {
+/// Prints the text or, if `json_to` is standard output, the JSON. If `json_to` is a file, writes the JSON
+/// there and also prints the text.
+fn emit(text: &str, json: &Value, json_to: Option<&Path>) -> Result<(), ReportError> {
     match json_to {
-        Some(path) if path == Path::new(PRINTED) => print(&format!("{json:#}\n")),
+        Some(path) if path == Path::new(STDOUT_PATH) => print(&format!("{json:#}\n")),
         Some(path) => write(path, &format!("{json:#}\n")).and_then(|()| print(text)),
         None => print(text),
     }
 }
 
-/// A reader that has seen enough, as `head`, is no error.
+/// Prints to standard output. A closed pipe, as with `| head`, is not an error.
 fn print(text: &str) -> Result<(), ReportError> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(cause) if cause.kind() != io::ErrorKind::BrokenPipe => {

@@ -1,4 +1,5 @@
-//! `compare`: runs of two sides in pairs; of each figure the ratio of the pairs, its spread, and what that allows to say.
+//! `compare`: pairs the runs of two sides and reports, for each metric, the paired ratios, their spread, and
+//! whether the difference is significant.
 
 use std::fmt::Write as _;
 
@@ -6,21 +7,21 @@ use serde_json::{Value, json};
 
 use crate::document::{Block, Document, Table};
 use crate::error::ReportError;
-use crate::figures::{self, Better, Figure};
-use crate::number::{median, short, times};
+use crate::metrics::{self, Better, Metric};
+use crate::number::{format_ratio, median, significant};
 use crate::ratio::{self, Spread, Verdict};
 use crate::run::Run;
 
-/// What the two sides are called, and what is called no difference.
+/// The labels of the two sides, and the noise threshold.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) first: String,
     pub(crate) second: String,
-    /// Medians within this factor of 1 are no difference, whatever their spread.
+    /// A median ratio within this factor of 1 counts as no difference, regardless of the spread.
     pub(crate) noise: f64,
 }
 
-/// One figure of both sides.
+/// The comparison of one metric.
 #[derive(Debug)]
 struct Row {
     name: String,
@@ -32,38 +33,41 @@ struct Row {
     verdict: Verdict,
 }
 
-/// The figures of both runs of a pair.
-type Both = (Vec<Figure>, Vec<Figure>);
+/// The metrics of both runs of a pair.
+type PairMetrics = (Vec<Metric>, Vec<Metric>);
 
-/// All figures that both sides have.
+/// The comparison of all metrics that both sides have.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     settings: Settings,
     pairs: Vec<(String, String)>,
-    doubts: Vec<String>,
+    warnings: Vec<String>,
     rows: Vec<Row>,
 }
 
-/// Runs that were given as A1 B1 A2 B2 ….
-pub(crate) fn alternating(runs: Vec<Run>) -> Result<Vec<(Run, Run)>, ReportError> {
+/// Pairs runs that are given in the order A1 B1 A2 B2 ….
+pub(crate) fn pair_alternating(runs: Vec<Run>) -> Result<Vec<(Run, Run)>, ReportError> {
     if runs.len() % 2 == 1 {
-        return Err(ReportError::asked(format!(
-            "{} runs make no pairs: give A1 B1 A2 B2 …, or --a FILE… --b FILE…",
+        return Err(ReportError::invalid_input(format!(
+            "an odd number of runs ({}) cannot be paired; pass A1 B1 A2 B2 …, or --a FILE… --b FILE…",
             runs.len()
         )));
     }
     let (mut firsts, mut seconds) = (Vec::new(), Vec::new());
-    for (place, run) in runs.into_iter().enumerate() {
-        if place % 2 == 0 { firsts.push(run) } else { seconds.push(run) }
+    for (index, run) in runs.into_iter().enumerate() {
+        if index % 2 == 0 { firsts.push(run) } else { seconds.push(run) }
     }
     Ok(firsts.into_iter().zip(seconds).collect())
 }
 
-/// The runs of two sides, the first of one with the first of the other, by the time they were made.
-pub(crate) fn by_time(mut first: Vec<Run>, mut second: Vec<Run>) -> Result<Vec<(Run, Run)>, ReportError> {
+/// Pairs the runs of two sides in order of their start times.
+pub(crate) fn pair_by_time(
+    mut first: Vec<Run>,
+    mut second: Vec<Run>,
+) -> Result<Vec<(Run, Run)>, ReportError> {
     if first.len() != second.len() {
-        return Err(ReportError::asked(format!(
-            "--a names {} runs and --b {}: pairs need as many of each",
+        return Err(ReportError::invalid_input(format!(
+            "--a has {} runs but --b has {}; both sides need the same number",
             first.len(),
             second.len()
         )));
@@ -73,84 +77,87 @@ pub(crate) fn by_time(mut first: Vec<Run>, mut second: Vec<Run>) -> Result<Vec<(
     Ok(first.into_iter().zip(second).collect())
 }
 
-/// Compares the pairs.
+/// Compares the paired runs. Fails if any run failed its own checks.
 pub(crate) fn compare(pairs: &[(Run, Run)], settings: Settings) -> Result<Comparison, ReportError> {
     if pairs.is_empty() {
-        return Err(ReportError::asked("no runs were given to compare"));
+        return Err(ReportError::invalid_input("no runs were given to compare"));
     }
     for run in pairs.iter().flat_map(|(first, second)| [first, second]) {
         if run.failed {
-            return Err(ReportError::asked(format!(
-                "{} failed its own checks ({}): its figures are not compared",
+            return Err(ReportError::invalid_input(format!(
+                "{} failed its own checks ({}) and cannot be compared",
                 run.path.display(),
                 run.faults.join("; ")
             )));
         }
     }
-    let figures: Vec<Both> =
-        pairs.iter().map(|(first, second)| (figures::of(first), figures::of(second))).collect();
-    let rows: Vec<Row> = figures[0].0.iter().filter_map(|figure| row(figure, &figures, &settings)).collect();
+    let metrics: Vec<PairMetrics> =
+        pairs.iter().map(|(first, second)| (metrics::extract(first), metrics::extract(second))).collect();
+    let rows: Vec<Row> = metrics[0].0.iter().filter_map(|metric| row(metric, &metrics, &settings)).collect();
     if rows.is_empty() {
-        return Err(ReportError::asked("the runs of the two sides have no figure in common"));
+        return Err(ReportError::invalid_input("the two sides have no metric in common"));
     }
     Ok(Comparison {
-        doubts: doubts(pairs),
+        warnings: warnings(pairs),
         pairs: pairs.iter().map(|(first, second)| (first.label.clone(), second.label.clone())).collect(),
         settings,
         rows,
     })
 }
 
-/// A figure that every run of both sides has.
-fn row(figure: &Figure, figures: &[Both], settings: &Settings) -> Option<Row> {
-    let name = &figure.name;
-    let of = |side: &dyn Fn(&Both) -> Option<f64>| figures.iter().map(side).collect::<Option<Vec<f64>>>();
-    let first = of(&|pair| figures::find(&pair.0, name))?;
-    let second = of(&|pair| figures::find(&pair.1, name))?;
+/// Compares one metric. Returns `None` unless every run of both sides has it.
+fn row(metric: &Metric, metrics: &[PairMetrics], settings: &Settings) -> Option<Row> {
+    let name = &metric.name;
+    let values =
+        |side: &dyn Fn(&PairMetrics) -> Option<f64>| metrics.iter().map(side).collect::<Option<Vec<f64>>>();
+    let first = values(&|pair| metrics::find(&pair.0, name))?;
+    let second = values(&|pair| metrics::find(&pair.1, name))?;
     let ratios: Vec<f64> =
-        first.iter().zip(&second).map(|(first, second)| ratio::of(*first, *second)).collect();
-    let spread = Spread::of(&ratios)?;
-    let verdict = spread.verdict(figure.better, settings.noise);
-    Some(Row { name: name.clone(), better: figure.better, first, second, ratios, spread, verdict })
+        first.iter().zip(&second).map(|(first, second)| ratio::between(*first, *second)).collect();
+    let spread = Spread::from_ratios(&ratios)?;
+    let verdict = spread.verdict(metric.better, settings.noise);
+    Some(Row { name: name.clone(), better: metric.better, first, second, ratios, spread, verdict })
 }
 
-fn doubts(pairs: &[(Run, Run)]) -> Vec<String> {
-    let mut doubts: Vec<String> =
-        pairs.iter().flat_map(|(first, second)| first.doubts().into_iter().chain(second.doubts())).collect();
+fn warnings(pairs: &[(Run, Run)]) -> Vec<String> {
+    let mut warnings: Vec<String> = pairs
+        .iter()
+        .flat_map(|(first, second)| first.warnings().into_iter().chain(second.warnings()))
+        .collect();
     for (first, second) in pairs {
         let differences = first.workload().differences(&second.workload());
         if !differences.is_empty() {
             let differences = differences.join("; ");
-            doubts.push(format!(
+            warnings.push(format!(
                 "{} and {} ran different workloads: {differences}.",
                 first.label, second.label
             ));
         }
         if (&first.host.name, first.host.cores) != (&second.host.name, second.host.cores) {
-            doubts.push(format!(
-                "{} ran on {} and {} on {}: of different hosts only figures that travel can be compared.",
+            warnings.push(format!(
+                "{} ran on {} and {} on {}; only host-independent metrics are comparable.",
                 first.label, first.host.name, second.label, second.host.name
             ));
         }
     }
-    if !in_turn(pairs) {
-        doubts.push(
-            "The runs were not made in turn (A B A B …): what the machine did meanwhile is in the ratios."
+    if !is_interleaved(pairs) {
+        warnings.push(
+            "The runs were not interleaved (A B A B …), so drift of the machine affects the ratios."
                 .to_owned(),
         );
     }
-    doubts
+    warnings
 }
 
-/// Whether every pair was over before the next one began.
-fn in_turn(pairs: &[(Run, Run)]) -> bool {
+/// Returns whether both runs of each pair started before either run of the next pair.
+fn is_interleaved(pairs: &[(Run, Run)]) -> bool {
     let mut spans: Vec<(i64, i64)> = pairs
         .iter()
         .map(|(first, second)| (first.started_unix_ms, second.started_unix_ms))
         .map(|(first, second)| (first.min(second), first.max(second)))
         .collect();
     spans.sort_unstable();
-    spans.windows(2).all(|two| two[0].1 <= two[1].0)
+    spans.windows(2).all(|window| window[0].1 <= window[1].0)
 }
 
 impl Comparison {
@@ -158,63 +165,64 @@ impl Comparison {
         let (first, second) = (&self.settings.first, &self.settings.second);
         let ratio_head = format!("{second} / {first}");
         let mut table = Table::new([
-            "figure",
+            "metric",
             first.as_str(),
             second.as_str(),
             ratio_head.as_str(),
-            "least–most",
+            "min–max",
             "verdict",
         ]);
         for row in &self.rows {
-            let middle = |values: &[f64]| median(values).map_or(String::new(), short);
+            let median_text = |values: &[f64]| median(values).map_or(String::new(), significant);
             table.row([
-                figures::heading(&row.name),
-                middle(&row.first),
-                middle(&row.second),
-                times(row.spread.median),
-                format!("{}–{}", times(row.spread.least), times(row.spread.most)),
-                row.verdict.words().to_owned(),
+                metrics::heading(&row.name),
+                median_text(&row.first),
+                median_text(&row.second),
+                format_ratio(row.spread.median),
+                format!("{}–{}", format_ratio(row.spread.min), format_ratio(row.spread.max)),
+                row.verdict.label().to_owned(),
             ]);
         }
         table
     }
 
-    /// How the table is to be read.
+    /// Returns the text that explains the table.
     fn explanation(&self) -> String {
         let Settings { first, second, noise } = &self.settings;
         let pairs = self.pairs.len();
         if pairs < ratio::PAIRS_MIN {
-            let made = if pairs == 1 { "One pair" } else { "Two pairs" };
+            let count = if pairs == 1 { "One pair" } else { "Two pairs" };
             return format!(
-                "{made} cannot tell a difference from chance: make three or more. Ratios are {second} / {first}."
+                "{count} cannot distinguish a difference from noise; run three or more. Ratios are \
+                 {second} / {first}."
             );
         }
-        let sure = self.rows.iter().map(|row| row.spread.confidence).fold(1.0, f64::min);
+        let confidence = self.rows.iter().map(|row| row.spread.confidence).fold(1.0, f64::min);
         format!(
-            "{pairs} pairs. Values are medians; ratios are of the two runs of a pair, {second} / {first}: their median, the \
-             least and the most. A difference is named where the middle ratios of the pairs all lie on one side of 1 \
-             ({:.0} % confidence) and their median is beyond {noise}.",
-            sure * 100.0
+            "{pairs} pairs. Values are medians. Ratios are {second} / {first} within each pair, shown \
+             as median and min–max. A difference is reported if the {:.0} % confidence interval of \
+             the median ratio excludes 1 and the median differs by more than a factor of {noise}.",
+            confidence * 100.0
         )
     }
 
     pub(crate) fn text(&self) -> String {
         let mut out = format!("{}\n{}\n", self.table().text(), self.explanation());
-        for doubt in &self.doubts {
-            let _ = writeln!(out, "! {doubt}");
+        for warning in &self.warnings {
+            let _ = writeln!(out, "! {warning}");
         }
         out
     }
 
     pub(crate) fn document(&self) -> Document {
         let mut blocks = vec![Block::Text(self.explanation()), Block::Table(self.table())];
-        if !self.doubts.is_empty() {
-            blocks.push(Block::List(self.doubts.clone()));
+        if !self.warnings.is_empty() {
+            blocks.push(Block::List(self.warnings.clone()));
         }
         blocks.push(Block::Heading("Pairs".to_owned()));
         let pairs = self.pairs.iter().map(|(first, second)| format!("{first} and {second}"));
         blocks.push(Block::List(pairs.collect()));
-        Document { title: format!("{} against {}", self.settings.second, self.settings.first), blocks }
+        Document { title: format!("{} versus {}", self.settings.second, self.settings.first), blocks }
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -227,16 +235,16 @@ impl Comparison {
                     Better::Neither => "neither",
                 },
                 "a": row.first, "b": row.second, "ratios": row.ratios,
-                "median": row.spread.median, "least": row.spread.least, "most": row.spread.most,
+                "median": row.spread.median, "least": row.spread.min, "most": row.spread.max,
                 "low": row.spread.low, "high": row.spread.high, "confidence": row.spread.confidence,
-                "verdict": row.verdict.words(),
+                "verdict": row.verdict.label(),
             })
         });
         json!({
             "kind": "comparison", "format": 1,
             "a": self.settings.first, "b": self.settings.second, "noise": self.settings.noise,
             "pairs": self.pairs.iter().map(|(a, b)| json!({"a": a, "b": b})).collect::<Vec<_>>(),
-            "doubts": self.doubts,
+            "doubts": self.warnings,
             "figures": rows.collect::<Vec<_>>(),
         })
     }
@@ -247,21 +255,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::run::samples::{Made, named, run, value};
+    use crate::run::samples::{RunParams, run, run_from_json, run_json};
 
     fn settings() -> Settings {
         Settings { first: "old".to_owned(), second: "new".to_owned(), noise: 1.02 }
     }
 
-    /// Pairs in turn; the second of each needs `cpu` times the CPU of the first, on a machine that drifts.
+    /// Builds interleaved pairs on a drifting machine. The second run of each pair uses `cpu` times the CPU
+    /// of the first.
     fn pairs(cpu: &[f64]) -> Vec<(Run, Run)> {
-        let made = |place: usize, cpu: f64| {
-            let drift = 1.0 + place as f64;
-            Made { started_ms: place as i64 * 1000, cpu_s_per_gb: drift * cpu, ..Made::default() }
+        let params = |index: usize, cpu: f64| {
+            let drift = 1.0 + index as f64;
+            RunParams { started_ms: index as i64 * 1000, cpu_s_per_gb: drift * cpu, ..RunParams::default() }
         };
-        let pair = |(place, cpu): (usize, &f64)| {
-            let later = Made { started_ms: place as i64 * 1000 + 500, ..made(place, *cpu) };
-            (run("a", made(place, 1.0)), run("b", later))
+        let pair = |(index, cpu): (usize, &f64)| {
+            let later = RunParams { started_ms: index as i64 * 1000 + 500, ..params(index, *cpu) };
+            (run("a", params(index, 1.0)), run("b", later))
         };
         cpu.iter().enumerate().map(pair).collect()
     }
@@ -271,19 +280,19 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_inside_pairs_is_seen_through_a_drift_that_is_larger() {
+    fn paired_difference_is_detected_despite_larger_drift() {
         let found = compare(&pairs(&[0.8, 0.82, 0.79, 0.81]), settings()).unwrap();
         assert_eq!(verdict(&found, "broker_cpu_s_per_gb"), Verdict::Better);
         assert_eq!(verdict(&found, "latency_p99_ms"), Verdict::NoDifference);
         assert_eq!(verdict(&found, "client_cpu_s_per_gb"), Verdict::NotJudged);
-        assert!(found.doubts.is_empty(), "{:?}", found.doubts);
+        assert!(found.warnings.is_empty(), "{:?}", found.warnings);
         let text = found.text();
         let line = text.lines().find(|line| line.starts_with("broker CPU s/GB")).unwrap();
         assert!(line.contains("0.79–0.82") && line.ends_with("better"), "{line}");
     }
 
     #[test]
-    fn a_spread_over_one_allows_no_difference() {
+    fn ratios_on_both_sides_of_one_show_no_difference() {
         let found = compare(&pairs(&[0.8, 1.1, 0.7, 0.9]), settings()).unwrap();
         assert_eq!(verdict(&found, "broker_cpu_s_per_gb"), Verdict::NoDifference);
     }
@@ -292,45 +301,46 @@ mod tests {
     fn json_has_every_value_and_every_ratio() {
         let json = compare(&pairs(&[0.5, 0.5, 0.5]), settings()).unwrap().json();
         assert_eq!(json["kind"], "comparison");
-        let figure = json["figures"]
+        let metric = json["figures"]
             .as_array()
             .unwrap()
             .iter()
             .find(|row| row["name"] == "broker_cpu_s_per_gb")
             .unwrap();
-        assert_eq!(figure["ratios"], json!([0.5, 0.5, 0.5]));
-        assert_eq!((&figure["verdict"], &figure["better"]), (&json!("better"), &json!("lower")));
-        assert_eq!(figure["a"], json!([1.0, 2.0, 3.0]));
+        assert_eq!(metric["ratios"], json!([0.5, 0.5, 0.5]));
+        assert_eq!((&metric["verdict"], &metric["better"]), (&json!("better"), &json!("lower")));
+        assert_eq!(metric["a"], json!([1.0, 2.0, 3.0]));
     }
 
     #[test]
-    fn runs_that_are_no_fair_pair_are_named() {
-        let mut other = value(Made { started_ms: 9000, ..Made::default() });
+    fn mismatched_pairs_produce_warnings() {
+        let mut other = run_json(RunParams { started_ms: 9000, ..RunParams::default() });
         other["parts"][0]["settings"]["size"] = json!("fixed:100");
         other["host"]["name"] = json!("elsewhere");
         let mut pairs = pairs(&[1.0, 1.0]);
-        pairs[0].1 = named("c", &other);
+        pairs[0].1 = run_from_json("c", &other);
         let text = compare(&pairs, settings()).unwrap().text();
-        for part in ["size: fixed:1024 and fixed:100", "elsewhere", "not made in turn"] {
+        for part in ["size: fixed:1024 and fixed:100", "elsewhere", "not interleaved"] {
             assert!(text.contains(part), "{part} in {text}");
         }
     }
 
     #[test]
-    fn failed_runs_and_odd_numbers_are_refused() {
-        let mut failed = value(Made::default());
+    fn failed_runs_and_odd_counts_are_rejected() {
+        let mut failed = run_json(RunParams::default());
         failed["failed"] = json!(true);
         failed["faults"] = json!(["3 lost"]);
-        let said = compare(&[(run("a", Made::default()), named("b", &failed))], settings()).unwrap_err();
-        assert!(said.to_string().contains("(3 lost)"), "{said}");
-        assert!(alternating(vec![run("a", Made::default())]).is_err());
-        assert!(by_time(vec![run("a", Made::default())], Vec::new()).is_err());
+        let error = compare(&[(run("a", RunParams::default()), run_from_json("b", &failed))], settings())
+            .unwrap_err();
+        assert!(error.to_string().contains("(3 lost)"), "{error}");
+        assert!(pair_alternating(vec![run("a", RunParams::default())]).is_err());
+        assert!(pair_by_time(vec![run("a", RunParams::default())], Vec::new()).is_err());
     }
 
     #[test]
-    fn sides_are_paired_by_the_time_of_their_runs() {
-        let at = |label: &str, started_ms: i64| run(label, Made { started_ms, ..Made::default() });
-        let pairs = by_time(vec![at("a2", 30), at("a1", 10)], vec![at("b1", 20), at("b2", 40)]).unwrap();
+    fn sides_are_paired_by_start_time() {
+        let at = |label: &str, started_ms: i64| run(label, RunParams { started_ms, ..RunParams::default() });
+        let pairs = pair_by_time(vec![at("a2", 30), at("a1", 10)], vec![at("b1", 20), at("b2", 40)]).unwrap();
         let labels: Vec<(&str, &str)> =
             pairs.iter().map(|(first, second)| (first.label.as_str(), second.label.as_str())).collect();
         assert_eq!(labels, [("a1", "b1"), ("a2", "b2")]);

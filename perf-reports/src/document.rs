@@ -1,9 +1,9 @@
-//! What a report says, before it is a page, markdown or plain text.
+//! A format-independent report model that is rendered as HTML, Markdown or plain text.
 
-use crate::chart::{Bars, Lines};
+use crate::chart::{BarChart, LineChart};
 use crate::limits::TEXT_COLUMNS_MAX;
 
-/// A report: a title and what follows.
+/// A report: a title and a sequence of blocks.
 #[derive(Debug)]
 pub(crate) struct Document {
     pub(crate) title: String,
@@ -12,45 +12,45 @@ pub(crate) struct Document {
 
 #[derive(Debug)]
 pub(crate) enum Block {
-    /// The answer, before all else.
+    /// The main conclusion, shown first.
     Lead(String),
-    /// Words, and the file beside this one that they lead to.
+    /// A link: its text and the path of a sibling file.
     Link(&'static str, &'static str),
-    /// The same of a picture, which is shown in place.
-    Picture(&'static str, &'static str),
+    /// An inline image: its alt text and the path of a sibling file.
+    Image(&'static str, &'static str),
     Heading(String),
     Text(String),
     List(Vec<String>),
     Table(Table),
-    /// A drawing, and the same in figures.
-    Figure(Box<Drawing>, Option<Table>),
-    /// What is to be read, or typed, letter by letter.
+    /// A chart and, optionally, a table of its data.
+    Figure(Box<Chart>, Option<Table>),
+    /// Preformatted lines, such as commands.
     Code(Vec<String>),
 }
 
 #[derive(Debug)]
-pub(crate) enum Drawing {
-    Lines(Lines),
-    Bars(Bars),
+pub(crate) enum Chart {
+    Lines(LineChart),
+    Bars(BarChart),
 }
 
-/// A table; its first column names the rows, the others hold figures.
+/// A table whose first column labels the rows and whose other columns hold values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
-    pub(crate) heads: Vec<String>,
+    pub(crate) headers: Vec<String>,
     pub(crate) rows: Vec<Vec<String>>,
 }
 
-/// For a terminal: `blocks` without drawings, links and code.
+/// Renders blocks as plain text for a terminal, omitting charts, links and code.
 pub(crate) fn text(blocks: &[Block]) -> String {
-    let each = blocks.iter().filter_map(|block| match block {
+    let rendered = blocks.iter().filter_map(|block| match block {
         Block::Lead(text) | Block::Text(text) => Some(wrapped(text, "") + "\n"),
         Block::Heading(text) => Some(format!("{text}:\n")),
         Block::List(items) => Some(items.iter().map(|item| wrapped(item, "- ")).collect::<String>() + "\n"),
         Block::Table(table) => Some(table.text() + "\n"),
-        Block::Figure(..) | Block::Link(..) | Block::Picture(..) | Block::Code(_) => None,
+        Block::Figure(..) | Block::Link(..) | Block::Image(..) | Block::Code(_) => None,
     });
-    each.collect::<String>().trim_end().to_owned() + "\n"
+    rendered.collect::<String>().trim_end().to_owned() + "\n"
 }
 
 fn wrapped(text: &str, bullet: &str) -> String {
@@ -65,7 +65,7 @@ fn wrapped(text: &str, bullet: &str) -> String {
     out + line.trim_end() + "\n"
 }
 
-impl Drawing {
+impl Chart {
     pub(crate) fn title(&self) -> &str {
         match self {
             Self::Lines(lines) => &lines.title,
@@ -80,8 +80,8 @@ impl Drawing {
         }
     }
 
-    /// Names of what is drawn with lines, for the key.
-    pub(crate) fn key(&self) -> Vec<&str> {
+    /// Returns the series names for the legend.
+    pub(crate) fn legend(&self) -> Vec<&str> {
         match self {
             Self::Lines(lines) => lines.series.iter().map(|line| line.name.as_str()).collect(),
             Self::Bars(_) => Vec::new(),
@@ -97,19 +97,20 @@ impl Drawing {
 }
 
 impl Table {
-    pub(crate) fn new(heads: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self { heads: heads.into_iter().map(Into::into).collect(), rows: Vec::new() }
+    pub(crate) fn new(headers: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { headers: headers.into_iter().map(Into::into).collect(), rows: Vec::new() }
     }
 
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = impl Into<String>>) {
         let cells: Vec<String> = cells.into_iter().map(Into::into).collect();
-        assert_eq!(cells.len(), self.heads.len(), "a cell for each head");
+        assert_eq!(cells.len(), self.headers.len(), "a row must have one cell per header");
         self.rows.push(cells);
     }
 
-    /// Columns in line, for a terminal; the first to the left, the others to the right.
+    /// Renders aligned columns for a terminal. The first column is left-aligned, and the others are
+    /// right-aligned.
     pub(crate) fn text(&self) -> String {
-        let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
+        let mut widths: Vec<usize> = self.headers.iter().map(|header| header.chars().count()).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
                 *width = (*width).max(cell.chars().count());
@@ -117,9 +118,9 @@ impl Table {
         }
         let line = |cells: &[String]| {
             let mut out = String::new();
-            for (place, (cell, width)) in cells.iter().zip(&widths).enumerate() {
+            for (column, (cell, width)) in cells.iter().zip(&widths).enumerate() {
                 let padding = " ".repeat(width - cell.chars().count());
-                if place == 0 {
+                if column == 0 {
                     out = format!("{cell}{padding}");
                 } else {
                     out = format!("{out}  {padding}{cell}");
@@ -127,24 +128,24 @@ impl Table {
             }
             out.trim_end().to_owned() + "\n"
         };
-        let mut out = line(&self.heads);
+        let mut out = line(&self.headers);
         for row in &self.rows {
             out += &line(row);
         }
         out
     }
 
-    /// Rows for columns: for many runs on a narrow page.
-    pub(crate) fn turned(&self) -> Self {
-        let mut turned =
-            Self { heads: vec![self.heads.first().cloned().unwrap_or_default()], rows: Vec::new() };
-        turned.heads.extend(self.rows.iter().filter_map(|row| row.first().cloned()));
-        for (column, head) in self.heads.iter().enumerate().skip(1) {
-            let mut row = vec![head.clone()];
+    /// Swaps rows and columns, so that many runs fit on a narrow page.
+    pub(crate) fn transposed(&self) -> Self {
+        let mut transposed =
+            Self { headers: vec![self.headers.first().cloned().unwrap_or_default()], rows: Vec::new() };
+        transposed.headers.extend(self.rows.iter().filter_map(|row| row.first().cloned()));
+        for (column, header) in self.headers.iter().enumerate().skip(1) {
+            let mut row = vec![header.clone()];
             row.extend(self.rows.iter().map(|cells| cells[column].clone()));
-            turned.rows.push(row);
+            transposed.rows.push(row);
         }
-        turned
+        transposed
     }
 }
 
@@ -160,15 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn columns_stand_in_line_by_characters() {
+    fn columns_align_by_character_count() {
         assert_eq!(table().text(), "figure   a      b\nrate     1  1,000\np99 µs  20      3\n");
     }
 
     #[test]
-    fn a_turned_table_says_the_same() {
-        let turned = table().turned();
-        assert_eq!(turned.heads, ["figure", "rate", "p99 µs"]);
-        assert_eq!(turned.rows[1], ["b", "1,000", "3"]);
-        assert_eq!(turned.turned(), table());
+    fn transposing_twice_restores_the_table() {
+        let transposed = table().transposed();
+        assert_eq!(transposed.headers, ["figure", "rate", "p99 µs"]);
+        assert_eq!(transposed.rows[1], ["b", "1,000", "3"]);
+        assert_eq!(transposed.transposed(), table());
     }
 }

@@ -1,4 +1,4 @@
-//! Files with a `format` number: what another version wrote is refused by name, never guessed at.
+//! Reads versioned JSON files. A file with an unknown `format` version is rejected rather than interpreted.
 
 use std::fs;
 use std::path::Path;
@@ -9,24 +9,24 @@ use serde_json::Value;
 use crate::error::ReportError;
 use crate::limits::FILE_BYTES_MAX;
 
-/// A kind of file, as its reader knows it.
+/// Describes a kind of input file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileKind {
-    /// For sentences: "run file", "profile".
+    /// The name used in error messages, such as "run file" or "profile".
     pub(crate) name: &'static str,
-    /// What its member `kind` says; run files have no such member.
+    /// The expected value of the `kind` field. Run files have no such field.
     pub(crate) kind: Option<&'static str>,
-    /// The `format` that is known.
+    /// The supported `format` version.
     pub(crate) format: u64,
 }
 
 impl FileKind {
-    /// Reads the file at `path`.
+    /// Reads and parses the file at `path`.
     pub(crate) fn read<T: DeserializeOwned>(self, path: &Path) -> Result<T, ReportError> {
         let length = fs::metadata(path).map_err(|cause| ReportError::reading(path, cause))?.len();
         if length > FILE_BYTES_MAX {
-            return Err(ReportError::asked(format!(
-                "{} has {length} bytes, and this program reads files of up to {FILE_BYTES_MAX}",
+            return Err(ReportError::invalid_input(format!(
+                "{} is {length} bytes, which exceeds the limit of {FILE_BYTES_MAX}",
                 path.display()
             )));
         }
@@ -34,16 +34,16 @@ impl FileKind {
         self.parse(path, &text)
     }
 
-    /// The content of a file that was read from `path`.
+    /// Parses file contents. `path` is used only in error messages.
     pub(crate) fn parse<T: DeserializeOwned>(self, path: &Path, text: &str) -> Result<T, ReportError> {
-        let shape = |cause| ReportError::Shape { path: path.to_owned(), expected: self.name, cause };
-        let value: Value = serde_json::from_str(text).map_err(shape)?;
+        let parse_error = |cause| ReportError::Parse { path: path.to_owned(), expected: self.name, cause };
+        let value: Value = serde_json::from_str(text).map_err(parse_error)?;
         let kind = |found: String| ReportError::Kind { path: path.to_owned(), expected: self.name, found };
         match (self.kind, value.get("kind").and_then(Value::as_str)) {
-            (Some(own), Some(found)) if own == found => {}
+            (Some(expected), Some(found)) if expected == found => {}
             (None, None) => {}
             (_, Some(found)) => return Err(kind(format!("its `kind` is \"{found}\""))),
-            (Some(own), None) => return Err(kind(format!("it has no `kind` of \"{own}\""))),
+            (Some(expected), None) => return Err(kind(format!("it has no `kind` of \"{expected}\""))),
         }
         match value.get("format") {
             Some(Value::Number(found)) if found.as_u64() == Some(self.format) => {}
@@ -57,7 +57,7 @@ impl FileKind {
             }
             None => return Err(kind("it has no `format`".to_owned())),
         }
-        serde_json::from_value(value).map_err(shape)
+        serde_json::from_value(value).map_err(parse_error)
     }
 }
 
@@ -80,30 +80,30 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_the_known_format_is_read_and_unknown_members_are_passed_over() {
+    fn reads_known_format_and_ignores_unknown_fields() {
         assert_eq!(read(RUN, r#"{"format": 1, "size": 7, "new": []}"#).unwrap().size, 7);
         assert_eq!(read(PROFILE, r#"{"kind": "profile", "format": 3, "size": 8}"#).unwrap().size, 8);
     }
 
     #[test]
-    fn another_format_is_refused_with_both_numbers() {
-        let said = read(RUN, r#"{"format": 2, "size": 7}"#).unwrap_err();
-        assert!(said.contains("some.json has format 2") && said.contains("of format 1"), "{said}");
-        let said = read(RUN, r#"{"format": "1", "size": 7}"#).unwrap_err();
-        assert!(said.contains("format \"1\""), "{said}");
+    fn unknown_format_error_names_both_versions() {
+        let message = read(RUN, r#"{"format": 2, "size": 7}"#).unwrap_err();
+        assert!(message.contains("some.json has format 2") && message.contains("of format 1"), "{message}");
+        let message = read(RUN, r#"{"format": "1", "size": 7}"#).unwrap_err();
+        assert!(message.contains("format \"1\""), "{message}");
     }
 
     #[test]
-    fn files_of_another_kind_are_refused() {
+    fn files_of_another_kind_are_rejected() {
         for (kind, text, part) in [
             (RUN, r#"{"size": 7}"#, "no `format`"),
             (RUN, r#"{"kind": "profile", "format": 1, "size": 7}"#, "its `kind` is \"profile\""),
             (PROFILE, r#"{"format": 3, "size": 7}"#, "no `kind` of \"profile\""),
             (RUN, r#"{"format": 1}"#, "missing field `size`"),
-            (RUN, "produce 7", "some.json is no run file"),
+            (RUN, "produce 7", "some.json is not a valid run file"),
         ] {
-            let said = read(kind, text).unwrap_err();
-            assert!(said.contains(part), "{text}: {said}");
+            let message = read(kind, text).unwrap_err();
+            assert!(message.contains(part), "{text}: {message}");
         }
     }
 }

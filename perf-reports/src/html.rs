@@ -1,11 +1,12 @@
-//! A report as one HTML file that needs nothing else but a picture that it names: no script, no font, no network.
+//! Renders a report as a self-contained HTML file with no scripts, fonts or network requests. The only
+//! external resource is a local image, if the report has one.
 
 use std::fmt::Write as _;
 
 use crate::chart::{escape, style};
-use crate::document::{Block, Document, Drawing, Table};
+use crate::document::{Block, Chart, Document, Table};
 
-/// Light and dark by what the reader's system prefers; one column on a phone, as many as fit elsewhere.
+/// The style sheet. It follows the system's light or dark theme and uses as many columns as fit the screen.
 const STYLE: &str = include_str!("page.css");
 
 impl Document {
@@ -18,16 +19,16 @@ impl Document {
              <meta name=\"color-scheme\" content=\"light dark\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n\
              </head>\n<body>\n<main>\n<h1>{title}</h1>\n"
         );
-        let mut figures = false;
-        for (place, block) in self.blocks.iter().enumerate() {
+        let mut in_figures = false;
+        for (index, block) in self.blocks.iter().enumerate() {
             let is_figure = matches!(block, Block::Figure(..));
-            if is_figure != figures {
+            if is_figure != in_figures {
                 out.push_str(if is_figure { "<div class=\"figures\">\n" } else { "</div>\n" });
-                figures = is_figure;
+                in_figures = is_figure;
             }
-            block.html(place, &mut out);
+            block.html(index, &mut out);
         }
-        if figures {
+        if in_figures {
             out.push_str("</div>\n");
         }
         out.push_str("</main>\n</body>\n</html>\n");
@@ -36,12 +37,12 @@ impl Document {
 }
 
 impl Block {
-    fn html(&self, place: usize, out: &mut String) {
+    fn html(&self, index: usize, out: &mut String) {
         let _ = match self {
             Self::Lead(text) => writeln!(out, "<p class=\"lead\">{}</p>", escape(text)),
-            Self::Picture(words, file) => writeln!(out, "<img src=\"{file}\" alt=\"{words}\">"),
-            Self::Link(words, file) => {
-                writeln!(out, "<p><a href=\"{file}\">{words}</a></p>")
+            Self::Image(text, file) => writeln!(out, "<img src=\"{file}\" alt=\"{text}\">"),
+            Self::Link(text, file) => {
+                writeln!(out, "<p><a href=\"{file}\">{text}</a></p>")
             }
             Self::Heading(text) => writeln!(out, "<h2>{}</h2>", escape(text)),
             Self::Text(text) => writeln!(out, "<p>{}</p>", escape(text)),
@@ -51,21 +52,21 @@ impl Block {
                 writeln!(out, "<ul>{}</ul>", items.concat())
             }
             Self::Table(table) => writeln!(out, "{}", table.html()),
-            Self::Figure(drawing, table) => writeln!(out, "{}", figure(drawing, table.as_ref(), place)),
+            Self::Figure(chart, table) => writeln!(out, "{}", figure(chart, table.as_ref(), index)),
             Self::Code(lines) => writeln!(out, "<pre>{}</pre>", escape(&lines.join("\n"))),
         };
     }
 }
 
 impl Table {
-    /// A table that scrolls by itself where the page is too narrow, also by keys.
+    /// Renders the table in a region that scrolls horizontally on narrow screens, also with the keyboard.
     fn html(&self) -> String {
-        let name = escape(self.heads.first().map_or("", String::as_str));
+        let name = escape(self.headers.first().map_or("", String::as_str));
         let mut out = format!(
             "<div class=\"wide\" role=\"region\" aria-label=\"table: {name}\" tabindex=\"0\"><table><thead><tr>"
         );
-        for head in &self.heads {
-            let _ = write!(out, "<th scope=\"col\">{}</th>", escape(head));
+        for header in &self.headers {
+            let _ = write!(out, "<th scope=\"col\">{}</th>", escape(header));
         }
         out.push_str("</tr></thead><tbody>");
         for row in &self.rows {
@@ -84,14 +85,14 @@ impl Table {
     }
 }
 
-fn figure(drawing: &Drawing, table: Option<&Table>, place: usize) -> String {
-    let id = format!("figure-{place}");
-    let mut out = format!("<figure><h3>{}</h3>{}", escape(drawing.title()), drawing.svg(&id));
-    let key = drawing.key();
-    if !key.is_empty() {
+fn figure(chart: &Chart, table: Option<&Table>, index: usize) -> String {
+    let id = format!("figure-{index}");
+    let mut out = format!("<figure><h3>{}</h3>{}", escape(chart.title()), chart.svg(&id));
+    let legend = chart.legend();
+    if !legend.is_empty() {
         out.push_str("<ul class=\"key\">");
-        for (place, name) in key.iter().enumerate() {
-            let class = style(place);
+        for (index, name) in legend.iter().enumerate() {
+            let class = style(index);
             let _ = write!(
                 out,
                 "<li><svg viewBox=\"0 0 24 8\" aria-hidden=\"true\"><path class=\"line {class}\" d=\"M0 4H24\"/></svg>{}</li>",
@@ -100,9 +101,9 @@ fn figure(drawing: &Drawing, table: Option<&Table>, place: usize) -> String {
         }
         out.push_str("</ul>");
     }
-    let _ = write!(out, "<figcaption>{}</figcaption>", escape(drawing.description()));
+    let _ = write!(out, "<figcaption>{}</figcaption>", escape(chart.description()));
     if let Some(table) = table {
-        let _ = write!(out, "<details><summary>In figures</summary>{}</details>", table.html());
+        let _ = write!(out, "<details><summary>Data</summary>{}</details>", table.html());
     }
     out.push_str("</figure>");
     out
@@ -111,18 +112,18 @@ fn figure(drawing: &Drawing, table: Option<&Table>, place: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chart::{Bars, Lines, Scale, Series};
+    use crate::chart::{BarChart, LineChart, Scale, Series};
 
     fn document() -> Document {
         let series = |name: &str| Series { name: name.to_owned(), points: vec![(0.0, 1.0), (1.0, 2.0)] };
-        let lines = Lines::new(
+        let lines = LineChart::new(
             "Latency",
             "how long",
             ("s", Scale::Linear),
             ("ms", Scale::Log),
             vec![series("a"), series("b <")],
         );
-        let bars = Bars {
+        let bars = BarChart {
             title: "CPU".to_owned(),
             description: "how much".to_owned(),
             unit: "s".to_owned(),
@@ -135,33 +136,33 @@ mod tests {
             title: "Runs & <more>".to_owned(),
             blocks: vec![
                 Block::Text("<script>alert(1)</script>".to_owned()),
-                Block::Figure(Box::new(Drawing::Lines(lines)), Some(table)),
-                Block::Figure(Box::new(Drawing::Bars(bars)), None),
+                Block::Figure(Box::new(Chart::Lines(lines)), Some(table)),
+                Block::Figure(Box::new(Chart::Bars(bars)), None),
                 Block::Heading("last".to_owned()),
             ],
         }
     }
 
     #[test]
-    fn a_page_needs_nothing_else() {
+    fn page_is_self_contained() {
         let page = document().html();
-        for needs in ["http://", "https://", "<script", "src=", "url(", "@import", "<link"] {
-            assert!(!page.contains(needs), "{needs}");
+        for external in ["http://", "https://", "<script", "src=", "url(", "@import", "<link"] {
+            assert!(!page.contains(external), "{external}");
         }
         assert!(page.contains("prefers-color-scheme: dark") && page.contains("width=device-width"));
         assert!(page.contains("default-src 'none'"));
     }
 
     #[test]
-    fn what_runs_say_is_no_markup() {
+    fn text_from_runs_is_escaped() {
         let page = document().html();
         assert!(page.contains("&lt;script&gt;alert(1)&lt;/script&gt;"));
         assert!(page.contains("<title>Runs &amp; &lt;more&gt;</title>") && page.contains("1 &amp; 2"));
-        assert!(page.contains("b &lt;</li>"), "also in a key");
+        assert!(page.contains("b &lt;</li>"), "legend entries must be escaped too");
     }
 
     #[test]
-    fn every_element_is_closed_and_every_id_is_one() {
+    fn elements_are_closed_and_ids_are_unique() {
         let page = document().html();
         for element in
             ["div", "figure", "svg", "table", "ul", "details", "main", "section", "th", "td", "p", "h2"]

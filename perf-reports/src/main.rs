@@ -1,12 +1,13 @@
-//! What the runs of loadgen say: pages to read, comparisons, checks against a baseline, and capacity plans.
+//! Turns loadgen run files into reports, comparisons, baseline checks and capacity plans.
 //!
-//! It reads files and writes files; it measures nothing and needs no network. The straight line: [`args`] →
-//! [`run`] (run files of a known format, nothing else) → [`figures`] (named values, and which way is better) →
-//! [`render`], [`report`], [`compare`] or [`check`] → [`document`] → [`html`] or [`markdown`]. [`plan`] has a line of its own, from a
-//! profile to an answer.
+//! The tool only reads and writes files; it takes no measurements and needs no network. Data flows from
+//! [`args`] through [`run`] (versioned run files) and [`metrics`] (named values with a direction) to
+//! [`render`], [`report`], [`compare`] or [`check`], which build a [`document`] that is output as [`html`] or
+//! [`markdown`]. [`plan`] has its own pipeline, from a profile to a capacity plan.
 //!
-//! Honest figures: medians with their spread and never a bare mean; a difference is named only where the spread of the
-//! pairs allows it; what makes a run doubtful (a closed loop, a debug build, another workload) is said beside its figures.
+//! Results are shown as medians with their spread, never as bare means. A difference is reported only if the
+//! spread of the paired runs supports it. Anything that makes a run less trustworthy, such as a closed loop,
+//! a debug build or a different workload, is shown next to its metrics.
 #![forbid(unsafe_code)]
 #![cfg_attr(test, recursion_limit = "256")]
 
@@ -17,11 +18,11 @@ mod commands;
 mod compare;
 mod document;
 mod error;
-mod figures;
 mod file;
 mod html;
 mod limits;
 mod markdown;
+mod metrics;
 mod number;
 mod paths;
 mod plan;
@@ -33,20 +34,20 @@ mod units;
 
 use std::process::ExitCode;
 
-/// Exit status of a check that found a regression, and of a plan that cannot be met.
-const WORSE: u8 = 1;
+/// Exit status when a check finds a regression or a plan cannot be met.
+const EXIT_FAILED: u8 = 1;
 
-/// Exit status when the command could not be done, as for a wrong command line.
-const NOT_DONE: u8 = 2;
+/// Exit status for any other error, the same as for a usage error.
+const EXIT_ERROR: u8 = 2;
 
 fn main() -> ExitCode {
-    let arguments = args::Arguments::read();
+    let arguments = args::Arguments::from_env();
     match commands::run(&arguments.command) {
-        Ok(commands::Outcome::Good) => ExitCode::SUCCESS,
-        Ok(commands::Outcome::Worse) => ExitCode::from(WORSE),
+        Ok(commands::Outcome::Passed) => ExitCode::SUCCESS,
+        Ok(commands::Outcome::Failed) => ExitCode::from(EXIT_FAILED),
         Err(error) => {
             eprintln!("perf-reports: {error}");
-            ExitCode::from(NOT_DONE)
+            ExitCode::from(EXIT_ERROR)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A report as markdown: everything but the drawings, whose figures stand in tables.
+//! Renders a report as Markdown. Charts are replaced by their data tables.
 
 use std::fmt::Write as _;
 
@@ -6,34 +6,38 @@ use crate::document::{Block, Document, Table};
 
 impl Document {
     pub(crate) fn markdown(&self) -> String {
-        let mut out = format!("# {}\n", plain(&self.title));
+        let mut out = format!("# {}\n", escape_markdown(&self.title));
         for block in &self.blocks {
             out.push('\n');
             match block {
                 Block::Lead(text) => {
-                    let _ = writeln!(out, "**{}**", plain(text));
+                    let _ = writeln!(out, "**{}**", escape_markdown(text));
                 }
-                Block::Link(words, file) => {
-                    let _ = writeln!(out, "[{words}]({file})");
+                Block::Link(text, file) => {
+                    let _ = writeln!(out, "[{text}]({file})");
                 }
-                Block::Picture(words, file) => {
-                    let _ = writeln!(out, "![{words}]({file})");
+                Block::Image(text, file) => {
+                    let _ = writeln!(out, "![{text}]({file})");
                 }
                 Block::Heading(text) => {
-                    let _ = writeln!(out, "## {}", plain(text));
+                    let _ = writeln!(out, "## {}", escape_markdown(text));
                 }
                 Block::Text(text) => {
-                    let _ = writeln!(out, "{}", plain(text));
+                    let _ = writeln!(out, "{}", escape_markdown(text));
                 }
                 Block::List(items) => {
                     for item in items {
-                        let _ = writeln!(out, "- {}", plain(item));
+                        let _ = writeln!(out, "- {}", escape_markdown(item));
                     }
                 }
                 Block::Table(table) => out += &table.markdown(),
-                Block::Figure(drawing, table) => {
-                    let _ =
-                        writeln!(out, "### {}\n\n{}", plain(drawing.title()), plain(drawing.description()));
+                Block::Figure(chart, table) => {
+                    let _ = writeln!(
+                        out,
+                        "### {}\n\n{}",
+                        escape_markdown(chart.title()),
+                        escape_markdown(chart.description())
+                    );
                     if let Some(table) = table {
                         let _ = write!(out, "\n{}", table.markdown());
                     }
@@ -50,12 +54,13 @@ impl Document {
 impl Table {
     pub(crate) fn markdown(&self) -> String {
         let line = |cells: &[String]| {
-            let cells: Vec<String> = cells.iter().map(|cell| plain(cell).replace('|', "\\|")).collect();
+            let cells: Vec<String> =
+                cells.iter().map(|cell| escape_markdown(cell).replace('|', "\\|")).collect();
             format!("| {} |\n", cells.join(" | "))
         };
-        let mut out = line(&self.heads);
+        let mut out = line(&self.headers);
         out.push_str("|---|");
-        out.push_str(&"---:|".repeat(self.heads.len().saturating_sub(1)));
+        out.push_str(&"---:|".repeat(self.headers.len().saturating_sub(1)));
         out.push('\n');
         for row in &self.rows {
             out += &line(row);
@@ -64,8 +69,8 @@ impl Table {
     }
 }
 
-/// Text that is no markup, in one line.
-fn plain(text: &str) -> String {
+/// Escapes Markdown syntax and flattens the text to one line.
+fn escape_markdown(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
@@ -75,7 +80,7 @@ fn plain(text: &str) -> String {
             other => out.push(other),
         }
     }
-    // Brackets alone, as around a range, are no link.
+    // Brackets on their own, as around a range, do not form a link and need no escaping.
     out.replace("](", "]\\(").replace("]:", "]\\:")
 }
 
@@ -84,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_tables_and_words() {
+    fn renders_text_tables_lists_and_code() {
         let mut table = Table::new(["figure", "a|b"]);
         table.row(["rate *", "1"]);
         let document = Document {

@@ -1,7 +1,7 @@
-//! Numbers for people.
+//! Number formatting and the median.
 
-/// Three significant digits, more for whole numbers, thousands apart by commas.
-pub(crate) fn short(value: f64) -> String {
+/// Formats with three significant digits, or as a whole number from 100 up, with thousands separators.
+pub(crate) fn significant(value: f64) -> String {
     if value.is_nan() {
         return "–".to_owned();
     }
@@ -15,20 +15,24 @@ pub(crate) fn short(value: f64) -> String {
         _ if size >= 1.0 => 2,
         _ => (2.0 - size.log10().floor()).min(9.0) as usize,
     };
-    grouped(&format!("{value:.digits$}"))
+    group_thousands(&format!("{value:.digits$}"))
 }
 
-/// So many digits behind the point.
+/// Formats with a fixed number of decimal places.
 pub(crate) fn fixed(value: f64, digits: u8) -> String {
-    grouped(&format!("{value:.*}", usize::from(digits)))
+    group_thousands(&format!("{value:.*}", usize::from(digits)))
 }
 
-/// Whole numbers as they are, others as [`short`].
-pub(crate) fn brief(value: f64) -> String {
-    if value.fract() == 0.0 && value.abs() < 1e15 { grouped(&format!("{value:.0}")) } else { short(value) }
+/// Formats whole numbers without decimals, and other numbers like [`significant`].
+pub(crate) fn compact(value: f64) -> String {
+    if value.fract() == 0.0 && value.abs() < 1e15 {
+        group_thousands(&format!("{value:.0}"))
+    } else {
+        significant(value)
+    }
 }
 
-/// As short as it can be said, for the ticks of an axis: 250, 0.05, 20k, 1.5M.
+/// Formats an axis tick as briefly as possible: 250, 0.05, 20k, 1.5M.
 pub(crate) fn tick(value: f64) -> String {
     let (scaled, suffix) = match value.abs() {
         size if size >= 1e9 => (value / 1e9, "G"),
@@ -40,12 +44,13 @@ pub(crate) fn tick(value: f64) -> String {
     format!("{}{suffix}", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
-/// A ratio, to two digits behind the point.
-pub(crate) fn times(value: f64) -> String {
-    if value.is_finite() && value.abs() < 100.0 { format!("{value:.2}") } else { short(value) }
+/// Formats a ratio with two decimal places.
+pub(crate) fn format_ratio(value: f64) -> String {
+    if value.is_finite() && value.abs() < 100.0 { format!("{value:.2}") } else { significant(value) }
 }
 
-/// The value in the middle, or the geometric mean of the two there; nothing of nothing.
+/// Returns the median, or `None` if there are no values. For an even count it uses the geometric mean of the
+/// two middle values if both are positive.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted: Vec<f64> = values.iter().copied().filter(|value| !value.is_nan()).collect();
     sorted.sort_by(f64::total_cmp);
@@ -57,12 +62,12 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
     Some(if lower > 0.0 { (lower * upper).sqrt() } else { f64::midpoint(lower, upper) })
 }
 
-fn grouped(text: &str) -> String {
+fn group_thousands(text: &str) -> String {
     let (whole, rest) = text.find('.').map_or((text, ""), |point| text.split_at(point));
     let (sign, digits) = whole.strip_prefix('-').map_or(("", whole), |digits| ("-", digits));
     let mut out = String::from(sign);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             out.push(',');
         }
         out.push(digit);
@@ -75,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_three_digits_that_count() {
+    fn formats_three_significant_digits() {
         for (value, text) in [
             (0.0, "0"),
             (0.001_234, "0.00123"),
@@ -88,19 +93,19 @@ mod tests {
             (f64::INFINITY, "∞"),
             (f64::NAN, "–"),
         ] {
-            assert_eq!(short(value), text);
+            assert_eq!(significant(value), text);
         }
     }
 
     #[test]
-    fn whole_numbers_have_no_point() {
+    fn whole_numbers_have_no_decimals() {
         for (value, text) in [(2.0, "2"), (1234.0, "1,234"), (2.5, "2.50"), (0.0, "0")] {
-            assert_eq!(brief(value), text);
+            assert_eq!(compact(value), text);
         }
     }
 
     #[test]
-    fn ticks_are_brief() {
+    fn ticks_use_short_suffixes() {
         for (value, text) in [(0.0, "0"), (0.05, "0.05"), (250.0, "250"), (20_000.0, "20k"), (1.5e6, "1.5M")]
         {
             assert_eq!(tick(value), text);
@@ -108,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_no_mean() {
+    fn median_ignores_outliers() {
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[3.0, 1.0, 1000.0]), Some(3.0));
         assert_eq!(median(&[2.0, 8.0]), Some(4.0));

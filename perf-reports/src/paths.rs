@@ -1,11 +1,12 @@
-//! Files by name, or by a pattern that the shell has left alone.
+//! Expands file name patterns that the shell did not expand.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::error::ReportError;
 
-/// The files that `patterns` mean: names as they are; where the last part of one has a `*`, what it matches, by name.
+/// Expands a `*` in the last component of each pattern to the matching files, sorted by name. Other paths are
+/// returned unchanged.
 pub(crate) fn expand(patterns: &[PathBuf]) -> Result<Vec<PathBuf>, ReportError> {
     let mut paths = Vec::new();
     for pattern in patterns {
@@ -14,30 +15,32 @@ pub(crate) fn expand(patterns: &[PathBuf]) -> Result<Vec<PathBuf>, ReportError> 
             paths.push(pattern.clone());
             continue;
         }
-        let folder =
-            pattern.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let matching: Vec<PathBuf> = files(folder)?
+        let dir = pattern.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let matching: Vec<PathBuf> = files(dir)?
             .into_iter()
             .filter(|path| file_name(path).is_some_and(|found| matches(&name, found)))
             .collect();
         if matching.is_empty() {
-            return Err(ReportError::asked(format!("no file matches {}", pattern.display())));
+            return Err(ReportError::invalid_input(format!("no file matches {}", pattern.display())));
         }
         paths.extend(matching);
     }
     Ok(paths)
 }
 
-/// The JSON files of a folder, by name.
-pub(crate) fn json_files(folder: &Path) -> Result<Vec<PathBuf>, ReportError> {
-    let all = files(folder)?;
-    Ok(all.into_iter().filter(|path| path.extension().is_some_and(|ending| ending == "json")).collect())
+/// Returns the JSON files in a directory, sorted by name.
+pub(crate) fn json_files(dir: &Path) -> Result<Vec<PathBuf>, ReportError> {
+    let paths = files(dir)?;
+    Ok(paths
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
+        .collect())
 }
 
-fn files(folder: &Path) -> Result<Vec<PathBuf>, ReportError> {
-    let failed = |cause| ReportError::reading(folder, cause);
+fn files(dir: &Path) -> Result<Vec<PathBuf>, ReportError> {
+    let failed = |cause| ReportError::reading(dir, cause);
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder).map_err(failed)? {
+    for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if path.is_file() {
             paths.push(path);
@@ -51,7 +54,7 @@ fn file_name(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()
 }
 
-/// Whether `name` is `pattern` with anything in place of each star.
+/// Returns whether `name` matches `pattern`, in which `*` matches any substring.
 fn matches(pattern: &str, name: &str) -> bool {
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();
@@ -59,8 +62,8 @@ fn matches(pattern: &str, name: &str) -> bool {
     let parts: Vec<&str> = parts.collect();
     let Some((last, between)) = parts.split_last() else { return rest.is_empty() };
     for part in between {
-        let Some(at) = rest.find(part) else { return false };
-        rest = &rest[at + part.len()..];
+        let Some(index) = rest.find(part) else { return false };
+        rest = &rest[index + part.len()..];
     }
     rest.len() >= last.len() && rest.ends_with(last)
 }
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stars_stand_for_anything() {
+    fn star_matches_any_substring() {
         for (pattern, name, expected) in [
             ("a*.json", "a1.json", true),
             ("a*.json", "b1.json", false),
@@ -85,15 +88,15 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_means_the_files_of_its_folder_by_name() {
-        let folder = tempfile::tempdir().unwrap();
+    fn pattern_expands_to_sorted_matches() {
+        let dir = tempfile::tempdir().unwrap();
         for name in ["r2.json", "r1.json", "r.txt"] {
-            fs::write(folder.path().join(name), "").unwrap();
+            fs::write(dir.path().join(name), "").unwrap();
         }
-        let found = expand(&[folder.path().join("r*.json")]).unwrap();
-        assert_eq!(found, [folder.path().join("r1.json"), folder.path().join("r2.json")]);
-        let said = expand(&[folder.path().join("q*.json")]).unwrap_err().to_string();
-        assert!(said.starts_with("no file matches"), "{said}");
-        assert_eq!(json_files(folder.path()).unwrap().len(), 2);
+        let found = expand(&[dir.path().join("r*.json")]).unwrap();
+        assert_eq!(found, [dir.path().join("r1.json"), dir.path().join("r2.json")]);
+        let message = expand(&[dir.path().join("q*.json")]).unwrap_err().to_string();
+        assert!(message.starts_with("no file matches"), "{message}");
+        assert_eq!(json_files(dir.path()).unwrap().len(), 2);
     }
 }

@@ -1,24 +1,26 @@
-//! `plan`: what it takes to carry a load, from the measurements of a profile.
+//! `plan`: estimates the hardware needed for a workload from the measurements in a profile.
 //!
-//! [`profile`] (what was measured) → [`model`] (CPU by [`fit`], latency by [`curve`]) → [`validate`] (how far it is off) →
-//! [`sizing`] (the least number of nodes) → [`machines`] (of which kind) → [`answer`] (figures, each with where it
-//! comes from) → [`show`]. What is asked, and what is assumed where nothing is said, is the [`question`].
+//! The pipeline starts with [`profile`] (the measurements). [`model`] predicts CPU using [`fit`] and latency
+//! using [`curve`], and [`validate`] measures the model's error. [`sizing`] finds the minimum number of
+//! nodes, and [`machines`] chooses their type. [`planner`] assembles the plan, recording the source of each
+//! value, and [`show`] renders it. [`requirements`] holds the user's input and the defaults for omitted
+//! values.
 
-mod answer;
 mod curve;
 mod fit;
 mod machines;
 mod model;
+mod planner;
 mod profile;
-mod question;
+mod requirements;
 mod show;
 mod sizing;
 mod validate;
 
-pub(crate) use answer::{Unmet, answer};
+pub(crate) use planner::{PlanError, compute_plan};
 pub(crate) use profile::Profile;
-pub(crate) use question::Question;
-pub(crate) use validate::model;
+pub(crate) use requirements::Requirements;
+pub(crate) use validate::fit_and_validate;
 
 #[cfg(test)]
 pub(crate) mod samples;

@@ -1,7 +1,8 @@
-//! `report`: brokers side by side, from a folder that a script of `compare/` has filled.
+//! `report`: compares brokers side by side, from a directory written by a script in `compare/`.
 //!
-//! `runs/` has a run file for each row, side and round, which its notes name. `report.json` has no measurement: it says what
-//! is shown, in which words, and what each row is held to. Ratios are of the runs of one round.
+//! `runs/` holds one run file per workload (row), broker (side) and round, identified by the run's notes.
+//! `report.json` contains no measurements; it defines what is shown, the labels, and each row's targets.
+//! Ratios compare runs of the same round.
 
 mod overview;
 mod page;
@@ -19,21 +20,22 @@ use crate::run::Run;
 
 const REPORT: FileKind = FileKind { name: "report", kind: Some("report"), format: 1 };
 
-/// `report.json`, and the runs beside it.
+/// The contents of `report.json`, together with the runs next to it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Report {
     title: String,
-    /// Paragraphs above the rows.
+    /// Introductory paragraphs.
     text: Vec<String>,
-    /// Name among a run's results, heading, digits behind the point.
+    /// The metrics to show, each as its name in the run results, its heading, and its number of decimal
+    /// places.
     figures: Vec<(String, String, u8)>,
-    /// Ratios are of the first to each other one.
+    /// The brokers being compared. Ratios are of the first to each of the others.
     sides: Vec<Side>,
     rows: Vec<Row>,
-    /// Why a broker does not take part, by its name.
+    /// The reason why a broker is missing from the comparison, by broker name.
     absent: BTreeMap<String, String>,
-    /// Who measured.
+    /// Descriptions of the load generators used.
     clients: Vec<String>,
     overview: Option<overview::Overview>,
     #[serde(skip)]
@@ -42,34 +44,34 @@ pub(crate) struct Report {
     has_notes: bool,
 }
 
-/// A broker with its settings.
+/// A broker with a specific configuration.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Side {
     name: String,
     about: String,
-    /// How it was started.
+    /// The commands that started the broker.
     commands: Vec<String>,
-    /// Its entry in the legend of the overview.
+    /// The index of the broker's entry in the overview legend.
     group: usize,
 }
 
-/// A workload.
+/// One workload of the report.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Row {
     name: String,
     title: String,
-    /// The figures that are drawn, and of many sides the only ones with ratios.
+    /// The primary metrics. They are charted and, in tables with many sides, are the only ones with ratios.
     chief: Vec<String>,
-    /// Figures that say nothing here.
+    /// Metrics that are not meaningful for this workload.
     without: Vec<String>,
     targets: Vec<Target>,
-    /// Who could not do it, and why.
+    /// Notes on brokers that could not run this workload.
     remarks: Vec<String>,
 }
 
-/// A bound on the median of a figure of one side, or of its ratios `to` another.
+/// A bound on the median of a metric for side `of` or, if `to` is set, on its median ratio to that side.
 #[derive(Debug, Deserialize)]
 struct Target {
     text: String,
@@ -81,32 +83,33 @@ struct Target {
 }
 
 impl Report {
-    pub(crate) fn read(folder: &Path) -> Result<Self, ReportError> {
-        let mut report: Self = REPORT.read(&folder.join("report.json"))?;
-        for path in json_files(&folder.join("runs"))? {
+    pub(crate) fn read(dir: &Path) -> Result<Self, ReportError> {
+        let mut report: Self = REPORT.read(&dir.join("report.json"))?;
+        for path in json_files(&dir.join("runs"))? {
             let run = Run::read(&path)?;
             let has_row = report.rows.iter().any(|row| row.name == note(&run, "row"));
             let has_side = report.sides.iter().any(|side| side.name == note(&run, "broker"));
             if !has_row || !has_side || note(&run, "round").is_empty() {
-                return Err(ReportError::asked(format!(
-                    "{} has no place in the report: its notes must name a row, a broker and a round",
+                return Err(ReportError::invalid_input(format!(
+                    "{} does not belong to the report: its notes must name a known row, a known \
+                     broker and a round",
                     path.display()
                 )));
             }
             report.runs.push(run);
         }
-        report.has_notes = folder.join("notes.md").exists();
+        report.has_notes = dir.join("notes.md").exists();
         Ok(report)
     }
 
-    /// Medians and targets.
+    /// Returns the medians and target results as JSON.
     pub(crate) fn json(&self) -> Value {
         let rows = self.rows.iter().map(|row| {
             let medians = |side: &str| -> Map<String, Value> {
-                let names = self.figures.iter().map(|figure| &figure.0);
+                let names = self.figures.iter().map(|metric| &metric.0);
                 names
                     .filter_map(|name| {
-                        Some((name.clone(), json!(middle(self.values(&row.name, side, name))?)))
+                        Some((name.clone(), json!(arithmetic_median(self.values(&row.name, side, name))?)))
                     })
                     .collect()
             };
@@ -130,29 +133,29 @@ impl Report {
         self.runs.iter().filter(|run| note(run, "row") == row && note(run, "broker") == side).collect()
     }
 
-    fn values(&self, row: &str, side: &str, figure: &str) -> Vec<f64> {
-        self.runs_of(row, side).into_iter().filter_map(|run| result(run, figure)).collect()
+    fn values(&self, row: &str, side: &str, metric: &str) -> Vec<f64> {
+        self.runs_of(row, side).into_iter().filter_map(|run| result(run, metric)).collect()
     }
 
-    /// Of each round in which both have the figure.
-    fn ratios(&self, row: &str, of: &str, to: &str, figure: &str) -> Vec<f64> {
-        let others = self.runs_of(row, to);
+    /// Returns the ratio for each round in which both sides have the metric.
+    fn ratios(&self, row: &str, numerator: &str, denominator: &str, metric: &str) -> Vec<f64> {
+        let others = self.runs_of(row, denominator);
         let ratio = |run: &Run| {
             let other = others.iter().find(|other| note(other, "round") == note(run, "round"))?;
-            Some(result(run, figure)? / result(other, figure)?).filter(|ratio| ratio.is_finite())
+            Some(result(run, metric)? / result(other, metric)?).filter(|ratio| ratio.is_finite())
         };
-        self.runs_of(row, of).into_iter().filter_map(ratio).collect()
+        self.runs_of(row, numerator).into_iter().filter_map(ratio).collect()
     }
 
-    /// Of each target whose figure was measured: its words, the value, and whether it is met.
+    /// Returns the description, the value and whether it is met for each target whose metric was measured.
     fn verdicts<'a>(&'a self, row: &'a Row) -> impl Iterator<Item = (&'a str, f64, bool)> {
         row.targets.iter().filter_map(|target| {
-            let value = middle(match &target.to {
+            let value = arithmetic_median(match &target.to {
                 Some(to) => self.ratios(&row.name, &target.of, to, &target.figure),
                 None => self.values(&row.name, &target.of, &target.figure),
             })?;
-            let met = target.at_least.is_none_or(|least| value >= least)
-                && target.at_most.is_none_or(|most| value <= most);
+            let met = target.at_least.is_none_or(|min| value >= min)
+                && target.at_most.is_none_or(|max| value <= max);
             Some((target.text.as_str(), value, met))
         })
     }
@@ -162,12 +165,12 @@ fn note<'a>(run: &'a Run, name: &str) -> &'a str {
     run.notes.get(name).map_or("", String::as_str)
 }
 
-fn result(run: &Run, figure: &str) -> Option<f64> {
-    run.parts.first()?.result(figure)
+fn result(run: &Run, metric: &str) -> Option<f64> {
+    run.parts.first()?.result(metric)
 }
 
-/// The plain median, halfway between two in the middle: some figures here are differences, and have no geometric mean.
-fn middle(mut values: Vec<f64>) -> Option<f64> {
+/// Returns the arithmetic median. Some metrics here are differences, for which a geometric mean is undefined.
+fn arithmetic_median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     Some(f64::midpoint(*values.get(values.len() / 2)?, values[(values.len() - 1) / 2]))
 }

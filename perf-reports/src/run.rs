@@ -1,6 +1,6 @@
-//! One run of loadgen, as its run file says it (format 1).
+//! A loadgen run, as recorded in its run file (format 1).
 //!
-//! Members that this program does not use are passed over. A figure that does not exist is `None`.
+//! Fields that this program does not use are ignored. A missing metric is `None`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,19 +14,21 @@ use crate::limits::RUNS_MAX;
 
 const RUN_FILE: FileKind = FileKind { name: "run file", kind: None, format: 1 };
 
-/// Settings that may differ between runs of one workload: they say where records go and when to stop.
+/// Settings that may differ between runs of the same workload, because they only determine where records go
+/// and when the run ends.
 const INCIDENTAL_SETTINGS: [&str; 6] = ["topic", "records", "seconds", "server", "bootstrap", "seed"];
 
-/// The settings that make one curve of load against latency out of several runs.
+/// The settings that vary along one throughput-latency curve.
 const LOAD_SETTINGS: [&str; 2] = ["rate", "arrivals"];
 
-/// Fewer records than this share of those that were due: the rate that was asked for was not what was measured.
-const KEPT_UP: f64 = 0.99;
+/// The minimum fraction of scheduled records that a run must complete. Below it, the run did not achieve the
+/// requested rate.
+const COMPLETED_FRACTION_MIN: f64 = 0.99;
 
-/// A run, with the name it has on a page.
+/// A run and its display label.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Run {
-    /// The file's stem, or its path where stems are not enough.
+    /// The file stem, or the full path if stems are not unique.
     #[serde(skip)]
     pub(crate) label: String,
     #[serde(skip)]
@@ -80,7 +82,7 @@ pub(crate) struct Broker {
     pub(crate) build: Option<BTreeMap<String, String>>,
 }
 
-/// A command is one part; a scenario has several.
+/// One part of a run. A single command has one part, and a scenario has several.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Part {
     pub(crate) name: String,
@@ -94,7 +96,7 @@ pub(crate) struct Part {
     pub(crate) intervals: Vec<Interval>,
 }
 
-/// A histogram of the whole run.
+/// A latency histogram over the whole run.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Latency {
     pub(crate) name: String,
@@ -102,7 +104,7 @@ pub(crate) struct Latency {
     pub(crate) from: String,
     #[serde(default)]
     pub(crate) to: String,
-    /// Percent and milliseconds, rising.
+    /// Pairs of percentile and milliseconds, in ascending order.
     #[serde(default)]
     pub(crate) spectrum: Vec<(f64, Option<f64>)>,
 }
@@ -114,7 +116,7 @@ pub(crate) struct Interval {
     pub(crate) latencies: BTreeMap<String, BTreeMap<String, Option<f64>>>,
 }
 
-/// What processes used; the broker's is there only if its pid or its admin port was given.
+/// Process resource usage. The broker's is present only if loadgen was given its PID or admin port.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Usage {
     #[serde(default)]
@@ -150,11 +152,11 @@ impl Run {
         Ok(run)
     }
 
-    /// All of `paths`, under names that differ.
+    /// Reads all run files and gives them distinct labels.
     pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Self>, ReportError> {
         if paths.len() > RUNS_MAX {
-            return Err(ReportError::asked(format!(
-                "{} runs were given, and {RUNS_MAX} is the most",
+            return Err(ReportError::invalid_input(format!(
+                "{} runs were given, but at most {RUNS_MAX} are supported",
                 paths.len()
             )));
         }
@@ -168,7 +170,7 @@ impl Run {
         Ok(runs)
     }
 
-    /// The broker, as well as the file can say it.
+    /// Returns the best available name for the broker: its note, its build labels, or its address.
     pub(crate) fn broker_name(&self) -> String {
         if let Some(name) = self.notes.get("broker") {
             return name.clone();
@@ -181,12 +183,13 @@ impl Run {
         }
     }
 
-    /// What must be equal for two runs to be of one workload: commands and all settings but the incidental ones.
+    /// Returns the run's workload: its command and all settings except the incidental ones.
     pub(crate) fn workload(&self) -> Workload {
         self.workload_without(&INCIDENTAL_SETTINGS)
     }
 
-    /// The workload without its load: runs that share it, on one broker, are points of one curve.
+    /// Returns the workload without its load settings. Runs on one broker that share it are points of one
+    /// curve.
     pub(crate) fn curve(&self) -> Workload {
         let mut without = INCIDENTAL_SETTINGS.to_vec();
         without.extend(LOAD_SETTINGS);
@@ -195,85 +198,88 @@ impl Run {
 
     fn workload_without(&self, without: &[&str]) -> Workload {
         let mut settings = BTreeMap::new();
-        for (place, part) in self.parts.iter().enumerate() {
+        for (index, part) in self.parts.iter().enumerate() {
             for (name, value) in &part.settings {
                 if !without.contains(&name.as_str()) {
                     let key = if self.parts.len() == 1 {
                         name.clone()
                     } else {
-                        format!("{place} {}/{name}", part.name)
+                        format!("{index} {}/{name}", part.name)
                     };
-                    settings.insert(key, plain(name, value));
+                    settings.insert(key, normalize_value(name, value));
                 }
             }
         }
         Workload { command: self.command.clone(), settings }
     }
 
-    /// What a reader has to know before believing the figures.
-    pub(crate) fn doubts(&self) -> Vec<String> {
-        let mut doubts = Vec::new();
+    /// Returns caveats that affect how far the run's metrics can be trusted.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
         if self.failed {
             let faults =
-                if self.faults.is_empty() { "no fault named".to_owned() } else { self.faults.join("; ") };
-            doubts.push(format!("{} failed its own checks: {faults}.", self.label));
+                if self.faults.is_empty() { "no reason recorded".to_owned() } else { self.faults.join("; ") };
+            warnings.push(format!("{} failed its own checks: {faults}.", self.label));
         }
         if self.interrupted {
-            doubts.push(format!("{} was ended early.", self.label));
+            warnings.push(format!("{} was interrupted.", self.label));
         }
         if self.tool.build == "debug" {
-            doubts.push(format!(
-                "{} was made by a debug build of loadgen: its figures mean nothing.",
+            warnings.push(format!(
+                "{} was measured with a debug build of loadgen, so its metrics are not meaningful.",
                 self.label
             ));
         }
         for part in &self.parts {
             let counts = (part.result("records"), part.result("records_due"));
             if let (Some(records), Some(due)) = counts
-                && records < due * KEPT_UP
+                && records < due * COMPLETED_FRACTION_MIN
             {
-                doubts.push(format!(
-                    "{} did {records} of the {due} records that were due: it did not keep up.",
+                warnings.push(format!(
+                    "{} completed only {records} of {due} scheduled records and did not keep up with \
+                     the requested rate.",
                     self.label
                 ));
             }
             if let Some(errors) = part.result("errors").filter(|errors| *errors > 0.0) {
-                doubts.push(format!("{} had {errors} requests that failed or were refused.", self.label));
+                warnings.push(format!("{} had {errors} requests that failed or were rejected.", self.label));
             }
         }
-        doubts
+        warnings
     }
 }
 
 impl Part {
-    /// A number among the results.
+    /// Returns a numeric result by name.
     pub(crate) fn result(&self, name: &str) -> Option<f64> {
         self.results.get(name).and_then(Value::as_f64)
     }
 
-    /// Payload bytes: of values written, else of batches read.
+    /// Returns the payload size in bytes: the values written, or else the batches read.
     pub(crate) fn bytes(&self) -> Option<f64> {
         self.result("value_bytes").or_else(|| self.result("batch_bytes")).filter(|bytes| *bytes > 0.0)
     }
 }
 
 impl Latency {
-    /// The value at `percent`, on the spectrum or between its neighbours.
+    /// Returns the latency at `percent`, interpolating between the recorded percentiles.
     pub(crate) fn at(&self, percent: f64) -> Option<f64> {
         let mut before: Option<(f64, f64)> = None;
-        for (place, ms) in self.spectrum.iter().filter_map(|(place, ms)| Some((*place, (*ms)?))) {
-            if place >= percent {
-                let (start, low) = before.unwrap_or((place, ms));
-                let share = if place > start { (percent - start) / (place - start) } else { 1.0 };
+        for (percentile, ms) in
+            self.spectrum.iter().filter_map(|(percentile, ms)| Some((*percentile, (*ms)?)))
+        {
+            if percentile >= percent {
+                let (start, low) = before.unwrap_or((percentile, ms));
+                let share = if percentile > start { (percent - start) / (percentile - start) } else { 1.0 };
                 return Some(low + (ms - low) * share);
             }
-            before = Some((place, ms));
+            before = Some((percentile, ms));
         }
         None
     }
 }
 
-/// A command with its settings.
+/// A command and its settings.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Workload {
     command: String,
@@ -281,7 +287,7 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    /// In one line, for people.
+    /// Describes the workload in one line.
     pub(crate) fn describe(&self) -> String {
         let settings: Vec<String> = self
             .settings
@@ -292,7 +298,7 @@ impl Workload {
         format!("{} {}", self.command, settings.join(" "))
     }
 
-    /// Each setting in which the two differ.
+    /// Describes each setting in which the two workloads differ.
     pub(crate) fn differences(&self, other: &Self) -> Vec<String> {
         let mut differences = Vec::new();
         if self.command != other.command {
@@ -303,18 +309,18 @@ impl Workload {
         names.dedup();
         let absent = "absent".to_owned();
         for name in names {
-            let (own, theirs) =
+            let (ours, theirs) =
                 (self.settings.get(name).unwrap_or(&absent), other.settings.get(name).unwrap_or(&absent));
-            if own != theirs {
-                differences.push(format!("{name}: {own} and {theirs}"));
+            if ours != theirs {
+                differences.push(format!("{name}: {ours} and {theirs}"));
             }
         }
         differences
     }
 }
 
-/// A setting's value; of two spellings the present one.
-fn plain(name: &str, value: &Value) -> String {
+/// Formats a setting's value, mapping older spellings to the current ones.
+fn normalize_value(name: &str, value: &Value) -> String {
     match (name, value.as_str()) {
         ("from", Some("earliest")) => "beginning".to_owned(),
         ("from", Some("latest")) => "end".to_owned(),
@@ -325,7 +331,7 @@ fn plain(name: &str, value: &Value) -> String {
 
 #[cfg(test)]
 pub(crate) mod samples {
-    //! Runs for tests.
+    //! Sample runs for tests.
 
     use std::path::Path;
 
@@ -333,9 +339,9 @@ pub(crate) mod samples {
 
     use super::{RUN_FILE, Run};
 
-    /// What differs between the runs of a test.
+    /// The parameters that tests vary between sample runs.
     #[derive(Clone, Copy, Debug)]
-    pub(crate) struct Made {
+    pub(crate) struct RunParams {
         pub(crate) started_ms: i64,
         pub(crate) rate: f64,
         pub(crate) mb_per_s: f64,
@@ -343,19 +349,19 @@ pub(crate) mod samples {
         pub(crate) cpu_s_per_gb: f64,
     }
 
-    impl Default for Made {
+    impl Default for RunParams {
         fn default() -> Self {
             Self { started_ms: 1000, rate: 0.0, mb_per_s: 200.0, p99_ms: 4.0, cpu_s_per_gb: 0.5 }
         }
     }
 
-    /// The JSON of a produce run of 2 s with four intervals.
-    pub(crate) fn value(made: Made) -> Value {
-        let gb = made.mb_per_s * 2.0 / 1e3;
-        let p99 = made.p99_ms;
+    /// Returns the JSON of a 2-second produce run with four intervals.
+    pub(crate) fn run_json(params: RunParams) -> Value {
+        let gb = params.mb_per_s * 2.0 / 1e3;
+        let p99 = params.p99_ms;
         let intervals: Vec<Value> = (0..4)
-            .map(|place| {
-                let start = f64::from(place) / 2.0;
+            .map(|index| {
+                let start = f64::from(index) / 2.0;
                 let latency = json!({"count": 500, "p50_ms": p99 / 4.0, "p90_ms": p99 / 2.0, "p99_ms": p99,
                     "p99.9_ms": p99 * 2.0, "max_ms": p99 * (3.0 + start)});
                 json!({"start_s": start, "seconds": 0.5, "due": 0, "records": 1000, "bytes": 1_000_000,
@@ -363,16 +369,16 @@ pub(crate) mod samples {
             })
             .collect();
         let memory: Vec<Value> = (0..4)
-            .map(|place| {
-                json!({"start_s": f64::from(place) / 2.0, "seconds": 0.5, "cpu_s": 0.1,
-                "resident_bytes": 100_000_000 + place * 10_000_000, "written_bytes": null})
+            .map(|index| {
+                json!({"start_s": f64::from(index) / 2.0, "seconds": 0.5, "cpu_s": 0.1,
+                "resident_bytes": 100_000_000 + index * 10_000_000, "written_bytes": null})
             })
             .collect();
         json!({
             "format": 1, "tool": {"name": "loadgen", "version": "0.1.0", "build": "release"},
             "run": "00000000000000aa", "command": "produce",
-            "command_line": ["loadgen", "produce", "--rate", made.rate.to_string(), "<&>"], "seed": 7,
-            "started_at": "2026-11-21T20:00:00.000Z", "started_unix_ms": made.started_ms, "seconds": 2.0,
+            "command_line": ["loadgen", "produce", "--rate", params.rate.to_string(), "<&>"], "seed": 7,
+            "started_at": "2026-11-21T20:00:00.000Z", "started_unix_ms": params.started_ms, "seconds": 2.0,
             "interrupted": false, "failed": false, "faults": [], "notes": {},
             "host": {"name": "h", "kernel": "6.1", "cpu_model": "cpu <x>", "cores": 2, "memory_bytes": 8_000_000_000_u64},
             "broker": {"bootstrap": "127.0.0.1:9092", "cluster_id": null, "brokers": 1, "pid": null,
@@ -380,12 +386,12 @@ pub(crate) mod samples {
             "scenario": null, "metrics": null, "hdr": null,
             "parts": [{
                 "name": "produce", "command": "produce", "start_s": 0.0, "seconds": 2.0,
-                "settings": {"topic": format!("t{}", made.started_ms), "size": "fixed:1024", "rate": made.rate, "acks": "all"},
+                "settings": {"topic": format!("t{}", params.started_ms), "size": "fixed:1024", "rate": params.rate, "acks": "all"},
                 "results": {"records": 4000, "value_bytes": gb * 1e9, "batch_bytes": gb * 1e9, "seconds": 2.0,
-                    "records_per_s": made.mb_per_s * 1000.0, "value_mb_per_s": made.mb_per_s,
+                    "records_per_s": params.mb_per_s * 1000.0, "value_mb_per_s": params.mb_per_s,
                     "latency_p50_ms": p99 / 4.0, "latency_p90_ms": p99 / 2.0, "latency_p99_ms": p99,
                     "latency_p99.9_ms": p99 * 2.0, "latency_max_ms": p99 * 5.0, "latency_mean_ms": p99 / 3.0,
-                    "broker_cpu_s": gb * made.cpu_s_per_gb, "broker_cpu_s_per_gb": made.cpu_s_per_gb,
+                    "broker_cpu_s": gb * params.cpu_s_per_gb, "broker_cpu_s_per_gb": params.cpu_s_per_gb,
                     "broker_resident_mb_max": 130.0, "client_cpu_s_per_gb": 0.3, "topic": "t"},
                 "latencies": [{"name": "latency", "from": "sending", "to": "acknowledgement", "count": 2000,
                     "min_ms": 0.1, "mean_ms": p99 / 3.0, "max_ms": p99 * 5.0, "stdev_ms": 1.0,
@@ -393,16 +399,16 @@ pub(crate) mod samples {
                 "intervals": intervals
             }],
             "usage": {"client": {"source": "proc", "cpu_s": 0.1},
-                "broker": {"source": "proc", "cpu_s": gb * made.cpu_s_per_gb, "resident_bytes_max": 130_000_000,
+                "broker": {"source": "proc", "cpu_s": gb * params.cpu_s_per_gb, "resident_bytes_max": 130_000_000,
                     "written_bytes": gb * 2e9, "read_bytes": null, "intervals": memory}}
         })
     }
 
-    pub(crate) fn run(label: &str, made: Made) -> Run {
-        named(label, &value(made))
+    pub(crate) fn run(label: &str, params: RunParams) -> Run {
+        run_from_json(label, &run_json(params))
     }
 
-    pub(crate) fn named(label: &str, value: &Value) -> Run {
+    pub(crate) fn run_from_json(label: &str, value: &Value) -> Run {
         let mut run: Run = RUN_FILE.parse(Path::new(label), &value.to_string()).unwrap();
         label.clone_into(&mut run.label);
         run
@@ -413,49 +419,48 @@ pub(crate) mod samples {
 mod tests {
     use serde_json::json;
 
-    use super::samples::{Made, named, run, value};
+    use super::samples::{RunParams, run, run_from_json, run_json};
     use super::*;
 
     #[test]
-    fn topics_do_not_make_another_workload_and_sizes_do() {
-        let one = run("a", Made::default());
-        let other = run("b", Made { started_ms: 2000, ..Made::default() });
+    fn workload_ignores_topic_but_not_record_size() {
+        let one = run("a", RunParams::default());
+        let other = run("b", RunParams { started_ms: 2000, ..RunParams::default() });
         assert_eq!(one.workload(), other.workload());
-        let mut larger = value(Made::default());
+        let mut larger = run_json(RunParams::default());
         larger["parts"][0]["settings"]["size"] = json!("fixed:100");
-        let larger = named("c", &larger);
+        let larger = run_from_json("c", &larger);
         assert_eq!(one.workload().differences(&larger.workload()), ["size: fixed:1024 and fixed:100"]);
     }
 
     #[test]
-    fn runs_of_one_curve_differ_in_their_load_only() {
-        let one = run("a", Made { rate: 1000.0, ..Made::default() });
-        let other = run("b", Made { rate: 2000.0, ..Made::default() });
+    fn runs_differing_only_in_rate_share_a_curve() {
+        let one = run("a", RunParams { rate: 1000.0, ..RunParams::default() });
+        let other = run("b", RunParams { rate: 2000.0, ..RunParams::default() });
         assert_ne!(one.workload(), other.workload());
         assert_eq!(one.curve(), other.curve());
     }
 
     #[test]
-    fn doubts_are_said() {
-        assert!(run("a", Made::default()).doubts().is_empty());
-        let mut bad = value(Made::default());
+    fn problems_produce_warnings() {
+        assert!(run("a", RunParams::default()).warnings().is_empty());
+        let mut bad = run_json(RunParams::default());
         bad["failed"] = json!(true);
         bad["faults"] = json!(["3 records lost"]);
         bad["interrupted"] = json!(true);
         bad["tool"]["build"] = json!("debug");
         bad["parts"][0]["results"]["records_due"] = json!(8000);
         bad["parts"][0]["results"]["errors"] = json!(2);
-        let doubts = named("a", &bad).doubts().join(" ");
-        for part in
-            ["3 records lost", "ended early", "debug build", "4000 of the 8000", "2 requests that failed"]
+        let warnings = run_from_json("a", &bad).warnings().join(" ");
+        for part in ["3 records lost", "interrupted", "debug build", "4000 of 8000", "2 requests that failed"]
         {
-            assert!(doubts.contains(part), "{doubts}");
+            assert!(warnings.contains(part), "{warnings}");
         }
     }
 
     #[test]
-    fn a_percentile_between_two_of_the_spectrum_lies_between_them() {
-        let run = run("a", Made::default());
+    fn percentiles_are_interpolated() {
+        let run = run("a", RunParams::default());
         let latency = &run.parts[0].latencies[0];
         assert_eq!(latency.at(99.0), Some(4.0));
         let between = latency.at(95.0).unwrap();
@@ -463,22 +468,22 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_nulls_for_figures_that_do_not_exist_is_read() {
-        let mut sparse = value(Made::default());
+    fn reads_run_file_with_null_metrics() {
+        let mut sparse = run_json(RunParams::default());
         sparse["usage"]["broker"] = Value::Null;
         sparse["parts"][0]["results"]["value_mb_per_s"] = Value::Null;
         sparse["parts"][0]["latencies"][0]["spectrum"] = json!([[0.0, null], [100.0, 3.0]]);
-        let run = named("a", &sparse);
+        let run = run_from_json("a", &sparse);
         assert_eq!(run.parts[0].result("value_mb_per_s"), None);
         assert_eq!(run.parts[0].latencies[0].at(50.0), Some(3.0));
     }
 
     #[test]
-    fn a_baseline_in_the_older_words_is_of_the_same_workload() {
+    fn older_setting_names_match_the_same_workload() {
         let with = |settings: Value| {
-            let mut run = value(Made::default());
+            let mut run = run_json(RunParams::default());
             run["parts"][0]["settings"] = settings;
-            named("a", &run).workload()
+            run_from_json("a", &run).workload()
         };
         let older = with(json!({"bootstrap": "a:1", "from": "earliest"}));
         assert_eq!(older, with(json!({"server": "b:2", "from": "beginning"})));

@@ -1,11 +1,12 @@
-//! Durable 4 KiB writes: the reactor beside a plain ring loop, run by run in turn.
+//! Benchmarks durable 4 KiB writes on the reactor against a raw `io_uring` loop, in alternating runs.
 //!
-//! Each commit is an `O_DIRECT` write into a file of real zeros and an fdatasync linked behind it. Both sides run on core 0
-//! and start the next commit when one is done, so many at a time as the depth says.
-//! `cargo bench -p reactor --bench commit -- --runs 5 --seconds 1 --dir .` prints medians and ranges of commits per second,
-//! latency, CPU time of the reactor's thread and of the process (kernel workers included) per commit, and the reactor's
-//! share of the raw loop's rate.
-#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // a measuring tool
+//! Each commit is an `O_DIRECT` write to a zero-filled file, followed by a linked `fdatasync`. Both
+//! implementations run on core 0 and keep `depth` commits in flight.
+//!
+//! `cargo bench -p reactor --bench commit -- --runs 5 --seconds 1 --dir .` prints the median and range of
+//! throughput, latency and CPU time per commit (for the reactor thread, and for the process including kernel
+//! workers), and the ratio of reactor to raw results.
+#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // benchmark code
 
 mod raw;
 mod support;
@@ -20,7 +21,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
 use reactor::{Builder, File, Priority, SyncMethod};
-use support::{argument, cpu_seconds, median, percentile, pin, range, thread_clock};
+
+use support::{argument, cpu_seconds, format_range, median, percentile, pin, thread_clock};
 
 const BLOCK: usize = 4096;
 const FILE_BYTES: u64 = 64 << 20;
@@ -33,7 +35,7 @@ struct Run {
     p99_us: f64,
 }
 
-/// Time and CPU time since the start of a run.
+/// Measures the wall-clock time and CPU time of one run.
 struct Meter {
     start: Instant,
     thread: f64,
@@ -46,7 +48,7 @@ impl Meter {
         Self { start: Instant::now(), thread: cpu_seconds(thread_clock()), process }
     }
 
-    fn run(&self, mut latencies: Vec<u64>) -> Run {
+    fn finish(&self, mut latencies: Vec<u64>) -> Run {
         latencies.sort_unstable();
         let count = latencies.len() as f64;
         Run {
@@ -67,11 +69,11 @@ fn on_core_0<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
     std::thread::spawn(body).join().unwrap()
 }
 
-fn raw_run(path: &Path, depth: usize, time: Duration) -> Run {
+fn raw_run(path: &Path, depth: usize, duration: Duration) -> Run {
     let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
     let target = types::Fd(file.as_raw_fd());
     let mut ring = raw::ring(256);
-    let buffer = raw::memory(BLOCK);
+    let buffer = raw::alloc_aligned(BLOCK);
     let mut started = vec![Instant::now(); depth];
     let mut written = vec![false; depth];
     let mut position = 0;
@@ -93,7 +95,7 @@ fn raw_run(path: &Path, depth: usize, time: Duration) -> Run {
         *started = start(&mut ring, slot);
     }
     let mut completions = Vec::new();
-    while meter.start.elapsed() < time {
+    while meter.start.elapsed() < duration {
         ring.submit_and_wait(1).unwrap();
         completions.extend(ring.completion());
         for entry in completions.drain(..) {
@@ -108,13 +110,13 @@ fn raw_run(path: &Path, depth: usize, time: Duration) -> Run {
             started[slot] = start(&mut ring, slot);
         }
     }
-    let run = meter.run(latencies);
-    // The ring must not go while the kernel writes.
+    let run = meter.finish(latencies);
+    // Keep the ring alive until the writes in flight have completed.
     std::thread::sleep(Duration::from_millis(20));
     run
 }
 
-fn reactor_run(path: PathBuf, depth: usize, time: Duration) -> Run {
+fn reactor_run(path: PathBuf, depth: usize, duration: Duration) -> Run {
     let main = move || async move {
         let options = reactor::OpenOptions::new().write(true).direct(true);
         let file = File::open(&path, &options).await.unwrap();
@@ -123,10 +125,10 @@ fn reactor_run(path: PathBuf, depth: usize, time: Duration) -> Run {
         let block = block.freeze();
         let position = Rc::new(std::cell::Cell::new(0));
         let meter = Meter::new();
-        let end = reactor::now() + time;
+        let end = reactor::now() + duration;
         let tasks: Vec<_> = (0..depth)
             .map(|_| {
-                let worker = commits(file.clone(), block.clone(), position.clone(), end);
+                let worker = commit_until(file.clone(), block.clone(), position.clone(), end);
                 reactor::spawn(Priority::Latency, "commits", worker)
             })
             .collect();
@@ -134,12 +136,12 @@ fn reactor_run(path: PathBuf, depth: usize, time: Duration) -> Run {
         for task in tasks {
             latencies.extend(task.await);
         }
-        meter.run(latencies)
+        meter.finish(latencies)
     };
     Builder::new("commit").run(main).unwrap()
 }
 
-async fn commits(
+async fn commit_until(
     file: File,
     block: Bytes,
     position: Rc<std::cell::Cell<u64>>,
@@ -151,9 +153,9 @@ async fn commits(
         if start >= end {
             return latencies;
         }
-        let at = position.get();
-        position.set((at + BLOCK as u64) % FILE_BYTES);
-        file.write_and_sync(block.clone(), at, SyncMethod::LinkedFdatasync).await.unwrap();
+        let write_position = position.get();
+        position.set((write_position + BLOCK as u64) % FILE_BYTES);
+        file.write_and_sync(block.clone(), write_position, SyncMethod::LinkedFdatasync).await.unwrap();
         latencies.push(start.elapsed().as_nanos() as u64);
     }
 }
@@ -171,32 +173,34 @@ fn main() {
         "4 KiB write + fdatasync: commits/s, thread CPU us/commit, process CPU us/commit, p50 us, p99 us"
     );
     for depth in [1, 16] {
-        let time = Duration::from_secs_f64(seconds);
+        let duration = Duration::from_secs_f64(seconds);
         let (mut raw, mut reactor) = (Vec::new(), Vec::new());
         for run in 0..2 * runs {
-            // raw, reactor, reactor, raw, …: whatever comes at intervals hits both.
+            // Alternate as raw, reactor, reactor, raw, ... so that periodic noise affects both equally.
             let path = path.clone();
             if (run + run / 2) % 2 == 0 {
-                raw.push(on_core_0(move || raw_run(&path, depth, time)));
+                raw.push(on_core_0(move || raw_run(&path, depth, duration)));
             } else {
-                reactor.push(on_core_0(move || reactor_run(path, depth, time)));
+                reactor.push(on_core_0(move || reactor_run(path, depth, duration)));
             }
         }
         for (name, results) in [("raw", &raw), ("reactor", &reactor)] {
             let column = |f: fn(&Run) -> f64| results.iter().map(f).collect::<Vec<_>>();
             println!(
                 "depth {depth} {name}: {} /s, thread {} us, process {} us, p50 {} p99 {}",
-                range(&column(|run| run.commits_per_second), 0),
-                range(&column(|run| run.thread_us), 1),
-                range(&column(|run| run.process_us), 1),
-                range(&column(|run| run.p50_us), 0),
-                range(&column(|run| run.p99_us), 0),
+                format_range(&column(|run| run.commits_per_second), 0),
+                format_range(&column(|run| run.thread_us), 1),
+                format_range(&column(|run| run.process_us), 1),
+                format_range(&column(|run| run.p50_us), 0),
+                format_range(&column(|run| run.p99_us), 0),
             );
         }
-        let of = |results: &[Run], f: fn(&Run) -> f64| median(&results.iter().map(f).collect::<Vec<_>>());
-        let rate = of(&reactor, |run| run.commits_per_second) / of(&raw, |run| run.commits_per_second);
-        let latency = of(&reactor, |run| run.p50_us) / of(&raw, |run| run.p50_us);
-        let cpu = of(&reactor, |run| run.process_us) / of(&raw, |run| run.process_us);
+        let median_of =
+            |results: &[Run], f: fn(&Run) -> f64| median(&results.iter().map(f).collect::<Vec<_>>());
+        let rate =
+            median_of(&reactor, |run| run.commits_per_second) / median_of(&raw, |run| run.commits_per_second);
+        let latency = median_of(&reactor, |run| run.p50_us) / median_of(&raw, |run| run.p50_us);
+        let cpu = median_of(&reactor, |run| run.process_us) / median_of(&raw, |run| run.process_us);
         println!("depth {depth} reactor/raw: rate {rate:.2}, p50 {latency:.2}, process CPU {cpu:.2}");
     }
     drop(std::fs::remove_file(&path));

@@ -1,9 +1,10 @@
-//! Requests of 100 bytes over loopback: the reactor beside a plain ring loop, run by run in turn.
+//! Benchmarks 100-byte requests over loopback on the reactor against a raw `io_uring` loop, in alternating
+//! runs.
 //!
-//! The server's thread is on core 0, the client (epoll) on core 1. `cargo bench -p reactor --bench echo -- --runs 5 --seconds 1`
-//! prints medians and ranges of requests per second, the server's CPU time per request, and the reactor's share of the
-//! raw loop's rate.
-#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // a measuring tool
+//! The server runs on core 0 and the epoll-based client on core 1. `cargo bench -p reactor --bench echo --
+//! --runs 5 --seconds 1` prints the median and range of throughput and server CPU time per request, and the
+//! ratio of reactor to raw results.
+#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // benchmark code
 
 mod raw;
 mod support;
@@ -17,11 +18,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use reactor::{Builder, ListenOptions, Priority, TcpListener};
-use support::{argument, cpu_seconds, median, percentile, pin, range, thread_clock};
 
-const MESSAGE: usize = 100;
+use support::{argument, cpu_seconds, format_range, median, percentile, pin, thread_clock};
 
-/// A server under test: where it listens, and its thread's CPU clock.
+const MESSAGE_BYTES: usize = 100;
+
+/// A server under test, with its listen address and the CPU clock of its thread.
 struct Server {
     name: &'static str,
     address: SocketAddr,
@@ -34,7 +36,7 @@ fn raw_server() -> Server {
         pin(0);
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         report.send((listener.local_addr().unwrap(), thread_clock())).unwrap();
-        raw::EchoServer::new(listener, MESSAGE).serve();
+        raw::EchoServer::new(listener, MESSAGE_BYTES).serve();
     });
     let (address, clock) = started.recv().unwrap();
     Server { name: "raw", address, clock }
@@ -45,11 +47,11 @@ fn reactor_server() -> Server {
     let main = move || async move {
         let listener = TcpListener::bind("127.0.0.1:0".parse().unwrap(), &ListenOptions::default()).unwrap();
         report.send((listener.local_addr().unwrap(), thread_clock())).unwrap();
-        let answer = Bytes::from(vec![1; (16 << 10) + MESSAGE]);
+        let response = Bytes::from(vec![1; (16 << 10) + MESSAGE_BYTES]);
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             stream.set_nodelay(true).unwrap();
-            reactor::spawn(Priority::Latency, "echo", echo(stream, answer.clone())).detach();
+            reactor::spawn(Priority::Latency, "echo", echo(stream, response.clone())).detach();
         }
     };
     let server: reactor::JoinHandle<()> = Builder::new("echo").cpu(Some(0)).spawn(main).unwrap();
@@ -58,23 +60,23 @@ fn reactor_server() -> Server {
     Server { name: "reactor", address, clock }
 }
 
-async fn echo(stream: reactor::TcpStream, answer: Bytes) {
-    let mut part = 0;
+async fn echo(stream: reactor::TcpStream, response: Bytes) {
+    let mut partial_bytes = 0;
     loop {
         let received = match stream.recv().await {
             Ok(received) if !received.is_empty() => received.len(),
             _ => return,
         };
-        part += received;
-        let whole = part / MESSAGE * MESSAGE;
-        part -= whole;
-        if whole > 0 && stream.send(vec![answer.slice(..whole)]).await.is_err() {
+        partial_bytes += received;
+        let complete_bytes = partial_bytes / MESSAGE_BYTES * MESSAGE_BYTES;
+        partial_bytes -= complete_bytes;
+        if complete_bytes > 0 && stream.send(vec![response.slice(..complete_bytes)]).await.is_err() {
             return;
         }
     }
 }
 
-/// What one run of the client saw.
+/// The measurements of one client run.
 struct Run {
     requests_per_second: f64,
     server_us: f64,
@@ -84,7 +86,7 @@ struct Run {
 
 struct Connection {
     stream: TcpStream,
-    part: usize,
+    partial_bytes: usize,
     sent: VecDeque<Instant>,
 }
 
@@ -94,13 +96,13 @@ fn connect(epoll: i32, server: SocketAddr, index: u64, depth: usize, data: &[u8]
     stream.set_nonblocking(true).unwrap();
     let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: index };
     unsafe { libc::epoll_ctl(epoll, libc::EPOLL_CTL_ADD, stream.as_raw_fd(), &raw mut event) };
-    stream.write_all(&data[..MESSAGE * depth]).unwrap();
-    Connection { stream, part: 0, sent: std::iter::repeat_n(Instant::now(), depth).collect() }
+    stream.write_all(&data[..MESSAGE_BYTES * depth]).unwrap();
+    Connection { stream, partial_bytes: 0, sent: std::iter::repeat_n(Instant::now(), depth).collect() }
 }
 
 fn client(server: &Server, connections: usize, depth: usize, seconds: f64) -> Run {
     let epoll = unsafe { libc::epoll_create1(0) };
-    let data = vec![7u8; MESSAGE * 64];
+    let data = vec![7u8; MESSAGE_BYTES * 64];
     let mut connections: Vec<Connection> =
         (0..connections).map(|index| connect(epoll, server.address, index as u64, depth, &data)).collect();
     let mut events = vec![libc::epoll_event { events: 0, u64: 0 }; 128];
@@ -110,7 +112,7 @@ fn client(server: &Server, connections: usize, depth: usize, seconds: f64) -> Ru
     let (mut start, mut cpu, mut count, mut warm) = (warm_up, 0.0, 0u64, false);
     loop {
         let ready = unsafe { libc::epoll_wait(epoll, events.as_mut_ptr(), 128, 2000) };
-        assert!(ready > 0, "stalled");
+        assert!(ready > 0, "no response within 2 s");
         let now = Instant::now();
         if !warm && warm_up.elapsed().as_secs_f64() > 0.15 {
             (start, cpu, count, warm) = (now, cpu_seconds(server.clock), 0, true);
@@ -122,17 +124,17 @@ fn client(server: &Server, connections: usize, depth: usize, seconds: f64) -> Ru
         for event in &events[..ready as usize] {
             let connection = &mut connections[event.u64 as usize];
             let Ok(received) = connection.stream.read(&mut buffer) else { continue };
-            assert!(received > 0, "closed");
-            connection.part += received;
-            let done = connection.part / MESSAGE;
-            connection.part %= MESSAGE;
+            assert!(received > 0, "server closed the connection");
+            connection.partial_bytes += received;
+            let done = connection.partial_bytes / MESSAGE_BYTES;
+            connection.partial_bytes %= MESSAGE_BYTES;
             let now = Instant::now();
             for _ in 0..done {
                 latencies.push((now - connection.sent.pop_front().unwrap()).as_nanos() as u64);
                 connection.sent.push_back(now);
             }
             count += done as u64;
-            connection.stream.write_all(&data[..MESSAGE * done]).unwrap();
+            connection.stream.write_all(&data[..MESSAGE_BYTES * done]).unwrap();
         }
     }
     let elapsed = start.elapsed().as_secs_f64();
@@ -155,7 +157,7 @@ fn main() {
     for (connections, depth) in [(1, 1), (1, 16), (64, 1), (64, 16)] {
         let mut results: [Vec<Run>; 2] = [Vec::new(), Vec::new()];
         for run in 0..2 * runs {
-            // raw, reactor, reactor, raw, …: whatever comes at intervals hits both.
+            // Alternate as raw, reactor, reactor, raw, ... so that periodic noise affects both equally.
             let index = (run + run / 2) % 2;
             results[index].push(client(&servers[index], connections, depth, seconds));
             std::thread::sleep(std::time::Duration::from_millis(20));
@@ -165,10 +167,10 @@ fn main() {
             println!(
                 "{connections}x{depth} {}: {} k/s, {} us, p50 {} p99 {}",
                 server.name,
-                range(&column(index, |run| run.requests_per_second / 1e3), 1),
-                range(&column(index, |run| run.server_us), 2),
-                range(&column(index, |run| run.p50_us), 0),
-                range(&column(index, |run| run.p99_us), 0),
+                format_range(&column(index, |run| run.requests_per_second / 1e3), 1),
+                format_range(&column(index, |run| run.server_us), 2),
+                format_range(&column(index, |run| run.p50_us), 0),
+                format_range(&column(index, |run| run.p99_us), 0),
             );
         }
         let rate = |index| median(&column(index, |run| run.requests_per_second));

@@ -1,7 +1,7 @@
-//! Messages between two reactors on two cores, and what reactors cost that have nothing to do.
+//! Benchmarks cross-core messaging between two reactors, timer accuracy, and the CPU usage of idle reactors.
 //!
-//! `cargo bench -p reactor --bench hop -- --seconds 1`
-#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // a measuring tool
+//! Run with `cargo bench -p reactor --bench hop -- --seconds 1`.
+#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // benchmark code
 
 mod support;
 
@@ -9,46 +9,57 @@ use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender, bounded};
 use reactor::Builder;
+
 use support::{argument, cpu_seconds, percentile};
 
-/// Sends a message to the other reactor and waits for the answer, `depth` of them on the way at a time.
-async fn ask(out: Sender<u64>, back: Receiver<u64>, depth: u64, time: Duration) -> Vec<u64> {
+/// Sends requests to the other reactor, keeping `depth` in flight. Returns the round-trip times in
+/// nanoseconds.
+async fn run_client(
+    request_tx: Sender<u64>,
+    response_rx: Receiver<u64>,
+    depth: u64,
+    duration: Duration,
+) -> Vec<u64> {
     let mut latencies = Vec::new();
-    let end = reactor::now() + time;
+    let end = reactor::now() + duration;
     for _ in 0..depth {
-        out.send(reactor::now().as_ns()).await.unwrap();
+        request_tx.send(reactor::now().as_ns()).await.unwrap();
     }
     loop {
-        let sent = back.recv().await.unwrap();
+        let sent = response_rx.recv().await.unwrap();
         let now = reactor::now();
         latencies.push(now.as_ns() - sent);
         if now >= end {
             return latencies;
         }
-        out.send(now.as_ns()).await.unwrap();
+        request_tx.send(now.as_ns()).await.unwrap();
     }
 }
 
-fn ping_pong(depth: u64, time: Duration, spin: Duration) {
-    let (out, asked) = bounded(1024);
-    let (answers, back) = bounded(1024);
+fn ping_pong(depth: u64, duration: Duration, spin: Duration) {
+    let (request_tx, request_rx) = bounded(1024);
+    let (response_tx, response_rx) = bounded(1024);
     let cpu = cpu_seconds(libc::CLOCK_PROCESS_CPUTIME_ID);
     let start = Instant::now();
-    let answerer = Builder::new("answer").cpu(Some(1)).spin(spin).spawn(move || async move {
-        while let Ok(number) = asked.recv().await {
-            if answers.send(number).await.is_err() {
+    let server = Builder::new("answer").cpu(Some(1)).spin(spin).spawn(move || async move {
+        while let Ok(number) = request_rx.recv().await {
+            if response_tx.send(number).await.is_err() {
                 return;
             }
         }
     });
-    let asker = Builder::new("ask").cpu(Some(0)).spin(spin).spawn(move || ask(out, back, depth, time));
-    let mut latencies = asker.unwrap().join().unwrap();
-    answerer.unwrap().join().unwrap();
+    let client = Builder::new("ask")
+        .cpu(Some(0))
+        .spin(spin)
+        .spawn(move || run_client(request_tx, response_rx, depth, duration));
+    let mut latencies = client.unwrap().join().unwrap();
+    server.unwrap().join().unwrap();
     let (elapsed, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds(libc::CLOCK_PROCESS_CPUTIME_ID) - cpu);
     latencies.sort_unstable();
     let count = latencies.len() as f64;
     println!(
-        "{depth} on the way, spin {} us: {:.0} k round trips/s, p50 {:.1} us, p99 {:.1} us, {:.2} CPU us each",
+        "{depth} in flight, spin {} us: {:.0} k round trips/s, p50 {:.1} us, p99 {:.1} us, {:.2} CPU \
+         us each",
         spin.as_micros(),
         count / elapsed / 1e3,
         percentile(&latencies, 50.0),
@@ -57,7 +68,7 @@ fn ping_pong(depth: u64, time: Duration, spin: Duration) {
     );
 }
 
-fn idle(time: Duration) {
+fn measure_idle_cpu(duration: Duration) {
     let reactors: Vec<_> = (0..2)
         .map(|cpu| {
             let main = move || async move {
@@ -66,7 +77,7 @@ fn idle(time: Duration) {
                     &reactor::ListenOptions::default(),
                 );
                 let accept = async { listener.unwrap().accept().await.map(drop) };
-                drop(reactor::timeout(time, accept).await);
+                drop(reactor::timeout(duration, accept).await);
             };
             Builder::new("idle").cpu(Some(cpu)).spawn(main).unwrap()
         })
@@ -74,16 +85,16 @@ fn idle(time: Duration) {
     std::thread::sleep(Duration::from_millis(100));
     let cpu = cpu_seconds(libc::CLOCK_PROCESS_CPUTIME_ID);
     let start = Instant::now();
-    std::thread::sleep(time.saturating_sub(Duration::from_millis(200)));
-    let share = (cpu_seconds(libc::CLOCK_PROCESS_CPUTIME_ID) - cpu) / start.elapsed().as_secs_f64();
-    println!("two idle reactors that listen: {:.4} % of a core", share * 100.0);
+    std::thread::sleep(duration.saturating_sub(Duration::from_millis(200)));
+    let utilization = (cpu_seconds(libc::CLOCK_PROCESS_CPUTIME_ID) - cpu) / start.elapsed().as_secs_f64();
+    println!("two idle listening reactors: {:.4} % of a core", utilization * 100.0);
     for reactor in reactors {
         reactor.join().unwrap();
     }
 }
 
-/// How late timers fire on an otherwise idle reactor.
-fn lateness(pause: Duration) {
+/// Measures how late timers fire on an otherwise idle reactor.
+fn measure_timer_delay(pause: Duration) {
     let main = move || async move {
         let mut late = Vec::new();
         for _ in 0..200 {
@@ -104,13 +115,13 @@ fn lateness(pause: Duration) {
 }
 
 fn main() {
-    let time = Duration::from_secs_f64(argument("seconds", 0.5));
+    let duration = Duration::from_secs_f64(argument("seconds", 0.5));
     for depth in [1, 64] {
-        ping_pong(depth, time, Duration::ZERO);
-        ping_pong(depth, time, Duration::from_micros(20));
+        ping_pong(depth, duration, Duration::ZERO);
+        ping_pong(depth, duration, Duration::from_micros(20));
     }
     for pause in [100, 1000, 10_000] {
-        lateness(Duration::from_micros(pause));
+        measure_timer_delay(Duration::from_micros(pause));
     }
-    idle(Duration::from_secs(3));
+    measure_idle_cpu(Duration::from_secs(3));
 }

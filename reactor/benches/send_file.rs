@@ -1,10 +1,14 @@
-//! A file to a socket: from memory; by `send_file` with the file in the page cache (sendfile), and with it not there (splices by
-//! kernel workers); by reading past the page cache and sending what was read.
+//! Benchmarks four ways of sending a file to a socket:
 //!
-//! The server's reactor is on core 0; the receiver reads on core 1. `cargo bench -p reactor --bench send_file -- --runs 5 --dir .`
-//! prints medians and ranges of MB/s, CPU seconds per GB of the reactor's thread and of the process without the receiver,
-//! and how often and how long the reactor's thread was held for over a millisecond.
-#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // a measuring tool
+//! - from memory;
+//! - `send_file` with the file in the page cache (`sendfile`);
+//! - `send_file` with a cold cache (splices on kernel workers);
+//! - direct reads followed by sends.
+//!
+//! The server runs on core 0 and the receiver on core 1. `cargo bench -p reactor --bench send_file -- --runs
+//! 5 --dir .` prints the median and range of MB/s and of CPU seconds per GB (for the reactor thread, and for
+//! the process excluding the receiver), and the polls that stalled the reactor for more than a millisecond.
+#![allow(clippy::unwrap_used, clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)] // benchmark code
 
 mod support;
 
@@ -17,12 +21,13 @@ use std::time::Instant;
 use bytes::Bytes;
 use reactor::limits::READ_BUFFER_BYTES;
 use reactor::{Builder, File, ListenOptions, OpenOptions, TcpListener};
-use support::{argument, cpu_seconds, pin, range, thread_clock};
+
+use support::{argument, cpu_seconds, format_range, pin, thread_clock};
 
 const FILE_BYTES: u64 = 256 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum SendMethod {
     Memory,
     Cached,
     Cold,
@@ -36,7 +41,7 @@ struct Run {
     long_polls: Vec<reactor::LongPolls>,
 }
 
-/// Reads everything; returns the CPU time it took itself.
+/// Reads until end of stream. Returns the CPU seconds that the receiver used.
 fn receive(address: SocketAddr) -> f64 {
     pin(1);
     let start = cpu_seconds(thread_clock());
@@ -52,21 +57,21 @@ fn evict(path: &Path) {
     unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
 }
 
-async fn send(stream: &reactor::TcpStream, file: &File, way: Way, memory: &Bytes) {
+async fn send(stream: &reactor::TcpStream, file: &File, method: SendMethod, memory: &Bytes) {
     let step = argument("step", 1 << 20);
     let shared = file.share();
     let mut position = 0;
     while position < FILE_BYTES {
-        match way {
-            Way::Memory => stream.send(vec![memory.slice(..step as usize)]).await.unwrap(),
-            Way::Cached | Way::Cold => stream.send_file(&shared, position, step).await.unwrap(),
-            Way::Direct => stream.send(read(file, position, step as usize).await).await.unwrap(),
+        match method {
+            SendMethod::Memory => stream.send(vec![memory.slice(..step as usize)]).await.unwrap(),
+            SendMethod::Cached | SendMethod::Cold => stream.send_file(&shared, position, step).await.unwrap(),
+            SendMethod::Direct => stream.send(read(file, position, step as usize).await).await.unwrap(),
         }
         position += step;
     }
 }
 
-/// As the broker reads what nobody has read before: buffer by buffer.
+/// Reads a range one read buffer at a time, as the broker does on the first read of a segment.
 async fn read(file: &File, position: u64, length: usize) -> Vec<Bytes> {
     let mut parts = Vec::new();
     for offset in (0..length).step_by(READ_BUFFER_BYTES) {
@@ -79,8 +84,9 @@ async fn read(file: &File, position: u64, length: usize) -> Vec<Bytes> {
     parts
 }
 
-async fn run(path: PathBuf, way: Way) -> Run {
-    let file = File::open(&path, &OpenOptions::new().read(true).direct(way == Way::Direct)).await.unwrap();
+async fn run(path: PathBuf, method: SendMethod) -> Run {
+    let file =
+        File::open(&path, &OpenOptions::new().read(true).direct(method == SendMethod::Direct)).await.unwrap();
     let (_, memory) = file.read_at(reactor::aligned(4 << 20), 4 << 20, 0).await;
     let memory = memory.freeze();
     let listener = TcpListener::bind("127.0.0.1:0".parse().unwrap(), &ListenOptions::default()).unwrap();
@@ -89,7 +95,7 @@ async fn run(path: PathBuf, way: Way) -> Run {
     let (stream, _) = listener.accept().await.unwrap();
     let (thread, process) = (cpu_seconds(thread_clock()), cpu_seconds(libc::CLOCK_PROCESS_CPUTIME_ID));
     let start = Instant::now();
-    send(&stream, &file, way, &memory).await;
+    send(&stream, &file, method, &memory).await;
     let seconds = start.elapsed().as_secs_f64();
     let thread = cpu_seconds(thread_clock()) - thread;
     drop(stream);
@@ -109,27 +115,27 @@ fn main() {
     let dir: PathBuf = argument("dir", PathBuf::from(env!("CARGO_TARGET_TMPDIR")));
     let path = dir.join("send_file.bench");
     std::fs::write(&path, vec![7; FILE_BYTES as usize]).unwrap();
-    let ways = [Way::Memory, Way::Cached, Way::Cold, Way::Direct];
+    let methods = [SendMethod::Memory, SendMethod::Cached, SendMethod::Cold, SendMethod::Direct];
     let mut results: [Vec<Run>; 4] = std::array::from_fn(|_| Vec::new());
     for _ in 0..runs {
-        for (way, results) in ways.iter().zip(&mut results) {
-            let (path, way) = (path.clone(), *way);
-            if matches!(way, Way::Cold | Way::Direct) {
+        for (method, results) in methods.iter().zip(&mut results) {
+            let (path, method) = (path.clone(), *method);
+            if matches!(method, SendMethod::Cold | SendMethod::Direct) {
                 evict(&path);
             } else {
                 std::fs::read(&path).unwrap();
             }
-            let main = move || run(path, way);
+            let main = move || run(path, method);
             results.push(Builder::new("send").cpu(Some(0)).spawn(main).unwrap().join().unwrap());
         }
     }
-    for (way, results) in ways.iter().zip(&results) {
+    for (method, results) in methods.iter().zip(&results) {
         let column = |f: fn(&Run) -> f64| results.iter().map(f).collect::<Vec<_>>();
         println!(
-            "{way:?}: {} MB/s, thread {} s/GB, process {} s/GB",
-            range(&column(|run| run.mb_per_second), 0),
-            range(&column(|run| run.thread_s_per_gb), 3),
-            range(&column(|run| run.process_s_per_gb), 3),
+            "{method:?}: {} MB/s, thread {} s/GB, process {} s/GB",
+            format_range(&column(|run| run.mb_per_second), 0),
+            format_range(&column(|run| run.thread_s_per_gb), 3),
+            format_range(&column(|run| run.process_s_per_gb), 3),
         );
         for run in results {
             println!("  {:?}", run.long_polls);

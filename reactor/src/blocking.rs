@@ -1,26 +1,25 @@
-//! Files for threads without a reactor: calls that block, for what is small and rare.
+//! Blocking file I/O for threads without a reactor, intended for small and infrequent operations.
 //!
-//! The control thread keeps its metadata log with them. They obey the same rules of failing disks as the reactor's own
-//! files ([`faults`](crate::faults)), and in a simulation they act on the simulated disk of the machine whose reactor calls
-//! them: what they write is as volatile there until it is synced as anything else, and the power may be cut between any two of
-//! them.
+//! The control thread uses it for the metadata log. Fault injection ([`faults`](crate::faults)) applies as it
+//! does to async files. In a simulation, the calls act on the simulated disk of the calling reactor's
+//! machine: writes are volatile until synced, and power may fail between any two calls.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::faults::{FileOp, Tag, check};
-use crate::file::Allocated;
-use crate::fs::FOLDER_MODE;
-use crate::held::system_path;
+use crate::faults::{FaultTag, FileOp, check};
+use crate::file::AllocateMode;
+use crate::fs::DIR_MODE;
+use crate::pinned_dir::system_path;
 use crate::{OpenOptions, sys};
 
-/// An open file.
+/// An open file with blocking operations.
 #[derive(Debug)]
 pub struct File {
     backend: Backend,
-    tag: Tag,
+    tag: FaultTag,
 }
 
 #[derive(Debug)]
@@ -31,18 +30,18 @@ enum Backend {
 }
 
 impl File {
-    /// Opens a file.
+    /// Opens the file at `path`.
     pub fn open(path: &Path, options: &OpenOptions) -> io::Result<Self> {
         check(FileOp::Open, path)?;
-        let tag = Tag::new(path);
+        let tag = FaultTag::new(path);
         #[cfg(feature = "simulator")]
         if let Some(handle) = crate::sim::calls::open(path, *options) {
             return Ok(Self { backend: Backend::Simulated(handle?), tag });
         }
-        Ok(Self { backend: Backend::System(options.for_system().open(system_path(path))?), tag })
+        Ok(Self { backend: Backend::System(options.to_std().open(system_path(path))?), tag })
     }
 
-    /// Writes all of the bytes at a position, or fails; then any part of them may be written.
+    /// Writes all of `bytes` at `position`. After an error, any part of them may have been written.
     pub fn write_all_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         self.tag.check(FileOp::Write)?;
         match &self.backend {
@@ -52,7 +51,7 @@ impl File {
         }
     }
 
-    /// Cuts or extends the file.
+    /// Truncates or extends the file to `length` bytes.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
         match &self.backend {
             Backend::System(file) => file.set_len(length),
@@ -61,19 +60,21 @@ impl File {
         }
     }
 
-    /// Reserves disk space for a range, as [`reactor::File::keep_space`](crate::File::keep_space) does.
-    pub fn keep_space(&self, position: u64, length: u64) -> io::Result<()> {
+    /// Reserves disk space for a range without changing the file length, like
+    /// [`reactor::File::reserve_space`](crate::File::reserve_space).
+    pub fn reserve_space(&self, position: u64, length: u64) -> io::Result<()> {
         self.tag.check(FileOp::Allocate)?;
         match &self.backend {
             Backend::System(file) => {
                 let [position, length] = [position, length].map(|value| value as libc::off_t);
-                // SAFETY: no pointers, and the descriptor is open.
-                let answer =
-                    unsafe { libc::fallocate(file.as_raw_fd(), Allocated::Space.mode(), position, length) };
-                sys::check(answer.into()).map(drop)
+                // SAFETY: No pointers are passed, and the descriptor is open.
+                let result = unsafe {
+                    libc::fallocate(file.as_raw_fd(), AllocateMode::KeepSize.mode(), position, length)
+                };
+                sys::check(result.into()).map(drop)
             }
             #[cfg(feature = "simulator")]
-            Backend::Simulated(handle) => crate::sim::calls::keep_space(handle, position + length),
+            Backend::Simulated(handle) => crate::sim::calls::reserve_space(handle, position + length),
         }
     }
 
@@ -87,31 +88,33 @@ impl File {
         self.sync(std::fs::File::sync_all)
     }
 
-    fn sync(&self, how: impl FnOnce(&std::fs::File) -> io::Result<()>) -> io::Result<()> {
+    fn sync(&self, sync_fn: impl FnOnce(&std::fs::File) -> io::Result<()>) -> io::Result<()> {
         self.tag.check(FileOp::Sync)?;
         match &self.backend {
-            Backend::System(file) => how(file),
+            Backend::System(file) => sync_fn(file),
             #[cfg(feature = "simulator")]
             Backend::Simulated(handle) => crate::sim::calls::sync(handle),
         }
     }
 }
 
-/// How far the kernel reads ahead of readers of the files in a folder, in bytes; `None` if the folder is on no block device.
-pub fn read_ahead_bytes(folder: &Path) -> Option<u64> {
-    let device = std::fs::metadata(system_path(folder)).ok()?.dev();
+/// Returns the kernel's read-ahead size in bytes for files in `dir`, or `None` if `dir` is not on a block
+/// device.
+pub fn read_ahead_bytes(dir: &Path) -> Option<u64> {
+    let device = std::fs::metadata(system_path(dir)).ok()?.dev();
     let name = format!("{}:{}", libc::major(device), libc::minor(device));
     read_ahead_of(&Path::new("/sys/dev/block").join(name))
 }
 
-/// Of a device's folder in sysfs. A partition's settings are those of its disk, in whose folder it lies.
+/// Reads the read-ahead size from a device's sysfs directory. A disk partition uses the setting of its parent
+/// disk.
 fn read_ahead_of(device: &Path) -> Option<u64> {
     let settings = ["queue/read_ahead_kb", "../queue/read_ahead_kb"].map(|name| device.join(name));
     let text = settings.iter().find_map(|file| std::fs::read_to_string(file).ok())?;
     text.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The whole content of a file.
+/// Reads the entire contents of a file.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     check(FileOp::Read, path)?;
     #[cfg(feature = "simulator")]
@@ -121,16 +124,16 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(system_path(path))
 }
 
-/// Makes a folder and those above it. No error if it is there.
+/// Creates a directory and any missing parents. Succeeds if it already exists.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
     #[cfg(feature = "simulator")]
-    if let Some(made) = crate::sim::calls::create_dir_all(path) {
-        return made;
+    if let Some(result) = crate::sim::calls::create_dir_all(path) {
+        return result;
     }
-    std::fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(system_path(path))
+    std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(system_path(path))
 }
 
-/// Gives a file another name, replacing a file that has it.
+/// Renames a file, replacing `to` if it exists.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     check(FileOp::Rename, from)?;
     #[cfg(feature = "simulator")]
@@ -140,16 +143,19 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(system_path(from), system_path(to))
 }
 
-/// A second name, `NAME.old`, of a file that is about to be replaced or removed. Else ext4 with `discard,data=writeback` lets the device forget its
-/// blocks before that is durable, and after a power cut the name has zeros. A descriptor would not outlive a kill.
+/// A hard link, `NAME.old`, that keeps a file's blocks allocated while the file is replaced or removed.
+///
+/// Without it, ext4 mounted with `discard,data=writeback` may discard the blocks before the rename or unlink
+/// is durable, and the file reads as zeros after a power loss. An open descriptor would not be enough,
+/// because it does not survive a kill.
 #[derive(Debug)]
-#[must_use = "the name stays until it is released"]
-pub struct Kept(Option<PathBuf>);
+#[must_use = "the link remains until it is released"]
+pub struct BackupLink(Option<PathBuf>);
 
-impl Kept {
-    /// Where there is no such file, or no room for a name, it does without.
+impl BackupLink {
+    /// Links `path` as `NAME.old`. Does nothing if the file is missing or the link cannot be created.
     pub fn new(path: &Path) -> Self {
-        // Its disk forgets nothing that has a durable name.
+        // The simulated disk never discards blocks that a durable directory entry refers to.
         #[cfg(feature = "simulator")]
         if crate::sim::current().is_some() {
             return Self(None);
@@ -161,7 +167,8 @@ impl Kept {
         };
         let link = || std::fs::hard_link(system_path(path), system_path(&old));
         let linked = link().or_else(|error| {
-            // A killed process has left it, perhaps before its rename was durable.
+            // A killed process left this link behind, and its rename may not be durable yet. Sync the
+            // directory before replacing the link.
             let dir = path.parent().filter(|_| error.kind() == io::ErrorKind::AlreadyExists).ok_or(error)?;
             std::fs::File::open(system_path(dir))?.sync_all()?;
             std::fs::remove_file(system_path(&old)).and_then(|()| link())
@@ -169,7 +176,7 @@ impl Kept {
         Self(linked.ok().map(|()| old))
     }
 
-    /// When the folder has been synced.
+    /// Removes the link. Call this after the directory has been synced.
     pub fn release(self) {
         self.0.inspect(|old| drop(std::fs::remove_file(system_path(old))));
     }
@@ -185,23 +192,26 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     std::fs::remove_file(system_path(path))
 }
 
-/// Makes the names in a folder durable.
+/// Makes the entries of a directory durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path, &OpenOptions::new().read(true))?.sync_all()
 }
 
-/// Random bytes of the kernel's, good for secrets. In a simulation they follow from the seed.
+/// Returns cryptographically secure random bytes from the kernel. In a simulation they are derived from the
+/// seed.
 pub fn random_bytes<const COUNT: usize>() -> io::Result<[u8; COUNT]> {
     let mut bytes = [0; COUNT];
     #[cfg(feature = "simulator")]
     if crate::sim::calls::fill_random(&mut bytes) {
         return Ok(bytes);
     }
-    let mut left = &mut bytes[..];
-    while !left.is_empty() {
-        // SAFETY: the kernel writes no more than the length that it is told. It needs no descriptor, of which there may be none.
-        match sys::check(unsafe { libc::getrandom(left.as_mut_ptr().cast(), left.len(), 0) } as i64) {
-            Ok(count) => left = &mut left[count as usize..],
+    let mut remaining = &mut bytes[..];
+    while !remaining.is_empty() {
+        // SAFETY: The kernel writes at most `remaining.len()` bytes. (`getrandom` also works when the process
+        // is out of file descriptors.)
+        match sys::check(unsafe { libc::getrandom(remaining.as_mut_ptr().cast(), remaining.len(), 0) } as i64)
+        {
+            Ok(count) => remaining = &mut remaining[count as usize..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -214,14 +224,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_written_renamed_read_and_removed() {
+    fn write_rename_read_and_remove_file() {
         let dir = tempfile::tempdir().unwrap();
         let (first, second) = (dir.path().join("a/b/first"), dir.path().join("a/b/second"));
         create_dir_all(&dir.path().join("a/b")).unwrap();
         create_dir_all(&dir.path().join("a/b")).unwrap();
         let options = OpenOptions::new().write(true).create_new(true);
         let file = File::open(&first, &options).unwrap();
-        assert!(File::open(&first, &options).is_err(), "it is there already");
+        assert!(File::open(&first, &options).is_err(), "file already exists");
         file.write_all_at(b"hello, world", 0).unwrap();
         file.write_all_at(b"W", 7).unwrap();
         file.set_len(10).unwrap();
@@ -235,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_ahead_is_a_setting_of_the_disk() {
+    fn read_ahead_comes_from_parent_disk() {
         let tree = tempfile::tempdir().unwrap();
         let disk = tree.path().join("sda");
         let partition = disk.join("sda1");
@@ -247,6 +257,6 @@ mod tests {
         assert_eq!(read_ahead_of(tree.path()), None);
         std::fs::write(disk.join("queue/read_ahead_kb"), "many").unwrap();
         assert_eq!(read_ahead_of(&disk), None);
-        assert_eq!(read_ahead_bytes(Path::new("/proc")), None, "on no block device");
+        assert_eq!(read_ahead_bytes(Path::new("/proc")), None, "/proc is not on a block device");
     }
 }

@@ -1,54 +1,57 @@
-//! Aligned memory for direct I/O.
+//! Aligned buffers for direct I/O.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::executor;
 use crate::limits::{BUFFER_ALIGNMENT, FIXED_BUFFER_BYTES};
-use crate::ring::fixed::{Chunk, HUGE_PAGE_BYTES, Taken, Use};
+use crate::ring::fixed::{BufferKind, Chunk, ChunkRequest, HUGE_PAGE_BYTES};
 
-/// An empty buffer whose memory starts at a multiple of [`BUFFER_ALIGNMENT`], as `O_DIRECT` needs it. Pieces split off at
-/// multiples of the alignment are aligned too.
+/// Returns an empty buffer that starts at a multiple of [`BUFFER_ALIGNMENT`], as `O_DIRECT` requires. Slices
+/// split off at multiples of the alignment are aligned too.
 ///
-/// Its capacity is exactly `capacity`, wherever the allocator has put it: whoever fills a buffer up to its capacity does the
-/// same in every run.
+/// The capacity is exactly `capacity`, regardless of the address that the allocator returned, so code that
+/// fills a buffer to capacity is deterministic.
 ///
-/// Growing beyond the capacity moves the bytes and loses the alignment.
+/// Growing the buffer beyond its capacity reallocates it and loses the alignment.
 pub fn aligned(capacity: usize) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(capacity + BUFFER_ALIGNMENT);
     let padding = buffer.as_ptr().align_offset(BUFFER_ALIGNMENT);
-    assert!(padding <= BUFFER_ALIGNMENT, "a byte pointer can be aligned");
+    assert!(padding <= BUFFER_ALIGNMENT, "failed to align a byte pointer");
     buffer.resize(padding, 0);
     buffer.advance(padding);
     drop(buffer.split_off(capacity));
     buffer
 }
 
-/// Asks for huge pages for the spare capacity of a table that will be used at random: else each look waits for the page tables too. Nothing
-/// happens where it is smaller than one, or there are none.
+/// Requests huge pages for the spare capacity of a randomly accessed table, to reduce TLB misses.
+///
+/// Has no effect if the capacity covers no whole huge page or if huge pages are unavailable.
 pub fn prefer_huge_pages<T>(table: &mut Vec<T>) {
     let spare = table.spare_capacity_mut();
-    let (begin, bytes) = (spare.as_mut_ptr().cast::<u8>(), size_of_val(spare));
-    let ahead = begin.align_offset(HUGE_PAGE_BYTES);
-    let whole = bytes.saturating_sub(ahead) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
-    if whole > 0 {
-        // SAFETY: advice about memory of this vector, which changes no byte.
-        unsafe { libc::madvise(begin.wrapping_add(ahead).cast(), whole, libc::MADV_HUGEPAGE) };
+    let (start, bytes) = (spare.as_mut_ptr().cast::<u8>(), size_of_val(spare));
+    let padding = start.align_offset(HUGE_PAGE_BYTES);
+    let aligned_bytes = bytes.saturating_sub(padding) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
+    if aligned_bytes > 0 {
+        // SAFETY: The range belongs to the vector, and the advice does not change its contents.
+        unsafe { libc::madvise(start.wrapping_add(padding).cast(), aligned_bytes, libc::MADV_HUGEPAGE) };
     }
 }
 
-/// True if the slice may be handed to direct I/O as it is.
+/// Returns `true` if the address and length of `slice` are aligned for direct I/O.
 pub fn is_aligned(slice: &[u8]) -> bool {
     slice.as_ptr().addr().is_multiple_of(BUFFER_ALIGNMENT) && slice.len().is_multiple_of(BUFFER_ALIGNMENT)
 }
 
 #[cfg(feature = "simulator")]
-/// The largest power of two, up to [`BUFFER_ALIGNMENT`], of which both the slice's place and its length are multiples.
+/// Returns the largest power of two, up to [`BUFFER_ALIGNMENT`], that divides both the address and the length
+/// of `slice`.
 pub(crate) fn alignment_of(slice: &[u8]) -> usize {
     1 << (slice.as_ptr().addr() | slice.len() | BUFFER_ALIGNMENT).trailing_zeros()
 }
 
-/// An aligned buffer of a fixed size, in memory that a reactor keeps for it or in plain memory. Few buffers serve again and
-/// again, so that filling one finds it in the processor's cache.
+/// An aligned, fixed-capacity buffer, backed by one of the reactor's pools or by the heap.
+///
+/// The pools reuse a small number of buffers, so these tend to stay in the CPU cache.
 #[derive(Debug)]
 pub struct FixedBuffer {
     pub(crate) memory: Memory,
@@ -61,47 +64,51 @@ pub(crate) enum Memory {
     Plain(BytesMut),
 }
 
-/// An empty buffer of [`FIXED_BUFFER_BYTES`] for writing: registered with the reactor's ring, which makes writes from it
-/// cheaper, or in plain memory when all of those are taken. Waits only while the kernel gives it its pages.
+/// Returns an empty write buffer of [`FIXED_BUFFER_BYTES`].
+///
+/// The buffer is registered with `io_uring`, which makes writes cheaper. If all registered buffers are in
+/// use, it is allocated on the heap. Waits only for the kernel to populate the pages.
 ///
 /// # Panics
-/// Outside a reactor.
+/// Panics if called outside a reactor.
 pub async fn fixed_buffer() -> FixedBuffer {
-    let memory = take(Use::Writing).await;
+    let memory = acquire_memory(BufferKind::Writing).await;
     FixedBuffer { memory: memory.unwrap_or_else(|| Memory::Plain(aligned(FIXED_BUFFER_BYTES))), length: 0 }
 }
 
-/// An empty buffer of [`READ_BUFFER_BYTES`](crate::limits::READ_BUFFER_BYTES) for reading; `None` when all
-/// [`READ_BUFFERS`](crate::limits::READ_BUFFERS) of the reactor are taken: their number bounds what readers hold. Waits only
-/// while the kernel gives it its pages.
+/// Returns an empty read buffer of [`READ_BUFFER_BYTES`](crate::limits::READ_BUFFER_BYTES), or `None` if all
+/// [`READ_BUFFERS`](crate::limits::READ_BUFFERS) of this reactor are in use.
+///
+/// The pool size bounds the memory that readers can hold. Waits only for the kernel to populate the pages.
 ///
 /// # Panics
-/// Outside a reactor.
+/// Panics if called outside a reactor.
 pub async fn read_buffer() -> Option<FixedBuffer> {
-    Some(FixedBuffer { memory: take(Use::Reading).await?, length: 0 })
+    Some(FixedBuffer { memory: acquire_memory(BufferKind::Reading).await?, length: 0 })
 }
 
-async fn take(of: Use) -> Option<Memory> {
+async fn acquire_memory(kind: BufferKind) -> Option<Memory> {
     loop {
-        match executor::with(|reactor| reactor.driver().take(of)) {
-            Taken::Memory(memory) => return Some(memory),
-            Taken::None => return None,
-            Taken::After(touching, chunks) => {
-                // If the kernel cannot do it beforehand (before Linux 5.14), the first operation on them will.
-                touching.await;
-                executor::with(|reactor| reactor.driver().touched(of, chunks));
+        match executor::with(|reactor| reactor.driver().take(kind)) {
+            ChunkRequest::Ready(memory) => return Some(memory),
+            ChunkRequest::Exhausted => return None,
+            ChunkRequest::Prefaulting(prefault, chunks) => {
+                // If the kernel cannot prefault the pages (before Linux 5.14), the first I/O on them faults
+                // them in.
+                prefault.await;
+                executor::with(|reactor| reactor.driver().mark_prefaulted(kind, chunks));
             }
         }
     }
 }
 
 impl FixedBuffer {
-    /// True if the memory is the reactor's.
-    pub fn is_chunk(&self) -> bool {
+    /// Returns `true` if the buffer is backed by one of the reactor's pools.
+    pub fn is_pooled(&self) -> bool {
         matches!(self.memory, Memory::Chunk(_))
     }
 
-    /// Bytes that it can hold.
+    /// Returns the capacity in bytes.
     fn capacity(&self) -> usize {
         match &self.memory {
             Memory::Chunk(chunk) => chunk.capacity(),
@@ -109,41 +116,41 @@ impl FixedBuffer {
         }
     }
 
-    /// Bytes in the buffer.
+    /// Returns the number of bytes in the buffer.
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// True if there are none.
+    /// Returns `true` if the buffer contains no bytes.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// Bytes that still have room.
+    /// Returns the spare capacity in bytes.
     pub fn remaining(&self) -> usize {
         self.capacity() - self.length
     }
 
-    /// Adds bytes at the end.
+    /// Appends `bytes` to the buffer.
     ///
     /// # Panics
-    /// If there is no room for them.
+    /// Panics if they exceed the spare capacity.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         let (start, end) = (self.length, self.length + bytes.len());
         match &mut self.memory {
             Memory::Chunk(chunk) => chunk.bytes_mut()[start..end].copy_from_slice(bytes),
             Memory::Plain(plain) => {
-                assert!(end <= plain.capacity(), "the buffer has too little room");
+                assert!(end <= plain.capacity(), "insufficient buffer capacity");
                 plain.extend_from_slice(bytes);
             }
         }
         self.length = end;
     }
 
-    /// Cuts the buffer, or fills it up with a byte.
+    /// Truncates the buffer to `length`, or pads it to `length` with `fill`.
     ///
     /// # Panics
-    /// If there is no room for them.
+    /// Panics if `length` exceeds the capacity.
     pub fn resize(&mut self, length: usize, fill: u8) {
         match &mut self.memory {
             Memory::Chunk(chunk) if length > self.length => {
@@ -151,18 +158,19 @@ impl FixedBuffer {
             }
             Memory::Chunk(_) => {}
             Memory::Plain(plain) => {
-                assert!(length <= plain.capacity(), "the buffer has too little room");
+                assert!(length <= plain.capacity(), "insufficient buffer capacity");
                 plain.resize(length, fill);
             }
         }
         self.length = length;
     }
 
-    /// The bytes for sharing. The memory is given back when the last handle is dropped, on any thread.
+    /// Converts the buffer into shareable [`Bytes`]. The memory is released when the last handle is dropped,
+    /// on any thread.
     pub fn freeze(self) -> Bytes {
         match self.memory {
             Memory::Plain(bytes) => bytes.freeze(),
-            Memory::Chunk(chunk) => Bytes::from_owner(Frozen { chunk, length: self.length }),
+            Memory::Chunk(chunk) => Bytes::from_owner(FrozenChunk { chunk, length: self.length }),
         }
     }
 }
@@ -171,11 +179,11 @@ impl std::ops::Deref for FixedBuffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        let whole = match &self.memory {
+        let all_bytes = match &self.memory {
             Memory::Chunk(chunk) => chunk.bytes(),
             Memory::Plain(bytes) => bytes,
         };
-        &whole[..self.length]
+        &all_bytes[..self.length]
     }
 }
 
@@ -188,12 +196,12 @@ impl std::ops::DerefMut for FixedBuffer {
     }
 }
 
-struct Frozen {
+struct FrozenChunk {
     chunk: Chunk,
     length: usize,
 }
 
-impl AsRef<[u8]> for Frozen {
+impl AsRef<[u8]> for FrozenChunk {
     fn as_ref(&self) -> &[u8] {
         &self.chunk.bytes()[..self.length]
     }
@@ -204,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_of_an_aligned_buffer_are_aligned() {
+    fn splitting_aligned_buffer_preserves_alignment() {
         for capacity in [1, 4096, 100_000, 1 << 20] {
             let mut buffer = aligned(capacity);
             assert!(buffer.is_empty());

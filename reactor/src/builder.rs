@@ -1,4 +1,4 @@
-//! Starting a reactor, on a thread of its own or on the calling one.
+//! Configures and starts a reactor, on a new thread or on the calling thread.
 
 use std::io;
 use std::sync::mpsc;
@@ -9,7 +9,7 @@ use crate::executor;
 use crate::limits::RING_ENTRIES;
 use crate::ring::DriverOptions;
 
-/// How a reactor is to run.
+/// A builder that configures and starts a reactor.
 #[derive(Clone, Debug)]
 pub struct Builder {
     name: String,
@@ -19,7 +19,8 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// A reactor with the given thread name, not pinned, sleeping at once when idle.
+    /// Creates a builder for a reactor with the given thread name. By default the reactor is not pinned and
+    /// sleeps as soon as it is idle.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -29,64 +30,65 @@ impl Builder {
         }
     }
 
-    /// Pins the thread to a core, by the system's number.
+    /// Pins the thread to the core with the given OS CPU ID. `None` leaves it unpinned.
     #[must_use]
     pub fn cpu(mut self, cpu: Option<usize>) -> Self {
         self.cpu = cpu;
         self
     }
 
-    /// Entries of the submission queue, rounded up to a power of two by the kernel. At least 2: a write and its sync go in
-    /// together.
+    /// Sets the size of the submission queue, which the kernel rounds up to a power of two. The minimum is 2,
+    /// because a write and its linked sync are submitted together.
     #[must_use]
     pub fn ring_entries(mut self, entries: u32) -> Self {
         self.options.ring_entries = entries.max(2);
         self
     }
 
-    /// How long an idle reactor looks for work before it sleeps. Costs a core while it does.
+    /// Sets how long an idle reactor busy-polls before it sleeps. It uses a full core during that time.
     #[must_use]
     pub fn spin(mut self, duration: Duration) -> Self {
         self.spin = duration;
         self
     }
 
-    /// Starts a thread, builds the reactor in it and runs the future that `main` makes. The reactor ends with that
-    /// future: other tasks are dropped then.
+    /// Starts the reactor on a new thread and runs the future returned by `main`.
+    ///
+    /// When that future completes, the reactor drops all other tasks and exits.
     ///
     /// # Errors
-    /// The thread cannot be made or pinned, or the kernel refuses the ring.
+    /// Fails if the thread cannot be created or pinned, or if `io_uring` setup fails.
     pub fn spawn<F, Fut, T>(self, main: F) -> io::Result<JoinHandle<T>>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
-        let (started, start) = mpsc::channel();
+        let (started_tx, started_rx) = mpsc::channel();
         let name = self.name.clone();
         let thread = thread::Builder::new().name(self.name.clone()).spawn(move || {
             self.run(move || {
-                let _ = started.send(());
+                let _ = started_tx.send(());
                 main()
             })
         })?;
-        if start.recv().is_ok() {
+        if started_rx.recv().is_ok() {
             return Ok(JoinHandle { name, thread });
         }
         match thread.join() {
             Ok(Err(error)) => Err(error),
-            Ok(Ok(_)) => Err(io::Error::other("the reactor ended before it began")),
+            Ok(Ok(_)) => Err(io::Error::other("reactor exited during startup")),
             Err(panic) => std::panic::resume_unwind(panic),
         }
     }
 
-    /// Runs the reactor on the calling thread until the future that `main` makes has returned.
+    /// Runs the reactor on the calling thread until the future returned by `main` completes.
     ///
     /// # Errors
-    /// The thread cannot be pinned, the kernel refuses the ring, or it fails while running.
+    /// Fails if the thread cannot be pinned, or if `io_uring` fails during setup or while running.
     ///
     /// # Panics
-    /// If a reactor already runs on this thread.
+    /// Panics if a reactor is already running on this thread.
     pub fn run<F, Fut>(self, main: F) -> io::Result<Fut::Output>
     where
         F: FnOnce() -> Fut,
@@ -102,8 +104,10 @@ impl Builder {
     }
 }
 
-/// The cores that this thread may run on, by the system's numbers, ascending: those of the machine, or what a container or
-/// `taskset` left of them. Empty if the system does not say.
+/// Returns the OS IDs of the CPUs that this thread may run on, in ascending order.
+///
+/// The result reflects restrictions by a container or `taskset`. It is empty if the affinity cannot be
+/// determined.
 pub fn allowed_cpus() -> Vec<usize> {
     let mut cpus: Vec<usize> =
         core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect();
@@ -111,7 +115,7 @@ pub fn allowed_cpus() -> Vec<usize> {
     cpus
 }
 
-/// A reactor's thread.
+/// A handle to a reactor's thread.
 #[derive(Debug)]
 pub struct JoinHandle<T> {
     name: String,
@@ -119,10 +123,10 @@ pub struct JoinHandle<T> {
 }
 
 impl<T> JoinHandle<T> {
-    /// Waits for the reactor's main future and returns its output. Blocks the calling thread.
+    /// Blocks until the reactor's main future completes, and returns its output.
     ///
     /// # Errors
-    /// The ring failed, or the reactor's thread panicked.
+    /// Fails if `io_uring` failed or the reactor thread panicked.
     pub fn join(self) -> io::Result<T> {
         self.thread.join().unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
@@ -131,7 +135,7 @@ impl<T> JoinHandle<T> {
         })
     }
 
-    /// True if the reactor has ended.
+    /// Returns `true` if the reactor has exited.
     pub fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }

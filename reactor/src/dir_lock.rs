@@ -1,4 +1,6 @@
-//! Locks on folders, held by one process at a time, and had only when no write of the process before can come any more.
+//! Exclusive, inter-process directory locks.
+//!
+//! A lock is granted only after all in-flight writes of the previous holder have completed.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
@@ -8,24 +10,26 @@ use std::sync::Arc;
 
 use crate::executor;
 use crate::fs::FILE_MODE;
-use crate::held::{Folder, Held as HeldFolder};
-use crate::late_writes::Guard;
+use crate::late_writes::LateWriteGuard;
+use crate::pinned_dir::{DirPin, OpenDir};
 use crate::sys;
 
-/// A lock on a folder, held by one process at a time; released when dropped, or when the process dies. Until then this process
-/// works in the folder that it has locked, whatever the path leads to.
+/// An exclusive lock on a directory, released on drop or when the process dies.
+///
+/// While the lock is held, paths under the directory resolve to the locked directory, even if it is moved or
+/// mounted over.
 #[derive(Debug)]
 pub struct DirLock {
-    held: Held,
+    state: LockState,
     path: PathBuf,
 }
 
 #[derive(Debug)]
-enum Held {
+enum LockState {
     System {
         _file: std::fs::File,
-        _guard: Option<Arc<Guard>>,
-        folder: Option<HeldFolder>,
+        _guard: Option<Arc<LateWriteGuard>>,
+        pin: Option<DirPin>,
     },
     #[cfg(feature = "simulator")]
     Simulated {
@@ -34,28 +38,30 @@ enum Held {
 }
 
 impl DirLock {
-    /// The lock file's path.
+    /// Returns the path of the lock file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// False: the folder's path leads to another one, or nowhere. Blocks the thread for a moment.
+    /// Returns `true` if the directory's path still resolves to the locked directory. Blocks briefly.
     pub fn is_in_place(&self) -> bool {
-        match &self.held {
-            Held::System { folder, .. } => folder.as_ref().is_none_or(HeldFolder::is_in_place),
+        match &self.state {
+            LockState::System { pin: dir, .. } => dir.as_ref().is_none_or(DirPin::is_in_place),
             #[cfg(feature = "simulator")]
-            Held::Simulated { .. } => true,
+            LockState::Simulated { .. } => true,
         }
     }
 }
 
-/// Locks a folder by a file of the given name in it (`flock`), whose content becomes `note`. Blocks the thread until the writes have
-/// come to the disk that a killed process had on their way, which takes milliseconds as a rule. To be called before other reactors are
-/// started that write in the folder: the next process waits for this one's and for theirs.
+/// Locks `dir` by calling `flock` on the file `name` inside it, and writes `note` to that file.
+///
+/// Blocks until the in-flight writes of a killed previous holder have reached the disk, which usually takes
+/// milliseconds. Call this before starting other reactors that write to the directory, so that the next
+/// process also waits for their writes.
 ///
 /// # Errors
-/// `WouldBlock` if another process holds the lock; the message has the note that it left. The same if those writes do not come within
-/// a minute.
+/// Returns `WouldBlock` if another process holds the lock, with that process's note in the message. Also
+/// returns `WouldBlock` if the in-flight writes do not complete within a minute.
 pub fn lock(dir: &Path, name: &str, note: &str) -> io::Result<DirLock> {
     let path = dir.join(name);
     let in_use = |owner: &str| {
@@ -63,36 +69,41 @@ pub fn lock(dir: &Path, name: &str, note: &str) -> io::Result<DirLock> {
         io::Error::new(ErrorKind::WouldBlock, text)
     };
     #[cfg(feature = "simulator")]
-    if let Some(lock) = crate::sim::disk::lock::take(&path) {
+    if let Some(lock) = crate::sim::disk::lock::acquire(&path) {
         let lock = lock?.ok_or_else(|| in_use("simulated"))?;
-        return Ok(DirLock { held: Held::Simulated { _lock: lock }, path });
+        return Ok(DirLock { state: LockState::Simulated { _lock: lock }, path });
     }
-    // The lock is in the folder that is held, whatever happens to its path between the two.
-    let folder = Folder::open(dir)?;
-    let held = HeldFolder::new(Arc::clone(&folder));
-    let there = if held.is_some() { folder.join(Path::new(name)) } else { path.clone() };
+    // Open the lock file relative to the pinned directory, in case the path changes in between.
+    let directory = OpenDir::open(dir)?;
+    let pinned = DirPin::new(Arc::clone(&directory));
+    let lock_path = if pinned.is_some() { directory.join(Path::new(name)) } else { path.clone() };
     let mut options = std::fs::OpenOptions::new();
-    let file = options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(&there)?;
+    let file =
+        options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(&lock_path)?;
     if !try_lock(&file, libc::LOCK_EX)? {
-        return Err(in_use(&std::fs::read_to_string(&there).unwrap_or_default()));
+        return Err(in_use(&std::fs::read_to_string(&lock_path).unwrap_or_default()));
     }
-    let itself = if held.is_some() { folder.join(Path::new(".")) } else { dir.to_path_buf() };
-    let guard = Guard::of(&itself)?;
+    let dir_path = if pinned.is_some() { directory.join(Path::new(".")) } else { dir.to_path_buf() };
+    let guard = LateWriteGuard::acquire(&dir_path)?;
     if let Some(guard) = &guard {
-        executor::try_with(|reactor| reactor.map_or(Ok(()), |reactor| reactor.driver().ring().keep(guard)))?;
+        executor::try_with(|reactor| {
+            reactor.map_or(Ok(()), |reactor| reactor.driver().ring().register_guard(guard))
+        })?;
     }
-    // In place, for on a full disk a block given back may not come again; and a note is no reason not to start.
-    let noted =
+    // Overwrite in place, because a block freed on a full disk may not be available again. Failing to write
+    // the note for lack of space must not prevent startup.
+    let write_result =
         std::io::Write::write_all(&mut &file, note.as_bytes()).and_then(|()| file.set_len(note.len() as u64));
-    if let Err(error) = noted
+    if let Err(error) = write_result
         && !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
     {
         return Err(error);
     }
-    Ok(DirLock { held: Held::System { _file: file, _guard: guard, folder: held }, path })
+    Ok(DirLock { state: LockState::System { _file: file, _guard: guard, pin: pinned }, path })
 }
 
-/// The note of whoever holds such a lock on a folder now; `None` if nobody does, or the folder may not be looked into.
+/// Returns the note of the process that holds the lock on `dir`, or `None` if it is unlocked or cannot be
+/// read.
 pub fn lock_holder(dir: &Path, name: &str) -> Option<String> {
     let path = dir.join(name);
     #[cfg(feature = "simulator")]
@@ -109,20 +120,21 @@ pub fn lock_holder(dir: &Path, name: &str) -> Option<String> {
     }
 }
 
-/// False: somebody else has it. The lock is the open file's and ends with it.
-pub(crate) fn try_lock(file: &std::fs::File, how: i32) -> io::Result<bool> {
-    // SAFETY: no pointers; the file is open.
-    let answer = unsafe { libc::flock(file.as_raw_fd(), how | libc::LOCK_NB) };
-    match sys::check(answer.into()) {
+/// Tries to `flock` a file without blocking. Returns `false` if another holder has a conflicting lock.
+/// Closing the open file releases the lock.
+pub(crate) fn try_lock(file: &std::fs::File, operation: i32) -> io::Result<bool> {
+    // SAFETY: No pointers are passed, and the file is open.
+    let result = unsafe { libc::flock(file.as_raw_fd(), operation | libc::LOCK_NB) };
+    match sys::check(result.into()) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// Gives such a lock up, whoever else has the file open.
+/// Releases the `flock`, even if other references to the open file remain.
 pub(crate) fn unlock(file: &std::fs::File) {
-    // SAFETY: no pointers; the file is open.
+    // SAFETY: No pointers are passed, and the file is open.
     unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_UN) };
 }
 
@@ -131,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_is_held_once_and_says_by_whom() {
+    fn lock_is_exclusive_and_reports_holder() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(lock_holder(dir.path(), "lock"), None);
         let held = lock(dir.path(), "lock", "process 7").unwrap();

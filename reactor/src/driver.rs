@@ -1,6 +1,8 @@
-//! The backend of a reactor: the ring, or with the feature `simulator` also the simulator.
+//! Selects the reactor's I/O backend: `io_uring` or, with the `simulator` feature, either that or the
+//! simulator.
 //!
-//! Both give the same operations. Without the feature this is the ring's driver itself, and nothing is decided at run time.
+//! Both backends provide the same operations. Without the feature, `Driver` is the `io_uring` driver itself
+//! and there is no runtime dispatch.
 
 #[cfg(not(feature = "simulator"))]
 pub(crate) use crate::ring::Driver;

@@ -1,12 +1,18 @@
-//! The executor: one thread's tasks, timers and ring, and the turn of its loop.
+//! The single-threaded executor and its event loop.
 //!
-//! A turn: take remote wake-ups; fire due timers; poll latency tasks until their budget is used up, those of all clients and the
-//! program's own by [`turns`](crate::turns); poll background
-//! tasks within theirs, at least one; wake those that yielded; give back some of the memory of large blocks that were freed
-//! ([`large_blocks`]); send the notifications gathered for other reactors;
-//! enter the ring once, to submit and to collect, sleeping there if nothing is runnable.
+//! Each loop iteration does the following:
 //!
-//! User code (futures, wakers, destructors of buffers) is never called while a part of the reactor is borrowed.
+//! 1. Drains wake-ups from other threads and fires expired timers.
+//! 2. Polls latency tasks until their budget is used up, in the order chosen by the
+//!    [`scheduler`](crate::scheduler).
+//! 3. Polls background tasks within their budget, and at least one if any is runnable.
+//! 4. Wakes the tasks that yielded.
+//! 5. Returns part of the freed large allocations to the kernel ([`allocator`]).
+//! 6. Sends pending notifications to other reactors.
+//! 7. Enters the ring once to submit operations and reap completions, and sleeps there if no task is
+//!    runnable.
+//!
+//! User code (futures, wakers and buffer destructors) never runs while reactor state is borrowed.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -16,8 +22,8 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use crate::allocator;
 use crate::driver::Driver;
-use crate::large_blocks;
 use crate::limits::{BACKGROUND_BUDGET, LATENCY_BUDGET};
 use crate::ring::{DriverOptions, Wait};
 use crate::stats::Counters;
@@ -25,20 +31,21 @@ use crate::sys;
 use crate::task::{Priority, Task, Tasks};
 use crate::time::{self, Instant};
 use crate::timer::Timers;
-use crate::wake::{self, Awoken, Shared, TaskId};
+use crate::wake::{self, TaskId, WakeReason, WakeState};
 
-/// One thread's executor.
+/// The executor state of one thread.
 pub(crate) struct Reactor {
-    shared: &'static Shared,
+    shared: &'static WakeState,
     tasks: RefCell<Tasks>,
     timers: RefCell<Timers>,
     driver: Driver,
-    turn_end: Cell<Instant>,
+    yield_deadline: Cell<Instant>,
     yielded: RefCell<Vec<Waker>>,
     remote: RefCell<Vec<TaskId>>,
     random: Cell<u64>,
     spin: Duration,
-    /// When the last turn was done with tasks, and whether the thread has slept since.
+    /// When the previous iteration finished polling tasks. `slept` records whether the thread has slept since
+    /// then.
     polled_until: Cell<Option<Instant>>,
     slept: Cell<bool>,
     pub(crate) counters: Counters,
@@ -48,51 +55,54 @@ thread_local! {
     static CURRENT: Cell<*const Reactor> = const { Cell::new(ptr::null()) };
 }
 
-/// Calls `f` with the reactor of this thread, if there is one.
+/// Calls `f` with this thread's reactor, or with `None` if there is none.
 pub(crate) fn try_with<T>(f: impl FnOnce(Option<&Reactor>) -> T) -> T {
     let current = CURRENT.get();
-    // SAFETY: set by `Enter` to a reactor that outlives it on this thread, and reset when it ends.
+    // SAFETY: `EnterGuard` sets the pointer to a reactor that outlives the guard on this thread, and clears
+    // it on drop.
     f(unsafe { current.as_ref() })
 }
 
-/// Calls `f` with the reactor of this thread.
+/// Calls `f` with this thread's reactor. Panics if there is none.
 pub(crate) fn with<T>(f: impl FnOnce(&Reactor) -> T) -> T {
     try_with(|reactor| match reactor {
         Some(reactor) => f(reactor),
-        None => panic!("not called on a reactor's thread"),
+        None => panic!("must be called from a reactor thread"),
     })
 }
 
-/// Makes a reactor the thread's current one while it lives.
-struct Enter;
+/// Sets the thread's current reactor for the lifetime of the guard.
+struct EnterGuard;
 
-impl Enter {
+impl EnterGuard {
     fn new(reactor: &Rc<Reactor>) -> Self {
-        assert!(CURRENT.get().is_null(), "a reactor already runs on this thread");
+        assert!(CURRENT.get().is_null(), "a reactor is already running on this thread");
         CURRENT.set(Rc::as_ptr(reactor));
         Self
     }
 }
 
-impl Drop for Enter {
+impl Drop for EnterGuard {
     fn drop(&mut self) {
         CURRENT.set(ptr::null());
     }
 }
 
-/// Ends everything when the main future has returned or panicked: futures are dropped first, then the ring is drained.
-struct Shutdown<'a>(&'a Rc<Reactor>);
+/// Shuts the reactor down after the main future returns or panics. It drops all futures first and then drains
+/// the ring.
+struct ShutdownGuard<'a>(&'a Rc<Reactor>);
 
-impl Drop for Shutdown<'_> {
+impl Drop for ShutdownGuard<'_> {
     fn drop(&mut self) {
-        let _drain = Drain(self.0); // also when a destructor panics
-        // Whoever claimed a notification of a sleep that a panic has ended is to be waited for.
-        if let Awoken::ByRing = self.0.shared.end_sleep() {
+        let _drain = DrainGuard(self.0); // runs even if a destructor panics
+        // A panic may have interrupted a sleep. If another reactor claimed the notification, its message must
+        // still be awaited.
+        if let WakeReason::ByRing = self.0.shared.end_sleep() {
             self.0.driver.expect_notification();
         }
         let mut from = 0;
         loop {
-            // One at a time: a destructor may spawn, wake or cancel others.
+            // Drop tasks one at a time, because a destructor may spawn, wake or cancel other tasks.
             let body = self.0.tasks.borrow_mut().take_any(&mut from);
             let Some(body) = body else { break };
             drop(body);
@@ -100,51 +110,52 @@ impl Drop for Shutdown<'_> {
     }
 }
 
-/// Takes back from the kernel what it has of ours, then gives the id back: a ring that had to be kept may still read the
-/// id's eventfd.
-struct Drain<'a>(&'a Rc<Reactor>);
+/// Drains in-flight operations on drop and then releases the reactor ID.
+///
+/// If the ring has to be leaked, the ID is not released, because the ring may still read the ID's eventfd.
+struct DrainGuard<'a>(&'a Rc<Reactor>);
 
-impl Drop for Drain<'_> {
+impl Drop for DrainGuard<'_> {
     fn drop(&mut self) {
-        // The kernel may hold buffers of ours. Losing them is better than letting it write into freed memory.
-        let kept = ManuallyDrop::new(Rc::clone(self.0));
+        // The kernel may still hold our buffers. Leak them rather than let it write to freed memory.
+        let leaked = ManuallyDrop::new(Rc::clone(self.0));
         if self.0.driver.shut_down() {
-            drop(ManuallyDrop::into_inner(kept));
-            self.0.shared.give_back();
+            drop(ManuallyDrop::into_inner(leaked));
+            self.0.shared.release();
         }
     }
 }
 
-/// Runs `main` and everything it spawns on this thread.
+/// Runs `main` and all tasks that it spawns on this thread.
 pub(crate) fn run<F, Fut>(options: &DriverOptions, spin: Duration, main: F) -> io::Result<Fut::Output>
 where
     F: FnOnce() -> Fut,
     Fut: Future + 'static,
 {
-    let shared = Shared::take()?;
+    let shared = WakeState::acquire()?;
     let driver = match Driver::new(shared, options) {
         Ok(driver) => driver,
         Err(error) => {
-            shared.give_back();
+            shared.release();
             return Err(error);
         }
     };
     let reactor = Rc::new(Reactor::new(shared, driver, spin, sys::random_seed()));
-    let _memory = large_blocks::Open::new();
-    let _current = Enter::new(&reactor);
-    let _shutdown = Shutdown(&reactor);
+    let _memory = allocator::DeferredFreeGuard::new();
+    let _current = EnterGuard::new(&reactor);
+    let _shutdown = ShutdownGuard(&reactor);
     let task = crate::task::spawn(Priority::Latency, "main", main());
     reactor.run_until_finished(&task)
 }
 
 impl Reactor {
-    fn new(shared: &'static Shared, driver: Driver, spin: Duration, seed: u64) -> Self {
+    fn new(shared: &'static WakeState, driver: Driver, spin: Duration, seed: u64) -> Self {
         Self {
             shared,
             tasks: RefCell::new(Tasks::new(shared)),
             timers: RefCell::new(Timers::default()),
             driver,
-            turn_end: Cell::new(Instant::from_ns(0)),
+            yield_deadline: Cell::new(Instant::from_ns(0)),
             yielded: RefCell::new(Vec::new()),
             remote: RefCell::new(Vec::new()),
             random: Cell::new(seed | 1),
@@ -184,22 +195,23 @@ impl Reactor {
         self.tasks.borrow_mut().wake(id);
     }
 
-    /// Notes that another reactor has new work: it is told at the end of the turn, if it sleeps then.
-    pub(crate) fn notify_later(&self, target: &'static Shared) {
+    /// Records that `target` has new work. It is notified at the end of this iteration if it is asleep then.
+    pub(crate) fn notify_later(&self, target: &'static WakeState) {
         self.counters.remote_wakes_sent.add(1);
         self.driver.notify_later(target);
     }
 
-    /// Wakes `waker` when the ring has been looked at once more.
-    pub(crate) fn wake_next_turn(&self, waker: Waker) {
+    /// Wakes `waker` so that its task runs after the next ring entry.
+    pub(crate) fn wake_next_iteration(&self, waker: Waker) {
         self.yielded.borrow_mut().push(waker);
     }
 
-    pub(crate) fn turn_is_over(&self) -> bool {
-        time::now() >= self.turn_end.get()
+    pub(crate) fn is_budget_exhausted(&self) -> bool {
+        time::now() >= self.yield_deadline.get()
     }
 
-    /// xorshift64*: fast, seeded by the kernel, not for secrets.
+    /// Returns the next xorshift64* value. The generator is seeded by the kernel and is not cryptographically
+    /// secure.
     pub(crate) fn random(&self) -> u64 {
         let mut x = self.random.get();
         x ^= x >> 12;
@@ -213,32 +225,32 @@ impl Reactor {
         loop {
             self.run_tasks();
             if main.is_finished() {
-                return main.take_output().ok_or_else(|| io::Error::other("the main task was cancelled"));
+                return main.take_output().ok_or_else(|| io::Error::other("main task was canceled"));
             }
-            self.give_back_memory();
-            self.collect()?;
+            self.release_freed_memory();
+            self.poll_io()?;
         }
     }
 
-    /// The part of a turn that polls tasks.
+    /// Runs the task-polling phase of a loop iteration.
     fn run_tasks(&self) {
         self.counters.turns.add(1);
-        self.take_remote();
+        self.drain_remote_wakes();
         let start = time::now();
         if let Some(until) = self.polled_until.get() {
             if self.slept.replace(false) {
-                self.counters.slept(start.since(until));
+                self.counters.record_sleep(start.since(until));
             } else {
-                self.counters.held("ring", until, start);
+                self.counters.record_busy("ring", until, start);
             }
         }
         self.counters.refresh(start);
-        self.turn_end.set(start + LATENCY_BUDGET);
+        self.yield_deadline.set(start + LATENCY_BUDGET);
         let start = self.fire_timers(start);
         let mut now = self.poll_queued(Priority::Latency, start, start + LATENCY_BUDGET);
         if self.tasks.borrow().has_queued(Priority::Background) {
             let end = now + BACKGROUND_BUDGET;
-            self.turn_end.set(end);
+            self.yield_deadline.set(end);
             now = self.poll_queued(Priority::Background, now, end);
         }
         self.polled_until.set(Some(now));
@@ -246,20 +258,20 @@ impl Reactor {
         for waker in yielded.drain(..) {
             waker.wake();
         }
-        let mut place = self.yielded.borrow_mut();
-        if place.is_empty() {
-            *place = yielded; // keeps its memory
+        let mut slot = self.yielded.borrow_mut();
+        if slot.is_empty() {
+            *slot = yielded; // reuse the allocation
         }
     }
 
-    fn give_back_memory(&self) {
-        let Some(start) = self.polled_until.get().filter(|_| large_blocks::are_aside()) else { return };
-        let end = large_blocks::give_back(start);
-        self.counters.held("memory", start, end);
+    fn release_freed_memory(&self) {
+        let Some(start) = self.polled_until.get().filter(|_| allocator::has_deferred()) else { return };
+        let end = allocator::release_deferred(start);
+        self.counters.record_busy("memory", start, end);
         self.polled_until.set(Some(end));
     }
 
-    fn take_remote(&self) {
+    fn drain_remote_wakes(&self) {
         let mut remote = self.remote.borrow_mut();
         self.shared.take_remote(&mut remote);
         if remote.is_empty() {
@@ -272,7 +284,7 @@ impl Reactor {
         }
     }
 
-    /// Wakes those whose time has come. Returns the time afterwards.
+    /// Wakes the tasks whose timers have expired. Returns the current time.
     fn fire_timers(&self, now: Instant) -> Instant {
         let mut fired = 0;
         loop {
@@ -286,43 +298,45 @@ impl Reactor {
         }
         self.counters.timers_fired.add(fired);
         let after = time::now();
-        self.counters.held("timers", now, after);
+        self.counters.record_busy("timers", now, after);
         after
     }
 
-    /// Polls queued tasks until none is left or `end` has passed; at least one. Returns the time afterwards.
+    /// Polls runnable tasks until none remain or `end` has passed, but at least one. Returns the current
+    /// time.
     fn poll_queued(&self, priority: Priority, start: Instant, end: Instant) -> Instant {
         let mut now = start;
         loop {
-            let taken = self.tasks.borrow_mut().take_queued(priority, now);
-            let Some(mut running) = taken else { return now };
+            let next = self.tasks.borrow_mut().take_queued(priority, now);
+            let Some(mut running) = next else { return now };
             let id = running.id;
             let waker = wake::waker(self.shared.id(), id);
             let ready = running.body.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
             #[cfg(feature = "simulator")]
-            crate::sim::spend();
+            crate::sim::charge_poll();
             let name = running.name;
-            let dead = if ready {
+            let finished = if ready {
                 self.tasks.borrow_mut().remove(id);
                 Some(running.body)
             } else {
                 self.tasks.borrow_mut().put_back(running)
             };
-            drop(dead); // takes its time as the poll does
+            drop(finished); // drop time counts toward the poll
             let before = now;
             now = time::now();
-            self.counters.polled(name, before, now);
+            self.counters.record_poll(name, before, now);
             if now >= end {
                 return now;
             }
         }
     }
 
-    /// The part of a turn that submits to and collects from the kernel, and sleeps when nothing is runnable.
-    fn collect(&self) -> io::Result<()> {
+    /// Runs the I/O phase of a loop iteration: submits operations, reaps completions, and sleeps if no task
+    /// is runnable.
+    fn poll_io(&self) -> io::Result<()> {
         self.driver.send_notifications();
         if self.is_runnable() {
-            return self.driver.turn(Wait::No);
+            return self.driver.submit_and_reap(Wait::No);
         }
         if !self.spin.is_zero() && self.spin_for_work()? {
             return Ok(());
@@ -332,17 +346,17 @@ impl Reactor {
             None => Wait::Forever,
             Some(deadline) => match deadline.since(time::now()) {
                 Duration::ZERO => Wait::No,
-                left => Wait::For(left),
+                remaining => Wait::For(remaining),
             },
         };
         let result = if !matches!(wait, Wait::No) && self.shared.begin_sleep() {
             self.counters.sleeps.add(1);
             self.slept.set(true);
-            self.driver.turn(wait)
+            self.driver.submit_and_reap(wait)
         } else {
-            self.driver.turn(Wait::No)
+            self.driver.submit_and_reap(Wait::No)
         };
-        if let Awoken::ByRing = self.shared.end_sleep() {
+        if let WakeReason::ByRing = self.shared.end_sleep() {
             self.driver.expect_notification();
         }
         result
@@ -352,18 +366,18 @@ impl Reactor {
         let tasks = self.tasks.borrow();
         tasks.has_queued(Priority::Latency)
             || tasks.has_queued(Priority::Background)
-            || large_blocks::are_aside()
+            || allocator::has_deferred()
     }
 
-    /// Looks for work for as long as the builder said. True if the loop should go on.
+    /// Busy-polls for the configured spin duration. Returns `true` if there is work to do.
     fn spin_for_work(&self) -> io::Result<bool> {
-        self.driver.turn(Wait::No)?;
-        self.polled_until.set(None); // the time from here on is neither slept nor held
+        self.driver.submit_and_reap(Wait::No)?;
+        self.polled_until.set(None); // spinning counts as neither sleep nor a stall
         let start = time::now();
         let next = self.timers.borrow_mut().next_deadline();
         loop {
             if self.is_runnable() || self.shared.has_remote() || self.driver.has_completions() {
-                self.driver.turn(Wait::No)?;
+                self.driver.submit_and_reap(Wait::No)?;
                 return Ok(true);
             }
             let now = time::now();
@@ -378,23 +392,23 @@ impl Reactor {
     }
 }
 
-/// What the simulator does with reactors.
+/// Entry points through which the simulator drives reactors.
 #[cfg(feature = "simulator")]
 mod simulated {
-    use super::{Driver, Duration, Enter, Instant, Rc, Reactor, Shared, io};
-    use crate::ring::ops::{Completion, Keep};
-    use crate::sys::outcome;
+    use super::{Driver, Duration, EnterGuard, Instant, Rc, Reactor, WakeState, io};
+    use crate::ring::ops::{Completion, OpResources};
+    use crate::sys::completion_result;
     use bytes::Bytes;
 
     impl Reactor {
-        /// A reactor that the simulator gives its turns.
+        /// Creates a reactor whose event loop is driven by the simulator.
         pub(crate) fn simulated(driver: crate::sim::Driver, seed: u64) -> Rc<Self> {
-            let Ok(shared) = Shared::take() else { panic!("too many reactors in this process") };
+            let Ok(shared) = WakeState::acquire() else { panic!("too many reactors in this process") };
             Rc::new(Self::new(shared, Driver::Sim(driver), Duration::ZERO, seed))
         }
 
-        /// True if a turn would do something.
-        pub(crate) fn wants_turn(&self, now: Instant) -> bool {
+        /// Returns `true` if a loop iteration at `now` would have work to do.
+        pub(crate) fn has_work(&self, now: Instant) -> bool {
             self.is_runnable()
                 || self.shared.has_remote()
                 || self.next_deadline().is_some_and(|deadline| deadline <= now)
@@ -405,19 +419,19 @@ mod simulated {
         }
     }
 
-    /// Runs `f` as on the reactor's thread.
+    /// Runs `f` with `reactor` as the thread's current reactor.
     pub(crate) fn enter<T>(reactor: &Rc<Reactor>, f: impl FnOnce() -> T) -> T {
-        let _current = Enter::new(reactor);
+        let _current = EnterGuard::new(reactor);
         f()
     }
 
-    /// One turn of a reactor.
-    pub(crate) fn turn(reactor: &Rc<Reactor>) {
+    /// Runs one loop iteration of `reactor`.
+    pub(crate) fn run_iteration(reactor: &Rc<Reactor>) {
         enter(reactor, || reactor.run_tasks());
     }
 
-    /// Drops everything of a reactor and gives its id back.
-    pub(crate) fn end(reactor: &Rc<Reactor>) {
+    /// Drops all tasks of `reactor` and releases its ID.
+    pub(crate) fn shut_down(reactor: &Rc<Reactor>) {
         enter(reactor, || {
             let mut from = 0;
             loop {
@@ -426,20 +440,22 @@ mod simulated {
                 drop(body);
             }
         });
-        let mut left = Vec::new();
-        reactor.shared.take_remote(&mut left);
-        reactor.shared.give_back();
+        let mut discarded = Vec::new();
+        reactor.shared.take_remote(&mut discarded);
+        reactor.shared.release();
     }
 
-    /// The bytes that a read gave.
+    /// Returns the bytes of a completed read.
     pub(crate) fn completed_read(completion: Completion) -> io::Result<Bytes> {
-        let count = outcome(completion.result)?;
-        let Keep::Read(_, mut buffer) = completion.keep else { panic!("a read gives its buffer back") };
-        // SAFETY: the simulator has written this many bytes.
+        let count = completion_result(completion.result)?;
+        let OpResources::Read(_, mut buffer) = completion.resources else {
+            panic!("read completion must return its buffer")
+        };
+        // SAFETY: The simulator has initialized `count` bytes.
         unsafe { buffer.set_len(count) };
         Ok(buffer.freeze())
     }
 }
 
 #[cfg(feature = "simulator")]
-pub(crate) use simulated::{completed_read, end, enter, turn};
+pub(crate) use simulated::{completed_read, enter, run_iteration, shut_down};

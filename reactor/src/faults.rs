@@ -1,8 +1,8 @@
-//! Failing disks on demand, for tests: rules that make operations on files fail, read from a control file.
+//! Disk fault injection for tests, driven by a rules file.
 //!
-//! Only a build with the feature `faults` has them; without it [`check`] is nothing and costs nothing. With it, the
-//! environment variable `REACTOR_FAULTS` names a file of rules, one a line, read at the first operation and again
-//! whenever the file is replaced, so that a disk can begin to fail, and heal, in the middle of a test:
+//! It requires the `faults` feature; without it, [`check`] compiles to nothing. The environment variable
+//! `REACTOR_FAULTS` names a file with one rule per line. The file is read on the first operation and again
+//! whenever it changes, so a disk can fail and recover in the middle of a test:
 //!
 //! ```text
 //! # operation  path      errno         optional: let the first N pass, fail at most M
@@ -11,41 +11,42 @@
 //! write        */ring-*  BUSY=5        times=1
 //! ```
 //!
-//! Operations are `open`, `read`, `write`, `sync`, `allocate`, `rename` and `unlink`; in a path `*` stands for any
-//! characters, `/` among them. The first rule that fits decides. A failed write writes nothing. The write before a failed
-//! sync is made, as on a disk whose cache did not reach the platter. `BUSY` lets the operation pass after it has kept the core
-//! busy for so many milliseconds, as a loop without a yield would; `HELD` after its thread has slept so long.
-//! Every fault is said on stderr.
+//! The operations are `open`, `read`, `write`, `sync`, `allocate`, `rename` and `unlink`. In a path, `*`
+//! matches any characters, including `/`. The first matching rule applies.
+//!
+//! A failed write writes nothing. The write before a failed sync does take place, as on a disk that fails to
+//! flush its cache. `BUSY=N` spins for N milliseconds, like a loop that never yields, and `UNLINKED_BYTES=N` sleeps for
+//! N milliseconds; the operation then succeeds. Injected errors are logged to stderr.
 
 use std::io;
 use std::path::Path;
 
-/// What a rule can make fail.
+/// A kind of file operation that a rule can fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileOp {
-    /// Opening or making a file, making a folder.
+    /// Opening or creating a file, or creating a directory.
     Open,
-    /// Reading, and sending from a file.
+    /// Reading or sending from a file.
     Read,
-    /// Writing and changing the length.
+    /// Writing to a file or changing its length.
     Write,
-    /// Making a file or folder durable.
+    /// Syncing a file or directory.
     Sync,
-    /// Reserving space.
+    /// Preallocating disk space.
     Allocate,
-    /// Changing a name.
+    /// Renaming a file or directory.
     Rename,
-    /// Removing a name.
+    /// Removing a file.
     Unlink,
 }
 
-/// The fault that a rule has for this operation, if any.
+/// Applies the fault rule that matches an operation. This is a no-op without the `faults` feature.
 ///
 /// # Errors
-/// The rule's. Never in a build without the feature `faults`.
+/// Never fails in this build.
 #[cfg(not(feature = "faults"))]
 #[inline]
-#[allow(clippy::unnecessary_wraps)] // as with the feature
+#[allow(clippy::unnecessary_wraps)] // same signature as with the feature
 pub fn check(_operation: FileOp, _path: &Path) -> io::Result<()> {
     Ok(())
 }
@@ -53,14 +54,14 @@ pub fn check(_operation: FileOp, _path: &Path) -> io::Result<()> {
 #[cfg(feature = "faults")]
 pub use rules::check;
 
-/// The path of an open file, where faults need it.
+/// The path of an open file, stored only with the `faults` feature to match rules against.
 #[derive(Clone, Debug)]
-pub(crate) struct Tag {
+pub(crate) struct FaultTag {
     #[cfg(feature = "faults")]
     path: std::sync::Arc<Path>,
 }
 
-impl Tag {
+impl FaultTag {
     #[cfg_attr(not(feature = "faults"), allow(unused_variables))]
     pub(crate) fn new(path: &Path) -> Self {
         Self {
@@ -76,7 +77,7 @@ impl Tag {
 
     #[cfg(not(feature = "faults"))]
     #[inline]
-    #[allow(clippy::unused_self, clippy::unnecessary_wraps)] // as with the feature
+    #[allow(clippy::unused_self, clippy::unnecessary_wraps)] // same signature as with the feature
     pub(crate) fn check(&self, _operation: FileOp) -> io::Result<()> {
         Ok(())
     }
@@ -93,30 +94,31 @@ mod rules {
     use super::FileOp;
     use crate::sys;
 
-    /// Names the file of rules.
-    const VARIABLE: &str = "REACTOR_FAULTS";
+    /// The environment variable that names the rules file.
+    const RULES_FILE_ENV: &str = "REACTOR_FAULTS";
 
     #[derive(Debug, PartialEq, Eq)]
     struct Rule {
         operation: FileOp,
         path: String,
         effect: Effect,
-        /// Still to pass, still to fail.
+        /// Matching operations still to let pass. `times` is the number still to fail after that.
         after: u64,
         times: u64,
     }
 
-    /// What a rule does.
+    /// The effect of a rule on a matching operation.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum Effect {
         /// The operation fails with this errno.
         Fail(i32),
-        /// It passes, after the calling thread has used its core for so long.
+        /// The operation succeeds after the calling thread has spun for this long.
         Busy(Duration),
-        Held(Duration),
+        /// The operation succeeds after the calling thread has slept for this long.
+        Sleep(Duration),
     }
 
-    /// Inode, length and time of the file as last read: a replaced file differs.
+    /// The inode, length and modification time of the rules file, used to detect changes.
     type Version = (u64, u64, i64, i64);
 
     #[derive(Default)]
@@ -125,17 +127,17 @@ mod rules {
         rules: Vec<Rule>,
     }
 
-    /// The fault that a rule has for this operation, if any. The only place that asks.
+    /// Applies the fault rule that matches an operation, if any.
     ///
     /// # Errors
-    /// The rule's.
+    /// Returns the error that the rule injects.
     ///
     /// # Panics
-    /// On a file of rules that cannot be understood: a test must not pass because of it.
+    /// Panics if the rules file is malformed, so that a test cannot pass by accident.
     pub fn check(operation: FileOp, path: &Path) -> io::Result<()> {
         static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
         static RULES: Mutex<Rules> = Mutex::new(Rules { version: None, rules: Vec::new() });
-        let Some(file) = FILE.get_or_init(|| std::env::var_os(VARIABLE).map(PathBuf::from)) else {
+        let Some(file) = FILE.get_or_init(|| std::env::var_os(RULES_FILE_ENV).map(PathBuf::from)) else {
             return Ok(());
         };
         let mut rules = RULES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -148,7 +150,7 @@ mod rules {
                 while u128::from(sys::thread_cpu_ns() - begin) < time.as_nanos() {}
                 Ok(())
             }
-            Some(Effect::Held(time)) => {
+            Some(Effect::Sleep(time)) => {
                 drop(rules);
                 std::thread::sleep(time);
                 Ok(())
@@ -176,12 +178,12 @@ mod rules {
         }
 
         fn fault(&mut self, operation: FileOp, path: &str) -> Option<Effect> {
-            let fits = |rule: &&mut Rule| {
+            let applies = |rule: &&mut Rule| {
                 rule.operation == operation
                     && rule.times > 0
                     && matches(rule.path.as_bytes(), path.as_bytes())
             };
-            let rule = self.rules.iter_mut().find(fits)?;
+            let rule = self.rules.iter_mut().find(applies)?;
             if rule.after > 0 {
                 rule.after -= 1;
                 return None;
@@ -191,7 +193,7 @@ mod rules {
         }
     }
 
-    /// One line; `None` when it is empty or a comment.
+    /// Parses one line. Returns `None` for a blank line or a comment.
     fn parse(line: &str) -> Option<Rule> {
         let line = line.split('#').next().unwrap_or_default();
         let mut words = line.split_whitespace();
@@ -203,29 +205,29 @@ mod rules {
             "allocate" => FileOp::Allocate,
             "rename" => FileOp::Rename,
             "unlink" => FileOp::Unlink,
-            other => panic!("no operation for a fault: {other}"),
+            other => panic!("unknown operation in fault rule: {other}"),
         };
         let (Some(path), Some(effect)) = (words.next(), words.next()) else {
-            panic!("a fault rule needs operation, path and errno: {line}");
+            panic!("fault rule needs an operation, a path and an errno: {line}");
         };
         let effect = match effect.split_once('=').map(|(kind, ms)| (kind, ms.parse())) {
             Some(("BUSY", Ok(ms))) => Effect::Busy(Duration::from_millis(ms)),
-            Some(("HELD", Ok(ms))) => Effect::Held(Duration::from_millis(ms)),
-            Some(_) => panic!("not BUSY or HELD with milliseconds in a fault rule: {effect}"),
-            None => Effect::Fail(number_of(effect)),
+            Some(("HELD", Ok(ms))) => Effect::Sleep(Duration::from_millis(ms)),
+            Some(_) => panic!("invalid effect in fault rule, expected BUSY=<ms> or HELD=<ms>: {effect}"),
+            None => Effect::Fail(parse_errno(effect)),
         };
         let mut rule = Rule { operation, path: path.to_owned(), effect, after: 0, times: u64::MAX };
         for word in words {
             match word.split_once('=').map(|(key, value)| (key, value.parse())) {
                 Some(("after", Ok(count))) => rule.after = count,
                 Some(("times", Ok(count))) => rule.times = count,
-                _ => panic!("not understood in a fault rule: {word}"),
+                _ => panic!("invalid option in fault rule: {word}"),
             }
         }
         Some(rule)
     }
 
-    fn number_of(errno: &str) -> i32 {
+    fn parse_errno(errno: &str) -> i32 {
         match errno {
             "EIO" => libc::EIO,
             "ENOSPC" => libc::ENOSPC,
@@ -233,17 +235,17 @@ mod rules {
             "EROFS" => libc::EROFS,
             "EACCES" => libc::EACCES,
             "EMFILE" => libc::EMFILE,
-            other => panic!("no errno for a fault: {other}"),
+            other => panic!("unknown errno in fault rule: {other}"),
         }
     }
 
-    /// Whether a path fits a pattern in which `*` is any characters and `?` is one.
+    /// Returns `true` if `path` matches a glob in which `*` matches any characters and `?` matches one.
     fn matches(pattern: &[u8], path: &[u8]) -> bool {
         match (pattern.split_first(), path.split_first()) {
             (None, None) => true,
             (Some((b'*', rest)), _) => (0..=path.len()).any(|skipped| matches(rest, &path[skipped..])),
             (Some((b'?', pattern)), Some((_, path))) => matches(pattern, path),
-            (Some((wanted, pattern)), Some((found, path))) => wanted == found && matches(pattern, path),
+            (Some((expected, pattern)), Some((actual, path))) => expected == actual && matches(pattern, path),
             _ => false,
         }
     }
@@ -253,28 +255,28 @@ mod rules {
         use super::*;
 
         #[test]
-        fn a_rule_lets_the_first_pass_then_fails_so_many() {
+        fn rule_honors_after_and_times() {
             let rules = ["", "# nothing", "sync */ring-*.log EIO after=1 times=2"];
             let mut rules = Rules { version: None, rules: rules.into_iter().filter_map(parse).collect() };
             let mut sync = |path| rules.fault(FileOp::Sync, path);
-            assert_eq!(sync("/d/shard-0/ring-0.log"), None, "the first passes");
-            assert_eq!(sync("/d/shard-0/checkpoint-0"), None, "another file");
+            assert_eq!(sync("/d/shard-0/ring-0.log"), None, "first match passes");
+            assert_eq!(sync("/d/shard-0/checkpoint-0"), None, "different file");
             assert_eq!(sync("/d/shard-1/ring-7.log"), Some(Effect::Fail(libc::EIO)));
             assert_eq!(sync("/d/shard-0/ring-0.log"), Some(Effect::Fail(libc::EIO)));
-            assert_eq!(sync("/d/shard-0/ring-0.log"), None, "healed");
-            assert_eq!(rules.fault(FileOp::Write, "/d/shard-0/ring-0.log"), None, "another operation");
+            assert_eq!(sync("/d/shard-0/ring-0.log"), None, "rule is exhausted");
+            assert_eq!(rules.fault(FileOp::Write, "/d/shard-0/ring-0.log"), None, "different operation");
         }
 
         #[test]
-        fn a_star_in_a_path_crosses_folders() {
+        fn glob_star_matches_across_directories() {
             assert!(matches(b"*/topics/t-?-*/*.log", b"/a/b/topics/t-0-00ff/0.log"));
             assert!(!matches(b"*/topics/t-?-*/*.log", b"/a/b/topics/t-10-00ff/0.log"));
             assert!(!matches(b"*.log", b"/a/0.index"));
         }
 
         #[test]
-        #[should_panic(expected = "no errno")]
-        fn a_rule_that_is_not_understood_stops_the_test() {
+        #[should_panic(expected = "unknown errno")]
+        fn malformed_rule_panics() {
             parse("write * EWHATEVER");
         }
     }

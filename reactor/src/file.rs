@@ -1,4 +1,4 @@
-//! Open files.
+//! Asynchronous file I/O.
 
 use std::io;
 use std::marker::PhantomData;
@@ -12,18 +12,18 @@ use io_uring::types::FsyncFlags;
 
 use crate::buffer::{FixedBuffer, Memory};
 use crate::executor;
-use crate::faults::{FileOp, Tag, check};
+use crate::faults::{FaultTag, FileOp, check};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::limits::FILE_OP_BYTES_MAX;
-use crate::planted::{Planted, planted};
-use crate::process::LeftFor;
+use crate::process::DescriptorTier;
 use crate::ring::file::{self as ring_file, FixedRange, OpenFile};
-use crate::ring::ops::{Completion, Keep, Op};
+use crate::ring::ops::{Completion, Op, OpResources};
 use crate::ring::parts::Parts;
-use crate::sys::outcome;
+use crate::sys::completion_result;
 
-/// How to open a file. Everything is off at first.
+/// Options for opening a file. All are disabled by default.
 #[derive(Clone, Copy, Debug, Default)]
-#[allow(clippy::struct_excessive_bools)] // independent switches, as in std
+#[allow(clippy::struct_excessive_bools)] // independent flags, as in std
 pub struct OpenOptions {
     read: bool,
     write: bool,
@@ -34,55 +34,56 @@ pub struct OpenOptions {
 }
 
 impl OpenOptions {
-    /// Nothing is allowed yet.
+    /// Creates options with every flag disabled.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// For reading.
+    /// Enables read access.
     #[must_use]
     pub fn read(mut self, on: bool) -> Self {
         self.read = on;
         self
     }
 
-    /// For writing.
+    /// Enables write access.
     #[must_use]
     pub fn write(mut self, on: bool) -> Self {
         self.write = on;
         self
     }
 
-    /// Makes the file if there is none.
+    /// Creates the file if it does not exist.
     #[must_use]
     pub fn create(mut self, on: bool) -> Self {
         self.create = on;
         self
     }
 
-    /// Makes the file; an error if there is one.
+    /// Creates the file, and fails if it already exists.
     #[must_use]
     pub fn create_new(mut self, on: bool) -> Self {
         self.create_new = on;
         self
     }
 
-    /// Empties the file.
+    /// Truncates the file to zero length.
     #[must_use]
     pub fn truncate(mut self, on: bool) -> Self {
         self.truncate = on;
         self
     }
 
-    /// Past the page cache (`O_DIRECT`): positions, lengths and buffers must be aligned, see [`aligned`](crate::aligned).
+    /// Bypasses the page cache (`O_DIRECT`). Positions, lengths and buffers must be aligned; see
+    /// [`aligned`](crate::aligned).
     #[must_use]
     pub fn direct(mut self, on: bool) -> Self {
         self.direct = on;
         self
     }
 
-    /// The same for the standard library's files.
-    pub(crate) fn for_system(self) -> std::fs::OpenOptions {
+    /// Converts to the standard library's open options.
+    pub(crate) fn to_std(self) -> std::fs::OpenOptions {
         use std::os::unix::fs::OpenOptionsExt as _;
 
         let mut options = std::fs::OpenOptions::new();
@@ -116,112 +117,119 @@ impl OpenOptions {
 /// How a write is made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncMethod {
-    /// A write and an fdatasync linked behind it. The right one where the device has no FUA.
+    /// A write followed by a linked `fdatasync`. Use this if the device does not support FUA.
     LinkedFdatasync,
-    /// One write with `RWF_DSYNC`. On a device without FUA it may wait milliseconds behind a busy core.
+    /// A single write with `RWF_DSYNC`. On a device without FUA, it may be delayed for milliseconds by a busy
+    /// core.
     WriteDsync,
 }
 
-/// What reserving disk space gives a file.
+/// Whether preallocation changes the file length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Allocated {
-    /// A length that covers it.
-    Length,
-    /// The space alone.
-    Space,
+pub(crate) enum AllocateMode {
+    /// Extends the file to cover the allocated range.
+    Extend,
+    /// Reserves the space and leaves the length unchanged.
+    KeepSize,
 }
 
-impl Allocated {
-    /// As `fallocate` takes it.
+impl AllocateMode {
+    /// Returns the `mode` argument for `fallocate`.
     pub(crate) fn mode(self) -> i32 {
         match self {
-            Self::Length => 0,
-            Self::Space => libc::FALLOC_FL_KEEP_SIZE,
+            Self::Extend => 0,
+            Self::KeepSize => libc::FALLOC_FL_KEEP_SIZE,
         }
     }
 }
 
-/// An open file. Cloning gives another handle of the same open file. Closed when the last handle and the last operation
-/// on it are gone.
+/// An open file. Clones share the same descriptor, which is closed once all handles are dropped and all
+/// operations have completed.
 #[derive(Clone, Debug)]
 pub struct File {
     open: Arc<OpenFile>,
-    tag: Tag,
+    tag: FaultTag,
     not_send: PhantomData<*const ()>,
 }
 
-/// An open file on its way to another reactor, or held for [`TcpStream::send_file`](crate::TcpStream::send_file).
+/// A file handle that can be sent to another reactor or passed to
+/// [`TcpStream::send_file`](crate::TcpStream::send_file).
 #[derive(Clone, Debug)]
 pub struct SharedFile {
     open: Arc<OpenFile>,
-    tag: Tag,
+    tag: FaultTag,
 }
 
 impl SharedFile {
-    /// Whether half of the descriptors of the process were in use when it was opened.
-    pub fn is_one_of_few(&self) -> bool {
-        ring_file::left_for(&self.open) >= LeftFor::Few
+    /// Returns `true` if at least half of the process's file descriptors were in use when the file was
+    /// opened.
+    pub fn uses_scarce_descriptor(&self) -> bool {
+        ring_file::descriptor_tier(&self.open) >= DescriptorTier::Scarce
     }
 
     pub(crate) fn open_file(&self) -> &Arc<OpenFile> {
         &self.open
     }
 
-    pub(crate) fn tag(&self) -> &Tag {
+    pub(crate) fn tag(&self) -> &FaultTag {
         &self.tag
     }
 }
 
 impl File {
     fn new(open: OpenFile, path: &Path) -> Self {
-        Self { open: Arc::new(open), tag: Tag::new(path), not_send: PhantomData }
+        Self { open: Arc::new(open), tag: FaultTag::new(path), not_send: PhantomData }
     }
 
-    /// Opens a file. New files get mode 0644.
+    /// Opens a file. New files are created with mode [`FILE_MODE`](crate::fs::FILE_MODE).
     pub async fn open(path: &Path, options: &OpenOptions) -> io::Result<Self> {
         check(FileOp::Open, path)?;
         let operation = executor::with(|reactor| reactor.driver().open(path, options.flags()))?;
         Ok(Self::new(OpenFile::from_result(operation.await.result, options.direct)?, path))
     }
 
-    /// A file that was opened outside the ring.
-    pub(crate) fn from_system(file: std::fs::File, path: &Path, options: OpenOptions) -> Self {
+    /// Wraps a file that was opened without `io_uring`.
+    pub(crate) fn from_std(file: std::fs::File, path: &Path, options: OpenOptions) -> Self {
         Self::new(OpenFile::new(file.into(), options.direct), path)
     }
 
-    /// Whether it has one of the last descriptors of the process, which connections do not get.
-    pub fn takes_of_the_last(&self) -> bool {
-        ring_file::left_for(&self.open) >= LeftFor::Files
+    /// Returns `true` if the file uses one of the descriptors that are reserved for files and denied to
+    /// connections.
+    pub fn uses_reserved_descriptor(&self) -> bool {
+        ring_file::descriptor_tier(&self.open) >= DescriptorTier::FilesOnly
     }
 
-    /// Whether it has one of those that are left to files that are written.
-    pub fn takes_of_writes(&self) -> bool {
-        ring_file::left_for(&self.open) == LeftFor::Writes
+    /// Returns `true` if the file uses one of the descriptors that are reserved for files opened for writing.
+    pub fn uses_write_reserved_descriptor(&self) -> bool {
+        ring_file::descriptor_tier(&self.open) == DescriptorTier::WritesOnly
     }
 
-    /// Whether it has no name any more and no other open file, of this process or another, leads to it: nobody can tell what is done to it.
-    /// Clones and shared handles of this one do not count.
-    pub fn is_alone(&self) -> bool {
-        ring_file::is_alone(&self.open)
+    /// Returns `true` if the file is unlinked and not open anywhere else, in this or another process, so that
+    /// changes to it are unobservable. Clones and shared handles of this file do not count.
+    pub fn is_unlinked_and_exclusive(&self) -> bool {
+        ring_file::is_unlinked_and_exclusive(&self.open)
     }
 
-    /// To be called while the file is empty: what is later written over its content needs no new space, also where the file system
-    /// copies on write and knows how not to (btrfs). A snapshot makes it copy each block once more.
-    pub fn write_in_place(&self) {
-        ring_file::write_in_place(&self.open);
+    /// Disables copy-on-write where the file system supports that (btrfs), so that overwrites need no new
+    /// space.
+    ///
+    /// Call this while the file is empty. After a snapshot, each block is still copied once.
+    pub fn disable_copy_on_write(&self) {
+        ring_file::disable_copy_on_write(&self.open);
     }
 
-    /// Reads through the page cache bring what is asked for and nothing ahead of it, so that they are as short as the reader
-    /// makes them.
-    pub fn no_read_ahead(&self) {
+    /// Disables read-ahead, so that buffered reads fetch only the requested range.
+    pub fn disable_read_ahead(&self) {
         ring_file::advise_random(&self.open);
     }
 
-    /// Reads `length` bytes at `position`, fewer only if the file ends, behind the bytes that `buffer` holds. Returns how
-    /// many were read, and the buffer in any case.
+    /// Reads `length` bytes at `position` and appends them to `buffer`. Reads fewer only at the end of the
+    /// file.
+    ///
+    /// Returns the number of bytes read. The buffer is returned even on error.
     ///
     /// # Errors
-    /// `InvalidInput` if the spare capacity is below `length`; else the file's.
+    /// Returns `InvalidInput` if the spare capacity is less than `length`, or any I/O error.
     pub async fn read_at(
         &self,
         buffer: BytesMut,
@@ -230,7 +238,7 @@ impl File {
     ) -> (io::Result<usize>, BytesMut) {
         if buffer.capacity() - buffer.len() < length {
             return (
-                Err(io::Error::new(io::ErrorKind::InvalidInput, "the buffer has too little room")),
+                Err(io::Error::new(io::ErrorKind::InvalidInput, "insufficient buffer capacity")),
                 buffer,
             );
         }
@@ -243,32 +251,35 @@ impl File {
             let operation = executor::with(|reactor| {
                 reactor.driver().read(&self.open, buffer, length - count, position + count as u64)
             });
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::Read(_, back) = keep else { panic!("a read gives its buffer back") };
-            buffer = back;
-            match outcome(result) {
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::Read(_, returned) = resources else {
+                panic!("read completion must return its buffer")
+            };
+            buffer = returned;
+            match completion_result(result) {
                 Ok(0) => break,
                 Ok(read) => {
-                    // SAFETY: the kernel has written this many bytes behind the buffer's length.
+                    // SAFETY: The kernel has initialized `read` bytes of the spare capacity.
                     unsafe { buffer.set_len(buffer.len() + read) };
                     count += read;
-                    if count < length && self.ends_at(position + count as u64) {
+                    if count < length && self.is_direct_read_at_eof(position + count as u64) {
                         break;
                     }
                 }
-                Err(error) if is_temporary(&error) => {}
+                Err(error) if is_retriable(&error) => {}
                 Err(error) => return (Err(error), buffer),
             }
         }
         (Ok(count), buffer)
     }
 
-    /// Whether a short read past the page cache has reached the file's end. The next read would not be aligned then, and fail.
-    fn ends_at(&self, position: u64) -> bool {
+    /// Returns `true` if a short direct read has reached the end of the file. Another read would be unaligned
+    /// and fail.
+    fn is_direct_read_at_eof(&self, position: u64) -> bool {
         self.open.direct && ring_file::length(&self.open).is_ok_and(|length| position >= length)
     }
 
-    /// Reads as [`read_at`](Self::read_at), behind the bytes that a fixed buffer holds.
+    /// Like [`read_at`](Self::read_at), but appends to a [`FixedBuffer`].
     pub async fn read_fixed(
         &self,
         buffer: FixedBuffer,
@@ -277,7 +288,7 @@ impl File {
     ) -> (io::Result<usize>, FixedBuffer) {
         if buffer.remaining() < length {
             return (
-                Err(io::Error::new(io::ErrorKind::InvalidInput, "the buffer has too little room")),
+                Err(io::Error::new(io::ErrorKind::InvalidInput, "insufficient buffer capacity")),
                 buffer,
             );
         }
@@ -298,50 +309,57 @@ impl File {
             if count == length {
                 break Ok(count);
             }
-            let (filled, left) = (filled + count, length - count);
-            let range = FixedRange { filled, count: left, position: position + count as u64 };
+            let (filled, remaining) = (filled + count, length - count);
+            let range = FixedRange { filled, count: remaining, position: position + count as u64 };
             let operation = executor::with(|reactor| reactor.driver().read_fixed(&self.open, chunk, range));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::ReadFixed(_, back) = keep else { panic!("a read gives its buffer back") };
-            chunk = back;
-            match outcome(result) {
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::ReadFixed(_, returned) = resources else {
+                panic!("read completion must return its buffer")
+            };
+            chunk = returned;
+            match completion_result(result) {
                 Ok(0) => break Ok(count),
                 Ok(read) => count += read,
-                Err(error) if is_temporary(&error) => continue,
+                Err(error) if is_retriable(&error) => continue,
                 Err(error) => break Err(error),
             }
-            if count < length && self.ends_at(position + count as u64) {
+            if count < length && self.is_direct_read_at_eof(position + count as u64) {
                 break Ok(count);
             }
         };
         (result, FixedBuffer { memory: Memory::Chunk(chunk), length: filled + count })
     }
 
-    /// Writes all of `data` at `position`, or fails. Not durable before a sync. A failed write may have written a part.
+    /// Writes all of `data` at `position`. The data is not durable until it is synced. A failed write may be
+    /// partial.
     pub async fn write_at(&self, data: Bytes, position: u64) -> io::Result<()> {
         self.tag.check(FileOp::Write)?;
         let mut data = data;
         let mut position = position;
         while !data.is_empty() {
             let operation = executor::with(|reactor| reactor.driver().write(&self.open, data, position, 0));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::Write(_, back) = keep else { panic!("a write gives its data back") };
-            data = back;
-            match outcome(result) {
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::Write(_, returned) = resources else {
+                panic!("write completion must return its data")
+            };
+            data = returned;
+            match completion_result(result) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
                     data.advance(count);
                     position += count as u64;
                 }
-                Err(error) if is_temporary(&error) => {}
+                Err(error) if is_retriable(&error) => {}
                 Err(error) => return Err(error),
             }
         }
         Ok(())
     }
 
-    /// Writes `parts`, one behind the other, at `position`, all of them, or fails, as [`write_at`](Self::write_at) does. Past the
-    /// page cache each part has to be aligned in memory as the device wants it (most want 512 bytes), and its length too.
+    /// Writes all of `parts` consecutively at `position`, like a vectored [`write_at`](Self::write_at).
+    ///
+    /// For direct I/O, the address and length of each part must meet the device's alignment, usually 512
+    /// bytes.
     pub async fn write_parts_at(&self, parts: Vec<Bytes>, position: u64) -> io::Result<()> {
         self.tag.check(FileOp::Write)?;
         let mut parts = Parts::new(parts);
@@ -349,32 +367,39 @@ impl File {
         while !parts.is_empty() {
             let operation =
                 executor::with(|reactor| reactor.driver().write_parts(&self.open, parts, position));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::WriteParts(_, back) = keep else { panic!("a write gives its parts back") };
-            parts = back;
-            match outcome(result) {
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::WriteParts(_, returned) = resources else {
+                panic!("write completion must return its parts")
+            };
+            parts = returned;
+            match completion_result(result) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
                     parts.advance(count);
                     position += count as u64;
                 }
-                Err(error) if is_temporary(&error) => {}
+                Err(error) if is_retriable(&error) => {}
                 Err(error) => return Err(error),
             }
         }
         Ok(())
     }
 
-    /// Writes all of `data` at `position` and makes it durable. Started by this call, not by the first poll; both
-    /// operations of a linked pair go to the kernel in one submission. It runs to its end also if the future is dropped.
+    /// Writes all of `data` at `position` and makes it durable.
+    ///
+    /// The write starts with this call rather than on the first poll, and completes even if the future is
+    /// dropped. A linked write and sync reach the kernel in one submission.
     ///
     /// # Errors
-    /// Of the write or the sync. A short write is an error and is not continued; after any error nothing is known of the
-    /// bytes, and a sync that failed must not be tried again.
-    pub fn write_and_sync(&self, data: Bytes, position: u64, how: SyncMethod) -> Commit {
+    /// Fails if the write or the sync fails. A short write is an error and is not resumed. After any error
+    /// the state of the range is unknown, and a failed sync must not be retried.
+    pub fn write_and_sync(&self, data: Bytes, position: u64, method: SyncMethod) -> Commit {
         let length = data.len();
         if length > FILE_OP_BYTES_MAX {
-            let error = io::Error::new(io::ErrorKind::InvalidInput, "too long for one write");
+            let error = io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "data exceeds the maximum size of a single write",
+            );
             return Commit { length, stage: Stage::Failed(Some(error)) };
         }
         if let Err(error) = self.tag.check(FileOp::Write) {
@@ -384,7 +409,7 @@ impl File {
             let write = executor::with(|reactor| reactor.driver().write(&self.open, data, position, 0));
             return Commit { length, stage: Stage::Writing { write, synced: Err(error), paired: false } };
         }
-        let stage = executor::with(|reactor| match how {
+        let stage = executor::with(|reactor| match method {
             SyncMethod::LinkedFdatasync => {
                 let (write, sync) = reactor.driver().write_then_sync(&self.open, data, position);
                 Stage::Syncing { write, sync }
@@ -400,10 +425,10 @@ impl File {
     async fn sync(&self, flags: FsyncFlags) -> io::Result<()> {
         self.tag.check(FileOp::Sync)?;
         let operation = executor::with(|reactor| reactor.driver().sync(&self.open, flags));
-        outcome(operation.await.result).map(drop)
+        completion_result(operation.await.result).map(drop)
     }
 
-    /// Makes durable what was written before this call, and the length (`fdatasync`).
+    /// Makes all previously written data and the file length durable (`fdatasync`).
     pub async fn sync_data(&self) -> io::Result<()> {
         self.sync(FsyncFlags::DATASYNC).await
     }
@@ -413,53 +438,56 @@ impl File {
         self.sync(FsyncFlags::empty()).await
     }
 
-    /// Reserves disk space for a range, growing the file if it ends earlier (`fallocate`). The range reads as zeros.
+    /// Preallocates a range and extends the file to cover it (`fallocate`). Newly allocated bytes read as
+    /// zeros.
     pub async fn allocate(&self, position: u64, length: u64) -> io::Result<()> {
-        self.take_space(position, length, Allocated::Length).await
+        self.fallocate(position, length, AllocateMode::Extend).await
     }
 
-    /// Reserves disk space up to a position, behind the file's end too, which stays where it is: what is written there later needs no
-    /// new space, but where the file system copies on write. [`Self::set_len`] gives back what is behind the end, also if that is as before.
-    pub async fn keep_space(&self, up_to: u64) -> io::Result<()> {
-        self.take_space(0, up_to, Allocated::Space).await
+    /// Reserves disk space up to position `up_to` without changing the file length.
+    ///
+    /// Later writes to that range need no new space, except on copy-on-write file systems. [`Self::set_len`]
+    /// releases the space beyond the end of the file, even if the length stays the same.
+    pub async fn reserve_space(&self, up_to: u64) -> io::Result<()> {
+        self.fallocate(0, up_to, AllocateMode::KeepSize).await
     }
 
-    async fn take_space(&self, position: u64, length: u64, what: Allocated) -> io::Result<()> {
+    async fn fallocate(&self, position: u64, length: u64, mode: AllocateMode) -> io::Result<()> {
         self.tag.check(FileOp::Allocate)?;
         let operation =
-            executor::with(|reactor| reactor.driver().allocate(&self.open, position, length, what));
-        outcome(operation.await.result).map(drop)
+            executor::with(|reactor| reactor.driver().allocate(&self.open, position, length, mode));
+        completion_result(operation.await.result).map(drop)
     }
 
-    /// Cuts or extends the file.
+    /// Truncates or extends the file to `length` bytes.
     pub async fn set_len(&self, length: u64) -> io::Result<()> {
         self.tag.check(FileOp::Write)?;
         ring_file::set_length(&self.open, length).await
     }
 
-    /// The file's length in bytes.
-    #[allow(clippy::unused_async)] // so that the simulator can wait
+    /// Returns the length of the file in bytes.
+    #[allow(clippy::unused_async)] // async so that the simulator can add a delay
     pub async fn size(&self) -> io::Result<u64> {
         ring_file::length(&self.open)
     }
 
-    /// A handle for other reactors.
+    /// Returns a handle that can be sent to other reactors.
     pub fn share(&self) -> SharedFile {
         SharedFile { open: self.open.clone(), tag: self.tag.clone() }
     }
 
-    /// The file behind a shared handle, for use on this reactor.
+    /// Converts a shared handle into a file for use on this reactor.
     pub fn from_shared(shared: SharedFile) -> Self {
         Self { open: shared.open, tag: shared.tag, not_send: PhantomData }
     }
 }
 
-fn is_temporary(error: &io::Error) -> bool {
+fn is_retriable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
 }
 
-/// Future of [`File::write_and_sync`].
-#[must_use = "the result says whether the bytes are durable"]
+/// The future returned by [`File::write_and_sync`].
+#[must_use = "the result reports whether the data is durable"]
 pub struct Commit {
     length: usize,
     stage: Stage,
@@ -476,27 +504,28 @@ impl Future for Commit {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let length = self.length;
-        if planted(Planted::AckBeforeSync)
+        if is_injected(InjectedBug::AckBeforeSync)
             && let Stage::Syncing { write, .. } = &mut self.stage
         {
-            return Poll::Ready(outcome(ready!(Pin::new(write).poll(context)).result).map(drop));
+            return Poll::Ready(completion_result(ready!(Pin::new(write).poll(context)).result).map(drop));
         }
-        // The kernel speaks of the sync only, unless the write fails: one wake-up for both.
+        // Unless the write fails, the kernel posts a completion only for the sync, so the pair costs one
+        // wake-up.
         if let Stage::Syncing { sync, .. } = &mut self.stage {
-            let synced = outcome(ready!(Pin::new(sync).poll(context)).result).map(drop);
+            let synced = completion_result(ready!(Pin::new(sync).poll(context)).result).map(drop);
             let Stage::Syncing { write, .. } = std::mem::replace(&mut self.stage, Stage::Failed(None)) else {
-                unreachable!("the stage was just looked at")
+                unreachable!("stage was matched above")
             };
             self.stage = Stage::Writing { write, synced, paired: true };
         }
         match &mut self.stage {
             Stage::Failed(error) => {
-                Poll::Ready(Err(error.take().unwrap_or_else(|| io::Error::other("polled after its end"))))
+                Poll::Ready(Err(error.take().unwrap_or_else(|| io::Error::other("polled after completion"))))
             }
             Stage::Writing { write, synced, paired } => {
                 let written = match Pin::new(write).poll(context) {
-                    Poll::Ready(completion) => outcome(completion.result),
-                    // A pair that was torn apart on its way to the kernel: of this write there may be no news.
+                    Poll::Ready(completion) => completion_result(completion.result),
+                    // The pair was split across submissions, so the write may never post a completion.
                     Poll::Pending if *paired && synced.is_err() => {
                         return Poll::Ready(std::mem::replace(synced, Ok(())));
                     }
@@ -505,11 +534,11 @@ impl Future for Commit {
                 let synced = std::mem::replace(synced, Ok(()));
                 Poll::Ready(match written {
                     Ok(count) if count == length => synced,
-                    Ok(_) => Err(io::Error::new(io::ErrorKind::WriteZero, "the write was cut short")),
+                    Ok(_) => Err(io::Error::new(io::ErrorKind::WriteZero, "short write")),
                     Err(error) => Err(error),
                 })
             }
-            Stage::Syncing { .. } => unreachable!("left above"),
+            Stage::Syncing { .. } => unreachable!("the Syncing stage is handled above"),
         }
     }
 }

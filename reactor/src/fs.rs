@@ -1,4 +1,4 @@
-//! Folders and names, and what there is to know of the disk.
+//! Directory operations, file metadata and file system queries.
 
 use std::ffi::OsString;
 use std::io;
@@ -7,79 +7,81 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+pub use crate::dir_batch::{find_entries, remove_small_dirs};
 pub use crate::dir_lock::{DirLock, lock, lock_holder};
 use crate::executor;
 use crate::faults::{FileOp, check};
 pub use crate::file_system::{
-    cached_piece_bytes_max, discards, forgets, mounts_below, nearest, takes_direct,
+    folio_bytes_max, has_online_discard, mounts_below, nearest_existing_path, probe_direct_io,
+    volatile_file_system,
 };
-use crate::held::system_path;
-pub use crate::held::{Disks, HeldDir, hold};
 use crate::limits::BUFFER_ALIGNMENT;
-pub use crate::names::{find_names, remove_small_dirs};
-pub use crate::new_files::{NewFile, make_files};
-use crate::ring::ops::Keep;
+pub use crate::new_files::{NewFile, create_files};
+use crate::pinned_dir::system_path;
+pub use crate::pinned_dir::{MountPolicy, PinnedDir, pin_dir};
+use crate::ring::ops::OpResources;
 use crate::ring::path::c_string;
-pub use crate::syncer::{can_sync_file_system, sync_file_system};
-use crate::sys::{self, outcome};
+pub use crate::syncfs::{can_sync_file_system, sync_file_system};
+use crate::sys::{self, completion_result};
 use crate::{File, OpenOptions};
 
-/// Permissions of files that are made: nobody but their owner reads records.
+/// The permissions of new files. Only the owner can read the records in them.
 pub const FILE_MODE: u32 = 0o600;
-/// Permissions of folders that are made.
-pub const FOLDER_MODE: u32 = 0o700;
+/// The permissions of new directories.
+pub const DIR_MODE: u32 = 0o700;
 
-/// One name in a folder.
+/// An entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirEntry {
-    /// Without the folder's path.
+    /// The file name, without the directory path.
     pub name: OsString,
-    /// A folder itself.
+    /// Whether the entry is a directory.
     pub is_dir: bool,
     /// Length in bytes.
     pub len: u64,
 }
 
-/// Which file or folder something is, whatever its name and its disk's: a copy has another.
+/// Identifies a file or directory independently of its path and device name. A copy has a different identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
-    /// Its number on its file system.
+pub struct FileIdentity {
+    /// The inode number.
     pub inode: u64,
-    /// When it was made, in nanoseconds since 1970; 0 where the file system does not know.
-    pub made_ns: i64,
+    /// The creation time in nanoseconds since the Unix epoch, or 0 if the file system does not record it.
+    pub created_ns: i64,
 }
 
-/// What is known of a path.
+/// The metadata of a file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Metadata {
-    /// It is a folder.
+    /// Whether the path is a directory.
     pub is_dir: bool,
     /// Length in bytes.
     pub len: u64,
-    /// Bytes of disk space it takes.
+    /// Allocated disk space in bytes.
     pub allocated: u64,
-    /// Time of the last change of its content, in milliseconds since 1970.
+    /// The modification time in milliseconds since the Unix epoch.
     pub modified_ms: i64,
-    /// Which file or folder it is.
-    pub identity: Identity,
-    /// Major and minor number of the device that it is on, until that is mounted again.
+    /// The inode number and creation time.
+    pub identity: FileIdentity,
+    /// The major and minor number of the device. They may change on remount.
     pub device: (u32, u32),
-    /// Alignment in bytes that direct I/O needs of positions and lengths; `None` if the file system does not say.
+    /// The alignment in bytes that direct I/O requires of positions and lengths, or `None` if the file system
+    /// does not report it.
     pub direct_alignment: Option<u32>,
 }
 
-/// Makes a folder and those above it. No error if it is there.
+/// Creates a directory and any missing parents. Succeeds if it already exists.
 pub async fn create_dir_all(path: &Path) -> io::Result<()> {
     let mut missing = vec![path.to_path_buf()];
-    let mut there = PathBuf::new();
+    let mut last_existing = PathBuf::new();
     while let Some(dir) = missing.pop() {
         check(FileOp::Open, &dir)?;
-        let made = executor::with(|reactor| reactor.driver().make_dir(&dir))?;
-        match outcome(made.await.result) {
-            Ok(_) => there = dir,
+        let operation = executor::with(|reactor| reactor.driver().make_dir(&dir))?;
+        match completion_result(operation.await.result) {
+            Ok(_) => last_existing = dir,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // Some file systems say so of everything that they do not want, such as /proc.
-                let is_missing = |parent: &&Path| !parent.as_os_str().is_empty() && **parent != there;
+                // Some file systems, such as /proc, return `NotFound` even if the parent exists.
+                let is_missing = |parent: &&Path| !parent.as_os_str().is_empty() && **parent != last_existing;
                 let Some(parent) = dir.parent().filter(is_missing) else {
                     return Err(error);
                 };
@@ -91,7 +93,7 @@ pub async fn create_dir_all(path: &Path) -> io::Result<()> {
                 if !metadata(&dir).await?.is_dir {
                     return Err(error);
                 }
-                there = dir;
+                last_existing = dir;
             }
             Err(error) => return Err(error),
         }
@@ -99,25 +101,25 @@ pub async fn create_dir_all(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the names in a folder durable.
+/// Makes the entries of a directory durable.
 pub async fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path, &OpenOptions::new().read(true)).await?.sync_all().await
 }
 
-/// Removes a file. Its blocks are freed when nobody has it open any more.
+/// Removes a file. Its blocks are freed once it is no longer open.
 pub async fn remove_file(path: &Path) -> io::Result<()> {
     check(FileOp::Unlink, path)?;
     let operation = executor::with(|reactor| reactor.driver().unlink(path, 0))?;
-    outcome(operation.await.result).map(drop)
+    completion_result(operation.await.result).map(drop)
 }
 
-/// Removes a folder that is empty.
+/// Removes an empty directory.
 pub async fn remove_dir(path: &Path) -> io::Result<()> {
     let operation = executor::with(|reactor| reactor.driver().unlink(path, libc::AT_REMOVEDIR))?;
-    outcome(operation.await.result).map(drop)
+    completion_result(operation.await.result).map(drop)
 }
 
-/// Removes a folder with everything in it. Symbolic links are removed, not followed.
+/// Removes a directory and its contents. Symbolic links are removed, not followed.
 pub async fn remove_dir_all(path: &Path) -> io::Result<()> {
     if is_symlink(path)? {
         return remove_file(path).await;
@@ -150,14 +152,16 @@ fn is_symlink(path: &Path) -> io::Result<bool> {
     std::fs::symlink_metadata(system_path(path)).map(|metadata| metadata.is_symlink())
 }
 
-/// Gives a file or folder another name, replacing a file that has it.
+/// Renames a file or directory, replacing `to` if that is an existing file.
 pub async fn rename(from: &Path, to: &Path) -> io::Result<()> {
     check(FileOp::Rename, from)?;
     let operation = executor::with(|reactor| reactor.driver().rename(from, to))?;
-    outcome(operation.await.result).map(drop)
+    completion_result(operation.await.result).map(drop)
 }
 
-/// The names in a folder, sorted. Blocks the thread: for start-up and tools (the ring has no operation for it).
+/// Returns the entries of a directory, sorted by name.
+///
+/// This blocks the thread because `io_uring` has no such operation. Use it only at startup and in tools.
 pub fn read_dir(path: &Path) -> io::Result<Vec<DirEntry>> {
     #[cfg(feature = "simulator")]
     if let Some(disk) = crate::sim::current_disk() {
@@ -167,7 +171,7 @@ pub fn read_dir(path: &Path) -> io::Result<Vec<DirEntry>> {
     for entry in std::fs::read_dir(system_path(path))? {
         let entry = entry?;
         let metadata = match entry.metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // removed meanwhile
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // removed concurrently
             other => other?,
         };
         entries.push(DirEntry { name: entry.file_name(), is_dir: metadata.is_dir(), len: metadata.len() });
@@ -176,12 +180,14 @@ pub fn read_dir(path: &Path) -> io::Result<Vec<DirEntry>> {
     Ok(entries)
 }
 
-/// What is known of a path; symbolic links are followed.
+/// Returns the metadata of `path`, following symbolic links.
 pub async fn metadata(path: &Path) -> io::Result<Metadata> {
     let operation = executor::with(|reactor| reactor.driver().status(path))?;
     let completion = operation.await;
-    outcome(completion.result)?;
-    let Keep::Path(arguments) = completion.keep else { panic!("an operation on a path gives it back") };
+    completion_result(completion.result)?;
+    let OpResources::Path(arguments) = completion.resources else {
+        panic!("path operation must return its arguments")
+    };
     let status = &arguments.status;
     let aligned = status.stx_mask & libc::STATX_DIOALIGN != 0 && status.stx_dio_offset_align != 0;
     Ok(Metadata {
@@ -190,15 +196,15 @@ pub async fn metadata(path: &Path) -> io::Result<Metadata> {
         allocated: status.stx_blocks * 512,
         modified_ms: status.stx_mtime.tv_sec * 1000 + i64::from(status.stx_mtime.tv_nsec / 1_000_000),
         device: (status.stx_dev_major, status.stx_dev_minor),
-        identity: Identity {
+        identity: FileIdentity {
             inode: status.stx_ino,
-            made_ns: status.stx_btime.tv_sec * 1_000_000_000 + i64::from(status.stx_btime.tv_nsec),
+            created_ns: status.stx_btime.tv_sec * 1_000_000_000 + i64::from(status.stx_btime.tv_nsec),
         },
         direct_alignment: aligned.then_some(status.stx_dio_offset_align),
     })
 }
 
-/// True if the path is there.
+/// Returns `true` if `path` exists.
 pub async fn exists(path: &Path) -> io::Result<bool> {
     match metadata(path).await {
         Ok(_) => Ok(true),
@@ -207,7 +213,7 @@ pub async fn exists(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// A path without links in it. Blocks the thread for a moment.
+/// Returns `path` with all symbolic links resolved. Blocks briefly.
 pub fn canonical(path: &Path) -> io::Result<PathBuf> {
     #[cfg(feature = "simulator")]
     if crate::sim::is_running() {
@@ -216,7 +222,7 @@ pub fn canonical(path: &Path) -> io::Result<PathBuf> {
     path.canonicalize()
 }
 
-/// Takes a folder's permissions from everybody but its owner; true if others had any. Blocks the thread for a moment.
+/// Removes the group and other permissions from `dir`. Returns `true` if it had any. Blocks briefly.
 pub fn make_private(dir: &Path) -> io::Result<bool> {
     #[cfg(feature = "simulator")]
     if crate::sim::is_running() {
@@ -224,54 +230,56 @@ pub fn make_private(dir: &Path) -> io::Result<bool> {
     }
     let dir = system_path(dir);
     let mut permissions = std::fs::metadata(&dir)?.permissions();
-    let is_open = permissions.mode() & !FOLDER_MODE & 0o777 != 0;
+    let is_open = permissions.mode() & !DIR_MODE & 0o777 != 0;
     if is_open {
-        permissions.set_mode(FOLDER_MODE);
+        permissions.set_mode(DIR_MODE);
         std::fs::set_permissions(dir, permissions)?;
     }
     Ok(is_open)
 }
 
-/// Bytes that may still be written to the file system of a path by this user.
+/// Returns the bytes available to unprivileged users on the file system of `path`.
 pub fn free_space(path: &Path) -> io::Result<u64> {
     space(path).map(|space| space.free_bytes)
 }
 
-/// Room of a file system.
+/// The capacity and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
-    /// Bytes that may still be written without privilege.
+pub struct DiskSpace {
+    /// Bytes available to unprivileged users.
     pub free_bytes: u64,
-    /// Bytes in all.
+    /// Total capacity in bytes.
     pub total_bytes: u64,
-    /// Files and folders that may still be made without privilege; `u64::MAX` where their number has no bound.
+    /// Inodes available to unprivileged users, or `u64::MAX` if the file system has no limit.
     pub free_files: u64,
 }
 
-/// Room of the file system under a path.
-pub fn space(path: &Path) -> io::Result<Space> {
+/// Returns the capacity and free space of the file system of `path`.
+pub fn space(path: &Path) -> io::Result<DiskSpace> {
     #[cfg(feature = "simulator")]
     if let Some(disk) = crate::sim::current_disk() {
         let free_bytes = disk.borrow().free_space();
         let free_files = disk.borrow().free_files();
-        return Ok(Space { free_bytes, total_bytes: disk.borrow().capacity(), free_files });
+        return Ok(DiskSpace { free_bytes, total_bytes: disk.borrow().capacity(), free_files });
     }
-    let there = system_path(path);
-    let path = c_string(there.as_ref())?;
+    let resolved = system_path(path);
+    let path = c_string(resolved.as_ref())?;
     let mut space = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
-    // SAFETY: the path ends with a zero byte, and `space` is a valid place for a statvfs.
+    // SAFETY: `path` is NUL-terminated, and `space` is valid for writing a `statvfs`.
     sys::check(unsafe { libc::statvfs(path.as_ptr(), space.as_mut_ptr()) }.into())?;
-    // SAFETY: written by the kernel, which said so.
+    // SAFETY: The call succeeded, so the kernel has initialized `space`.
     let space = unsafe { space.assume_init() };
-    Ok(Space {
+    Ok(DiskSpace {
         free_bytes: space.f_bavail * space.f_frsize,
         total_bytes: space.f_blocks * space.f_frsize,
         free_files: if space.f_files == 0 { u64::MAX } else { space.f_favail },
     })
 }
 
-/// Whether the block device under a path can make a single write durable by itself (FUA), or has no volatile cache that
-/// would need it. `None`: not known, for instance because there is no block device.
+/// Returns whether the block device of `path` supports forced unit access (FUA) or has no volatile write
+/// cache.
+///
+/// Returns `None` if that is unknown, for example because there is no block device.
 pub fn device_has_fua(path: &Path) -> io::Result<Option<bool>> {
     #[cfg(feature = "simulator")]
     if let Some(disk) = crate::sim::current_disk() {
@@ -280,7 +288,7 @@ pub fn device_has_fua(path: &Path) -> io::Result<Option<bool>> {
     let device = std::fs::metadata(system_path(path))?.dev();
     let name = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
     for queue in ["queue", "../queue"] {
-        let read = |what: &str| std::fs::read_to_string(format!("{name}/{queue}/{what}"));
+        let read = |attribute: &str| std::fs::read_to_string(format!("{name}/{queue}/{attribute}"));
         if let Ok(fua) = read("fua") {
             let write_through = read("write_cache").is_ok_and(|cache| cache.trim() == "write through");
             return Ok(Some(fua.trim() == "1" || write_through));
@@ -289,19 +297,19 @@ pub fn device_has_fua(path: &Path) -> io::Result<Option<bool>> {
     Ok(None)
 }
 
-/// Whether files in a folder can be written past the page cache. Tries it with a file that it removes again.
+/// Tests whether `dir` supports direct I/O by writing to a temporary file.
 pub async fn supports_direct(dir: &Path) -> io::Result<bool> {
     let path = dir.join(format!(".direct-{:016x}", crate::random_u64()));
     let options = OpenOptions::new().write(true).create_new(true).direct(true);
     let file = match File::open(&path, &options).await {
         Ok(file) => file,
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            let _ = remove_file(&path).await; // some file systems make it before they refuse
+            let _ = remove_file(&path).await; // some file systems create the file before they reject the flag
             return Ok(false);
         }
         Err(error) => return Err(error),
     };
-    // At once: a crash would leave it, and nobody else removes it.
+    // Unlink first, because nothing would clean the file up after a crash.
     remove_file(&path).await?;
     let mut block = crate::aligned(BUFFER_ALIGNMENT);
     block.resize(BUFFER_ALIGNMENT, 0);

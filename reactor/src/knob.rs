@@ -1,72 +1,80 @@
-//! Limits that a simulation may make small, so that a run of some hundred records meets what otherwise takes thousands.
+//! Limits that the simulator can shrink, so that a run with hundreds of records reaches code paths that
+//! normally need thousands.
 //!
-//! A limit that changes what code does when it is met is a [`Knob`] in its crate's `limits.rs`, and is read where it is used:
+//! A limit that changes behavior when it is reached is declared as a [`Knob`] in its crate's `limits.rs` and
+//! read at the point of use:
 //!
 //! ```
 //! use reactor::Knob;
 //!
-//! /// Logs that are written at one stop; the others stay where they are.
+//! /// The maximum number of logs written back during one shutdown.
 //! pub const WRITTEN_MAX: Knob = Knob::new("WRITTEN_MAX", 2048, 0..6);
 //!
 //! assert_eq!(WRITTEN_MAX.get(), 2048);
 //! ```
 //!
-//! Without the feature `simulator` that is a constant. In a simulation the seed decides, once for a run: a part of the runs have
-//! all limits as usual, in the others each knob is as usual or drawn from its range.
+//! Without the `simulator` feature, a knob is a constant. In a simulation, the seed fixes its value for the
+//! whole run. Some runs use all defaults; in the others, each knob either keeps its default or is drawn from
+//! its range.
 
 use std::ops::Range;
 
-/// A limit that a simulation may draw. Its name is its own in all crates: the draw follows from it and from the seed.
+/// A limit that the simulator may randomize. Its name must be unique across all crates, because the value is
+/// derived from the name and the seed.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "simulator"), allow(dead_code, reason = "only a simulation draws"))]
+#[cfg_attr(not(feature = "simulator"), allow(dead_code, reason = "only the simulator reads the range"))]
 pub struct Knob {
     name: &'static str,
-    usual: u64,
-    least: u64,
-    /// Not drawn any more.
-    end: u64,
+    default_value: u64,
+    range_start: u64,
+    /// The exclusive upper bound of the simulated range.
+    range_end: u64,
 }
 
 impl Knob {
-    /// A limit that is `usual` but in simulations, which may draw it from `drawn`.
-    pub const fn new(name: &'static str, usual: u64, drawn: Range<u64>) -> Self {
-        assert!(drawn.start < drawn.end);
-        Self { name, usual, least: drawn.start, end: drawn.end }
+    /// Creates a limit of `default_value`. A simulation may draw it from `simulated_range` instead.
+    pub const fn new(name: &'static str, default_value: u64, simulated_range: Range<u64>) -> Self {
+        assert!(simulated_range.start < simulated_range.end);
+        Self { name, default_value, range_start: simulated_range.start, range_end: simulated_range.end }
     }
 
-    /// The limit.
+    /// Returns the current value.
     #[inline]
     pub fn get(&self) -> u64 {
         #[cfg(feature = "simulator")]
         if let Some(world) = crate::sim::current() {
             return world.knob(self);
         }
-        self.usual
+        self.default_value
     }
 
-    /// The limit, of things that are counted in memory.
+    /// Returns the current value as a `usize`.
     #[inline]
     pub fn count(&self) -> usize {
         self.get() as usize
     }
 
-    /// What it is outside of simulations, for checks between limits when compiling.
-    pub const fn usual(&self) -> u64 {
-        self.usual
+    /// Returns the value outside simulations, for compile-time checks between limits.
+    pub const fn default_value(&self) -> u64 {
+        self.default_value
     }
 
-    /// By which it is known.
+    /// Returns the unique name.
     #[cfg(feature = "simulator")]
     pub(crate) fn name(&self) -> &'static str {
         self.name
     }
 
-    /// What it is under a seed.
+    /// Returns the value for the simulation with `seed`.
     #[cfg(feature = "simulator")]
     pub(crate) fn draw(&self, seed: u64) -> u64 {
-        let usual_run = crate::sim::Random::new(seed, "knobs").one_in(4);
+        let use_defaults = crate::sim::Random::new(seed, "knobs").one_in(4);
         let random = crate::sim::Random::new(seed, self.name);
-        if usual_run || random.one_in(3) { self.usual } else { random.range(self.least..self.end) }
+        if use_defaults || random.one_in(3) {
+            self.default_value
+        } else {
+            random.range(self.range_start..self.range_end)
+        }
     }
 }
 
@@ -75,20 +83,20 @@ mod tests {
     use super::*;
     use crate::sim::{Options, Simulation};
 
-    const ROOM: Knob = Knob::new("ROOM", 1000, 2..5);
+    const TEST_LIMIT: Knob = Knob::new("ROOM", 1000, 2..5);
 
     #[test]
-    fn a_seed_draws_a_limit_once_and_a_test_may_set_it() {
+    fn knob_is_drawn_once_per_seed_and_can_be_overridden() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..100 {
             let simulation = Simulation::new(Options::new(seed));
-            let drawn = ROOM.get();
-            assert_eq!(drawn, ROOM.get());
+            let drawn = TEST_LIMIT.get();
+            assert_eq!(drawn, TEST_LIMIT.get());
             seen.insert(drawn);
-            simulation.set_knob(&ROOM, 7);
-            assert_eq!(ROOM.count(), 7);
+            simulation.set_knob(&TEST_LIMIT, 7);
+            assert_eq!(TEST_LIMIT.count(), 7);
         }
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), [2, 3, 4, 1000]);
-        assert_eq!(ROOM.get(), 1000, "no simulation runs");
+        assert_eq!(TEST_LIMIT.get(), 1000, "default applies outside a simulation");
     }
 }

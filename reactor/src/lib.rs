@@ -1,45 +1,53 @@
-//! One executor over one `io_uring`, one per core: the ground that storage and broker stand on.
+//! A thread-per-core async runtime built on `io_uring`. The storage engine and the broker run on it.
 //!
-//! A reactor is a thread with tasks, timers and a ring. Nothing of it is shared: its types are `Rc` and `Cell`, and stay
-//! on its thread. Reactors talk by waking each other's tasks, through any channel that uses standard wakers.
+//! A reactor is one thread with its own tasks, timers and ring. It shares no state: its types use `Rc` and
+//! `Cell` and stay on that thread. Reactors communicate by waking each other's tasks through any channel that
+//! uses standard wakers.
 //!
-//! **A turn of the loop** polls woken tasks within a time budget (latency first, then background), then enters the ring
-//! once: to submit what the tasks asked for, to collect what has completed, and to sleep when there is nothing to do, until
-//! a completion, a wake-up or the nearest timer. Nothing preempts a task: a long loop asks [`should_yield`] and awaits
-//! [`yield_now`]. Polls over a millisecond are counted by name in [`Stats`].
+//! **Event loop.** Each iteration polls runnable tasks within a time budget, latency tasks first and
+//! background tasks second. It then enters the ring once to submit new operations and reap completions. If no
+//! task is runnable, it sleeps there until a completion, a wake-up or the next timer. Tasks are never
+//! preempted, so a long loop must check [`should_yield`] and await [`yield_now`]. Polls longer than a
+//! millisecond are counted by task name in [`Stats`].
 //!
-//! **Clients take turns.** A task works for a [`Share`]: for the program itself or for one of its clients, as the task that has
-//! spawned it unless told otherwise ([`spawn_for`], [`join_share`]). Polls are shared out between those, not between tasks.
+//! **Fair scheduling.** Every task belongs to a [`SchedulingGroup`], either the system group or that of a
+//! client. A task inherits the group of the task that spawned it, unless [`spawn_in_group`] or
+//! [`set_scheduling_group`] overrides that. Polls are divided fairly between groups, not between tasks.
 //!
-//! **Ownership of buffers.** An operation owns what the kernel reads and writes, and the descriptor, from its start to its
-//! completion. Buffers go in by value and come back with the result. Dropping a future never frees memory that the kernel
-//! still uses.
+//! **Buffer ownership.** An operation owns its buffers and its file descriptor from submission to completion.
+//! Buffers are passed in by value and returned with the result. Dropping a future never frees memory that the
+//! kernel still uses.
 //!
-//! **Cancellation.** Any future may be dropped at any time. Reads, receives, sends and waits are then cancelled; writes,
-//! syncs and changes of names run to their end unobserved. What is lost is said at each function: `accept` and `recv` lose
-//! nothing, a send that did not end breaks its stream.
+//! **Cancellation.** Any future may be dropped at any time. Reads, receives, sends and waits are then
+//! canceled, while writes, syncs and directory operations run to completion in the background. Each function
+//! documents its cancel safety: `accept` and `recv` lose nothing, but an interrupted send makes its stream
+//! unusable.
 //!
-//! **Wake-ups are never lost.** The protocol is in the module `wake`, the soak test is its proof by trial.
+//! **Wake-ups are never lost.** The `wake` module describes the protocol, and the soak test exercises it.
 //!
-//! **Backends.** The API shows no ring, no descriptor and no system clock, so that a simulator can stand behind it too. This
-//! is the only crate with unsafe code; in it, every unsafe block is one operation and says who keeps the promise.
+//! **Backends.** The API exposes no ring, file descriptor or system clock, so the simulator can implement it
+//! too. This is the only crate with unsafe code. Every unsafe block contains one operation and states why it
+//! is sound.
 //!
 //! ```
 //! use reactor::{Builder, Priority};
 //!
-//! let answer = Builder::new("example").run(|| async {
+//! let sum = Builder::new("example").run(|| async {
 //!     let task = reactor::spawn(Priority::Latency, "adder", async { 40 + 2 });
 //!     reactor::sleep(std::time::Duration::from_millis(1)).await;
 //!     task.await
 //! });
-//! assert_eq!(answer.unwrap(), 42);
+//! assert_eq!(sum.unwrap(), 42);
 //! ```
 
-mod at;
+mod allocator;
 pub mod blocking;
+mod blocking_thread;
 mod buffer;
 mod builder;
+mod dir_batch;
 mod dir_lock;
+mod dir_syscalls;
 mod driver;
 mod executor;
 pub mod faults;
@@ -47,77 +55,78 @@ mod file;
 mod file_system;
 mod free_memory;
 pub mod fs;
-mod held;
+pub mod injected_bugs;
 mod knob;
-mod large_blocks;
 mod late_writes;
 pub mod limits;
 pub mod metrics;
-mod names;
 mod net;
 mod new_files;
-pub mod planted;
+mod pinned_dir;
 mod pool_buffer;
 pub mod process;
 #[cfg(test)]
 mod resident;
+pub mod resource;
 mod ring;
-mod side_thread;
+mod scheduler;
 pub mod signal;
 #[cfg(feature = "simulator")]
 pub mod sim;
 mod stats;
 pub mod sync;
-mod syncer;
+mod syncfs;
 mod sys;
 mod task;
 mod time;
 mod timer;
-mod turns;
 mod wake;
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+pub use blocking_thread::BlockingThread;
 #[cfg(feature = "simulator")]
 pub(crate) use buffer::alignment_of;
 pub use buffer::{FixedBuffer, aligned, fixed_buffer, is_aligned, prefer_huge_pages, read_buffer};
 pub use builder::{Builder, JoinHandle, allowed_cpus};
 pub use file::{Commit, File, OpenOptions, SharedFile, SyncMethod};
-pub use free_memory::give_back_free_memory;
+pub use free_memory::trim_free_memory;
 pub use knob::Knob;
-pub use net::{ListenOptions, LooseStream, RecvBuf, Shutdown, TcpListener, TcpStream};
+pub use net::{DetachedStream, ListenOptions, RecvBuf, Shutdown, TcpListener, TcpStream};
 pub use pool_buffer::{BufferPool, PoolBuffer, ReceiveBuffer};
-pub use side_thread::SideThread;
+pub use scheduler::SchedulingGroup;
 pub use stats::{LongPolls, Stats, stats, take_longest_poll};
 pub use task::{
-    Awaited, Priority, Standing, Task, awaited, join_share, share, spawn, spawn_as, spawn_for, standing,
+    Priority, PriorityBoost, SchedulingContext, Task, boost_priority, scheduling_context, scheduling_group,
+    set_scheduling_group, spawn, spawn_in_group, spawn_with_context,
 };
 pub use time::{Elapsed, Instant, Sleep, now, sleep, sleep_until, timeout, wall_clock_ms};
-pub use turns::Share;
 
-/// True when the tasks of this turn have used up its time. Long loops ask it, and then await [`yield_now`].
+/// Returns `true` if the time budget of the current loop iteration is used up. A long loop should then await
+/// [`yield_now`].
 ///
 /// # Panics
-/// Outside a reactor.
+/// Panics if called outside a reactor.
 pub fn should_yield() -> bool {
-    executor::with(executor::Reactor::turn_is_over)
+    executor::with(executor::Reactor::is_budget_exhausted)
 }
 
-/// Which turn of the loop this is. Between two of them the ring is entered, where the kernel does what it was asked for.
+/// Returns the number of the current event loop iteration. The reactor submits pending operations to the
+/// kernel between iterations.
 ///
 /// # Panics
-/// Outside a reactor.
-pub fn turn() -> u64 {
+/// Panics if called outside a reactor.
+pub fn loop_iteration() -> u64 {
     executor::with(|reactor| reactor.counters.turns.get())
 }
 
-/// Lets other tasks run and the ring be looked at; goes on in the next turn.
+/// Yields until the next loop iteration, so that other tasks run and I/O is submitted and reaped.
 pub fn yield_now() -> YieldNow {
     YieldNow { yielded: false }
 }
 
-/// Future of [`yield_now`].
+/// The future returned by [`yield_now`].
 #[derive(Debug)]
 #[must_use = "futures do nothing unless awaited"]
 pub struct YieldNow {
@@ -132,46 +141,47 @@ impl Future for YieldNow {
             return Poll::Ready(());
         }
         self.yielded = true;
-        executor::with(|reactor| reactor.wake_next_turn(context.waker().clone()));
+        executor::with(|reactor| reactor.wake_next_iteration(context.waker().clone()));
         Poll::Pending
     }
 }
 
-/// Lets other tasks run when those of this turn have used up its time; in a long loop, so often that no more than some
-/// hundred microseconds lie in between.
+/// Yields if the time budget of the current loop iteration is used up.
+///
+/// A long loop should call this at least every few hundred microseconds.
 ///
 /// # Panics
-/// Outside a reactor.
-pub async fn give_way() {
+/// Panics if called outside a reactor.
+pub async fn yield_if_needed() {
     if should_yield() {
         yield_now().await;
     }
 }
 
-/// [`give_way`] for loops with short steps: looks at the clock at every so many of them only.
+/// An amortized [`yield_if_needed`] for loops with cheap steps. It reads the clock only once every N steps.
 #[derive(Debug)]
-pub struct Pace {
+pub struct YieldBudget {
     every: u32,
-    left: u32,
+    remaining: u32,
 }
 
-impl Pace {
-    /// Looks at the clock at every `every`-th step.
-    pub fn every(every: u32) -> Pace {
-        Pace { every, left: every }
+impl YieldBudget {
+    /// Creates a budget that reads the clock once per `every` steps.
+    pub fn every(every: u32) -> YieldBudget {
+        YieldBudget { every, remaining: every }
     }
 
-    /// One more step: true when it is time to [`give_way`].
+    /// Counts one step and returns `true` if the caller should yield now.
     pub fn is_due(&mut self) -> bool {
-        self.left -= 1;
-        if self.left > 0 {
+        self.remaining -= 1;
+        if self.remaining > 0 {
             return false;
         }
-        self.left = self.every;
+        self.remaining = self.every;
         should_yield()
     }
 
-    /// One more step. Lets other tasks run when it is time.
+    /// Counts one step and yields if the time budget is used up.
     pub async fn step(&mut self) {
         if self.is_due() {
             yield_now().await;
@@ -179,10 +189,11 @@ impl Pace {
     }
 }
 
-/// A number from the reactor's generator: fast, seeded by the kernel, not for secrets.
+/// Returns a random number from the reactor's generator, which is fast and seeded by the kernel but not
+/// cryptographically secure.
 ///
 /// # Panics
-/// Outside a reactor.
+/// Panics if called outside a reactor.
 pub fn random_u64() -> u64 {
     executor::with(executor::Reactor::random)
 }

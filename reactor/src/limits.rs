@@ -1,140 +1,177 @@
-//! The bounds of every queue, pool and loop in this crate, by name.
+//! The limits on every queue, pool and loop in this crate.
 
 use std::time::Duration;
 
-/// Reactors alive at one time in one process.
+/// The maximum number of live reactors in a process.
 pub const REACTORS_MAX: usize = 1024;
-/// Tasks alive at one time on one reactor: the slot number in a waker has 24 bits.
+/// The maximum number of live tasks on a reactor. A waker has 24 bits for the slot index.
 pub const TASKS_MAX: usize = 1 << 24;
-/// Submission entries of a ring unless the builder says otherwise. Completions get four times as many.
+/// The default size of the submission queue. The completion queue is four times as large.
 pub const RING_ENTRIES: u32 = 1024;
-/// Submission entries below which a ring is not made smaller, however little memory may be locked.
+/// The smallest submission queue to fall back to when the locked memory limit is low.
 pub const RING_ENTRIES_MIN: u32 = 32;
-/// Pauses in which a new reactor waits for the kernel to stop counting the memory of closed rings,
-pub const MEMORY_WAITS_MAX: u32 = 50;
-/// and the length of each.
-pub const MEMORY_WAIT: Duration = Duration::from_millis(20);
-/// How long tasks of [`Priority::Latency`](crate::Priority) run in one turn before the ring is looked at again.
+/// How many times ring setup is retried while the kernel still accounts for the locked memory of closed
+/// rings.
+pub const RING_SETUP_RETRIES_MAX: u32 = 50;
+/// The delay between ring setup retries.
+pub const RING_SETUP_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long [`Priority::Latency`](crate::Priority) tasks run per loop iteration before the reactor polls for
+/// I/O again.
 pub const LATENCY_BUDGET: Duration = Duration::from_micros(100);
-/// How long the program's own tasks run while clients' wait, and these while the program's do, if there are so many: so long that one
-/// commit takes what dozens of small requests bring, and no longer than a commit.
-pub const SIDE_TIME: Duration = Duration::from_micros(100);
-/// How long tasks of [`Priority::Background`](crate::Priority) run in one turn. At least one is polled each turn.
+/// The time slice with which system tasks and client tasks alternate when both are runnable.
+///
+/// It is long enough for one commit to batch dozens of small requests, and no longer than a commit takes.
+pub const SCHEDULER_TIME_SLICE: Duration = Duration::from_micros(100);
+/// How long [`Priority::Background`](crate::Priority) tasks run per loop iteration. At least one is polled in
+/// each iteration.
 pub const BACKGROUND_BUDGET: Duration = Duration::from_micros(50);
-/// A poll that uses the core for longer than this is counted against its task's name.
+/// The CPU time above which a poll is counted as a long poll of its task.
 pub const LONG_POLL: Duration = Duration::from_millis(1);
 /// Size of one provided receive buffer in bytes.
 pub const RECV_BUFFER_BYTES: usize = 16 << 10;
-/// Provided receive buffers of one reactor (a power of two). Their memory is touched only when used.
+/// The number of provided receive buffers per reactor, a power of two. Their pages are touched only on first
+/// use.
 pub const RECV_BUFFERS: u16 = 256;
-/// Accepted connections that wait in a listener for `accept` before accepting pauses. The kernel takes its whole backlog in one
-/// go before it sees the pause, so at most this many and a backlog more are open and not yet taken.
+/// The number of accepted connections that may queue in a listener before accepting pauses.
+///
+/// The kernel drains its whole backlog before it sees the pause, so the queue can exceed this limit by one
+/// backlog.
 pub const ACCEPT_QUEUE_MAX: usize = 64;
-/// Parts of one vectored send that go to the kernel in one operation (`IOV_MAX` is 1024).
+/// The maximum number of buffers in one vectored send (`IOV_MAX` is 1024).
 pub const SEND_PARTS_MAX: usize = 512;
-/// Parts of one vectored write to a file that go to the kernel in one operation.
+/// The maximum number of buffers in one vectored file write.
 pub const WRITE_PARTS_MAX: usize = 512;
-/// Pipes a reactor uses at one time for splicing files to sockets: twice as many as its kernel workers can fill or empty.
+/// The maximum number of pipes that a reactor uses concurrently to splice files to sockets. This is twice as
+/// many as its kernel workers can serve.
 pub const PIPES_MAX: u64 = 16;
-/// Pipes kept by a reactor for splicing; more are made when needed, up to [`PIPES_MAX`], and closed after use.
-pub const PIPES_KEPT_MAX: usize = 8;
-/// Capacity asked of a splice pipe in bytes (an unprivileged user may get less).
+/// The maximum number of idle pipes that a reactor pools. Additional pipes, up to [`PIPES_MAX`], are closed
+/// after use.
+pub const IDLE_PIPES_MAX: usize = 8;
+/// The requested capacity of a splice pipe in bytes. An unprivileged user may get less.
 pub const PIPE_BYTES: usize = 1 << 20;
-/// Bytes of one splice from file to socket.
+/// The maximum size of one splice from a file to a socket.
 pub const SPLICE_BYTES: usize = 256 << 10;
-/// How far the kernel may be reading ahead of bytes that were fetched from the disk,
+/// How far the kernel is assumed to read ahead of a page cache miss.
 pub const READ_AHEAD_BYTES_MAX: u64 = 32 << 20;
-/// and for how long afterwards such pages may still be on their way.
+/// How long after a page cache miss its read-ahead is assumed to be in flight.
 pub const READ_AHEAD_TIME_MAX: Duration = Duration::from_millis(50);
-/// Bytes of one `sendfile` call on the reactor's own thread: about 0.1 ms (0.46 s/GB on loopback), now and then several times
-/// that, as the kernel does the receiver's work in it when both are on one machine. Each call wakes the receiver, and asks the
-/// kernel before whether the range is in the page cache.
+/// The maximum size of one `sendfile` call on the reactor thread.
+///
+/// A call takes about 0.1 ms (0.46 s/GB on loopback), and occasionally several times that, because the kernel
+/// does a local receiver's work inline. Each call also wakes the receiver and needs a page cache residency
+/// check.
 pub const SENDFILE_BYTES: usize = 256 << 10;
-/// Bytes of one read or write operation; longer ones are done in several.
+/// The maximum size of one read or write operation. Longer ranges are split.
 pub const FILE_OP_BYTES_MAX: usize = 1 << 30;
-/// Kernel worker threads of a reactor for operations on files (bounded) and for others (unbounded). An fdatasync holds one
-/// for its whole time: with 4 of them 16 commits at a time reached 0.71 of a plain ring's rate, with 8 they reach 0.94.
+/// The limits on a reactor's kernel worker threads, for bounded work (files) and unbounded work (everything
+/// else).
+///
+/// An `fdatasync` occupies a worker for its whole duration. With 16 concurrent commits, 4 workers reached
+/// 0.71 of the throughput of raw `io_uring` and 8 reach 0.94.
 pub const KERNEL_WORKERS: [u32; 2] = [8, 8];
-/// Calls of [`sync_file_system`](crate::fs::sync_file_system) that wait in one process: one for each reactor.
+/// The maximum number of queued [`sync_file_system`](crate::fs::sync_file_system) calls in a process, one per
+/// reactor.
 pub const FILE_SYSTEM_SYNCS_MAX: usize = REACTORS_MAX;
-/// Files of one call of [`make_files`](crate::fs::make_files): some milliseconds of its thread, and open files of this one.
-pub const FILES_MADE_MAX: usize = 64;
-/// Such calls that wait in one process: one for each reactor.
-pub const FILES_MADE_CALLS_MAX: usize = REACTORS_MAX;
-/// Calls of [`find_names`](crate::fs::find_names) that wait in one process: some for each reactor.
-pub const FOLDERS_READ_MAX: usize = 8 * REACTORS_MAX;
-/// Folders of one call of [`remove_small_dirs`](crate::fs::remove_small_dirs): some milliseconds of its thread.
+/// The maximum number of files per [`create_files`](crate::fs::create_files) call. This limits a call to a
+/// few milliseconds and bounds the descriptors that it opens.
+pub const CREATE_FILES_BATCH_MAX: usize = 64;
+/// The maximum number of queued [`create_files`](crate::fs::create_files) calls in a process, one per
+/// reactor.
+pub const CREATE_FILES_QUEUE_MAX: usize = REACTORS_MAX;
+/// The maximum number of queued [`find_entries`](crate::fs::find_entries) calls in a process, several per
+/// reactor.
+pub const DIR_SCAN_QUEUE_MAX: usize = 8 * REACTORS_MAX;
+/// The maximum number of directories per [`remove_small_dirs`](crate::fs::remove_small_dirs) call. This
+/// limits a call to a few milliseconds.
 pub const SMALL_DIRS_MAX: usize = 32;
-/// Files of each.
+/// The maximum number of files in a directory that [`remove_small_dirs`](crate::fs::remove_small_dirs)
+/// removes.
 pub const SMALL_DIR_FILES_MAX: usize = 8;
-/// Cuts of files that wait for a thread in one process, where the ring has no operation for them. Others are made on the spot.
+/// The maximum number of truncations queued for the helper thread on kernels whose `io_uring` cannot
+/// truncate. Further truncations run inline.
 pub const TRUNCATIONS_MAX: usize = REACTORS_MAX;
-/// How long nothing may end that a disk has to write before writes are handed to kernel workers, which costs more than to submit
-/// them: longer than a sync takes on a disk that is well.
-pub const DISK_STANDS_STILL_AFTER: Duration = Duration::from_millis(5);
-/// How long a reactor that ends waits for operations the kernel still holds before it leaks their buffers.
-pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long the disk may go without completing a pending write or sync before it counts as stalled. This is
+/// longer than a sync takes on a healthy disk.
+///
+/// During a stall, writes are offloaded to kernel workers, which costs more than submitting them inline.
+pub const DISK_STALL_THRESHOLD: Duration = Duration::from_millis(5);
+/// How long an exiting reactor waits for in-flight operations before it leaks their buffers.
+pub const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of one registered buffer in bytes.
 pub const FIXED_BUFFER_BYTES: usize = 1 << 20;
-/// Registered buffers of a reactor, at most 64. Their pages are locked when the first is asked for.
+/// The number of registered buffers per reactor, at most 64. Their pages are locked when the first one is
+/// requested.
 pub const FIXED_BUFFERS: u32 = 4;
-/// Size of one buffer for reading in bytes: reads of this size keep commits beside them waiting for least, see decision 0007.
+/// The size of one read buffer in bytes. Reads of this size delay concurrent commits the least (decision
+/// 0007).
 pub const READ_BUFFER_BYTES: usize = 256 << 10;
-/// Buffers for reading of a reactor, at most 64: what slow readers may hold of what was read for them.
+/// The number of read buffers per reactor, at most 64. This bounds the memory that slow readers can hold.
 pub const READ_BUFFERS: u32 = 64;
-/// Alignment in bytes of the buffers of [`aligned`](crate::aligned).
+/// The alignment in bytes of the buffers returned by [`aligned`](crate::aligned).
 pub const BUFFER_ALIGNMENT: usize = 4096;
-/// Buffers of one region of a [`BufferPool`](crate::BufferPool), at most 64.
+/// The number of buffers in one region of a [`BufferPool`](crate::BufferPool), at most 64.
 pub const POOL_REGION_BUFFERS: u32 = 64;
-/// Bytes by which such a pool grows at a time: some huge pages, which a kernel worker clears in a few milliseconds at most.
+/// The increment by which a [`BufferPool`](crate::BufferPool) grows. A kernel worker zeroes this many bytes
+/// within a few milliseconds.
 pub const POOL_GROWTH_BYTES: usize = 4 << 20;
-/// A block of memory from this size on is given back by and by. Smaller ones take the kernel half a millisecond, and the allocator
-/// hands them out again without giving them back.
+/// The size from which a freed allocation is released incrementally. Smaller ones take the kernel about half
+/// a millisecond, or are reused by the allocator.
 pub const LARGE_BLOCK_BYTES: usize = 4 << 20;
-/// Bytes from which a block of memory has pages of its own, which go back to the kernel with it: up to a millisecond's worth at once.
-pub const OWN_PAGES_FROM_BYTES: i32 = 512 << 10;
-/// Free bytes that the allocator keeps at the end of each of its areas.
-pub const FREE_AT_END_BYTES: i32 = 4 << 20;
-/// Bytes that it gives back at a time, a multiple of every size of a page.
-pub const GIVEN_BACK_PIECE_BYTES: usize = 256 << 10;
-/// How long a turn gives back: longer than it takes tasks of one turn to fill as much.
-pub const GIVING_BACK_BUDGET: Duration = Duration::from_micros(200);
-/// Bytes that wait to be given back on one reactor. What is freed beyond goes at once, however long that takes: there
-/// is place for one of the largest requests.
-pub const ASIDE_BYTES_MAX: usize = 128 << 20;
-/// Bytes that [`give_back_free_memory`](crate::give_back_free_memory) gives back in a turn: what the kernel takes in 0.04 ms. Much less
-/// would leave a page of each to the allocator that counts.
-pub const FREE_PIECE_BYTES: usize = 256 << 10;
-/// By how much threads that are no reactors are nicer: the scheduler weighs them as a ninth.
-pub const NICE_BESIDE_REACTORS: i32 = 10;
-/// One part in this many of the descriptors that a process may have is left to files
-pub const DESCRIPTORS_KEPT_ONE_IN: u64 = 4;
-/// but no more than so many,
-pub const DESCRIPTORS_KEPT_MAX: u64 = 1024;
-/// and one part in this many of those to files that are written.
-pub const DESCRIPTORS_FOR_WRITES_ONE_IN: u64 = 2;
-/// Folders that the process has locked while one ring lives.
-pub const FOLDERS_LOCKED_MAX: u32 = 256;
-/// For how long a lock waits for writes of a killed process: a disk that takes longer needs somebody to look at it.
-pub const LATE_WRITES_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How often it looks for them.
-pub const LATE_WRITES_LOOKED_EVERY: Duration = Duration::from_millis(2);
+/// The size from which glibc maps an allocation separately and unmaps it on free, which takes up to a
+/// millisecond.
+pub const MMAP_THRESHOLD_BYTES: i32 = 512 << 10;
+/// The free bytes that glibc may retain at the top of each arena.
+pub const TRIM_THRESHOLD_BYTES: i32 = 4 << 20;
+/// The bytes of a deferred block that are released in one step. This is a multiple of every page size.
+pub const RELEASE_CHUNK_BYTES: usize = 256 << 10;
+/// The time spent releasing deferred blocks per loop iteration. It releases more than tasks can fill in one
+/// iteration.
+pub const MEMORY_RELEASE_BUDGET: Duration = Duration::from_micros(200);
+/// The maximum total size of deferred blocks per reactor, enough for one request of the maximum size. Blocks
+/// beyond this limit are freed immediately, however long that takes.
+pub const DEFERRED_FREE_BYTES_MAX: usize = 128 << 20;
+/// The bytes that [`trim_free_memory`](crate::trim_free_memory) releases per loop iteration, which takes the
+/// kernel 0.04 ms. With much smaller chunks, the one page per chunk that stays resident would be significant.
+pub const TRIM_CHUNK_BYTES: usize = 256 << 10;
+/// The nice increment for non-reactor threads. The kernel scheduler gives them a ninth of a reactor's weight.
+pub const BACKGROUND_THREAD_NICE: i32 = 10;
+/// The fraction (1/N) of the file descriptor limit that is reserved for files.
+pub const RESERVED_DESCRIPTORS_DIVISOR: u64 = 4;
+/// The maximum number of descriptors reserved for files.
+pub const RESERVED_DESCRIPTORS_MAX: u64 = 1024;
+/// The fraction (1/N) of the reserved descriptors that only files opened for writing may use.
+pub const WRITE_RESERVED_DESCRIPTORS_DIVISOR: u64 = 2;
+/// The maximum number of directories that the process can lock during the lifetime of a ring.
+pub const LOCKED_DIRS_MAX: u32 = 256;
+/// How long locking a directory waits for the in-flight writes of a killed process. A slower disk needs an
+/// operator's attention.
+pub const LATE_WRITES_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the lock is retried while waiting for the in-flight writes of a killed process.
+pub const LATE_WRITES_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-// What the code takes for granted of these.
+// Relationships between the limits that the code relies on.
 const _: () = {
     assert!(
         RING_ENTRIES.is_power_of_two()
             && RING_ENTRIES_MIN.is_power_of_two()
             && RING_ENTRIES_MIN <= RING_ENTRIES
     );
-    assert!(RECV_BUFFERS.is_power_of_two(), "the kernel's ring of them");
-    assert!(REACTORS_MAX <= u16::MAX as usize + 1, "the id of a reactor");
+    assert!(RECV_BUFFERS.is_power_of_two(), "the kernel requires a power-of-two buffer ring");
+    assert!(REACTORS_MAX <= u16::MAX as usize + 1, "reactor IDs must fit in a u16");
     assert!(SEND_PARTS_MAX <= 1024 && WRITE_PARTS_MAX <= 1024, "UIO_MAXIOV");
-    assert!(PIPES_KEPT_MAX as u64 <= PIPES_MAX && SPLICE_BYTES <= PIPE_BYTES);
+    assert!(IDLE_PIPES_MAX as u64 <= PIPES_MAX && SPLICE_BYTES <= PIPE_BYTES);
     assert!(
         FIXED_BUFFER_BYTES.is_multiple_of(BUFFER_ALIGNMENT)
             && READ_BUFFER_BYTES.is_multiple_of(BUFFER_ALIGNMENT)
     );
-    assert!(OWN_PAGES_FROM_BYTES as usize <= LARGE_BLOCK_BYTES && LARGE_BLOCK_BYTES <= ASIDE_BYTES_MAX);
+    assert!(
+        MMAP_THRESHOLD_BYTES as usize <= LARGE_BLOCK_BYTES && LARGE_BLOCK_BYTES <= DEFERRED_FREE_BYTES_MAX
+    );
     assert!(LATENCY_BUDGET.as_nanos() + BACKGROUND_BUDGET.as_nanos() < LONG_POLL.as_nanos());
 };
+/// How much of a memory pool a connection, a client id at an address, and an address may hold, each as a
+/// multiple of the pool's free bytes.
+pub const USAGE_LIMIT_FACTORS: [usize; 3] = [1, 32, 64];
+/// The usage limit factor for state without a known client, such as recovered state. That state counts as
+/// under pressure from half of this limit.
+pub const UNKNOWN_USAGE_LIMIT_FACTOR: usize = 4;

@@ -1,67 +1,68 @@
-//! Metrics, each declared once, beside what it counts.
+//! Per-shard metrics, each declared once next to the code that it measures.
 //!
-//! One line in a [`metrics!`](crate::metrics!) gives a counter its cell, its field in the copy that other threads get, its series on
-//! `/metrics`, and its row in docs/operations.md (`UPDATE_DOCS=1 cargo test -p broker --lib open_metrics` writes that). Cells are of
-//! one thread: counting is an addition, and nothing is shared.
+//! One entry in [`metrics!`](crate::metrics!) generates the cell, its field in the snapshot that other
+//! threads receive, its series on `/metrics`, and its row in `docs/operations.md` (regenerate with
+//! `UPDATE_DOCS=1 cargo test -p broker --lib open_metrics`). Cells belong to one thread, so an update is a
+//! plain addition.
 
 use std::cell::Cell;
 
-/// A sum that only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
-pub struct Count(Cell<u64>);
+pub struct Counter(Cell<u64>);
 
-impl Count {
-    /// Adds to it.
+impl Counter {
+    /// Increments the counter by `amount`.
     #[inline]
-    pub fn add(&self, more: u64) {
-        self.0.set(self.0.get().wrapping_add(more));
+    pub fn add(&self, amount: u64) {
+        self.0.set(self.0.get().wrapping_add(amount));
     }
 
-    /// What it is now.
+    /// Returns the current value.
     #[inline]
     pub fn get(&self) -> u64 {
         self.0.get()
     }
 }
 
-/// A number that goes up and down.
+/// A value that can increase and decrease.
 #[derive(Debug, Default)]
-pub struct Level(Cell<u64>);
+pub struct Gauge(Cell<u64>);
 
-impl Level {
-    /// One of its parts, which was `before`, is `now`.
-    pub fn change(&self, before: u64, now: u64) {
-        self.0.set(self.0.get() - before + now);
+impl Gauge {
+    /// Replaces one contribution to the gauge, from `old` to `new`.
+    pub fn change(&self, old: u64, new: u64) {
+        self.0.set(self.0.get() - old + new);
     }
 
-    /// Counts one until the guard is dropped.
+    /// Increments the gauge until the returned guard is dropped.
     #[inline]
-    pub fn enter(&self) -> LevelGuard<'_> {
+    pub fn enter(&self) -> GaugeGuard<'_> {
         self.0.set(self.0.get() + 1);
-        LevelGuard(self)
+        GaugeGuard(self)
     }
 
-    /// What it is now.
+    /// Returns the current value.
     #[inline]
     pub fn get(&self) -> u64 {
         self.0.get()
     }
 }
 
-/// One that is counted in a [`Level`].
+/// Decrements a [`Gauge`] when dropped.
 #[derive(Debug)]
-pub struct LevelGuard<'a>(&'a Level);
+pub struct GaugeGuard<'a>(&'a Gauge);
 
-impl Drop for LevelGuard<'_> {
+impl Drop for GaugeGuard<'_> {
     #[inline]
     fn drop(&mut self) {
         self.0.0.set(self.0.0.get() - 1);
     }
 }
 
-/// The table of docs/operations.md in which a metric stands.
+/// The table of `docs/operations.md` that lists a metric.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[allow(missing_docs, reason = "they are headings")]
+#[allow(missing_docs, reason = "the variants are section headings")]
 pub enum Section {
     Node,
     Requests,
@@ -73,66 +74,70 @@ pub enum Section {
     Process,
 }
 
-/// What is said of a metric, on `/metrics` and in docs/operations.md.
+/// The description of a metric, as shown on `/metrics` and in `docs/operations.md`.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// Where it is explained.
+    /// The documentation section that lists the metric.
     pub section: Section,
-    /// As it is scraped: the unit last (`_bytes`, `_seconds`), and behind that `_total` if it only grows.
+    /// The exported name. It ends with the unit (`_bytes`, `_seconds`), followed by `_total` for counters.
     pub name: &'static str,
-    /// What it is: its help text. One line without quotation marks and links.
-    pub meaning: &'static str,
-    /// When the person on call should look, and at what; may be empty. Markdown.
-    pub worry: &'static str,
+    /// The help text: a single line without quotation marks or links.
+    pub help: &'static str,
+    /// Markdown guidance on when an operator should investigate, and what to check. May be empty.
+    pub alert_hint: &'static str,
 }
 
-/// How the numbers of several shards are shown.
+/// How the values of a metric are combined across shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Shown {
-    /// A series for each, with the label `shard`.
+pub enum Aggregation {
+    /// One series per shard, with a `shard` label.
     ByShard,
-    /// One series: a shard's part would tell nothing.
+    /// A single series with the sum, for metrics whose per-shard values are not useful.
     Summed,
 }
 
-/// A metric of which each shard has one number, in a copy `C` of what it counts.
+/// A metric with one value per shard, read from a snapshot of type `C`.
 #[derive(Debug)]
 pub struct ShardMetric<C> {
-    /// What is said of it.
+    /// The description of the metric.
     pub metric: Metric,
-    /// How it is shown.
-    pub shown: Shown,
-    /// In the unit of its name, but microseconds for `_seconds`.
+    /// How the per-shard values are exported.
+    pub aggregation: Aggregation,
+    /// Reads the value in the unit of the metric's name, except that `_seconds` metrics are read in
+    /// microseconds.
     pub read: fn(&C) -> u64,
 }
 
-/// Declares the cells in which a thread counts, and the copy of them that others get.
+/// Declares a struct of per-thread metric cells and a snapshot struct that other threads can receive.
 ///
-/// A field that is followed by `=>` a [`Section`], a way to be [`Shown`], and name, meaning and worry of a [`Metric`], is a metric; the
-/// meaning is its documentation. The copy has a `u64` for each field of the first struct, which needs `get()`, and its own fields, each
-/// read by its expression or left at its default. It gets `of`, which makes it, and `METRICS`.
+/// A field is exported as a metric if it is followed by `=>`, a [`Section`], an [`Aggregation`], and the
+/// name, help text and alert hint of a [`Metric`]. The help text also becomes the field's documentation.
+///
+/// The snapshot has a `u64` for each cell, whose type must provide `get()`. It also has its own fields, each
+/// computed by its expression or left at its default. The macro generates the constructor `of` and the
+/// constant `METRICS`.
 ///
 /// ```
-/// use reactor::metrics::Count;
+/// use reactor::metrics::Counter;
 ///
 /// struct Shop { cells: Cells, shelf: Vec<u8> }
 ///
 /// reactor::metrics! {
 ///     #[derive(Default)]
 ///     struct Cells {
-///         sold: Count => Traffic Summed "shop_sold_total" "things sold" "stands still";
+///         sold: Counter => Traffic Summed "shop_sold_total" "items sold" "stops increasing";
 ///     }
 ///     also {}
-///     /// What is known of a shop.
+///     /// A snapshot of a shop's metrics.
 ///     pub struct Stats of (shop: &Shop) counted in shop.cells, {
-///         stock: usize = shop.shelf.len() => Storage ByShard "shop_stock" "things on the shelf" "0";
+///         stock: usize = shop.shelf.len() => Storage ByShard "shop_stock" "items in stock" "0";
 ///     }
 /// }
 ///
 /// let shop = Shop { cells: Cells::default(), shelf: vec![1, 2] };
 /// shop.cells.sold.add(7);
-/// let shown = Stats::METRICS.iter().map(|each| (each.metric.name, (each.read)(&Stats::of(&shop))));
-/// assert_eq!(shown.collect::<Vec<_>>(), [("shop_sold_total", 7), ("shop_stock", 2)]);
+/// let values = Stats::METRICS.iter().map(|m| (m.metric.name, (m.read)(&Stats::of(&shop))));
+/// assert_eq!(values.collect::<Vec<_>>(), [("shop_sold_total", 7), ("shop_stock", 2)]);
 /// ```
 #[macro_export]
 macro_rules! metrics {
@@ -141,7 +146,7 @@ macro_rules! metrics {
         $visible:vis struct $Cells:ident {
             $(
                 $(#[$cell_meta:meta])* $cell:ident: $Cell:ty
-                $(=> $c_section:ident $c_shown:ident $c_name:literal $c_meaning:literal $c_worry:literal)?;
+                $(=> $c_section:ident $c_aggregation:ident $c_name:literal $c_help:literal $c_hint:literal)?;
             )*
         }
         also { $($(#[$other_meta:meta])* $other_visible:vis $other:ident: $Other:ty,)* }
@@ -149,28 +154,28 @@ macro_rules! metrics {
         pub struct $Copy:ident of ($source:ident: $Source:ty) counted in $cells:expr, {
             $(
                 $(#[$field_meta:meta])* $field:ident: $Field:ty $(= $read:expr)?
-                $(=> $f_section:ident $f_shown:ident $f_name:literal $f_meaning:literal $f_worry:literal)?;
+                $(=> $f_section:ident $f_aggregation:ident $f_name:literal $f_help:literal $f_hint:literal)?;
             )*
         }
     ) => {
         $(#[$cells_meta])*
         $visible struct $Cells {
-            $($(#[$cell_meta])* $(#[doc = $c_meaning])? $visible $cell: $Cell,)*
+            $($(#[$cell_meta])* $(#[doc = $c_help])? $visible $cell: $Cell,)*
             $($(#[$other_meta])* $other_visible $other: $Other,)*
         }
 
         $(#[$copy_meta])*
         pub struct $Copy {
-            $($(#[$cell_meta])* $(#[doc = $c_meaning])? pub $cell: u64,)*
-            $($(#[$field_meta])* $(#[doc = $f_meaning])? pub $field: $Field,)*
+            $($(#[$cell_meta])* $(#[doc = $c_help])? pub $cell: u64,)*
+            $($(#[$field_meta])* $(#[doc = $f_help])? pub $field: $Field,)*
         }
 
         impl $Copy {
-            /// Those of its fields that are metrics.
-            #[allow(clippy::cast_lossless, clippy::unnecessary_cast, reason = "fields are of several types")]
+            /// The fields that are exported as metrics.
+            #[allow(clippy::cast_lossless, clippy::unnecessary_cast, reason = "field types vary")]
             pub const METRICS: &[$crate::metrics::ShardMetric<$Copy>] = &[
-                $($($crate::metrics!(@metric $cell $c_section $c_shown $c_name $c_meaning $c_worry),)?)*
-                $($($crate::metrics!(@metric $field $f_section $f_shown $f_name $f_meaning $f_worry),)?)*
+                $($($crate::metrics!(@metric $cell $c_section $c_aggregation $c_name $c_help $c_hint),)?)*
+                $($($crate::metrics!(@metric $field $f_section $f_aggregation $f_name $f_help $f_hint),)?)*
             ];
 
             pub(crate) fn of($source: $Source) -> $Copy {
@@ -179,16 +184,16 @@ macro_rules! metrics {
             }
         }
     };
-    (@metric $field:ident $section:ident $shown:ident $name:literal $meaning:literal $worry:literal) => {
+    (@metric $field:ident $section:ident $aggregation:ident $name:literal $help:literal $hint:literal) => {
         $crate::metrics::ShardMetric {
             metric: $crate::metrics::Metric {
                 section: $crate::metrics::Section::$section,
                 name: $name,
-                meaning: $meaning,
-                worry: $worry,
+                help: $help,
+                alert_hint: $hint,
             },
-            shown: $crate::metrics::Shown::$shown,
-            read: |copy| copy.$field as u64,
+            aggregation: $crate::metrics::Aggregation::$aggregation,
+            read: |snapshot| snapshot.$field as u64,
         }
     };
     (@read) => { Default::default() };
@@ -200,12 +205,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_falls_with_its_guards() {
-        let level = Level::default();
-        let (first, second) = (level.enter(), level.enter());
+    fn dropping_guard_decrements_gauge() {
+        let gauge = Gauge::default();
+        let (first, second) = (gauge.enter(), gauge.enter());
         drop(first);
-        assert_eq!(level.get(), 1);
+        assert_eq!(gauge.get(), 1);
         drop(second);
-        assert_eq!(level.get(), 0);
+        assert_eq!(gauge.get(), 0);
     }
 }

@@ -1,82 +1,86 @@
-//! Making many files, with their folders, on a thread ([`side_thread`](crate::side_thread)): the ring hands each making of a
-//! folder and each making of a file to a kernel worker by itself, and wakes the reactor for each. This is one call for many.
+//! Creates files and their directories in batches on a [`blocking_thread`](crate::blocking_thread).
+//!
+//! `io_uring` would hand each `mkdir` and `open` to a kernel worker separately and wake the reactor for each
+//! one. A batch needs a single call.
 
 use std::io;
 use std::path::PathBuf;
 
+use crate::blocking_thread::BlockingThread;
 use crate::faults::{FileOp, check};
-use crate::limits::{FILES_MADE_CALLS_MAX, FILES_MADE_MAX};
-use crate::side_thread::SideThread;
-use crate::{File, OpenOptions, at};
+use crate::limits::{CREATE_FILES_BATCH_MAX, CREATE_FILES_QUEUE_MAX};
+use crate::{File, OpenOptions, dir_syscalls};
 
-static THREAD: SideThread = SideThread::new("files", FILES_MADE_CALLS_MAX);
+static THREAD: BlockingThread = BlockingThread::new("files", CREATE_FILES_QUEUE_MAX);
 
-/// A file to be opened, in a folder that is made if it is missing.
+/// A file to open with [`create_files`].
 #[derive(Clone, Debug)]
 pub struct NewFile {
-    /// Where.
+    /// The path of the file. Its directory is created if it is missing.
     pub path: PathBuf,
-    /// How.
+    /// The options to open the file with.
     pub options: OpenOptions,
 }
 
-/// Opens files, at most [`FILES_MADE_MAX`] in one call, one after the other; each folder that is missing is made first, not
-/// those above it. The names are not durable before a sync. Answers for each of them, in their order.
+/// Opens up to [`CREATE_FILES_BATCH_MAX`] files sequentially and returns their results in the same order.
 ///
-/// When the future is dropped, the files of a call that has begun are made nevertheless, and closed.
+/// A missing parent directory is created, but not its ancestors. The new entries are not durable until their
+/// directories are synced. If the future is dropped after the batch has started, the files are still created
+/// and then closed.
 ///
 /// # Errors
-/// Of each file its own. `OutOfMemory` when there is no thread for it: then nothing was made.
-pub async fn make_files(files: Vec<NewFile>) -> io::Result<Vec<io::Result<File>>> {
-    assert!(files.len() <= FILES_MADE_MAX, "the caller divides them");
+/// I/O errors are reported per file. The call fails with `OutOfMemory`, without any effect, if the helper
+/// thread is unavailable.
+pub async fn create_files(files: Vec<NewFile>) -> io::Result<Vec<io::Result<File>>> {
+    assert!(files.len() <= CREATE_FILES_BATCH_MAX, "too many files in one batch");
     #[cfg(feature = "simulator")]
     if crate::sim::is_running() {
-        return Ok(simulated(files).await);
+        return Ok(create_files_simulated(files).await);
     }
-    let made = THREAD.call(move || {
-        let made = files.into_iter().map(|file| (make(&file), file));
-        Ok(made.collect::<Vec<_>>())
+    let created = THREAD.call(move || {
+        let created = files.into_iter().map(|file| (create_file(&file), file));
+        Ok(created.collect::<Vec<_>>())
     });
-    let opened = |(made, file): (io::Result<std::fs::File>, NewFile)| {
-        made.map(|system| File::from_system(system, &file.path, file.options))
+    let opened = |(created, file): (io::Result<std::fs::File>, NewFile)| {
+        created.map(|std_file| File::from_std(std_file, &file.path, file.options))
     };
-    Ok(made.await?.into_iter().map(opened).collect())
+    Ok(created.await?.into_iter().map(opened).collect())
 }
 
-/// On the thread.
-fn make(file: &NewFile) -> io::Result<std::fs::File> {
-    if let Some(folder) = file.path.parent() {
-        check(FileOp::Open, folder)?;
-        is_there(at::make_dir(folder))?;
+/// Creates one file and its directory. Runs on the helper thread.
+fn create_file(file: &NewFile) -> io::Result<std::fs::File> {
+    if let Some(dir) = file.path.parent() {
+        check(FileOp::Open, dir)?;
+        ignore_already_exists(dir_syscalls::make_dir(dir))?;
     }
     check(FileOp::Open, &file.path)?;
-    at::open(&file.path, file.options)
+    dir_syscalls::open(&file.path, file.options)
 }
 
-/// What is no folder is found out when the file is opened.
-fn is_there(made: io::Result<()>) -> io::Result<()> {
-    match made {
+/// Treats `AlreadyExists` as success. If the path is not a directory, opening the file reports that.
+fn ignore_already_exists(created: io::Result<()>) -> io::Result<()> {
+    match created {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }
 }
 
-/// The same calls on a simulated disk, where something may happen between any two of them.
+/// Creates the files on the simulated disk, where a fault may occur between any two operations.
 #[cfg(feature = "simulator")]
-async fn simulated(files: Vec<NewFile>) -> Vec<io::Result<File>> {
-    let mut made = Vec::with_capacity(files.len());
+async fn create_files_simulated(files: Vec<NewFile>) -> Vec<io::Result<File>> {
+    let mut created = Vec::with_capacity(files.len());
     for file in files {
-        made.push(make_simulated(&file).await);
+        created.push(create_file_simulated(&file).await);
     }
-    made
+    created
 }
 
 #[cfg(feature = "simulator")]
-async fn make_simulated(file: &NewFile) -> io::Result<File> {
-    if let Some(folder) = file.path.parent() {
-        check(FileOp::Open, folder)?;
-        let made = crate::executor::with(|reactor| reactor.driver().make_dir(folder))?;
-        is_there(crate::sys::outcome(made.await.result).map(drop))?;
+async fn create_file_simulated(file: &NewFile) -> io::Result<File> {
+    if let Some(dir) = file.path.parent() {
+        check(FileOp::Open, dir)?;
+        let created = crate::executor::with(|reactor| reactor.driver().make_dir(dir))?;
+        ignore_already_exists(crate::sys::completion_result(created.await.result).map(drop))?;
     }
     File::open(&file.path, &file.options).await
 }
@@ -90,31 +94,31 @@ mod tests {
     use super::*;
     use crate::{Builder, stats};
 
-    fn wanted(path: PathBuf) -> NewFile {
+    fn new_file(path: PathBuf) -> NewFile {
         NewFile { path, options: OpenOptions::new().read(true).write(true).create(true) }
     }
 
-    fn many(dir: &Path) -> Vec<NewFile> {
-        (0..FILES_MADE_MAX).map(|number| wanted(dir.join(format!("{number}/file")))).collect()
+    fn full_batch(dir: &Path) -> Vec<NewFile> {
+        (0..CREATE_FILES_BATCH_MAX).map(|number| new_file(dir.join(format!("{number}/file")))).collect()
     }
 
     #[test]
-    fn many_files_and_their_folders_cost_one_wake_up_and_no_operation() {
+    fn batch_costs_one_wake_up_and_no_ring_operations() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let main = || async move {
             let before = stats();
-            let made = make_files(many(&path)).await.unwrap();
+            let created = create_files(full_batch(&path)).await.unwrap();
             let after = stats();
             assert_eq!(after.operations - before.operations, 0);
             assert!(after.remote_wakes_received - before.remote_wakes_received <= 1);
-            for (number, file) in made.into_iter().enumerate() {
+            for (number, file) in created.into_iter().enumerate() {
                 let file = file.unwrap();
                 file.write_at(Bytes::from(vec![number as u8; 3]), 0).await.unwrap();
                 assert_eq!(file.size().await.unwrap(), 3);
             }
-            // Now they are there: opened once more, with what they have.
-            for (number, file) in make_files(many(&path)).await.unwrap().into_iter().enumerate() {
+            // Opening the existing files again preserves their contents.
+            for (number, file) in create_files(full_batch(&path)).await.unwrap().into_iter().enumerate() {
                 let (read, bytes) = file.unwrap().read_at(BytesMut::with_capacity(3), 3, 0).await;
                 assert_eq!((read.unwrap(), &bytes[..]), (3, &[number as u8; 3][..]));
             }
@@ -123,17 +127,17 @@ mod tests {
     }
 
     #[test]
-    fn one_file_that_cannot_be_made_is_the_error_of_that_file() {
+    fn errors_are_reported_per_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         std::fs::write(path.join("taken"), b"").unwrap();
         let main = || async move {
-            let paths = ["taken/file", "a/b/file", "c/file", "c"].map(|name| wanted(path.join(name)));
-            let kinds: Vec<_> = make_files(paths.to_vec())
+            let paths = ["taken/file", "a/b/file", "c/file", "c"].map(|name| new_file(path.join(name)));
+            let kinds: Vec<_> = create_files(paths.to_vec())
                 .await
                 .unwrap()
                 .into_iter()
-                .map(|made| made.map(drop).map_err(|error| error.kind()))
+                .map(|created| created.map(drop).map_err(|error| error.kind()))
                 .collect();
             let expected =
                 [io::ErrorKind::NotADirectory, io::ErrorKind::NotFound, io::ErrorKind::IsADirectory];

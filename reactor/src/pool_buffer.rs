@@ -1,8 +1,9 @@
-//! Large buffers that are filled from front to back, given away in pieces, and used again when the last piece is gone.
+//! Large pooled buffers that are filled sequentially, split off in slices, and reused once the last slice is
+//! dropped.
 //!
-//! Their memory is of huge pages where the kernel has them. What is filled with gigabytes a second is seldom in the processor's
-//! caches, and with small pages each piece of 4 KiB also costs a walk through the page tables; on a virtual machine, through
-//! two of them.
+//! They use huge pages where available. Memory that is filled at gigabytes per second is rarely in the CPU
+//! cache, and with small pages every 4 KiB also costs a page table walk, or a nested one on a virtual
+//! machine.
 
 use std::cell::{Cell, RefCell};
 use std::mem::MaybeUninit;
@@ -17,8 +18,10 @@ use crate::limits::{POOL_GROWTH_BYTES, POOL_REGION_BUFFERS};
 use crate::ring::fixed::{Chunk, Region};
 use crate::{Priority, aligned, spawn};
 
-/// Memory to be filled and given away from its front. It starts at a multiple of
-/// [`BUFFER_ALIGNMENT`](crate::limits::BUFFER_ALIGNMENT), and so do pieces behind pieces of such a length.
+/// A buffer that is filled at the back and split off at the front.
+///
+/// It starts at a multiple of [`BUFFER_ALIGNMENT`](crate::limits::BUFFER_ALIGNMENT), and stays aligned as
+/// long as the lengths split off are multiples of that too.
 #[derive(Debug, Default)]
 pub struct PoolBuffer {
     memory: Memory,
@@ -26,9 +29,9 @@ pub struct PoolBuffer {
 
 #[derive(Debug)]
 enum Memory {
-    /// Of which no more than `limit` bytes are to be filled.
+    /// Heap memory, of which at most `limit` bytes may be filled.
     Plain { bytes: BytesMut, limit: usize },
-    /// Of the chunk, the bytes from `start` to `limit` are this buffer's own; those up to `end` are filled.
+    /// A pooled chunk. The buffer owns the range `start..limit`, of which `start..end` is filled.
     Pooled { chunk: Arc<Chunk>, start: usize, end: usize, limit: usize },
 }
 
@@ -45,12 +48,12 @@ impl Memory {
 }
 
 impl PoolBuffer {
-    /// An empty buffer in memory of the allocator.
+    /// Creates an empty, heap-allocated buffer.
     pub fn plain(capacity: usize) -> Self {
         Self { memory: Memory::plain(aligned(capacity)) }
     }
 
-    /// Bytes that it has, and may yet have.
+    /// Returns the filled bytes plus the spare capacity.
     pub fn capacity(&self) -> usize {
         match &self.memory {
             Memory::Plain { bytes, limit } => bytes.capacity().min(*limit),
@@ -58,23 +61,23 @@ impl PoolBuffer {
         }
     }
 
-    /// Leaves room for so many more bytes, or for all that the buffer can have, if these are fewer. What is received into it
-    /// next is no more than that.
-    pub fn leave_room(&mut self, room: usize) {
+    /// Sets the spare capacity to `spare_bytes`, or to what the underlying memory allows if that is less.
+    /// This limits the size of the next receive.
+    pub fn set_spare_capacity(&mut self, spare_bytes: usize) {
         match &mut self.memory {
-            Memory::Plain { bytes, limit } => *limit = bytes.len().saturating_add(room),
+            Memory::Plain { bytes, limit } => *limit = bytes.len().saturating_add(spare_bytes),
             Memory::Pooled { chunk, end, limit, .. } => {
-                *limit = end.saturating_add(room).min(chunk.capacity());
+                *limit = end.saturating_add(spare_bytes).min(chunk.capacity());
             }
         }
     }
 
-    /// Adds bytes at the end.
+    /// Appends `bytes` to the buffer.
     ///
     /// # Panics
-    /// If there is no room for them.
+    /// Panics if they exceed the spare capacity.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        assert!(bytes.len() <= self.capacity() - self.len(), "the buffer has too little room");
+        assert!(bytes.len() <= self.capacity() - self.len(), "insufficient buffer capacity");
         match &mut self.memory {
             Memory::Plain { bytes: plain, .. } => plain.extend_from_slice(bytes),
             Memory::Pooled { .. } => {
@@ -85,7 +88,7 @@ impl PoolBuffer {
         }
     }
 
-    /// Makes room for so many more bytes, in other memory if there is none here.
+    /// Ensures spare capacity for `bytes` more bytes, moving the contents to the heap if necessary.
     pub(crate) fn reserve(&mut self, bytes: usize) {
         if self.capacity() - self.len() < bytes {
             let mut larger = BytesMut::with_capacity(self.len() + bytes);
@@ -94,58 +97,58 @@ impl PoolBuffer {
         }
     }
 
-    /// Room that is not filled yet.
+    /// Returns the spare capacity.
     pub(crate) fn spare(&mut self) -> &mut [MaybeUninit<u8>] {
         match &mut self.memory {
             Memory::Plain { bytes, limit } => {
-                let room = bytes.capacity().min(*limit) - bytes.len();
-                &mut bytes.spare_capacity_mut()[..room]
+                let spare_bytes = bytes.capacity().min(*limit) - bytes.len();
+                &mut bytes.spare_capacity_mut()[..spare_bytes]
             }
-            // SAFETY: within the chunk; nobody else has these bytes, and `self` is borrowed mutably.
+            // SAFETY: The range is within the chunk and owned by this buffer, which is mutably borrowed.
             Memory::Pooled { chunk, end, limit, .. } => unsafe {
                 std::slice::from_raw_parts_mut(chunk.at(*end).cast(), *limit - *end)
             },
         }
     }
 
-    /// So many more bytes are filled.
+    /// Marks `count` more bytes as filled.
     ///
     /// # Safety
-    /// They must have been written.
-    pub(crate) unsafe fn filled(&mut self, count: usize) {
-        assert!(count <= self.capacity() - self.len(), "no more than there is room");
+    /// The first `count` bytes of the spare capacity must be initialized.
+    pub(crate) unsafe fn advance_filled(&mut self, count: usize) {
+        assert!(count <= self.capacity() - self.len(), "count exceeds the spare capacity");
         match &mut self.memory {
-            // SAFETY: by this function's contract.
+            // SAFETY: The caller guarantees that the bytes are initialized.
             Memory::Plain { bytes, .. } => unsafe { bytes.set_len(bytes.len() + count) },
             Memory::Pooled { end, .. } => *end += count,
         }
     }
 
-    /// Adds zeros at the end, up to a length.
+    /// Pads the buffer with zeros to `length` bytes.
     ///
     /// # Panics
-    /// If there is no room for them, or the buffer is longer.
+    /// Panics if `length` exceeds the capacity or is less than the current length.
     pub fn extend_to(&mut self, length: usize) {
         let from = self.len();
         self.set_len(length);
         self[from..].fill(0);
     }
 
-    /// What is between the old length and the new one is any bytes.
+    /// Grows the buffer to `length`. The new bytes have unspecified values.
     fn set_len(&mut self, length: usize) {
-        assert!(self.len() <= length && length <= self.capacity(), "the buffer has too little room");
+        assert!(self.len() <= length && length <= self.capacity(), "insufficient buffer capacity");
         match &mut self.memory {
             Memory::Plain { bytes, .. } => bytes.resize(length, 0),
             Memory::Pooled { start, end, .. } => *end = *start + length,
         }
     }
 
-    /// Drops the first bytes.
+    /// Discards the first `length` bytes.
     ///
     /// # Panics
-    /// If the buffer has fewer.
+    /// Panics if the buffer is shorter than that.
     pub fn skip(&mut self, length: usize) {
-        assert!(length <= self.len(), "no more than there is");
+        assert!(length <= self.len(), "length exceeds the buffer length");
         match &mut self.memory {
             Memory::Plain { bytes, limit } => {
                 bytes.advance(length);
@@ -155,21 +158,21 @@ impl PoolBuffer {
         }
     }
 
-    /// Gives the first bytes away.
+    /// Splits off the first `length` bytes without copying them.
     ///
     /// # Panics
-    /// If the buffer has fewer.
-    pub fn give(&mut self, length: usize) -> Bytes {
-        assert!(length <= self.len(), "no more than there is");
+    /// Panics if the buffer is shorter than that.
+    pub fn split_to(&mut self, length: usize) -> Bytes {
+        assert!(length <= self.len(), "length exceeds the buffer length");
         match &mut self.memory {
             Memory::Plain { bytes, limit } => {
                 *limit -= length;
                 bytes.split_to(length).freeze()
             }
             Memory::Pooled { chunk, start, .. } => {
-                let piece = Piece { chunk: Arc::clone(chunk), start: *start, length };
+                let slice = ChunkSlice { chunk: Arc::clone(chunk), start: *start, length };
                 *start += length;
-                Bytes::from_owner(piece)
+                Bytes::from_owner(slice)
             }
         }
     }
@@ -181,7 +184,8 @@ impl Deref for PoolBuffer {
     fn deref(&self) -> &[u8] {
         match &self.memory {
             Memory::Plain { bytes, .. } => bytes,
-            // SAFETY: within the chunk, whose memory starts as zeros; pieces that were given away lie before `start`.
+            // SAFETY: The range is within the chunk, which is zero-initialized. Slices that were split off
+            // end at or before `start`.
             Memory::Pooled { chunk, start, end, .. } => unsafe {
                 std::slice::from_raw_parts(chunk.at(*start), end - start)
             },
@@ -193,7 +197,7 @@ impl DerefMut for PoolBuffer {
     fn deref_mut(&mut self) -> &mut [u8] {
         match &mut self.memory {
             Memory::Plain { bytes, .. } => bytes,
-            // SAFETY: as above; nobody else has these bytes, and `self` is borrowed mutably.
+            // SAFETY: Same as in `deref`. This buffer owns the range and is mutably borrowed.
             Memory::Pooled { chunk, start, end, .. } => unsafe {
                 std::slice::from_raw_parts_mut(chunk.at(*start), *end - *start)
             },
@@ -201,21 +205,21 @@ impl DerefMut for PoolBuffer {
     }
 }
 
-/// What was given away.
-struct Piece {
+/// An immutable range that was split off a pooled buffer.
+struct ChunkSlice {
     chunk: Arc<Chunk>,
     start: usize,
     length: usize,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for ChunkSlice {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: within the chunk; the buffer that gave it away does not touch it any more.
+        // SAFETY: The range is within the chunk, and the buffer that it was split from no longer accesses it.
         unsafe { std::slice::from_raw_parts(self.chunk.at(self.start), self.length) }
     }
 }
 
-/// What [`TcpStream::recv_into`](crate::TcpStream::recv_into) fills.
+/// A buffer that [`TcpStream::recv_into`](crate::TcpStream::recv_into) can fill.
 pub trait ReceiveBuffer: Sized {
     #[doc(hidden)]
     fn into_pool_buffer(self) -> PoolBuffer;
@@ -241,60 +245,66 @@ impl ReceiveBuffer for BytesMut {
     fn from_pool_buffer(buffer: PoolBuffer) -> Self {
         match buffer.memory {
             Memory::Plain { bytes, .. } => bytes,
-            Memory::Pooled { .. } => unreachable!("plain memory stays plain"),
+            Memory::Pooled { .. } => unreachable!("a heap buffer never becomes pooled"),
         }
     }
 }
 
-/// Buffers of one size, for one reactor. The pool begins without memory, and grows when a second buffer is asked for.
+/// A per-reactor pool of equally sized buffers. It starts empty and grows from the second request on.
 #[derive(Debug)]
 pub struct BufferPool {
     buffer_bytes: usize,
     buffers_max: usize,
-    /// It grows until so many are free.
-    ready: usize,
+    /// The number of free buffers that the pool grows to maintain.
+    free_target: usize,
     regions: RefCell<Vec<Arc<Region>>>,
-    /// Buffers of the last region that have their pages.
-    touched: Cell<u32>,
-    asked: Cell<bool>,
+    /// The number of prefaulted buffers in the last region.
+    prefaulted: Cell<u32>,
+    was_used: Cell<bool>,
     growing: Cell<bool>,
-    /// The kernel gives no memory, or there is no kernel.
-    refused: Cell<bool>,
+    /// Set if the pool cannot grow, because `mmap` failed or the reactor is simulated.
+    growth_failed: Cell<bool>,
 }
 
 impl BufferPool {
-    /// Of buffers of `buffer_bytes`, at most `bytes_max` in all, of which `ready` are kept free until then.
+    /// Creates a pool of buffers of `buffer_bytes` each. It grows to keep `free_target` buffers free, up to a
+    /// total of `bytes_max`.
     ///
     /// # Panics
-    /// If a buffer is no multiple of a page.
-    pub fn new(buffer_bytes: usize, bytes_max: u64, ready: usize) -> Rc<Self> {
-        assert!(buffer_bytes > 0 && buffer_bytes.is_multiple_of(4096), "whole pages");
+    /// Panics if `buffer_bytes` is not a positive multiple of the page size.
+    pub fn new(buffer_bytes: usize, bytes_max: u64, free_target: usize) -> Rc<Self> {
+        assert!(
+            buffer_bytes > 0 && buffer_bytes.is_multiple_of(4096),
+            "buffer size must be a positive multiple of the page size"
+        );
         Rc::new(Self {
             buffer_bytes,
             buffers_max: usize::try_from(bytes_max / buffer_bytes as u64).unwrap_or(usize::MAX),
-            ready,
+            free_target,
             regions: RefCell::default(),
-            touched: Cell::new(0),
-            asked: Cell::new(false),
+            prefaulted: Cell::new(0),
+            was_used: Cell::new(false),
             growing: Cell::new(false),
-            refused: Cell::new(false),
+            growth_failed: Cell::new(false),
         })
     }
 
-    /// An empty buffer with room for `capacity` bytes; `None` when there is none now, or none so large. What is used the most is
-    /// handed out first, so that it may still be in the processor's caches.
+    /// Returns an empty buffer with the given capacity, or `None` if no buffer is free or `capacity` exceeds
+    /// the buffer size.
+    ///
+    /// The most frequently used buffers are handed out first, because they may still be in the CPU cache.
     ///
     /// # Panics
-    /// Outside a reactor.
+    /// Panics if called outside a reactor.
     pub fn take(self: &Rc<Self>, capacity: usize) -> Option<PoolBuffer> {
         if capacity > self.buffer_bytes {
             return None;
         }
         let chunk = self.regions.borrow().iter().find_map(Region::take);
-        if self.asked.replace(true) && self.wants_more() && !self.growing.replace(true) {
+        if self.was_used.replace(true) && self.should_grow() && !self.growing.replace(true) {
             let pool = Rc::clone(self);
             let grow = async move {
-                while pool.wants_more() {
+                while pool.should_grow() {
                     pool.grow().await;
                 }
                 pool.growing.set(false);
@@ -305,36 +315,36 @@ impl BufferPool {
         Some(PoolBuffer { memory })
     }
 
-    fn wants_more(&self) -> bool {
+    fn should_grow(&self) -> bool {
         let free: usize = self.regions.borrow().iter().map(|region| region.free_chunks()).sum();
-        free < self.ready && !self.refused.get() && self.buffers() < self.buffers_max
+        free < self.free_target && !self.growth_failed.get() && self.buffers() < self.buffers_max
     }
 
     fn buffers(&self) -> usize {
-        let whole = self.regions.borrow().len().saturating_sub(1);
-        whole * POOL_REGION_BUFFERS as usize + self.touched.get() as usize
+        let full_regions = self.regions.borrow().len().saturating_sub(1);
+        full_regions * POOL_REGION_BUFFERS as usize + self.prefaulted.get() as usize
     }
 
-    /// Has a kernel worker give some more buffers their pages.
+    /// Adds buffers to the pool, prefaulting their pages on a kernel worker.
     async fn grow(&self) {
-        if self.regions.borrow().is_empty() || self.touched.get() == POOL_REGION_BUFFERS {
+        if self.regions.borrow().is_empty() || self.prefaulted.get() == POOL_REGION_BUFFERS {
             match Region::new(self.buffer_bytes, POOL_REGION_BUFFERS) {
                 Ok(region) => self.regions.borrow_mut().push(Arc::new(region)),
-                Err(_) => return self.refused.set(true),
+                Err(_) => return self.growth_failed.set(true),
             }
-            self.touched.set(0);
+            self.prefaulted.set(0);
         }
         let Some(region) = self.regions.borrow().last().map(Arc::clone) else { return };
-        let from = self.touched.get();
+        let from = self.prefaulted.get();
         let more = (POOL_GROWTH_BYTES / self.buffer_bytes).clamp(1, self.buffers_max - self.buffers());
         let to = POOL_REGION_BUFFERS.min(from + more as u32);
-        let Some(touching) = executor::with(|reactor| reactor.driver().touch(&region, from..to)) else {
-            return self.refused.set(true);
+        let Some(prefault) = executor::with(|reactor| reactor.driver().prefault(&region, from..to)) else {
+            return self.growth_failed.set(true);
         };
-        self.touched.set(to);
-        // If the kernel cannot do it beforehand (before Linux 5.14), the first use gives them their pages.
-        touching.await;
-        region.release(from..to);
+        self.prefaulted.set(to);
+        // If the kernel cannot prefault the pages (before Linux 5.14), their first use faults them in.
+        prefault.await;
+        region.mark_free(from..to);
     }
 }
 
@@ -343,13 +353,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_of_a_buffer_are_aligned_and_keep_their_bytes() {
+    fn split_slices_are_aligned_and_keep_contents() {
         let mut buffer = PoolBuffer::plain(3 * 4096);
         buffer.extend_from_slice(&[1; 4096]);
-        let first = buffer.give(4096);
+        let first = buffer.split_to(4096);
         buffer.extend_from_slice(&[2; 5]);
         buffer.extend_to(4096);
-        let second = buffer.give(4096);
+        let second = buffer.split_to(4096);
         assert!(crate::is_aligned(&first) && crate::is_aligned(&second));
         assert_eq!(first, vec![1; 4096]);
         assert_eq!(second[..6], [2, 2, 2, 2, 2, 0]);
@@ -360,20 +370,20 @@ mod tests {
     }
 
     #[test]
-    fn no_more_room_is_left_than_is_said() {
+    fn set_spare_capacity_limits_capacity() {
         let mut buffer = PoolBuffer::plain(4096);
         buffer.extend_from_slice(&[1; 10]);
-        buffer.leave_room(5);
+        buffer.set_spare_capacity(5);
         assert_eq!((buffer.capacity(), buffer.spare().len()), (15, 5));
         buffer.skip(3);
         assert_eq!((buffer.capacity(), buffer.spare().len()), (12, 5));
-        buffer.leave_room(usize::MAX);
+        buffer.set_spare_capacity(usize::MAX);
         assert!(buffer.spare().len() >= 4086);
     }
 
     #[test]
-    #[should_panic(expected = "too little room")]
-    fn a_buffer_never_moves_by_itself() {
+    #[should_panic(expected = "insufficient buffer capacity")]
+    fn overflow_panics_instead_of_reallocating() {
         PoolBuffer::plain(4096).extend_from_slice(&[0; 4097]);
     }
 }

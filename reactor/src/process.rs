@@ -1,70 +1,76 @@
-//! Limits of the process, who goes first in it, and its end.
+//! Process-wide resource limits, thread priority and termination.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::{
-    DESCRIPTORS_FOR_WRITES_ONE_IN, DESCRIPTORS_KEPT_MAX, DESCRIPTORS_KEPT_ONE_IN, NICE_BESIDE_REACTORS,
+    BACKGROUND_THREAD_NICE, RESERVED_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS_MAX,
+    WRITE_RESERVED_DESCRIPTORS_DIVISOR,
 };
 use crate::sys;
 
-/// As [`raise_descriptor_limit`] has left it.
+/// The file descriptor limit set by [`raise_descriptor_limit`].
 static DESCRIPTORS_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Raises the number of descriptors that the process may have to what it may raise it to itself (the hard limit), and returns
-/// that. Shells and supervisors leave 1,024 for programs that use `select`, which a reactor does not.
+/// Raises the soft file descriptor limit to the hard limit and returns it.
+///
+/// Shells and supervisors default to 1,024 for the sake of `select`, which the reactor does not use.
 pub fn raise_descriptor_limit() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid place for the kernel to write a limit.
+    // SAFETY: `limit` is valid for writing an `rlimit`.
     sys::check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) }.into())?;
     limit.rlim_cur = limit.rlim_max;
-    // SAFETY: `limit` is one, and outlives the call.
+    // SAFETY: `limit` is a valid `rlimit` that outlives the call.
     sys::check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) }.into())?;
     DESCRIPTORS_MAX.store(limit.rlim_cur, Ordering::Relaxed);
     Ok(limit.rlim_cur)
 }
 
-/// Ends the process at once because of a fault, as a crash would: nothing more is answered or written. In a simulation it is
-/// the one on the machine whose reactor asks.
-pub async fn end() -> ! {
+/// Terminates the process immediately after a fatal error. As in a crash, nothing more is sent or written.
+///
+/// In a simulation, this terminates the process on the calling reactor's machine.
+pub async fn exit_fatal() -> ! {
     #[cfg(feature = "simulator")]
-    if crate::sim::end_process() {
+    if crate::sim::exit_process() {
         std::future::pending::<()>().await;
     }
     std::process::exit(libc::EXIT_FAILURE)
 }
 
-/// The calling thread leaves cores to reactors: where both want one, it gets a tenth of it.
-pub fn let_reactors_go_first() {
-    // SAFETY: no pointers. On Linux it is about the calling thread; whoever asks for less is not refused.
-    unsafe { libc::nice(NICE_BESIDE_REACTORS) };
+/// Lowers the priority of the calling thread, so that it gets a tenth of a core that it shares with a busy
+/// reactor.
+pub fn lower_thread_priority() {
+    // SAFETY: No pointers are passed. On Linux, `nice` affects only the calling thread, and lowering the
+    // priority cannot fail.
+    unsafe { libc::nice(BACKGROUND_THREAD_NICE) };
 }
 
-/// Whether some bytes ([`libc::PIPE_BUF`]) can be written now without waiting for whoever reads them. A file is always ready.
+/// Returns `true` if up to [`libc::PIPE_BUF`] bytes can be written without blocking. A regular file is always
+/// ready.
 pub fn is_ready_to_write(output: BorrowedFd<'_>) -> bool {
-    let mut asked = libc::pollfd { fd: output.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
-    // SAFETY: one entry, which outlives the call.
-    let answered = unsafe { libc::poll(&raw mut asked, 1, 0) };
-    answered == 1 && asked.revents & libc::POLLOUT != 0
+    let mut poll_fd = libc::pollfd { fd: output.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
+    // SAFETY: The pointer refers to one entry that outlives the call.
+    let ready_count = unsafe { libc::poll(&raw mut poll_fd, 1, 0) };
+    ready_count == 1 && poll_fd.revents & libc::POLLOUT != 0
 }
 
-/// From now on the process gets no more than so many bytes of memory to write to.
+/// Limits the writable memory of the process to `bytes` (`RLIMIT_DATA`).
 pub fn limit_memory(bytes: u64) -> io::Result<()> {
     let limit = libc::rlimit { rlim_cur: bytes, rlim_max: bytes };
-    // SAFETY: `limit` is one, and outlives the call.
+    // SAFETY: `limit` is a valid `rlimit` that outlives the call.
     sys::check(unsafe { libc::setrlimit(libc::RLIMIT_DATA, &raw const limit) }.into())?;
-    // It aborts then, which is worth no dump.
-    // SAFETY: no pointers.
+    // Exceeding the limit aborts the process, which should not produce a core dump.
+    // SAFETY: No pointers are passed.
     sys::check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0_u64) }.into()).map(drop)
 }
 
-/// The user of the process at the other end of a local socket.
-pub fn user_behind(socket: &std::os::unix::net::UnixStream) -> io::Result<u32> {
+/// Returns the user ID of the peer of a Unix socket.
+pub fn peer_uid(socket: &std::os::unix::net::UnixStream) -> io::Result<u32> {
     let (mut peer, mut bytes) =
         (libc::ucred { pid: 0, uid: 0, gid: 0 }, size_of::<libc::ucred>() as libc::socklen_t);
-    // SAFETY: `peer` is a place of so many bytes, and outlives the call.
-    let asked = unsafe {
+    // SAFETY: `peer` is valid for writing `bytes` bytes and outlives the call.
+    let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),
             libc::SOL_SOCKET,
@@ -73,49 +79,51 @@ pub fn user_behind(socket: &std::os::unix::net::UnixStream) -> io::Result<u32> {
             &raw mut bytes,
         )
     };
-    sys::check(asked.into()).map(|_| peer.uid)
+    sys::check(result.into()).map(|_| peer.uid)
 }
 
-/// The flag by which `std` opens a file past the page cache.
+/// The open flag that bypasses the page cache, for use with `std::fs`.
 pub const O_DIRECT: i32 = libc::O_DIRECT;
 
-/// How many descriptors the process may have, once [`raise_descriptor_limit`] has found out.
+/// Returns the file descriptor limit, or `u64::MAX` before [`raise_descriptor_limit`] has been called.
 pub fn descriptors_max() -> u64 {
     DESCRIPTORS_MAX.load(Ordering::Relaxed)
 }
 
-/// What a descriptor may be used for. The last are kept for what needs them most.
+/// The tier of a file descriptor number. The highest numbers are reserved for the most important uses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum LeftFor {
-    Anything,
-    /// From half of them on: the same, but nobody should have many.
-    Few,
-    Files,
-    /// Files that are written: whoever reads many must not keep commits and checkpoints from theirs.
-    Writes,
+pub(crate) enum DescriptorTier {
+    Unrestricted,
+    /// The upper half of the range. Any use is allowed, but no client should hold many.
+    Scarce,
+    FilesOnly,
+    /// Reserved for files opened for writing, so that readers cannot starve commits and checkpoints of
+    /// descriptors.
+    WritesOnly,
 }
 
-impl LeftFor {
-    /// The kernel gives the lowest descriptor that is free.
-    pub(crate) fn of(descriptor: i32) -> LeftFor {
-        Self::among(descriptors_max(), descriptor)
+impl DescriptorTier {
+    /// Classifies a descriptor. The kernel assigns the lowest free number, so the number indicates how many
+    /// are in use.
+    pub(crate) fn of(descriptor: i32) -> DescriptorTier {
+        Self::with_limit(descriptors_max(), descriptor)
     }
 
-    fn among(most: u64, descriptor: i32) -> LeftFor {
-        let for_files = (most / DESCRIPTORS_KEPT_ONE_IN).min(DESCRIPTORS_KEPT_MAX);
-        let for_writes = for_files / DESCRIPTORS_FOR_WRITES_ONE_IN;
+    fn with_limit(limit: u64, descriptor: i32) -> DescriptorTier {
+        let for_files = (limit / RESERVED_DESCRIPTORS_DIVISOR).min(RESERVED_DESCRIPTORS_MAX);
+        let for_writes = for_files / WRITE_RESERVED_DESCRIPTORS_DIVISOR;
         match u64::try_from(descriptor) {
-            Ok(descriptor) if descriptor >= most - for_writes => LeftFor::Writes,
-            Ok(descriptor) if descriptor >= most - for_files => LeftFor::Files,
-            Ok(descriptor) if descriptor >= most / 2 => LeftFor::Few,
-            _ => LeftFor::Anything,
+            Ok(descriptor) if descriptor >= limit - for_writes => DescriptorTier::WritesOnly,
+            Ok(descriptor) if descriptor >= limit - for_files => DescriptorTier::FilesOnly,
+            Ok(descriptor) if descriptor >= limit / 2 => DescriptorTier::Scarce,
+            _ => DescriptorTier::Unrestricted,
         }
     }
 }
 
-/// Sets which permissions new files do not get, and gives the mask before: umask(2).
+/// Sets the file mode creation mask and returns the previous one. See umask(2).
 pub fn set_umask(mask: u32) -> u32 {
-    // SAFETY: it takes a number and cannot fail.
+    // SAFETY: `umask` takes no pointers and cannot fail.
     unsafe { libc::umask(mask) }
 }
 
@@ -124,15 +132,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_while_connections_have_all_descriptors_that_they_get() {
-        for (most, connections, reads) in
+    fn descriptor_tiers_reserve_top_of_range_for_files() {
+        for (limit, connections, reads) in
             [(4096, 3072, 3584), (1024, 768, 896), (1_000_000, 998_976, 999_488)]
         {
-            let used_for = |descriptor| LeftFor::among(most, descriptor);
-            assert_eq!([0, most as i32 / 2 - 1].map(used_for), [LeftFor::Anything; 2]);
-            assert_eq!([most as i32 / 2, connections - 1].map(used_for), [LeftFor::Few; 2]);
-            assert_eq!([connections, reads - 1].map(used_for), [LeftFor::Files; 2]);
-            assert_eq!([reads, most as i32 - 1].map(used_for), [LeftFor::Writes; 2]);
+            let tier = |descriptor| DescriptorTier::with_limit(limit, descriptor);
+            assert_eq!([0, limit as i32 / 2 - 1].map(tier), [DescriptorTier::Unrestricted; 2]);
+            assert_eq!([limit as i32 / 2, connections - 1].map(tier), [DescriptorTier::Scarce; 2]);
+            assert_eq!([connections, reads - 1].map(tier), [DescriptorTier::FilesOnly; 2]);
+            assert_eq!([reads, limit as i32 - 1].map(tier), [DescriptorTier::WritesOnly; 2]);
         }
     }
 }

@@ -1,14 +1,15 @@
-//! For tests: which pages the process has. Its resident size would say what the tests beside do.
+//! A test helper that checks whether specific pages are resident. The process's RSS would also reflect
+//! concurrent tests.
 
 const PAGE_BYTES: usize = 4096;
 
-/// How many of these addresses lie in a page that the process has.
+/// Returns how many of `addresses` are in resident pages.
 pub(crate) fn count(addresses: &[usize]) -> usize {
     let is_resident = |address: &&usize| {
-        let (page, mut found) = (**address / PAGE_BYTES * PAGE_BYTES, 0_u8);
-        // SAFETY: writes one byte for one page; one that is not mapped is an error.
+        let (page, mut status) = (**address / PAGE_BYTES * PAGE_BYTES, 0_u8);
+        // SAFETY: `mincore` writes one byte for the one page, and returns an error if the page is unmapped.
         unsafe {
-            libc::mincore(std::ptr::without_provenance_mut(page), 1, &raw mut found) == 0 && found & 1 == 1
+            libc::mincore(std::ptr::without_provenance_mut(page), 1, &raw mut status) == 0 && status & 1 == 1
         }
     };
     addresses.iter().filter(is_resident).count()

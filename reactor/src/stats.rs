@@ -1,4 +1,4 @@
-//! What a reactor counts about itself. Plain cells of one thread; reading them is a copy.
+//! Reactor statistics. The counters are thread-local cells, and reading them takes a snapshot.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -6,87 +6,89 @@ use std::time::Duration;
 
 use crate::executor::{self, Reactor};
 use crate::limits::LONG_POLL;
-use crate::metrics::Count;
+use crate::metrics::Counter;
 use crate::time::{self, Instant};
 
 crate::metrics! {
-    /// The executor's own counters.
+    /// The executor's counters.
     #[derive(Default)]
     pub(crate) struct Counters {
-        turns: Count => Cores ByShard "corelane_reactor_turns_total"
-            "turns of the loop"
-            "stands still: stuck";
-        sleeps: Count => Cores ByShard "corelane_reactor_sleeps_total"
-            "sleeps in the kernel; no sleeps means a core without a rest"
+        turns: Counter => Cores ByShard "corelane_reactor_turns_total"
+            "event loop iterations"
+            "stops increasing: the shard is stuck";
+        sleeps: Counter => Cores ByShard "corelane_reactor_sleeps_total"
+            "times the reactor slept in the kernel; none means that the core is saturated"
             "";
-        polls: Count => Cores ByShard "corelane_reactor_polls_total"
-            "polls of tasks"
+        polls: Counter => Cores ByShard "corelane_reactor_polls_total"
+            "task polls"
             "";
-        /// Timers that have fired.
-        timers_fired: Count;
-        remote_wakes_sent: Count => Cores ByShard "corelane_reactor_wakes_sent_total"
-            "wake-ups of tasks on other shards"
+        /// The number of timers that have fired.
+        timers_fired: Counter;
+        remote_wakes_sent: Counter => Cores ByShard "corelane_reactor_wakes_sent_total"
+            "wake-ups sent to tasks on other shards"
             "";
-        /// Wake-ups of tasks here by other threads.
-        remote_wakes_received: Count;
+        /// The number of wake-ups received from other threads.
+        remote_wakes_received: Counter;
     }
     also {
         long_polls: RefCell<BTreeMap<&'static str, LongPolls>>,
-        /// The longest since it was last taken.
+        /// The longest poll since [`take_longest_poll`] was last called.
         longest: Cell<Option<(&'static str, Duration)>>,
-        /// CPU time of the thread when last read, and when that was.
+        /// The time and value of the last sample of the thread's CPU time.
         cpu: Cell<Option<(Instant, Duration)>>,
-        /// How long the thread has slept since.
+        /// How long the thread has slept since that sample.
         slept: Cell<Duration>,
     }
-    /// Counters of the current reactor since it started. What is not read here, its driver fills in.
+    /// A snapshot of the current reactor's counters since it started. The driver fills in the I/O fields.
     #[derive(Clone, Debug, Default)]
     pub struct Stats of (reactor: &Reactor) counted in reactor.counters, {
-        /// Polls that took over a millisecond, by name of the task.
+        /// Polls that took longer than a millisecond, by task name.
         long_polls: Vec<LongPolls> = reactor.counters.long_polls.borrow().values().cloned().collect();
         tasks: usize = reactor.tasks_live() => Cores ByShard "corelane_reactor_tasks"
-            "tasks alive, two a connection and some more"
-            "grows without end";
-        /// Timers that wait for their deadline.
+            "live tasks: two per connection, plus a few system tasks"
+            "grows without bound";
+        /// The number of pending timers.
         timers: usize = reactor.timers().borrow().live();
-        /// Calls of `io_uring_enter`.
+        /// The number of `io_uring_enter` calls.
         enters: u64;
-        /// Operations started on the ring.
+        /// The number of operations started.
         operations: u64;
         operations_in_flight: usize => Cores ByShard "corelane_reactor_operations"
-            "operations that the kernel has"
+            "I/O operations in flight"
             "";
-        /// Notifications sent to sleeping reactors; at most one for each of their sleeps.
+        /// Notifications sent to sleeping reactors, at most one per sleep.
         notifications_sent: u64;
-        /// Times the submission queue was full and was submitted early.
+        /// How often the submission queue was full and had to be submitted early.
         submit_queue_full: u64;
-        /// Times the kernel had to keep completions aside because their queue was full.
+        /// How often the completion queue overflowed.
         completion_queue_overflows: u64;
         receive_buffer_waits: u64 => Cores ByShard "corelane_reactor_receive_buffer_waits_total"
-            "receives that waited for a buffer"
-            "grows";
+            "receives that had to wait for a buffer"
+            "keeps increasing";
     }
 }
 
-/// Polls of one task name that took longer than [`LONG_POLL`]. Besides the names given to `spawn` there are `timers` (the
-/// wake-ups of those that are due), `memory` (large blocks that are given back) and `ring` (a turn's call of the kernel, when it did not
-/// sleep).
+/// The polls of one task name that took longer than [`LONG_POLL`].
+///
+/// Besides task names, there are `timers` (waking expired timers), `memory` (releasing large allocations) and
+/// `ring` (a ring entry that did not sleep).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LongPolls {
-    /// The name given to `spawn`.
+    /// The name passed to `spawn`.
     pub name: &'static str,
-    /// Polls that used the core for so long: CPU time of this thread, what the scheduler gave to others not counted.
+    /// The number of polls that exceeded the threshold in CPU time.
     pub count: u64,
-    /// Polls that took so long by the clock on the wall, and used the core for less: others had it.
+    /// The number of polls that exceeded the threshold only in wall-clock time, because the thread was
+    /// descheduled.
     pub preempted: u64,
-    /// The longest of `count`, in CPU time.
+    /// The CPU time of the longest poll included in `count`.
     pub longest: Duration,
 }
 
-/// The statistics of the current reactor.
+/// Returns a snapshot of the current reactor's statistics.
 ///
 /// # Panics
-/// Outside a reactor.
+/// Panics if called outside a reactor.
 pub fn stats() -> Stats {
     executor::with(|reactor| {
         let mut stats = Stats::of(reactor);
@@ -95,22 +97,23 @@ pub fn stats() -> Stats {
     })
 }
 
-/// The task whose poll used the core for longest, of those over [`LONG_POLL`] since this was last asked, and for how long.
+/// Returns the task name and CPU time of the longest poll since the last call, or `None` if none exceeded
+/// [`LONG_POLL`].
 ///
 /// # Panics
-/// Outside a reactor.
+/// Panics if called outside a reactor.
 pub fn take_longest_poll() -> Option<(&'static str, Duration)> {
     executor::with(|reactor| reactor.counters.longest.take())
 }
 
-/// How old the CPU time of the thread may be when a long poll is judged by it. Reading it is a call of the kernel, 0.2 to
-/// 1 µs, so this costs a busy core a thousandth at most.
-const CPU_AGE_MAX: Duration = Duration::from_millis(1);
+/// The interval at which the thread's CPU time is sampled. A sample is a system call of 0.2 to 1 µs, so this
+/// costs a busy core at most 0.1%.
+const CPU_SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Counters {
-    /// Reads the thread's CPU time if what is known of it is old. At the beginning of a turn.
+    /// Samples the thread's CPU time if the last sample is stale. Called at the start of each loop iteration.
     pub(crate) fn refresh(&self, now: Instant) {
-        if self.cpu.get().is_none_or(|(read, _)| now.since(read) >= CPU_AGE_MAX) {
+        if self.cpu.get().is_none_or(|(sampled_at, _)| now.since(sampled_at) >= CPU_SAMPLE_INTERVAL) {
             self.read_cpu(now);
         }
     }
@@ -122,32 +125,34 @@ impl Counters {
         used
     }
 
-    /// The thread has slept in the kernel.
-    pub(crate) fn slept(&self, time: Duration) {
+    /// Records time that the thread slept in the kernel.
+    pub(crate) fn record_sleep(&self, time: Duration) {
         self.slept.set(self.slept.get() + time);
     }
 
-    /// Counts one poll.
-    pub(crate) fn polled(&self, name: &'static str, began: Instant, ended: Instant) {
+    /// Records one task poll.
+    pub(crate) fn record_poll(&self, name: &'static str, started_at: Instant, ended_at: Instant) {
         self.polls.add(1);
-        self.held(name, began, ended);
+        self.record_busy(name, started_at, ended_at);
     }
 
-    /// Judges one use of the core. It is timed by the clock on the wall, which has been read anyway; only one that was
-    /// long by that is judged by the thread's own time.
-    pub(crate) fn held(&self, name: &'static str, began: Instant, ended: Instant) {
-        let took = ended.since(began);
-        if took >= LONG_POLL {
-            self.held_long(name, began, ended);
+    /// Records an uninterrupted stretch of work.
+    ///
+    /// The cheap check uses wall-clock timestamps that were read anyway. CPU time is sampled only if that
+    /// check finds the stretch long.
+    pub(crate) fn record_busy(&self, name: &'static str, started_at: Instant, ended_at: Instant) {
+        let elapsed = ended_at.since(started_at);
+        if elapsed >= LONG_POLL {
+            self.record_long_poll(name, started_at, ended_at);
         }
     }
 
     #[cold]
-    fn held_long(&self, name: &'static str, began: Instant, ended: Instant) {
-        let Some((read, before)) = self.cpu.get() else { return };
-        let awake = began.since(read).saturating_sub(self.slept.get());
-        let used = self.read_cpu(ended).saturating_sub(before);
-        let own = own_time(used, awake, ended.since(began));
+    fn record_long_poll(&self, name: &'static str, started_at: Instant, ended_at: Instant) {
+        let Some((sampled_at, before)) = self.cpu.get() else { return };
+        let awake = started_at.since(sampled_at).saturating_sub(self.slept.get());
+        let used = self.read_cpu(ended_at).saturating_sub(before);
+        let cpu_time = min_poll_cpu_time(used, awake, ended_at.since(started_at));
         let mut long_polls = self.long_polls.borrow_mut();
         let entry = long_polls.entry(name).or_insert(LongPolls {
             name,
@@ -155,21 +160,23 @@ impl Counters {
             preempted: 0,
             longest: Duration::ZERO,
         });
-        if own < LONG_POLL {
+        if cpu_time < LONG_POLL {
             entry.preempted += 1;
             return;
         }
         entry.count += 1;
-        entry.longest = entry.longest.max(own);
-        if self.longest.get().is_none_or(|(_, longest)| longest < own) {
-            self.longest.set(Some((name, own)));
+        entry.longest = entry.longest.max(cpu_time);
+        if self.longest.get().is_none_or(|(_, longest)| longest < cpu_time) {
+            self.longest.set(Some((name, cpu_time)));
         }
     }
 }
 
-/// CPU time that a poll has surely used which took `wall`, of what was `used` since the last reading, when the thread was awake
-/// for so long between that reading and the poll: it may have used all of that, or less.
-fn own_time(used: Duration, awake: Duration, wall: Duration) -> Duration {
+/// Returns a lower bound on the CPU time of a poll that took `wall`.
+///
+/// `used` is the CPU time since the last sample. The thread was awake for `awake` between that sample and the
+/// poll, and may have used up to that much before the poll.
+fn min_poll_cpu_time(used: Duration, awake: Duration, wall: Duration) -> Duration {
     used.saturating_sub(awake).min(wall)
 }
 
@@ -177,52 +184,60 @@ fn own_time(used: Duration, awake: Duration, wall: Duration) -> Duration {
 mod tests {
     use super::*;
 
-    /// Uses the core for so long by the thread's own time; the wall's is at least that.
+    /// Spins until the thread has used `time` of CPU time.
     fn burn(time: Duration) -> Instant {
         let start = time::thread_cpu();
         while time::thread_cpu().saturating_sub(start) < time {}
         time::now()
     }
 
-    fn of(counters: &Counters, name: &str) -> (u64, u64) {
+    fn long_poll_counts(counters: &Counters, name: &str) -> (u64, u64) {
         counters.long_polls.borrow().get(name).map_or((0, 0), |polls| (polls.count, polls.preempted))
     }
 
     #[test]
-    fn time_that_others_had_the_core_is_not_the_tasks_own() {
+    fn descheduled_time_counts_as_preempted() {
         let counters = Counters::default();
-        let began = time::now();
-        counters.refresh(began);
-        std::thread::sleep(Duration::from_millis(6)); // the core is somebody else's
-        let ended = burn(Duration::from_micros(100));
-        counters.polled("waits", began, ended);
+        let started_at = time::now();
+        counters.refresh(started_at);
+        std::thread::sleep(Duration::from_millis(6)); // simulates being descheduled
+        let ended_at = burn(Duration::from_micros(100));
+        counters.record_poll("waits", started_at, ended_at);
         let busy = burn(Duration::from_millis(4));
-        counters.polled("works", ended, busy);
-        assert_eq!((of(&counters, "waits"), of(&counters, "works")), ((0, 1), (1, 0)));
+        counters.record_poll("works", ended_at, busy);
+        assert_eq!(
+            (long_poll_counts(&counters, "waits"), long_poll_counts(&counters, "works")),
+            ((0, 1), (1, 0))
+        );
         let (name, longest) = counters.longest.take().unwrap();
         assert_eq!(name, "works");
         assert!(longest >= Duration::from_micros(3900), "{longest:?}");
     }
 
     #[test]
-    fn what_was_used_before_a_poll_is_not_counted_to_it() {
+    fn cpu_time_before_poll_is_excluded() {
         let us = Duration::from_micros;
-        assert_eq!(own_time(us(2300), us(700), us(1600)), us(1600));
-        assert_eq!(own_time(us(800), us(700), us(6000)), us(100), "others had the core meanwhile");
-        assert_eq!(own_time(us(900), us(2000), us(1600)), us(0), "others may have had it before");
-        assert_eq!(own_time(us(5000), us(700), us(1600)), us(1600), "never more than the wall says");
+        assert_eq!(min_poll_cpu_time(us(2300), us(700), us(1600)), us(1600));
+        assert_eq!(min_poll_cpu_time(us(800), us(700), us(6000)), us(100), "descheduled during the poll");
+        assert_eq!(
+            min_poll_cpu_time(us(900), us(2000), us(1600)),
+            us(0),
+            "possibly descheduled before the poll"
+        );
+        assert_eq!(min_poll_cpu_time(us(5000), us(700), us(1600)), us(1600), "capped by the wall-clock time");
     }
 
     #[test]
-    fn time_asleep_is_not_taken_for_time_awake() {
+    fn sleep_time_is_not_counted_as_awake() {
         let counters = Counters::default();
-        let read = time::now();
-        counters.refresh(read);
-        // As if it had slept since: whatever the machine did meanwhile, nothing was used before the poll.
-        let began = time::now();
-        counters.slept(began.since(read));
-        let ended = burn(Duration::from_micros(1600));
-        counters.polled("after a sleep", began, ended);
+        let sampled_at = time::now();
+        counters.refresh(sampled_at);
+        // Record all time since the sample as sleep, so that no CPU time is attributed to the period before
+        // the poll.
+        let started_at = time::now();
+        counters.record_sleep(started_at.since(sampled_at));
+        let ended_at = burn(Duration::from_micros(1600));
+        counters.record_poll("after a sleep", started_at, ended_at);
         let longest = counters.longest.take().map(|(_, longest)| longest).unwrap();
         assert!(longest >= Duration::from_micros(1600), "{longest:?}");
     }

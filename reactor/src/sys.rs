@@ -1,44 +1,44 @@
-//! System calls that belong to no ring: clocks and randomness.
+//! System calls outside `io_uring` (clocks and randomness), and helpers that convert return codes.
 
 use std::io;
 
-/// Nanoseconds of `CLOCK_MONOTONIC`.
+/// Reads `CLOCK_MONOTONIC` in nanoseconds.
 pub(crate) fn monotonic_ns() -> u64 {
     clock_ns(libc::CLOCK_MONOTONIC)
 }
 
-/// Nanoseconds of `CLOCK_REALTIME` since 1970.
+/// Reads `CLOCK_REALTIME` in nanoseconds since the Unix epoch.
 pub(crate) fn realtime_ns() -> u64 {
     clock_ns(libc::CLOCK_REALTIME)
 }
 
 fn clock_ns(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid place for the kernel to write a timespec.
+    // SAFETY: `time` is valid for writing a `timespec`.
     let code = unsafe { libc::clock_gettime(clock, &raw mut time) };
-    assert_eq!(code, 0, "clock_gettime on a clock every kernel has");
+    assert_eq!(code, 0, "clock_gettime failed for a standard clock");
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// Nanoseconds for which this thread has had a core.
+/// Returns the CPU time of this thread in nanoseconds.
 pub(crate) fn thread_cpu_ns() -> u64 {
     clock_ns(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
-/// Eight bytes from the kernel's random source.
+/// Returns a seed from the kernel's random source, falling back to the clocks.
 pub(crate) fn random_seed() -> u64 {
     let mut seed = [0u8; 8];
-    // SAFETY: `seed` is valid for 8 bytes.
+    // SAFETY: `seed` is valid for writing 8 bytes.
     let count = unsafe { libc::getrandom(seed.as_mut_ptr().cast(), seed.len(), 0) };
     if count == 8 { u64::from_ne_bytes(seed) } else { monotonic_ns() ^ realtime_ns().rotate_left(32) }
 }
 
-/// The system call's answer, or errno as an error.
-pub(crate) fn check(answer: i64) -> io::Result<i64> {
-    if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(answer) }
+/// Converts a system call's return value to a result, reading `errno` if it is negative.
+pub(crate) fn check(result: i64) -> io::Result<i64> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// An operation's result as the kernel puts it into a completion: a count, or a negative errno.
-pub(crate) fn outcome(result: i32) -> io::Result<usize> {
+/// Converts a completion result, which is a count or a negative `errno`, to a result.
+pub(crate) fn completion_result(result: i32) -> io::Result<usize> {
     if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(result as usize) }
 }

@@ -1,5 +1,6 @@
-//! Tasks: their slots, their two run queues, and the handle that waits for one. In which order those of
-//! [`Priority::Latency`] run: [`crate::turns`].
+//! Task storage, the two run queues, and the handle for awaiting a task.
+//!
+//! The [`scheduler`](crate::scheduler) orders the tasks of [`Priority::Latency`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -11,16 +12,17 @@ use std::task::{Context, Poll, Waker};
 
 use crate::executor;
 use crate::limits::TASKS_MAX;
+use crate::scheduler::{self, QueueClass, Scheduler, SchedulingGroup};
 use crate::time::Instant;
-use crate::turns::{self, For, Share, Turns};
-use crate::wake::{Shared, TaskId};
+use crate::wake::{TaskId, WakeState};
 
-/// Which of a reactor's two queues a task runs from.
+/// Selects the run queue of a task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Priority {
-    /// Requests and what they wait for. Runs first in each turn.
+    /// Request handling and the work that requests wait for. Runs first in each loop iteration.
     Latency,
-    /// Work that may wait: writeback, retention, recovery. Never starved, never preferred.
+    /// Work that can wait, such as writeback, retention and recovery. It runs after latency tasks but is
+    /// never starved.
     Background,
 }
 
@@ -31,43 +33,43 @@ struct Slot {
     queued: bool,
     cancelled: bool,
     priority: Priority,
-    /// The place of its share.
-    share: u32,
-    /// How many things it has that others wait for.
-    awaited: u32,
+    /// The scheduler's index of the task's group.
+    group_index: u32,
+    /// The number of active priority boosts.
+    boosts: u32,
     name: &'static str,
-    /// Empty while the task is being polled, and when the slot is free.
+    /// The task's future. `None` while it is being polled, and when the slot is free.
     body: Option<Body>,
     live: bool,
 }
 
-/// The tasks of one reactor.
+/// The task table and run queues of one reactor.
 pub(crate) struct Tasks {
-    shared: &'static Shared,
+    shared: &'static WakeState,
     slots: Vec<Slot>,
-    /// Slots for new tasks. One whose task has ended while it was queued is not among them before it is taken.
+    /// Free slots. The slot of a task that ended while queued is added only once it is dequeued.
     free: Vec<u32>,
-    latency: Turns,
+    latency: Scheduler,
     background: VecDeque<u32>,
     /// The slot of the task that is being polled.
     running: Option<u32>,
     live: usize,
 }
 
-/// A task taken out of its slot to be polled.
-pub(crate) struct Running {
+/// A task that has been taken out of its slot to be polled.
+pub(crate) struct RunningTask {
     pub(crate) id: TaskId,
     pub(crate) name: &'static str,
     pub(crate) body: Body,
 }
 
 impl Tasks {
-    pub(crate) fn new(shared: &'static Shared) -> Self {
+    pub(crate) fn new(shared: &'static WakeState) -> Self {
         Self {
             shared,
             slots: Vec::new(),
             free: Vec::new(),
-            latency: Turns::new(),
+            latency: Scheduler::new(),
             background: VecDeque::new(),
             running: None,
             live: 0,
@@ -78,20 +80,22 @@ impl Tasks {
         self.live
     }
 
-    /// Puts a task into a slot and queues its first poll. Unless it is said, it works for whom the task that runs does. It may be awaited
-    /// for as long as it lives.
+    /// Stores a task and queues its first poll.
+    ///
+    /// Without an explicit `group`, the task inherits that of the running task. If `is_boosted` is set, it is
+    /// boosted for its whole lifetime.
     pub(crate) fn insert(
         &mut self,
-        (share, is_awaited): (Option<Share>, bool),
+        (group, is_boosted): (Option<SchedulingGroup>, bool),
         priority: Priority,
         name: &'static str,
         body: Body,
     ) -> TaskId {
-        let share = if let Some(share) = share {
-            self.latency.enter(share)
+        let group_index = if let Some(group_index) = group {
+            self.latency.add_member(group_index)
         } else {
-            let inherited = self.running_for();
-            self.latency.enter_at(inherited);
+            let inherited = self.current_group_index();
+            self.latency.add_member_at(inherited);
             inherited
         };
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -102,23 +106,23 @@ impl Tasks {
                 queued: false,
                 cancelled: false,
                 priority,
-                share,
-                awaited: 0,
+                group_index,
+                boosts: 0,
                 name,
                 body: None,
                 live: false,
             });
             self.slots.len() as u32 - 1
         });
-        let place = &mut self.slots[slot as usize];
-        let id = TaskId { slot, generation: place.generation };
-        *place = Slot {
+        let entry = &mut self.slots[slot as usize];
+        let id = TaskId { slot, generation: entry.generation };
+        *entry = Slot {
             generation: id.generation,
             queued: false,
             cancelled: false,
             priority,
-            share,
-            awaited: is_awaited.into(),
+            group_index,
+            boosts: is_boosted.into(),
             name,
             body: Some(body),
             live: true,
@@ -129,7 +133,7 @@ impl Tasks {
         id
     }
 
-    /// Queues a task unless it is queued or has ended.
+    /// Queues a task, unless it is already queued or has ended.
     pub(crate) fn wake(&mut self, id: TaskId) {
         let Some(slot) = self.slots.get_mut(id.slot as usize) else { return };
         if !slot.live || slot.generation != id.generation || slot.queued {
@@ -138,8 +142,8 @@ impl Tasks {
         slot.queued = true;
         match slot.priority {
             Priority::Latency => {
-                let awaited = if slot.awaited > 0 { For::Others } else { For::Client };
-                self.latency.push(slot.share, awaited, id.slot);
+                let class = if slot.boosts > 0 { QueueClass::Boosted } else { QueueClass::Normal };
+                self.latency.push(slot.group_index, class, id.slot);
             }
             Priority::Background => self.background.push_back(id.slot),
         }
@@ -152,11 +156,11 @@ impl Tasks {
         }
     }
 
-    /// Takes the next queued task of a priority out of its slot.
-    pub(crate) fn take_queued(&mut self, priority: Priority, now: Instant) -> Option<Running> {
+    /// Dequeues the next task of `priority` and takes it out of its slot.
+    pub(crate) fn take_queued(&mut self, priority: Priority, now: Instant) -> Option<RunningTask> {
         loop {
             let index = match priority {
-                Priority::Latency => self.latency.take(now),
+                Priority::Latency => self.latency.dequeue(now),
                 Priority::Background => self.background.pop_front(),
             }?;
             let slot = &mut self.slots[index as usize];
@@ -166,48 +170,50 @@ impl Tasks {
             } else if let Some(body) = slot.body.take() {
                 self.running = Some(index);
                 let id = TaskId { slot: index, generation: slot.generation };
-                return Some(Running { id, name: slot.name, body });
+                return Some(RunningTask { id, name: slot.name, body });
             }
         }
     }
 
-    /// The place of the share for which something runs now.
-    fn running_for(&self) -> u32 {
-        self.running.map_or(turns::OWN, |slot| self.slots[slot as usize].share)
+    /// Returns the group index of the running task, or that of the system group if no task is running.
+    fn current_group_index(&self) -> u32 {
+        self.running.map_or(scheduler::SYSTEM_INDEX, |slot| self.slots[slot as usize].group_index)
     }
 
-    /// The share for which something runs now.
-    pub(crate) fn share(&self) -> Share {
-        self.latency.share(self.running_for())
+    /// Returns the scheduling group of the running task.
+    pub(crate) fn current_group(&self) -> SchedulingGroup {
+        self.latency.group(self.current_group_index())
     }
 
-    /// The task that runs works for another share from now on.
-    pub(crate) fn join(&mut self, share: Share) {
+    /// Moves the running task to `group`.
+    pub(crate) fn set_group(&mut self, group: SchedulingGroup) {
         let Some(running) = self.running else { return };
-        let before = self.running_for();
-        if self.latency.share(before) != share {
-            self.slots[running as usize].share = self.latency.enter(share);
-            self.latency.leave(before);
+        let old_index = self.current_group_index();
+        if self.latency.group(old_index) != group {
+            self.slots[running as usize].group_index = self.latency.add_member(group);
+            self.latency.remove_member(old_index);
         }
     }
 
-    /// The task that runs has something that others wait for, until [`is_awaited_no_more`](Self::is_awaited_no_more).
-    fn is_awaited(&mut self) -> Option<TaskId> {
+    /// Boosts the running task until the matching [`remove_boost`](Self::remove_boost). Returns `None` if no
+    /// task is running.
+    fn add_boost(&mut self) -> Option<TaskId> {
         let running = self.running?;
         let slot = &mut self.slots[running as usize];
-        slot.awaited += 1;
+        slot.boosts += 1;
         Some(TaskId { slot: running, generation: slot.generation })
     }
 
-    fn is_awaited_no_more(&mut self, id: TaskId) {
+    fn remove_boost(&mut self, id: TaskId) {
         let slot = &mut self.slots[id.slot as usize];
         if slot.live && slot.generation == id.generation {
-            slot.awaited -= 1;
+            slot.boosts -= 1;
         }
     }
 
-    /// Puts a pending task back. If it was cancelled meanwhile it comes back out, to be dropped by the caller.
-    pub(crate) fn put_back(&mut self, running: Running) -> Option<Body> {
+    /// Returns a pending task to its slot. If it was canceled during the poll, returns its future for the
+    /// caller to drop.
+    pub(crate) fn put_back(&mut self, running: RunningTask) -> Option<Body> {
         let slot = &mut self.slots[running.id.slot as usize];
         if slot.cancelled {
             self.remove(running.id);
@@ -218,7 +224,7 @@ impl Tasks {
         None
     }
 
-    /// Frees the slot of a task. Its future, if it is not being polled, comes back to be dropped by the caller.
+    /// Frees the slot of a task. Returns its future for the caller to drop, unless it is being polled.
     pub(crate) fn remove(&mut self, id: TaskId) -> Option<Body> {
         let slot = self.slots.get_mut(id.slot as usize)?;
         if !slot.live || slot.generation != id.generation {
@@ -231,7 +237,7 @@ impl Tasks {
         if !slot.queued {
             self.free.push(id.slot);
         }
-        self.latency.leave(slot.share);
+        self.latency.remove_member(slot.group_index);
         if self.running == Some(id.slot) {
             self.running = None;
         }
@@ -239,7 +245,8 @@ impl Tasks {
         body
     }
 
-    /// Cancels a task: its future is returned to be dropped, or dropped after the poll it is in.
+    /// Cancels a task and returns its future for the caller to drop. A task that is being polled is dropped
+    /// after the poll instead.
     pub(crate) fn cancel(&mut self, id: TaskId) -> Option<Body> {
         let slot = self.slots.get_mut(id.slot as usize)?;
         if !slot.live || slot.generation != id.generation {
@@ -252,8 +259,8 @@ impl Tasks {
         self.remove(id)
     }
 
-    /// Takes the future of a live task, to end all tasks one by one; looks for it from slot `from` on, and then from the
-    /// first.
+    /// Removes any live task and returns its future, for shutting down one task at a time. The search starts
+    /// at slot `from` and wraps around.
     pub(crate) fn take_any(&mut self, from: &mut usize) -> Option<Body> {
         while self.live > 0 {
             let rest = self.slots.iter().skip(*from).position(|slot| slot.live);
@@ -271,17 +278,17 @@ impl Tasks {
     }
 }
 
-struct Join<T> {
+struct JoinState<T> {
     output: RefCell<Option<T>>,
     waiter: RefCell<Option<Waker>>,
-    /// The future is gone: it has returned, or was cancelled.
+    /// Whether the future has been dropped, after completing or being canceled.
     ended: Cell<bool>,
 }
 
-/// Marks the end of a task when its future is dropped, for whatever reason.
-struct Ending<T>(Rc<Join<T>>);
+/// Marks a task as finished and wakes its waiter when the future is dropped for any reason.
+struct FinishGuard<T>(Rc<JoinState<T>>);
 
-impl<T> Drop for Ending<T> {
+impl<T> Drop for FinishGuard<T> {
     fn drop(&mut self) {
         self.0.ended.set(true);
         let waiter = self.0.waiter.borrow_mut().take();
@@ -291,48 +298,49 @@ impl<T> Drop for Ending<T> {
     }
 }
 
-/// The future of a task, and who waits for its end. An async block would have room for the future twice: where it was brought, and
-/// where it is polled.
-struct Whole<F: Future> {
+/// A task's future together with its completion guard. An async block would store the future twice, once as a
+/// capture and once where it is polled.
+struct TaskFuture<F: Future> {
     future: F,
-    ending: Ending<F::Output>,
+    finish_guard: FinishGuard<F::Output>,
 }
 
-impl<F: Future> Future for Whole<F> {
+impl<F: Future> Future for TaskFuture<F> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        // SAFETY: the future is not moved out of it.
-        let whole = unsafe { self.get_unchecked_mut() };
-        // SAFETY: it is pinned as the whole is, which has no destructor of its own.
-        let future = unsafe { Pin::new_unchecked(&mut whole.future) };
-        future.poll(context).map(|output| *whole.ending.0.output.borrow_mut() = Some(output))
+        // SAFETY: The future is never moved out.
+        let this = unsafe { self.get_unchecked_mut() };
+        // SAFETY: The future is structurally pinned, and `TaskFuture` has no `Drop` impl.
+        let future = unsafe { Pin::new_unchecked(&mut this.future) };
+        future.poll(context).map(|output| *this.finish_guard.0.output.borrow_mut() = Some(output))
     }
 }
 
-/// A spawned task. Awaiting it gives its output; dropping it lets the task run on by itself.
+/// A handle to a spawned task. Awaiting it returns the task's output, and dropping it detaches the task.
 ///
-/// Awaiting a task that was cancelled never completes.
-#[must_use = "a task runs whether or not this is kept; drop it explicitly with `.detach()`"]
+/// Awaiting a canceled task never completes.
+#[must_use = "the task keeps running if this is dropped; call `.detach()` to make that explicit"]
 pub struct Task<T> {
     id: TaskId,
-    join: Rc<Join<T>>,
+    join: Rc<JoinState<T>>,
 }
 
 impl<T> Task<T> {
-    /// Lets the task run on by itself.
+    /// Detaches the task, which keeps running in the background.
     pub fn detach(self) {}
 
-    /// Ends the task: its future is dropped now, or after the poll it is in. Operations that the kernel already has keep
-    /// their buffers until they complete.
+    /// Cancels the task. Its future is dropped now, or after the current poll if it is running. In-flight
+    /// operations keep their buffers until they complete.
     pub fn cancel(self) {
-        // A task that has ended may have left its slot to one whose generation has come round to the same number.
+        // The slot of a finished task may have been reused by a task whose generation wrapped around to the
+        // same value.
         if !self.is_finished() {
             executor::with(|reactor| reactor.cancel(self.id));
         }
     }
 
-    /// True when the task has returned or was cancelled.
+    /// Returns `true` if the task has completed or was canceled.
     pub fn is_finished(&self) -> bool {
         self.join.ended.get()
     }
@@ -357,109 +365,27 @@ impl<T> Future for Task<T> {
     }
 }
 
-/// Starts a task on the current reactor. It is polled first in the current or the next turn, never inside this call.
+/// Spawns a task on the current reactor. It is first polled in this or the next loop iteration, never inside
+/// this call.
 ///
-/// `name` appears in [`Stats`](crate::Stats) when the task holds the core too long. It works for the [`Share`] of the task that
-/// spawns it.
+/// The task inherits the [`SchedulingGroup`] of the current task. `name` identifies its long polls in
+/// [`Stats`](crate::Stats).
 ///
 /// # Panics
-/// Outside a reactor, and when the reactor already has [`TASKS_MAX`] tasks.
+/// Panics if called outside a reactor, or if the reactor already has [`TASKS_MAX`] tasks.
 pub fn spawn<F>(priority: Priority, name: &'static str, future: F) -> Task<F::Output>
 where
     F: Future + 'static,
 {
-    start((None, false), priority, name, future)
+    spawn_inner((None, false), priority, name, future)
 }
 
-/// [`spawn`] for a task that works for another [`Share`].
+/// Like [`spawn`], but runs the task in the given [`SchedulingGroup`].
 ///
 /// # Panics
-/// As [`spawn`].
-pub fn spawn_for<F>(share: Share, priority: Priority, name: &'static str, future: F) -> Task<F::Output>
-where
-    F: Future + 'static,
-{
-    start((Some(share), false), priority, name, future)
-}
-
-/// For whom a task works, and whether it is [`Awaited`]. May go to another reactor.
-#[derive(Clone, Copy, Debug)]
-pub struct Standing {
-    share: Share,
-    /// Whether others wait for it.
-    pub is_awaited: bool,
-}
-
-/// That of the current task.
-///
-/// # Panics
-/// Outside a reactor.
-pub fn standing() -> Standing {
-    executor::with(|reactor| {
-        let tasks = reactor.tasks().borrow();
-        let is_awaited = tasks.running.is_some_and(|slot| tasks.slots[slot as usize].awaited > 0);
-        Standing { share: tasks.share(), is_awaited }
-    })
-}
-
-/// [`spawn`] for a task that another one waits for, which has this standing: who waits for that one waits for this.
-///
-/// # Panics
-/// As [`spawn`].
-pub fn spawn_as<F>(standing: Standing, priority: Priority, name: &'static str, future: F) -> Task<F::Output>
-where
-    F: Future + 'static,
-{
-    start((Some(standing.share), standing.is_awaited), priority, name, future)
-}
-
-/// For whom the current task works.
-///
-/// # Panics
-/// Outside a reactor.
-pub fn share() -> Share {
-    executor::with(|reactor| reactor.tasks().borrow().share())
-}
-
-/// Lets the current task, and what it spawns, work for `share` from now on.
-///
-/// # Panics
-/// Outside a reactor.
-pub fn join_share(share: Share) {
-    executor::with(|reactor| reactor.tasks().borrow_mut().join(share));
-}
-
-/// While this lives, the task that made it has something that others wait for: a place among few, or the turn of somebody. Its client
-/// may have very much to do, so it is polled in turns with all other tasks at its address, and not behind them.
-///
-/// To be held from before the task waits for that thing: whoever has just been given it has it too.
-#[derive(Debug)]
-#[must_use = "others wait for the task only while this is kept"]
-pub struct Awaited {
-    task: Option<TaskId>,
-    /// The task is one of this thread.
-    of_thread: PhantomData<Rc<()>>,
-}
-
-/// See [`Awaited`]. Outside a task nobody is waited for.
-pub fn awaited() -> Awaited {
-    let task = executor::try_with(|reactor| reactor?.tasks().borrow_mut().is_awaited());
-    Awaited { task, of_thread: PhantomData }
-}
-
-impl Drop for Awaited {
-    fn drop(&mut self) {
-        let Some(task) = self.task else { return };
-        executor::try_with(|reactor| {
-            if let Some(reactor) = reactor {
-                reactor.tasks().borrow_mut().is_awaited_no_more(task);
-            }
-        });
-    }
-}
-
-fn start<F>(
-    standing: (Option<Share>, bool),
+/// Panics under the same conditions as [`spawn`].
+pub fn spawn_in_group<F>(
+    group: SchedulingGroup,
     priority: Priority,
     name: &'static str,
     future: F,
@@ -467,10 +393,111 @@ fn start<F>(
 where
     F: Future + 'static,
 {
-    let join =
-        Rc::new(Join { output: RefCell::new(None), waiter: RefCell::new(None), ended: Cell::new(false) });
-    let body = Box::pin(Whole { future, ending: Ending(join.clone()) });
-    let id = executor::with(|reactor| reactor.tasks().borrow_mut().insert(standing, priority, name, body));
+    spawn_inner((Some(group), false), priority, name, future)
+}
+
+/// A task's scheduling group and whether it holds a [`PriorityBoost`]. It can be sent to another reactor.
+#[derive(Clone, Copy, Debug)]
+pub struct SchedulingContext {
+    group: SchedulingGroup,
+    /// Whether the task is boosted because other clients may be waiting on it.
+    pub is_boosted: bool,
+}
+
+/// Returns the scheduling context of the current task.
+///
+/// # Panics
+/// Panics if called outside a reactor.
+pub fn scheduling_context() -> SchedulingContext {
+    executor::with(|reactor| {
+        let tasks = reactor.tasks().borrow();
+        let is_boosted = tasks.running.is_some_and(|slot| tasks.slots[slot as usize].boosts > 0);
+        SchedulingContext { group: tasks.current_group(), is_boosted }
+    })
+}
+
+/// Like [`spawn`], but runs the task on behalf of another task that awaits it. The new task inherits the
+/// group and boost from `context`.
+///
+/// # Panics
+/// Panics under the same conditions as [`spawn`].
+pub fn spawn_with_context<F>(
+    context: SchedulingContext,
+    priority: Priority,
+    name: &'static str,
+    future: F,
+) -> Task<F::Output>
+where
+    F: Future + 'static,
+{
+    spawn_inner((Some(context.group), context.is_boosted), priority, name, future)
+}
+
+/// Returns the scheduling group of the current task.
+///
+/// # Panics
+/// Panics if called outside a reactor.
+pub fn scheduling_group() -> SchedulingGroup {
+    executor::with(|reactor| reactor.tasks().borrow().current_group())
+}
+
+/// Moves the current task to `group`. Tasks that it spawns afterward inherit the group.
+///
+/// # Panics
+/// Panics if called outside a reactor.
+pub fn set_scheduling_group(group: SchedulingGroup) {
+    executor::with(|reactor| reactor.tasks().borrow_mut().set_group(group));
+}
+
+/// A guard that prevents priority inversion while a task holds a resource that other clients wait for, such
+/// as a permit.
+///
+/// The task's own client may have a long run queue. A boosted task bypasses that queue and alternates with
+/// all other tasks of the same client address.
+///
+/// Take the boost before waiting for the resource, so that it already applies when the resource is granted.
+#[derive(Debug)]
+#[must_use = "the boost ends when this guard is dropped"]
+pub struct PriorityBoost {
+    task: Option<TaskId>,
+    /// The task ID is meaningful only on this thread.
+    not_send: PhantomData<Rc<()>>,
+}
+
+/// Boosts the current task until the returned [`PriorityBoost`] is dropped. Has no effect outside a task.
+pub fn boost_priority() -> PriorityBoost {
+    let task = executor::try_with(|reactor| reactor?.tasks().borrow_mut().add_boost());
+    PriorityBoost { task, not_send: PhantomData }
+}
+
+impl Drop for PriorityBoost {
+    fn drop(&mut self) {
+        let Some(task) = self.task else { return };
+        executor::try_with(|reactor| {
+            if let Some(reactor) = reactor {
+                reactor.tasks().borrow_mut().remove_boost(task);
+            }
+        });
+    }
+}
+
+fn spawn_inner<F>(
+    group_and_boost: (Option<SchedulingGroup>, bool),
+    priority: Priority,
+    name: &'static str,
+    future: F,
+) -> Task<F::Output>
+where
+    F: Future + 'static,
+{
+    let join = Rc::new(JoinState {
+        output: RefCell::new(None),
+        waiter: RefCell::new(None),
+        ended: Cell::new(false),
+    });
+    let body = Box::pin(TaskFuture { future, finish_guard: FinishGuard(join.clone()) });
+    let id =
+        executor::with(|reactor| reactor.tasks().borrow_mut().insert(group_and_boost, priority, name, body));
     Task { id, join }
 }
 
@@ -481,23 +508,32 @@ pub(crate) mod tests {
     use super::*;
 
     #[test]
-    fn a_task_for_one_that_is_awaited_does_not_wait_for_all_of_its_client() {
+    fn task_spawned_with_boosted_context_bypasses_client_queue() {
         let test = || async {
-            join_share(Share::of_client(1, 1));
-            let (done, _awaited) = (Rc::new(Cell::new(0)), awaited());
+            set_scheduling_group(SchedulingGroup::for_client(1, 1));
+            let (done, _boost) = (Rc::new(Cell::new(0)), boost_priority());
             for _ in 0..100 {
                 let done = done.clone();
                 spawn(Priority::Latency, "crowd", async move { done.set(done.get() + 1) }).detach();
             }
-            assert!(spawn_as(standing(), Priority::Latency, "call", async move { done.get() }).await < 3);
+            assert!(
+                spawn_with_context(
+                    scheduling_context(),
+                    Priority::Latency,
+                    "call",
+                    async move { done.get() }
+                )
+                .await
+                    < 3
+            );
         };
         crate::Builder::new("test").run(test).unwrap();
     }
 
-    /// Chance, by a seed that is not 0 (xorshift64).
-    pub(crate) struct Dice(pub(crate) u64);
+    /// An xorshift64 generator. The seed must not be 0.
+    pub(crate) struct TestRng(pub(crate) u64);
 
-    impl Dice {
+    impl TestRng {
         pub(crate) fn below(&mut self, end: usize) -> usize {
             self.0 ^= self.0 << 13;
             self.0 ^= self.0 >> 7;
@@ -506,109 +542,109 @@ pub(crate) mod tests {
         }
     }
 
-    /// Tasks, and what is to become of each: whether it is woken.
-    struct Trial {
+    /// A task table and a model of which tasks have a pending wake-up.
+    struct ModelTest {
         tasks: Tasks,
         woken: BTreeMap<(u32, u32), bool>,
-        /// Also those that have ended, whose wakers may still be about.
+        /// Every task ever spawned. Finished tasks are included because their wakers may still exist.
         all: Vec<TaskId>,
-        /// Whom others wait for, as often as something of theirs is waited for.
-        awaited: Vec<TaskId>,
-        dice: Dice,
+        /// One entry per active boost.
+        boosted: Vec<TaskId>,
+        rng: TestRng,
     }
 
     fn key(id: TaskId) -> (u32, u32) {
         (id.slot, id.generation)
     }
 
-    impl Trial {
+    impl ModelTest {
         fn spawn(&mut self) {
-            let client = Share::of_client(self.dice.below(3) as u16, self.dice.below(3) as u16);
-            let share = (self.dice.below(2) == 0).then_some(client);
-            let priority = if self.dice.below(5) == 0 { Priority::Background } else { Priority::Latency };
-            let id = self.tasks.insert((share, false), priority, "trial", Box::pin(std::future::pending()));
-            assert!(self.woken.insert(key(id), true).is_none(), "a new task");
+            let client = SchedulingGroup::for_client(self.rng.below(3) as u16, self.rng.below(3) as u16);
+            let group = (self.rng.below(2) == 0).then_some(client);
+            let priority = if self.rng.below(5) == 0 { Priority::Background } else { Priority::Latency };
+            let id = self.tasks.insert((group, false), priority, "trial", Box::pin(std::future::pending()));
+            assert!(self.woken.insert(key(id), true).is_none(), "task IDs must be unique");
             self.all.push(id);
         }
 
-        fn disturb(&mut self, running: Option<TaskId>) {
-            let one = self.dice.below(self.all.len());
-            let one = self.all[one];
-            match self.dice.below(12) {
+        fn apply_random_action(&mut self, running: Option<TaskId>) {
+            let target = self.rng.below(self.all.len());
+            let target = self.all[target];
+            match self.rng.below(12) {
                 0 | 1 => self.spawn(),
                 2 => {
-                    let body = self.tasks.cancel(one);
-                    let is_live = self.woken.contains_key(&key(one));
-                    assert_eq!(body.is_some(), is_live && running != Some(one));
+                    let body = self.tasks.cancel(target);
+                    let is_live = self.woken.contains_key(&key(target));
+                    assert_eq!(body.is_some(), is_live && running != Some(target));
                     if body.is_some() {
-                        self.woken.remove(&key(one));
+                        self.woken.remove(&key(target));
                     }
                 }
-                3 => self.tasks.join(Share::of_client(self.dice.below(3) as u16, 1)),
-                4 => self.awaited.extend(self.tasks.is_awaited()),
-                5 if !self.awaited.is_empty() => {
-                    let one = self.dice.below(self.awaited.len());
-                    self.tasks.is_awaited_no_more(self.awaited.swap_remove(one));
+                3 => self.tasks.set_group(SchedulingGroup::for_client(self.rng.below(3) as u16, 1)),
+                4 => self.boosted.extend(self.tasks.add_boost()),
+                5 if !self.boosted.is_empty() => {
+                    let target = self.rng.below(self.boosted.len());
+                    self.tasks.remove_boost(self.boosted.swap_remove(target));
                 }
                 _ => {
-                    self.tasks.wake(one);
-                    if let Some(woken) = self.woken.get_mut(&key(one)) {
+                    self.tasks.wake(target);
+                    if let Some(woken) = self.woken.get_mut(&key(target)) {
                         *woken = true;
                     }
                 }
             }
         }
 
-        /// Takes one task and does with it what a poll may do.
+        /// Dequeues one task and applies random actions, as a poll might.
         fn poll(&mut self, priority: Priority, now: Instant) {
             let Some(running) = self.tasks.take_queued(priority, now) else { return };
             let id = running.id;
             let woken = self.woken.insert(key(id), false);
-            assert_eq!(woken, Some(true), "polled without a wake-up, or after its end");
-            for _ in 0..self.dice.below(4) {
-                self.disturb(Some(id));
+            assert_eq!(woken, Some(true), "task was polled without a wake-up or after it finished");
+            for _ in 0..self.rng.below(4) {
+                self.apply_random_action(Some(id));
             }
-            let is_over = if self.dice.below(4) == 0 {
+            let is_finished = if self.rng.below(4) == 0 {
                 assert!(self.tasks.remove(id).is_none());
                 true
             } else {
                 self.tasks.put_back(running).is_some()
             };
-            if is_over {
+            if is_finished {
                 self.woken.remove(&key(id));
             }
         }
     }
 
     #[test]
-    fn every_wake_up_leads_to_one_poll_whatever_is_spawned_woken_and_cancelled() {
-        let shared = Shared::take().unwrap();
+    fn each_wake_up_causes_exactly_one_poll() {
+        let shared = WakeState::acquire().unwrap();
         for seed in 1..100 {
-            let (woken, all, awaited) = (BTreeMap::new(), Vec::new(), Vec::new());
-            let mut trial = Trial { tasks: Tasks::new(shared), woken, all, awaited, dice: Dice(seed) };
-            trial.spawn();
+            let (woken, all, boosted) = (BTreeMap::new(), Vec::new(), Vec::new());
+            let mut model = ModelTest { tasks: Tasks::new(shared), woken, all, boosted, rng: TestRng(seed) };
+            model.spawn();
             let mut now = Instant::from_ns(0);
             for _ in 0..3000 {
-                now = now + std::time::Duration::from_micros(trial.dice.below(30) as u64);
-                match trial.dice.below(5) {
-                    0 => trial.disturb(None),
-                    1 => trial.poll(Priority::Background, now),
-                    _ => trial.poll(Priority::Latency, now),
+                now = now + std::time::Duration::from_micros(model.rng.below(30) as u64);
+                match model.rng.below(5) {
+                    0 => model.apply_random_action(None),
+                    1 => model.poll(Priority::Background, now),
+                    _ => model.poll(Priority::Latency, now),
                 }
             }
-            // Nobody spawns or wakes any more.
+            // Drain the queues without further spawns or wake-ups.
             for priority in [Priority::Latency, Priority::Background] {
-                while let Some(running) = trial.tasks.take_queued(priority, now) {
-                    assert_eq!(trial.woken.insert(key(running.id), false), Some(true));
-                    assert!(trial.tasks.put_back(running).is_none(), "nobody has cancelled it");
+                while let Some(running) = model.tasks.take_queued(priority, now) {
+                    assert_eq!(model.woken.insert(key(running.id), false), Some(true));
+                    assert!(model.tasks.put_back(running).is_none(), "task was not canceled");
                 }
             }
-            assert!(trial.woken.values().all(|woken| !woken), "a wake-up was lost");
-            assert_eq!(trial.tasks.live(), trial.woken.len());
+            assert!(model.woken.values().all(|woken| !woken), "a wake-up was lost");
+            assert_eq!(model.tasks.live(), model.woken.len());
             let mut from = 0;
-            while trial.tasks.take_any(&mut from).is_some() {}
-            assert_eq!(trial.tasks.free.len(), trial.tasks.slots.len(), "all slots are free again");
+            while model.tasks.take_any(&mut from).is_some() {}
+            assert_eq!(model.tasks.free.len(), model.tasks.slots.len(), "all slots must be free");
         }
-        shared.give_back();
+        shared.release();
     }
 }

@@ -1,5 +1,5 @@
-//! Time: instants of the reactor's clock, sleeping, time-outs. Code above the reactor uses no other clock, so that a
-//! simulator can give it another one.
+//! Instants, sleeps and timeouts. Code above the reactor uses no other clock, so the simulator can substitute
+//! virtual time.
 
 use std::future::Future;
 use std::marker::PhantomData;
@@ -11,27 +11,27 @@ use crate::executor;
 use crate::sys;
 use crate::timer::TimerId;
 
-/// A moment of the monotonic clock, in nanoseconds since an arbitrary start.
+/// A point on the monotonic clock, in nanoseconds since an arbitrary epoch.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The moment that lies `ns` nanoseconds after the clock's start.
+    /// Returns the instant `ns` nanoseconds after the clock's epoch.
     pub const fn from_ns(ns: u64) -> Self {
         Self(ns)
     }
 
-    /// Nanoseconds since the clock's start.
+    /// Returns the nanoseconds since the clock's epoch.
     pub const fn as_ns(self) -> u64 {
         self.0
     }
 
-    /// Time since `earlier`, zero if that is later.
+    /// Returns the time since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// Time since this moment.
+    /// Returns the time elapsed since this instant.
     pub fn elapsed(self) -> Duration {
         now().since(self)
     }
@@ -39,8 +39,8 @@ impl Instant {
 
 impl std::ops::Add<Duration> for Instant {
     type Output = Self;
-    fn add(self, later: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(later.as_nanos()).unwrap_or(u64::MAX)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
@@ -51,7 +51,7 @@ impl std::ops::Sub for Instant {
     }
 }
 
-/// The monotonic clock, read now. Also works outside a reactor.
+/// Returns the current monotonic time. This also works outside a reactor.
 pub fn now() -> Instant {
     #[cfg(feature = "simulator")]
     if let Some(ns) = crate::sim::clock::now_ns() {
@@ -60,7 +60,7 @@ pub fn now() -> Instant {
     Instant(sys::monotonic_ns())
 }
 
-/// For how long this thread has had a core. In the simulator all time is its own.
+/// Returns the CPU time of this thread. In a simulation, that is the virtual time.
 pub(crate) fn thread_cpu() -> Duration {
     #[cfg(feature = "simulator")]
     if let Some(ns) = crate::sim::clock::now_ns() {
@@ -69,7 +69,8 @@ pub(crate) fn thread_cpu() -> Duration {
     Duration::from_nanos(sys::thread_cpu_ns())
 }
 
-/// Milliseconds since 1970 of the wall clock. For timestamps that others see, never for measuring time.
+/// Returns the wall clock in milliseconds since the Unix epoch. Use it for externally visible timestamps,
+/// never to measure durations.
 pub fn wall_clock_ms() -> i64 {
     #[cfg(feature = "simulator")]
     if let Some(ns) = crate::sim::clock::now_ns() {
@@ -78,23 +79,23 @@ pub fn wall_clock_ms() -> i64 {
     (sys::realtime_ns() / 1_000_000) as i64
 }
 
-/// Completes after `duration`.
+/// Waits until `duration` has elapsed.
 pub fn sleep(duration: Duration) -> Sleep {
     sleep_until(now() + duration)
 }
 
-/// Completes at `deadline`, at once if that has passed.
+/// Waits until `deadline`. Completes immediately if it has already passed.
 pub fn sleep_until(deadline: Instant) -> Sleep {
     Sleep { deadline, timer: None, not_send: PhantomData }
 }
 
-/// Future of [`sleep`]. Dropping it removes the timer.
+/// The future returned by [`sleep`] and [`sleep_until`]. Dropping it cancels the timer.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless awaited"]
 pub struct Sleep {
     deadline: Instant,
     timer: Option<TimerId>,
-    /// The timer belongs to the thread that polled this first.
+    /// The timer belongs to the thread that first polled this future.
     not_send: PhantomData<*const ()>,
 }
 
@@ -121,7 +122,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(id) = self.timer {
-            // The waker is dropped after the timers are free again: it may be anybody's.
+            // Drop the waker only after the borrow has ended, because it may run arbitrary code.
             let _waker = executor::try_with(|reactor| {
                 reactor.and_then(|reactor| reactor.timers().borrow_mut().remove(id))
             });
@@ -129,7 +130,7 @@ impl Drop for Sleep {
     }
 }
 
-/// The time allowed for something has passed.
+/// The error returned when a [`timeout`] expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Elapsed;
 
@@ -141,7 +142,7 @@ impl std::fmt::Display for Elapsed {
 
 impl std::error::Error for Elapsed {}
 
-/// Waits for `future`, but no longer than `duration`; the future is dropped when the time is up.
+/// Awaits `future` for at most `duration`. On timeout, drops it and returns [`Elapsed`].
 pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Output, Elapsed> {
     let mut future = pin!(future);
     let mut timer = pin!(sleep(duration));

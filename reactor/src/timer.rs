@@ -1,5 +1,7 @@
-//! Timers: a heap of deadlines over slots with generations. A dropped timer leaves a stale entry in the heap, which is
-//! skipped when it comes up, and all stale ones are swept out when they outnumber the live.
+//! The timer queue: a heap of deadlines that refer to generation-tagged slots.
+//!
+//! A canceled timer leaves a stale heap entry, which is skipped when it reaches the top. All stale entries
+//! are purged once they outnumber the live ones.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,7 +9,7 @@ use std::task::Waker;
 
 use crate::time::Instant;
 
-/// A timer's slot and which of its successive tenants it is.
+/// Identifies a timer by its slot and the slot's generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct TimerId {
     slot: u32,
@@ -20,7 +22,7 @@ struct Slot {
     waker: Option<Waker>,
 }
 
-/// The timers of one reactor. Fire in order of deadline, then of creation.
+/// The timers of one reactor. They fire in deadline order, with ties broken by creation order.
 #[derive(Default)]
 pub(crate) struct Timers {
     heap: BinaryHeap<Reverse<(Instant, u64, TimerId)>>,
@@ -40,10 +42,10 @@ impl Timers {
             self.slots.push(Slot { generation: 0, live: false, waker: None });
             self.slots.len() as u32 - 1
         });
-        let place = &mut self.slots[slot as usize];
-        place.live = true;
-        place.waker = Some(waker);
-        let id = TimerId { slot, generation: place.generation };
+        let entry = &mut self.slots[slot as usize];
+        entry.live = true;
+        entry.waker = Some(waker);
+        let id = TimerId { slot, generation: entry.generation };
         self.live += 1;
         self.created += 1;
         self.heap.push(Reverse((deadline, self.created, id)));
@@ -55,7 +57,7 @@ impl Timers {
         slot.live && slot.generation == id.generation
     }
 
-    /// True when the timer has fired (its slot is then no longer its own).
+    /// Returns `true` if the timer has fired and released its slot.
     pub(crate) fn has_fired(&self, id: TimerId) -> bool {
         !self.is_live(id)
     }
@@ -63,9 +65,9 @@ impl Timers {
     /// Replaces the waker of a timer that has not fired.
     pub(crate) fn set_waker(&mut self, id: TimerId, waker: &Waker) {
         if self.is_live(id) {
-            let place = &mut self.slots[id.slot as usize].waker;
-            if !place.as_ref().is_some_and(|old| old.will_wake(waker)) {
-                *place = Some(waker.clone());
+            let stored = &mut self.slots[id.slot as usize].waker;
+            if !stored.as_ref().is_some_and(|old| old.will_wake(waker)) {
+                *stored = Some(waker.clone());
             }
         }
     }
@@ -95,7 +97,7 @@ impl Timers {
         slot.waker.take()
     }
 
-    /// The nearest deadline.
+    /// Returns the earliest deadline of a live timer.
     pub(crate) fn next_deadline(&mut self) -> Option<Instant> {
         while let Some(Reverse((deadline, _, id))) = self.heap.peek() {
             if self.is_live(*id) {
@@ -106,7 +108,7 @@ impl Timers {
         None
     }
 
-    /// Takes the waker of the first timer that is due.
+    /// Removes the earliest expired timer and returns its waker.
     pub(crate) fn take_due(&mut self, now: Instant) -> Option<Waker> {
         while self.next_deadline().is_some_and(|deadline| deadline <= now) {
             let Some(Reverse((_, _, id))) = self.heap.pop() else { break };
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_are_due_in_order_of_deadline() {
+    fn timers_fire_in_deadline_order() {
         let mut timers = Timers::default();
         for ns in [30, 10, 20] {
             timers.insert(at(ns), Waker::noop().clone());
@@ -142,15 +144,15 @@ mod tests {
     }
 
     #[test]
-    fn removed_timers_leave_no_growing_heap_behind() {
+    fn removed_timers_are_purged_from_heap() {
         let mut timers = Timers::default();
-        let kept = timers.insert(at(1), Waker::noop().clone());
+        let live_timer = timers.insert(at(1), Waker::noop().clone());
         for ns in 0..10_000 {
             let id = timers.insert(at(1_000_000 + ns), Waker::noop().clone());
             timers.remove(id);
         }
         assert!(timers.heap.len() <= 66);
         assert_eq!(timers.live(), 1);
-        assert!(!timers.has_fired(kept));
+        assert!(!timers.has_fired(live_timer));
     }
 }

@@ -1,22 +1,23 @@
-//! Wake-ups: wakers that are plain numbers, and the queue through which other threads wake a reactor's tasks.
+//! Task wakers, and the queue through which other threads wake a reactor's tasks.
 //!
-//! A waker's data pointer holds (reactor id: 16 bits, task slot: 24, generation: 24). Nothing is counted and nothing
-//! is freed, so wakers may outlive their task, their reactor and the thread; waking such a one does nothing, or at
-//! worst polls a newer task once for nothing.
+//! A waker's data pointer is an integer that packs the reactor ID (16 bits), the task slot (24 bits) and its
+//! generation (24 bits). Wakers are not reference counted and may outlive their task, reactor and thread.
+//! Waking a stale one does nothing, or at worst causes one spurious poll of a newer task.
 //!
-//! **Remote queue.** Every task slot has a [`Cell`] that lives for ever. A wake-up from another thread sets the
-//! cell's `queued` bit and, if it was clear, pushes the cell on the reactor's intrusive stack. So the queue is bounded
-//! by the number of tasks and never allocates. The reactor takes the whole stack with one swap, and clears each
-//! `queued` bit *before* it polls: a wake-up that comes later queues the task again.
+//! **Remote queue.** Every task slot has a [`WakeCell`] that is never freed. A wake-up from another thread
+//! sets the cell's queued bit and, if the bit was clear, pushes the cell onto the reactor's intrusive stack.
+//! The queue is therefore bounded by the number of tasks and never allocates. The reactor takes the whole
+//! stack with one swap and clears each queued bit *before* polling, so a later wake-up queues the task again.
 //!
-//! **Sleep.** `sleep` is `AWAKE`, `SLEEPING` or one of two `NOTIFIED`. The reactor stores `SLEEPING` and then looks at
-//! the stack; a waker pushes and then tries `SLEEPING → NOTIFIED`. All four are `SeqCst`, so in their one order either
-//! the push is before the look (the reactor does not sleep), or the store is before the try (the waker notifies).
-//! Whoever succeeds in the try, and only he, notifies: by a ring message from a reactor, by eventfd from elsewhere. Both
-//! stay readable until the reactor collects them, also when it has not yet entered the kernel.
+//! **Sleep.** The `sleep` state is `AWAKE`, `SLEEPING` or one of two `NOTIFIED` values. The reactor stores
+//! `SLEEPING` and then checks the stack. A waker pushes and then attempts a compare-and-swap from `SLEEPING`
+//! to `NOTIFIED`. All four operations are `SeqCst`, so either the push precedes the check and the reactor
+//! does not sleep, or the store precedes the swap and the waker notifies. Only the thread whose swap succeeds
+//! sends a notification: a ring message from a reactor, or an eventfd write from any other thread. Both stay
+//! pending until the reactor reaps them, even if it has not entered the kernel yet.
 //!
-//! **Exit.** An ended reactor's `sleep` is `AWAKE` for ever: wakers push and never notify. Its [`Shared`] (cells,
-//! eventfd) is kept and given to the next reactor that takes the id, whose task generations continue.
+//! **Exit.** The state of an exited reactor stays `AWAKE`, so wakers push but never notify. Its [`WakeState`]
+//! (cells and eventfd) is passed to the next reactor with the same ID, which continues the task generations.
 
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
@@ -28,8 +29,8 @@ use crate::limits::{REACTORS_MAX, TASKS_MAX};
 use crate::sys;
 
 const EMPTY: u32 = u32::MAX;
-const CHUNK: usize = 4096;
-const CHUNKS: usize = TASKS_MAX / CHUNK;
+const CELLS_PER_CHUNK: usize = 4096;
+const CHUNKS: usize = TASKS_MAX / CELLS_PER_CHUNK;
 const GENERATION_MASK: u32 = (1 << 24) - 1;
 
 const AWAKE: u32 = 0;
@@ -37,7 +38,7 @@ const SLEEPING: u32 = 1;
 const NOTIFIED_BY_RING: u32 = 2;
 const NOTIFIED_BY_EVENT: u32 = 3;
 
-/// A task of a reactor: its slot, and which of the slot's successive tenants it is.
+/// Identifies a task of a reactor by its slot and the slot's generation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TaskId {
     pub(crate) slot: u32,
@@ -45,46 +46,47 @@ pub(crate) struct TaskId {
 }
 
 impl TaskId {
-    /// The generation that follows this one in the same slot.
+    /// Returns the generation of the next task in the same slot.
     pub(crate) fn next_generation(self) -> u32 {
         (self.generation + 1) & GENERATION_MASK
     }
 }
 
-/// What others can reach of a reactor. Never freed.
-pub(crate) struct Shared {
+/// The part of a reactor that other threads can access. It is never freed.
+pub(crate) struct WakeState {
     id: u16,
     head: AtomicU32,
     sleep: AtomicU32,
     ring: AtomicI32,
     event: OwnedFd,
     undelivered: AtomicU64,
-    chunks: Box<[OnceLock<Box<[Cell]>>]>,
+    chunks: Box<[OnceLock<Box<[WakeCell]>>]>,
 }
 
-struct Cell {
-    /// Bit 0: on the stack (or about to be). Above: generation of the task in the slot.
+struct WakeCell {
+    /// Bit 0 is set while the cell is on the stack or about to be pushed. The other bits hold the task's
+    /// generation.
     state: AtomicU32,
     next: AtomicU32,
 }
 
-impl Cell {
+impl WakeCell {
     fn new() -> Self {
         Self { state: AtomicU32::new(0), next: AtomicU32::new(EMPTY) }
     }
 }
 
-/// What the reactor found when it stopped sleeping.
-pub(crate) enum Awoken {
-    /// Nobody notified.
-    Alone,
-    /// A ring message is on its way or already here.
+/// How a reactor was notified during its sleep.
+pub(crate) enum WakeReason {
+    /// No notification was sent.
+    NotNotified,
+    /// A ring message has arrived or is in flight.
     ByRing,
-    /// The eventfd is readable, or will be at once.
+    /// The eventfd is readable or about to become readable.
     ByEvent,
 }
 
-static REACTORS: [OnceLock<&'static Shared>; REACTORS_MAX] = [const { OnceLock::new() }; REACTORS_MAX];
+static REACTORS: [OnceLock<&'static WakeState>; REACTORS_MAX] = [const { OnceLock::new() }; REACTORS_MAX];
 static IDS: Mutex<Ids> = Mutex::new(Ids { used: 0, free: Vec::new() });
 
 struct Ids {
@@ -92,24 +94,25 @@ struct Ids {
     free: Vec<u16>,
 }
 
-impl Shared {
-    /// Takes an unused reactor id and its shared part.
-    pub(crate) fn take() -> std::io::Result<&'static Shared> {
+impl WakeState {
+    /// Acquires an unused reactor ID and returns its state.
+    pub(crate) fn acquire() -> std::io::Result<&'static WakeState> {
         let mut ids = IDS.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = ids.free.pop() {
-            let shared =
-                REACTORS[id as usize].get().ok_or_else(|| std::io::Error::other("no such reactor"))?;
+            let shared = REACTORS[id as usize]
+                .get()
+                .ok_or_else(|| std::io::Error::other("free reactor ID has no state"))?;
             return Ok(shared);
         }
         if ids.used as usize >= REACTORS_MAX {
             return Err(std::io::Error::other("too many reactors in this process"));
         }
-        // SAFETY: eventfd has no memory arguments.
+        // SAFETY: `eventfd` takes no pointers.
         let descriptor = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
         sys::check(descriptor.into())?;
-        // SAFETY: just opened, owned by nobody else.
+        // SAFETY: The descriptor was just opened and has no other owner.
         let event = unsafe { OwnedFd::from_raw_fd(descriptor) };
-        let shared: &'static Shared = Box::leak(Box::new(Shared {
+        let shared: &'static WakeState = Box::leak(Box::new(WakeState {
             id: ids.used,
             head: AtomicU32::new(EMPTY),
             sleep: AtomicU32::new(AWAKE),
@@ -123,13 +126,13 @@ impl Shared {
         Ok(shared)
     }
 
-    /// Gives the id back when its reactor has ended.
-    pub(crate) fn give_back(&self) {
+    /// Releases the ID for reuse after its reactor has exited.
+    pub(crate) fn release(&self) {
         IDS.lock().unwrap_or_else(PoisonError::into_inner).free.push(self.id);
     }
 
-    /// The shared part of a reactor that exists or existed.
-    pub(crate) fn of(id: u16) -> Option<&'static Shared> {
+    /// Returns the state of reactor `id`, or `None` if that ID was never used.
+    pub(crate) fn get(id: u16) -> Option<&'static WakeState> {
         REACTORS.get(id as usize)?.get().copied()
     }
 
@@ -137,12 +140,13 @@ impl Shared {
         self.id
     }
 
-    /// The descriptor that wakes the reactor when written to.
+    /// Returns the eventfd that wakes the reactor.
     pub(crate) fn event_descriptor(&self) -> RawFd {
         self.event.as_raw_fd()
     }
 
-    /// Where ring messages to this reactor go. Valid to use only by whoever claimed a notification.
+    /// Returns the descriptor that ring messages are sent to. Only the thread that claimed the notification
+    /// may use it.
     pub(crate) fn ring_descriptor(&self) -> RawFd {
         self.ring.load(Ordering::Acquire)
     }
@@ -151,32 +155,32 @@ impl Shared {
         self.ring.store(ring, Ordering::Release);
     }
 
-    /// Makes the cell of a slot exist, and returns the generation that its next task shall have.
+    /// Allocates the cell of `slot` if necessary, and returns the generation for the slot's next task.
     pub(crate) fn prepare_cell(&self, slot: u32) -> u32 {
-        self.chunks[slot as usize / CHUNK].get_or_init(|| (0..CHUNK).map(|_| Cell::new()).collect());
+        self.chunks[slot as usize / CELLS_PER_CHUNK]
+            .get_or_init(|| (0..CELLS_PER_CHUNK).map(|_| WakeCell::new()).collect());
         self.cell(slot).map_or(0, |cell| cell.state.load(Ordering::Acquire) >> 1)
     }
 
-    /// Records which task lives in a slot now. Wakers of earlier ones no longer match.
+    /// Sets the generation of `slot`, which invalidates the wakers of its earlier tasks.
     pub(crate) fn set_generation(&self, slot: u32, generation: u32) {
         let Some(cell) = self.cell(slot) else { return };
         let mut old = cell.state.load(Ordering::Relaxed);
-        while let Err(now) = cell.state.compare_exchange_weak(
+        while let Err(current) = cell.state.compare_exchange_weak(
             old,
             generation << 1 | old & 1,
             Ordering::AcqRel,
             Ordering::Relaxed,
         ) {
-            old = now;
+            old = current;
         }
     }
 
-    fn cell(&self, slot: u32) -> Option<&Cell> {
-        self.chunks.get(slot as usize / CHUNK)?.get()?.get(slot as usize % CHUNK)
+    fn cell(&self, slot: u32) -> Option<&WakeCell> {
+        self.chunks.get(slot as usize / CELLS_PER_CHUNK)?.get()?.get(slot as usize % CELLS_PER_CHUNK)
     }
 
-    /// Queues a task from any thread. Returns false if nothing is to be done: the task has ended, or was queued
-    /// before and not yet seen by its reactor.
+    /// Queues a task from any thread. Returns `false` if the task has ended or is already queued.
     fn push(&self, task: TaskId) -> bool {
         let Some(cell) = self.cell(task.slot) else { return false };
         if cell.state.load(Ordering::Acquire) >> 1 != task.generation {
@@ -190,17 +194,17 @@ impl Shared {
             cell.next.store(head, Ordering::Relaxed);
             match self.head.compare_exchange_weak(head, task.slot, Ordering::SeqCst, Ordering::Relaxed) {
                 Ok(_) => return true,
-                Err(now) => head = now,
+                Err(current) => head = current,
             }
         }
     }
 
-    /// True if a task waits in the remote queue.
+    /// Returns `true` if the remote queue is not empty.
     pub(crate) fn has_remote(&self) -> bool {
         self.head.load(Ordering::SeqCst) != EMPTY
     }
 
-    /// Takes all remotely woken tasks, oldest first, into `out`.
+    /// Drains the remote queue into `out`, oldest first.
     pub(crate) fn take_remote(&self, out: &mut Vec<TaskId>) {
         if self.head.load(Ordering::Relaxed) == EMPTY {
             return;
@@ -209,36 +213,39 @@ impl Shared {
         let mut slot = self.head.swap(EMPTY, Ordering::SeqCst);
         while slot != EMPTY {
             let Some(cell) = self.cell(slot) else { break };
-            let current = slot;
-            // Read the link before the bit is cleared: from then on others may push this cell again.
+            let cell_slot = slot;
+            // Read the link before clearing the bit, because other threads may push this cell again after
+            // that.
             slot = cell.next.load(Ordering::Relaxed);
             let state = cell.state.fetch_and(!1, Ordering::AcqRel);
-            out.push(TaskId { slot: current, generation: state >> 1 });
+            out.push(TaskId { slot: cell_slot, generation: state >> 1 });
         }
         out[start..].reverse();
     }
 
-    /// Announces sleep. False: there is work in the remote queue, do not sleep.
+    /// Announces that the reactor is about to sleep. Returns `false` if it must not, because the remote queue
+    /// has work.
     pub(crate) fn begin_sleep(&self) -> bool {
         self.sleep.store(SLEEPING, Ordering::SeqCst);
         !self.has_remote()
     }
 
-    /// Ends the sleep that `begin_sleep` announced.
-    pub(crate) fn end_sleep(&self) -> Awoken {
+    /// Ends the sleep announced by `begin_sleep`.
+    pub(crate) fn end_sleep(&self) -> WakeReason {
         match self.sleep.swap(AWAKE, Ordering::SeqCst) {
-            NOTIFIED_BY_RING => Awoken::ByRing,
-            NOTIFIED_BY_EVENT => Awoken::ByEvent,
-            _ => Awoken::Alone,
+            NOTIFIED_BY_RING => WakeReason::ByRing,
+            NOTIFIED_BY_EVENT => WakeReason::ByEvent,
+            _ => WakeReason::NotNotified,
         }
     }
 
-    /// Claims the right and duty to send a ring message: true at most once a sleep.
+    /// Claims the notification for the current sleep, which succeeds at most once. On `true`, the caller must
+    /// send a ring message.
     pub(crate) fn claim_ring_notification(&self) -> bool {
         self.sleep.compare_exchange(SLEEPING, NOTIFIED_BY_RING, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
-    /// Notifies by eventfd if the reactor sleeps.
+    /// Notifies the reactor through its eventfd if it is asleep.
     pub(crate) fn notify_by_event(&self) {
         if self
             .sleep
@@ -249,13 +256,13 @@ impl Shared {
         }
     }
 
-    /// A ring message that was claimed will not come: notifies by eventfd instead.
+    /// Falls back to the eventfd for a claimed ring message that cannot be delivered.
     pub(crate) fn message_failed(&self) {
         self.undelivered.fetch_add(1, Ordering::Release);
         self.write_event();
     }
 
-    /// Ring messages claimed but not delivered, ever.
+    /// Returns the total number of ring messages that were claimed but not delivered.
     pub(crate) fn undelivered(&self) -> u64 {
         self.undelivered.load(Ordering::Acquire)
     }
@@ -263,18 +270,18 @@ impl Shared {
     /// Makes the eventfd readable.
     fn write_event(&self) {
         let one = 1u64;
-        // SAFETY: `one` is valid for 8 bytes; the descriptor is never closed.
+        // SAFETY: `one` is valid for reading 8 bytes, and the descriptor is never closed.
         let count = unsafe { libc::write(self.event.as_raw_fd(), (&raw const one).cast(), 8) };
-        debug_assert_eq!(count, 8, "an eventfd takes any addition below 2^64");
+        debug_assert_eq!(count, 8, "eventfd write failed");
     }
 }
 
 const VTABLE: RawWakerVTable = RawWakerVTable::new(clone, wake, wake, forget);
 
-/// The waker of a task.
+/// Creates the waker for a task.
 pub(crate) fn waker(reactor: u16, task: TaskId) -> Waker {
     let packed = (reactor as usize) << 48 | (task.slot as usize) << 24 | task.generation as usize;
-    // SAFETY: the vtable never dereferences the data, so it is sound for any number and from any thread.
+    // SAFETY: The vtable never dereferences the data pointer, so it is sound for any value on any thread.
     unsafe { Waker::from_raw(RawWaker::new(std::ptr::without_provenance(packed), &VTABLE)) }
 }
 
@@ -294,12 +301,12 @@ fn wake(packed: *const ()) {
     executor::try_with(|current| match current {
         Some(current) if current.id() == reactor => current.wake_local(task),
         Some(current) => {
-            if let Some(target) = Shared::of(reactor).filter(|target| target.push(task)) {
+            if let Some(target) = WakeState::get(reactor).filter(|target| target.push(task)) {
                 current.notify_later(target);
             }
         }
         None => {
-            if let Some(target) = Shared::of(reactor).filter(|target| target.push(task)) {
+            if let Some(target) = WakeState::get(reactor).filter(|target| target.push(task)) {
                 target.notify_by_event();
             }
         }
@@ -311,10 +318,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_push_is_taken_once_while_many_threads_push() {
+    fn concurrent_pushes_are_each_drained_once() {
         const TASKS: u32 = 64;
         const PUSHES: u64 = 20_000;
-        let shared = Shared::take().unwrap();
+        let shared = WakeState::acquire().unwrap();
         let generations: Vec<u32> = (0..TASKS).map(|slot| shared.prepare_cell(slot)).collect();
         let id = |slot: u32| TaskId { slot, generation: generations[slot as usize] };
         let (pushed, taken) = std::thread::scope(|scope| {
@@ -330,7 +337,7 @@ mod tests {
             let mut out = Vec::new();
             while !threads.iter().all(std::thread::ScopedJoinHandle::is_finished) {
                 shared.take_remote(&mut out);
-                assert!(out.len() <= TASKS as usize, "bounded by the tasks");
+                assert!(out.len() <= TASKS as usize, "queue is bounded by the number of tasks");
                 taken += out.drain(..).count();
             }
             shared.take_remote(&mut out);
@@ -339,12 +346,12 @@ mod tests {
         });
         assert_eq!(pushed, taken);
         assert!(!shared.has_remote());
-        shared.give_back();
+        shared.release();
     }
 
     #[test]
-    fn a_waker_of_an_earlier_task_queues_nothing() {
-        let shared = Shared::take().unwrap();
+    fn stale_waker_queues_nothing() {
+        let shared = WakeState::acquire().unwrap();
         let old = TaskId { slot: 0, generation: shared.prepare_cell(0) };
         shared.set_generation(0, old.next_generation());
         assert!(!shared.push(old));
@@ -352,23 +359,23 @@ mod tests {
         let mut out = Vec::new();
         shared.take_remote(&mut out);
         assert_eq!(out.len(), 1);
-        shared.give_back();
+        shared.release();
     }
 
     #[test]
-    fn only_one_notifies_a_sleeping_reactor() {
-        let shared = Shared::take().unwrap();
-        assert!(!shared.claim_ring_notification(), "it does not sleep");
+    fn notification_is_claimed_once_per_sleep() {
+        let shared = WakeState::acquire().unwrap();
+        assert!(!shared.claim_ring_notification(), "reactor is not asleep");
         assert!(shared.begin_sleep());
         assert!(shared.claim_ring_notification());
         assert!(!shared.claim_ring_notification());
-        assert!(matches!(shared.end_sleep(), Awoken::ByRing));
-        assert!(matches!(shared.end_sleep(), Awoken::Alone));
+        assert!(matches!(shared.end_sleep(), WakeReason::ByRing));
+        assert!(matches!(shared.end_sleep(), WakeReason::NotNotified));
         let task = TaskId { slot: 0, generation: shared.prepare_cell(0) };
         assert!(shared.push(task));
-        assert!(!shared.begin_sleep(), "there is work");
+        assert!(!shared.begin_sleep(), "remote queue has work");
         shared.end_sleep();
         shared.take_remote(&mut Vec::new());
-        shared.give_back();
+        shared.release();
     }
 }

@@ -1,5 +1,6 @@
-//! A folder that a process has locked is had by the next one only when no write of the first can come any more. In a process of its
-//! own: rings of other tests would have the folder too.
+//! Tests that a directory lock is granted only after all writes of the previous holder have completed.
+//!
+//! These tests need their own process, because the rings of other tests would also hold the lock.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
@@ -12,16 +13,16 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use reactor::{Builder, File, OpenOptions, Priority, fs, spawn};
 
-/// Set for the process that is killed: the folder in which it writes.
-const FOLDER: &str = "KILLED_IN";
+/// The environment variable that makes the child process write to the given directory until it is killed.
+const CHILD_DIR_ENV: &str = "KILLED_IN";
 const WRITE_BYTES: usize = 1 << 20;
 const WRITES: u64 = 64;
 
-/// A ring has the folders of all tests.
-static ONE_BY_ONE: Mutex<()> = Mutex::new(());
+/// Serializes the tests, because each ring holds the directory locks of all of them.
+static TEST_LOCK: Mutex<()> = Mutex::new(());
 
-fn is_free(folder: &Path) -> bool {
-    SystemFile::open(folder).unwrap().try_lock().is_ok()
+fn is_unlocked(dir: &Path) -> bool {
+    SystemFile::open(dir).unwrap().try_lock().is_ok()
 }
 
 fn block(byte: u8) -> Bytes {
@@ -30,21 +31,21 @@ fn block(byte: u8) -> Bytes {
     block.freeze()
 }
 
-async fn data(folder: &Path) -> File {
-    let direct = fs::supports_direct(folder).await.unwrap();
+async fn open_data_file(dir: &Path) -> File {
+    let direct = fs::supports_direct(dir).await.unwrap();
     let options = OpenOptions::new().read(true).write(true).create(true).direct(direct);
-    File::open(&folder.join("data"), &options).await.unwrap()
+    File::open(&dir.join("data"), &options).await.unwrap()
 }
 
-/// Writes until it is killed.
-async fn write_for_ever(folder: &Path) {
-    let _lock = fs::lock(folder, "lock", "killed").unwrap();
-    let file = data(folder).await;
-    for place in 0..WRITES {
+/// Writes continuously until the process is killed.
+async fn write_forever(dir: &Path) {
+    let _lock = fs::lock(dir, "lock", "killed").unwrap();
+    let file = open_data_file(dir).await;
+    for index in 0..WRITES {
         let file = file.clone();
         let write = async move {
             loop {
-                file.write_at(block(7), place * WRITE_BYTES as u64).await.unwrap();
+                file.write_at(block(7), index * WRITE_BYTES as u64).await.unwrap();
                 println!("written");
             }
         };
@@ -54,18 +55,16 @@ async fn write_for_ever(folder: &Path) {
 }
 
 #[test]
-fn nothing_that_a_killed_process_wrote_comes_after_the_next_has_its_folder() {
-    if let Some(folder) = std::env::var_os(FOLDER) {
-        return Builder::new("killed")
-            .run(|| async move { write_for_ever(Path::new(&folder)).await })
-            .unwrap();
+fn killed_process_writes_finish_before_lock_is_granted() {
+    if let Some(dir) = std::env::var_os(CHILD_DIR_ENV) {
+        return Builder::new("killed").run(|| async move { write_forever(Path::new(&dir)).await }).unwrap();
     }
-    let _alone = ONE_BY_ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _serial = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     for _ in 0..5 {
-        let test = "nothing_that_a_killed_process_wrote_comes_after_the_next_has_its_folder";
+        let test = "killed_process_writes_finish_before_lock_is_granted";
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "--nocapture", test]).env(FOLDER, dir.path()).stdout(Stdio::piped());
+        command.args(["--exact", "--nocapture", test]).env(CHILD_DIR_ENV, dir.path()).stdout(Stdio::piped());
         let mut killed = command.spawn().unwrap();
         let mut lines = BufReader::new(killed.stdout.take().unwrap()).lines();
         assert!(lines.any(|line| line.unwrap() == "written"));
@@ -74,16 +73,16 @@ fn nothing_that_a_killed_process_wrote_comes_after_the_next_has_its_folder() {
         let path = dir.path().to_path_buf();
         let next = move || async move {
             let _lock = fs::lock(&path, "lock", "next").unwrap();
-            let file = data(&path).await;
-            for place in 0..WRITES {
-                file.write_at(block(0), place * WRITE_BYTES as u64).await.unwrap();
+            let file = open_data_file(&path).await;
+            for index in 0..WRITES {
+                file.write_at(block(0), index * WRITE_BYTES as u64).await.unwrap();
             }
             file.sync_data().await.unwrap();
-            for place in 0..WRITES {
+            for index in 0..WRITES {
                 let buffer = reactor::aligned(WRITE_BYTES);
-                let (read, bytes) = file.read_at(buffer, WRITE_BYTES, place * WRITE_BYTES as u64).await;
+                let (read, bytes) = file.read_at(buffer, WRITE_BYTES, index * WRITE_BYTES as u64).await;
                 assert_eq!(read.unwrap(), WRITE_BYTES);
-                assert!(bytes.iter().all(|byte| *byte == 0), "an old write has come to {place}");
+                assert!(bytes.iter().all(|byte| *byte == 0), "a late write overwrote block {index}");
             }
         };
         Builder::new("next").run(next).unwrap();
@@ -91,23 +90,23 @@ fn nothing_that_a_killed_process_wrote_comes_after_the_next_has_its_folder() {
 }
 
 #[test]
-fn every_ring_that_may_write_keeps_a_folder_from_the_next_process() {
-    let _alone = ONE_BY_ONE.lock().unwrap_or_else(PoisonError::into_inner);
+fn every_live_ring_holds_the_dir_lock() {
+    let _serial = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_path_buf();
     let first = move || async move {
         let lock = fs::lock(&path, "lock", "").unwrap();
-        let (tell, told) = async_channel::bounded::<()>(1);
-        let later = Builder::new("later").spawn(move || async move { told.recv().await.is_ok() }).unwrap();
+        let (stop_tx, stop_rx) = async_channel::bounded::<()>(1);
+        let later = Builder::new("later").spawn(move || async move { stop_rx.recv().await.is_ok() }).unwrap();
         drop(lock);
-        assert!(!is_free(&path), "both rings have it");
+        assert!(!is_unlocked(&path), "both rings still hold the lock");
         let again = fs::lock(&path, "lock", "").unwrap();
-        (again, tell, later)
+        (again, stop_tx, later)
     };
-    let (lock, tell, later) = Builder::new("first").run(first).unwrap();
+    let (lock, stop_tx, later) = Builder::new("first").run(first).unwrap();
     drop(lock);
-    assert!(!is_free(dir.path()), "a ring that was made later has it");
-    tell.try_send(()).unwrap();
+    assert!(!is_unlocked(dir.path()), "a ring created later still holds the lock");
+    stop_tx.try_send(()).unwrap();
     assert!(later.join().unwrap());
-    assert!(is_free(dir.path()));
+    assert!(is_unlocked(dir.path()));
 }

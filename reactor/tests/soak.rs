@@ -1,10 +1,12 @@
-//! No wake-up is lost: signals, timers, sockets and file operations race on two pinned reactors.
+//! A soak test for lost wake-ups, in which signals, timers, sockets and file operations race on two pinned
+//! reactors.
 //!
-//! Three soaks, each a third of the time: only signals from foreign threads (nothing else that could wake a reactor and hide
-//! a loss), only messages between reactors, and everything at once. Each activity counts its steps; one that makes none
-//! for `STUCK` has lost a wake-up.
+//! Three tests each use a third of the time: only signals from plain threads (so that nothing else can wake
+//! the reactor and mask a loss), only messages between reactors, and everything at once. Each activity counts
+//! its steps. One that makes no progress for `STALL_TIMEOUT` has lost a wake-up.
 //!
-//! `REACTOR_SOAK_SECONDS=3600 cargo test --release -p reactor --test soak -- --test-threads 1` soaks for an hour.
+//! `REACTOR_SOAK_SECONDS=3600 cargo test --release -p reactor --test soak -- --test-threads 1` runs for an
+//! hour.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -19,15 +21,16 @@ use std::time::{Duration, Instant};
 use async_channel::{Receiver, Sender, bounded};
 use bytes::{Bytes, BytesMut};
 use reactor::{Builder, File, JoinHandle, OpenOptions, Priority, SyncMethod, TcpStream};
+
 use support::{listen, pattern};
 
-const STUCK: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn seconds() -> f64 {
+fn soak_seconds() -> f64 {
     std::env::var("REACTOR_SOAK_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(3.0)
 }
 
-/// Names and step counters of what runs, and the end of it all.
+/// The stop flag and the named progress counters of one soak test.
 #[derive(Clone)]
 struct Soak {
     stop: Arc<AtomicBool>,
@@ -36,12 +39,12 @@ struct Soak {
 
 impl Soak {
     fn new(names: &[&str]) -> Self {
-        let of_both = |name: &&str| {
+        let per_cpu = |name: &&str| {
             (0..2).map(move |cpu| (format!("{name} {cpu}"), AtomicU64::new(0))).collect::<Vec<_>>()
         };
         Self {
             stop: Arc::new(AtomicBool::new(false)),
-            steps: Arc::new(names.iter().flat_map(of_both).collect()),
+            steps: Arc::new(names.iter().flat_map(per_cpu).collect()),
         }
     }
 
@@ -58,7 +61,7 @@ impl Soak {
         !self.stop.load(SeqCst)
     }
 
-    /// Watches until the time is over, then stops everything.
+    /// Checks for progress until `time` has elapsed, and then stops all activities.
     fn watch(&self, time: Duration) {
         let start = Instant::now();
         let mut last: Vec<(u64, Instant)> = self.steps.iter().map(|_| (0, start)).collect();
@@ -68,7 +71,7 @@ impl Soak {
                 let now = steps.load(SeqCst);
                 if now != last[index].0 {
                     last[index] = (now, Instant::now());
-                } else if last[index].1.elapsed() > STUCK {
+                } else if last[index].1.elapsed() > STALL_TIMEOUT {
                     panic!("{name} is stuck after {now} steps and {:?}: a wake-up was lost", start.elapsed());
                 }
             }
@@ -96,8 +99,14 @@ impl Random {
     }
 }
 
-/// A thread that signals a reactor's task and waits for it to have run, with pauses around the time it falls asleep.
-fn signaller(soak: &Soak, cpu: usize, signals: Sender<u64>, seen: Arc<AtomicU64>) -> thread::JoinHandle<()> {
+/// Starts a thread that signals a reactor's task and waits until it has run. The pauses are chosen to race
+/// with the reactor falling asleep.
+fn spawn_signaler(
+    soak: &Soak,
+    cpu: usize,
+    signals: Sender<u64>,
+    seen: Arc<AtomicU64>,
+) -> thread::JoinHandle<()> {
     let (soak, step) = (soak.clone(), soak.counter("signals", cpu));
     thread::spawn(move || {
         let mut random = Random(88_172_645_463_325_252 + cpu as u64);
@@ -117,7 +126,7 @@ fn signaller(soak: &Soak, cpu: usize, signals: Sender<u64>, seen: Arc<AtomicU64>
                 if start.elapsed() > Duration::from_micros(50) {
                     thread::yield_now();
                 }
-                assert!(start.elapsed() < STUCK, "signal {number} to reactor {cpu} was lost");
+                assert!(start.elapsed() < STALL_TIMEOUT, "signal {number} to reactor {cpu} was lost");
             }
             step();
         }
@@ -129,8 +138,8 @@ fn spin(time: Duration) {
     while start.elapsed() < time {}
 }
 
-/// Takes signals until the sender is gone.
-async fn take_signals(signals: Receiver<u64>, seen: Arc<AtomicU64>) {
+/// Receives signals until the sender is dropped.
+async fn receive_signals(signals: Receiver<u64>, seen: Arc<AtomicU64>) {
     while let Ok(number) = signals.recv().await {
         spin(Duration::from_micros(number % 20));
         seen.store(number, SeqCst);
@@ -143,12 +152,12 @@ fn signals_of_foreign_threads_are_not_lost() {
     let mut reactors = Vec::new();
     let mut threads = Vec::new();
     for cpu in 0..2 {
-        let (signals, taken) = bounded(1);
+        let (signals, signal_rx) = bounded(1);
         let seen = Arc::new(AtomicU64::new(0));
-        threads.push(signaller(&soak, cpu, signals, seen.clone()));
-        reactors.push(reactor(cpu).spawn(move || take_signals(taken, seen)).unwrap());
+        threads.push(spawn_signaler(&soak, cpu, signals, seen.clone()));
+        reactors.push(reactor(cpu).spawn(move || receive_signals(signal_rx, seen)).unwrap());
     }
-    soak.watch(Duration::from_secs_f64(seconds() / 3.0));
+    soak.watch(Duration::from_secs_f64(soak_seconds() / 3.0));
     for thread in threads {
         thread.join().unwrap();
     }
@@ -157,7 +166,7 @@ fn signals_of_foreign_threads_are_not_lost() {
     }
 }
 
-/// Sends numbers to the other reactor and waits for each to come back, `depth` at a time.
+/// Sends numbers to the other reactor, `depth` at a time, and waits for their echoes.
 async fn messages(soak: Soak, cpu: usize, out: Sender<u64>, back: Receiver<u64>, depth: u64) {
     let step = soak.counter("messages", cpu);
     while soak.running() {
@@ -168,7 +177,7 @@ async fn messages(soak: Soak, cpu: usize, out: Sender<u64>, back: Receiver<u64>,
             assert_eq!(back.recv().await.unwrap(), number);
         }
         step();
-        // Sometimes the other side gets time to fall asleep.
+        // Sometimes give the other reactor time to fall asleep.
         let pause = Duration::from_micros(reactor::random_u64() % 64);
         match reactor::random_u64() % 4 {
             0 => spin(pause),
@@ -179,7 +188,7 @@ async fn messages(soak: Soak, cpu: usize, out: Sender<u64>, back: Receiver<u64>,
     }
 }
 
-async fn answer(from: Receiver<u64>, to: Sender<u64>) {
+async fn echo(from: Receiver<u64>, to: Sender<u64>) {
     while let Ok(number) = from.recv().await {
         if to.send(number).await.is_err() {
             return;
@@ -187,37 +196,37 @@ async fn answer(from: Receiver<u64>, to: Sender<u64>) {
     }
 }
 
-/// Channels from each of two reactors to the other and back.
-struct Crossing {
+/// One reactor's ends of the channels to and from the other reactor.
+struct Channels {
     out: Sender<u64>,
     back: Receiver<u64>,
     from_other: Receiver<u64>,
     to_other: Sender<u64>,
 }
 
-fn crossings() -> [Crossing; 2] {
+fn channel_pairs() -> [Channels; 2] {
     let [(out0, in1), (back1, back0), (out1, in0), (back01, back10)] = std::array::from_fn(|_| bounded(8));
     [
-        Crossing { out: out0, back: back0, from_other: in0, to_other: back01 },
-        Crossing { out: out1, back: back10, from_other: in1, to_other: back1 },
+        Channels { out: out0, back: back0, from_other: in0, to_other: back01 },
+        Channels { out: out1, back: back10, from_other: in1, to_other: back1 },
     ]
 }
 
 #[test]
 fn messages_between_reactors_are_not_lost() {
     let soak = Soak::new(&["messages"]);
-    let start = |(cpu, crossing): (usize, Crossing)| {
+    let start = |(cpu, channels): (usize, Channels)| {
         let soak = soak.clone();
         let main = move || async move {
-            let answers =
-                reactor::spawn(Priority::Latency, "answer", answer(crossing.from_other, crossing.to_other));
-            messages(soak, cpu, crossing.out, crossing.back, 1).await;
-            answers.await; // the other side may still ask
+            let echo_task =
+                reactor::spawn(Priority::Latency, "answer", echo(channels.from_other, channels.to_other));
+            messages(soak, cpu, channels.out, channels.back, 1).await;
+            echo_task.await; // the other reactor may still be sending
         };
         reactor(cpu).spawn(main).unwrap()
     };
-    let reactors: Vec<JoinHandle<()>> = crossings().into_iter().enumerate().map(start).collect();
-    soak.watch(Duration::from_secs_f64(seconds() / 3.0));
+    let reactors: Vec<JoinHandle<()>> = channel_pairs().into_iter().enumerate().map(start).collect();
+    soak.watch(Duration::from_secs_f64(soak_seconds() / 3.0));
     for reactor in reactors {
         reactor.join().unwrap();
     }
@@ -227,7 +236,7 @@ async fn timers(soak: Soak, cpu: usize) {
     let step = soak.counter("timers", cpu);
     while soak.running() {
         let pause = Duration::from_micros(reactor::random_u64() % 400);
-        // One of the two is dropped unfired, at a random point.
+        // One of the two timers is dropped before it fires.
         let other = Duration::from_micros(reactor::random_u64() % 400);
         let _ = reactor::timeout(other, reactor::sleep(pause)).await;
         step();
@@ -239,22 +248,22 @@ async fn files(soak: Soak, cpu: usize) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let options = OpenOptions::new().read(true).write(true).create(true).direct(true);
     let file = File::open(&dir.path().join("log"), &options).await.unwrap();
-    let mut turn = 0u64;
+    let mut round = 0u64;
     while soak.running() {
         let mut block = reactor::aligned(4096);
-        block.resize(4096, turn as u8);
-        let position = turn % 64 * 4096;
+        block.resize(4096, round as u8);
+        let position = round % 64 * 4096;
         let commit = file.write_and_sync(block.freeze(), position, SyncMethod::LinkedFdatasync);
-        if turn % 7 == 3 {
+        if round % 7 == 3 {
             drop(commit);
             file.sync_data().await.unwrap();
         } else {
             commit.await.unwrap();
             let (count, bytes) = file.read_at(reactor::aligned(4096), 4096, position).await;
             assert_eq!(count.unwrap(), 4096);
-            assert!(bytes.iter().all(|byte| *byte == turn as u8));
+            assert!(bytes.iter().all(|byte| *byte == round as u8));
         }
-        turn += 1;
+        round += 1;
         step();
     }
 }
@@ -286,32 +295,32 @@ async fn sockets(soak: Soak, cpu: usize, server: std::net::SocketAddr) {
             let sent = data.slice(start..start + length);
             stream.send(vec![sent.slice(..length / 2), sent.slice(length / 2..)]).await.unwrap();
             let waiting = Rc::new(Cell::new(BytesMut::new()));
-            let mut back = waiting.take();
-            while back.len() < length {
-                // A receive that is given up loses nothing.
+            let mut echoed = waiting.take();
+            while echoed.len() < length {
+                // A canceled receive must lose no data.
                 let pause = Duration::from_micros(reactor::random_u64() % 100);
                 if let Ok(received) = reactor::timeout(pause, stream.recv()).await {
                     let received = received.unwrap();
                     assert!(!received.is_empty());
-                    back.extend_from_slice(&received);
+                    echoed.extend_from_slice(&received);
                 }
             }
-            assert_eq!(back, sent);
+            assert_eq!(echoed, sent);
             step();
         }
     }
 }
 
 #[test]
-fn everything_at_once_goes_on() {
+fn mixed_workload_makes_progress() {
     let soak = Soak::new(&["signals", "messages", "timers", "files", "sockets"]);
     let (addresses_out, addresses) = bounded(2);
     let mut reactors = Vec::new();
     let mut threads = Vec::new();
-    for (cpu, crossing) in crossings().into_iter().enumerate() {
-        let (signals, taken) = bounded(1);
+    for (cpu, channels) in channel_pairs().into_iter().enumerate() {
+        let (signals, signal_rx) = bounded(1);
         let seen = Arc::new(AtomicU64::new(0));
-        threads.push(signaller(&soak, cpu, signals, seen.clone()));
+        threads.push(spawn_signaler(&soak, cpu, signals, seen.clone()));
         let (soak, addresses_out, addresses) = (soak.clone(), addresses_out.clone(), addresses.clone());
         let main = move || async move {
             let listener = listen();
@@ -323,12 +332,12 @@ fn everything_at_once_goes_on() {
                 }
             });
             let all = [
-                reactor::spawn(Priority::Latency, "signals", take_signals(taken, seen)),
-                reactor::spawn(Priority::Latency, "answer", answer(crossing.from_other, crossing.to_other)),
+                reactor::spawn(Priority::Latency, "signals", receive_signals(signal_rx, seen)),
+                reactor::spawn(Priority::Latency, "answer", echo(channels.from_other, channels.to_other)),
                 reactor::spawn(
                     Priority::Latency,
                     "messages",
-                    messages(soak.clone(), cpu, crossing.out, crossing.back, 4),
+                    messages(soak.clone(), cpu, channels.out, channels.back, 4),
                 ),
                 reactor::spawn(Priority::Latency, "timers", timers(soak.clone(), cpu)),
                 reactor::spawn(Priority::Background, "files", files(soak.clone(), cpu)),
@@ -340,13 +349,13 @@ fn everything_at_once_goes_on() {
             for task in all {
                 task.await;
             }
-            // Nothing must depend on this reactor's server any more.
+            // Give the other reactor time to stop using this reactor's server.
             reactor::sleep(Duration::from_millis(200)).await;
             accept.cancel();
         };
         reactors.push(reactor(cpu).spawn(main).unwrap());
     }
-    soak.watch(Duration::from_secs_f64(seconds() / 3.0));
+    soak.watch(Duration::from_secs_f64(soak_seconds() / 3.0));
     for thread in threads {
         thread.join().unwrap();
     }

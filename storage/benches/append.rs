@@ -1,8 +1,8 @@
-//! Durable appends: how many a second, and what each costs in CPU, by size and number of partitions.
+//! Benchmarks durable appends: throughput and CPU cost, by batch size and number of partitions.
 //!
-//! `cargo bench -p storage`, or with `STORAGE_BENCH_DIR=<folder>` on another disk. Closed loop: a producer for each
-//! partition, but at least 64, stages one batch, waits until it is durable, and begins again. Figures are of the whole
-//! process, kernel workers included, with writeback and checkpoints running.
+//! Run it with `cargo bench -p storage`, and set `STORAGE_BENCH_DIR=<dir>` to use another disk. The load is a
+//! closed loop with one producer per partition (at least 64), each of which stages a batch and waits until it
+//! is durable. CPU time covers the whole process, including kernel workers, writeback and checkpoints.
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 use std::cell::Cell;
@@ -10,16 +10,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use storage::types::{LeaderEpoch, LogId};
-use storage::{Append, Catalog, LogConfig, LogSpec, Source, Store, StoreOptions, Weight};
+use storage::{Append, AppendSource, Catalog, LogConfig, LogSpec, Store, StoreOptions, Weight};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::BatchHeader;
 
 const PRODUCERS_MIN: u64 = 64;
 const WARM_UP: Duration = Duration::from_secs(1);
-const MEASURED: Duration = Duration::from_secs(4);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(4);
 
-/// CPU time of this process, in microseconds, from the kernel's ticks of 10 ms.
+/// Returns the CPU time of this process in microseconds, with a resolution of 10 ms.
 fn cpu_us() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
@@ -47,8 +47,9 @@ async fn measure(partitions: u64, length: usize) {
         tasks.push(reactor::spawn(reactor::Priority::Latency, "producer", async move {
             while !stop.get() {
                 let append = Append { weight: Weight::Heavy, ..Append::new(&batch, &header) };
-                let staged = log.append(append, Source::Leader { epoch: LeaderEpoch(0) }).await.unwrap();
-                log.durable(staged.ticket).await.unwrap();
+                let staged =
+                    log.append(append, AppendSource::Leader { epoch: LeaderEpoch(0) }).await.unwrap();
+                log.wait_durable(staged.ticket).await.unwrap();
                 count.set(count.get() + 1);
             }
         }));
@@ -56,7 +57,7 @@ async fn measure(partitions: u64, length: usize) {
     reactor::sleep(WARM_UP).await;
     let (count_before, cpu_before, started, stats_before) =
         (count.get(), cpu_us(), reactor::now(), store.stats());
-    reactor::sleep(MEASURED).await;
+    reactor::sleep(MEASUREMENT_TIME).await;
     let (appends, cpu, elapsed, stats) =
         (count.get() - count_before, cpu_us() - cpu_before, started.elapsed(), store.stats());
     stop.set(true);
@@ -67,8 +68,9 @@ async fn measure(partitions: u64, length: usize) {
     let commit_bytes = stats.commits.bytes - stats_before.commits.bytes;
     let latency = (stats.commits.latency_us_sum - stats_before.commits.latency_us_sum) / commits.max(1);
     println!(
-        "{partitions:>4} partitions, {length:>6} B: {:>9.0} appends/s, {:>7.1} MB/s, {:>6.2} CPU us each, {:>5.1} appends a commit, \
-         {latency} us a commit, {:.2} ring bytes a byte, {:.2} segment bytes a byte",
+        "{partitions:>4} partitions, {length:>6} B: {:>9.0} appends/s, {:>7.1} MB/s, {:>6.2} CPU \
+         us/append, {:>5.1} appends/commit, {latency} us/commit, write amplification {:.2} (commit \
+         log) + {:.2} (segments)",
         appends as f64 / elapsed.as_secs_f64(),
         appends as f64 * length as f64 / elapsed.as_secs_f64() / 1e6,
         cpu as f64 / appends as f64,

@@ -1,143 +1,151 @@
-//! The one way into a log, for a leader's batches and a follower's: producer check, room, offsets, copy.
+//! The append path for leaders and followers: producer validation, admission, offset assignment and staging.
 //!
-//! **Contract.** A batch is judged and staged in one poll, anew after each wait: nothing comes between the two. Batches of one log
-//! become durable in the order in which they were staged, and if one fails none after it is ever acknowledged (the commit log is
-//! poisoned). Of a batch that is refused the log has nothing.
+//! A batch is validated and staged in a single poll, and is validated again after every wait, so no other
+//! change can come between the two. The batches of a log become durable in the order in which they were
+//! staged. If one fails, the commit log is poisoned and no later batch is acknowledged. A rejected batch
+//! leaves the log unchanged.
 
 use bytes::Bytes;
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
 use wire::kafka::record_batch::BatchHeader;
 
-use crate::commit_log::admission::Promise;
-use crate::commit_log::{DurableWith, Incoming};
+use crate::commit_log::admission::AppendReservation;
+use crate::commit_log::{BatchToStage, CommitTarget};
 use crate::error::{StageError, StorageError};
-use crate::limits::FILES_KEPT;
-use crate::log_state::transactions::Role;
-use crate::log_state::{Arriving, Health, LogCore};
+use crate::limits::INODE_RESERVE;
+use crate::log_state::transactions::TransactionRole;
+use crate::log_state::{Health, IncomingBatch, LogCore};
 use crate::options::Purpose;
 use crate::producer_state::{DuplicateBatch, ProducerBatch, ProducerCheck};
 use crate::shard_state::handle::Log;
-use crate::shares::Origin;
-use crate::shares::Weight;
+use crate::types::Weight;
 use crate::types::{LeaderEpoch, Offset, Timestamp};
 
-/// A batch to append.
+/// A record batch to append, with the attributes needed to admit it.
 #[derive(Clone, Copy, Debug)]
 pub struct Append<'a> {
-    /// One whole batch whose CRC the caller has checked or made: the commit's is made from it, and a batch whose CRC does not
-    /// hold makes its whole commit unreadable. Base offset and leader epoch are set in the log's copy.
+    /// One complete batch whose CRC the caller has verified or computed.
+    ///
+    /// The commit's checksum is derived from the batch's CRC, so a wrong CRC makes the whole commit
+    /// unreadable. The base offset and leader epoch are set in the log's copy.
     pub bytes: &'a Bytes,
-    /// Its header as the log is to have it: with another clock and time than in `bytes` if the topic has others, and the checksum that
-    /// follows ([`crc_with`](crate::crc_with)).
+    /// The header to store. If the topic overrides timestamps, it differs from the header in `bytes` in its
+    /// timestamp type, timestamp and checksum (see [`crc_with_header`](crate::crc_with_header)).
     pub header: &'a BatchHeader,
-    /// The header that its client sent, before it was perhaps compressed anew: by what is in that a retry is known.
-    pub sent: &'a BatchHeader,
-    /// What it is for.
+    /// The header as the client sent it, before any recompression. It is used to recognize retries.
+    pub client_header: &'a BatchHeader,
+    /// Whether the batch is user data or coordinator state.
     pub purpose: Purpose,
-    /// Who sent it.
-    pub origin: Origin,
-    /// Whether that is somebody who sends much.
+    /// The client that sent the batch.
+    pub client: ClientKey,
+    /// The admission class, which depends on how much the client sends.
     pub weight: Weight,
 }
 
 impl<'a> Append<'a> {
-    /// A batch of data as it was made, of nobody in particular, who sends little.
+    /// Creates a light append of user data from an unknown client, with an unmodified header.
     pub fn new(bytes: &'a Bytes, header: &'a BatchHeader) -> Self {
         Self {
             bytes,
             header,
-            sent: header,
+            client_header: header,
             purpose: Purpose::Data,
-            origin: Origin::UNKNOWN,
+            client: ClientKey::UNKNOWN,
             weight: Weight::Light,
         }
     }
 }
 
-/// Who decides on a batch's place.
+/// Whether a batch is appended as the leader or as a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
-    /// This log: the batch is judged by what its producer wrote last, and gets the next offsets.
+pub enum AppendSource {
+    /// The batch is validated against its producer's state and is assigned the next offsets.
     Leader {
-        /// Of the leadership under which it is appended.
+        /// The leader epoch under which the batch is appended.
         epoch: LeaderEpoch,
     },
-    /// Another replica has: the batch is believed, and keeps the epoch in its header. Only of a replicated log.
+    /// The leader has already assigned the offsets. The batch is not validated against producer state and
+    /// keeps the epoch in its header. Only valid for a replicated log.
     Follower {
-        /// Its offset there, which must be the end of this log.
+        /// The batch's base offset on the leader, which must equal this log's end offset.
         base: Offset,
-        /// Of the leadership under which it was fetched.
+        /// The leader epoch under which the batch was received.
         epoch: LeaderEpoch,
     },
 }
 
-/// A batch that has its place in the log.
+/// A batch that has been assigned its offsets, but may not be durable yet.
 #[derive(Clone, Copy, Debug)]
-pub struct Staged {
-    /// Offset of its first record.
+pub struct StagedAppend {
+    /// The offset of the first record.
     pub base_offset: Offset,
-    /// Offset of its last record.
+    /// The offset of the last record.
     pub last_offset: Offset,
-    /// If the log had it already, and has taken nothing: the largest timestamp that it has there.
-    pub repeated: Option<Timestamp>,
-    /// To wait for its durability.
-    pub ticket: Ticket,
+    /// The maximum timestamp of the original batch if this one was a duplicate, in which case nothing was
+    /// appended.
+    pub duplicate_timestamp: Option<Timestamp>,
+    /// The ticket to pass to [`Log::wait_durable`].
+    pub ticket: DurabilityTicket,
 }
 
-/// To wait until a batch is durable ([`Log::durable`]).
+/// Identifies a staged batch for [`Log::wait_durable`].
 #[derive(Clone, Copy, Debug)]
-pub struct Ticket(Awaited);
+pub struct DurabilityTicket(WaitTarget);
 
 #[derive(Clone, Copy, Debug)]
-enum Awaited {
-    Commit(DurableWith),
-    /// The last offset of the original, which may be on its way still.
+enum WaitTarget {
+    Commit(CommitTarget),
+    /// The last offset of the original of a duplicate. The original may not be durable yet.
     Original(Offset),
 }
 
-impl From<DuplicateBatch> for Staged {
+impl From<DuplicateBatch> for StagedAppend {
     fn from(DuplicateBatch { base_offset, last_offset, timestamp, .. }: DuplicateBatch) -> Self {
         Self {
             base_offset,
             last_offset,
-            repeated: Some(timestamp),
-            ticket: Ticket(Awaited::Original(last_offset)),
+            duplicate_timestamp: Some(timestamp),
+            ticket: DurabilityTicket(WaitTarget::Original(last_offset)),
         }
     }
 }
 
 impl Log {
-    /// Appends a batch to the log, in memory, when there is room and it is its client's turn. Afterwards the log has a copy of its
-    /// bytes, and the order is fixed; see [`Log::durable`].
+    /// Stages a batch, waiting for capacity and for the client's turn in the admission queue.
+    ///
+    /// When this returns, the log has a copy of the batch and its order is fixed. Use [`Log::wait_durable`]
+    /// to wait until it is on disk.
     ///
     /// # Errors
-    /// Any but [`StageError::Full`].
-    pub async fn append(&self, append: Append<'_>, source: Source) -> Result<Staged, StageError> {
+    /// Any [`StageError`] except [`StageError::Full`].
+    pub async fn append(&self, append: Append<'_>, source: AppendSource) -> Result<StagedAppend, StageError> {
         self.append_if(append, source, || true).await
     }
 
-    /// The same if a transaction still `is_as_thought`, which is asked in the poll that stages the batch.
+    /// Like [`Self::append`], but fails with [`StageError::TransactionMismatch`] unless
+    /// `is_expected_transaction` returns `true` in the poll that stages the batch.
     pub async fn append_if(
         &self,
         append: Append<'_>,
-        source: Source,
-        is_as_thought: impl Fn() -> bool,
-    ) -> Result<Staged, StageError> {
+        source: AppendSource,
+        is_expected_transaction: impl Fn() -> bool,
+    ) -> Result<StagedAppend, StageError> {
         let commit = &self.store.commit;
         let staged = loop {
-            if !is_as_thought() {
-                return Err(StageError::OtherTransaction);
+            if !is_expected_transaction() {
+                return Err(StageError::TransactionMismatch);
             }
             match self.try_append(append, source) {
                 Err(StageError::Full) => {
-                    let of = (append.origin, append.weight);
-                    commit.admit(append.bytes.len(), append.purpose, of, Some(&self.cell)).await?;
+                    let sender = (append.client, append.weight);
+                    commit.admit(append.bytes.len(), append.purpose, sender, Some(&self.cell)).await?;
                 }
-                decided => break decided?,
+                result => break result?,
             }
         };
-        if let Awaited::Commit(with @ DurableWith::Large(_)) = staged.ticket.0 {
-            commit.staged_with(with).await.map_err(|error| match error {
+        if let WaitTarget::Commit(target @ CommitTarget::Large(_)) = staged.ticket.0 {
+            commit.wait_staged(target).await.map_err(|error| match error {
                 StorageError::Gone => StageError::Gone,
                 _ => StageError::Poisoned,
             })?;
@@ -145,137 +153,147 @@ impl Log {
         Ok(staged)
     }
 
-    /// The same for who does not wait. A batch of many commits is copied behind the call, which keeps its bytes for so long.
+    /// Like [`Self::append`], but never waits. A batch that spans many commits is copied after the call
+    /// returns, and its bytes are retained until then.
     ///
     /// # Errors
-    /// Also [`StageError::Full`], but not in the poll in which [`Store::admit_to`](crate::Store::admit_to) has returned for it.
-    pub fn try_append(&self, append: Append<'_>, source: Source) -> Result<Staged, StageError> {
+    /// Any [`StageError`]. [`StageError::Full`] is not returned in the poll in which
+    /// [`Store::admit_to`](crate::Store::admit_to) has admitted the batch.
+    pub fn try_append(&self, append: Append<'_>, source: AppendSource) -> Result<StagedAppend, StageError> {
         let header = append.header;
         if header.size != append.bytes.len() || header.last_offset_delta < 0 {
             return Err(StageError::Invalid);
         }
-        let mut producer = ProducerBatch::of(header, append.origin).map_err(|_| StageError::Invalid)?;
+        let mut producer =
+            ProducerBatch::from_header(header, append.client).map_err(|_| StageError::Invalid)?;
         let core = self.cell.core.borrow();
         let epoch = match source {
-            Source::Leader { epoch } | Source::Follower { epoch, .. } if epoch < core.fence => {
+            AppendSource::Leader { epoch } | AppendSource::Follower { epoch, .. } if epoch < core.fence => {
                 return Err(StageError::Fenced);
             }
-            Source::Leader { epoch } => epoch,
-            Source::Follower { .. } if core.high_watermark.is_none() => return Err(StageError::Invalid),
-            Source::Follower { base, .. } if base != core.end => {
+            AppendSource::Leader { epoch } => epoch,
+            AppendSource::Follower { .. } if core.high_watermark.is_none() => {
+                return Err(StageError::Invalid);
+            }
+            AppendSource::Follower { base, .. } if base != core.end => {
                 return Err(StageError::NotAtEnd { end: core.end });
             }
-            Source::Follower { .. } => LeaderEpoch(header.partition_leader_epoch),
+            AppendSource::Follower { .. } => LeaderEpoch(header.partition_leader_epoch),
         };
-        if core.cutting.is_some() || !core.takes_epoch(epoch) {
+        if core.truncation.is_some() || !core.accepts_epoch(epoch) {
             return Err(StageError::Fenced);
         }
-        if let (Some(batch), Source::Leader { .. }) = (&mut producer, source) {
-            if let Some(original) = judge(&core, batch, &append)? {
+        if let (Some(batch), AppendSource::Leader { .. }) = (&mut producer, source) {
+            if let Some(original) = check_producer(&core, batch, &append)? {
                 return Ok(original.into());
             }
-            *batch = batch.with_content(append.sent);
+            *batch = batch.with_content(append.client_header);
         }
         match core.health {
             Health::Serving => drop(core),
             Health::Offline => return Err(StageError::Offline),
             Health::Gone => return Err(StageError::Gone),
         }
-        let arriving = Arriving {
+        let incoming = IncomingBatch {
             bytes: append.bytes.len() as u64,
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),
             epoch,
             producer,
-            transactional: Role::of(header, append.bytes),
-            may_age: self.store.ended.has_room(),
+            transactional: TransactionRole::from_batch(header, append.bytes),
+            allow_time_roll: self.store.rolled.can_roll(),
         };
-        self.stage(&append, &arriving)
+        self.stage(&append, &incoming)
     }
 
-    /// Gives a batch that is judged its offsets, and the commit log its bytes, if there is room now.
-    fn stage(&self, append: &Append<'_>, arriving: &Arriving) -> Result<Staged, StageError> {
-        let Append { bytes, header, purpose, origin, weight, .. } = *append;
-        self.store.commit.enter(&self.cell, bytes.len(), purpose, (origin, weight))?;
-        let moment = self.store.ages.moment();
-        if self.store.lacks_inodes(FILES_KEPT) {
-            let file = self.cell.core.borrow().wanted_file(arriving, moment);
-            if file.is_some_and(|file| self.store.refuses_file(file, purpose)) {
+    /// Assigns offsets to a validated batch and copies it into the commit log, if there is capacity now.
+    fn stage(&self, append: &Append<'_>, incoming: &IncomingBatch) -> Result<StagedAppend, StageError> {
+        let Append { bytes, header, purpose, client, weight, .. } = *append;
+        self.store.commit.try_admit(&self.cell, bytes.len(), purpose, (client, weight))?;
+        let reading = self.store.age_clock.reading();
+        if self.store.lacks_inodes(INODE_RESERVE) {
+            let file = self.cell.core.borrow().new_segment_needed(incoming, reading);
+            if file.is_some_and(|file| self.store.rejects_new_file(file, purpose)) {
                 return Err(StageError::NoSpace);
             }
         }
-        let (slot, handled) = {
+        let (slot, released) = {
             let mut core = self.cell.core.borrow_mut();
             let segments = core.segments.len();
-            let is_overdue = !arriving.may_age
-                && core.wanted_file(&Arriving { may_age: true, ..*arriving }, moment).is_some();
-            let slot = core.append(arriving, moment).ok_or(StageError::Invalid)?;
+            let is_overdue = !incoming.allow_time_roll
+                && core
+                    .new_segment_needed(&IncomingBatch { allow_time_roll: true, ..*incoming }, reading)
+                    .is_some();
+            let slot = core.append(incoming, reading).ok_or(StageError::Invalid)?;
             assert!(
                 core.flushed <= slot.base_offset && slot.next_offset == core.end,
-                "offsets follow each other"
+                "offsets must be contiguous"
             );
             if core.segments.len() > segments {
-                self.store.ended.add();
+                self.store.rolled.add();
             } else if is_overdue && slot.at.position > 0 {
-                self.store.ended.add_overdue(self.cell.id, slot.at.segment);
+                self.store.rolled.add_overdue(self.cell.id, slot.at.segment);
             }
-            // The log start may have come to the end of the segment that has ended with this.
-            let handled = if slot.at.position == 0 { core.doom_dead() } else { 0 };
-            core.unhandled += arriving.bytes;
-            (slot, handled)
+            // The segment that was just rolled may be entirely below the log start offset.
+            let released = if slot.at.position == 0 { core.remove_segments_below_start() } else { 0 };
+            core.dirty_bytes += incoming.bytes;
+            (slot, released)
         };
-        let with = self.store.commit.append(
+        let target = self.store.commit.append(
             &self.cell,
             &slot,
-            Incoming { bytes, header, epoch: arriving.epoch, weight },
+            BatchToStage { bytes, header, epoch: incoming.epoch, weight },
         );
-        self.store.list(&self.cell);
+        self.store.mark_dirty(&self.cell);
         if slot.at.position == 0 {
-            self.store.commit.handled(handled);
-            self.store.note_doomed(&self.cell);
+            self.store.commit.release_dirty(released);
+            self.store.schedule_deletion(&self.cell);
         }
         if slot.at.position == 0 && slot.base_offset > Offset::ZERO {
             self.store.add_segment();
         }
         let last_offset = Offset(slot.next_offset.0 - 1);
-        Ok(Staged {
+        Ok(StagedAppend {
             base_offset: slot.base_offset,
             last_offset,
-            repeated: None,
-            ticket: Ticket(Awaited::Commit(with)),
+            duplicate_timestamp: None,
+            ticket: DurabilityTicket(WaitTarget::Commit(target)),
         })
     }
 
-    /// Waits as a heavy append of `bytes` does, and keeps its room: for one that is made afterwards, and that others will stand behind.
+    /// Waits for admission like a heavy append of `bytes` and reserves the capacity. Use this before building
+    /// an append that would otherwise block others while it waits.
     ///
     /// # Errors
-    /// There is no use in waiting.
-    pub async fn promise(
+    /// Fails if such an append would be rejected regardless of waiting.
+    pub async fn reserve(
         &self,
         bytes: usize,
         purpose: Purpose,
-        origin: Origin,
-    ) -> Result<Promise, StageError> {
-        self.store.commit.promise(bytes, purpose, origin).await
+        client: ClientKey,
+    ) -> Result<AppendReservation, StageError> {
+        self.store.commit.reserve(bytes, purpose, client).await
     }
 
-    /// Waits until the batch that `ticket` stands for, and everything staged before it, is on disk.
+    /// Waits until the batch identified by `ticket`, and everything staged before it, is on disk.
     ///
     /// # Errors
-    /// [`StorageError::Poisoned`]: it may or may not survive a restart; nothing may be acknowledged.
-    pub async fn durable(&self, ticket: Ticket) -> Result<(), StorageError> {
+    /// [`StorageError::Poisoned`] if the commit log has failed. The batch may or may not survive a restart,
+    /// and must not be acknowledged.
+    pub async fn wait_durable(&self, ticket: DurabilityTicket) -> Result<(), StorageError> {
         match ticket.0 {
-            Awaited::Commit(with) => {
-                self.store.commit.durable(self.store.commit.staged_with(with).await?).await
+            WaitTarget::Commit(target) => {
+                self.store.commit.wait_durable(self.store.commit.wait_staged(target).await?).await
             }
-            Awaited::Original(_) if planted(Planted::EarlyDuplicate) => Ok(()),
-            Awaited::Original(last_offset) => self.flushed_above(last_offset).await,
+            WaitTarget::Original(_) if is_injected(InjectedBug::EarlyDuplicate) => Ok(()),
+            WaitTarget::Original(last_offset) => self.wait_flushed_above(last_offset).await,
         }
     }
 }
 
-/// Judges a leader's batch by what its producer wrote last; gives the original of one that is sent again.
-fn judge(
+/// Validates a leader's batch against its producer's state. Returns the original batch if this one is a
+/// duplicate.
+fn check_producer(
     core: &LogCore,
     batch: &ProducerBatch,
     append: &Append<'_>,
@@ -285,28 +303,35 @@ fn judge(
     }
     let attributes = append.header.attributes;
     let is_replicated = core.config.replicas == crate::Replicas::Several;
-    let checked = match core.producers.check_content(batch, append.sent) {
-        ProducerCheck::NoRoom if is_replicated && core.producers.has_room_beside_followed(batch) => {
+    let checked = match core.producers.check_content(batch, append.client_header) {
+        ProducerCheck::TooManyProducers
+            if is_replicated && core.producers.has_capacity_excluding_replicated(batch) =>
+        {
             ProducerCheck::Ok
         }
-        // It is not remembered.
-        ProducerCheck::NoRoom if attributes.is_transactional() && !batch.has_sequence() => ProducerCheck::Ok,
+        // No state is stored for such a batch, so it needs no memory.
+        ProducerCheck::TooManyProducers if attributes.is_transactional() && !batch.has_sequence() => {
+            ProducerCheck::Ok
+        }
         checked => checked,
     };
-    let open =
-        core.transactions.as_ref().and_then(|all| all.open(batch.id)).filter(|_| !attributes.is_control());
+    let open = core
+        .transactions
+        .as_ref()
+        .and_then(|transactions| transactions.open(batch.id))
+        .filter(|_| !attributes.is_control());
     match checked {
         ProducerCheck::Ok
             if open.is_some_and(|open| !attributes.is_transactional() || open.epoch != batch.epoch) =>
         {
-            Err(StageError::InsideTransaction)
+            Err(StageError::ConflictingTransaction)
         }
-        ProducerCheck::Ok if core.producers.has_room_above(batch, append.purpose) => Ok(None),
-        ProducerCheck::Ok => Err(StageError::Uncommitted),
+        ProducerCheck::Ok if core.producers.can_add_uncommitted(batch, append.purpose) => Ok(None),
+        ProducerCheck::Ok => Err(StageError::TooManyUncommitted),
         ProducerCheck::Duplicate(original) => Ok(Some(original)),
-        ProducerCheck::OtherRecords => Err(StageError::OtherRecords),
+        ProducerCheck::ConflictingRecords => Err(StageError::ConflictingRecords),
         ProducerCheck::OutOfOrderSequence { expected } => Err(StageError::OutOfOrderSequence { expected }),
         ProducerCheck::InvalidProducerEpoch { current } => Err(StageError::InvalidProducerEpoch { current }),
-        ProducerCheck::NoRoom => Err(StageError::ProducersFull),
+        ProducerCheck::TooManyProducers => Err(StageError::TooManyProducers),
     }
 }

@@ -1,130 +1,139 @@
-//! Checkpoints on disk: two slots, each a full snapshot with deltas behind it.
+//! The on-disk format of checkpoints: two slots, each holding a full checkpoint followed by deltas.
 //!
-//! A slot is a file of frames. A checkpoint is one or more frames with the same sequence, the last one marked; it
-//! counts only when all of them are whole. The first checkpoint of a slot is full, the ones behind it hold the logs
-//! that changed. When the deltas outgrow the snapshot, a full checkpoint goes to the other slot; so the older one is whole until the
-//! newer one is durable. The higher sequence wins.
+//! A slot is a file of frames. A checkpoint consists of one or more frames with the same sequence, the last
+//! of which is flagged, and is valid only if all of them are intact. The first checkpoint in a slot is full,
+//! and later ones contain only the logs that changed. When the deltas outgrow the full checkpoint, a new full
+//! checkpoint is written to the other slot, so the old one stays intact until the new one is durable. The
+//! higher sequence wins on load.
 //!
-//! A slot is written over and never emptied, so that its space stays its own on a full disk ([`space`](crate::shard_state::space)); while there is
-//! space, a start makes both anew, and so does a shard one whose sync has failed. What lies
-//! behind a checkpoint, of an earlier one or of one that was cut short, has another generation, and ends the slot: each attempt at a
-//! full checkpoint draws its own. One that its slot has no room for goes into a reserve, which takes the slot's name when it is durable.
+//! Slots are overwritten in place and never truncated, so they keep their space on a full disk (see
+//! [`space`](crate::shard_state::space)). If there is space, recovery recreates both files, and a running
+//! shard recreates a file after a failed sync. Each attempt at a full checkpoint picks a new generation, so
+//! leftover frames of an earlier or interrupted checkpoint do not match and mark the end of the slot. A
+//! checkpoint that does not fit its slot is written to a reserve file, which is renamed to the slot once it
+//! is durable.
 //!
-//! A lost or rotted checkpoint is not taken for an older state of the world: the headers in the ring name the highest
-//! checkpoint that was durable, and recovery refuses to go on from a lower one. What lies behind a slot's end is never searched: clients
-//! choose enough of those bytes to spell a frame.
+//! A lost or corrupt checkpoint cannot cause a silent rollback: commit headers record the highest durable
+//! checkpoint, and recovery refuses to start from a lower one. Bytes after the end of a slot are never
+//! searched for frames, because clients control enough of them to forge one.
 //!
 //! ```text
-//! frame: 0 magic u64 | 8 version u32 (1, 2: `old`) | 12 crc u32 (over the rest) | 16 generation u64 | 24 sequence u64
-//!        32 flags u32 (1 full, 2 last, 4 the ring has a commit of this life or a later one) | 36 part u32 | 40 length u64 | 48 payload (rkyv, checked before use)
+//! frame:  0 magic u64 | 8 version u32 (1, 2: see `legacy`) | 12 crc u32 (of the rest)
+//!        16 generation u64 | 24 sequence u64 | 32 flags u32 | 36 part u32 | 40 length u64
+//!        48 payload (rkyv, validated before use)
+//! flags:  1 full, 2 last, 4 the ring has a commit of this incarnation or a later one
 //! ```
 
+pub(crate) mod legacy;
 pub(crate) mod log_record;
-pub(crate) mod old;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, OpenOptions};
 use rkyv::rancor::{Failure, Panic};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::data_dir::read_long;
+use crate::data_dir::read_large_file;
 use crate::data_dir::slot_files::slot_path;
 use crate::error::StorageError;
 use crate::limits::{
-    CHECKPOINT_AGAIN_BYTES, CHECKPOINT_DELTA_BYTES_MIN, CHECKPOINT_FRAME_BYTES, CHECKPOINT_FRAME_BYTES_MAX,
+    CHECKPOINT_DELTA_BYTES_MIN, CHECKPOINT_FRAME_BYTES, CHECKPOINT_FRAME_BYTES_MAX, CHECKPOINT_REWRITE_BYTES,
 };
+use legacy::{LegacyFrame, LogRecordV1, LogRecordV2};
 use log_record::LogRecord;
-use old::{LogRecordV1, LogRecordV2, OldFrame};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLcheckp");
 const VERSION: u32 = 3;
 const HEADER_BYTES: usize = 48;
-const CRC_AT: usize = 12;
+const CRC_POSITION: usize = 12;
 const FLAG_FULL: u32 = 1;
 const FLAG_LAST: u32 = 2;
-const FLAG_BEGUN: u32 = 4;
+const FLAG_RING_STARTED: u32 = 4;
 
-/// What a checkpoint says of the ring.
+/// The state of the commit log as recorded in a checkpoint.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Summary {
-    /// Which ring.
+pub(crate) struct RingSummary {
+    /// The random id of the ring.
     pub(crate) ring_id: [u8; 16],
-    /// The ring's life, and the first sequence of it: a commit of an earlier life at or above it is stale.
+    /// The ring's incarnation, which increases with every recovery.
     pub(crate) incarnation: u64,
-    pub(crate) incarnation_from: u64,
-    /// Commits up to here are not needed.
+    /// The first sequence of this incarnation. A commit of an earlier incarnation at or above it is stale.
+    pub(crate) incarnation_start: u64,
+    /// Commits up to and including this sequence are no longer needed.
     pub(crate) reclaimed: u64,
 }
 
-/// Payload of a frame.
+/// The payload of a checkpoint frame.
 #[derive(Archive, Serialize, Deserialize, Default, Debug)]
 pub(crate) struct Frame {
     pub(crate) logs: Vec<LogRecord>,
     pub(crate) removed: Vec<u64>,
-    /// In the last frame of a checkpoint.
-    pub(crate) summary: Option<Summary>,
+    /// Present only in the last frame of a checkpoint.
+    pub(crate) summary: Option<RingSummary>,
 }
 
-/// Everything a slot says.
+/// The state loaded from a slot: its full checkpoint with all deltas applied.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) sequence: u64,
-    pub(crate) summary: Summary,
+    pub(crate) summary: RingSummary,
     pub(crate) logs: BTreeMap<u64, LogRecord>,
-    /// The ring has a commit of the summary's life or a later one. Versions before never said so.
-    pub(crate) begun: bool,
+    /// Whether the ring has a commit of the summary's incarnation or a later one. Older versions never set
+    /// this.
+    pub(crate) ring_started: bool,
     generation: u64,
     pub(crate) slot: usize,
-    /// Where in the slot its last whole checkpoint ends.
+    /// The position in the slot at which the last complete checkpoint ends.
     pub(crate) end: usize,
 }
 
-/// Whether a checkpoint holds all logs or those that changed.
+/// Whether a checkpoint contains all logs or only those that changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum CheckpointKind {
     Full,
     Delta,
 }
 
-/// The two slots of a shard.
-pub(crate) struct Slots {
+/// The write state of a shard's two checkpoint slots.
+pub(crate) struct CheckpointSlots {
     dir: PathBuf,
     slot: usize,
     file: Option<File>,
     generation: u64,
-    /// Of the newest durable checkpoint.
+    /// The sequence of the latest durable checkpoint.
     sequence: u64,
     position: u64,
     full_bytes: u64,
-    /// What [`Snapshot::begun`] will be.
-    begun: bool,
-    /// The last attempt failed: what is behind `position` is unknown, and index marks are not to be trusted.
-    broken: bool,
-    /// A write or sync has failed of the file that the newest durable one is in: it goes when the next one is in the other slot.
-    pub(crate) doubted: bool,
+    /// The value to record as [`Snapshot::ring_started`].
+    ring_started: bool,
+    /// Whether the last attempt failed. If so, the bytes after `position` are unknown, and so is how much of
+    /// each index has been checkpointed.
+    last_attempt_failed: bool,
+    /// Whether a write or sync of the current slot's file has failed. The file is removed once the next
+    /// checkpoint is durable in the other slot.
+    pub(crate) file_failed: bool,
 }
 
-/// A checkpoint being written.
-pub(crate) struct Writing {
+/// A checkpoint that is being written.
+pub(crate) struct CheckpointWriter {
     file: File,
-    kind: Kind,
+    kind: CheckpointKind,
     slot: usize,
     generation: u64,
     sequence: u64,
     position: u64,
     part: u32,
-    begun: bool,
-    /// The reserve that it lies in, and the slot that this is to be.
-    renamed: Option<(PathBuf, PathBuf)>,
+    ring_started: bool,
+    /// The reserve file being written and the slot path to rename it to, if a reserve is used.
+    rename: Option<(PathBuf, PathBuf)>,
 }
 
-impl Slots {
-    /// The slots behind a snapshot that was loaded, or of a new shard.
+impl CheckpointSlots {
+    /// Creates the state that continues after `finish_load`, or that of a new shard.
     pub(crate) fn new(dir: &Path, loaded: Option<&Snapshot>) -> Self {
         Self {
             dir: dir.to_path_buf(),
@@ -134,46 +143,54 @@ impl Slots {
             sequence: loaded.map_or(0, |loaded| loaded.sequence),
             position: 0,
             full_bytes: 0,
-            begun: loaded.is_some_and(|loaded| loaded.begun),
-            broken: false,
-            doubted: false,
+            ring_started: loaded.is_some_and(|loaded| loaded.ring_started),
+            last_attempt_failed: false,
+            file_failed: false,
         }
     }
 
-    /// Whether checkpoints from now on say that the ring has a commit of their life.
-    pub(crate) fn set_begun(&mut self, begun: bool) {
-        self.begun = begun;
+    /// Sets whether future checkpoints record that the ring has a commit of their incarnation.
+    pub(crate) fn set_ring_started(&mut self, ring_started: bool) {
+        self.ring_started = ring_started;
     }
 
-    /// Of the newest durable checkpoint.
+    /// Returns the sequence of the latest durable checkpoint.
     pub(crate) fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// Bytes of the last full checkpoint that this life has written.
+    /// Returns the size of the last full checkpoint written since startup.
     pub(crate) fn full_bytes(&self) -> u64 {
         self.full_bytes
     }
 
-    /// Whether the next checkpoint must be full.
-    pub(crate) fn next_kind(&self) -> Kind {
+    /// Returns whether the next checkpoint must be full or can be a delta.
+    pub(crate) fn next_kind(&self) -> CheckpointKind {
         let outgrown = self.position > 2 * self.full_bytes + CHECKPOINT_DELTA_BYTES_MIN;
-        if self.file.is_none() || self.broken || outgrown { Kind::Full } else { Kind::Delta }
+        if self.file.is_none() || self.last_attempt_failed || outgrown {
+            CheckpointKind::Full
+        } else {
+            CheckpointKind::Delta
+        }
     }
 
-    /// The slot that the next full checkpoint is written into. The last one is in the other.
+    /// Returns the path of the slot for the next full checkpoint. The latest checkpoint is in the other slot.
     pub(crate) fn next_slot(&self) -> PathBuf {
         slot_path(&self.dir, 1 - self.slot)
     }
 
-    /// Where and as what the next checkpoint is written. From now on, until [`Slots::finished`], it counts as failed.
-    pub(crate) fn plan(&mut self, kind: Kind) -> (PathBuf, Kind, Option<Writing>) {
-        self.broken = true;
+    /// Returns the path and kind of the next checkpoint, and a writer if it is a delta. The attempt counts as
+    /// failed until [`CheckpointSlots::complete`] is called.
+    pub(crate) fn plan(
+        &mut self,
+        kind: CheckpointKind,
+    ) -> (PathBuf, CheckpointKind, Option<CheckpointWriter>) {
+        self.last_attempt_failed = true;
         let sequence = self.sequence + 1;
         let path = slot_path(&self.dir, self.slot);
         match (kind, &self.file) {
-            (Kind::Delta, Some(file)) => {
-                let writing = Writing {
+            (CheckpointKind::Delta, Some(file)) => {
+                let writer = CheckpointWriter {
                     file: file.clone(),
                     kind,
                     slot: self.slot,
@@ -181,78 +198,81 @@ impl Slots {
                     sequence,
                     position: self.position,
                     part: 0,
-                    begun: self.begun,
-                    renamed: None,
+                    ring_started: self.ring_started,
+                    rename: None,
                 };
-                (path, kind, Some(writing))
+                (path, kind, Some(writer))
             }
-            _ => (slot_path(&self.dir, 1 - self.slot), Kind::Full, None),
+            _ => (slot_path(&self.dir, 1 - self.slot), CheckpointKind::Full, None),
         }
     }
 
-    /// A full checkpoint into a file that [`open_full`] has opened for it.
-    pub(crate) fn full_into(&self, file: File, slot: &Path, reserve: Option<&Path>) -> Writing {
-        Writing {
+    /// Returns a writer for a full checkpoint into a file opened by [`open_full`].
+    pub(crate) fn full_writer(&self, file: File, slot: &Path, reserve: Option<&Path>) -> CheckpointWriter {
+        CheckpointWriter {
             file,
-            kind: Kind::Full,
+            kind: CheckpointKind::Full,
             slot: 1 - self.slot,
             generation: next_generation(self.generation),
             sequence: self.sequence + 1,
             position: 0,
             part: 0,
-            begun: self.begun,
-            renamed: reserve.map(|reserve| (reserve.to_path_buf(), slot.to_path_buf())),
+            ring_started: self.ring_started,
+            rename: reserve.map(|reserve| (reserve.to_path_buf(), slot.to_path_buf())),
         }
     }
 
-    /// A checkpoint is durable.
-    pub(crate) fn finished(&mut self, writing: Writing) -> u64 {
-        assert!(writing.sequence == self.sequence + 1 && writing.generation >= self.generation);
-        self.sequence = writing.sequence;
-        self.generation = writing.generation;
-        self.slot = writing.slot;
-        self.position = writing.position;
-        if writing.kind == Kind::Full {
-            self.full_bytes = writing.position;
+    /// Records that a checkpoint is durable, and returns its sequence.
+    pub(crate) fn complete(&mut self, writer: CheckpointWriter) -> u64 {
+        assert!(writer.sequence == self.sequence + 1 && writer.generation >= self.generation);
+        self.sequence = writer.sequence;
+        self.generation = writer.generation;
+        self.slot = writer.slot;
+        self.position = writer.position;
+        if writer.kind == CheckpointKind::Full {
+            self.full_bytes = writer.position;
         }
-        self.file = Some(writing.file);
-        self.broken = false;
+        self.file = Some(writer.file);
+        self.last_attempt_failed = false;
         self.sequence
     }
 }
 
-/// Opens the file for a full checkpoint in the slot at the path that [`Slots::plan`] named, or in a reserve that becomes it. What is in
-/// it stays until it is written over.
+/// Opens the file for a full checkpoint: the slot returned by [`CheckpointSlots::plan`], or a reserve file
+/// that will replace it. The file is not truncated.
 pub(crate) async fn open_full(slot: &Path, reserve: Option<&Path>) -> Result<File, StorageError> {
     let path = reserve.unwrap_or(slot);
     let options = OpenOptions::new().read(true).write(true).create(true);
     let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
     if file.size().await.is_ok_and(|bytes| bytes == 0) {
-        // Before the first byte: ext4 with `inline_data` (Linux 7.3) loses what is synced into a file that got space while its content
-        // lay in its inode. Where there is none the write says so.
-        file.write_in_place();
-        let _ = file.keep_space(1).await;
+        // Allocate before writing the first byte. ext4 with `inline_data` (Linux 7.3) loses synced data if a
+        // file was given space while its content was inline in the inode. If there is no space, the write
+        // reports it.
+        file.disable_copy_on_write();
+        let _ = file.reserve_space(1).await;
     }
     let dir = path.parent().unwrap_or(path);
     reactor::fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
     Ok(file)
 }
 
-/// Higher than that of the last checkpoint, and of no attempt that was cut short: something of that may lie in the slot.
+/// Returns a generation above `last`. Its low half is random so that it differs from any interrupted attempt,
+/// whose frames may remain in the slot.
 fn next_generation(last: u64) -> u64 {
     ((last >> 32) + 1) << 32 | reactor::random_u64() >> 32
 }
 
-/// Writes a full checkpoint of `records`, which are in pieces, into the other slot, or into a reserve that becomes it, durably.
+/// Durably writes a full checkpoint of `records`, which are already split to frame size, to the other slot or
+/// to a reserve file that replaces it.
 pub(crate) async fn write_full(
-    slots: &mut Slots,
+    slots: &mut CheckpointSlots,
     reserve: Option<&Path>,
     records: impl Iterator<Item = LogRecord>,
-    summary: Summary,
+    summary: RingSummary,
 ) -> Result<(), StorageError> {
-    let (path, ..) = slots.plan(Kind::Full);
+    let (path, ..) = slots.plan(CheckpointKind::Full);
     let file = open_full(&path, reserve).await?;
-    let mut writing = slots.full_into(file, &path, reserve);
+    let mut writer = slots.full_writer(file, &path, reserve);
     let failed = |error| StorageError::io("write", &path)(error);
     let mut frame = Frame::default();
     let mut bytes = 0;
@@ -260,7 +280,7 @@ pub(crate) async fn write_full(
         bytes += record.size_hint();
         frame.logs.push(record);
         if bytes >= CHECKPOINT_FRAME_BYTES.count() {
-            writing.write(&std::mem::take(&mut frame)).await.map_err(failed)?;
+            writer.write(&std::mem::take(&mut frame)).await.map_err(failed)?;
             bytes = 0;
         }
         if reactor::should_yield() {
@@ -268,21 +288,24 @@ pub(crate) async fn write_full(
         }
     }
     frame.summary = Some(summary);
-    writing.write(&frame).await.map_err(failed)?;
-    writing.sync().await.map_err(failed)?;
-    slots.finished(writing);
+    writer.write(&frame).await.map_err(failed)?;
+    writer.sync().await.map_err(failed)?;
+    slots.complete(writer);
     Ok(())
 }
 
-impl Writing {
-    /// Writes a frame. The checkpoint counts after the one with a summary, and [`Writing::sync`].
+impl CheckpointWriter {
+    /// Writes one frame. The checkpoint is complete after the frame with the summary and a call to
+    /// [`CheckpointWriter::sync`].
     pub(crate) async fn write(&mut self, frame: &Frame) -> std::io::Result<()> {
         let Ok(payload) = rkyv::to_bytes::<Panic>(frame);
-        let full = if self.kind == Kind::Full { FLAG_FULL } else { 0 };
+        let full = if self.kind == CheckpointKind::Full { FLAG_FULL } else { 0 };
         let last = if frame.summary.is_some() { FLAG_LAST } else { 0 };
-        let begun = if self.begun { FLAG_BEGUN } else { 0 };
+        let ring_started = if self.ring_started { FLAG_RING_STARTED } else { 0 };
         if payload.len() > CHECKPOINT_FRAME_BYTES_MAX {
-            return Err(std::io::Error::other("a frame that no start would believe"));
+            return Err(std::io::Error::other(
+                "checkpoint frame exceeds the maximum size that recovery accepts",
+            ));
         }
         let mut out = BytesMut::with_capacity(HEADER_BYTES + payload.len());
         out.extend_from_slice(&MAGIC.to_le_bytes());
@@ -290,12 +313,12 @@ impl Writing {
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&self.generation.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
-        out.extend_from_slice(&(full | last | begun).to_le_bytes());
+        out.extend_from_slice(&(full | last | ring_started).to_le_bytes());
         out.extend_from_slice(&self.part.to_le_bytes());
         out.extend_from_slice(&(payload.len() as u64).to_le_bytes());
         out.extend_from_slice(&payload);
-        let crc = crc32c::crc32c(&out[CRC_AT + 4..]);
-        out[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32c::crc32c(&out[CRC_POSITION + 4..]);
+        out[CRC_POSITION..CRC_POSITION + 4].copy_from_slice(&crc.to_le_bytes());
         let length = out.len() as u64;
         self.file.write_at(out.freeze(), self.position).await?;
         self.position += length;
@@ -303,15 +326,15 @@ impl Writing {
         Ok(())
     }
 
-    /// What is written from now on says that the ring has a commit of this life.
-    pub(crate) fn set_begun(&mut self) {
-        self.begun = true;
+    /// Records in all following frames that the ring has a commit of this incarnation.
+    pub(crate) fn set_ring_started(&mut self) {
+        self.ring_started = true;
     }
 
-    /// Makes it durable, and then the slot.
+    /// Syncs the file. A reserve file is then durably renamed to its slot.
     pub(crate) async fn sync(&self) -> std::io::Result<()> {
         self.file.sync_data().await?;
-        if let Some((reserve, slot)) = &self.renamed {
+        if let Some((reserve, slot)) = &self.rename {
             reactor::fs::rename(reserve, slot).await?;
             reactor::fs::sync_dir(slot.parent().unwrap_or(slot)).await?;
         }
@@ -327,26 +350,27 @@ struct FrameHeader {
     length: usize,
 }
 
-/// The newest whole checkpoint of a shard; `None` when there is none.
+/// Loads a shard's latest complete checkpoint. Returns `None` if there is none.
 pub(crate) async fn load(dir: &Path) -> Result<Option<Snapshot>, StorageError> {
     Ok(load_with_bytes(dir).await?.map(|(snapshot, _)| snapshot))
 }
 
-/// The same, and all that its slot holds.
+/// Like [`load`], but also returns the raw content of the slot.
 pub(crate) async fn load_with_bytes(dir: &Path) -> Result<Option<(Snapshot, Bytes)>, StorageError> {
-    // One that failed in the other slot, and was found whole after all, has the same sequence and an earlier generation.
-    let age = |snapshot: &Snapshot| (snapshot.sequence, snapshot.generation);
+    // A checkpoint whose write failed may still turn out to be intact in the other slot. It has the same
+    // sequence and a lower generation.
+    let recency = |snapshot: &Snapshot| (snapshot.sequence, snapshot.generation);
     let mut newest: Option<(Snapshot, Bytes)> = None;
     for slot in 0..2 {
         let path = slot_path(dir, slot);
-        let bytes = match read_long(&path).await {
+        let bytes = match read_large_file(&path).await {
             Ok(bytes) => bytes,
             Err(StorageError::Io { cause, .. }) if cause.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
         let snapshot = replay(bytes.clone(), slot).await;
         if let Some(snapshot) = snapshot
-            && newest.as_ref().is_none_or(|(newest, _)| age(newest) < age(&snapshot))
+            && newest.as_ref().is_none_or(|(newest, _)| recency(newest) < recency(&snapshot))
         {
             newest = Some((snapshot, bytes));
         }
@@ -354,50 +378,53 @@ pub(crate) async fn load_with_bytes(dir: &Path) -> Result<Option<(Snapshot, Byte
     Ok(newest)
 }
 
-/// Writes the slot again that a start goes on from, durably, before anything relies on it. That it can be read says nothing: a
-/// process that was killed before its sync, or whose sync failed, leaves it in the page cache, and the next power cut takes it from
-/// there, when the other slot may be empty. The same bytes are as good torn as they were.
+/// Durably rewrites the slot that recovery has loaded, before anything relies on it.
 ///
-/// `bytes` are those that were read when it was believed. To read them now may give others: what a failed sync covered is taken for
-/// written, so the kernel may drop it at any time and go by the disk, which never had it.
+/// A readable slot is not necessarily durable. If the process was killed before the sync, or the sync failed,
+/// the slot may exist only in the page cache, and a power failure would lose it at a time when the other slot
+/// may be empty. The rewrite is safe even if torn, because the bytes are identical.
 ///
-/// `anew` is a new file that takes the slot's name: where a sync has failed, the old one may keep nothing that is written into
-/// it through the page cache, whatever its later syncs say.
-pub(crate) async fn write_again(
+/// `bytes` must be the content from which `finish_load` was decoded. Reading the file again could return something
+/// else: after a failed sync the kernel marks the pages clean and may drop them at any time.
+///
+/// If `replacement` is given, that new file is written and renamed to the slot. After a failed sync, the old
+/// file may silently lose buffered writes even if later syncs succeed.
+pub(crate) async fn rewrite_slot(
     dir: &Path,
-    believed: &Snapshot,
+    loaded: &Snapshot,
     bytes: &Bytes,
-    anew: Option<&Path>,
+    replacement: Option<&Path>,
 ) -> Result<(), StorageError> {
-    if planted(Planted::CheckpointOfTheCache) {
+    if is_injected(InjectedBug::CachedCheckpointTrusted) {
         return Ok(());
     }
-    let slot = slot_path(dir, believed.slot);
-    let path = anew.unwrap_or(&slot);
+    let slot = slot_path(dir, loaded.slot);
+    let path = replacement.unwrap_or(&slot);
     let options = OpenOptions::new().read(true).write(true);
     let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
-    // What lies behind it is of earlier ones.
-    for from in (0..believed.end).step_by(CHECKPOINT_AGAIN_BYTES) {
-        let some = bytes.slice(from..believed.end.min(from + CHECKPOINT_AGAIN_BYTES));
-        file.write_at(some, from as u64).await.map_err(StorageError::io("write", path))?;
+    // Bytes after `end` are left over from earlier checkpoints.
+    for from in (0..loaded.end).step_by(CHECKPOINT_REWRITE_BYTES) {
+        let chunk = bytes.slice(from..loaded.end.min(from + CHECKPOINT_REWRITE_BYTES));
+        file.write_at(chunk, from as u64).await.map_err(StorageError::io("write", path))?;
     }
     file.sync_data().await.map_err(StorageError::io("sync", path))?;
-    if anew.is_some() {
-        let old = reactor::blocking::Kept::new(&slot);
-        reactor::fs::rename(path, &slot).await.map_err(StorageError::io("name", path))?;
+    if replacement.is_some() {
+        let old = reactor::blocking::BackupLink::new(&slot);
+        reactor::fs::rename(path, &slot).await.map_err(StorageError::io("rename", path))?;
         reactor::fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
         old.release();
     }
     Ok(())
 }
 
-/// What the frames of a slot say, up to the last whole checkpoint; `None` when not even the first is whole.
+/// Applies the frames of a slot up to its last complete checkpoint. Returns `None` if not even the first
+/// checkpoint is complete.
 async fn replay(mut bytes: Bytes, slot: usize) -> Option<Snapshot> {
     let length = bytes.len();
     let mut snapshot: Option<Snapshot> = None;
     let mut pending: Vec<Frame> = Vec::new();
-    // Of the checkpoint that these are parts of.
-    let mut of = (0, 0);
+    // The generation and sequence of the checkpoint that the pending frames belong to.
+    let mut pending_id = (0, 0);
     while let Some((header, frame)) = next_frame(&mut bytes) {
         let full = header.flags & FLAG_FULL != 0;
         let fits = match &snapshot {
@@ -406,41 +433,43 @@ async fn replay(mut bytes: Bytes, slot: usize) -> Option<Snapshot> {
                 !full && header.generation == current.generation && header.sequence == current.sequence + 1
             }
         };
-        let this = (header.generation, header.sequence);
-        let goes_on = pending.is_empty() || of == this;
-        if !fits || !goes_on || header.part as usize != pending.len() {
+        let frame_id = (header.generation, header.sequence);
+        let continues = pending.is_empty() || pending_id == frame_id;
+        if !fits || !continues || header.part as usize != pending.len() {
             break;
         }
-        of = this;
+        pending_id = frame_id;
         pending.push(frame);
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
         if header.flags & FLAG_LAST == 0 {
             continue;
         }
         let current = snapshot.get_or_insert_with(|| Snapshot { slot, ..Snapshot::default() });
         (current.generation, current.sequence) = (header.generation, header.sequence);
-        current.begun = header.flags & FLAG_BEGUN != 0;
+        current.ring_started = header.flags & FLAG_RING_STARTED != 0;
         current.end = length - bytes.len();
         for frame in pending.drain(..) {
             if !apply(current, frame) {
-                // Whole frames that do not fit together were not written by this program.
+                // Intact frames that are inconsistent with each other cannot have been written by this
+                // program.
                 return None;
             }
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
     }
     for log in snapshot.iter_mut().flat_map(|snapshot| snapshot.logs.values_mut()) {
-        log.forget_gone();
+        log.prune_deleted();
     }
     snapshot
 }
 
+/// Applies one frame. Returns `false` if a log record does not match the record before it.
 fn apply(snapshot: &mut Snapshot, frame: Frame) -> bool {
     for id in frame.removed {
         snapshot.logs.remove(&id);
     }
     for mut log in frame.logs {
-        if !log.complete_from(snapshot.logs.remove(&log.id)) {
+        if !log.merge_previous(snapshot.logs.remove(&log.id)) {
             return false;
         }
         snapshot.logs.insert(log.id, log);
@@ -451,6 +480,7 @@ fn apply(snapshot: &mut Snapshot, frame: Frame) -> bool {
     true
 }
 
+/// Splits off and decodes the next frame. Returns `None` if it is torn or invalid.
 fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
     let head: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
     let u32_at = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
@@ -470,16 +500,16 @@ fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
     {
         return None;
     }
-    let crc = u32_at(CRC_AT);
+    let crc = u32_at(CRC_POSITION);
     let whole = bytes.split_to(HEADER_BYTES + header.length);
-    if crc32c::crc32c(&whole[CRC_AT + 4..]) != crc {
+    if crc32c::crc32c(&whole[CRC_POSITION + 4..]) != crc {
         return None;
     }
     let mut aligned = AlignedVec::<16>::with_capacity(header.length);
     aligned.extend_from_slice(&whole[HEADER_BYTES..]);
     let frame = match version {
-        1 => rkyv::from_bytes::<OldFrame<LogRecordV1>, Failure>(&aligned).ok()?.into(),
-        2 => rkyv::from_bytes::<OldFrame<LogRecordV2>, Failure>(&aligned).ok()?.into(),
+        1 => rkyv::from_bytes::<LegacyFrame<LogRecordV1>, Failure>(&aligned).ok()?.into(),
+        2 => rkyv::from_bytes::<LegacyFrame<LogRecordV2>, Failure>(&aligned).ok()?.into(),
         _ => rkyv::from_bytes::<Frame, Failure>(&aligned).ok()?,
     };
     Some((header, frame))
@@ -488,64 +518,70 @@ fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_dir::beside::beside;
+    use crate::data_dir::temp_files::temp_path;
 
     #[test]
-    fn what_a_start_writes_again_is_what_it_has_believed_whatever_the_disk_has_by_then() {
+    fn rewrite_slot_uses_loaded_bytes_not_disk_content() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let run = || async move {
-            let mut slots = Slots::new(&path, None);
+            let mut slots = CheckpointSlots::new(&path, None);
             for reclaimed in 1..=2 {
-                let summary = Summary { reclaimed, ..Summary::default() };
+                let summary = RingSummary { reclaimed, ..RingSummary::default() };
                 write_full(&mut slots, None, std::iter::empty(), summary).await.unwrap();
             }
-            let (believed, bytes) = load_with_bytes(&path).await.unwrap().unwrap();
-            assert_eq!(believed.summary.reclaimed, 2);
-            // It was in the page cache only, and the kernel has dropped it.
-            std::fs::write(slot_path(&path, believed.slot), vec![0; bytes.len()]).unwrap();
+            let (loaded, bytes) = load_with_bytes(&path).await.unwrap().unwrap();
+            assert_eq!(loaded.summary.reclaimed, 2);
+            // Simulate a checkpoint that existed only in the page cache and was dropped by the kernel.
+            std::fs::write(slot_path(&path, loaded.slot), vec![0; bytes.len()]).unwrap();
             assert_eq!(load(&path).await.unwrap().unwrap().summary.reclaimed, 1);
-            let anew = beside(&slot_path(&path, believed.slot));
-            std::fs::write(&anew, []).unwrap();
-            write_again(&path, &believed, &bytes, Some(&anew)).await.unwrap();
+            let replacement = temp_path(&slot_path(&path, loaded.slot));
+            std::fs::write(&replacement, []).unwrap();
+            rewrite_slot(&path, &loaded, &bytes, Some(&replacement)).await.unwrap();
             assert_eq!(load(&path).await.unwrap().unwrap().summary.reclaimed, 2);
-            // And no more than that, where a longer one has been.
-            let slot = slot_path(&path, believed.slot);
+            // Leftover bytes of a longer, earlier checkpoint are not rewritten.
+            let slot = slot_path(&path, loaded.slot);
             std::fs::write(&slot, [&bytes, &[1; 99][..]].concat()).unwrap();
-            let (believed, longer) = load_with_bytes(&path).await.unwrap().unwrap();
+            let (loaded, longer) = load_with_bytes(&path).await.unwrap().unwrap();
             std::fs::write(&slot, vec![0; longer.len()]).unwrap();
-            write_again(&path, &believed, &longer, None).await.unwrap();
+            rewrite_slot(&path, &loaded, &longer, None).await.unwrap();
             assert_eq!(std::fs::read(&slot).unwrap(), [&bytes, &[0; 99][..]].concat());
         };
         reactor::Builder::new("test").run(run).unwrap();
     }
 
-    /// Writes a full checkpoint of `parts` frames, the last one with what was reclaimed; also where the second begins.
-    async fn write_parts(slots: &mut Slots, parts: u32, reclaimed: u64) -> (Writing, usize) {
-        let (path, ..) = slots.plan(Kind::Full);
-        let mut writing = slots.full_into(open_full(&path, None).await.unwrap(), &path, None);
+    /// Writes a full checkpoint of `parts` frames, with `reclaimed` in its summary. Also returns the position
+    /// of the second frame.
+    async fn write_parts(
+        slots: &mut CheckpointSlots,
+        parts: u32,
+        reclaimed: u64,
+    ) -> (CheckpointWriter, usize) {
+        let (path, ..) = slots.plan(CheckpointKind::Full);
+        let mut writer = slots.full_writer(open_full(&path, None).await.unwrap(), &path, None);
         let mut second = 0;
         for part in 1..=parts {
-            let summary = (part == parts).then(|| Summary { reclaimed, ..Summary::default() });
+            let summary = (part == parts).then(|| RingSummary { reclaimed, ..RingSummary::default() });
             let frame = Frame { removed: vec![reclaimed], summary, ..Frame::default() };
-            writing.write(&frame).await.unwrap();
-            second = if part == 1 { writing.position as usize } else { second };
+            writer.write(&frame).await.unwrap();
+            second = if part == 1 { writer.position as usize } else { second };
         }
-        (writing, second)
+        (writer, second)
     }
 
     #[test]
-    fn what_an_earlier_attempt_has_left_in_a_slot_completes_no_later_one() {
+    fn leftover_frames_do_not_complete_later_checkpoint() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let run = || async move {
-            let mut slots = Slots::new(&path, None);
+            let mut slots = CheckpointSlots::new(&path, None);
             let (first, _) = write_parts(&mut slots, 3, 1).await;
-            slots.finished(first);
-            // Nobody was told of this one, which a killed process had written whole.
+            slots.complete(first);
+            // The process writes this checkpoint completely, but is killed before recording its completion.
             write_parts(&mut slots, 3, 2).await;
             assert_eq!(load(&path).await.unwrap().unwrap().summary.reclaimed, 2);
-            // The next start goes on from the first, as if the second had been lost, and is killed in the middle.
+            // The next recovery continues from the first checkpoint, as if the second were lost, and is
+            // killed in the middle of its own.
             let slot = slot_path(&path, 1 - slots.slot);
             let earlier = std::fs::read(&slot).unwrap();
             let (_, second) = write_parts(&mut slots, 3, 3).await;
@@ -559,7 +595,7 @@ mod tests {
                     "{cut} of 3 frames are new"
                 );
             }
-            // A shorter one ends before what is left of the longer.
+            // A shorter checkpoint ends before the leftovers of the longer one.
             let (last, _) = write_parts(&mut slots, 1, 4).await;
             assert!(std::fs::read(&slot).unwrap().len() > last.position as usize);
             assert_eq!(load(&path).await.unwrap().unwrap().summary.reclaimed, 4);

@@ -1,257 +1,279 @@
-//! Writing checkpoints, and what must be durable before and may be freed after.
+//! Writes checkpoints, then reclaims ring files and deletes segments that are no longer needed.
 //!
-//! **Crash order of a checkpoint**: data → sync of each file, or of all together → sync of folders with new names → (carried blocks and
-//! everything the records speak of are durable in the ring) → checkpoint → its sync → ring files reused → (of a compacted log: a commit
-//! names the checkpoint) → unlink.
+//! For crash safety, a checkpoint proceeds in this order:
 //!
-//! What is done for each log before its record is written is in [`drain`](crate::writeback::drain).
+//! 1. Write segment data, and sync each file or the whole file system.
+//! 2. Sync the directories that have new entries.
+//! 3. Wait until carried blocks, and everything that the log records refer to, are durable in the commit log.
+//! 4. Write and sync the checkpoint.
+//! 5. Reuse ring files.
+//! 6. For a compacted log, wait until a durable commit advertises the checkpoint.
+//! 7. Unlink deleted segments.
+//!
+//! The per-log work of the first step is in [`drain`](crate::writeback::drain).
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::rc::Rc;
 
-use reactor::planted::{Planted, planted};
-use reactor::{Instant, Pace};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{Instant, YieldBudget};
 
-use crate::checkpoint::log_record::{self, LogRecord, Pieces};
-use crate::checkpoint::{Frame, Kind, Summary, open_full};
+use crate::checkpoint::log_record::{self, LogRecord, SplitRecord};
+use crate::checkpoint::{CheckpointKind, Frame, RingSummary, open_full};
 use crate::commit_log::ring;
 use crate::error::StorageError;
 use crate::limits::{
-    CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, DOOMED_UNLINKED_MAX, LOGS_STEP,
-    UNLINKS_BESIDE_APPENDS_MAX,
+    CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, LOGS_PER_STEP, UNLINK_TIME_UNDER_LOAD_MAX,
+    UNLINKS_PER_CHECKPOINT_MAX,
 };
-use crate::log_state::{Cutting, Health, Listed, LogCell, LogCore, Salvage};
-use crate::producer_state::Parts;
+use crate::log_state::{DirtyListState, Health, LogCell, LogCore, Salvage, TruncationState};
+use crate::producer_state::SnapshotParts;
 use crate::segments::aborted_file;
 use crate::shard_state::StoreInner;
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::space::{Reserve, with_reserves};
 use crate::types::{LogId, SegmentId};
-use crate::writeback::drain::{Again, are_many, drain_log, drain_with_shared_sync};
+use crate::writeback::drain::{CarryBudget, drain_log, drain_with_shared_sync, should_share_sync};
 use crate::writeback::salvage::SALVAGED_SEQUENCE;
-use crate::writeback::turns::{Goal, for_each, listed, wants_writeback};
+use crate::writeback::scheduling::{CheckpointGoal, dirty_logs, for_each, needs_writeback};
 
-/// Writes a checkpoint. Holds the store's maintenance turn.
+/// Writes a checkpoint. The caller must hold the maintenance lock.
 ///
 /// # Errors
-/// [`StorageError::Poisoned`]: what has failed to become durable is in the ring, and only there may a later life believe it.
-pub(crate) async fn checkpoint(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), StorageError> {
-    let heard = inner.heard_of_file_system.get();
-    let written = write_one(inner, goal).await;
-    if written.is_err() && !heard && inner.heard_of_file_system.get() && inner.commit.poisoned().is_none() {
-        // It may have been told of what failed before this life: all was written again, and the next sync tells of this one.
-        return write_one(inner, goal).await;
+/// [`StorageError::Poisoned`] if the commit log has failed. Data that failed to become durable may then be
+/// recovered only from the commit log. I/O errors are passed on.
+pub(crate) async fn checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<(), StorageError> {
+    let had_synced = inner.has_synced_file_system.get();
+    let written = try_checkpoint(inner, goal).await;
+    if written.is_err()
+        && !had_synced
+        && inner.has_synced_file_system.get()
+        && inner.commit.poisoned().is_none()
+    {
+        // The first file system sync may report a failure from before this process started. The data is
+        // rewritten, and the next sync reports only on this process's writes.
+        return try_checkpoint(inner, goal).await;
     }
     written
 }
 
-async fn write_one(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), StorageError> {
+async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<(), StorageError> {
     if let Some(cause) = inner.commit.poisoned() {
         return Err(StorageError::Poisoned(cause));
     }
     let durable = inner.commit.durable_sequence();
-    let freed = match goal {
-        Goal::Everything | Goal::Stop | Goal::Unlink => durable,
-        Goal::Reclaim => {
-            let closed = inner.commit.with_ring(ring::Ring::closed);
+    let reclaim_to = match goal {
+        CheckpointGoal::Everything | CheckpointGoal::Shutdown | CheckpointGoal::Unlink => durable,
+        CheckpointGoal::Reclaim => {
+            let closed = inner.commit.with_ring(ring::Ring::full_file_sequences);
             match closed.get(closed.len().saturating_sub(1) / 2) {
                 Some(oldest_half) => (*oldest_half).min(durable),
                 None => return Ok(()),
             }
         }
     };
-    let number = inner.recorded.begin();
-    let cells = Rc::new(listed(inner).await);
+    let number = inner.checkpoint_progress.begin();
+    let cells = Rc::new(dirty_logs(inner).await);
     let shared = Rc::clone(inner);
-    // Logs that could not be written back keep their commits in the ring: what the others have done counts, and what
-    // was deleted makes room.
-    let again = Rc::new(Again::new(inner));
-    let drained = if goal == Goal::Unlink {
+    // A log that cannot be written back keeps its commits in the ring. The checkpoint still proceeds, to
+    // record the progress of other logs and to free the space of deleted segments.
+    let carry_budget = Rc::new(CarryBudget::new(inner));
+    let drained = if goal == CheckpointGoal::Unlink {
         Ok(())
-    } else if are_many(inner, &cells, goal.extent()).await {
-        drain_with_shared_sync(inner, &cells, freed, goal, &again).await
+    } else if should_share_sync(inner, &cells, goal.extent()).await {
+        drain_with_shared_sync(inner, &cells, reclaim_to, goal, &carry_budget).await
     } else {
-        let each = Rc::clone(&cells);
-        let each = (0..cells.len()).map(move |index| Rc::clone(&each[index]));
+        let owned = Rc::clone(&cells);
+        let logs = (0..cells.len()).map(move |index| Rc::clone(&owned[index]));
         let drain_one = move |cell| {
-            let (inner, again) = (Rc::clone(&shared), Rc::clone(&again));
-            async move { drain_log(&inner, &cell, freed, goal, &again).await.map(ControlFlow::Continue) }
+            let (inner, carry_budget) = (Rc::clone(&shared), Rc::clone(&carry_budget));
+            async move {
+                drain_log(&inner, &cell, reclaim_to, goal, &carry_budget).await.map(ControlFlow::Continue)
+            }
         };
-        for_each(each, drain_one).await
+        for_each(logs, drain_one).await
     };
     if drained.is_err() && inner.commit.poisoned().is_some() {
         return drained;
     }
-    if goal != Goal::Unlink {
+    if goal != CheckpointGoal::Unlink {
         inner.commit.set_synced();
     }
-    let mut pace = Pace::every(LOGS_STEP);
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in cells.iter() {
         aborted_file::write_due(inner, cell).await;
-        pace.step().await;
+        yield_budget.step().await;
     }
     if let Err(error) = sync_dirs(inner).await {
-        // Nothing was synced in vain: there was no descriptor to do it with.
-        if error.wants_descriptors() {
+        // Without a file descriptor no sync was attempted, so a retry is safe.
+        if error.is_out_of_descriptors() {
             return Err(error);
         }
-        inner.commit.poison(&format!("names of segments are not durable: {error}"));
+        inner.commit.poison(&format!("failed to sync segment directories: {error}"));
         return Err(error);
     }
-    write_with_reserve(inner, &cells, freed).await?;
-    inner.recorded.end(number);
+    write_with_reserve(inner, &cells, reclaim_to).await?;
+    inner.checkpoint_progress.end(number);
     inner.counters.checkpoints.add(1);
     let cleaned = clean_up(inner, &cells).await;
-    let_go(Rc::unwrap_or_clone(cells)).await;
+    drop_incrementally(Rc::unwrap_or_clone(cells)).await;
     drained.and(cleaned)
 }
 
-/// Segments that one checkpoint may still unlink.
-struct Unlinks {
-    left: usize,
-    begun: Instant,
+/// Limits the number of segments that one checkpoint unlinks.
+struct UnlinkBudget {
+    remaining: usize,
+    started: Instant,
 }
 
-impl Unlinks {
-    /// One is done. When they take long, and producers wait for writeback or soon will, the others are left to the next checkpoint.
+impl UnlinkBudget {
+    /// Counts one unlink. If unlinking takes long while producers need writeback, the remaining segments are
+    /// left to the next checkpoint.
     fn count(&mut self, inner: &StoreInner) {
-        let gives_way = self.begun.elapsed() >= UNLINKS_BESIDE_APPENDS_MAX && wants_writeback(inner);
-        self.left = if gives_way && !inner.no_space() { 0 } else { self.left - 1 };
+        let should_stop = self.started.elapsed() >= UNLINK_TIME_UNDER_LOAD_MAX && needs_writeback(inner);
+        self.remaining = if should_stop && !inner.no_space() { 0 } else { self.remaining - 1 };
     }
 }
 
-/// Removes what the checkpoint just written no longer needs.
+/// Deletes the files that the checkpoint just written no longer needs.
 async fn clean_up(inner: &Rc<StoreInner>, cells: &[Rc<LogCell>]) -> Result<(), StorageError> {
     let mut result = Ok(());
-    let mut unlinks = Unlinks { left: DOOMED_UNLINKED_MAX.count(), begun: reactor::now() };
-    let mut pace = Pace::every(LOGS_STEP);
+    let mut unlinks = UnlinkBudget { remaining: UNLINKS_PER_CHECKPOINT_MAX.count(), started: reactor::now() };
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in cells {
-        pace.step().await;
-        // A file that cannot be removed takes space and harms nobody; a later checkpoint tries again.
-        if let Err(error) = unlink_doomed(inner, cell, &mut unlinks).await {
-            tracing::warn!(%error, "an old segment stays");
+        yield_budget.step().await;
+        // A file that cannot be removed only wastes space. A later checkpoint retries.
+        if let Err(error) = unlink_deleted_segments(inner, cell, &mut unlinks).await {
+            tracing::warn!(%error, "failed to delete an old segment; will retry");
         }
-        aborted_file::unlink_doomed(inner, cell).await;
-        result = result.and(forget_salvage(inner, cell).await);
+        aborted_file::unlink_deleted(inner, cell).await;
+        result = result.and(remove_unneeded_salvage(inner, cell).await);
     }
     inner.unlink_at.set(None);
-    unlist(inner).await;
-    // There were more than one checkpoint unlinks.
-    if unlinks.left == 0 && inner.unlink_at.get().is_some() {
+    prune_dirty_list(inner).await;
+    // The budget ran out with segments left to unlink, so schedule another checkpoint now.
+    if unlinks.remaining == 0 && inner.unlink_at.get().is_some() {
         inner.unlink_at.set(Some(reactor::now()));
         inner.pressure.notify_one();
     }
     result
 }
 
-/// Lets go of very many logs.
-async fn let_go(cells: Vec<Rc<LogCell>>) {
-    let mut pace = Pace::every(LOGS_STEP);
+/// Drops a large list of logs, yielding periodically.
+async fn drop_incrementally(cells: Vec<Rc<LogCell>>) {
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in cells {
         drop(cell);
-        pace.step().await;
+        yield_budget.step().await;
     }
 }
 
-/// Writes the checkpoint; on a full disk into the other slot or the reserve. One that fails otherwise is tried again, whole
-/// and in the other slot, a few times.
+/// Writes the checkpoint, falling back to the other slot or the reserve file if the disk is full. After any
+/// other failure, the next attempt is a full checkpoint in the other slot, up to [`CHECKPOINT_FAILURES_MAX`]
+/// times.
 ///
-/// What a failed sync has left in the cache counts as written: the same bytes over it may never come to the disk, whatever later
-/// syncs say. So no checkpoint is written into that file any more.
+/// After a failed sync the kernel marks the cached pages clean, and rewritten bytes may never reach the disk
+/// even if later syncs succeed. A file whose sync has failed is therefore never reused.
 async fn write_with_reserve(
     inner: &Rc<StoreInner>,
     cells: &[Rc<LogCell>],
-    freed: u64,
+    reclaim_to: u64,
 ) -> Result<(), StorageError> {
     let removed = std::mem::take(&mut *inner.removed.borrow_mut());
     let slot = inner.slots.borrow().next_slot();
-    let is_full = inner.slots.borrow().next_kind() == Kind::Full;
-    // The file of a full one that was tried last.
+    let is_full = inner.slots.borrow().next_kind() == CheckpointKind::Full;
+    // The file of the most recent attempt at a full checkpoint.
     let mut tried = is_full.then(|| slot.clone());
-    let mut result = write(inner, cells, &removed, freed, None).await;
+    let mut result = write(inner, cells, &removed, reclaim_to, None).await;
     if result.as_ref().is_err_and(StorageError::is_no_space) {
-        inner.note_full(true);
+        inner.set_disk_full(true);
         if is_failed_sync(&result) {
-            doubt(inner, tried.as_deref()).await;
+            retire_failed_file(inner, tried.as_deref()).await;
         }
-        // Behind the last one there was no room. Now it is a full one, in space that has been its own.
-        let again = async |reserve: Option<&Path>| {
+        // There was no space to append a delta. Retry as a full checkpoint, in preallocated space.
+        let retry = async |reserve: Option<&Path>| {
             tried = Some(reserve.unwrap_or(&slot).to_path_buf());
-            let written = write(inner, cells, &removed, freed, reserve).await;
-            // A reserve that has failed goes anyway.
+            let written = write(inner, cells, &removed, reclaim_to, reserve).await;
+            // A reserve file that fails is removed by `with_reserves`.
             if reserve.is_none() && is_failed_sync(&written) {
-                give_up(inner, &slot).await;
+                remove_failed_file(inner, &slot).await;
             }
             written
         };
-        result = with_reserves(&inner.options.shard_dir(), &[Reserve::Running], again).await;
-        inner.forget_reserves();
+        result = with_reserves(&inner.options.shard_dir(), &[Reserve::Running], retry).await;
+        inner.invalidate_preallocation();
     }
     let failures = &inner.counters.checkpoint_failures;
     match &result {
         Ok(()) => {
             failures.set(0);
-            if std::mem::take(&mut inner.slots.borrow_mut().doubted) {
+            if std::mem::take(&mut inner.slots.borrow_mut().file_failed) {
                 let before = inner.slots.borrow().next_slot();
-                give_up(inner, &before).await;
+                remove_failed_file(inner, &before).await;
             }
         }
         Err(error) => {
             inner.removed.borrow_mut().extend(removed);
-            if !error.is_no_space() && !error.is_shortage() {
+            if !error.is_no_space() && !error.is_resource_exhausted() {
                 failures.set(failures.get() + 1);
-                doubt(inner, tried.as_deref()).await;
+                retire_failed_file(inner, tried.as_deref()).await;
             }
             if failures.get() == CHECKPOINT_FAILURES_MAX {
-                inner.commit.poison(&format!("no checkpoint can be written: {error}"));
+                inner.commit.poison(&format!("failed to write checkpoints repeatedly: {error}"));
             }
         }
     }
     result
 }
 
-/// A device that has no space, a thin volume for one, says so only then.
+/// Returns whether a sync failed. Some devices, such as thin-provisioned volumes, report lack of space only
+/// on sync.
 fn is_failed_sync(written: &Result<(), StorageError>) -> bool {
-    matches!(written, Err(StorageError::Io { doing: "sync", .. }))
+    matches!(written, Err(StorageError::Io { operation: "sync", .. }))
 }
 
-/// Sees to it that a file which has failed is not written into again: that of a full checkpoint, or without one that of the newest.
-async fn doubt(inner: &StoreInner, full: Option<&Path>) {
+/// Ensures that a failed file is not written again. `full` is the file of a failed full checkpoint; `None`
+/// means the current slot.
+async fn retire_failed_file(inner: &StoreInner, full: Option<&Path>) {
     match full {
-        Some(file) => give_up(inner, file).await,
-        // Until there is another it has the newest one.
-        None => inner.slots.borrow_mut().doubted = true,
+        Some(file) => remove_failed_file(inner, file).await,
+        // The current slot holds the latest checkpoint, so it must stay until there is a newer one.
+        None => inner.slots.borrow_mut().file_failed = true,
     }
 }
 
-/// Removes a file for checkpoints that has failed, if the disk still does that. A new one gets its name, and space when there is some.
-async fn give_up(inner: &StoreInner, file: &Path) {
+/// Removes a failed checkpoint file, best effort. It is recreated later, and is preallocated once there is
+/// space.
+async fn remove_failed_file(inner: &StoreInner, file: &Path) {
     let _ = reactor::fs::remove_file(file).await;
-    inner.forget_reserves();
+    inner.invalidate_preallocation();
 }
 
-/// Removes the file of salvaged bytes when neither the checkpoint just written nor memory needs it any more.
-async fn forget_salvage(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result<(), StorageError> {
+/// Removes a log's salvage file once neither the latest checkpoint nor the in-memory state needs it.
+async fn remove_unneeded_salvage(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result<(), StorageError> {
     let done = {
         let core = cell.core.borrow();
-        let in_file = core.tail.needed(core.unsafe_from()) == Some(SALVAGED_SEQUENCE);
+        let in_file = core.tail.oldest_sequence_from(core.unsynced_from()) == Some(SALVAGED_SEQUENCE);
         core.salvage == Salvage::Restored && core.health == Health::Serving && !core.changed && !in_file
     };
     if done {
         crate::writeback::salvage::remove(&inner.options, cell.id).await?;
-        cell.core.borrow_mut().salvage = Salvage::No;
-        tracing::info!(log = &*cell.core.borrow().name, "salvaged records are in segments again");
+        cell.core.borrow_mut().salvage = Salvage::Absent;
+        tracing::info!(
+            log = &*cell.core.borrow().name,
+            "salvaged records have been written back to segments"
+        );
     }
     Ok(())
 }
 
-/// Makes the names of new files and folders durable.
+/// Syncs the directories with new entries.
 async fn sync_dirs(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     let dirs = std::mem::take(&mut *inner.unsynced_dirs.borrow_mut());
-    for dir in dirs.iter().map(std::path::Path::new).filter(|_| !planted(Planted::NoFolderSync)) {
+    for dir in dirs.iter().map(std::path::Path::new).filter(|_| !is_injected(InjectedBug::NoDirSync)) {
         match reactor::fs::sync_dir(dir).await {
-            // Deleted meanwhile.
+            // The directory was deleted in the meantime.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => {
                 inner.unsynced_dirs.borrow_mut().extend(dirs.iter().cloned());
@@ -263,33 +285,33 @@ async fn sync_dirs(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Writes the records and frees the ring.
+/// Writes and syncs the log records, then reclaims ring files.
 async fn write(
     inner: &Rc<StoreInner>,
     cells: &[Rc<LogCell>],
     removed: &[LogId],
-    freed: u64,
+    reclaim_to: u64,
     reserve: Option<&Path>,
 ) -> Result<(), StorageError> {
     let kind = inner.slots.borrow().next_kind();
-    let (path, kind, writing) = inner.slots.borrow_mut().plan(kind);
-    let mut writing = if let Some(writing) = writing {
-        writing
+    let (path, kind, writer) = inner.slots.borrow_mut().plan(kind);
+    let mut writer = if let Some(writer) = writer {
+        writer
     } else {
         let file = open_full(&path, reserve).await?;
-        inner.slots.borrow().full_into(file, &path, reserve)
+        inner.slots.borrow().full_writer(file, &path, reserve)
     };
     let new_segments = &inner.space.new_segments;
-    let known_segments = if kind == Kind::Full { new_segments.get() } else { 0 };
+    let covered_segments = if kind == CheckpointKind::Full { new_segments.get() } else { 0 };
     let all: Vec<Rc<LogCell>> = match kind {
-        Kind::Full => all_logs(inner).await,
-        Kind::Delta => Vec::new(),
+        CheckpointKind::Full => all_logs(inner).await,
+        CheckpointKind::Delta => Vec::new(),
     };
-    let extent = match kind {
-        Kind::Full => log_record::Extent::Whole,
-        Kind::Delta => log_record::Extent::SinceLast,
+    let scope = match kind {
+        CheckpointKind::Full => log_record::RecordScope::Full,
+        CheckpointKind::Delta => log_record::RecordScope::Delta,
     };
-    // Somebody may have deleted a million of them.
+    // There may be millions of deleted logs, so their ids are split over several frames.
     let mut removed = removed.chunks(CHECKPOINT_FRAME_BYTES.count().div_ceil(size_of::<LogId>()));
     let mut next_removed = || removed.next().unwrap_or_default().iter().map(|id| id.0).collect::<Vec<u64>>();
     let mut frame = Frame { removed: next_removed(), ..Frame::default() };
@@ -299,51 +321,51 @@ async fn write(
             break;
         }
         let full = std::mem::replace(&mut frame, Frame { removed, ..Frame::default() });
-        writing.write(&full).await.map_err(StorageError::io("write", &path))?;
+        writer.write(&full).await.map_err(StorageError::io("write", &path))?;
     }
-    let (mut bytes, mut needed_min) = (0, u64::MAX);
-    let of_delta = if kind == Kind::Delta { cells } else { &[] };
-    for cell in all.iter().chain(of_delta) {
-        if !planted(Planted::RecordBetweenPieces) {
-            inner.commit.whole(cell).await;
+    let (mut bytes, mut oldest_needed) = (0, u64::MAX);
+    let changed = if kind == CheckpointKind::Delta { cells } else { &[] };
+    for cell in all.iter().chain(changed) {
+        if !is_injected(InjectedBug::CheckpointMidAppend) {
+            inner.commit.wait_large_append(cell).await;
         }
-        for piece in record(inner, cell, kind, extent, &mut needed_min).into_iter().flatten() {
+        for piece in capture_record(inner, cell, kind, scope, &mut oldest_needed).into_iter().flatten() {
             if bytes >= CHECKPOINT_FRAME_BYTES.count() {
                 let full = std::mem::take(&mut frame);
-                writing.write(&full).await.map_err(StorageError::io("write", &path))?;
+                writer.write(&full).await.map_err(StorageError::io("write", &path))?;
                 bytes = 0;
             }
             bytes += piece.size_hint();
             frame.logs.push(piece);
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
-    if planted(Planted::EarlyReuse) {
-        inner.commit.reclaim_early(freed);
+    if is_injected(InjectedBug::EarlyReuse) {
+        inner.commit.reclaim_early(reclaim_to);
     }
-    // What the records say must be in the ring before they can be believed.
-    inner.commit.durable(inner.commit.staged()).await?;
-    // Into a ring that was too full at the start its first commit has come by now.
-    if inner.commit.durable_sequence() >= inner.summary.get().incarnation_from {
-        writing.set_begun();
-        inner.slots.borrow_mut().set_begun(true);
+    // Everything that the records refer to must be durable in the commit log first.
+    inner.commit.wait_durable(inner.commit.staged_sequence()).await?;
+    // If the ring was too full for a first commit during recovery, it may have one by now.
+    if inner.commit.durable_sequence() >= inner.summary.get().incarnation_start {
+        writer.set_ring_started();
+        inner.slots.borrow_mut().set_ring_started(true);
     }
-    let reclaimed = freed.min(needed_min.saturating_sub(1)).max(inner.summary.get().reclaimed);
-    let summary = Summary { reclaimed, ..inner.summary.get() };
+    let reclaimed = reclaim_to.min(oldest_needed.saturating_sub(1)).max(inner.summary.get().reclaimed);
+    let summary = RingSummary { reclaimed, ..inner.summary.get() };
     frame.summary = Some(summary);
-    writing.write(&frame).await.map_err(StorageError::io("write", &path))?;
-    writing.sync().await.map_err(StorageError::io("sync", &path))?;
-    let_go(all).await;
-    let sequence = inner.slots.borrow_mut().finished(writing);
-    new_segments.set(new_segments.get() - known_segments);
-    assert!(freed <= inner.commit.durable_sequence(), "the ring is freed of what is not durable");
+    writer.write(&frame).await.map_err(StorageError::io("write", &path))?;
+    writer.sync().await.map_err(StorageError::io("sync", &path))?;
+    drop_incrementally(all).await;
+    let sequence = inner.slots.borrow_mut().complete(writer);
+    new_segments.set(new_segments.get() - covered_segments);
+    assert!(reclaim_to <= inner.commit.durable_sequence(), "cannot reclaim commits that are not durable");
     inner.summary.set(summary);
     inner.commit.reclaim(sequence, reclaimed);
     Ok(())
 }
 
-/// Every log there is, by id.
+/// Returns all logs in id order, yielding periodically.
 async fn all_logs(inner: &StoreInner) -> Vec<Rc<LogCell>> {
     let mut all: Vec<Rc<LogCell>> = Vec::with_capacity(inner.logs.borrow().len());
     loop {
@@ -351,89 +373,91 @@ async fn all_logs(inner: &StoreInner) -> Vec<Rc<LogCell>> {
         {
             let logs = inner.logs.borrow();
             let from = all.last().map_or(Bound::Unbounded, |last| Bound::Excluded(last.id));
-            let next = logs.range((from, Bound::Unbounded)).take(LOGS_STEP as usize);
+            let next = logs.range((from, Bound::Unbounded)).take(LOGS_PER_STEP as usize);
             all.extend(next.map(|(_, cell)| Rc::clone(cell)));
         }
         if all.len() == before {
             return all;
         }
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
 }
 
-/// The record of a log that has changed, or of any for a full checkpoint, in pieces that fit a frame.
-fn record(
+/// Captures a log's record, split to frame size, and lowers `oldest_needed` to the oldest commit that the log
+/// needs. Returns `None` if this checkpoint does not include the log.
+fn capture_record(
     inner: &StoreInner,
     cell: &LogCell,
-    kind: Kind,
-    extent: log_record::Extent,
-    needed_min: &mut u64,
-) -> Option<Pieces<Parts>> {
-    if !planted(Planted::RecordBetweenPieces) {
-        inner.commit.complete(cell);
+    kind: CheckpointKind,
+    scope: log_record::RecordScope,
+    oldest_needed: &mut u64,
+) -> Option<SplitRecord<SnapshotParts>> {
+    if !is_injected(InjectedBug::CheckpointMidAppend) {
+        inner.commit.flush_large_append(cell);
     }
     let mut core = cell.core.borrow_mut();
-    if core.health == Health::Gone || core.listed == Listed::Never {
+    if core.health == Health::Gone || core.dirty_list_state == DirtyListState::NeverListed {
         return None;
     }
     if core.salvage != Salvage::Written
-        && let Some(needed) = core.tail.needed(core.unsafe_from())
+        && let Some(needed) = core.tail.oldest_sequence_from(core.unsynced_from())
     {
-        *needed_min = needed.min(*needed_min);
+        *oldest_needed = needed.min(*oldest_needed);
     }
-    // A cut that is on its way is the log's last entry, and not in its state yet.
-    let lsn = match core.cutting {
-        Some(Cutting::Staged(cut)) if !planted(Planted::RecordPassesCut) => {
-            *needed_min = cut.sequence.min(*needed_min);
-            cut
+    // A staged truncation is the log's last entry, but is not yet reflected in its state.
+    let lsn = match core.truncation {
+        Some(TruncationState::Staged(truncation)) if !is_injected(InjectedBug::CheckpointSkipsTruncation) => {
+            *oldest_needed = truncation.sequence.min(*oldest_needed);
+            truncation
         }
         _ => inner.commit.lsn(),
     };
-    if kind == Kind::Delta && !core.changed {
+    if kind == CheckpointKind::Delta && !core.changed {
         return None;
     }
     core.changed = false;
-    Some(LogRecord::pieces(cell.id, &mut core, lsn, extent, CHECKPOINT_FRAME_BYTES.count()))
+    Some(LogRecord::capture_split(cell.id, &mut core, lsn, scope, CHECKPOINT_FRAME_BYTES.count()))
 }
 
-/// Unlinks segments that the checkpoint just written knows to be out of their log, as many as are left to it. What is doomed since
-/// then waits for the next.
-async fn unlink_doomed(
+/// Unlinks the segments that the latest checkpoint records as deleted, within the budget. Segments deleted
+/// after that checkpoint wait for the next one.
+async fn unlink_deleted_segments(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
-    unlinks: &mut Unlinks,
+    unlinks: &mut UnlinkBudget,
 ) -> Result<(), StorageError> {
-    let (doomed, dir) = {
+    let (pending, dir) = {
         let core = cell.core.borrow();
-        let count = core.doomed_recorded.min(unlinks.left);
+        let count = core.checkpointed_deletions.min(unlinks.remaining);
         if count == 0 || core.health == Health::Gone {
             return Ok(());
         }
-        (core.doomed[..count].to_vec(), inner.log_dir(cell.id, &core.name))
+        (core.pending_deletion[..count].to_vec(), inner.log_dir(cell.id, &core.name))
     };
-    // The commit log cannot do a pass again: who goes on from an older checkpoint would have neither the old files nor the new one.
-    let is_cleaned = cell.core.borrow().cleaning.is_some();
-    if is_cleaned && !inner.commit.name_checkpoint().await? {
+    // Compaction cannot be replayed from the commit log. Recovery from an older checkpoint would find neither
+    // the old segments nor the new one, so a commit must advertise this checkpoint first.
+    let is_compacted = cell.core.borrow().cleaner.is_some();
+    if is_compacted && !inner.commit.advertise_checkpoint().await? {
         return Ok(());
     }
-    let (mut unlinked, mut were_there, mut result) = (0, false, Ok(()));
-    while unlinked < doomed.len() && unlinks.left > 0 && inner.go_on().is_ok() {
-        let segment_id = doomed[unlinked];
-        assert!(cell.core.borrow().segment(segment_id).is_none(), "a segment's name was given twice");
-        inner.cold.forget(cell.id, segment_id);
-        result = unlink_segment(inner, &dir, segment_id).await.map(|was_there| were_there |= was_there);
+    let (mut unlinked, mut any_existed, mut result) = (0, false, Ok(()));
+    while unlinked < pending.len() && unlinks.remaining > 0 && inner.check_not_closing().is_ok() {
+        let segment_id = pending[unlinked];
+        assert!(cell.core.borrow().segment(segment_id).is_none(), "segment id was reused");
+        inner.cold.evict(cell.id, segment_id);
+        result = unlink_segment(inner, &dir, segment_id).await.map(|existed| any_existed |= existed);
         if result.is_err() {
             break;
         }
         unlinked += 1;
         unlinks.count(inner);
     }
-    // Durably, before a checkpoint forgets them.
-    if were_there {
+    // The unlinks must be durable before a checkpoint drops these segments.
+    if any_existed {
         inner.unsynced_dirs.borrow_mut().insert(dir.into());
     } else if unlinked > 0 {
-        // A killed process has removed them, or they never were. Then there may be no folder, and writeback believes that each name
-        // that is noted is of one that is there.
+        // The files never existed, or a killed process already removed them. The directory may not exist
+        // either, and writeback assumes that every entry in `unsynced_dirs` exists, so sync it here.
         match reactor::fs::sync_dir(&dir).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(StorageError::io("sync", &dir)(error));
@@ -443,76 +467,77 @@ async fn unlink_doomed(
     }
     if unlinked > 0 {
         let mut core = cell.core.borrow_mut();
-        core.doomed.drain(..unlinked);
-        core.doomed_recorded -= unlinked;
+        core.pending_deletion.drain(..unlinked);
+        core.checkpointed_deletions -= unlinked;
         core.changed = true;
     }
     result
 }
 
-/// Says whether there was a file.
+/// Unlinks a segment and its indexes. Returns whether any of the files existed.
 async fn unlink_segment(inner: &StoreInner, dir: &Path, segment_id: SegmentId) -> Result<bool, StorageError> {
-    let mut was_there = false;
+    let mut existed = false;
     for extension in ["log", "index", "timeindex"] {
         let path = segment_path(dir, segment_id, extension);
-        match crate::freeing::unlink(inner, &path).await {
+        match crate::incremental_free::unlink(inner, &path).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(StorageError::io("remove", path)(error));
             }
-            removed => was_there |= removed.is_ok(),
+            removed => existed |= removed.is_ok(),
         }
     }
-    Ok(was_there)
+    Ok(existed)
 }
 
-/// Whether a log has nothing left for a checkpoint.
+/// Returns whether a log has no work left for a checkpoint.
 fn is_drained(core: &LogCore) -> bool {
-    let in_segments = core.unsafe_from() == core.end_at()
-        && core.first_unfinished() + 1 == core.segments.len()
-        && core.unhandled == 0;
-    let is_kept = !core.changed && core.doomed.is_empty() && core.cutting.is_none();
-    core.health == Health::Gone || (is_kept && (in_segments || core.salvage == Salvage::Written))
+    let in_segments = core.unsynced_from() == core.end_position()
+        && core.first_unfinalized() + 1 == core.segments.len()
+        && core.dirty_bytes == 0;
+    let is_checkpointed = !core.changed && core.pending_deletion.is_empty() && core.truncation.is_none();
+    core.health == Health::Gone || (is_checkpointed && (in_segments || core.salvage == Salvage::Written))
 }
 
-/// Takes the logs off the list that have nothing left for a checkpoint, and sees to it that one comes for files that the others
-/// have left behind, whenever that was.
-async fn unlist(inner: &StoreInner) {
-    let mut pace = Pace::every(LOGS_STEP);
-    let mut place = 0;
+/// Removes drained logs from the dirty list, and schedules a checkpoint for any other log that has segments
+/// pending deletion.
+async fn prune_dirty_list(inner: &StoreInner) {
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
+    let mut index = 0;
     loop {
-        let next = inner.listed.borrow().get(place).cloned();
+        let next = inner.dirty_logs.borrow().get(index).cloned();
         let Some(cell) = next else { return };
         let drained = is_drained(&cell.core.borrow());
-        cell.core.borrow_mut().listed = if drained { Listed::No } else { Listed::Yes };
+        cell.core.borrow_mut().dirty_list_state =
+            if drained { DirtyListState::Unlisted } else { DirtyListState::Listed };
         if drained {
-            inner.listed.borrow_mut().swap_remove(place);
-            // A deleted one needs no files since then.
+            inner.dirty_logs.borrow_mut().swap_remove(index);
+            // A deleted log released its inode claim when it was deleted.
             if cell.core.borrow().health != Health::Gone {
-                inner.options.claims.remove_undrained();
+                inner.options.claims.remove_dirty_log();
             }
         } else {
-            place += 1;
-            inner.note_doomed(&cell);
+            index += 1;
+            inner.schedule_deletion(&cell);
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
 }
 
-/// Waits until every change of a log that [only a checkpoint says](crate::shard_state::recorded) is durable. Whoever comes to his turn first writes the
-/// checkpoint for all.
+/// Waits until all changes that [only a checkpoint persists](crate::shard_state::checkpoint_progress) are
+/// durable. The first caller to get the maintenance lock writes one checkpoint for all waiters.
 ///
 /// # Errors
-/// It could not be written, or the store was closed: the log may be as before after a crash.
-pub(crate) async fn record_changes(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let wanted = inner.recorded.wanted();
-    while inner.recorded.durable() < wanted {
-        let _turn = crate::writeback::turns::turn(inner).await?;
-        if inner.recorded.durable() >= wanted {
+/// Fails if the checkpoint cannot be written or the store was closed. A crash may then undo the changes.
+pub(crate) async fn checkpoint_changes(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let required = inner.checkpoint_progress.required();
+    while inner.checkpoint_progress.durable() < required {
+        let _lock = crate::writeback::scheduling::lock_maintenance(inner).await?;
+        if inner.checkpoint_progress.durable() >= required {
             break;
         }
-        let written = checkpoint(inner, Goal::Unlink).await;
-        // It may be durable, and something else have failed.
-        if inner.recorded.durable() < wanted {
+        let written = checkpoint(inner, CheckpointGoal::Unlink).await;
+        // The checkpoint may be durable even though a later step failed.
+        if inner.checkpoint_progress.durable() < required {
             written?;
         }
     }

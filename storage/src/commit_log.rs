@@ -1,25 +1,33 @@
-//! Group commit: everything the shard's logs stage goes into one sequence of commits, each one write and one sync.
+//! The commit log: a per-shard write-ahead log with group commit.
 //!
-//! **Contract.** [`CommitLog::append`] copies the bytes into the commit being filled and fixes their place in the
-//! order; it does not wait, and what is very large is copied later, piece by piece (`pieces`). [`CommitLog::durable`] waits until a commit
-//! *and all before it* are on disk. Commits are
-//! started by one task: at once when none is in flight (at the end of the turn, so that all requests of the turn share
-//! it), beside others only with [`COMMIT_EAGER_BYTES`](crate::limits::COMMIT_EAGER_BYTES) staged or for a light append, and only as many as the device takes without queueing them (`window`). They may finish in any
-//! order and are acknowledged in theirs. A buffer is frozen, header and checksums included, before it is written, and
-//! readers get slices of the same memory.
+//! Everything that the shard's logs stage goes into one sequence of commits. Each commit takes one write and
+//! one sync.
 //!
-//! **Failure.** A write or sync that fails poisons the log, for good: nothing of the failed commit or behind it is
-//! acknowledged, whoever waits gets the error at once, nothing is taken any more. A sync is never tried again.
+//! [`CommitLog::append`] copies a batch into the open commit and fixes its order without waiting. Very large
+//! batches are copied later, in fragments (see `fragments`). [`CommitLog::wait_durable`] waits until a commit
+//! *and all earlier commits* are on disk.
 //!
-//! **On a crash** the commits up to the last acknowledged one are whole on disk; behind it anything may be missing
-//! or torn. `format` has what recovery needs to tell one from the other.
+//! A single task submits commits. If none is in flight, it submits one at the end of the current event loop
+//! iteration, so that all requests of that iteration share it. Otherwise it submits one only for
+//! [`COMMIT_EAGER_BYTES`](crate::limits::COMMIT_EAGER_BYTES) of staged data or for a light append, and only
+//! as far as the device keeps up without queueing (see `window`). Commits may complete in any order but are
+//! acknowledged in sequence order. A buffer is immutable, including header and checksums, before it is
+//! written, and readers get slices of the same memory.
+//!
+//! # Failures
+//! A failed write or sync poisons the commit log until restart. Neither that commit nor any later one is
+//! acknowledged, waiters get the error immediately, and further appends are rejected. A sync is never
+//! retried.
+//!
+//! After a crash, all acknowledged commits are intact on disk, and later ones may be missing or torn.
+//! `format` describes how recovery tells the two apart.
 
 pub(crate) mod admission;
 mod body_crc;
 mod committer;
 pub(crate) mod format;
-mod kept_room;
-mod pieces;
+mod fragments;
+mod light_reserve;
 pub(crate) mod ring;
 mod window;
 
@@ -30,150 +38,153 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use reactor::resource::FairQueue;
 use reactor::sync::Notify;
 use reactor::{BufferPool, Commit, Instant, PoolBuffer, SyncMethod};
 
 use crate::commit_rate::CommitRate;
 use crate::error::StorageError;
-use crate::fair_line::FairLine;
 use crate::limits::{
-    BLOCK, COMMIT_BUFFER_BYTES, COMMIT_BUFFERS_AHEAD_BYTES, COMMIT_BUFFERS_READY, RING_RESERVE_ONE_IN, SECTOR,
+    BLOCK, COMMIT_BUFFER_BYTES, COMMIT_BUFFERS_EXTRA_BYTES, COMMIT_BUFFERS_READY, RING_RESERVE_DIVISOR,
+    SECTOR,
 };
 use crate::log_state::LogCell;
-use crate::log_state::copies::Copies;
+use crate::log_state::copies::CopyTracker;
 use crate::log_state::notifier::Notifier;
-use crate::log_state::tail::{Edges, Place};
-use crate::shares::Weight;
+use crate::log_state::tail::{Edges, LogPosition};
+use crate::types::Weight;
 use crate::types::{Lsn, Offset};
-use admission::Lack;
+use admission::WaitReason;
 use body_crc::BodyCrc;
 use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
-use pieces::LargeAppends;
-pub(crate) use pieces::{DurableWith, Incoming};
+use fragments::LargeAppends;
+pub(crate) use fragments::{BatchToStage, CommitTarget};
 use ring::{Ring, RingFile};
-use window::Window;
+use window::CommitWindow;
 
-/// What a commit log begins with, from recovery.
-pub(crate) struct Beginning {
+/// The initial state of a commit log, as produced by recovery.
+pub(crate) struct InitialState {
     pub(crate) ring: Ring,
     pub(crate) ring_id: u128,
     pub(crate) incarnation: u64,
-    /// The newest commit that is durable, and the CRC of its header.
+    /// The sequence of the latest durable commit, whose header CRC is `previous_crc`.
     pub(crate) durable: u64,
     pub(crate) previous_crc: u32,
-    /// The newest durable checkpoint.
+    /// The sequence of the latest durable checkpoint.
     pub(crate) checkpoint: u64,
-    /// Recovered commits that logs have slices of, oldest first.
-    pub(crate) retained: Vec<Retained>,
+    /// The recovered commits that logs hold slices of, oldest first.
+    pub(crate) retained: Vec<RetainedCommit>,
     pub(crate) rate: CommitRate,
 }
 
-/// Bounds of a commit log.
+/// The size limits and sync settings of a commit log.
 #[derive(Clone, Copy)]
 pub(crate) struct CommitLimits {
-    /// Of the fully grown ring, and of its largest file.
+    /// The size of the fully grown ring.
     pub(crate) ring_bytes_max: u64,
     pub(crate) file_bytes_max: u64,
     pub(crate) dirty_bytes: u64,
     pub(crate) tail_bytes: u64,
     pub(crate) commit_bytes_max: usize,
-    /// Commits on their way to the disk at the same time.
+    /// The maximum number of commits in flight.
     pub(crate) in_flight_max: usize,
     pub(crate) method: SyncMethod,
     pub(crate) fail_from: Option<u64>,
 }
 
 impl CommitLimits {
-    /// Most bytes of an append in one commit.
-    fn piece_bytes_max(&self) -> usize {
+    /// Returns the maximum payload of one append fragment.
+    fn fragment_bytes_max(&self) -> usize {
         self.commit_bytes_max - HEADER_BYTES - ENTRY_BYTES - (SECTOR - 1)
     }
 }
 
-/// Counters of a commit log since its start.
+/// Commit log counters since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommitStats {
-    /// Commits that became durable.
+    /// The number of commits that became durable.
     pub commits: u64,
-    /// Their bytes, padding included.
+    /// The total size of those commits, including padding.
     pub bytes: u64,
-    /// Commits by size: the n-th counts those of less than 2^n bytes that no lower one counts.
+    /// Histogram of commit sizes. Bucket `n` counts sizes below 2^n bytes that no lower bucket counts.
     pub bytes_log2: [u64; 24],
-    /// Entries in them.
+    /// The total number of entries in those commits.
     pub entries: u64,
-    /// Sum of the times from write to durable, in microseconds.
+    /// The sum of the latencies from submission to durability, in microseconds.
     pub latency_us_sum: u64,
-    /// Commits by latency: the n-th counts those of less than 2^n microseconds that no lower one counts.
+    /// Histogram of commit latencies. Bucket `n` counts latencies below 2^n microseconds that no lower bucket
+    /// counts.
     pub latency_us_log2: [u64; 24],
 }
 
-/// One entry that a commit in the making or in flight holds.
-struct Placed {
+/// An entry of a commit that is not yet durable.
+struct StagedEntry {
     cell: Rc<LogCell>,
-    chunk: Option<PlacedChunk>,
-    /// Offset and place up to which its log is flushed when the commit is durable.
-    flushes: Option<(Offset, Place)>,
+    chunk: Option<StagedChunk>,
+    /// The log's flushed offset and position once the commit is durable.
+    flushes_to: Option<(Offset, LogPosition)>,
 }
 
-struct PlacedChunk {
-    at: Place,
+struct StagedChunk {
+    at: LogPosition,
     range: Range<usize>,
     base_offset: Offset,
     next_offset: Offset,
     edges: Edges,
 }
 
-struct Sealed {
+struct SealedCommit {
     sequence: u64,
-    /// Light, if one of its appends is.
+    /// Light if any of the commit's appends is light.
     weight: Weight,
     bytes: Bytes,
-    placed: Vec<Placed>,
+    entries: Vec<StagedEntry>,
 }
 
 struct InFlight {
-    sealed: Sealed,
+    sealed: SealedCommit,
     commit: Commit,
     started: Instant,
 }
 
-/// A durable commit whose buffer readers may still be served from.
-pub(crate) struct Retained {
+/// A durable commit whose buffer is retained to serve reads.
+pub(crate) struct RetainedCommit {
     pub(crate) sequence: u64,
     pub(crate) bytes: usize,
-    /// Pieces of it that logs have.
+    /// The number of tail chunks that refer to the buffer.
     pub(crate) chunks: usize,
     pub(crate) cells: Vec<Rc<LogCell>>,
 }
 
 struct State {
     ring: Ring,
-    /// Its length is 0 while no commit is being filled.
+    /// The open commit. It is empty if no commit is open.
     buffer: PoolBuffer,
     body_crc: BodyCrc,
-    placed: Vec<Placed>,
-    sealed: VecDeque<Sealed>,
+    entries: Vec<StagedEntry>,
+    sealed: VecDeque<SealedCommit>,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
-    window: Window,
-    /// Of the commit being filled: light, if one of its appends is.
+    window: CommitWindow,
+    /// The weight of the open commit: light if any of its appends is light.
     weight: Weight,
-    /// Sequence of the commit being filled.
-    next: u64,
+    /// The sequence of the open commit.
+    next_sequence: u64,
     durable: u64,
     previous_crc: u32,
-    /// The newest sequence that a header on its way names as durable, and the newest commit with entries.
-    named: u64,
-    entered: u64,
+    /// The highest sequence that a sealed header advertises as durable.
+    advertised_durable: u64,
+    /// The sequence of the latest commit that has entries.
+    last_nonempty: u64,
     checkpoint: u64,
-    /// The newest checkpoint that a header on its way names, and the first commit that does.
-    checkpoint_named: (u64, u64),
+    /// The latest checkpoint that a sealed header advertises, and the first commit that does so.
+    advertised_checkpoint: (u64, u64),
     waiters: VecDeque<(u64, Rc<Notify>)>,
     poisoned: Option<Arc<str>>,
-    retained: VecDeque<Retained>,
+    retained: VecDeque<RetainedCommit>,
     retained_bytes: usize,
     retained_chunks: usize,
-    given_up: u64,
+    evicted_sequence: u64,
     large: LargeAppends,
     stats: CommitStats,
 }
@@ -185,131 +196,133 @@ struct Inner {
     limits: CommitLimits,
     rate: CommitRate,
     pool: Rc<BufferPool>,
-    /// What logs keep of buffers that were given up.
-    copies: Copies,
-    /// Appended bytes that writeback has not handled.
+    /// Data that logs copied out of evicted commit buffers.
+    copies: CopyTracker,
+    /// Appended bytes that writeback has not processed yet.
     dirty: Cell<u64>,
-    /// Up to where light appends may add to them, beside an append that is more than their budget.
-    dirty_beside_large: Cell<u64>,
-    /// Of those that it has, without a sync since.
+    /// The raised dirty limit for light appends while an oversized append exceeds the dirty budget.
+    raised_dirty_limit: Cell<u64>,
+    /// Bytes that were written back but not yet synced.
     unsynced: Cell<u64>,
-    /// Appends are refused: the store is closing.
-    refusing: Cell<bool>,
+    /// Whether appends are rejected because the store is closing.
+    closing: Cell<bool>,
     stopped: Cell<bool>,
-    /// The committing task writes nothing any more, and who waits for that.
+    /// Whether the committer task has exited, in which case `end` is notified.
     ended: Cell<bool>,
     end: Notify,
-    /// Appends are refused: the disk is full,
+    /// Whether appends are rejected for lack of disk space.
     no_space: Cell<bool>,
-    /// but for those that may take of the reserve.
-    reserve_left: Cell<bool>,
-    /// The ring cannot have another file now, for want of space,
-    stuck: Cell<bool>,
-    /// and the last checkpoint has freed none.
-    in_vain: Cell<bool>,
-    /// Nobody is let in for now.
-    held: Cell<bool>,
-    /// By weight: what the append lacked that was looked at last.
-    lacks: [Cell<Lack>; 3],
-    /// Tells the committing task that there is something to do.
+    /// Whether coordinator appends may still use the disk space reserve while `no_space` is set.
+    reserve_available: Cell<bool>,
+    /// Whether the ring currently cannot grow, usually for lack of disk space.
+    growth_blocked: Cell<bool>,
+    /// Whether the last checkpoint failed to free any space in a ring that cannot grow.
+    reclaim_failed: Cell<bool>,
+    /// Whether admission is paused.
+    paused: Cell<bool>,
+    /// The result of the most recent admission check, indexed by weight.
+    wait_reasons: [Cell<WaitReason>; 3],
+    /// Wakes the committer task.
     wake: Notify,
-    /// A commit was sealed, or is durable.
-    moved: Notify,
-    /// All pieces of a large append are staged, or it is given up.
+    /// Notified when a commit is sealed or becomes durable.
+    progress: Notify,
+    /// Notified when a large append is fully staged or abandoned.
     large_staged: Notify,
-    /// Those who wait for that, and want no other large append before their turn.
-    wanted_whole: Cell<usize>,
-    /// Tells those who watch logs.
+    /// The number of tasks waiting for the current large append. No other large append starts until they have
+    /// run.
+    large_waiters: Cell<usize>,
+    /// Notifies the watchers of logs.
     notifier: Rc<Notifier>,
-    /// Tells maintenance that the ring fills or memory is short.
+    /// Wakes the maintenance task when the ring or the dirty budget is filling up.
     pressure: Rc<Notify>,
-    /// Those who wait to be admitted, by weight.
-    queues: [RefCell<FairLine<Rc<Notify>>>; 3],
-    /// One of them was let in and stages in the same poll.
+    /// The admission queues, indexed by weight.
+    queues: [RefCell<FairQueue<Rc<Notify>>>; 3],
+    /// Whether an append has just been admitted and will be staged in the same poll.
     granted: Cell<bool>,
-    /// By weight: bytes of the other that were staged while the first of this one waited for room.
-    passed: [Cell<u64>; 3],
-    /// Bytes of appends that are yet to be made, and have their room.
-    promised: Cell<u64>,
-    /// Free bytes of the ring that heavy appends do not get yet.
+    /// For each weight, the bytes of the other weight that were admitted while the head of its queue waited
+    /// for capacity.
+    overtaken_bytes: [Cell<u64>; 3],
+    /// Bytes reserved for appends that have not been made yet.
+    reserved: Cell<u64>,
+    /// Free ring bytes that are temporarily withheld from heavy appends.
     withheld: Cell<u64>,
-    kept_room: kept_room::KeptRoom,
+    light_reserve: light_reserve::LightReserve,
 }
 
-/// The commit log of a shard. Cloning gives another handle of the same.
+/// A handle to a shard's commit log. Clones refer to the same log.
 #[derive(Clone)]
 pub(crate) struct CommitLog {
     inner: Rc<Inner>,
 }
 
 impl CommitLog {
-    /// A commit log that goes on where recovery ended. Spawns its task.
-    pub(crate) fn start(beginning: Beginning, limits: CommitLimits, pressure: Rc<Notify>) -> Self {
+    /// Resumes the commit log where recovery ended, and spawns the committer task.
+    pub(crate) fn start(initial: InitialState, limits: CommitLimits, pressure: Rc<Notify>) -> Self {
         let state = State {
-            ring: beginning.ring,
+            ring: initial.ring,
             buffer: PoolBuffer::default(),
             body_crc: BodyCrc::new(),
-            placed: Vec::new(),
+            entries: Vec::new(),
             sealed: VecDeque::new(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
-            window: Window::new(reactor::now()),
+            window: CommitWindow::new(reactor::now()),
             weight: Weight::Heavy,
-            next: beginning.durable + 1,
-            durable: beginning.durable,
-            previous_crc: beginning.previous_crc,
-            named: 0,
-            entered: beginning.durable,
-            checkpoint: beginning.checkpoint,
-            checkpoint_named: (0, 0),
+            next_sequence: initial.durable + 1,
+            durable: initial.durable,
+            previous_crc: initial.previous_crc,
+            advertised_durable: 0,
+            last_nonempty: initial.durable,
+            checkpoint: initial.checkpoint,
+            advertised_checkpoint: (0, 0),
             waiters: VecDeque::new(),
             poisoned: None,
-            retained_bytes: beginning.retained.iter().map(|commit| commit.bytes).sum(),
-            retained_chunks: beginning.retained.iter().map(|commit| commit.chunks).sum(),
-            retained: beginning.retained.into(),
-            given_up: 0,
+            retained_bytes: initial.retained.iter().map(|commit| commit.bytes).sum(),
+            retained_chunks: initial.retained.iter().map(|commit| commit.chunks).sum(),
+            retained: initial.retained.into(),
+            evicted_sequence: 0,
             large: LargeAppends::default(),
             stats: CommitStats::default(),
         };
-        let pooled_bytes = limits.tail_bytes + limits.dirty_bytes + COMMIT_BUFFERS_AHEAD_BYTES;
+        let pooled_bytes = limits.tail_bytes + limits.dirty_bytes + COMMIT_BUFFERS_EXTRA_BYTES;
         let inner = Rc::new(Inner {
             state: RefCell::new(state),
-            ring_id: beginning.ring_id,
-            incarnation: beginning.incarnation,
+            ring_id: initial.ring_id,
+            incarnation: initial.incarnation,
             limits,
-            rate: beginning.rate,
+            rate: initial.rate,
             pool: BufferPool::new(COMMIT_BUFFER_BYTES, pooled_bytes, COMMIT_BUFFERS_READY),
-            copies: Copies::default(),
+            copies: CopyTracker::default(),
             dirty: Cell::new(0),
-            dirty_beside_large: Cell::new(0),
+            raised_dirty_limit: Cell::new(0),
             unsynced: Cell::new(0),
-            refusing: Cell::new(false),
+            closing: Cell::new(false),
             stopped: Cell::new(false),
             ended: Cell::new(false),
             end: Notify::new(),
             no_space: Cell::new(false),
-            reserve_left: Cell::new(true),
-            stuck: Cell::new(false),
-            in_vain: Cell::new(false),
-            held: Cell::new(false),
-            lacks: Default::default(),
+            reserve_available: Cell::new(true),
+            growth_blocked: Cell::new(false),
+            reclaim_failed: Cell::new(false),
+            paused: Cell::new(false),
+            wait_reasons: Default::default(),
             wake: Notify::new(),
-            moved: Notify::new(),
+            progress: Notify::new(),
             large_staged: Notify::new(),
-            wanted_whole: Cell::new(0),
+            large_waiters: Cell::new(0),
             notifier: Rc::default(),
             pressure,
             queues: Default::default(),
             granted: Cell::new(false),
-            passed: Default::default(),
-            promised: Cell::new(0),
+            overtaken_bytes: Default::default(),
+            reserved: Cell::new(0),
             withheld: Cell::new(0),
-            kept_room: kept_room::KeptRoom::default(),
+            light_reserve: light_reserve::LightReserve::default(),
         });
         let commits = Rc::clone(&inner);
         let task = async move {
             committer::run(&commits).await;
-            commits.give_up_large();
+            commits.abandon_large_append();
             commits.ended.set(true);
             commits.end.notify_all();
         };
@@ -317,64 +330,69 @@ impl CommitLog {
         Self { inner }
     }
 
-    /// Stages an entry that is not an append, beyond admission; returns its sequence.
-    pub(crate) fn note(&self, cell: &Rc<LogCell>, entry: &Entry, payload: &[u8]) -> u64 {
+    /// Stages an internal entry, that is, anything but an append. It bypasses admission. Returns the sequence
+    /// of its commit.
+    pub(crate) fn stage_internal(&self, cell: &Rc<LogCell>, entry: &Entry, payload: &[u8]) -> u64 {
         assert!(payload.len() < BLOCK as usize && entry.kind != EntryKind::Append);
-        self.complete(cell);
+        self.flush_large_append(cell);
         let mut state = self.inner.state.borrow_mut();
-        self.inner.put(&mut state, entry, payload);
-        state.placed.push(Placed { cell: Rc::clone(cell), chunk: None, flushes: None });
-        let sequence = state.next;
+        self.inner.put_entry(&mut state, entry, payload);
+        state.entries.push(StagedEntry { cell: Rc::clone(cell), chunk: None, flushes_to: None });
+        let sequence = state.next_sequence;
         drop(state);
         self.inner.wake.notify_one();
         sequence
     }
 
-    /// Stages a commit without entries when the newest one with entries is durable and no header says so: from then
-    /// on its loss is known for damage and never taken for the torn end of the log.
-    pub(crate) fn mark_durable(&self) {
+    /// Stages an empty commit if the latest non-empty commit is durable but no header advertises that yet.
+    /// Recovery then recognizes the loss of that commit as corruption rather than as a torn tail.
+    pub(crate) fn advertise_durable(&self) {
         let mut state = self.inner.state.borrow_mut();
         let idle = state.buffer.is_empty() && state.sealed.is_empty() && state.in_flight.is_empty();
-        let unnamed = state.named < state.entered && state.entered <= state.durable;
-        let room = state.ring.free() > state.ring.total() / RING_RESERVE_ONE_IN;
-        if idle && unnamed && room && state.poisoned.is_none() && !self.inner.refusing.get() {
+        let unadvertised =
+            state.advertised_durable < state.last_nonempty && state.last_nonempty <= state.durable;
+        let has_space = state.ring.free() > state.ring.total() / RING_RESERVE_DIVISOR;
+        if idle && unadvertised && has_space && state.poisoned.is_none() && !self.inner.closing.get() {
             self.inner.seal(&mut state);
             drop(state);
             self.inner.wake.notify_one();
         }
     }
 
-    /// Waits until a durable commit names the newest checkpoint, one without entries if no other comes: from then on its loss refuses a start.
-    /// A ring that has no room for that, and cannot be emptied, does without. False when no commit is made now; a later one does it.
-    pub(crate) async fn name_checkpoint(&self) -> Result<bool, StorageError> {
-        // Whatever is staged after the first round names it.
+    /// Waits until a durable commit advertises the latest checkpoint, staging an empty commit if necessary.
+    /// From then on, recovery fails if that checkpoint is lost.
+    ///
+    /// A ring that has no space for the commit, and cannot be reclaimed, skips it. Returns `false` if no
+    /// commit can be written right now; the caller should try again later.
+    pub(crate) async fn advertise_checkpoint(&self) -> Result<bool, StorageError> {
+        // Any commit sealed after the first iteration advertises the checkpoint.
         for _ in 0..2 {
-            let (named, sequence) = self.inner.state.borrow().checkpoint_named;
-            if named == self.inner.state.borrow().checkpoint {
-                return self.durable(sequence).await.map(|()| true);
+            let (advertised, sequence) = self.inner.state.borrow().advertised_checkpoint;
+            if advertised == self.inner.state.borrow().checkpoint {
+                return self.wait_durable(sequence).await.map(|()| true);
             }
-            if self.inner.refusing.get() {
+            if self.inner.closing.get() {
                 return Ok(false);
             }
-            self.durable(self.staged()).await?;
+            self.wait_durable(self.staged_sequence()).await?;
         }
         {
             let mut state = self.inner.state.borrow_mut();
             let idle = state.buffer.is_empty() && state.sealed.is_empty() && state.in_flight.is_empty();
-            let room = state.ring.free() > state.ring.total() / RING_RESERVE_ONE_IN;
-            if self.inner.refusing.get() || self.inner.held.get() || state.poisoned.is_some() {
+            let has_space = state.ring.free() > state.ring.total() / RING_RESERVE_DIVISOR;
+            if self.inner.closing.get() || self.inner.paused.get() || state.poisoned.is_some() {
                 return Ok(false);
             }
-            if idle && room && state.checkpoint_named.0 < state.checkpoint {
+            if idle && has_space && state.advertised_checkpoint.0 < state.checkpoint {
                 self.inner.seal(&mut state);
                 self.inner.wake.notify_one();
             }
         }
-        self.durable(self.staged()).await.map(|()| true)
+        self.wait_durable(self.staged_sequence()).await.map(|()| true)
     }
 
-    /// Waits until the commit of this sequence and all before it are on disk.
-    pub(crate) async fn durable(&self, sequence: u64) -> Result<(), StorageError> {
+    /// Waits until the commit with this sequence, and all earlier ones, are on disk.
+    pub(crate) async fn wait_durable(&self, sequence: u64) -> Result<(), StorageError> {
         let notify = {
             let mut state = self.inner.state.borrow_mut();
             if state.durable >= sequence {
@@ -383,7 +401,7 @@ impl CommitLog {
             if let Some(cause) = &state.poisoned {
                 return Err(StorageError::Poisoned(Arc::clone(cause)));
             }
-            assert!(sequence <= state.next);
+            assert!(sequence <= state.next_sequence);
             state.waiter(sequence)
         };
         notify.notified().await;
@@ -395,52 +413,53 @@ impl CommitLog {
         }
     }
 
-    /// See [`Store::commits_moved`](crate::Store::commits_moved).
-    pub(crate) async fn moved(&self) {
-        self.inner.moved.notified().await;
+    /// See [`Store::wait_commit_progress`](crate::Store::wait_commit_progress).
+    pub(crate) async fn wait_progress(&self) {
+        self.inner.progress.notified().await;
     }
 
-    /// The place that the next entry will have: everything staged so far is before it.
+    /// Returns the LSN of the next entry. Everything staged so far precedes it.
     pub(crate) fn lsn(&self) -> Lsn {
         let state = self.inner.state.borrow();
-        Lsn { sequence: state.next, entry: state.placed.len() as u32 }
+        Lsn { sequence: state.next_sequence, entry: state.entries.len() as u32 }
     }
 
-    /// The newest sequence that has an entry; 0 when nothing was ever staged.
-    pub(crate) fn staged(&self) -> u64 {
+    /// Returns the sequence of the latest commit with staged entries, or 0 if nothing was ever staged.
+    pub(crate) fn staged_sequence(&self) -> u64 {
         let state = self.inner.state.borrow();
-        if state.placed.is_empty() { state.next - 1 } else { state.next }
+        if state.entries.is_empty() { state.next_sequence - 1 } else { state.next_sequence }
     }
 
-    /// A checkpoint is durable that needs no commit up to `sequence`.
+    /// Frees ring files, given that the durable `checkpoint` needs no commit up to `sequence`.
     pub(crate) fn reclaim(&self, checkpoint: u64, sequence: u64) {
         let mut state = self.inner.state.borrow_mut();
         assert!(state.checkpoint < checkpoint && sequence <= state.durable);
         state.checkpoint = checkpoint;
-        // The file being filled is begun again only by who sees to it that a header of this life comes first.
-        state.ring.reclaim(sequence, self.inner.held.get());
+        // The current file may be reused only while admission is paused, because that caller ensures that a
+        // header of this incarnation is written first.
+        state.ring.reclaim(sequence, self.inner.paused.get());
         drop(state);
         self.inner.wake.notify_one();
         self.inner.admit_next();
     }
 
-    /// A planted bug: the ring's files are used again before the checkpoint is durable.
+    /// Injected bug: reuses ring files before the checkpoint is durable.
     pub(crate) fn reclaim_early(&self, sequence: u64) {
         self.inner.state.borrow_mut().ring.reclaim(sequence, false);
         self.inner.wake.notify_one();
         self.inner.admit_next();
     }
 
-    /// Another file for the ring.
+    /// Adds a file to the ring.
     pub(crate) fn grow(&self, file: RingFile) {
         self.inner.state.borrow_mut().ring.add(file);
         self.inner.wake.notify_one();
         self.inner.admit_next();
     }
 
-    /// Tells those who watch these logs: they begin or end elsewhere, or are gone.
+    /// Notifies the watchers of logs whose start or end has moved, or that were deleted.
     pub(crate) fn notify<'a>(&self, changed: impl IntoIterator<Item = &'a Rc<LogCell>>) {
-        self.inner.notifier.grew(changed.into_iter());
+        self.inner.notifier.notify_logs(changed.into_iter());
     }
 
     /// Calls `f` with the ring.
@@ -448,29 +467,31 @@ impl CommitLog {
         f(&self.inner.state.borrow().ring)
     }
 
-    /// Bytes of the ring when it is grown.
+    /// Returns the size of the fully grown ring.
     pub(crate) fn ring_bytes_max(&self) -> u64 {
         self.inner.limits.ring_bytes_max
     }
 
-    /// Bytes of the ring that nothing staged takes.
+    /// Returns the free bytes of the ring, less those that staged data will use.
     pub(crate) fn unclaimed(&self) -> u64 {
         let state = self.inner.state.borrow();
         state.ring.free().saturating_sub(state.claimed_bytes(&self.inner.limits) as u64)
     }
 
-    /// The newest durable sequence.
+    /// Returns the sequence of the latest durable commit.
     pub(crate) fn durable_sequence(&self) -> u64 {
         self.inner.state.borrow().durable
     }
 
-    /// Why the log takes nothing any more.
+    /// Returns the cause of the failure if the commit log is poisoned.
     pub(crate) fn poisoned(&self) -> Option<Arc<str>> {
         self.inner.state.borrow().poisoned.clone()
     }
 
+    /// Checks that the commit log is still running.
+    ///
     /// # Errors
-    /// The log has failed, or ended: what is not durable by now will not be.
+    /// Fails if it is poisoned or has stopped. Data that is not durable by now never will be.
     pub(crate) fn check_alive(&self) -> Result<(), StorageError> {
         match self.poisoned() {
             Some(cause) => Err(StorageError::Poisoned(cause)),
@@ -483,48 +504,52 @@ impl CommitLog {
         self.inner.state.borrow().stats
     }
 
-    /// The newest commit whose buffer was given up, at least by some logs, as were all before.
-    pub(crate) fn given_up(&self) -> u64 {
-        self.inner.state.borrow().given_up
+    /// Returns the sequence of the latest commit whose buffer has been evicted, at least partly. All earlier
+    /// buffers are fully evicted.
+    pub(crate) fn evicted_sequence(&self) -> u64 {
+        self.inner.state.borrow().evicted_sequence
     }
 
-    /// Bytes of records in memory: commit buffers, and copies of what others held.
+    /// Returns the bytes of records in memory: retained commit buffers plus copies from evicted ones.
     pub(crate) fn retained_bytes(&self) -> usize {
         self.inner.state.borrow().retained_bytes + self.inner.copies.bytes() as usize
     }
 
-    /// Whether appends are refused for want of space; those who wait to be admitted learn it at once.
-    pub(crate) fn set_no_space(&self, on: bool) {
-        self.inner.no_space.set(on);
+    /// Sets whether appends are rejected for lack of disk space. Appends waiting for admission see the change
+    /// immediately.
+    pub(crate) fn set_no_space(&self, value: bool) {
+        self.inner.no_space.set(value);
         self.inner.admit_next();
     }
 
-    /// Whether there is something left of the reserve that some appends may take.
-    pub(crate) fn set_reserve_left(&self, on: bool) {
-        self.inner.reserve_left.set(on);
+    /// Sets whether coordinator appends may still use the disk space reserve.
+    pub(crate) fn set_reserve_available(&self, value: bool) {
+        self.inner.reserve_available.set(value);
     }
 
-    /// Whether the ring can have no other file for want of space: appends that need one are refused.
-    pub(crate) fn set_stuck(&self, on: bool) {
-        self.inner.stuck.set(on);
+    /// Sets whether the ring is unable to grow. If so, appends that need a larger ring are rejected.
+    pub(crate) fn set_growth_blocked(&self, value: bool) {
+        self.inner.growth_blocked.set(value);
         self.inner.admit_next();
     }
 
-    /// Whether appends wait, whatever room there is.
-    pub(crate) fn hold(&self, on: bool) {
-        self.inner.held.set(on);
-        if !on {
-            // What they lack is known when they have looked again.
-            self.inner.lacks.iter().for_each(|lack| lack.set(Lack::Nothing));
+    /// Pauses or resumes admission. While it is paused, appends wait regardless of capacity.
+    pub(crate) fn set_paused(&self, value: bool) {
+        self.inner.paused.set(value);
+        if !value {
+            // The wait reasons are unknown until the waiters check again.
+            self.inner.wait_reasons.iter().for_each(|reason| reason.set(WaitReason::Nothing));
             self.inner.admit_next();
         }
     }
 
-    /// Stages a commit without entries when the file being filled was freed: what comes behind it overwrites the headers of this life, by
-    /// which the next start knows the ring for the newest. Answers the sequence to wait for.
-    pub(crate) fn begin_again(&self) -> u64 {
+    /// Stages an empty commit if the current ring file was reclaimed, and returns the sequence to wait for.
+    ///
+    /// Later commits overwrite the headers of this incarnation, which recovery needs in order to recognize
+    /// the ring as current.
+    pub(crate) fn restart_ring_file(&self) -> u64 {
         let mut state = self.inner.state.borrow_mut();
-        if state.ring.is_unbegun()
+        if state.ring.has_no_current_file()
             && state.buffer.is_empty()
             && state.sealed.is_empty()
             && state.poisoned.is_none()
@@ -533,45 +558,46 @@ impl CommitLog {
             self.inner.wake.notify_one();
         }
         drop(state);
-        self.staged()
+        self.staged_sequence()
     }
 
-    /// Whether checkpoints free nothing of a ring that is stuck, as far as is known: appends that wait for that are refused.
-    pub(crate) fn set_in_vain(&self, on: bool) {
-        self.inner.in_vain.set(on);
+    /// Sets whether checkpoints are known to free nothing in a ring that cannot grow. If so, appends that
+    /// wait for ring space are rejected.
+    pub(crate) fn set_reclaim_failed(&self, value: bool) {
+        self.inner.reclaim_failed.set(value);
         self.inner.admit_next();
     }
 
-    /// See [`set_in_vain`](Self::set_in_vain).
-    pub(crate) fn is_in_vain(&self) -> bool {
-        self.inner.in_vain.get()
+    /// See [`set_reclaim_failed`](Self::set_reclaim_failed).
+    pub(crate) fn has_reclaim_failed(&self) -> bool {
+        self.inner.reclaim_failed.get()
     }
 
-    /// See [`set_stuck`](Self::set_stuck).
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.inner.stuck.get()
+    /// See [`set_growth_blocked`](Self::set_growth_blocked).
+    pub(crate) fn is_growth_blocked(&self) -> bool {
+        self.inner.growth_blocked.get()
     }
 
-    /// Takes nothing until a restart; whoever waits gets the error.
+    /// Poisons the commit log: waiters get an error, and nothing is accepted until restart.
     pub(crate) fn poison(&self, cause: &str) {
         self.inner.poison(cause);
     }
 
-    /// Takes no appends any more.
-    pub(crate) fn refuse(&self) {
-        self.inner.refusing.set(true);
+    /// Rejects all further appends.
+    pub(crate) fn reject_appends(&self) {
+        self.inner.closing.set(true);
         self.inner.admit_next();
     }
 
-    /// Takes no appends any more; the task ends when what is staged is durable.
+    /// Rejects all further appends, and lets the committer task exit once the staged data is durable.
     pub(crate) fn stop(&self) {
-        self.refuse();
+        self.reject_appends();
         self.inner.stopped.set(true);
         self.inner.wake.notify_one();
     }
 
-    /// Waits until a log that was stopped writes nothing any more: whoever opens the ring next goes on at the same place.
-    pub(crate) async fn ended(&self) {
+    /// Waits until the committer task has exited. After that, the ring can safely be reopened.
+    pub(crate) async fn wait_stopped(&self) {
         while !self.inner.ended.get() {
             self.inner.end.notified().await;
         }
@@ -579,12 +605,12 @@ impl CommitLog {
 }
 
 impl State {
-    /// Bytes that have no place in the ring yet.
+    /// Returns the staged bytes that have not been assigned a position in the ring yet.
     fn staged_bytes(&self) -> usize {
         self.sealed.iter().map(|sealed| sealed.bytes.len()).sum::<usize>() + self.buffer.len()
     }
 
-    /// What those wait on who wait for `sequence`.
+    /// Returns the notification that fires when `sequence` becomes durable.
     fn waiter(&mut self, sequence: u64) -> Rc<Notify> {
         let index = self.waiters.partition_point(|(waited, _)| *waited < sequence);
         if self.waiters.get(index).is_none_or(|(waited, _)| *waited != sequence) {
@@ -597,15 +623,15 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::{Catalog, Direct, LogConfig, LogSpec, StoreOptions};
+    use crate::options::{Catalog, DirectIo, LogConfig, LogSpec, StoreOptions};
     use crate::store::Store;
     use crate::types::LogId;
 
-    /// Calls `test` with the commit log of a store, and a log.
+    /// Calls `test` with the commit log of a new store and one log.
     fn run<Fut: Future<Output = ()> + 'static>(test: impl FnOnce(CommitLog, Rc<LogCell>) -> Fut + 'static) {
         let dir = tempfile::tempdir().unwrap();
         let options =
-            StoreOptions { direct: Direct::Off, free_bytes_min: 0, ..StoreOptions::new(dir.path(), 0) };
+            StoreOptions { direct: DirectIo::Off, free_bytes_min: 0, ..StoreOptions::new(dir.path(), 0) };
         let spec = LogSpec { id: LogId(1), name: "orders-0".to_owned(), config: LogConfig::default() };
         let catalog = Catalog { live: [(LogId(1), spec.clone())].into(), issued_max: LogId(1) };
         let main = move || async move {
@@ -616,28 +642,32 @@ mod tests {
         reactor::Builder::new("test").run(main).unwrap();
     }
 
-    fn note(commit: &CommitLog, cell: &Rc<LogCell>) -> u64 {
-        let end = cell.core.borrow().end_at();
-        commit.note(cell, &Entry::note(format::EntryKind::LogStart, cell.id, end, Offset::ZERO), &[])
+    fn stage_entry(commit: &CommitLog, cell: &Rc<LogCell>) -> u64 {
+        let end = cell.core.borrow().end_position();
+        commit.stage_internal(
+            cell,
+            &Entry::without_payload(format::EntryKind::LogStart, cell.id, end, Offset::ZERO),
+            &[],
+        )
     }
 
     #[test]
-    fn a_log_that_is_closing_marks_nothing() {
+    fn closing_log_stages_no_empty_commit() {
         run(|commit, cell| async move {
-            commit.durable(note(&commit, &cell)).await.unwrap();
+            commit.wait_durable(stage_entry(&commit, &cell)).await.unwrap();
             let next = commit.lsn();
-            commit.refuse();
-            commit.mark_durable();
-            assert_eq!(commit.lsn(), next, "a commit that nobody waits for");
+            commit.reject_appends();
+            commit.advertise_durable();
+            assert_eq!(commit.lsn(), next, "staged a commit that shutdown would not wait for");
         });
     }
 
     #[test]
-    fn a_log_has_ended_when_nothing_of_it_is_on_its_way() {
+    fn stop_waits_for_staged_commits() {
         run(|commit, cell| async move {
-            let staged = note(&commit, &cell);
+            let staged = stage_entry(&commit, &cell);
             commit.stop();
-            commit.ended().await;
+            commit.wait_stopped().await;
             assert_eq!(commit.durable_sequence(), staged);
         });
     }

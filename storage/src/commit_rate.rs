@@ -1,8 +1,8 @@
-//! Whether other use of the device should keep out of the way of commits.
+//! Tracks commit activity, so that background I/O can avoid delaying commits.
 //!
-//! All shards of a broker share a device, so they share two marks: the moment until which commits count as frequent, and the one
-//! until which some are of somebody who sends little and waits for them. A shard moves each about once a second; whoever reads old
-//! data looks at the first, writeback at the second. Nothing waits for them.
+//! All shards of a broker share a device, so they share two deadlines: until when commits count as frequent,
+//! and until when a low-volume producer counts as active. Each shard updates them about once per second.
+//! Reads of old data check the first and writeback checks the second. Nothing ever blocks on them.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -11,64 +11,65 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use reactor::Instant;
 
 use crate::limits::{
-    FREQUENT_COMMITS, FREQUENT_COMMITS_WINDOW, LIGHT_COMMITS_APART, LIGHT_COMMITS_FROM, LIGHT_COMMITS_KEPT,
+    FREQUENT_COMMITS, FREQUENT_COMMITS_WINDOW, LIGHT_COMMITS_DURATION_MIN, LIGHT_COMMITS_GAP_MAX,
+    LIGHT_COMMITS_LINGER,
 };
-use crate::shares::Weight;
+use crate::types::Weight;
 
-/// The marks that the shards of one broker share. Those made by default are a shard's own.
+/// Recent commit activity, shared by the shards of one broker. A default instance is private to one shard.
 #[derive(Debug, Default)]
-pub struct CommitMarks {
+pub struct CommitActivity {
     frequent_until_ns: AtomicU64,
     light_until_ns: AtomicU64,
 }
 
-impl CommitMarks {
-    /// Whether some shard has committed often, just now.
-    pub fn are_frequent(&self, now: Instant) -> bool {
+impl CommitActivity {
+    /// Returns whether any shard has recently committed frequently.
+    pub fn is_frequent(&self, now: Instant) -> bool {
         self.frequent_until_ns.load(Ordering::Relaxed) > now.as_ns()
     }
 
-    /// Whether some shard has committed for somebody who sends little, just now.
-    pub(crate) fn are_light(&self, now: Instant) -> bool {
+    /// Returns whether any shard has recently committed for a low-volume producer.
+    pub(crate) fn has_light_producer(&self, now: Instant) -> bool {
         self.light_until_ns.load(Ordering::Relaxed) > now.as_ns()
     }
 }
 
-/// How often one shard commits.
+/// Measures one shard's commit rate and publishes it to [`CommitActivity`].
 #[derive(Debug)]
 pub(crate) struct CommitRate {
-    marks: Arc<CommitMarks>,
+    activity: Arc<CommitActivity>,
     window: Cell<Instant>,
     count: Cell<u32>,
-    /// When the light commits of late began, and the last of them.
-    light: Cell<Option<(Instant, Instant)>>,
+    /// The times of the first and the latest commit in the current run of light commits.
+    light_run: Cell<Option<(Instant, Instant)>>,
 }
 
 impl CommitRate {
-    pub(crate) fn new(marks: Arc<CommitMarks>) -> Self {
-        Self { marks, window: Cell::new(reactor::now()), count: Cell::new(0), light: Cell::new(None) }
+    pub(crate) fn new(activity: Arc<CommitActivity>) -> Self {
+        Self { activity, window: Cell::new(reactor::now()), count: Cell::new(0), light_run: Cell::new(None) }
     }
 
-    /// Whether somebody who sends little waits for commits of late, on any shard.
-    pub(crate) fn is_light(&self, now: Instant) -> bool {
-        self.marks.are_light(now)
+    /// Returns whether any shard has recently committed for a low-volume producer.
+    pub(crate) fn has_light_producer(&self, now: Instant) -> bool {
+        self.activity.has_light_producer(now)
     }
 
-    /// Whether a light commit is one of several. Whoever is going to send much is light, too, with what he sends first, for some
-    /// milliseconds.
-    fn is_somebody_light(&self, now: Instant) -> bool {
-        let known = self.light.get().filter(|(_, last)| now.since(*last) < LIGHT_COMMITS_APART);
-        let began = known.map_or(now, |(began, _)| began);
-        self.light.set(Some((began, now)));
-        now.since(began) >= LIGHT_COMMITS_FROM
+    /// Records a light commit, and returns whether light commits have been going on for a while. Even a
+    /// high-volume producer counts as light for its first few milliseconds.
+    fn extend_light_run(&self, now: Instant) -> bool {
+        let run = self.light_run.get().filter(|(_, last)| now.since(*last) < LIGHT_COMMITS_GAP_MAX);
+        let began = run.map_or(now, |(began, _)| began);
+        self.light_run.set(Some((began, now)));
+        now.since(began) >= LIGHT_COMMITS_DURATION_MIN
     }
 
-    /// Counts a commit, which may be light for one of its appends.
-    pub(crate) fn count(&self, now: Instant, weight: Weight) {
-        let waits_on = weight == Weight::Light && self.is_somebody_light(now);
-        if waits_on && !self.marks.are_light(now + LIGHT_COMMITS_KEPT / 2) {
-            let until = now + LIGHT_COMMITS_KEPT;
-            self.marks.light_until_ns.fetch_max(until.as_ns(), Ordering::Relaxed);
+    /// Records a commit. Its weight is light if any of its appends is.
+    pub(crate) fn record_commit(&self, now: Instant, weight: Weight) {
+        let is_sustained = weight == Weight::Light && self.extend_light_run(now);
+        if is_sustained && !self.activity.has_light_producer(now + LIGHT_COMMITS_LINGER / 2) {
+            let until = now + LIGHT_COMMITS_LINGER;
+            self.activity.light_until_ns.fetch_max(until.as_ns(), Ordering::Relaxed);
         }
         if now.since(self.window.get()) >= FREQUENT_COMMITS_WINDOW {
             self.window.set(now);
@@ -76,9 +77,9 @@ impl CommitRate {
         }
         self.count.set(self.count.get() + 1);
         if self.count.get() == FREQUENT_COMMITS {
-            // Until the next window has had the time to fill, too.
+            // Stay frequent until the next window has had time to fill.
             let until = now + 2 * FREQUENT_COMMITS_WINDOW;
-            self.marks.frequent_until_ns.fetch_max(until.as_ns(), Ordering::Relaxed);
+            self.activity.frequent_until_ns.fetch_max(until.as_ns(), Ordering::Relaxed);
         }
     }
 }
@@ -88,51 +89,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_commits_are_not_frequent_and_many_are_for_a_while() {
-        let marks = Arc::new(CommitMarks::default());
-        let (one, other) = (CommitRate::new(Arc::clone(&marks)), CommitRate::new(Arc::clone(&marks)));
+    fn commits_are_frequent_only_above_threshold() {
+        let activity = Arc::new(CommitActivity::default());
+        let (one, other) = (CommitRate::new(Arc::clone(&activity)), CommitRate::new(Arc::clone(&activity)));
         let mut now = reactor::now();
         for _ in 0..4 * FREQUENT_COMMITS {
-            one.count(now, Weight::Heavy);
-            other.count(now, Weight::Heavy);
-            assert!(!marks.are_frequent(now));
+            one.record_commit(now, Weight::Heavy);
+            other.record_commit(now, Weight::Heavy);
+            assert!(!activity.is_frequent(now));
             now = now + FREQUENT_COMMITS_WINDOW / (FREQUENT_COMMITS - 2);
         }
         for since in 0..40 * FREQUENT_COMMITS {
-            other.count(now, Weight::Heavy);
-            assert!(marks.are_frequent(now) || since < 2 * FREQUENT_COMMITS, "after {since} commits");
+            other.record_commit(now, Weight::Heavy);
+            assert!(activity.is_frequent(now) || since < 2 * FREQUENT_COMMITS, "after {since} commits");
             now = now + FREQUENT_COMMITS_WINDOW / (2 * FREQUENT_COMMITS);
         }
-        assert!(!marks.are_frequent(now + 2 * FREQUENT_COMMITS_WINDOW));
-        assert!(!marks.are_light(now));
+        assert!(!activity.is_frequent(now + 2 * FREQUENT_COMMITS_WINDOW));
+        assert!(!activity.has_light_producer(now));
     }
 
     #[test]
-    fn a_light_commit_is_kept_out_of_the_way_of_for_a_while() {
-        let marks = Arc::new(CommitMarks::default());
-        let rate = CommitRate::new(Arc::clone(&marks));
+    fn light_producer_stays_active_until_linger_expires() {
+        let activity = Arc::new(CommitActivity::default());
+        let rate = CommitRate::new(Arc::clone(&activity));
         let mut now = reactor::now();
-        rate.count(now, Weight::Light);
+        rate.record_commit(now, Weight::Light);
         for _ in 0..20 {
-            now = now + LIGHT_COMMITS_KEPT / 5;
-            rate.count(now, Weight::Light);
-            assert!(marks.are_light(now + LIGHT_COMMITS_KEPT / 3));
+            now = now + LIGHT_COMMITS_LINGER / 5;
+            rate.record_commit(now, Weight::Light);
+            assert!(activity.has_light_producer(now + LIGHT_COMMITS_LINGER / 3));
         }
-        assert!(!marks.are_light(now + LIGHT_COMMITS_KEPT));
+        assert!(!activity.has_light_producer(now + LIGHT_COMMITS_LINGER));
     }
 
     #[test]
-    fn what_a_heavy_producer_sends_first_is_nobody_light() {
-        let marks = Arc::new(CommitMarks::default());
-        let rate = CommitRate::new(Arc::clone(&marks));
+    fn short_burst_of_light_commits_is_ignored() {
+        let activity = Arc::new(CommitActivity::default());
+        let rate = CommitRate::new(Arc::clone(&activity));
         let mut now = reactor::now();
         for _ in 0..10 {
             for _ in 0..10 {
-                rate.count(now, Weight::Light);
-                now = now + LIGHT_COMMITS_FROM / 20;
+                rate.record_commit(now, Weight::Light);
+                now = now + LIGHT_COMMITS_DURATION_MIN / 20;
             }
-            assert!(!marks.are_light(now));
-            now = now + LIGHT_COMMITS_APART;
+            assert!(!activity.has_light_producer(now));
+            now = now + LIGHT_COMMITS_GAP_MAX;
         }
     }
 }

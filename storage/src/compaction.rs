@@ -1,186 +1,200 @@
-//! Compaction: of each key only the last record stays, and of a key that was deleted, after a while, none. Decision 0021.
+//! Log compaction: retains only the latest record of each key, and eventually removes tombstones (decision
+//! 0021).
 //!
-//! One task of each shard looks for the logs that are [due](due), and makes a [pass](pass) over one after the other: it notes the last
-//! offset of each key of what is new ([`key_map`]), and writes the segments up to there anew, oldest first ([`filter`], [`output`]).
-//! Offsets stay as they are: where whole batches go, one without records stands for them, a *hole*. So logs are dense as ever.
+//! One task per shard finds the [eligible](eligibility) logs and runs a [pass](pass) over each in turn. A
+//! pass maps each key in the dirty range to its latest offset ([`key_map`]), then rewrites the segments up to
+//! the end of that range, oldest first ([`filter`], [`output`]). Offsets are preserved. Fully removed batches
+//! are replaced by an *empty batch* that spans their offsets, so logs never have gaps.
 //!
-//! **Crash order.** A checkpoint names the segments that a pass may make, so that a start removes their files → one is written, with its
-//! indexes, and synced → it takes the place of the old ones in memory, between two checkpoints → the next checkpoint syncs its name, and
-//! says so → the old files are unlinked. Before that checkpoint a start finds the old ones, afterwards the new one.
+//! For crash safety, a pass proceeds in this order:
 //!
-//! **No old value comes back.** A tombstone goes only in a later pass than the one that has removed all older records of its key, and a
-//! checkpoint says both or only the first.
+//! 1. A checkpoint lists the segments that the pass may create, so that recovery deletes their files.
+//! 2. A new segment and its indexes are written and synced.
+//! 3. The new segment replaces the old ones in memory, while no checkpoint is in progress.
+//! 4. The next checkpoint syncs the directory and records the swap. Recovery uses the old segments before
+//!    this point and the new one after it.
+//! 5. The old files are unlinked.
 //!
-//! It touches finished segments only, which writeback and recovery are through with.
+//! A deleted value never reappears. A tombstone is removed only in a later pass than the one that removed the
+//! older records of its key, and no checkpoint records the later pass without the earlier one.
+//!
+//! Compaction touches only finalized segments, which writeback and recovery no longer modify.
 
-mod due;
+mod eligibility;
 mod filter;
 mod key_map;
 mod keys;
 mod output;
 mod pass;
 mod source;
-mod work;
+mod throttle;
 
 use std::ops::Bound;
 use std::rc::Rc;
 
-use reactor::Pace;
+use reactor::YieldBudget;
 
-use crate::checkpointer::record_changes;
+use crate::checkpointer::checkpoint_changes;
 use crate::error::StorageError;
 use crate::limits::{
-    COMPACTION_BYTES_A_ROUND, COMPACTION_LOGS_A_ROUND, COMPACTION_WAITS_TIMES, FILES_KEPT, LOGS_STEP,
-    UNCLEANABLE_TRIED_AFTER,
+    COMPACTION_BACKOFF_FACTOR, COMPACTION_BYTES_PER_ROUND, COMPACTION_LOGS_PER_ROUND, INODE_RESERVE,
+    LOGS_PER_STEP, UNCLEANABLE_RETRY_INTERVAL,
 };
-use crate::log_state::cleaning::PutOff;
+use crate::log_state::cleaner_state::CompactionBackoff;
 use crate::shard_state::handle::Log;
-use crate::shard_state::{StoreInner, ended_segments};
-use crate::writeback::drain::write_ended;
-use crate::writeback::turns::turn;
-use due::Due;
+use crate::shard_state::{StoreInner, rolled_segments};
+use crate::writeback::drain::write_rolled;
+use crate::writeback::scheduling::lock_maintenance;
+use eligibility::Eligibility;
 use pass::Pass;
 
-/// Compacts until the store is closed.
+/// Runs the log cleaner until the store is closed.
 pub(crate) async fn run(inner: Rc<StoreInner>) {
     let cleaner = &inner.cleaner;
     while !inner.is_closed() {
         let Some(config) =
-            cleaner.config.get().filter(|_| !cleaner.logs.borrow().is_empty() && cleaner.trusts_settings())
+            cleaner.config.get().filter(|_| !cleaner.logs.borrow().is_empty() && cleaner.has_config_lease())
         else {
-            cleaner.news.notified().await;
+            cleaner.wake.notified().await;
             continue;
         };
         let passes = inner.counters.compaction_passes.get();
-        let mut due = look(&inner).await;
+        let mut due = find_eligible(&inner).await;
         while !due.is_empty() && !inner.is_closed() && inner.commit.poisoned().is_none() {
-            let (mut some, mut bytes) = (Vec::new(), 0);
-            while some.len() < COMPACTION_LOGS_A_ROUND.count()
-                && bytes < COMPACTION_BYTES_A_ROUND
+            let (mut logs, mut bytes) = (Vec::new(), 0);
+            while logs.len() < COMPACTION_LOGS_PER_ROUND.count()
+                && bytes < COMPACTION_BYTES_PER_ROUND
                 && let Some((next, id)) = due.pop()
             {
                 bytes += next.bytes;
-                some.extend(inner.logs.borrow().get(&id).map(|cell| Log::of(&inner, Rc::clone(cell))));
+                logs.extend(inner.logs.borrow().get(&id).map(|cell| Log::new(&inner, Rc::clone(cell))));
             }
-            round(&inner, &some).await;
+            run_round(&inner, &logs).await;
         }
         if inner.counters.compaction_passes.get() == passes && !inner.is_closed() {
-            let _ = reactor::timeout(config.backoff, cleaner.news.notified()).await;
+            let _ = reactor::timeout(config.backoff, cleaner.wake.notified()).await;
         }
     }
 }
 
-/// The logs that are due. Segments that are too old to be left out end.
-async fn look(inner: &Rc<StoreInner>) -> std::collections::BinaryHeap<(Due, crate::types::LogId)> {
+/// Returns the logs that are eligible for compaction, by priority. Also rolls active segments that are too
+/// old to stay uncompacted.
+async fn find_eligible(
+    inner: &Rc<StoreInner>,
+) -> std::collections::BinaryHeap<(Eligibility, crate::types::LogId)> {
     let mut due = std::collections::BinaryHeap::new();
-    let (mut last, mut pace) = (Bound::Unbounded, Pace::every(LOGS_STEP));
+    let (mut last, mut yield_budget) = (Bound::Unbounded, YieldBudget::every(LOGS_PER_STEP));
     let (mut uncleanable, mut due_bytes) = (0, 0);
     while !inner.is_closed() {
         let next = inner.cleaner.logs.borrow().range((last, Bound::Unbounded)).next().copied();
         let Some(id) = next else { break };
         last = Bound::Excluded(id);
-        let log = inner.logs.borrow().get(&id).map(|cell| Log::of(inner, Rc::clone(cell)));
+        let log = inner.logs.borrow().get(&id).map(|cell| Log::new(inner, Rc::clone(cell)));
         if let Some(log) = log.filter(|log| log.config().compaction.is_some()) {
-            crate::retention::date_by_files(&log).await;
-            end_old_segment(&log);
+            crate::retention::load_segment_mtimes(&log).await;
+            roll_if_old(&log);
             let core = log.cell.core.borrow();
-            uncleanable += u64::from(core.put_off().is_some_and(|put_off| put_off.is_uncleanable));
-            if let Some(found) = due::of(&core, &inner.ages) {
+            uncleanable += u64::from(core.compaction_backoff().is_some_and(|backoff| backoff.is_uncleanable));
+            if let Some(found) = eligibility::evaluate(&core, &inner.age_clock) {
                 due_bytes += found.dirty_bytes;
                 due.push((found, id));
             }
         } else {
             inner.cleaner.logs.borrow_mut().remove(&id);
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
     inner.counters.uncleanable_logs.set(uncleanable);
     inner.counters.compaction_due_bytes.set(due_bytes);
     due
 }
 
-/// Nobody else would while nothing is appended.
-fn end_old_segment(log: &Log) {
+/// Rolls the active segment if it is too old. Otherwise, only an append would roll it.
+fn roll_if_old(log: &Log) {
     let inner = &log.store;
-    let old = due::old_active_segment(&log.cell.core.borrow(), &inner.ages, inner.no_space());
+    let old = eligibility::old_active_segment(&log.cell.core.borrow(), &inner.age_clock, inner.no_space());
     match old {
-        Some(old) if inner.ended.has_room() && !inner.lacks_inodes(FILES_KEPT) => {
-            ended_segments::end(inner, &log.cell, old);
+        Some(old) if inner.rolled.can_roll() && !inner.lacks_inodes(INODE_RESERVE) => {
+            rolled_segments::roll(inner, &log.cell, old);
         }
-        // Else those that come late in each look would never end.
-        Some(old) => inner.ended.add_overdue(log.id(), old),
+        // Queue the segment. Otherwise, the logs that are checked last would never get to roll.
+        Some(old) => inner.rolled.add_overdue(log.id(), old),
         None => {}
     }
 }
 
-/// A pass over each of these logs. They share the checkpoint that comes first.
-async fn round(inner: &Rc<StoreInner>, logs: &[Log]) {
-    let has_unfinished = |log: &Log| {
+/// Runs one pass over each of `logs`. The passes share their initial checkpoint.
+async fn run_round(inner: &Rc<StoreInner>, logs: &[Log]) {
+    let has_unfinalized = |log: &Log| {
         let core = log.cell.core.borrow();
-        core.first_unfinished() + 1 < core.segments.len()
+        core.first_unfinalized() + 1 < core.segments.len()
     };
-    if logs.iter().any(has_unfinished)
-        && let Ok(_turn) = turn(inner).await
+    if logs.iter().any(has_unfinalized)
+        && let Ok(_lock) = lock_maintenance(inner).await
         && !inner.disk_is_full()
         && inner.commit.poisoned().is_none()
     {
-        // What fails is writeback's to tell and to try again. Passes take the segments that are finished.
-        let _ = write_ended(inner).await;
+        // Writeback reports and retries its own failures. The passes use whichever segments are finalized.
+        let _ = write_rolled(inner).await;
     }
     let mut passes = Vec::new();
     for log in logs {
         passes.extend(Pass::plan(log));
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
-    // So with checkpoints.
-    if passes.is_empty() || record_changes(inner).await.is_err() {
+    // Checkpoint failures are also reported and retried elsewhere.
+    if passes.is_empty() || checkpoint_changes(inner).await.is_err() {
         return;
     }
     let counters = &inner.counters;
     let done = || (counters.compaction_passes.get(), counters.compaction_removed_records.get());
-    let (before, began, first) = (done(), reactor::now(), passes[0].log().name());
+    let (before, started, first) = (done(), reactor::now(), passes[0].log().name());
     for pass in passes {
-        let (log, began) = (pass.log().clone(), reactor::now());
+        let (log, started) = (pass.log().clone(), reactor::now());
         match pass.run().await {
             Ok(()) => counters.compaction_passes.add(1),
             Err(error) => {
-                put_off(&log, &error, began);
+                back_off(&log, &error, started);
                 if error.is_no_space() {
-                    // Takes what it has written off the disk.
+                    // Free the disk space used by the partial output.
                     inner.cleaner.close_replaced(|_| true);
-                    inner.recorded.note_change();
-                    let _ = record_changes(inner).await;
+                    inner.checkpoint_progress.require_checkpoint();
+                    let _ = checkpoint_changes(inner).await;
                 }
             }
         }
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
     let (partitions, removed) = (done().0 - before.0, done().1 - before.1);
     if removed > 0 {
-        let took_ms = began.elapsed().as_millis() as u64;
-        tracing::info!(%first, partitions, removed, took_ms, "compaction has removed records");
+        let took_ms = started.elapsed().as_millis() as u64;
+        tracing::info!(%first, partitions, removed, took_ms, "compaction removed records");
     }
 }
 
-/// A pass has failed. Nothing is lost by that, and other logs go on.
-fn put_off(log: &Log, error: &StorageError, began: reactor::Instant) {
-    // The log has changed under it.
+/// Schedules the retry of a failed pass. No data is lost, and other logs are unaffected.
+fn back_off(log: &Log, error: &StorageError, started: reactor::Instant) {
+    // The log changed during the pass, which is not a failure.
     if matches!(error, StorageError::Gone) {
         return;
     }
-    let is_uncleanable = !error.is_no_space() && !error.is_shortage();
-    let wait =
-        if is_uncleanable { UNCLEANABLE_TRIED_AFTER } else { began.elapsed() * COMPACTION_WAITS_TIMES };
-    let put_off = PutOff { until: reactor::now() + wait, start: log.start_offset(), is_uncleanable };
-    let before = log.cell.core.borrow_mut().cleaning_mut().put_off.replace(put_off);
+    let is_uncleanable = !error.is_no_space() && !error.is_resource_exhausted();
+    let wait = if is_uncleanable {
+        UNCLEANABLE_RETRY_INTERVAL
+    } else {
+        started.elapsed() * COMPACTION_BACKOFF_FACTOR
+    };
+    let backoff =
+        CompactionBackoff { until: reactor::now() + wait, start: log.start_offset(), is_uncleanable };
+    let before = log.cell.core.borrow_mut().cleaner_mut().backoff.replace(backoff);
     let (partition, counters) = (log.name(), &log.store.counters);
     if is_uncleanable {
         counters.uncleanable_logs.set(counters.uncleanable_logs.get() + 1);
-        tracing::error!(%partition, %error, "a partition cannot be compacted");
+        tracing::error!(%partition, %error, "compaction failed; partition is uncleanable");
     } else {
         counters.compaction_waits.add(1);
         if before.is_none() {
-            tracing::warn!(%partition, %error, "compaction waits for room");
+            tracing::warn!(%partition, %error, "compaction postponed for lack of resources");
         }
     }
 }

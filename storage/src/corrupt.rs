@@ -1,31 +1,31 @@
-//! What is wrong with bytes that this crate wrote once and reads again.
+//! The error returned by the decoders of small on-disk structures.
 //!
-//! Indexes, epoch histories and producer states are rebuilt from the log when their bytes are bad, so one small
-//! error serves all their decoders: it says which structure, which entry and what the entry breaks, for the log
-//! line of the person on call. It carries no bytes and allocates nothing.
+//! Indexes, leader epoch histories and producer snapshots share this error. It names the structure, the entry
+//! and the violated rule, for use in log messages. It holds no data and does not allocate.
 
 use std::fmt;
 
-/// Bytes of one small on-disk structure that cannot have been written by this crate whole.
+/// A small on-disk structure is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt {
-    /// The structure, in words: `offset index`, `producer state`, …
-    pub what: &'static str,
-    /// Place of the first bad entry, from 0; the number of good entries when the structure itself is bad.
+    /// The name of the structure, such as `offset index` or `producer state`.
+    pub structure: &'static str,
+    /// The zero-based index of the first bad entry, or the number of valid entries if the structure as a
+    /// whole is bad.
     pub entry: usize,
-    /// What it breaks, in words.
-    pub why: &'static str,
+    /// A description of the violated rule.
+    pub reason: &'static str,
 }
 
 impl fmt::Display for Corrupt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "corrupt {} at entry {}: {}", self.what, self.entry, self.why)
+        write!(f, "corrupt {} at entry {}: {}", self.structure, self.entry, self.reason)
     }
 }
 
 impl std::error::Error for Corrupt {}
 
-/// The first `N` bytes and the rest; `None` when there are fewer.
+/// Splits off the first `N` bytes. Returns `None` if there are fewer.
 pub(crate) fn split_array<const N: usize>(bytes: &[u8]) -> Option<([u8; N], &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<N>()?;
     Some((*head, rest))

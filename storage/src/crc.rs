@@ -1,30 +1,31 @@
-//! CRC-32C of byte strings that are joined, from the CRCs of their parts.
+//! Computes the CRC-32C of concatenated byte strings from the CRCs of their parts.
 //!
-//! CRCs are polynomials over GF(2) with the coefficient of x^0 in the highest bit, as hardware has them. The product of
-//! two is made of integer multiplications with holes for the carries, and reduced by the CRC instruction itself, for
-//! this crate has no `unsafe` and so no PCLMULQDQ; the `combine` of the CRC's crate squares matrices, which takes longer
-//! than to read a commit. `prints_what_known_crcs_save` has the figures.
+//! CRCs are polynomials over GF(2), with the coefficient of x^0 in the highest bit, as in hardware. This
+//! crate forbids `unsafe` and so cannot use PCLMULQDQ. Instead, a carry-less product is built from integer
+//! multiplications with gaps for the carries, and reduced with the CRC instruction itself. The `crc32c`
+//! crate's `combine` squares matrices, which is slower than checksumming a whole commit; see
+//! `bench_crc_combine`.
 
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN};
 
 use crate::limits::COMMIT_BYTES_MAX;
 
-/// P without its x^32.
+/// The polynomial P, without its x^32 term.
 const POLYNOMIAL: u32 = 0x82F6_3B78;
-/// x^0.
+/// The polynomial x^0.
 const ONE: u32 = 1 << 31;
-/// Lengths are taken apart into digits of this many bits,
+/// Lengths are split into digits of this many bits. More bits mean fewer multiplications but a larger table.
 const DIGIT_BITS: usize = 5;
-/// and this many of them. The more bits, the fewer multiplications and the larger the table.
+/// The number of digits in a length.
 const DIGITS: usize = 7;
-/// So many are enough for what is in a commit.
-const DIGITS_OF_COMMITS: usize = 4;
+/// The number of digits needed for any length within a commit.
+const COMMIT_DIGITS: usize = 4;
 const RADIX: usize = 1 << DIGIT_BITS;
 
-/// By digit and its place in a length: x^(8 · digit · RADIX^place) mod P. 896 bytes.
+/// `POWERS[place][digit]` is x^(8 · digit · RADIX^place) mod P. The table takes 896 bytes.
 static POWERS: [[u32; RADIX]; DIGITS] = powers();
 
-const _: () = assert!(COMMIT_BYTES_MAX <= 1 << (DIGIT_BITS * DIGITS_OF_COMMITS));
+const _: () = assert!(COMMIT_BYTES_MAX <= 1 << (DIGIT_BITS * COMMIT_DIGITS));
 
 const fn powers() -> [[u32; RADIX]; DIGITS] {
     let mut powers = [[ONE; RADIX]; DIGITS];
@@ -42,7 +43,7 @@ const fn powers() -> [[u32; RADIX]; DIGITS] {
     powers
 }
 
-/// The product mod P, bit by bit, for the table.
+/// Multiplies modulo P, bit by bit. Used to build the table.
 const fn product_by_bits(a: u32, b: u32) -> u32 {
     let (mut product, mut shifted, mut power) = (0, b, 0);
     while power < 32 {
@@ -56,38 +57,44 @@ const fn product_by_bits(a: u32, b: u32) -> u32 {
     product
 }
 
-/// The CRC of two byte strings, one behind the other, of their CRCs and the length of the second, which is below 2^35. Given the
-/// CRC of both together for that of the second, it is that of the second.
-pub(crate) fn combined(first: u32, second: u32, length: usize) -> u32 {
+/// Returns the CRC of the concatenation of two byte strings, given their CRCs and the length of the second,
+/// which must be below 2^35.
+///
+/// The operation is its own inverse: given the CRC of the concatenation as `second`, it returns the CRC of
+/// the second string.
+pub(crate) fn combine(first: u32, second: u32, length: usize) -> u32 {
     assert!(length < 1 << (DIGIT_BITS * DIGITS));
     let power = |place: usize| POWERS[place][length >> (place * DIGIT_BITS) & (RADIX - 1)];
-    // All but one of these do not wait for `first`.
+    // Only one of these multiplications depends on `first`, so the rest can run in parallel.
     let mut high = product(power(1), product(power(2), power(3)));
-    if length >> (DIGIT_BITS * DIGITS_OF_COMMITS) > 0 {
-        high = (DIGITS_OF_COMMITS..DIGITS).fold(high, |high, place| product(high, power(place)));
+    if length >> (DIGIT_BITS * COMMIT_DIGITS) > 0 {
+        high = (COMMIT_DIGITS..DIGITS).fold(high, |high, place| product(high, power(place)));
     }
     product(product(first, power(0)), high) ^ second
 }
 
-/// The checksum of a batch that gets another header, of the same length, instead of its own.
-pub fn crc_with(header: &BatchHeader, own: &BatchHeader) -> u32 {
+/// Returns the CRC that a batch has after its `original` header is replaced by `header`. The batch length
+/// must not change.
+pub fn crc_with_header(header: &BatchHeader, original: &BatchHeader) -> u32 {
     let covered = |header: &BatchHeader| crc32c::crc32c(&header.to_bytes()[CRC_COVERS_FROM..]);
-    // Their difference goes through what follows.
-    combined(covered(header) ^ covered(own), own.crc, own.size - HEADER_LEN)
+    // Propagate the difference between the headers through the rest of the batch.
+    combine(covered(header) ^ covered(original), original.crc, original.size - HEADER_LEN)
 }
 
-/// The product mod P.
+/// Multiplies modulo P.
 fn product(a: u32, b: u32) -> u32 {
-    // One more place up, so that the higher half is that of the powers below x^32.
-    let whole = product_in_full(a, b) << 1;
+    // Shift by one so that the upper half holds the powers below x^32.
+    let whole = carryless_product(a, b) << 1;
     let (low_powers, high_powers) = ((whole >> 32) as u32, whole as u32);
-    // A CRC of four bytes multiplies them by x^32 mod P; ours has no inversion at either end.
+    // The CRC of four bytes multiplies them by x^32 mod P. The negations undo the CRC's initial and final
+    // inversion.
     low_powers ^ !crc32c::crc32c_append(!0, &high_powers.to_le_bytes())
 }
 
-/// The product of 63 bits. In a factor every fourth bit is kept, so that a column adds up at most 8 ones and its carries
-/// stay in the three bits above it, which are then dropped (as in `BearSSL`'s GHASH).
-fn product_in_full(a: u32, b: u32) -> u64 {
+/// Returns the 63-bit carry-less product. Each partial factor keeps every fourth bit, so a column sums at
+/// most 8 ones and its carries stay in the three bits above it, which are then masked off (as in `BearSSL`'s
+/// GHASH).
+fn carryless_product(a: u32, b: u32) -> u64 {
     const EVERY_FOURTH: u64 = 0x1111_1111_1111_1111;
     let every_fourth = |factor: u32| [0, 1, 2, 3].map(|lane| u64::from(factor) & (EVERY_FOURTH << lane));
     let (a, b) = (every_fourth(a), every_fourth(b));
@@ -105,26 +112,26 @@ mod tests {
     use crate::seeded::Random;
 
     #[test]
-    fn crcs_combine_as_their_own_crate_combines_them() {
-        let mut random = Random::new(2);
+    fn combine_matches_crc32c_crate() {
+        let mut rng = Random::new(2);
         let places = (0..DIGITS).flat_map(|place| (0..RADIX).map(move |digit| digit << (place * DIGIT_BITS)));
         let mut lengths: Vec<usize> = places.chain([COMMIT_BYTES_MAX - 1]).collect();
-        lengths.extend((0..3_000).map(|_| random.below(COMMIT_BYTES_MAX as u64) as usize));
-        lengths.extend((0..300).map(|_| random.below(1 << 31) as usize));
+        lengths.extend((0..3_000).map(|_| rng.below(COMMIT_BYTES_MAX as u64) as usize));
+        lengths.extend((0..300).map(|_| rng.below(1 << 31) as usize));
         for length in lengths {
-            let (first, second) = (random.next() as u32, random.next() as u32);
-            // The crate gives the first CRC back for a second string of no bytes, whatever its CRC.
+            let (first, second) = (rng.next() as u32, rng.next() as u32);
+            // For an empty second string, the crate returns the first CRC regardless of the second.
             let second = if length == 0 { 0 } else { second };
             let expected = crc32c::crc32c_combine(first, second, length);
-            assert_eq!(combined(first, second, length), expected, "{first:#x} {second:#x} {length}");
+            assert_eq!(combine(first, second, length), expected, "{first:#x} {second:#x} {length}");
         }
     }
 
     #[test]
-    fn products_are_those_made_bit_by_bit() {
+    fn product_matches_bitwise_product() {
         let single = (0..32).flat_map(|i| (0..32).map(move |j| (1 << i, 1 << j)));
-        let mut random = Random::new(3);
-        let any = (0..100_000).map(|_| (random.next() as u32, random.next() as u32));
+        let mut rng = Random::new(3);
+        let any = (0..100_000).map(|_| (rng.next() as u32, rng.next() as u32));
         for (a, b) in single.chain(any).chain([(0, !0), (!0, !0), (!0, ONE)]) {
             assert_eq!(product(a, b), product_by_bits(a, b), "{a:#x} {b:#x}");
         }

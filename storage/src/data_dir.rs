@@ -1,240 +1,262 @@
-//! The data folder: one process at a time, of one format.
+//! The data directory: its layout, its format version, and the lock that limits it to one process.
 //!
-//! From its lock on, whoever names something in it means the folder that was locked, also when its path leads to another one by now
-//! ([`reactor::fs::DirLock`]): a disk that is mounted over it has somebody else's data.
+//! Once the directory is locked, paths inside it resolve to the locked directory even if its path later leads
+//! elsewhere ([`reactor::fs::DirLock`]). A disk mounted over it would hold unrelated data.
 //!
 //! ```text
-//! <data>/format               "corelane 2": version of everything below, written first
-//! <data>/shards               number of shards that the rings and checkpoints below are for
+//! <data>/format               "corelane 2": the format version of everything below; written first
+//! <data>/shards               the number of shards that the rings and checkpoints are laid out for
 //! <data>/lock                 held by the running process
-//! <data>/clock                the time that was believed last (`age_clock`)
-//! <data>/id                   identity, once the commit logs are elsewhere (`owner`)
-//! <data>/topics/<topic>-<partition>-<log id>/…   segments, whichever shard they belong to
-//! <data>/topics-apart         is there once `topics` was on a disk of its own
+//! <data>/clock                the last trusted time (`age_clock`)
+//! <data>/id                   the directory's identity, if the commit logs are elsewhere (`owner`)
+//! <data>/topics/<topic>-<partition>-<log id>/…   the segments of all shards
+//! <data>/topics-apart         exists once `topics` has been on a separate disk
 //! <data>/shard-<n>/ring-<n>.log, checkpoint-0, checkpoint-1
-//! <data>/shard-<n>/reached    how far the ring is, once the commit logs are elsewhere (`reached`)
-//! <data>/metadata/…           the control plane's
+//! <data>/shard-<n>/reached    commit log progress, if the commit logs are elsewhere (`progress_file`)
+//! <data>/metadata/…           the metadata log
 //! ```
 //!
-//! Crash order: `format` is durable before anything else is made, so a folder with data always says its version, and says a newer
-//! one before the first byte of that is written, so that older programs refuse the folder. `shards` names
-//! a number once everything is laid out for it: folders of shards from that number on are left over, and never read.
+//! For crash safety, `format` is made durable before anything else is created, so a directory with data
+//! always has a version. It is upgraded before the first byte of a newer format is written, so older versions
+//! reject the directory. `shards` is updated only after the layout for the new count is complete. Shard
+//! directories at or above that count are leftovers and are never read.
 
 pub(crate) mod age_clock;
-pub(crate) mod beside;
-pub(crate) mod gone;
 pub(crate) mod owner;
+pub(crate) mod shard_removal;
 pub(crate) mod slot_files;
+pub(crate) mod temp_files;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use reactor::blocking::Kept;
-use reactor::fs::{Disks, Identity};
-use reactor::planted::{Planted, planted};
+use reactor::blocking::BackupLink;
+use reactor::fs::{FileIdentity, MountPolicy};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, OpenOptions, fs};
 
 use crate::error::StorageError;
 use crate::limits::FILE_READ_BYTES;
-use beside::{beside, remove_unfinished};
-use gone::{remove_shards, shard_number};
+use shard_removal::{remove_shards, shard_number};
+use temp_files::{remove_temp_files, temp_path};
 
-/// Version of the on-disk formats that this program writes. It reads those before too (decision 0020).
+/// The on-disk format version that this build writes. Earlier versions can also be read (decision 0020).
 pub const FORMAT_VERSION: u32 = 2;
-/// Name of the lock in each folder that a broker writes to.
-pub(crate) const LOCK: &str = "lock";
-/// Name of the note that `topics` is on a disk of its own.
-const TOPICS_APART: &str = "topics-apart";
-/// Bytes of the small text files in the folder at most.
+/// The name of the lock file in each directory that a broker writes to.
+pub(crate) const LOCK_FILE: &str = "lock";
+/// The name of the marker file that records that `topics` is on a separate disk.
+const SEPARATE_TOPICS_MARKER: &str = "topics-apart";
+/// Maximum size of the small text files in the data directory.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// Characters of what `shards` says, with spaces behind it.
+/// The width to which the content of `shards` is padded with spaces.
 const SHARDS_TEXT_BYTES: usize = 31;
 
-/// A data folder, locked for this process until dropped, with that of the commit logs. May be held by any thread.
+/// A data directory, and optionally a separate commit log directory, locked for this process until dropped.
+/// It may be held by any thread.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     commit_logs: Option<PathBuf>,
-    /// Held until all is dropped.
+    /// The directory locks, held until this value is dropped.
     locks: Vec<fs::DirLock>,
-    /// Folders in these that a disk may be mounted over by itself.
-    held: Vec<fs::HeldDir>,
+    /// Subdirectories that could have a separate disk mounted over them.
+    pinned: Vec<fs::PinnedDir>,
 }
 
-/// What `shards` says.
+/// The content of the `shards` file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Layout {
-    /// Nothing: the folder is new.
+    /// The file does not exist because the directory is new.
     New,
-    /// Everything is laid out for so many shards.
-    For(u32),
-    /// Logs are on their way from that many shards (0: not known) to another number.
-    Moving { before: u32 },
+    /// The directory is laid out for this many shards.
+    Stable(u32),
+    /// Logs are being moved from `before` shards (0 if unknown) to a different count.
+    Resharding { before: u32 },
 }
 
 impl DataDir {
-    /// Makes the folder if there is none, locks it and checks its version. Runs on any reactor.
+    /// Creates the directory if necessary, locks it and checks its format version. Can run on any reactor.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] when another process has it, [`StorageError::NotOurs`] when another broker uses one around or in
-    /// it, [`StorageError::UnknownFormat`] when another version wrote it, or it has content but no version.
+    /// * [`StorageError::Locked`] if another process holds the lock.
+    /// * [`StorageError::ForeignDirectory`] if another broker uses a parent or child directory.
+    /// * [`StorageError::UnknownFormat`] if the version is not supported, or the directory has data but no
+    ///   version.
     pub async fn open(path: impl Into<PathBuf>) -> Result<Self, StorageError> {
         let path = path.into();
-        let lock = take(&path, None).await?;
-        owner::refuse_commit_logs(&path).await?;
-        let dir = Self { path, commit_logs: None, locks: vec![lock], held: Vec::new() };
+        let lock = create_and_lock(&path, None).await?;
+        owner::check_not_commit_log_dir(&path).await?;
+        let dir = Self { path, commit_logs: None, locks: vec![lock], pinned: Vec::new() };
         dir.check_format().await?;
-        remove_unfinished(&dir.path).await?;
+        remove_temp_files(&dir.path).await?;
         age_clock::prepare(&dir.path).await;
         make_private(&dir.path, &["topics", "metadata"]);
         Ok(dir)
     }
 
-    /// Takes the folder in which the commit logs are to be, if it is another one; says whether it is. To be called before
-    /// anything of the logs is looked at.
+    /// Locks and claims `dir` for the commit logs if it differs from the data directory, and returns whether
+    /// it does. Must be called before any log is accessed.
     ///
     /// # Errors
-    /// As for the data folder; [`StorageError::NotOurs`] also when the commit logs there are another data folder's.
-    pub async fn take_commit_log_dir(&mut self, dir: &Path) -> Result<bool, StorageError> {
-        fs::create_dir_all(dir).await.map_err(StorageError::io("make folder", dir))?;
-        let canonical = |dir: &Path| fs::canonical(dir).map_err(StorageError::io("look at", dir));
+    /// As for [`Self::open`]. Also returns [`StorageError::ForeignDirectory`] if `dir` holds the commit logs
+    /// of another data directory.
+    pub async fn claim_commit_log_dir(&mut self, dir: &Path) -> Result<bool, StorageError> {
+        fs::create_dir_all(dir).await.map_err(StorageError::io("create directory", dir))?;
+        let canonical = |dir: &Path| fs::canonical(dir).map_err(StorageError::io("stat", dir));
         let (data, commit_logs) = (canonical(&self.path)?, canonical(dir)?);
         if data == commit_logs {
             return Ok(false);
         }
-        refuse_shard_folder(&data, &commit_logs)?;
-        if !planted(Planted::CommitLogsOfAll) {
-            self.locks.push(take(dir, Some(&self.path)).await?);
-            refuse_data_folder(dir).await?;
+        check_not_in_shard_dir(&data, &commit_logs)?;
+        if !is_injected(InjectedBug::CommitLogDirUnlocked) {
+            self.locks.push(create_and_lock(dir, Some(&self.path)).await?);
+            check_not_data_dir(dir).await?;
             owner::claim(&self.path, dir).await?;
-            remove_unfinished(dir).await?;
+            remove_temp_files(dir).await?;
         }
         make_private(dir, &[]);
         self.commit_logs = Some(dir.to_path_buf());
         Ok(true)
     }
 
-    /// Holds the folders of records, metadata and shards as they are now, each of which may be on a disk of its own: from now on
-    /// whoever names something in them means these. To be called when everything is laid out for so many shards, before they start.
+    /// Pins the topics, metadata and shard directories, each of which may be on its own disk, so that paths
+    /// inside them keep resolving to the same directories. Call this after the layout for `shards` is
+    /// complete and before the shards start.
     ///
     /// # Errors
-    /// The system's.
-    pub async fn hold_folders(&mut self, shards: u32) -> Result<(), StorageError> {
-        let mut dirs = vec![(self.path.join("topics"), Disks::One), (self.path.join("metadata"), Disks::Any)];
-        for above in std::iter::once(&self.path).chain(&self.commit_logs) {
-            dirs.extend((0..shards).map(|shard| (above.join(format!("shard-{shard}")), Disks::Any)));
+    /// Fails on I/O errors.
+    pub async fn pin_dirs(&mut self, shards: u32) -> Result<(), StorageError> {
+        let mut dirs = vec![
+            (self.path.join("topics"), MountPolicy::SameDevice),
+            (self.path.join("metadata"), MountPolicy::AnyDevice),
+        ];
+        for parent in std::iter::once(&self.path).chain(&self.commit_logs) {
+            dirs.extend(
+                (0..shards).map(|shard| (parent.join(format!("shard-{shard}")), MountPolicy::AnyDevice)),
+            );
         }
         for (dir, disks) in dirs {
-            fs::create_dir_all(&dir).await.map_err(StorageError::io("make folder", &dir))?;
-            self.held.push(fs::hold(&dir, disks).map_err(StorageError::io("hold", &dir))?);
+            fs::create_dir_all(&dir).await.map_err(StorageError::io("create directory", &dir))?;
+            self.pinned.push(fs::pin_dir(&dir, disks).map_err(StorageError::io("pin directory", &dir))?);
         }
-        if has_topics_apart(&self.path).await? && !is_there(&self.path.join(TOPICS_APART)).await? {
-            replace(&self.path, TOPICS_APART, |_| "topics is on a disk of its own\n".to_owned()).await?;
+        if is_topics_on_separate_disk(&self.path).await?
+            && !path_exists(&self.path.join(SEPARATE_TOPICS_MARKER)).await?
+        {
+            replace_file(&self.path, SEPARATE_TOPICS_MARKER, |_| {
+                "topics is on a disk of its own\n".to_owned()
+            })
+            .await?;
         }
         Ok(())
     }
 
-    /// Lets a folder of an earlier version say this one, durably; says whether it was. To be called before anything of logs or metadata
-    /// is written, and as late as that allows: from then on only this version opens it.
+    /// Durably upgrades the `format` file to the current version. Returns whether it was older.
+    ///
+    /// Call this before writing any log or metadata, but as late as possible, since older versions cannot
+    /// open the directory afterwards.
     ///
     /// # Errors
-    /// The system's.
+    /// Fails on I/O errors.
     pub async fn upgrade(&self) -> Result<bool, StorageError> {
         let path = self.path.join("format");
         if !has_older_format(&self.path).await? {
-            // The start before may have been killed between writing and syncing it.
+            // The previous process may have been killed between writing and syncing the file.
             let synced = async { File::open(&path, &OpenOptions::new().read(true)).await?.sync_data().await };
             return synced.await.map(|()| false).map_err(StorageError::io("sync", &path));
         }
         let text = format!("{}\n", format_text(FORMAT_VERSION));
-        match self.note("format", text.clone()).await {
-            // A file system that copies on write has no room even for that. This reserve is for starts, and is made again.
+        match self.write_small_file("format", text.clone()).await {
+            // A full copy-on-write file system cannot even overwrite in place. Free the startup reserve,
+            // which is recreated later.
             Err(error) if error.is_no_space() => {
                 fs::remove_file(&self.path.join("shard-0/reserve-start")).await.map_err(|_| error)?;
-                self.note("format", text).await?;
+                self.write_small_file("format", text).await?;
             }
-            noted => noted?,
+            result => result?,
         }
         Ok(true)
     }
 
-    /// The folder.
+    /// Returns the path of the data directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A folder of this broker whose path leads to another one by now, or nowhere. What is written still goes to the one that was
-    /// locked. Blocks the thread for a moment.
-    pub fn displaced(&self) -> Option<&Path> {
+    /// Returns a locked or pinned directory whose path now leads to a different directory or to none, if any.
+    /// Writes still go to the original directory. Blocks the thread briefly.
+    pub fn displaced_dir(&self) -> Option<&Path> {
         let locked = self.locks.iter().find(|lock| !lock.is_in_place()).and_then(|lock| lock.path().parent());
-        locked.or_else(|| self.held.iter().find(|dir| !dir.is_in_place()).map(fs::HeldDir::path))
+        locked.or_else(|| self.pinned.iter().find(|dir| !dir.is_in_place()).map(fs::PinnedDir::path))
     }
 
-    /// For how many shards the folder was last used, 0 while logs move; `None` for a new one.
+    /// Returns the shard count that the directory is laid out for: 0 during resharding, and `None` for a new
+    /// directory.
     pub async fn shards(&self) -> Result<Option<u32>, StorageError> {
         Ok(match self.layout().await? {
             Layout::New => None,
-            Layout::For(count) => Some(count),
-            Layout::Moving { .. } => Some(0),
+            Layout::Stable(count) => Some(count),
+            Layout::Resharding { .. } => Some(0),
         })
     }
 
-    /// What `shards` says: a number, or "0 3" for logs that move away from three shards.
+    /// Parses the `shards` file. It holds a count, or for example "0 3" while resharding from three shards.
     pub(crate) async fn layout(&self) -> Result<Layout, StorageError> {
         let path = self.path.join("shards");
         let Some(text) = read_text(&path).await? else { return Ok(Layout::New) };
         let numbers: Result<Vec<u32>, _> = text.split_whitespace().map(str::parse).collect();
         match numbers.as_deref() {
-            Ok([0]) => Ok(Layout::Moving { before: 0 }),
-            Ok([0, before]) => Ok(Layout::Moving { before: *before }),
-            Ok([count]) => Ok(Layout::For(*count)),
-            _ => Err(StorageError::corrupt(path, format!("{text:?} is no number of shards"))),
+            Ok([0]) => Ok(Layout::Resharding { before: 0 }),
+            Ok([0, before]) => Ok(Layout::Resharding { before: *before }),
+            Ok([count]) => Ok(Layout::Stable(*count)),
+            _ => Err(StorageError::corrupt(path, format!("{text:?} is not a valid shard count"))),
         }
     }
 
-    /// Notes durably that the layout is about to change, whatever the numbers of shards before and after: until
-    /// [`Self::set_shards`] the next [`place_anew`](crate::place_anew) moves every log to its place.
-    pub(crate) async fn set_moving(&self, from: u32) -> Result<(), StorageError> {
-        self.note_shards(&format!("0 {from}")).await
+    /// Durably records that resharding has started. Until [`Self::set_shards`] is called,
+    /// [`reshard`](crate::reshard) moves every log to its shard, even if the count is unchanged.
+    pub(crate) async fn set_resharding(&self, from: u32) -> Result<(), StorageError> {
+        self.write_shards_file(&format!("0 {from}")).await
     }
 
-    /// Notes durably for how many shards the folder is laid out, after that is so.
+    /// Durably records the shard count. The layout for it must already be complete.
     pub async fn set_shards(&self, count: u32) -> Result<(), StorageError> {
-        self.note_shards(&count.to_string()).await
+        self.write_shards_file(&count.to_string()).await
     }
 
-    async fn note_shards(&self, numbers: &str) -> Result<(), StorageError> {
-        self.note("shards", format!("{numbers:<SHARDS_TEXT_BYTES$}\n")).await
+    async fn write_shards_file(&self, numbers: &str) -> Result<(), StorageError> {
+        self.write_small_file("shards", format!("{numbers:<SHARDS_TEXT_BYTES$}\n")).await
     }
 
-    /// Replaces a small file. On a full disk over what it says: the text always has the same length, and is in one sector, which a disk
-    /// writes as a whole. So a move that has begun can end there, and a newer version starts.
-    async fn note(&self, name: &str, text: String) -> Result<(), StorageError> {
+    /// Replaces a small file, or overwrites it in place if the disk is full.
+    ///
+    /// Overwriting is atomic because the text has a fixed length and fits in one sector. It lets resharding
+    /// finish, and a newer version start, on a full disk.
+    async fn write_small_file(&self, name: &str, text: String) -> Result<(), StorageError> {
         let path = self.path.join(name);
-        match replace(&self.path, name, |_| text.clone()).await {
+        match replace_file(&self.path, name, |_| text.clone()).await {
             Err(error) if error.is_no_space() => {
-                let there = fs::metadata(&path).await.map_err(StorageError::io("look at", &path))?;
-                if there.len != text.len() as u64 {
+                let existing = fs::metadata(&path).await.map_err(StorageError::io("stat", &path))?;
+                if existing.len != text.len() as u64 {
                     return Err(error);
                 }
-                let over = async {
+                let overwrite = async {
                     let file = File::open(&path, &OpenOptions::new().write(true)).await?;
                     file.write_at(Bytes::from(text), 0).await?;
                     file.sync_data().await
                 };
-                over.await.map_err(StorageError::io("write", &path))
+                overwrite.await.map_err(StorageError::io("write", &path))
             }
             written => written,
         }
     }
 
-    /// Removes the folders of shards from `count` on, which `shards` says is their number.
+    /// Removes the directories of shards `count` and above. `count` must match the `shards` file.
     pub(crate) async fn remove_shards_from(&self, count: u32) -> Result<(), StorageError> {
-        for above in std::iter::once(&self.path).chain(&self.commit_logs) {
-            remove_shards(above, count).await?;
+        for parent in std::iter::once(&self.path).chain(&self.commit_logs) {
+            remove_shards(parent, count).await?;
         }
         Ok(())
     }
@@ -243,11 +265,11 @@ impl DataDir {
         if has_format(&self.path).await? {
             return Ok(());
         }
-        // The folder's own name comes first: what is durable in it would be lost with it.
-        let above = self.path.parent().filter(|above| !above.as_os_str().is_empty());
-        let above = above.unwrap_or(Path::new("."));
-        fs::sync_dir(above).await.map_err(StorageError::io("sync", above))?;
-        replace(&self.path, "format", |_| format!("{}\n", format_text(FORMAT_VERSION))).await
+        // Sync the directory's own entry first. If it were lost, everything inside would be lost with it.
+        let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = parent.unwrap_or(Path::new("."));
+        fs::sync_dir(parent).await.map_err(StorageError::io("sync", parent))?;
+        replace_file(&self.path, "format", |_| format!("{}\n", format_text(FORMAT_VERSION))).await
     }
 }
 
@@ -255,176 +277,187 @@ fn format_text(version: u32) -> String {
     format!("corelane {version}")
 }
 
-/// Whether a start would give this folder a newer format than it has.
+/// Returns whether the directory has an older format, which starting the broker would upgrade.
 ///
 /// # Errors
-/// The system's.
+/// Fails on I/O errors.
 pub async fn has_older_format(dir: &Path) -> Result<bool, StorageError> {
     let found = read_text(&dir.join("format")).await?.unwrap_or_default();
     Ok((1..FORMAT_VERSION).any(|version| found.trim() == format_text(version)))
 }
 
-/// Whether a folder says its version, which is one of ours; a new one does not.
+/// Returns `true` if the directory has a supported format version and `false` if it is new. Fails otherwise.
 pub(crate) async fn has_format(dir: &Path) -> Result<bool, StorageError> {
     let path = dir.join("format");
     if let Some(text) = read_text(&path).await? {
         let found = text.trim().to_owned();
         return if (1..=FORMAT_VERSION).any(|version| found == format_text(version)) {
-            refuse_unmounted_topics(dir).await.map(|()| true)
+            check_topics_mounted(dir).await.map(|()| true)
         } else {
             Err(StorageError::UnknownFormat { path, found })
         };
     }
-    for sign in ["topics", "shard-0", "manifest"] {
-        if is_there(&dir.join(sign)).await? {
+    for name in ["topics", "shard-0", "manifest"] {
+        if path_exists(&dir.join(name)).await? {
             return Err(StorageError::UnknownFormat { path, found: String::new() });
         }
     }
     Ok(false)
 }
 
-async fn has_topics_apart(dir: &Path) -> Result<bool, StorageError> {
+async fn is_topics_on_separate_disk(dir: &Path) -> Result<bool, StorageError> {
     let device = async |path: &Path| match fs::metadata(path).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        found => found.map(|found| Some(found.device)).map_err(StorageError::io("look at", path)),
+        found => found.map(|found| Some(found.device)).map_err(StorageError::io("stat", path)),
     };
     let topics = device(&dir.join("topics")).await?;
     Ok(topics.is_some() && topics != device(dir).await?)
 }
 
-/// Records that are only in the commit log would be written below the mount point, and be hidden when their disk is back.
-async fn refuse_unmounted_topics(dir: &Path) -> Result<(), StorageError> {
-    let note = dir.join(TOPICS_APART);
-    if is_there(&note).await? && !has_topics_apart(dir).await? {
-        let what = format!(
-            "it was on a disk of its own, which is not mounted; if the records were moved here, remove {}",
-            note.display()
+/// Fails if `topics` was on a separate disk that is not mounted now. Records recovered from the commit log
+/// would be written under the mount point, and be hidden once the disk is back.
+async fn check_topics_mounted(dir: &Path) -> Result<(), StorageError> {
+    let marker = dir.join(SEPARATE_TOPICS_MARKER);
+    if path_exists(&marker).await? && !is_topics_on_separate_disk(dir).await? {
+        let reason = format!(
+            "it was on a separate disk, which is not mounted; if the data was moved here on purpose, \
+             remove {}",
+            marker.display()
         );
-        return Err(StorageError::not_ours(dir.join("topics"), what));
+        return Err(StorageError::foreign_dir(dir.join("topics"), reason));
     }
     Ok(())
 }
 
-/// Refuses a data folder as that of commit logs.
-pub(crate) async fn refuse_data_folder(dir: &Path) -> Result<(), StorageError> {
-    if is_there(&dir.join("format")).await? {
-        return Err(StorageError::not_ours(dir, "it is the data folder of a broker; take another folder"));
+/// Fails if `dir`, which is meant for commit logs, is a data directory.
+pub(crate) async fn check_not_data_dir(dir: &Path) -> Result<(), StorageError> {
+    if path_exists(&dir.join("format")).await? {
+        return Err(StorageError::foreign_dir(
+            dir,
+            "it is a broker's data directory; choose another directory",
+        ));
     }
     Ok(())
 }
 
-/// Refuses folders of which one is in a shard's of the other. Both without links.
-pub(crate) fn refuse_shard_folder(data: &Path, commit_logs: &Path) -> Result<(), StorageError> {
+/// Fails if either directory is inside a shard directory of the other. Both paths must be canonical.
+pub(crate) fn check_not_in_shard_dir(data: &Path, commit_logs: &Path) -> Result<(), StorageError> {
     if is_in_shard(commit_logs, data) || is_in_shard(data, commit_logs) {
-        let what = "commit.log.dir and log.dirs must not be in a shard's folder of each other";
-        return Err(StorageError::not_ours(commit_logs, what));
+        let reason = "commit.log.dir and log.dirs must not be inside each other's shard directories";
+        return Err(StorageError::foreign_dir(commit_logs, reason));
     }
     Ok(())
 }
 
-/// Refuses a folder, there or not, on a file system that forgets everything when the machine restarts. Blocks the thread for a
-/// moment.
+/// Checks that `path`, which need not exist, is not on a file system that loses its content on reboot. Blocks
+/// the thread briefly.
 ///
 /// # Errors
-/// [`StorageError::Volatile`].
-pub fn refuse_volatile(path: &Path) -> Result<(), StorageError> {
-    refuse_forgetting(path)?;
-    // Each folder in it may be a link to another disk, and anything below it may have one mounted.
+/// [`StorageError::Volatile`] if it is.
+pub fn check_not_volatile(path: &Path) -> Result<(), StorageError> {
+    check_persistent(path)?;
+    // Each subdirectory may be a symlink to another disk, or may have one mounted below it.
     let is_ours = |name: &str| name == "topics" || name == "metadata" || name.starts_with("shard-");
     let inside = fs::read_dir(path).unwrap_or_default().into_iter();
     let ours = inside.filter(|entry| entry.name.to_str().is_some_and(is_ours));
-    for folder in ours.map(|entry| path.join(entry.name)) {
-        refuse_forgetting(&folder)?;
-        fs::mounts_below(&folder).iter().try_for_each(|point| refuse_forgetting(point))?;
+    for dir in ours.map(|entry| path.join(entry.name)) {
+        check_persistent(&dir)?;
+        fs::mounts_below(&dir).iter().try_for_each(|point| check_persistent(point))?;
     }
     Ok(())
 }
 
-fn refuse_forgetting(path: &Path) -> Result<(), StorageError> {
-    match fs::forgets(path).map_err(StorageError::io("look at the file system of", path))? {
+fn check_persistent(path: &Path) -> Result<(), StorageError> {
+    match fs::volatile_file_system(path).map_err(StorageError::io("query the file system of", path))? {
         Some(kind) => Err(StorageError::Volatile { path: path.to_path_buf(), kind }),
         None => Ok(()),
     }
 }
 
-/// Makes a folder if it is missing, and locks it. `own`: another folder of the same broker.
-async fn take(path: &Path, own: Option<&Path>) -> Result<fs::DirLock, StorageError> {
-    fs::create_dir_all(path).await.map_err(StorageError::io("make folder", path))?;
-    owner::refuse_nested(path, own)?;
-    let note = format!("process {}", std::process::id());
-    let lock = fs::lock(path, LOCK, &note).map_err(|cause| match cause.kind() {
+/// Creates and locks a directory. `own` is another directory of this broker, which may be nested with it.
+async fn create_and_lock(path: &Path, own: Option<&Path>) -> Result<fs::DirLock, StorageError> {
+    fs::create_dir_all(path).await.map_err(StorageError::io("create directory", path))?;
+    owner::check_not_nested(path, own)?;
+    let holder = format!("process {}", std::process::id());
+    let lock = fs::lock(path, LOCK_FILE, &holder).map_err(|cause| match cause.kind() {
         io::ErrorKind::WouldBlock => {
             StorageError::Locked { path: path.to_path_buf(), cause: Arc::new(cause) }
         }
         _ => StorageError::io("lock", path)(cause),
     })?;
-    // A process that was killed may have given names that a power cut would take back, after others rely on them.
+    // A killed process may have left unsynced directory entries, which a power failure could undo after this
+    // process has relied on them.
     fs::sync_dir(path).await.map_err(StorageError::io("sync", path))?;
     Ok(lock)
 }
 
-/// Whether a folder is in that of a shard, which is removed when there are fewer.
-fn is_in_shard(dir: &Path, above: &Path) -> bool {
-    let first = dir.strip_prefix(above).ok().and_then(|rest| rest.iter().next());
+/// Returns whether `dir` is inside a shard directory of `parent`. Shard directories are removed when the
+/// shard count shrinks.
+fn is_in_shard(dir: &Path, parent: &Path) -> bool {
+    let first = dir.strip_prefix(parent).ok().and_then(|rest| rest.iter().next());
     first.and_then(|name| name.to_str()).is_some_and(|name| shard_number(name).is_some())
 }
 
-/// Versions before made folders that everybody could read.
-fn make_private(above: &Path, names: &[&str]) {
-    let entries = fs::read_dir(above).unwrap_or_default();
+/// Restricts the permissions of the shard directories and of `names`. Older versions created them
+/// world-readable.
+fn make_private(parent: &Path, names: &[&str]) {
+    let entries = fs::read_dir(parent).unwrap_or_default();
     let ours = entries.iter().filter(|entry| {
         let name = entry.name.to_str().unwrap_or_default();
         entry.is_dir && (names.contains(&name) || shard_number(name).is_some())
     });
-    for dir in ours.map(|entry| above.join(&entry.name)) {
+    for dir in ours.map(|entry| parent.join(&entry.name)) {
         match fs::make_private(&dir) {
             Ok(true) => {
-                tracing::info!(folder = %dir.display(), "other users may not look into it any more");
+                tracing::info!(folder = %dir.display(), "restricted directory permissions to the owner");
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(%error, folder = %dir.display(), "other users may look into a folder of records");
+                tracing::warn!(%error, folder = %dir.display(), "failed to restrict permissions; other users may be able to read this data directory");
             }
         }
     }
 }
 
-async fn is_there(path: &Path) -> Result<bool, StorageError> {
-    fs::exists(path).await.map_err(StorageError::io("look for", path))
+async fn path_exists(path: &Path) -> Result<bool, StorageError> {
+    fs::exists(path).await.map_err(StorageError::io("check for", path))
 }
 
-/// Replaces a small file durably: written beside, synced, renamed, folder synced. Its content may tell which file it is.
-pub(crate) async fn replace(
+/// Atomically and durably replaces a small file, using a temporary file and a rename. `content` receives the
+/// identity of the new file.
+pub(crate) async fn replace_file(
     dir: &Path,
     name: &str,
-    content: impl FnOnce(Identity) -> String,
+    content: impl FnOnce(FileIdentity) -> String,
 ) -> Result<(), StorageError> {
     let path = dir.join(name);
-    let beside = beside(&path);
+    let temp = temp_path(&path);
     let write = async {
         let options = OpenOptions::new().write(true).create(true).truncate(true);
-        let file = File::open(&beside, &options).await?;
-        let content = content(fs::metadata(&beside).await?.identity);
+        let file = File::open(&temp, &options).await?;
+        let content = content(fs::metadata(&temp).await?.identity);
         file.write_at(Bytes::from(content), 0).await?;
         file.sync_all().await?;
-        // A shard writes the clock while it serves, and must not block; one of zeros is made anew.
-        let old = (name != age_clock::FILE).then(|| Kept::new(&path));
-        fs::rename(&beside, &path).await?;
-        fs::sync_dir(dir).await.map(|()| old.into_iter().for_each(Kept::release))
+        // Skip this blocking call for the clock file, which a shard writes while serving. A zeroed clock file
+        // is simply recreated.
+        let old = (name != age_clock::CLOCK_FILE).then(|| BackupLink::new(&path));
+        fs::rename(&temp, &path).await?;
+        fs::sync_dir(dir).await.map(|()| old.into_iter().for_each(BackupLink::release))
     };
     write.await.map_err(StorageError::io("write", &path))
 }
 
-/// A file that may be long: read in steps, for the kernel holds the core for each, and reads less than 2 GiB in one go.
-pub(crate) async fn read_long(path: &Path) -> Result<Bytes, StorageError> {
+/// Reads a file of any size. It reads in steps, because each read occupies the core and returns less than 2
+/// GiB.
+pub(crate) async fn read_large_file(path: &Path) -> Result<Bytes, StorageError> {
     let file =
         File::open(path, &OpenOptions::new().read(true)).await.map_err(StorageError::io("open", path))?;
     let length = file.size().await.map_err(StorageError::io("read", path))? as usize;
     let mut bytes = BytesMut::with_capacity(length);
     while bytes.len() < length {
         let (wanted, position) = ((length - bytes.len()).min(FILE_READ_BYTES), bytes.len() as u64);
-        let (read, back) = file.read_at(bytes, wanted, position).await;
-        bytes = back;
+        let (read, buffer) = file.read_at(bytes, wanted, position).await;
+        bytes = buffer;
         if read.map_err(StorageError::io("read", path))? < wanted {
             break;
         }
@@ -432,7 +465,7 @@ pub(crate) async fn read_long(path: &Path) -> Result<Bytes, StorageError> {
     Ok(bytes.freeze())
 }
 
-/// A small file's text; `None` if there is no such file.
+/// Reads a small text file. Returns `None` if it does not exist.
 pub(crate) async fn read_text(path: &Path) -> Result<Option<String>, StorageError> {
     let failed = StorageError::io("read", path);
     let file = match File::open(path, &OpenOptions::new().read(true)).await {
@@ -455,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_in_use_is_refused_and_says_by_whom() {
+    fn locked_dir_error_names_the_holder() {
         let dir = tempfile::tempdir().unwrap();
         let held = open(dir.path()).unwrap();
         let error = open(dir.path()).unwrap_err();
@@ -466,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_is_refused_and_named() {
+    fn unknown_format_version_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("format"), "corelane 3\n").unwrap();
         let error = open(dir.path()).unwrap_err();
@@ -474,14 +507,14 @@ mod tests {
     }
 
     #[test]
-    fn data_without_a_version_is_refused() {
+    fn data_without_format_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("topics")).unwrap();
         assert!(matches!(open(dir.path()), Err(StorageError::UnknownFormat { .. })));
     }
 
     #[test]
-    fn the_number_of_shards_is_remembered() {
+    fn shard_count_is_persisted() {
         let dir = tempfile::tempdir().unwrap();
         let data = open(dir.path()).unwrap();
         let shards = async move {

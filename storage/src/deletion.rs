@@ -1,9 +1,14 @@
-//! Deleting a log.
+//! Deletes logs and their files.
 //!
-//! Order: the metadata log knows durably that the id is gone (the caller's part); the log leaves memory and serves
-//! nobody; its folder gets a name that no log has, and the files are removed while everything else goes on; once more between
-//! two checkpoints, for writeback may have had the log at hand. What a crash leaves is proven deleted by the catalog, and the
-//! next start removes it ([`sweep`](crate::sweep)).
+//! A deletion proceeds in this order:
+//!
+//! 1. The caller makes the deletion durable in the metadata log.
+//! 2. The log is removed from memory and stops serving.
+//! 3. Its directory is renamed and its files are removed in the background.
+//! 4. Under the maintenance lock, the directory is removed again if concurrent writeback has recreated it.
+//!
+//! After a crash, the catalog proves that the remaining files belong to a deleted log, and the next start
+//! removes them (see [`sweep`](crate::sweep)).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,156 +17,160 @@ use std::rc::Rc;
 use reactor::limits::SMALL_DIRS_MAX;
 
 use crate::error::StorageError;
-use crate::limits::{NAMES_A_TIME, RENAMED_A_TURN, UNLINKS_A_TURN};
-use crate::log_state::{Health, Listed};
+use crate::limits::{DELETED_LOGS_PER_STEP, DIR_ENTRIES_PER_STEP, UNLINKS_PER_STEP};
+use crate::log_state::{DirtyListState, Health};
 use crate::shard_state::StoreInner;
 use crate::types::LogId;
 
-/// A log that serves nobody any more and whose files are still there. Dropped, they stay until the next start.
-#[must_use = "the files stay until they are removed"]
-pub struct Retired {
+/// A deleted log whose files have not been removed yet. If this is dropped, they remain until the next start.
+#[must_use = "the files remain until `remove_files` is called"]
+pub struct DetachedLog {
     inner: Rc<StoreInner>,
     id: LogId,
     name: Rc<str>,
 }
 
-/// See [`crate::Store::retire_log`].
-pub(crate) fn retire(inner: &Rc<StoreInner>, id: LogId) -> Option<Retired> {
+/// See [`crate::Store::detach_log`].
+pub(crate) fn detach(inner: &Rc<StoreInner>, id: LogId) -> Option<DetachedLog> {
     let cell = inner.logs.borrow_mut().remove(&id)?;
-    let (name, unhandled) = {
+    let (name, dirty_bytes) = {
         let mut core = cell.core.borrow_mut();
-        if core.listed != Listed::Never {
+        if core.dirty_list_state != DirtyListState::NeverListed {
             inner.space.remove_log(&core.name);
         }
         if core.health == Health::Offline {
             inner.counters.offline_logs.set(inner.counters.offline_logs.get() - 1);
         }
         core.health = Health::Gone;
-        if core.listed == Listed::Yes {
-            inner.options.claims.remove_undrained();
+        if core.dirty_list_state == DirtyListState::Listed {
+            inner.options.claims.remove_dirty_log();
         }
         core.tail.clear();
         core.producers.clear();
-        // The newest commits keep the log for a while, and nobody would thin its indexes. Finished segments have none.
-        let unfinished = core.first_unfinished();
-        for segment in core.segments.range_mut(unfinished..) {
+        // Recent commits keep the log alive for a while, and its indexes would no longer be thinned, so drop
+        // them now. Finalized segments have none.
+        let first_unfinalized = core.first_unfinalized();
+        for segment in core.segments.range_mut(first_unfinalized..) {
             segment.indexes = None;
         }
-        core.bytes.leave();
-        (Rc::clone(&core.name), std::mem::take(&mut core.unhandled))
+        core.bytes.detach();
+        (Rc::clone(&core.name), std::mem::take(&mut core.dirty_bytes))
     };
     inner.commit.notify([&cell]);
-    inner.commit.handled(unhandled);
-    inner.cold.forget_log(id);
-    inner.cleaner.close_replaced(|known| known.log == id);
-    Some(Retired { inner: Rc::clone(inner), id, name })
+    inner.commit.release_dirty(dirty_bytes);
+    inner.cold.evict_log(id);
+    inner.cleaner.close_replaced(|replaced| replaced.log == id);
+    Some(DetachedLog { inner: Rc::clone(inner), id, name })
 }
 
-impl Retired {
-    /// `<topic>-<partition>`.
+impl DetachedLog {
+    /// Returns the partition name, `<topic>-<partition>`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Removes the files of many logs. Readers that hold one may go on. A failure with one of them does not keep the others.
+    /// Removes the files of several logs. Readers that have a file open are unaffected. A failure for one log
+    /// does not stop the others.
     ///
     /// # Errors
-    /// The first of the system's; [`StorageError::Gone`] when the store was closed meanwhile: the next start removes them.
-    pub async fn remove_files(all: Vec<Retired>) -> Result<(), StorageError> {
-        for some in all.chunks(SMALL_DIRS_MAX) {
-            let closed = some.iter().any(|retired| retired.inner.is_closed());
-            let dirs = some.iter().filter(|_| !closed).map(|retired| (retired.folder(), retired.aside()));
+    /// Returns the first I/O error, or [`StorageError::Gone`] if the store was closed in the meantime. The
+    /// next start removes the remaining files.
+    pub async fn remove_files(logs: Vec<DetachedLog>) -> Result<(), StorageError> {
+        for chunk in logs.chunks(SMALL_DIRS_MAX) {
+            let closed = chunk.iter().any(|log| log.inner.is_closed());
+            let dirs = chunk.iter().filter(|_| !closed).map(|log| (log.dir(), log.trash_dir()));
             let removed = reactor::fs::remove_small_dirs(dirs.collect()).await.unwrap_or_default();
             let mut removed = removed.into_iter().map(|removed| removed.unwrap_or(false));
-            for retired in some {
-                // Checkpoints take long, and the space is wanted now. What fails is tried once more.
-                if !removed.next().unwrap_or(false) && retired.remove_folder().await.is_err() {
-                    retired.inner.remade.borrow_mut().insert(retired.id);
+            for log in chunk {
+                // Free the space now instead of waiting for a slow checkpoint. Failures are retried below.
+                if !removed.next().unwrap_or(false) && log.remove_log_dir().await.is_err() {
+                    log.inner.recreated_dirs.borrow_mut().insert(log.id);
                 }
-                reactor::give_way().await;
+                reactor::yield_if_needed().await;
             }
         }
         let mut result = Ok(());
-        let mut all = all.into_iter().peekable();
-        while let Some(next) = all.peek() {
+        let mut logs = logs.into_iter().peekable();
+        while let Some(next) = logs.peek() {
             let inner = Rc::clone(&next.inner);
-            let some: Vec<Retired> = all.by_ref().take(RENAMED_A_TURN.count()).collect();
-            let mut again = Vec::new();
+            let chunk: Vec<DetachedLog> = logs.by_ref().take(DELETED_LOGS_PER_STEP.count()).collect();
+            let mut recreated = Vec::new();
             {
-                // Writeback had some of them at hand, and may have made their folders again.
-                let _turn = crate::writeback::turns::turn(&inner).await?;
-                for retired in &some {
-                    if inner.remade.borrow_mut().remove(&retired.id) {
-                        result = result.and(retired.set_aside().await);
-                        again.push(retired.id);
+                // Writeback that was already in progress may have recreated some of the directories.
+                let _lock = crate::writeback::scheduling::lock_maintenance(&inner).await?;
+                for log in &chunk {
+                    if inner.recreated_dirs.borrow_mut().remove(&log.id) {
+                        result = result.and(log.move_to_trash().await);
+                        recreated.push(log.id);
                     }
-                    inner.removed.borrow_mut().push(retired.id);
+                    inner.removed.borrow_mut().push(log.id);
                 }
             }
-            for retired in some {
-                if again.contains(&retired.id) {
-                    result = result.and(retired.remove_folder().await);
+            for log in chunk {
+                if recreated.contains(&log.id) {
+                    result = result.and(log.remove_log_dir().await);
                 }
-                result = result.and(crate::writeback::salvage::remove(&inner.options, retired.id).await);
-                reactor::give_way().await;
+                result = result.and(crate::writeback::salvage::remove(&inner.options, log.id).await);
+                reactor::yield_if_needed().await;
             }
         }
         result
     }
 
-    async fn remove_folder(&self) -> Result<(), StorageError> {
+    async fn remove_log_dir(&self) -> Result<(), StorageError> {
         if self.inner.is_closed() {
             return Err(StorageError::Gone);
         }
-        self.set_aside().await?;
-        remove_dir(&self.aside()).await
+        self.move_to_trash().await?;
+        remove_dir(&self.trash_dir()).await
     }
 
-    fn folder(&self) -> PathBuf {
+    fn dir(&self) -> PathBuf {
         self.inner.log_dir(self.id, &self.name)
     }
 
-    fn aside(&self) -> PathBuf {
+    fn trash_dir(&self) -> PathBuf {
         self.inner.options.topics_dir().join(format!("gone-{:016x}", self.id.0))
     }
 
-    /// Gives the folder, if there is one, a name that is no log's.
-    async fn set_aside(&self) -> Result<(), StorageError> {
-        let folder = self.folder();
-        match reactor::fs::rename(&folder, &self.aside()).await {
+    /// Renames the log's directory, if it exists, to a name that no log uses.
+    async fn move_to_trash(&self) -> Result<(), StorageError> {
+        let dir = self.dir();
+        match reactor::fs::rename(&dir, &self.trash_dir()).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(StorageError::io("rename", folder)(error))
+                Err(StorageError::io("rename", dir)(error))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// Removes a log's folder, a few files a turn. None is fine.
+/// Removes a log's directory, yielding every few files. Succeeds if the directory does not exist.
 pub(crate) async fn remove_dir(dir: &Path) -> Result<(), StorageError> {
     loop {
-        // There may be hundreds of thousands.
-        let names = match reactor::fs::find_names(dir, NAMES_A_TIME.count(), |_, _| true).await {
+        // List in chunks, since there may be hundreds of thousands of files.
+        let names = match reactor::fs::find_entries(dir, DIR_ENTRIES_PER_STEP.count(), |_, _| true).await {
             Ok(names) => names,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(StorageError::io("read folder", dir)(error)),
+            Err(error) => return Err(StorageError::io("read directory", dir)(error)),
         };
         if names.is_empty() {
             break;
         }
         for (count, name) in names.iter().enumerate() {
-            if count % UNLINKS_A_TURN == UNLINKS_A_TURN - 1 {
+            if count % UNLINKS_PER_STEP == UNLINKS_PER_STEP - 1 {
                 reactor::yield_now().await;
             }
             let path = dir.join(name);
-            or_gone(reactor::fs::remove_file(&path).await).map_err(StorageError::io("remove", &path))?;
+            ignore_not_found(reactor::fs::remove_file(&path).await)
+                .map_err(StorageError::io("remove", &path))?;
         }
     }
-    or_gone(reactor::fs::remove_dir(dir).await).map_err(StorageError::io("remove folder", dir))
+    ignore_not_found(reactor::fs::remove_dir(dir).await).map_err(StorageError::io("remove directory", dir))
 }
 
-/// Somebody else may have removed it.
-fn or_gone(removed: io::Result<()>) -> io::Result<()> {
+/// Treats `NotFound` as success, since another task may have removed the file.
+fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

@@ -1,24 +1,24 @@
-//! What the shards of a node are yet to take of the file system, which they share.
+//! Tracks the disk space and inodes that the shards of a node will need soon.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What all shards are yet to take of the file system, which they share.
+/// The pending demand of all shards on the file system that they share.
 #[derive(Debug, Default)]
 pub struct DiskClaims {
-    /// Logs that have something for the next checkpoint, and may need files for it.
-    pub(crate) undrained_logs: AtomicU64,
-    /// Segments that have ended and may lack their files.
-    pub(crate) ended_segments: AtomicU64,
-    /// Bytes that files for checkpoints should have more.
-    pub(crate) lacking_bytes: AtomicU64,
+    /// The number of logs that have work for the next checkpoint and may need new files for it.
+    pub(crate) dirty_logs: AtomicU64,
+    /// The number of rolled segments whose files may not exist yet.
+    pub(crate) rolled_segments: AtomicU64,
+    /// The bytes that still have to be preallocated for checkpoint files.
+    pub(crate) checkpoint_deficit_bytes: AtomicU64,
 }
 
 impl DiskClaims {
-    pub(crate) fn add_undrained(&self) {
-        self.undrained_logs.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn add_dirty_log(&self) {
+        self.dirty_logs.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn remove_undrained(&self) {
-        self.undrained_logs.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn remove_dirty_log(&self) {
+        self.dirty_logs.fetch_sub(1, Ordering::Relaxed);
     }
 }

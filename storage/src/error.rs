@@ -1,7 +1,8 @@
-//! What can go wrong in storage.
+//! The error types of the storage crate.
 //!
-//! Three enums for three callers: [`StorageError`] for start, stop and operations (someone must look), [`StageError`]
-//! for produce and [`ReadError`] for fetch (mapped to Kafka's codes by the broker, in one place).
+//! [`StorageError`] covers startup, shutdown and maintenance, and usually needs an operator's attention.
+//! [`StageError`] is for produce requests and [`ReadError`] is for fetch requests; the broker maps both to
+//! Kafka error codes in one place.
 
 use std::fmt;
 use std::io;
@@ -10,100 +11,102 @@ use std::sync::Arc;
 
 use crate::types::{LogId, Offset, ProducerEpoch, Sequence};
 
-/// The process, or the machine, has no descriptor left. These have no [`io::ErrorKind`] of their own.
+/// The process (`EMFILE`) or the system (`ENFILE`) is out of file descriptors. Neither has an
+/// [`io::ErrorKind`].
 const EMFILE: i32 = 24;
 const ENFILE: i32 = 23;
 
-/// An error of start, stop, checkpoint or a partition's operations.
+/// An error during startup, shutdown, a checkpoint, or an operation on a partition.
 #[derive(Clone, Debug)]
 pub enum StorageError {
-    /// A file operation failed; `doing` says which, on which path.
+    /// A file operation failed.
     Io {
-        /// The operation, in words.
-        doing: &'static str,
-        /// The file or folder.
+        /// The operation, as a verb such as `open` or `sync`.
+        operation: &'static str,
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         cause: Arc<io::Error>,
     },
-    /// The commit log has failed a write or a sync: nothing is accepted until the next start. Kept cause.
+    /// A write or sync of the commit log failed, and nothing is accepted until restart. Holds the original
+    /// cause.
     Poisoned(Arc<str>),
-    /// The data folder has a format version that this program does not know.
+    /// The data directory has a missing or unsupported format version.
     UnknownFormat {
-        /// The file that says so.
+        /// The path of the `format` file.
         path: PathBuf,
-        /// What it says.
+        /// The content of the file. Empty if the file is missing.
         found: String,
     },
-    /// Another process uses the folder.
+    /// Another process has locked the directory.
     Locked {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// What the lock's owner left.
+        /// The lock error, which describes the holder.
         cause: Arc<io::Error>,
     },
-    /// A folder is another broker's, or has something in it that is.
-    NotOurs {
-        /// The folder.
+    /// A directory belongs to another broker, or contains files that this broker did not create.
+    ForeignDirectory {
+        /// The directory.
         path: PathBuf,
-        /// Whose it is, and what to do.
-        what: String,
+        /// Why the directory cannot be used, and how to fix that.
+        reason: String,
     },
-    /// The folder's file system lies in memory, and that was not allowed.
+    /// The directory is on an in-memory file system, and the configuration does not allow that.
     Volatile {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// The file system's name.
+        /// The type of the file system.
         kind: &'static str,
     },
-    /// The folder's file system cannot write past the page cache, and that was not allowed.
+    /// The directory's file system does not support direct I/O, and the configuration requires it.
     NoDirectIo(PathBuf),
-    /// Acknowledged bytes are missing or changed: the start is refused. The text names file and range.
+    /// Acknowledged data is missing or corrupt. At startup, this prevents the store from opening.
     Corrupt {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What is wrong and where.
-        what: String,
+        /// What is wrong, and where.
+        reason: String,
     },
-    /// The disk holds a partition that the metadata log has never issued: the two are not of the same broker.
+    /// The disk holds a log whose id the metadata log never issued, so the two belong to different brokers.
     UnknownLog {
-        /// The partition instance.
+        /// The id of the log.
         id: LogId,
-        /// Its name on disk, when known.
+        /// The partition name, if known.
         name: String,
     },
-    /// Free space is below the reserve. A state: it ends by itself when there is space again.
+    /// Free disk space is below the reserve. This condition clears once space is available again.
     NoSpace,
     /// The partition was deleted, or the store was closed.
     Gone,
-    /// The leadership under which it was asked has ended.
+    /// The operation was requested under a leader epoch that has been fenced.
     Fenced,
-    /// The partition's files have failed; its shard goes on without it.
+    /// The partition is offline because its files have failed. Other partitions of the shard are unaffected.
     Offline(LogId),
-    /// An offset outside of the log was asked for.
+    /// The requested offset is outside the log.
     OffsetOutOfRange {
-        /// Log start.
+        /// The log start offset.
         start: Offset,
-        /// Log end.
+        /// The log end offset.
         end: Offset,
     },
 }
 
 impl StorageError {
-    pub(crate) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |cause| Self::Io { doing, path, cause: Arc::new(cause) }
+        move |cause| Self::Io { operation, path, cause: Arc::new(cause) }
     }
 
-    pub(crate) fn corrupt(path: impl Into<PathBuf>, what: impl Into<String>) -> Self {
-        Self::Corrupt { path: path.into(), what: what.into() }
+    pub(crate) fn corrupt(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
+        Self::Corrupt { path: path.into(), reason: reason.into() }
     }
 
-    pub(crate) fn not_ours(path: impl Into<PathBuf>, what: impl Into<String>) -> Self {
-        Self::NotOurs { path: path.into(), what: what.into() }
+    pub(crate) fn foreign_dir(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
+        Self::ForeignDirectory { path: path.into(), reason: reason.into() }
     }
 
-    /// The file or folder that it is about, if it is about one.
+    /// Returns the affected file or directory of an I/O or corruption error.
     pub fn path(&self) -> Option<&std::path::Path> {
         match self {
             Self::Io { path, .. } | Self::Corrupt { path, .. } => Some(path),
@@ -111,29 +114,30 @@ impl StorageError {
         }
     }
 
-    /// The file could be opened, but with one of the last descriptors.
-    pub(crate) fn last_descriptors(path: impl Into<PathBuf>) -> Self {
+    /// Returns the error for a file that was opened, but only by using one of the last reserved file
+    /// descriptors.
+    pub(crate) fn out_of_descriptors(path: impl Into<PathBuf>) -> Self {
         Self::io("open", path)(io::Error::from_raw_os_error(EMFILE))
     }
 
-    /// Whether there is no descriptor for now with which a file could be opened.
-    pub(crate) fn wants_descriptors(&self) -> bool {
+    /// Returns whether the error is due to a lack of file descriptors.
+    pub(crate) fn is_out_of_descriptors(&self) -> bool {
         let Self::Io { cause, .. } = self else { return false };
         cause.raw_os_error().is_some_and(|errno| [EMFILE, ENFILE].contains(&errno))
     }
 
-    /// Whether the process has too few descriptors or too little memory for now.
-    pub fn is_shortage(&self) -> bool {
+    /// Returns whether the error is due to a temporary lack of file descriptors or memory.
+    pub fn is_resource_exhausted(&self) -> bool {
         let Self::Io { cause, .. } = self else { return false };
-        cause.kind() == io::ErrorKind::OutOfMemory || self.wants_descriptors()
+        cause.kind() == io::ErrorKind::OutOfMemory || self.is_out_of_descriptors()
     }
 
-    /// Whether a file has not given what was written to it.
-    pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Corrupt { .. }) || matches!(self, Self::Io { cause, .. } if is_lost(cause))
+    /// Returns whether a file failed to return the data that was written to it.
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corrupt { .. }) || matches!(self, Self::Io { cause, .. } if is_data_loss(cause))
     }
 
-    /// Whether the file system said that it is full.
+    /// Returns whether the error is due to a lack of disk space or an exceeded quota.
     pub fn is_no_space(&self) -> bool {
         match self {
             Self::Io { cause, .. } => {
@@ -145,8 +149,8 @@ impl StorageError {
     }
 }
 
-/// Whether a read has failed for a bad sector, or for a file that is short or missing.
-pub fn is_lost(error: &io::Error) -> bool {
+/// Returns whether a read failed because of a bad sector, or a truncated or missing file.
+pub fn is_data_loss(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound)
         || error.raw_os_error() == Some(EIO)
@@ -155,44 +159,53 @@ pub fn is_lost(error: &io::Error) -> bool {
 impl fmt::Display for StorageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io { doing, path, cause } => write!(f, "cannot {doing} {}: {cause}", path.display()),
+            Self::Io { operation, path, cause } => {
+                write!(f, "cannot {operation} {}: {cause}", path.display())
+            }
             Self::Poisoned(cause) => {
-                write!(f, "the commit log has failed and takes nothing until a restart: {cause}")
+                write!(f, "the commit log has failed and rejects writes until restart: {cause}")
             }
             Self::UnknownFormat { path, found } if found.is_empty() => write!(
                 f,
-                "{} is missing or empty: this is a backup, which `corelane backup restore` makes a data folder of; a restore or copy that \
-                 has not come to its end; or written by another version of corelane",
+                "{} is missing or empty: the directory is a backup (restore it with `corelane backup \
+                 restore`), an incomplete restore or copy, or was written by another version of \
+                 corelane",
                 path.display()
             ),
             Self::UnknownFormat { path, found } => write!(
                 f,
-                "{} says {found:?}: the data was written by another version of corelane, and this one cannot read it: start that version, or restore a backup from before it ran",
+                "{} contains {found:?}: the data was written by another version of corelane and \
+                 cannot be read; run that version, or restore a backup taken before it ran",
                 path.display()
             ),
             Self::Locked { path, cause } => write!(f, "{} cannot be locked: {cause}", path.display()),
-            Self::NotOurs { path, what } => write!(f, "{} cannot be used: {what}", path.display()),
+            Self::ForeignDirectory { path, reason } => {
+                write!(f, "{} cannot be used: {reason}", path.display())
+            }
             Self::Volatile { path, kind } => write!(
                 f,
-                "{} is on {kind}, which loses records when the machine restarts: use a disk, or storage.volatile=true to try things out",
+                "{} is on {kind}, which loses its data on reboot; use a disk, or set \
+                 storage.volatile=true for testing",
                 path.display()
             ),
             Self::NoDirectIo(path) => write!(
                 f,
-                "{} is on a file system without O_DIRECT; use another one, or storage.o_direct=false to try things out",
+                "{} is on a file system without O_DIRECT; use another file system, or set \
+                 storage.o_direct=false for testing",
                 path.display()
             ),
-            Self::Corrupt { path, what } => write!(f, "{} is damaged: {what}", path.display()),
+            Self::Corrupt { path, reason } => write!(f, "{} is corrupt: {reason}", path.display()),
             Self::UnknownLog { id, name } => write!(
                 f,
-                "partition {name} (log {id}) is on disk, but the metadata log has never issued it: is this the folder of another broker?"
+                "partition {name} (log {id}) exists on disk but is unknown to the metadata log; check \
+                 whether the directory belongs to another broker"
             ),
             Self::NoSpace => f.write_str("free disk space is below the reserve"),
             Self::Fenced => f.write_str("the partition has a newer leader epoch"),
-            Self::Gone => f.write_str("the partition is gone"),
-            Self::Offline(id) => write!(f, "the files of log {id} have failed"),
+            Self::Gone => f.write_str("the partition was deleted or the store was closed"),
+            Self::Offline(id) => write!(f, "log {id} is offline because its files have failed"),
             Self::OffsetOutOfRange { start, end } => {
-                write!(f, "the offset is not within {start} to {end}")
+                write!(f, "offset is out of range ({start} to {end})")
             }
         }
     }
@@ -207,93 +220,99 @@ impl std::error::Error for StorageError {
     }
 }
 
-/// Why a batch was not staged. Nothing of it was taken.
+/// The reason why a batch was rejected. The log is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StageError {
-    /// The ring or the budget of bytes not yet written back is full; only of who does not wait (`Log::try_append`).
+    /// The commit log or the dirty budget is full. Only returned by calls that do not wait, such as
+    /// `Log::try_append`.
     Full,
-    /// Free space is below the reserve (Kafka: `KAFKA_STORAGE_ERROR`, retriable).
+    /// Free disk space is below the reserve (`KAFKA_STORAGE_ERROR`, retriable).
     NoSpace,
-    /// The commit log has failed (Kafka: `KAFKA_STORAGE_ERROR`).
+    /// The commit log has failed (`KAFKA_STORAGE_ERROR`).
     Poisoned,
-    /// This partition's files have failed (Kafka: `KAFKA_STORAGE_ERROR`).
+    /// The partition's files have failed (`KAFKA_STORAGE_ERROR`).
     Offline,
-    /// The partition was deleted or the store closed (Kafka: `NOT_LEADER_OR_FOLLOWER`).
+    /// The partition was deleted or the store was closed (`NOT_LEADER_OR_FOLLOWER`).
     Gone,
-    /// Longer than the commit log can ever take (Kafka: `MESSAGE_TOO_LARGE`).
+    /// The batch is larger than the commit log can ever accept (`MESSAGE_TOO_LARGE`).
     TooLarge {
-        /// Largest batch the commit log takes, in bytes.
+        /// The maximum batch size, in bytes.
         max: usize,
     },
-    /// The header does not fit the bytes, or offsets would overflow (Kafka: `INVALID_RECORD`).
+    /// The header is invalid or does not match the batch, or offsets would overflow (`INVALID_RECORD`).
     Invalid,
-    /// The leadership that it is of has ended, or the log is being cut (Kafka: `NOT_LEADER_OR_FOLLOWER`).
+    /// The leader epoch has been fenced, or the log is being truncated (`NOT_LEADER_OR_FOLLOWER`).
     Fenced,
-    /// A follower's batch does not begin at the log's end.
+    /// A follower's batch does not start at the log end offset.
     NotAtEnd {
-        /// Where it would have to.
+        /// The log end offset.
         end: Offset,
     },
-    /// So much of its kind is above the high watermark that no more is taken (Kafka: `NOT_ENOUGH_REPLICAS`).
-    Uncommitted,
-    /// It leaves a gap, or is older than its producer's last five (Kafka: `OUT_OF_ORDER_SEQUENCE_NUMBER`).
+    /// Too many idempotent batches are above the high watermark (`NOT_ENOUGH_REPLICAS`).
+    TooManyUncommitted,
+    /// The batch leaves a sequence gap, or is older than its producer's last five batches
+    /// (`OUT_OF_ORDER_SEQUENCE_NUMBER`).
     OutOfOrderSequence {
-        /// The sequence that would continue.
+        /// The next expected sequence.
         expected: Sequence,
     },
-    /// A newer incarnation of its producer has written here (Kafka: `INVALID_PRODUCER_EPOCH`).
+    /// The producer has been fenced by a newer epoch (`INVALID_PRODUCER_EPOCH`).
     InvalidProducerEpoch {
-        /// The epoch of that one.
+        /// The producer's current epoch.
         current: ProducerEpoch,
     },
-    /// The log has other records of its producer id under these sequences.
-    OtherRecords,
-    /// Its producer is new to the log, and its client has no memory left by which retries would be known.
-    ProducersFull,
-    /// Its producer has a transaction open to which it does not belong (Kafka: `INVALID_TXN_STATE`).
-    InsideTransaction,
-    /// The transaction that it was meant for has ended, or was not seen to begin.
-    OtherTransaction,
+    /// The log already has different records with the same producer id and sequences.
+    ConflictingRecords,
+    /// The producer is new to the log, and its client has exhausted its share of the producer state memory.
+    TooManyProducers,
+    /// The producer has an open transaction that the batch does not belong to (`INVALID_TXN_STATE`).
+    ConflictingTransaction,
+    /// The transaction that the batch was verified for has ended, or was never seen to start.
+    TransactionMismatch,
 }
 
 impl fmt::Display for StageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full => f.write_str("the commit log is full for the moment"),
+            Self::Full => f.write_str("the commit log is temporarily full"),
             Self::NoSpace => f.write_str("free disk space is below the reserve"),
             Self::Poisoned => f.write_str("the commit log has failed"),
-            Self::Offline => f.write_str("the partition's files have failed"),
-            Self::Gone => f.write_str("the partition is gone"),
+            Self::Offline => f.write_str("the partition is offline because its files have failed"),
+            Self::Gone => f.write_str("the partition was deleted or the store was closed"),
             Self::TooLarge { max } => write!(f, "the batch is larger than {max} bytes"),
-            Self::Invalid => f.write_str("the batch does not hold together"),
-            Self::Fenced => f.write_str("the leadership has ended"),
-            Self::NotAtEnd { end } => write!(f, "the log ends at {end}"),
-            Self::Uncommitted => f.write_str("too many batches wait for other replicas"),
-            Self::OutOfOrderSequence { expected } => write!(f, "the next sequence is {expected}"),
-            Self::InvalidProducerEpoch { current } => write!(f, "the producer has epoch {current}"),
-            Self::OtherRecords => f.write_str("other records have these sequences"),
-            Self::InsideTransaction => f.write_str("the producer has another transaction open"),
-            Self::OtherTransaction => f.write_str("the partition is not known to be in the transaction"),
-            Self::ProducersFull => f.write_str("the client has too many producers"),
+            Self::Invalid => f.write_str("the batch is malformed"),
+            Self::Fenced => f.write_str("the leader epoch has been fenced"),
+            Self::NotAtEnd { end } => write!(f, "the batch does not start at the log end offset {end}"),
+            Self::TooManyUncommitted => f.write_str("too many batches are waiting for replication"),
+            Self::OutOfOrderSequence { expected } => write!(f, "out-of-order sequence; expected {expected}"),
+            Self::InvalidProducerEpoch { current } => {
+                write!(f, "the producer was fenced; its current epoch is {current}")
+            }
+            Self::ConflictingRecords => {
+                f.write_str("different records were already written with these sequence numbers")
+            }
+            Self::ConflictingTransaction => f.write_str("the producer has another transaction open"),
+            Self::TransactionMismatch => f.write_str("the partition is not known to be in the transaction"),
+            Self::TooManyProducers => f.write_str("the client has too many producers"),
         }
     }
 }
 
 impl std::error::Error for StageError {}
 
-/// Why there is nothing to read.
+/// The reason why a read failed.
 #[derive(Clone, Debug)]
 pub enum ReadError {
-    /// Below the log's start or above its end (Kafka: `OFFSET_OUT_OF_RANGE`).
+    /// The offset is below the log start offset or above the log end offset (`OFFSET_OUT_OF_RANGE`).
     OffsetOutOfRange {
-        /// Log start.
+        /// The log start offset.
         start: Offset,
-        /// Log end.
+        /// The log end offset.
         end: Offset,
     },
-    /// The partition was deleted (Kafka: `NOT_LEADER_OR_FOLLOWER`).
+    /// The partition was deleted (`NOT_LEADER_OR_FOLLOWER`).
     Gone,
-    /// The bytes cannot be read (Kafka: `KAFKA_STORAGE_ERROR`).
+    /// The data could not be read (`KAFKA_STORAGE_ERROR`).
     Storage(StorageError),
 }
 
@@ -301,9 +320,9 @@ impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OffsetOutOfRange { start, end } => {
-                write!(f, "the offset is not within {start} to {end}")
+                write!(f, "offset is out of range ({start} to {end})")
             }
-            Self::Gone => f.write_str("the partition is gone"),
+            Self::Gone => f.write_str("the partition was deleted or the store was closed"),
             Self::Storage(error) => error.fmt(f),
         }
     }

@@ -1,14 +1,17 @@
-//! Storage: one log per partition, one commit log per shard.
+//! The storage engine: one log per partition and one commit log per shard.
 //!
-//! A [`Store`] is one shard's: it lives on that shard's reactor and shares nothing. Appends of all its [`Log`]s are
-//! staged in memory and made durable together by the commit log, one write and one sync for everything that waits;
-//! so an acknowledgement costs the same however many partitions are written. Behind it, writeback brings the bytes
-//! into each partition's segments, checkpoints say how far that is, and ring files are used again. Recovery believes
-//! the newest checkpoint, the ring and what was salvaged, nothing else.
+//! A [`Store`] belongs to one shard. It runs on that shard's reactor and shares no log with other shards.
+//! Appends to all of its [`Log`]s are staged in memory, and the commit log (a write-ahead log in a ring of
+//! preallocated files) makes them durable with one write and one sync. The cost of an acknowledgement
+//! therefore does not depend on the number of partitions written. In the background, writeback copies the
+//! batches into each partition's segment files, checkpoints record its progress, and ring files are reused.
+//! Recovery trusts only the latest checkpoint, the commit log and salvage files.
 //!
-//! The way of a batch: `append` → `commit_log` (write, sync) → `log_state/tail` (readers) → `writeback` → segment files →
-//! `read/reader` (ranges of them). The order of writes that makes a crash harmless is told where it is kept:
-//! `commit_log`, `writeback`, `writeback/drain`, `checkpointer`, `recovery`, `truncate`, `compaction`, `deletion`.
+//! A batch passes through `append`, `commit_log` (write and sync), `log_state::tail` (reads from memory),
+//! `writeback` (segment files) and `read::reader` (reads from files).
+//!
+//! The write order that makes a crash safe is documented in the modules that enforce it: `commit_log`,
+//! `writeback`, `writeback::drain`, `checkpointer`, `recovery`, `truncate`, `compaction` and `deletion`.
 #![forbid(unsafe_code)]
 
 mod append;
@@ -19,16 +22,13 @@ mod commit_rate;
 mod compaction;
 mod corrupt;
 mod crc;
-mod damage;
 mod data_dir;
 mod deletion;
+mod dir_check;
 mod disk_claims;
 mod error;
-pub mod fair_line;
-pub mod fair_turns;
-mod folder_check;
-mod freeing;
-mod hand_over;
+mod freeze;
+mod incremental_free;
 pub mod limits;
 mod log;
 mod log_start;
@@ -39,11 +39,11 @@ mod options;
 pub mod producer_state;
 mod read;
 mod recovery;
+mod resharding;
 mod retention;
 mod segments;
 mod shard_state;
-mod shares;
-mod still;
+mod skip_corrupt;
 mod store;
 mod sweep;
 mod truncate;
@@ -54,35 +54,34 @@ mod writeback;
 #[cfg(test)]
 mod seeded;
 
-pub use append::{Append, Source, Staged, Ticket};
+pub use append::{Append, AppendSource, DurabilityTicket, StagedAppend};
 pub use commit_log::CommitStats;
-pub use commit_log::admission::Promise;
-pub use commit_rate::CommitMarks;
-pub use crc::crc_with;
-pub use damage::first_readable;
-pub use data_dir::age_clock::{AgeClock, Clocks};
-pub use data_dir::{DataDir, FORMAT_VERSION, has_older_format, refuse_volatile};
-pub use deletion::Retired;
+pub use commit_log::admission::AppendReservation;
+pub use commit_rate::CommitActivity;
+pub use crc::crc_with_header;
+pub use data_dir::age_clock::{AgeClock, ClockBounds};
+pub use data_dir::{DataDir, FORMAT_VERSION, check_not_volatile, has_older_format};
+pub use deletion::DetachedLog;
+pub use dir_check::check_dirs;
 pub use disk_claims::DiskClaims;
-pub use error::{ReadError, StageError, StorageError, is_lost};
-pub use folder_check::check_folders;
-pub use hand_over::{begin_move, place_anew};
+pub use error::{ReadError, StageError, StorageError, is_data_loss};
+pub use freeze::{FrozenStore, RingFileExtent};
 pub use log_state::leader_epochs::EpochEnd;
-pub use log_state::transactions::{EndedTransaction, OpenTransaction};
+pub use log_state::transactions::{CompletedTransaction, OpenTransaction};
 pub use log_state::watch::Watch;
 pub use options::{
-    Catalog, CleanerConfig, Compaction, Direct, Known, LogConfig, LogSpec, Purpose, Replicas, Retention,
-    StoreOptions, SyncChoice,
+    Catalog, CleanerConfig, Compaction, DirectIo, LogConfig, LogSpec, Purpose, Replicas, Retention,
+    ShardPresence, StoreOptions, SyncMode,
 };
-pub use read::parts::{Read, ReadPart, ReadPlace};
+pub use read::parts::{LogRead, ReadPart, ReadPosition};
 pub use read::time_search::TimestampedRecord;
 pub use recovery::{RecoveryReport, append_bytes_max};
-pub use retention::{Dropped, Limit};
+pub use resharding::{begin_reshard, reshard};
+pub use retention::{RetentionLimit, RetentionOutcome};
 pub use shard_state::SyncProbe;
 pub use shard_state::handle::Log;
 pub use shard_state::metrics::StoreStats;
-pub use shares::Weight;
-pub use shares::{Origin, Shares};
-pub use still::{RingPart, Still};
+pub use skip_corrupt::first_readable;
 pub use store::Store;
-pub use verify::Verified;
+pub use types::Weight;
+pub use verify::VerifyOutcome;

@@ -1,4 +1,4 @@
-//! Moving a log's start, for `DeleteRecords` and for retention.
+//! Advances the log start offset, for `DeleteRecords` and for retention.
 
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::error::StorageError;
@@ -7,84 +7,89 @@ use crate::shard_state::handle::Log;
 use crate::types::Offset;
 
 impl Log {
-    /// Moves the log start up to `before` and answers the log start when that is durable (`DeleteRecords`). Also of a log that is
-    /// offline: so it gets rid of segments that are lost.
+    /// Durably advances the log start offset to `before` and returns the resulting start offset
+    /// (`DeleteRecords`). This also works on an offline log, where it can be used to drop lost segments.
     ///
     /// # Errors
-    /// [`StorageError::OffsetOutOfRange`] above the flushed offset.
+    /// [`StorageError::OffsetOutOfRange`] if `before` is negative or above the flushed offset.
     pub async fn delete_records(&self, before: Offset) -> Result<Offset, StorageError> {
-        let moved = self.move_start(|_| Some(before)).await?;
+        let moved = self.advance_log_start(|_| Some(before)).await?;
         let deleted = &self.store.counters.delete_records_deleted_bytes;
         deleted.add(moved.deleted_bytes);
-        crate::checkpointer::record_changes(&self.store).await?;
+        crate::checkpointer::checkpoint_changes(&self.store).await?;
         Ok(moved.start)
     }
 
-    /// The same up to where `decide` says.
+    /// Advances the log start offset to the offset returned by `decide`, if any.
     ///
-    /// It is noted in the commit log, durably. When that has no room for it, the next checkpoint says so instead, which is what makes room:
-    /// on a full disk, where logs cannot be written back, perhaps the only one that does. Who must know waits for it
-    /// ([`record_changes`](crate::checkpointer::record_changes)).
-    pub(crate) async fn move_start(
+    /// The change is made durable in the commit log. If the commit log has no space, the next checkpoint
+    /// records it instead. On a full disk, where logs cannot be written back, that checkpoint may be the only
+    /// way to free space. Callers that need durability must then call
+    /// [`checkpoint_changes`](crate::checkpointer::checkpoint_changes).
+    pub(crate) async fn advance_log_start(
         &self,
         decide: impl FnOnce(&LogCore) -> Option<Offset>,
-    ) -> Result<Moved, StorageError> {
-        self.store.commit.whole(&self.cell).await;
-        self.not_being_cut().await;
-        let is_noted = self.store.commit.has_room_for_note()?;
+    ) -> Result<StartAdvanced, StorageError> {
+        self.store.commit.wait_large_append(&self.cell).await;
+        self.wait_truncation_done().await;
+        let is_logged = self.store.commit.has_space_for_internal()?;
         let (entry, before, start) = {
             let core = self.cell.core.borrow();
-            Self::check_there(core.health)?;
+            Self::check_not_gone(core.health)?;
             let Some(before) = decide(&core) else {
-                return Ok(Moved { start: core.start, deleted_bytes: 0 });
+                return Ok(StartAdvanced { start: core.start, deleted_bytes: 0 });
             };
             let end = core.flushed;
             if before > end || before < Offset::ZERO {
                 return Err(StorageError::OffsetOutOfRange { start: core.start, end });
             }
-            (Entry::note(EntryKind::LogStart, self.cell.id, core.end_at(), before), before, core.start)
+            (
+                Entry::without_payload(EntryKind::LogStart, self.cell.id, core.end_position(), before),
+                before,
+                core.start,
+            )
         };
         if before <= start {
-            return Ok(Moved { start, deleted_bytes: 0 });
+            return Ok(StartAdvanced { start, deleted_bytes: 0 });
         }
         {
             let mut core = self.cell.core.borrow_mut();
             core.changed = true;
             core.start_staged = core.start_staged.max(before);
         }
-        if is_noted {
-            let sequence = self.store.commit.note(&self.cell, &entry, &[]);
-            self.store.list(&self.cell);
-            self.store.commit.durable(sequence).await?;
+        if is_logged {
+            let sequence = self.store.commit.stage_internal(&self.cell, &entry, &[]);
+            self.store.mark_dirty(&self.cell);
+            self.store.commit.wait_durable(sequence).await?;
         }
-        let now = self.store.ages.now();
-        let (moved, handled) = {
+        let now = self.store.age_clock.now();
+        let (moved, released) = {
             let mut core = self.cell.core.borrow_mut();
-            Self::check_there(core.health)?;
+            Self::check_not_gone(core.health)?;
             let bytes = core.bytes.get();
-            // Else it has begun anew since, lower down.
+            // While this call waited, the log may have been emptied and restarted at a lower offset.
             let is_same_log = before <= core.start_staged && before <= core.flushed;
-            let mut handled = if is_same_log { core.advance_start(before) } else { 0 };
-            if core.active().may_end(now) || core.health == Health::Offline {
-                handled += core.leave_dead();
+            let mut released = if is_same_log { core.advance_start(before) } else { 0 };
+            if core.active().may_roll_on_request(now) || core.health == Health::Offline {
+                released += core.roll_if_fully_deleted();
             }
             assert!(core.bytes.get() <= bytes && core.start <= core.flushed);
-            (Moved { start: core.start, deleted_bytes: bytes - core.bytes.get() }, handled)
+            (StartAdvanced { start: core.start, deleted_bytes: bytes - core.bytes.get() }, released)
         };
-        self.store.commit.handled(handled);
-        self.store.list(&self.cell);
-        self.store.note_doomed(&self.cell);
+        self.store.commit.release_dirty(released);
+        self.store.mark_dirty(&self.cell);
+        self.store.schedule_deletion(&self.cell);
         self.store.commit.notify([&self.cell]);
-        if !is_noted {
-            self.store.recorded.note_change();
+        if !is_logged {
+            self.store.checkpoint_progress.require_checkpoint();
         }
         Ok(moved)
     }
 }
 
-/// Where a log begins now, and how many bytes of segments have left it for that.
+/// The new log start offset, and the size of the segments that were deleted as a result.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moved {
+pub(crate) struct StartAdvanced {
     pub(crate) start: Offset,
     pub(crate) deleted_bytes: u64,
 }

@@ -1,6 +1,8 @@
-//! State of one log. No I/O and no waiting: what the other modules borrow between their awaits.
+//! The in-memory state of one log.
+//!
+//! Nothing here does I/O or waits. Other modules borrow this state between their await points.
 
-pub(crate) mod cleaning;
+pub(crate) mod cleaner_state;
 pub(crate) mod copies;
 pub(crate) mod index_budget;
 pub(crate) mod leader_epochs;
@@ -20,156 +22,158 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 
-use crate::data_dir::age_clock::Moment;
+use crate::data_dir::age_clock::ClockReading;
 use crate::limits::{BLOCK, READ_PARTS_MAX};
 use crate::options::{LogConfig, Replicas};
 use crate::producer_state::{ProducerBatch, ProducerBudget, ProducerState};
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentBase, SegmentId, Timestamp};
-use cleaning::Cleaning;
-use copies::Copies;
+use cleaner_state::CleanerState;
+use copies::CopyTracker;
 use index_budget::IndexBudget;
 use leader_epochs::LeaderEpochs;
 use notifier::Watchers;
 use offset_index::OffsetIndex;
 use open_indexes::OpenIndexes;
-use segment::{Arrival, Segment};
+use segment::{Segment, SegmentAppend};
 use stored_bytes::StoredBytes;
-use tail::{Chunk, Place, Tail};
+use tail::{Chunk, LogPosition, Tail};
 use time_index::TimeIndex;
-use transactions::{Role, Transactions};
+use transactions::{TransactionRole, Transactions};
 use watch::Watcher;
 
-/// A log as its shard holds it.
+/// A log's shared state and its watchers, as held by the shard.
 pub(crate) struct LogCell {
     pub(crate) id: LogId,
     pub(crate) core: RefCell<LogCore>,
-    /// Notified when what readers see or the log start grows, or the log goes.
+    /// Notified when the readable range or the log start offset advances, or the log is deleted.
     watchers: Cell<Watchers>,
-    /// Readers see more than when they were notified last.
+    /// Whether the readable range has grown since the watchers were last notified.
     grown: Cell<bool>,
-    /// The newest commit whose buffer is kept for readers with this log noted for it.
-    kept_in: Cell<u64>,
+    /// The sequence of the latest retained commit that lists this log.
+    last_retained_sequence: Cell<u64>,
 }
 
-/// A segment that an append begins.
+/// The kind of segment file that an append would create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WantedFile {
-    /// The only one of its log.
+pub(crate) enum NewSegmentKind {
+    /// The log's first and only segment.
     First,
     Next,
 }
 
-/// How far a cut is ([`Log::truncate`](crate::Log::truncate)).
+/// The progress of a truncation ([`Log::truncate`](crate::Log::truncate)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cutting {
-    /// Its place is looked for.
-    Begun,
-    /// It is this entry of the commit log, and in memory when that is durable.
+pub(crate) enum TruncationState {
+    /// The truncation point is being located.
+    Locating,
+    /// The truncation is staged at this LSN, and is applied in memory once it is durable.
     Staged(Lsn),
 }
 
-/// Whether a log serves.
+/// Whether a log is available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Serving,
-    /// Its files have failed.
+    /// The log's files have failed.
     Offline,
-    /// Deleted, or the store is closed.
+    /// The log was deleted, or the store was closed.
     Gone,
 }
 
-/// Whether a log is in the store's list of those that a checkpoint looks at.
+/// Whether a log is on the store's dirty list, which holds the logs that the next checkpoint visits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Listed {
-    /// It was made in this life, and has never been: nothing on disk is of it, and no checkpoint needs to name it.
-    Never,
-    No,
-    Yes,
+pub(crate) enum DirtyListState {
+    /// The log was created since startup and has never been dirty. It has nothing on disk, so checkpoints
+    /// omit it.
+    NeverListed,
+    Unlisted,
+    Listed,
 }
 
-/// Whether a file of salvaged bytes is there for a log.
+/// Whether a log has a salvage file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Salvage {
-    /// None.
-    No,
-    /// Written in this life, because the log went offline: the ring is not needed for it.
+    /// There is no salvage file.
+    Absent,
+    /// The file was written since startup, when the log went offline. The log no longer needs the commit log.
     Written,
-    /// Of an earlier life: the log was recovered with it, and needs it until segments hold the bytes.
+    /// The log was recovered from the file, and needs it until its segments hold the data.
     Restored,
 }
 
-/// State of a log. Everything here is of the *staged* end, but for `flushed`.
+/// The state of one log. It reflects everything that has been *staged*, except for the `flushed` fields.
 pub(crate) struct LogCore {
     pub(crate) name: Rc<str>,
     pub(crate) config: Rc<LogConfig>,
     pub(crate) start: Offset,
-    /// Where the log will start when the entries staged so far are durable.
+    /// The log start offset once all staged entries are durable.
     pub(crate) start_staged: Offset,
-    /// While it is being cut nothing else is staged for it.
-    pub(crate) cutting: Option<Cutting>,
+    /// The truncation in progress, if any. Nothing else is staged for the log meanwhile.
+    pub(crate) truncation: Option<TruncationState>,
     pub(crate) end: Offset,
-    /// Below it everything is durable, at `flushed_at`.
+    /// Everything below this offset is durable. `flushed_position` is the corresponding byte position.
     pub(crate) flushed: Offset,
-    pub(crate) flushed_at: Place,
-    /// Of a replicated log: below it everything is committed. Between start and end.
+    pub(crate) flushed_position: LogPosition,
+    /// The high watermark, between `start` and `end`, or `None` if the log is not replicated.
     pub(crate) high_watermark: Option<Offset>,
-    /// Leaders of epochs below append no more.
+    /// Appends under a lower leader epoch are rejected.
     pub(crate) fence: LeaderEpoch,
-    /// Never empty; the last is the active one.
+    /// The segments in offset order. There is always at least one, and the last is the active segment.
     pub(crate) segments: VecDeque<Segment>,
-    /// Segments with a lower base are in the last record that was made of the log as they will stay.
-    pub(crate) recorded_below: SegmentBase,
-    /// Bytes of all of them.
+    /// Segments below this base offset are in their final form in the log's last checkpoint record.
+    pub(crate) checkpointed_below: SegmentBase,
+    /// The total size of all segments.
     pub(crate) bytes: StoredBytes,
-    /// Segments with a lower base are wholly in their files, and here with their indexes.
-    safe_below: Cell<SegmentBase>,
-    finished_below: Cell<SegmentBase>,
+    /// Cached lower bounds: all segments below these base offsets are fully synced or finalized,
+    /// respectively.
+    synced_below: Cell<SegmentBase>,
+    finalized_below: Cell<SegmentBase>,
     pub(crate) tail: Tail,
     pub(crate) epochs: LeaderEpochs,
-    /// The highest epoch that was ever marked here, whatever was cut since.
-    pub(crate) newest_mark: LeaderEpoch,
+    /// The highest epoch for which an epoch start marker was written, regardless of later truncations.
+    pub(crate) latest_marked_epoch: LeaderEpoch,
     pub(crate) producers: ProducerState,
     pub(crate) transactions: Option<Box<Transactions>>,
-    /// Of the shard, for unfinished segments.
+    /// The shard's memory budget for the indexes of unfinalized segments.
     index_memory: Rc<IndexBudget>,
     pub(crate) health: Health,
-    /// What became of bytes that only the ring held when the files failed.
+    /// The state of the data that only the commit log held when the log's files failed.
     pub(crate) salvage: Salvage,
-    /// Differs from what the last checkpoint says.
+    /// Whether the state has changed since the last checkpoint.
     pub(crate) changed: bool,
-    pub(crate) listed: Listed,
-    /// The partial block was carried forward once and nothing came since.
+    pub(crate) dirty_list_state: DirtyListState,
+    /// Whether the partial last block has been carried forward with no append since.
     pub(crate) carried: bool,
-    /// Bytes staged since writeback last went through the log: its part of the dirty budget.
-    pub(crate) unhandled: u64,
-    /// Segments out of the log whose files go after the next checkpoint.
-    pub(crate) doomed: Vec<SegmentId>,
-    /// So many of them, the first ones, are named in the last record that was made of the log.
-    pub(crate) doomed_recorded: usize,
-    pub(crate) cleaning: Option<Box<Cleaning>>,
+    /// Bytes staged since writeback last processed this log. They count against the dirty budget.
+    pub(crate) dirty_bytes: u64,
+    /// Segments that were removed from the log. Their files are unlinked after the next checkpoint.
+    pub(crate) pending_deletion: Vec<SegmentId>,
+    /// How many leading entries of `pending_deletion` are in the log's last checkpoint record.
+    pub(crate) checkpointed_deletions: usize,
+    pub(crate) cleaner: Option<Box<CleanerState>>,
 }
 
-/// Where and as what a batch is staged.
+/// The byte position and offsets assigned to a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Slot {
-    pub(crate) at: Place,
+pub(crate) struct AppendSlot {
+    pub(crate) at: LogPosition,
     pub(crate) base_offset: Offset,
     pub(crate) next_offset: Offset,
 }
 
-/// A batch as the log sees it.
+/// The properties of a batch that the log's state depends on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Arriving {
+pub(crate) struct IncomingBatch {
     pub(crate) bytes: u64,
     pub(crate) last_offset_delta: i32,
     pub(crate) max_timestamp: Timestamp,
     pub(crate) epoch: LeaderEpoch,
     pub(crate) producer: Option<ProducerBatch>,
-    pub(crate) transactional: Option<Role>,
-    /// It may end a segment for its age.
-    pub(crate) may_age: bool,
+    pub(crate) transactional: Option<TransactionRole>,
+    /// Whether this batch may trigger a time-based roll.
+    pub(crate) allow_time_roll: bool,
 }
 
 impl LogCell {
@@ -179,16 +183,16 @@ impl LogCell {
             core: RefCell::new(core),
             watchers: Cell::default(),
             grown: Cell::new(false),
-            kept_in: Cell::new(0),
+            last_retained_sequence: Cell::new(0),
         })
     }
 
-    /// Tells `watcher` of growth from now on.
+    /// Registers a watcher.
     pub(crate) fn watch(&self, watcher: Watcher) {
         self.with_watchers(|watchers| watchers.add(watcher));
     }
 
-    /// Calls `f` with those who watch the log.
+    /// Calls `f` with the log's watchers.
     pub(crate) fn with_watchers<T>(&self, f: impl FnOnce(&mut Watchers) -> T) -> T {
         let mut watchers = self.watchers.take();
         let result = f(&mut watchers);
@@ -196,12 +200,12 @@ impl LogCell {
         result
     }
 
-    /// Whether more was flushed since this was asked last.
-    pub(crate) fn has_grown(&self) -> bool {
+    /// Returns and clears the flag that the readable range has grown.
+    pub(crate) fn take_grown(&self) -> bool {
         self.grown.take()
     }
 
-    /// A commit with bytes of this log is on its way to disk.
+    /// Adds a chunk from a newly sealed commit to the tail cache.
     pub(crate) fn push_chunk(&self, chunk: Chunk) {
         let mut core = self.core.borrow_mut();
         if core.health != Health::Gone {
@@ -209,30 +213,33 @@ impl LogCell {
         }
     }
 
-    /// A commit is durable up to this offset and place. Its watchers are yet to be told.
-    pub(crate) fn flush_to(&self, flushed: Offset, at: Place) {
+    /// Advances the flushed offset and position after a commit became durable. The caller notifies the
+    /// watchers.
+    pub(crate) fn flush_to(&self, flushed: Offset, at: LogPosition) {
         let mut core = self.core.borrow_mut();
         if core.health == Health::Gone {
             return;
         }
-        assert!(core.flushed <= flushed && flushed <= core.end && core.flushed_at <= at);
+        assert!(core.flushed <= flushed && flushed <= core.end && core.flushed_position <= at);
         if core.high_watermark.is_none_or(|committed| core.flushed < committed) {
             self.grown.set(true);
         }
         core.flushed = flushed;
-        core.flushed_at = at;
+        core.flushed_position = at;
     }
 
-    /// Whether the log is not yet noted for the buffer of `sequence`, a commit that is newer than those before; from now on it is.
-    pub(crate) fn is_new_in(&self, sequence: u64) -> bool {
-        self.kept_in.replace(sequence) != sequence
+    /// Records that the log is listed in the retained commit `sequence`, and returns `false` if it already
+    /// was. Sequences must be passed in ascending order.
+    pub(crate) fn mark_retained(&self, sequence: u64) -> bool {
+        self.last_retained_sequence.replace(sequence) != sequence
     }
 
-    /// The commit buffer of `sequence` is given up. Says how many bytes were copied.
-    pub(crate) fn release(&self, sequence: u64, copies: &Copies) -> usize {
+    /// Releases the log's slices of the commit buffer `sequence`. Returns the number of bytes that had to be
+    /// copied.
+    pub(crate) fn release(&self, sequence: u64, copies: &CopyTracker) -> usize {
         let mut core = self.core.borrow_mut();
-        let safe = core.unsafe_from();
-        core.tail.release(sequence, safe, copies)
+        let synced_end = core.unsynced_from();
+        core.tail.release(sequence, synced_end, copies)
     }
 }
 
@@ -252,34 +259,35 @@ impl LogCore {
             config,
             start: Offset::ZERO,
             start_staged: Offset::ZERO,
-            cutting: None,
+            truncation: None,
             end: Offset::ZERO,
             flushed: Offset::ZERO,
-            flushed_at: Place { segment: SegmentId::default(), position: 0 },
+            flushed_position: LogPosition { segment: SegmentId::default(), position: 0 },
             segments,
-            recorded_below: SegmentBase(0),
+            checkpointed_below: SegmentBase(0),
             bytes: StoredBytes::default(),
-            safe_below: Cell::new(SegmentBase(0)),
-            finished_below: Cell::new(SegmentBase(0)),
+            synced_below: Cell::new(SegmentBase(0)),
+            finalized_below: Cell::new(SegmentBase(0)),
             tail: Tail::default(),
             epochs: LeaderEpochs::new(),
-            newest_mark: LeaderEpoch::NONE,
+            latest_marked_epoch: LeaderEpoch::NONE,
             producers: ProducerState::new(budget),
             transactions: None,
             index_memory,
             health: Health::Serving,
-            salvage: Salvage::No,
+            salvage: Salvage::Absent,
             changed: false,
-            listed: Listed::No,
+            dirty_list_state: DirtyListState::Unlisted,
             carried: false,
-            unhandled: 0,
-            doomed: Vec::new(),
-            doomed_recorded: 0,
-            cleaning: None,
+            dirty_bytes: 0,
+            pending_deletion: Vec::new(),
+            checkpointed_deletions: 0,
+            cleaner: None,
         }
     }
 
-    /// Takes other settings. What the only replica has staged counts as committed, before and after.
+    /// Replaces the configuration. When the log changes to or from a single replica, everything staged counts
+    /// as committed.
     pub(crate) fn set_config(&mut self, config: Rc<LogConfig>) {
         match config.replicas {
             Replicas::One => {
@@ -291,12 +299,13 @@ impl LogCore {
         self.config = config;
     }
 
-    /// Below it readers see everything.
+    /// Returns the offset below which consumers can read: the high watermark, capped at the flushed offset.
     pub(crate) fn committed(&self) -> Offset {
         self.high_watermark.map_or(self.flushed, |high_watermark| high_watermark.min(self.flushed))
     }
 
-    /// Moves the high watermark of a replicated log up, but not above its end; says whether it has moved.
+    /// Advances the high watermark of a replicated log, capped at the log end offset. Returns whether it
+    /// moved.
     pub(crate) fn advance_high_watermark(&mut self, to: Offset) -> bool {
         let to = to.min(self.end);
         if self.high_watermark.is_none_or(|before| to <= before) {
@@ -309,55 +318,58 @@ impl LogCore {
     }
 
     pub(crate) fn active(&self) -> &Segment {
-        let Some(active) = self.segments.back() else { unreachable!("a log has an active segment") };
+        let Some(active) = self.segments.back() else { unreachable!("a log always has an active segment") };
         active
     }
 
     pub(crate) fn active_mut(&mut self) -> &mut Segment {
-        let Some(active) = self.segments.back_mut() else { unreachable!("a log has an active segment") };
+        let Some(active) = self.segments.back_mut() else {
+            unreachable!("a log always has an active segment")
+        };
         active
     }
 
-    pub(crate) fn end_at(&self) -> Place {
+    pub(crate) fn end_position(&self) -> LogPosition {
         let active = self.active();
-        Place { segment: active.id, position: active.bytes }
+        LogPosition { segment: active.id, position: active.bytes }
     }
 
-    /// Where the bytes begin that are only in the ring and in memory.
-    pub(crate) fn unsafe_from(&self) -> Place {
-        self.segments[self.first_unsafe()].unsafe_from()
+    /// Returns the position of the first byte that is not yet synced to a segment file.
+    pub(crate) fn unsynced_from(&self) -> LogPosition {
+        self.segments[self.first_unsynced()].unsynced_from()
     }
 
-    /// Whether a file has bytes that were written without a sync.
-    pub(crate) fn waits_for_sync(&self) -> bool {
-        self.segments.range(self.first_unsafe()..).any(|segment| segment.written > segment.safe)
+    /// Returns whether any segment file has been written but not synced.
+    pub(crate) fn has_unsynced_writes(&self) -> bool {
+        self.segments.range(self.first_unsynced()..).any(|segment| segment.written > segment.synced)
     }
 
-    /// The files hold everything before `to`, safely.
-    pub(crate) fn note_safe(&mut self, to: Place) {
-        let from = self.unsafe_from();
+    /// Records that the segment files durably hold everything before `to`.
+    pub(crate) fn mark_synced_to(&mut self, to: LogPosition) {
+        let from = self.unsynced_from();
         if to <= from {
             return;
         }
         let first = self.segments.partition_point(|segment| segment.id < from.segment);
         for segment in self.segments.range_mut(first..).take_while(|segment| segment.id <= to.segment) {
-            segment.advance_safe(if segment.id < to.segment { segment.bytes } else { to.position });
-            segment.written = segment.safe / BLOCK * BLOCK;
+            segment.advance_synced(if segment.id < to.segment { segment.bytes } else { to.position });
+            segment.written = segment.synced / BLOCK * BLOCK;
         }
     }
 
-    /// Index of the first segment of which the file does not hold everything; the active one if there is none.
-    fn first_unsafe(&self) -> usize {
-        self.first_not(&self.safe_below, Segment::is_safe)
+    /// Returns the index of the first segment that is not fully synced, or that of the active segment.
+    fn first_unsynced(&self) -> usize {
+        self.first_pending(&self.synced_below, Segment::is_synced)
     }
 
-    /// Index of the first segment that is not finished; the active one if there is none.
-    pub(crate) fn first_unfinished(&self) -> usize {
-        self.first_not(&self.finished_below, Segment::is_finished)
+    /// Returns the index of the first segment that is not finalized, or that of the active segment.
+    pub(crate) fn first_unfinalized(&self) -> usize {
+        self.first_pending(&self.finalized_below, Segment::is_finalized)
     }
 
-    /// Looks at each segment once: one that has ended and is safe, or finished, stays so.
-    fn first_not(&self, below: &Cell<SegmentBase>, is_done: fn(&Segment) -> bool) -> usize {
+    /// Returns the index of the first segment that is not `is_done`. The result is cached in `below`, which
+    /// is valid because a rolled segment stays synced or finalized.
+    fn first_pending(&self, below: &Cell<SegmentBase>, is_done: fn(&Segment) -> bool) -> usize {
         let last = self.segments.len() - 1;
         let known = self.segments.partition_point(|segment| segment.id.base < below.get());
         let first = (known..last).find(|index| !is_done(&self.segments[*index])).unwrap_or(last);
@@ -365,81 +377,93 @@ impl LogCore {
         first
     }
 
-    /// Bytes that were staged and are not durable yet.
+    /// Returns the bytes that are staged but not yet durable.
     pub(crate) fn unflushed_bytes(&self) -> u64 {
-        let first = self.segments.partition_point(|segment| segment.id < self.flushed_at.segment);
+        let first = self.segments.partition_point(|segment| segment.id < self.flushed_position.segment);
         self.segments.range(first..).map(|segment| segment.bytes - self.flushed_bytes(segment)).sum()
     }
 
-    /// Fixes where a batch goes, rolling the segment if it must; `None` when offsets would overflow.
-    pub(crate) fn append(&mut self, arriving: &Arriving, moment: Moment) -> Option<Slot> {
-        let arrival = self.arrival(arriving, moment)?;
-        if self.active().must_roll(&arrival, &self.config) {
+    /// Assigns a batch its offsets and position, rolling the segment if necessary. Returns `None` if offsets
+    /// would overflow.
+    pub(crate) fn append(&mut self, incoming: &IncomingBatch, reading: ClockReading) -> Option<AppendSlot> {
+        let segment_append = self.segment_append(incoming, reading)?;
+        if self.active().should_roll(&segment_append, &self.config) {
             self.roll();
         }
-        if arriving.transactional.is_some() {
-            self.forget_ended();
+        if incoming.transactional.is_some() {
+            self.prune_completed_transactions();
         }
-        Some(self.apply(arriving, arrival))
+        Some(self.apply(incoming, segment_append))
     }
 
-    /// What file a batch is the first to need.
-    pub(crate) fn wanted_file(&self, arriving: &Arriving, moment: Moment) -> Option<WantedFile> {
+    /// Returns the kind of segment file that appending this batch would create, if any.
+    pub(crate) fn new_segment_needed(
+        &self,
+        incoming: &IncomingBatch,
+        reading: ClockReading,
+    ) -> Option<NewSegmentKind> {
         let active = self.active();
-        let rolls = |arrival: Arrival| active.must_roll(&arrival, &self.config);
+        let rolls = |segment_append: SegmentAppend| active.should_roll(&segment_append, &self.config);
         if active.bytes == 0 && self.segments.len() == 1 {
-            Some(WantedFile::First)
-        } else if active.bytes == 0 || self.arrival(arriving, moment).is_some_and(rolls) {
-            Some(WantedFile::Next)
+            Some(NewSegmentKind::First)
+        } else if active.bytes == 0 || self.segment_append(incoming, reading).is_some_and(rolls) {
+            Some(NewSegmentKind::Next)
         } else {
             None
         }
     }
 
-    /// A batch at the log's end; `None` when its offsets would overflow.
-    pub(crate) fn arrival(&self, arriving: &Arriving, moment: Moment) -> Option<Arrival> {
-        let last_offset = self.end.checked_add(i64::from(arriving.last_offset_delta))?;
+    /// Describes appending the batch at the log end offset. Returns `None` if offsets would overflow.
+    pub(crate) fn segment_append(
+        &self,
+        incoming: &IncomingBatch,
+        reading: ClockReading,
+    ) -> Option<SegmentAppend> {
+        let last_offset = self.end.checked_add(i64::from(incoming.last_offset_delta))?;
         last_offset.checked_next()?;
-        let Moment { now, to_date } = moment;
-        Some(Arrival {
-            bytes: arriving.bytes,
+        let ClockReading { now, stamp } = reading;
+        Some(SegmentAppend {
+            bytes: incoming.bytes,
             last_offset,
-            max_timestamp: arriving.max_timestamp,
+            max_timestamp: incoming.max_timestamp,
             now,
-            to_date,
-            may_age: arriving.may_age,
+            stamp,
+            allow_time_roll: incoming.allow_time_roll,
         })
     }
 
-    /// Counts a batch at the end of the active segment.
-    pub(crate) fn apply(&mut self, arriving: &Arriving, arrival: Arrival) -> Slot {
+    /// Updates the state for a batch appended to the active segment.
+    pub(crate) fn apply(&mut self, incoming: &IncomingBatch, segment_append: SegmentAppend) -> AppendSlot {
         let base_offset = self.end;
         assert!(
-            self.cutting.is_none()
+            self.truncation.is_none()
                 && base_offset == self.active().next_offset
-                && base_offset <= arrival.last_offset
+                && base_offset <= segment_append.last_offset
         );
-        let next_offset = Offset(arrival.last_offset.0 + 1);
-        let slot = Slot { at: self.end_at(), base_offset, next_offset };
+        let next_offset = Offset(segment_append.last_offset.0 + 1);
+        let slot = AppendSlot { at: self.end_position(), base_offset, next_offset };
         let (interval, index_memory) = (self.config.index_interval_bytes, Rc::clone(&self.index_memory));
-        self.active_mut().append(&arrival, interval, &index_memory);
-        self.bytes.add(arrival.bytes);
-        if arriving.epoch > LeaderEpoch::NONE
-            && self.epochs.latest().is_none_or(|latest| latest.epoch < arriving.epoch)
+        self.active_mut().append(&segment_append, interval, &index_memory);
+        self.bytes.add(segment_append.bytes);
+        if incoming.epoch > LeaderEpoch::NONE
+            && self.epochs.latest().is_none_or(|latest| latest.epoch < incoming.epoch)
         {
-            self.epochs.assign(arriving.epoch, base_offset);
+            self.epochs.assign(incoming.epoch, base_offset);
         }
-        if let (Some(role), Some(producer)) = (arriving.transactional, &arriving.producer) {
-            self.note_transactional(producer, role);
+        if let (Some(role), Some(producer)) = (incoming.transactional, &incoming.producer) {
+            self.apply_transactional(producer, role);
         }
-        let is_of_coordinator =
-            |batch: &ProducerBatch| arriving.transactional.is_some() && !batch.has_sequence();
-        match (&arriving.producer, self.high_watermark) {
+        let is_from_coordinator =
+            |batch: &ProducerBatch| incoming.transactional.is_some() && !batch.has_sequence();
+        match (&incoming.producer, self.high_watermark) {
             (None, _) => {}
-            // No client would be charged for it.
-            (Some(producer), _) if is_of_coordinator(producer) && !self.producers.knows(producer.id) => {}
-            (Some(producer), None) => self.producers.record(producer, base_offset, arrival.now),
-            (Some(producer), Some(_)) => self.producers.record_above(producer, base_offset, arrival.now),
+            // Do not create producer state that cannot be charged to a client.
+            (Some(producer), _) if is_from_coordinator(producer) && !self.producers.contains(producer.id) => {
+            }
+            (Some(producer), None) => self.producers.record(producer, base_offset, segment_append.now),
+            (Some(producer), Some(_)) => {
+                self.producers.record_uncommitted(producer, base_offset, segment_append.now)
+            }
         }
         self.end = next_offset;
         self.changed = true;
@@ -448,36 +472,37 @@ impl LogCore {
         slot
     }
 
-    /// Begins another segment at the log's end.
+    /// Starts a new active segment at the log end offset.
     pub(crate) fn roll(&mut self) {
         let next = SegmentId { base: self.end.into(), ..self.active().id };
-        assert!(self.cutting.is_none());
+        assert!(self.truncation.is_none());
         let active = self.active_mut();
         assert!(active.bytes > 0 && active.id < next);
         if let Some(indexes) = &mut active.indexes {
-            indexes.end();
+            indexes.on_roll();
         }
         self.segments.push_back(Segment::new(next));
         if self.flushed == self.end {
-            self.flushed_at = Place { segment: next, position: 0 };
+            self.flushed_position = LogPosition { segment: next, position: 0 };
         }
         self.changed = true;
     }
 
-    /// Gives up entries of indexes that are closer than the shard has memory for.
+    /// Thins the in-memory indexes to the shard's current index interval.
     pub(crate) fn thin_indexes(&mut self) {
-        let (first, interval) = (self.first_unfinished(), self.config.index_interval_bytes);
+        let (first, interval) = (self.first_unfinalized(), self.config.index_interval_bytes);
         for indexes in self.segments.range_mut(first..).filter_map(|segment| segment.indexes.as_mut()) {
             indexes.thin(interval);
         }
     }
 
-    /// The segment that holds `offset`, or the active one.
+    /// Returns the index of the segment that contains `offset`, or that of the active segment if `offset` is
+    /// beyond it.
     pub(crate) fn segment_index(&self, offset: Offset) -> usize {
         self.segments.partition_point(|segment| segment.id.offset() <= offset).saturating_sub(1)
     }
 
-    /// The segment with this name.
+    /// Returns the segment with this id.
     pub(crate) fn segment(&self, id: SegmentId) -> Option<&Segment> {
         let index = self.segments.binary_search_by_key(&id, |segment| segment.id).ok()?;
         self.segments.get(index)
@@ -488,25 +513,25 @@ impl LogCore {
         self.segments.get_mut(index)
     }
 
-    /// Whether a segment is in the log, and reaches so far.
-    pub(crate) fn has_bytes(&self, end: Place) -> bool {
+    /// Returns whether the segment of `end` is still in the log and extends at least to that position.
+    pub(crate) fn contains_position(&self, end: LogPosition) -> bool {
         self.health != Health::Gone
             && self.segment(end.segment).is_some_and(|segment| segment.bytes >= end.position)
     }
 
-    /// How far of a segment is durable, in the ring or in the file.
+    /// Returns how many bytes of a segment are durable, in either the commit log or its file.
     pub(crate) fn flushed_bytes(&self, segment: &Segment) -> u64 {
-        match segment.id.cmp(&self.flushed_at.segment) {
-            // A compacted one may have taken the place of that, under a later name.
-            _ if segment.is_finished() && !planted(Planted::FlushedByName) => segment.bytes,
+        match segment.id.cmp(&self.flushed_position.segment) {
+            // A compacted segment may have replaced the one in `flushed_position`, under a higher id.
+            _ if segment.is_finalized() && !is_injected(InjectedBug::FlushedByName) => segment.bytes,
             std::cmp::Ordering::Less => segment.bytes,
-            std::cmp::Ordering::Equal => self.flushed_at.position,
+            std::cmp::Ordering::Equal => self.flushed_position.position,
             std::cmp::Ordering::Greater => 0,
         }
     }
 
-    /// Moves the log start to `to`, which is not above the end; whole segments below it are doomed. Answers how many of their
-    /// bytes writeback need not go through any more.
+    /// Advances the log start offset to `to`, which must not exceed the log end offset, and removes the
+    /// segments below it. Returns the dirty bytes that no longer need writeback.
     pub(crate) fn advance_start(&mut self, to: Offset) -> u64 {
         if to <= self.start {
             return 0;
@@ -517,44 +542,48 @@ impl LogCore {
         self.epochs.truncate_start(to);
         self.advance_high_watermark(to);
         self.changed = true;
-        self.doom_dead()
+        self.remove_segments_below_start()
     }
 
-    /// Begins another segment when the active one has records and none of them is live, so that its file can go too. Answers as
-    /// [`Self::advance_start`].
-    pub(crate) fn leave_dead(&mut self) -> u64 {
-        if self.start < self.end || self.active().bytes == 0 || self.cutting.is_some() {
+    /// Rolls and removes the active segment if all of its records are below the log start offset. Returns the
+    /// dirty bytes that no longer need writeback.
+    pub(crate) fn roll_if_fully_deleted(&mut self) -> u64 {
+        if self.start < self.end || self.active().bytes == 0 || self.truncation.is_some() {
             return 0;
         }
         self.roll();
-        self.doom_dead()
+        self.remove_segments_below_start()
     }
 
-    /// Segments below the log start go, but for the active one. Answers as [`Self::advance_start`].
-    pub(crate) fn doom_dead(&mut self) -> u64 {
+    /// Removes the segments below the log start offset, except the active one. Returns the dirty bytes that
+    /// no longer need writeback.
+    pub(crate) fn remove_segments_below_start(&mut self) -> u64 {
         let mut unwritten = 0;
         while self.segments.len() > 1 && self.segments[0].next_offset <= self.start {
-            if let Some(gone) = self.segments.pop_front() {
-                self.bytes.remove(gone.bytes);
-                unwritten += gone.unwritten();
-                self.doomed.push(gone.id);
+            if let Some(removed) = self.segments.pop_front() {
+                self.bytes.remove(removed.bytes);
+                unwritten += removed.unwritten();
+                self.pending_deletion.push(removed.id);
             }
         }
         let first = self.segments[0].id;
-        self.tail.forget_below(first);
-        let handled = unwritten.min(self.unhandled);
-        self.unhandled -= handled;
-        handled
+        self.tail.drop_below(first);
+        let released = unwritten.min(self.dirty_bytes);
+        self.dirty_bytes -= released;
+        released
     }
 
-    /// Ends the log at `to`, which begins a batch at `at` or is the end. That closes the segment there, and the log goes on in one of the
-    /// next generation. `from_files` are the indexes of that segment if it is finished; without them it is walked through until it is finished again.
-    /// Answers as [`Self::advance_start`].
+    /// Truncates the log to `to`, which is either the log end offset or the base offset of the batch at `at`.
+    /// Returns the dirty bytes that no longer need writeback.
+    ///
+    /// The affected segment is closed there, and the log continues in a segment of the next generation. If
+    /// that segment was finalized, `loaded_indexes` holds its indexes; without them, reads scan it until it
+    /// is finalized again.
     pub(crate) fn truncate(
         &mut self,
         to: Offset,
-        at: Place,
-        from_files: Option<(OffsetIndex, TimeIndex)>,
+        at: LogPosition,
+        loaded_indexes: Option<(OffsetIndex, TimeIndex)>,
     ) -> u64 {
         assert!(self.start_staged <= to && to <= self.end && self.flushed == self.end);
         self.epochs.truncate_end(to);
@@ -563,95 +592,105 @@ impl LogCore {
             return 0;
         }
         let next = self.next_generation(to);
-        self.doom_from(
-            self.segments.partition_point(|segment| Place { segment: segment.id, position: 0 } < at),
+        self.remove_segments_from(
+            self.segments.partition_point(|segment| LogPosition { segment: segment.id, position: 0 } < at),
         );
         if at.position > 0 {
             let memory = Rc::clone(&self.index_memory);
             let segment = self.active_mut();
             assert!(segment.id == at.segment);
-            let cut_bytes = segment.bytes - at.position;
-            segment
-                .shorten(to, at.position, || OpenIndexes::of_files(from_files.unwrap_or_default(), memory));
-            self.bytes.remove(cut_bytes);
+            let removed_bytes = segment.bytes - at.position;
+            segment.truncate(to, at.position, || {
+                OpenIndexes::from_files(loaded_indexes.unwrap_or_default(), memory)
+            });
+            self.bytes.remove(removed_bytes);
         }
         self.tail.truncate(at);
         self.producers.truncate(to);
-        self.transactions.iter_mut().for_each(|all| all.truncate(to));
-        self.forget_cleaned(to);
+        self.transactions.iter_mut().for_each(|transactions| transactions.truncate(to));
+        self.truncate_cleaned(to);
         self.high_watermark = self.high_watermark.map(|before| before.min(to));
-        self.go_on_in(next, at.segment.base);
-        self.doom_dead()
+        self.continue_in(next, at.segment.base);
+        self.remove_segments_below_start()
     }
 
-    /// Empties the log, which starts at `start` from now on, be that above or below its records. The newest mark stays.
-    pub(crate) fn begin_at(&mut self, start: Offset) {
+    /// Empties the log and restarts it at `start`, which may be above or below its current records. The
+    /// latest marked epoch is kept.
+    pub(crate) fn truncate_fully_and_start_at(&mut self, start: Offset) {
         assert!(start >= Offset::ZERO && self.flushed == self.end);
         let next = self.next_generation(start);
-        self.doom_from(0);
+        self.remove_segments_from(0);
         self.tail.clear();
         self.epochs = LeaderEpochs::new();
         self.producers.clear();
-        self.transactions.iter_mut().for_each(|all| all.truncate(Offset::ZERO));
-        self.forget_cleaned(Offset::ZERO);
+        self.transactions.iter_mut().for_each(|transactions| transactions.truncate(Offset::ZERO));
+        self.truncate_cleaned(Offset::ZERO);
         (self.start, self.start_staged) = (start, start);
         self.high_watermark = self.high_watermark.map(|_| start);
-        self.go_on_in(next, next.base);
+        self.continue_in(next, next.base);
         assert!(self.bytes.get() == 0);
     }
 
-    /// An epoch begins at the log's end.
-    pub(crate) fn mark(&mut self, epoch: LeaderEpoch) {
-        assert!(self.takes_epoch(epoch));
+    /// Starts a leader epoch at the log end offset.
+    pub(crate) fn mark_epoch(&mut self, epoch: LeaderEpoch) {
+        assert!(self.accepts_epoch(epoch));
         self.epochs.assign(epoch, self.end);
-        self.newest_mark = self.newest_mark.max(epoch);
+        self.latest_marked_epoch = self.latest_marked_epoch.max(epoch);
         self.changed = true;
     }
 
-    /// Whether what is of this epoch can follow what the log has.
-    pub(crate) fn takes_epoch(&self, epoch: LeaderEpoch) -> bool {
+    /// Returns whether `epoch` is at least the log's latest leader epoch.
+    pub(crate) fn accepts_epoch(&self, epoch: LeaderEpoch) -> bool {
         self.epochs.latest().is_none_or(|latest| latest.epoch <= epoch)
     }
 
-    /// The active segment is always of the newest cut: compaction makes none.
+    /// Returns the id of the segment that follows a truncation. The active segment always has the latest
+    /// truncation generation, because compaction never replaces it.
     fn next_generation(&self, base: Offset) -> SegmentId {
-        let step = u32::from(!planted(Planted::GenerationStays));
+        let step = u32::from(!is_injected(InjectedBug::GenerationNotBumped));
         SegmentId::new(base.0, self.active().id.generation.0 + step)
     }
 
-    /// The segments from an index on go.
-    fn doom_from(&mut self, index: usize) {
-        for gone in self.segments.drain(index..) {
-            self.bytes.remove(gone.bytes);
-            self.doomed.push(gone.id);
+    /// Removes the segments from `index` onwards.
+    fn remove_segments_from(&mut self, index: usize) {
+        for removed in self.segments.drain(index..) {
+            self.bytes.remove(removed.bytes);
+            self.pending_deletion.push(removed.id);
         }
     }
 
-    /// After a cut: the log ends where this new segment begins. Those from `changed` on are not as they were known.
-    fn go_on_in(&mut self, next: SegmentId, changed: SegmentBase) {
+    /// Continues the log in the new segment `next` after a truncation, and invalidates cached state for the
+    /// segments from `changed` onwards.
+    fn continue_in(&mut self, next: SegmentId, changed: SegmentBase) {
         assert!(self.segments.back().is_none_or(|last| last.id < next && last.next_offset == next.offset()));
         self.segments.push_back(Segment::new(next));
-        for below in [&self.safe_below, &self.finished_below] {
+        for below in [&self.synced_below, &self.finalized_below] {
             below.set(below.get().min(changed));
         }
-        self.recorded_below = self.recorded_below.min(changed);
-        (self.end, self.flushed, self.flushed_at) = (next.offset(), next.offset(), self.end_at());
+        self.checkpointed_below = self.checkpointed_below.min(changed);
+        (self.end, self.flushed, self.flushed_position) = (next.offset(), next.offset(), self.end_position());
         self.changed = true;
         self.carried = false;
     }
 
-    /// Bytes of one segment from `from` to `to`, as far as memory has them from `from` on without a gap.
-    pub(crate) fn memory(&self, segment: SegmentId, from: u64, to: u64) -> Vec<Bytes> {
-        self.memory_until(segment, from..to, to)
+    /// Returns the contiguous in-memory bytes of a segment that start at `from`, up to `to`.
+    pub(crate) fn cached_bytes(&self, segment: SegmentId, from: u64, to: u64) -> Vec<Bytes> {
+        self.cached_bytes_limited(segment, from..to, to)
     }
 
-    /// As [`memory`](Self::memory); it may end at `enough` when it has very many pieces.
-    pub(crate) fn memory_until(&self, segment: SegmentId, range: Range<u64>, enough: u64) -> Vec<Bytes> {
+    /// Like [`cached_bytes`](Self::cached_bytes), but may stop after position `min_end` once it has collected
+    /// [`READ_PARTS_MAX`] parts.
+    pub(crate) fn cached_bytes_limited(
+        &self,
+        segment: SegmentId,
+        range: Range<u64>,
+        min_end: u64,
+    ) -> Vec<Bytes> {
         let Range { start: from, end: to } = range;
         let mut at = from;
         let mut parts = Vec::new();
-        for chunk in self.tail.from(self.tail.index_of(Place { segment, position: from })) {
-            let is_enough = at >= enough && parts.len() >= READ_PARTS_MAX.count();
+        for chunk in self.tail.iter_from(self.tail.index_of(LogPosition { segment, position: from })) {
+            let is_enough = at >= min_end && parts.len() >= READ_PARTS_MAX.count();
             if chunk.at.segment != segment || chunk.at.position > at || at >= to || is_enough {
                 break;
             }
@@ -671,7 +710,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_idle_log_costs_less_than_a_kibibyte() {
+    fn idle_log_uses_less_than_one_kib() {
         let heap = size_of::<Segment>() + "topic-of-usual-length-17".len() + size_of::<LogConfig>();
         let total = size_of::<LogCell>() + 16 + heap;
         assert!(total < 1024, "{total} bytes");

@@ -1,32 +1,33 @@
-//! What runs behind a store: writeback under pressure, checkpoints, the ring's growth, the watch on free space.
+//! The background tasks of a store: writeback under memory pressure, checkpoints, ring growth and free space
+//! monitoring.
 
 use std::collections::BinaryHeap;
 use std::ops::{Bound, ControlFlow};
 use std::rc::Rc;
 
-use reactor::planted::{Planted, planted};
-use reactor::{Instant, Pace};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{Instant, YieldBudget};
 
 use crate::checkpointer::checkpoint;
 use crate::commit_log::ring;
 use crate::error::StorageError;
 use crate::limits::{
-    CHECKPOINT_AT_ONE_IN, COLD_FILES_KEPT, GROW_AT_ONE_IN, HOUSEKEEPING_INTERVAL, LOGS_STEP,
-    PRODUCERS_LOGGED_EVERY, RELIEVE_TO_ONE_IN, RETRY_INTERVAL,
+    CHECKPOINT_THRESHOLD_DIVISOR, COLD_FILE_IDLE_TIMEOUT, GROW_THRESHOLD_DIVISOR, HOUSEKEEPING_INTERVAL,
+    LOGS_PER_STEP, PRODUCER_WARNING_INTERVAL, RETRY_INTERVAL, WRITEBACK_TARGET_DIVISOR,
 };
-use crate::limits::{ENDED_UNWRITTEN_MAX, FILES_KEPT, HELD_OF_FREE_ONE_IN, RING_RESERVE_ONE_IN};
+use crate::limits::{INODE_RESERVE, RING_RESERVE_DIVISOR, ROLLED_UNWRITTEN_MAX, UNLINKED_SPACE_DIVISOR};
 use crate::shard_state::StoreInner;
-use crate::shard_state::ended_segments;
-use crate::writeback::drain::{sync_written, write_ended};
+use crate::shard_state::rolled_segments;
+use crate::writeback::drain::{sync_written, write_rolled};
 use crate::writeback::new_segments::NewSegments;
-use crate::writeback::turns::Goal;
-use crate::writeback::turns::{for_each, pause, turn, wants_writeback};
-use crate::writeback::{Extent, Sync, write_back};
+use crate::writeback::scheduling::CheckpointGoal;
+use crate::writeback::scheduling::{for_each, lock_maintenance, needs_writeback, sleep_unless_closed};
+use crate::writeback::{SyncPolicy, WritebackExtent, write_back};
 
-/// Starts the tasks of a store.
+/// Spawns the background tasks of a store.
 pub(crate) async fn start(inner: &Rc<StoreInner>, leftovers: Vec<String>) -> Result<(), StorageError> {
-    inner.look_at_space()?;
-    inner.keep_reserves().await;
+    inner.refresh_space()?;
+    inner.preallocate_checkpoint_files().await;
     let maintenance = run(Rc::clone(inner));
     let maintenance = reactor::spawn(reactor::Priority::Background, "storage-maintenance", maintenance);
     let growth = reactor::spawn(reactor::Priority::Background, "commit-log-growth", grow(Rc::clone(inner)));
@@ -40,209 +41,227 @@ pub(crate) async fn start(inner: &Rc<StoreInner>, leftovers: Vec<String>) -> Res
     Ok(())
 }
 
+/// The main maintenance loop. Each iteration performs the most urgent action.
 async fn run(inner: Rc<StoreInner>) {
-    let mut looked = reactor::now();
-    let mut closed = looked;
-    let (mut freed, mut has_unlinked) = (false, false);
+    let mut last_housekeeping = reactor::now();
+    let mut last_idle_close = last_housekeeping;
+    let (mut made_progress, mut has_unlinked) = (false, false);
     while !inner.is_closed() {
-        // Whoever waits for room may need more than one round.
-        if !(freed && inner.commit.wants_room()) {
+        // Do not sleep while making progress for waiting appends, which may need several rounds.
+        if !(made_progress && inner.commit.needs_capacity()) {
             let _ = reactor::timeout(HOUSEKEEPING_INTERVAL, inner.pressure.notified()).await;
         }
-        let housekeeps = looked.elapsed() >= HOUSEKEEPING_INTERVAL;
-        if housekeeps {
-            looked = reactor::now();
+        let housekeeping_due = last_housekeeping.elapsed() >= HOUSEKEEPING_INTERVAL;
+        if housekeeping_due {
+            last_housekeeping = reactor::now();
             housekeep(&inner).await;
-            if closed.elapsed() >= COLD_FILES_KEPT {
-                closed = looked;
+            if last_idle_close.elapsed() >= COLD_FILE_IDLE_TIMEOUT {
+                last_idle_close = last_housekeeping;
                 inner.cold.close_idle().await;
             }
         }
-        if wants_growth(&inner) {
+        if needs_growth(&inner) {
             inner.growth.notify_one();
         }
-        let _turn = inner.maintenance.acquire(1).await;
+        let _lock = inner.maintenance.acquire(1).await;
         if inner.is_closed() || inner.commit.poisoned().is_some() {
-            freed = false;
+            made_progress = false;
             continue;
         }
-        if housekeeps || inner.reserves_are_due() {
-            inner.keep_reserves().await;
+        if housekeeping_due || inner.needs_preallocation() {
+            inner.preallocate_checkpoint_files().await;
         }
         let before = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
-        // There may be files to unlink for minutes.
-        let lets_write = std::mem::take(&mut has_unlinked) && !inner.no_space() && wants_writeback(&inner);
+        // Unlinking can go on for minutes, so alternate it with writeback.
+        let prefer_writeback =
+            std::mem::take(&mut has_unlinked) && !inner.no_space() && needs_writeback(&inner);
         let result = if inner.disk_is_full() {
-            checkpoint(&inner, Goal::Everything).await.inspect(|()| inner.note_full(false))
-        } else if housekeeps && !inner.commit.wants_checkpoint() && inner.drain_gives_inodes() {
-            checkpoint(&inner, Goal::Everything).await.and_then(|()| inner.look_at_space())
-        } else if is_crowded(&inner) {
-            checkpoint(&inner, Goal::Reclaim).await
-        } else if inner.commit.is_stuck()
-            && (inner.commit.wants_checkpoint() || may_lack_room_to_name(&inner))
+            checkpoint(&inner, CheckpointGoal::Everything).await.inspect(|()| inner.set_disk_full(false))
+        } else if housekeeping_due && !inner.commit.needs_checkpoint() && inner.checkpoint_would_free_inodes()
+        {
+            checkpoint(&inner, CheckpointGoal::Everything).await.and_then(|()| inner.refresh_space())
+        } else if should_reclaim(&inner) {
+            checkpoint(&inner, CheckpointGoal::Reclaim).await
+        } else if inner.commit.is_growth_blocked()
+            && (inner.commit.needs_checkpoint() || is_low_for_compaction(&inner))
         {
             empty_ring(&inner).await
-        } else if must_unlink(&inner) && !lets_write {
+        } else if must_unlink(&inner) && !prefer_writeback {
             has_unlinked = true;
-            checkpoint(&inner, Goal::Unlink).await.and_then(|()| inner.look_at_space())
-        } else if holds_unsynced(&inner) {
+            checkpoint(&inner, CheckpointGoal::Unlink).await.and_then(|()| inner.refresh_space())
+        } else if needs_sync(&inner) {
             sync_written(&inner).await
-        } else if wants_writeback(&inner) {
-            relieve(&inner).await
+        } else if needs_writeback(&inner) {
+            write_back_largest(&inner).await
         } else {
             Ok(())
         };
-        // However busy the shard is with all that.
-        let result = if housekeeps && result.is_ok() { catch_up(&inner).await } else { result };
+        // Run this regardless of how busy the shard is.
+        let result =
+            if housekeeping_due && result.is_ok() { process_rolled_segments(&inner).await } else { result };
         match result {
-            // The store is being closed.
+            // `Gone` means that the store is closing.
             Ok(()) | Err(StorageError::Gone) => {}
             Err(error) => {
-                // A full disk has been told of once.
+                // A full disk has already been logged.
                 if !error.is_no_space() {
-                    tracing::warn!(%error, "writeback or checkpoint failed, to be tried again");
+                    tracing::warn!(%error, "writeback or checkpoint failed; will retry");
                 }
-                pause(&inner, RETRY_INTERVAL).await;
+                sleep_unless_closed(&inner, RETRY_INTERVAL).await;
             }
         }
         let after = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
-        freed = after.0 > before.0 || after.1 < before.1;
+        made_progress = after.0 > before.0 || after.1 < before.1;
     }
 }
 
-/// Compaction takes a commit for each checkpoint that it has named, and waits for no room.
-fn may_lack_room_to_name(inner: &StoreInner) -> bool {
-    let is_low = inner.commit.with_ring(|ring| ring.free() <= ring.total() / RING_RESERVE_ONE_IN * 3 / 2);
-    is_low && !inner.commit.is_in_vain() && !inner.cleaner.logs.borrow().is_empty()
+/// Returns whether the ring is running out of space for the commits with which compaction advertises
+/// checkpoints. Those commits do not wait for admission.
+fn is_low_for_compaction(inner: &StoreInner) -> bool {
+    let is_low = inner.commit.with_ring(|ring| ring.free() <= ring.total() / RING_RESERVE_DIVISOR * 3 / 2);
+    is_low && !inner.commit.has_reclaim_failed() && !inner.cleaner.logs.borrow().is_empty()
 }
 
-/// Frees a ring that cannot grow and has no full file: the one being filled can be begun again when nothing in it is needed. So nobody is
-/// let in until everything is in segments.
+/// Frees a ring that cannot grow and has no full file. Admission is paused until all data is in segments, so
+/// that the current file can be reused from its start.
 async fn empty_ring(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    inner.commit.hold(true);
+    inner.commit.set_paused(true);
     let emptied = async {
-        inner.commit.all_durable().await?;
-        checkpoint(inner, Goal::Everything).await?;
-        inner.commit.set_in_vain(!inner.commit.with_ring(ring::Ring::is_unbegun));
-        inner.commit.durable(inner.commit.begin_again()).await
+        inner.commit.wait_all_durable().await?;
+        checkpoint(inner, CheckpointGoal::Everything).await?;
+        inner.commit.set_reclaim_failed(!inner.commit.with_ring(ring::Ring::has_no_current_file));
+        inner.commit.wait_durable(inner.commit.restart_ring_file()).await
     };
     let emptied = emptied.await;
-    inner.commit.hold(false);
+    inner.commit.set_paused(false);
     emptied
 }
 
-/// What is looked at every second.
+/// Runs the checks that are due once per second.
 async fn housekeep(inner: &Rc<StoreInner>) {
-    if let Err(error) = inner.look_at_space() {
-        tracing::warn!(%error, "free space is not known");
+    if let Err(error) = inner.refresh_space() {
+        tracing::warn!(%error, "failed to query free disk space");
     }
-    inner.commit.set_in_vain(false);
-    inner.commit.mark_durable();
+    inner.commit.set_reclaim_failed(false);
+    inner.commit.advertise_durable();
     let held = inner.cleaner.replaced_bytes();
-    let is_short = held > 0 && !inner.has_space_for(&inner.options.topics_dir(), HELD_OF_FREE_ONE_IN * held);
-    inner.cleaner.close_replaced(|known| is_short || inner.no_space() || known.until <= reactor::now());
-    while inner.budget.forget_leaving() {
-        reactor::give_way().await;
+    let is_low_on_space =
+        held > 0 && !inner.has_space_for(&inner.options.topics_dir(), UNLINKED_SPACE_DIVISOR * held);
+    inner
+        .cleaner
+        .close_replaced(|replaced| is_low_on_space || inner.no_space() || replaced.until <= reactor::now());
+    while inner.budget.release_step() {
+        reactor::yield_if_needed().await;
     }
-    log_producers(inner);
-    // The shards of a broker have one machine's clock, and the first is always there.
+    log_producer_warnings(inner);
+    // All shards share the machine's clock, and shard 0 always exists.
     if inner.options.shard == 0 {
-        inner.ages.log_doubt();
-        inner.ages.keep_at_times(&inner.options.data_dir).await;
+        inner.age_clock.log_trust_changes();
+        inner.age_clock.persist_if_due(&inner.options.data_dir).await;
     }
 }
 
-/// Says in the log that the memory for idempotent producers gets short, and what follows from that.
-fn log_producers(inner: &StoreInner) {
+/// Logs warnings about low producer state memory, early expiry and rejected producers.
+fn log_producer_warnings(inner: &StoreInner) {
     let (shard, budget) = (inner.options.shard, &inner.budget);
     let (used, limit) = (budget.used_bytes(), budget.limit_bytes());
-    if budget.has_become_short() {
-        tracing::warn!(shard, used, limit, "memory for idempotent producers gets short");
+    if budget.has_become_low() {
+        tracing::warn!(shard, used, limit, "producer state memory is running low");
     }
-    if let Some(producers) = budget.forgotten_early_to_log(PRODUCERS_LOGGED_EVERY) {
+    if let Some(producers) = budget.take_early_expiry_report(PRODUCER_WARNING_INTERVAL) {
         tracing::warn!(
             shard,
             used,
             limit,
             producers,
-            "a client has many idle producers: they are forgotten early"
+            "expiring idle producers early because their client has too many"
         );
     }
-    if let Some(batches) = budget.refused_to_log(PRODUCERS_LOGGED_EVERY) {
+    if let Some(batches) = budget.take_rejection_report(PRODUCER_WARNING_INTERVAL) {
         tracing::warn!(
             shard,
             used,
             limit,
             batches,
-            "a client has too many producers: its new ones are refused"
+            "rejecting new producers because their client has too many"
         );
     }
 }
 
-/// A quarter of the ring is in use or an append waits for room in it, and there is a file to free. While the ring grows that
-/// is a quarter of what it will be, or half of what it is: growing costs less than a checkpoint.
-fn is_crowded(inner: &StoreInner) -> bool {
-    let grows = !inner.commit.is_stuck() && !inner.no_space() && !is_grown(inner);
-    let full = inner.options.commit_log_bytes / CHECKPOINT_AT_ONE_IN;
+/// Returns whether a checkpoint should reclaim ring files: there is a full file, and either an append is
+/// waiting for ring space or a quarter of the ring is in use.
+///
+/// While the ring is still growing, the threshold is a quarter of its final size or half of its current size,
+/// whichever is lower, because growing is cheaper than a checkpoint.
+fn should_reclaim(inner: &StoreInner) -> bool {
+    let grows = !inner.commit.is_growth_blocked() && !inner.no_space() && !is_fully_grown(inner);
+    let full = inner.options.commit_log_bytes / CHECKPOINT_THRESHOLD_DIVISOR;
     let used = |ring: &ring::Ring| {
-        let much = if grows { full.min(ring.total() / 2) } else { ring.total() / CHECKPOINT_AT_ONE_IN };
-        ring.total() - ring.free() >= much
+        let threshold =
+            if grows { full.min(ring.total() / 2) } else { ring.total() / CHECKPOINT_THRESHOLD_DIVISOR };
+        ring.total() - ring.free() >= threshold
     };
-    let wanted = inner.commit.wants_checkpoint() || inner.commit.with_ring(used);
-    wanted && inner.commit.with_ring(|ring| !ring.closed().is_empty())
+    let wanted = inner.commit.needs_checkpoint() || inner.commit.with_ring(used);
+    wanted && inner.commit.with_ring(|ring| !ring.full_file_sequences().is_empty())
 }
 
-/// The memory for new records is full of what is in no file, or in one that was not synced since: what comes would have it copied. With a
-/// commit log of the usual size checkpoints come first.
-fn holds_unsynced(inner: &StoreInner) -> bool {
+/// Returns whether dirty and unsynced data fill the memory for recent records, so that further appends would
+/// force it to be copied. With a commit log of the default size, a checkpoint happens first.
+fn needs_sync(inner: &StoreInner) -> bool {
     let memory = inner.options.tail_bytes + inner.options.dirty_bytes;
     let unsynced = inner.commit.unsynced();
     unsynced > 0 && unsynced + inner.commit.dirty() > memory
 }
 
-/// Files of segments that left their log wait to be unlinked: while there is no space, or have waited long enough.
+/// Returns whether deleted segments should be unlinked now, because disk space is low or their delay has
+/// passed.
 fn must_unlink(inner: &StoreInner) -> bool {
     let due = |at: Instant| inner.no_space() || at <= reactor::now();
-    inner.unlink_at.get().is_some_and(due) && !planted(Planted::DoomedStay)
+    inner.unlink_at.get().is_some_and(due) && !is_injected(InjectedBug::PendingDeletionsStay)
 }
 
-/// Writes dirty blocks back without a checkpoint, largest first, until a quarter of the budget is left: what is small
-/// now is cheaper to write when it has grown.
-async fn relieve(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    // Few of very many logs come to their turn: a heap of their ids is made, and thrown away, in less time than anything that
-    // touches them all.
-    let mut heap = BinaryHeap::with_capacity(inner.listed.borrow().len());
-    let mut pace = Pace::every(LOGS_STEP);
+/// Writes back dirty blocks without a checkpoint until only a quarter of the dirty budget is in use. The
+/// largest logs go first, since small ones are cheaper to write after they have grown.
+async fn write_back_largest(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    // Usually only a few of very many logs are written. Building and dropping a heap of ids is faster than
+    // anything that touches every log.
+    let mut heap = BinaryHeap::with_capacity(inner.dirty_logs.borrow().len());
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     loop {
-        let next = inner.listed.borrow().get(heap.len()).map(|cell| (cell.core.borrow().unhandled, cell.id));
+        let next =
+            inner.dirty_logs.borrow().get(heap.len()).map(|cell| (cell.core.borrow().dirty_bytes, cell.id));
         let Some(next) = next else { break };
         heap.push(next);
-        pace.step().await;
+        yield_budget.step().await;
     }
     let mut largest = {
         let inner = Rc::clone(inner);
         std::iter::from_fn(move || heap.pop())
             .filter_map(move |(_, id)| inner.logs.borrow().get(&id).cloned())
     };
-    let enough = inner.options.dirty_bytes / RELIEVE_TO_ONE_IN;
-    while !holds_unsynced(inner) {
-        // As many logs as have what is too much, their new files made together.
-        let mut left = inner.commit.dirty().saturating_sub(enough);
+    let target = inner.options.dirty_bytes / WRITEBACK_TARGET_DIVISOR;
+    while !needs_sync(inner) {
+        // Take enough logs to cover the excess, and create their new files together.
+        let mut excess = inner.commit.dirty().saturating_sub(target);
         let mut next = std::iter::from_fn(|| {
-            let cell = if left > 0 { largest.next() } else { None };
-            left = left.saturating_sub(cell.as_ref().map_or(0, |cell| cell.core.borrow().unhandled));
+            let cell = if excess > 0 { largest.next() } else { None };
+            excess = excess.saturating_sub(cell.as_ref().map_or(0, |cell| cell.core.borrow().dirty_bytes));
             cell
         });
-        let new = Rc::new(NewSegments::default());
-        let some = new.prepare(inner, &mut next, Extent::Blocks, Sync::No(&new)).await;
-        if some.is_empty() {
+        let new_segments = Rc::new(NewSegments::default());
+        let logs = new_segments
+            .prepare(inner, &mut next, WritebackExtent::Blocks, SyncPolicy::Deferred(&new_segments))
+            .await;
+        if logs.is_empty() {
             return Ok(());
         }
         let shared = Rc::clone(inner);
-        for_each(some.into_iter(), move |cell| {
-            let (inner, new) = (Rc::clone(&shared), Rc::clone(&new));
+        for_each(logs.into_iter(), move |cell| {
+            let (inner, new_segments) = (Rc::clone(&shared), Rc::clone(&new_segments));
             async move {
-                write_back(&inner, &cell, Extent::Blocks, Sync::No(&new)).await.map(ControlFlow::Continue)
+                write_back(&inner, &cell, WritebackExtent::Blocks, SyncPolicy::Deferred(&new_segments))
+                    .await
+                    .map(ControlFlow::Continue)
             }
         })
         .await?;
@@ -250,70 +269,71 @@ async fn relieve(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// A part of the ring is in use, or an append waits for room or was refused for want of it: a shard that is idle keeps
-/// its small ring.
-fn wants_growth(inner: &StoreInner) -> bool {
-    let used = |ring: &ring::Ring| ring.total() - ring.free() >= ring.total() / GROW_AT_ONE_IN;
-    inner.commit.wants_room() || inner.commit.is_stuck() || inner.commit.with_ring(used)
+/// Returns whether the ring should grow: enough of it is in use, or an append is waiting or was rejected for
+/// lack of space. An idle shard keeps its small ring.
+fn needs_growth(inner: &StoreInner) -> bool {
+    let used = |ring: &ring::Ring| ring.total() - ring.free() >= ring.total() / GROW_THRESHOLD_DIVISOR;
+    inner.commit.needs_capacity() || inner.commit.is_growth_blocked() || inner.commit.with_ring(used)
 }
 
-/// The ring has its size: that of which the largest append is reckoned. With files of other settings it may have a part of one more.
-fn is_grown(inner: &StoreInner) -> bool {
+/// Returns whether the ring has reached the size from which the maximum append is derived. If it has files
+/// created under other settings, it may exceed that size by part of a file.
+fn is_fully_grown(inner: &StoreInner) -> bool {
     inner.commit.with_ring(ring::Ring::total) >= inner.commit.ring_bytes_max()
 }
 
-/// Makes ring files when the ring is used, until it has its size.
+/// Adds ring files on demand until the ring has its full size.
 async fn grow(inner: Rc<StoreInner>) {
     while !inner.is_closed() {
-        if !wants_growth(&inner) {
+        if !needs_growth(&inner) {
             inner.growth.notified().await;
             continue;
         }
         let options = &inner.options;
-        if is_grown(&inner) {
+        if is_fully_grown(&inner) {
             return;
         }
         let number = inner.commit.with_ring(ring::Ring::next_number);
         let bytes = options.ring_file_bytes;
         if !inner.has_space_for_ring_file() {
-            if !inner.commit.is_stuck() {
-                let folder = options.ring_dir().display().to_string();
+            if !inner.commit.is_growth_blocked() {
+                let dir = options.ring_dir().display().to_string();
                 tracing::warn!(
-                    folder,
+                    dir,
                     wanted = bytes,
-                    "no space for a larger commit log: the small one takes more checkpoints"
+                    "no space to grow the commit log; checkpoints will be more frequent"
                 );
             }
-            inner.commit.set_stuck(true);
-            pause(&inner, HOUSEKEEPING_INTERVAL).await;
+            inner.commit.set_growth_blocked(true);
+            sleep_unless_closed(&inner, HOUSEKEEPING_INTERVAL).await;
             continue;
         }
-        // Appends that wait need the file at once.
-        let hurries = || {
+        // Write at full speed if appends need the file soon.
+        let is_urgent = || {
             let commit = &inner.commit;
             let half = commit.with_ring(|ring| ring.free() < ring.total() / 2);
-            half || commit.wants_room() || commit.is_stuck() || inner.is_closed()
+            half || commit.needs_capacity() || commit.is_growth_blocked() || inner.is_closed()
         };
-        match ring::make_file(&options.ring_dir(), number, bytes, options.direct, hurries).await {
+        match ring::create_file(&options.ring_dir(), number, bytes, options.direct, is_urgent).await {
             Ok(file) => {
-                inner.commit.set_stuck(false);
+                inner.commit.set_growth_blocked(false);
                 inner.commit.grow(file);
             }
             Err(error) => {
-                // Whatever the cause: the files there are have to do.
-                inner.commit.set_stuck(true);
-                tracing::warn!(%error, "the commit log cannot grow, to be tried again");
-                pause(&inner, HOUSEKEEPING_INTERVAL).await;
+                // Whatever the cause, the existing files have to suffice for now.
+                inner.commit.set_growth_blocked(true);
+                tracing::warn!(%error, "failed to grow the commit log; will retry");
+                sleep_unless_closed(&inner, HOUSEKEEPING_INTERVAL).await;
             }
         }
     }
 }
 
-/// Gives up entries of indexes, of all logs alike, when their memory gets short.
+/// Thins the indexes of all logs whenever index memory runs low.
 async fn thin_indexes(inner: Rc<StoreInner>) {
     while !inner.is_closed() {
-        if !(inner.index_memory.is_short() && inner.index_memory.widen()) {
-            inner.index_memory.gets_short().await;
+        if !(inner.index_memory.is_low() && inner.index_memory.widen()) {
+            inner.index_memory.wait_until_low().await;
             continue;
         }
         let mut last = Bound::Unbounded;
@@ -323,54 +343,56 @@ async fn thin_indexes(inner: Rc<StoreInner>) {
             let Some(cell) = next else { break };
             cell.core.borrow_mut().thin_indexes();
             last = Bound::Excluded(cell.id);
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
     }
 }
 
-/// Everything into segments and a checkpoint, now.
+/// Writes all durable data to segments and takes a checkpoint.
 pub(crate) async fn checkpoint_now(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let _turn = turn(inner).await?;
-    checkpoint(inner, Goal::Everything).await
+    let _lock = lock_maintenance(inner).await?;
+    checkpoint(inner, CheckpointGoal::Everything).await
 }
 
-/// Takes nothing any more, waits for what is staged, and writes the last checkpoint.
-pub(crate) async fn finish(inner: &Rc<StoreInner>, goal: Goal) -> Result<(), StorageError> {
-    inner.commit.refuse();
-    inner.commit.all_durable().await?;
-    inner.hurries.set(true);
-    let _turn = inner.maintenance.acquire(1).await;
-    inner.hurries.set(false);
+/// Rejects further appends, waits for the staged ones, and writes the final checkpoint.
+pub(crate) async fn finish(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<(), StorageError> {
+    inner.commit.reject_appends();
+    inner.commit.wait_all_durable().await?;
+    inner.close_requested.set(true);
+    let _lock = inner.maintenance.acquire(1).await;
+    inner.close_requested.set(false);
     checkpoint(inner, goal).await
 }
 
-/// Makes the files of [segments that have ended](crate::shard_state::ended_segments) when there are enough to make, and gives half of the room to those that are overdue. Holds the store's maintenance
-/// turn.
+/// Writes out [rolled segments](crate::shard_state::rolled_segments) once enough have accumulated, then rolls
+/// overdue segments using up to half of the limit. The caller must hold the maintenance lock.
 ///
 /// # Errors
-/// As [`write_ended`].
-async fn catch_up(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let (ended, half) = (&inner.ended, ENDED_UNWRITTEN_MAX.get().div_ceil(2));
-    let unwritten = ended.unwritten();
-    // Inodes are set aside for them, also for those that a checkpoint has written since.
-    let is_due = unwritten >= half || (unwritten > 0 && inner.lacks_inodes(2 * FILES_KEPT));
-    // Compaction makes space, of segments that it has ended.
-    let cleaner_waits = !ended.has_room() && !inner.disk_is_full() && !inner.cleaner.logs.borrow().is_empty();
+/// As for [`write_rolled`].
+async fn process_rolled_segments(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let (rolled, half) = (&inner.rolled, ROLLED_UNWRITTEN_MAX.get().div_ceil(2));
+    let unwritten = rolled.unwritten();
+    // Inodes stay reserved for these segments until they are uncounted here, even if a checkpoint has written
+    // them.
+    let is_due = unwritten >= half || (unwritten > 0 && inner.lacks_inodes(2 * INODE_RESERVE));
+    // Compaction can free space, but only in segments that it was able to roll.
+    let cleaner_waits =
+        !rolled.can_roll() && !inner.disk_is_full() && !inner.cleaner.logs.borrow().is_empty();
     if is_due && (!inner.no_space() || cleaner_waits) {
-        write_ended(inner).await?;
-        ended.remove(unwritten);
+        write_rolled(inner).await?;
+        rolled.remove(unwritten);
     }
-    let mut pace = Pace::every(LOGS_STEP);
-    while ended.unwritten() < half
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
+    while rolled.unwritten() < half
         && !inner.no_space()
-        && !inner.lacks_inodes(FILES_KEPT)
-        && let Some((log, segment_id)) = ended.next_overdue()
+        && !inner.lacks_inodes(INODE_RESERVE)
+        && let Some((log, segment_id)) = rolled.next_overdue()
     {
         let cell = inner.logs.borrow().get(&log).cloned();
         if let Some(cell) = cell {
-            ended_segments::end(inner, &cell, segment_id);
+            rolled_segments::roll(inner, &cell, segment_id);
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
     Ok(())
 }

@@ -1,96 +1,100 @@
-//! What a store and a log are told from outside.
+//! The configuration of stores and logs.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::commit_rate::CommitMarks;
+use crate::commit_rate::CommitActivity;
 use crate::disk_claims::DiskClaims;
-use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SHARED_SYNC_FROM};
+use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SHARED_SYNC_FILES_MIN};
 use crate::types::LogId;
 
-/// Whether files are written past the page cache.
+/// Whether files are written with direct I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Direct {
-    /// `O_DIRECT`; a file system that has none is refused.
+pub enum DirectIo {
+    /// Use `O_DIRECT`, and reject file systems that do not support it.
     Required,
-    /// Through the page cache: for trying out.
+    /// Write through the page cache. Intended for testing and evaluation.
     Off,
 }
 
-/// Whether a shard must have been in the data folder before.
+/// Whether a shard must already exist in the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Known {
-    /// It may be new.
-    Perhaps,
-    /// The folder is laid out for it ([`place_anew`](crate::place_anew) has returned).
-    Surely,
+pub enum ShardPresence {
+    /// The shard may be new.
+    MayBeNew,
+    /// The directory is already laid out for the shard ([`reshard`](crate::reshard) has returned).
+    MustExist,
 }
 
-/// How a commit is made durable.
+/// How commits are made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SyncChoice {
-    /// Both are timed at start where the device says that it can; the faster one is taken.
+pub enum SyncMode {
+    /// If the device supports FUA, time both methods at startup and use the faster one. Otherwise use
+    /// `fdatasync`.
     Auto,
-    /// A write with an fdatasync linked behind it.
+    /// A write with a linked `fdatasync`.
     Fdatasync,
-    /// One write with `RWF_DSYNC`.
+    /// A single write with `RWF_DSYNC`.
     Dsync,
 }
 
-/// How one shard's store is to run.
+/// The configuration of one shard's store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The data folder: segments are in `topics/`, this shard's ring and checkpoint in `shard-<n>/`.
+    /// The data directory. Segments are in `topics/`, and this shard's ring and checkpoints are in
+    /// `shard-<n>/`.
     pub data_dir: PathBuf,
-    /// Where the rings are, if not in the data folder: `shard-<n>/` in here.
+    /// A separate directory for the rings, which then go in its `shard-<n>/` subdirectories.
     pub commit_log_dir: Option<PathBuf>,
-    /// Which shard.
+    /// The shard number.
     pub shard: u32,
-    /// Bytes of the ring when fully grown.
+    /// The size of the fully grown ring.
     pub commit_log_bytes: u64,
-    /// Bytes of the first ring file, written before the store opens.
+    /// The size of the first ring file, which is written before the store opens.
     pub ring_first_file_bytes: u64,
-    /// Bytes of each further ring file.
+    /// The size of each additional ring file.
     pub ring_file_bytes: u64,
-    /// Appended bytes not yet handled by writeback, above which appends wait.
+    /// The dirty budget: appends wait while more than this many bytes await writeback.
     pub dirty_bytes: u64,
-    /// Bytes of newest batches kept in memory for readers.
+    /// The size of the tail cache, which keeps the newest batches in memory for readers.
     pub tail_bytes: u64,
-    /// Free disk space below which appends are refused, in bytes.
+    /// The disk space reserve: appends are rejected when less than this many bytes are free.
     pub free_bytes_min: u64,
-    /// Whether this shard must have been here before, once any log was issued: a folder without its checkpoint is
-    /// refused then.
-    pub known: Known,
-    /// Other nodes count on what it has had, so nobody is told how to go on without that.
-    pub is_of_a_cluster: bool,
-    /// Past the page cache or not.
-    pub direct: Direct,
+    /// Whether this shard must already exist. If so, and any log has been created, a missing checkpoint is an
+    /// error.
+    pub presence: ShardPresence,
+    /// Whether the node is part of a cluster. Other nodes then rely on its data, so recovery errors do not
+    /// suggest continuing without it.
+    pub is_clustered: bool,
+    /// Whether to use direct I/O.
+    pub direct: DirectIo,
     /// How commits are made durable.
-    pub sync: SyncChoice,
-    /// Bytes that remember idempotent producers (`producer.state.bytes`); beyond them new ones are refused.
+    pub sync: SyncMode,
+    /// The memory limit for producer state (`producer.state.bytes`). New producers are rejected beyond it.
     pub producer_bytes_max: usize,
-    /// For tests: bytes that the indexes of unfinished segments may take.
+    /// Test override for the memory limit of the indexes of unfinalized segments.
     #[doc(hidden)]
     pub index_bytes_max: Option<usize>,
-    /// Shared by the shards of a broker, which share a device.
-    pub commit_marks: Arc<CommitMarks>,
-    /// The same, for they share a file system.
+    /// Commit activity, shared by all shards of a broker because they share a device.
+    pub commit_activity: Arc<CommitActivity>,
+    /// Pending disk usage, shared by all shards of a broker because they share a file system.
     pub claims: Arc<DiskClaims>,
-    /// Files of checkpoints keep their space, however little is in them: it is for logs that are to come.
+    /// Keeps oversized checkpoint slots instead of shrinking them, because they were preallocated for
+    /// resharding.
     #[doc(hidden)]
-    pub keeps_slots: bool,
-    /// For tests: files from which a checkpoint syncs their file system instead of each.
+    pub keep_slot_space: bool,
+    /// Test override for the number of files at which a checkpoint syncs the whole file system.
     #[doc(hidden)]
-    pub shared_sync_from: usize,
-    /// For tests: writes of the commit log from this sequence on fail.
+    pub shared_sync_files_min: usize,
+    /// Fault injection for tests: commits from this sequence onwards fail.
     #[doc(hidden)]
     pub fail_commits_from: Option<u64>,
 }
 
 impl StoreOptions {
-    /// The defaults, for one shard of a data folder.
+    /// Returns the default options for one shard of a data directory.
     pub fn new(data_dir: impl Into<PathBuf>, shard: u32) -> Self {
         Self {
             data_dir: data_dir.into(),
@@ -102,69 +106,69 @@ impl StoreOptions {
             dirty_bytes: 64 << 20,
             tail_bytes: 64 << 20,
             free_bytes_min: 64 << 20,
-            known: Known::Perhaps,
-            is_of_a_cluster: false,
-            direct: Direct::Required,
-            sync: SyncChoice::Auto,
+            presence: ShardPresence::MayBeNew,
+            is_clustered: false,
+            direct: DirectIo::Required,
+            sync: SyncMode::Auto,
             producer_bytes_max: PRODUCER_BYTES_MAX,
             index_bytes_max: None,
-            commit_marks: Arc::default(),
+            commit_activity: Arc::default(),
             claims: Arc::default(),
-            keeps_slots: false,
-            shared_sync_from: SHARED_SYNC_FROM,
+            keep_slot_space: false,
+            shared_sync_files_min: SHARED_SYNC_FILES_MIN,
             fail_commits_from: None,
         }
     }
 
-    /// Folder of the checkpoint of this shard.
+    /// Returns the directory of this shard's checkpoints.
     pub fn shard_dir(&self) -> PathBuf {
         self.data_dir.join(format!("shard-{}", self.shard))
     }
 
-    /// Folder of the ring of this shard.
+    /// Returns the directory of this shard's ring.
     pub fn ring_dir(&self) -> PathBuf {
         self.commit_log_dir.as_ref().unwrap_or(&self.data_dir).join(format!("shard-{}", self.shard))
     }
 
-    /// Folder of all partitions' folders.
+    /// Returns the parent of all partition directories.
     pub fn topics_dir(&self) -> PathBuf {
         self.data_dir.join("topics")
     }
 }
 
-/// Settings of one log; Kafka's names and meanings.
+/// The configuration of one log. Settings have the same meaning as in Kafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// `segment.bytes`.
+    /// The maximum size of a segment (`segment.bytes`).
     pub segment_bytes: u64,
-    /// `segment.ms`.
+    /// The maximum age of the active segment (`segment.ms`).
     pub segment_ms: u64,
-    /// `segment.index.bytes`.
+    /// The maximum size of a segment's index (`segment.index.bytes`).
     pub segment_index_bytes: u32,
-    /// `index.interval.bytes`.
+    /// The distance between index entries (`index.interval.bytes`).
     pub index_interval_bytes: u32,
-    /// `retention.ms`; `None` is for ever.
+    /// The retention time (`retention.ms`). `None` means forever.
     pub retention_ms: Option<u64>,
-    /// `retention.bytes`; `None` is without bound.
+    /// The retention size (`retention.bytes`). `None` means unlimited.
     pub retention_bytes: Option<u64>,
-    /// Whether these two are looked at.
+    /// Whether `retention_ms` and `retention_bytes` apply.
     pub retention: Retention,
-    /// With `compact` in `cleanup.policy`.
+    /// The compaction settings, if `cleanup.policy` includes `compact`.
     pub compaction: Option<Compaction>,
-    /// Whether it is the only copy.
+    /// Whether the log is replicated.
     pub replicas: Replicas,
 }
 
-/// When a log is compacted; Kafka's names and meanings.
+/// The compaction settings of a log. They have the same meaning as in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
     /// `min.cleanable.dirty.ratio`, in millionths.
     pub dirty_millionths: u32,
-    /// `min.compaction.lag.ms`.
+    /// The minimum age of a record before it is compacted (`min.compaction.lag.ms`).
     pub lag_ms_min: u64,
-    /// `max.compaction.lag.ms`.
+    /// The maximum time that a record stays ineligible for compaction (`max.compaction.lag.ms`).
     pub lag_ms_max: u64,
-    /// `delete.retention.ms`.
+    /// How long tombstones are retained (`delete.retention.ms`).
     pub delete_retention_ms: u64,
 }
 
@@ -179,43 +183,47 @@ impl Default for Compaction {
     }
 }
 
-/// What one shard may spend on compaction.
+/// The resources that one shard may use for compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanerConfig {
-    /// Bytes for the keys of one pass.
+    /// The memory for the key map of one pass, in bytes.
     pub buffer_bytes: usize,
-    /// Bytes that it reads and writes in a second; `None` is without bound.
+    /// The limit on bytes read and written per second. `None` means unlimited.
     pub bytes_per_second: Option<u64>,
-    /// How long it rests when no log is due.
+    /// How long the cleaner sleeps when no log is eligible.
     pub backoff: Duration,
 }
 
-/// How many copies a log has.
+/// Whether a log has other replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Replicas {
-    /// What is flushed is committed.
+    /// The log is the only replica, so everything flushed is committed.
     One,
-    /// Its owner says what is committed ([`Log::advance_high_watermark`](crate::Log::advance_high_watermark)); the rest may be cut.
+    /// The caller advances the high watermark
+    /// ([`Log::advance_high_watermark`](crate::Log::advance_high_watermark)), and records above it may be
+    /// truncated.
     Several,
 }
 
-/// What an append is for, which decides whether a full disk takes it. Log starts, marks, cuts and deletions need no such word: they
-/// are taken while the commit log has a block for them.
+/// The purpose of an append, which determines whether it is accepted when disk space is low.
+///
+/// Log start changes, epoch markers, truncations and deletions need no purpose. They are accepted as long as
+/// the commit log has a block for them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Records of users: refused below `free_bytes_min`.
+    /// User records, which are rejected when less than `free_bytes_min` is free.
     Data,
-    /// What coordinators write, which is small, and which others need to go on while the disk is full: taken down to half of that.
-    /// Only such a batch may have a producer and no sequence.
+    /// Coordinator state, which is small and is needed for progress on a full disk. It is accepted down to
+    /// half of `free_bytes_min`. Only such a batch may have a producer id without a sequence.
     Coordination,
 }
 
-/// Whether old segments are deleted by time and size, and with it whether each of them is missed.
+/// Whether old segments are deleted by time and size. This also determines how a lost segment is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Retention {
-    /// By time and size, as far as they are bounded. A log that has lost a segment is offline.
+    /// Apply the time and size limits, if set. Any lost segment takes the log offline.
     Delete,
-    /// Never by time or size; only by `DeleteRecords`. A segment that has ended may be missing.
+    /// Delete only through `DeleteRecords`. A lost rolled segment is tolerated.
     Keep,
 }
 
@@ -235,22 +243,23 @@ impl Default for LogConfig {
     }
 }
 
-/// One partition instance.
+/// Describes one instance of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSpec {
-    /// Never reused.
+    /// The log's id, which is never reused.
     pub id: LogId,
-    /// `<topic>-<partition>`, by Kafka's rules for names: it becomes part of a folder's name.
+    /// `<topic>-<partition>`. It must be a valid Kafka name, because it becomes part of a directory name.
     pub name: String,
-    /// Its settings.
+    /// The log's configuration.
     pub config: LogConfig,
 }
 
-/// What the metadata log knows of partition instances, for recovery.
+/// The logs known to the metadata log, as needed by recovery.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    /// Those that exist, on any shard.
+    /// The logs that exist, on all shards.
     pub live: HashMap<LogId, LogSpec>,
-    /// The highest id ever issued. One at or below that is not live was deleted; one above is of another broker.
+    /// The highest id ever issued. An id up to this one that is not live was deleted, and a higher one
+    /// belongs to another broker.
     pub issued_max: LogId,
 }

@@ -1,34 +1,35 @@
-//! Idempotence state of one partition: what each producer wrote last (KIP-98, KIP-360).
+//! The idempotent producer state of one partition (KIP-98, KIP-360).
 //!
-//! A producer numbers its records per partition. For each producer id the partition remembers the epoch and the last
-//! five batches, and so tells a batch that continues from one that was seen before (a retry) and from one that leaves
-//! a gap. The rules are those of Kafka 4.3, each tried on a 4.3.1 broker ([`ProducerState::check`]): a producer without state, be it
-//! new or expired, may begin at any sequence. That it does not begin behind a batch that was refused is for the caller to see to.
+//! A producer numbers its records per partition. For each producer id, the partition keeps the epoch and the
+//! last five batches, and so can tell the next batch from a retry or a gap. The rules are those of Kafka 4.3,
+//! and each was verified against a 4.3.1 broker (see [`ProducerState::check`]). A producer without state,
+//! whether new or expired, may start at any sequence. The caller must ensure that it does not start after a
+//! batch that was rejected.
 //!
 //! # Contract with the log
-//! * `check`, then fix the offsets, then [`ProducerState::record`], without a pause in between: the state is that of
-//!   the log's *staged* end, so that batches in flight are checked against those before them.
-//! * A [`ProducerCheck::Duplicate`] names a batch that may still be in flight: the answer "success" must wait until
-//!   its last offset is flushed. Kafka goes by the numbers alone; here the records of another client must be the same too
-//!   ([`Content`]), or somebody is told that records are stored that are not.
-//! * Staged batches are not rolled back. The only way for a staged batch to fail is a failed commit, which poisons
-//!   the shard's ring: no produce is accepted until restart, and recovery restores a snapshot and replays the batches
-//!   that are on disk.
-//! * A log with one replica is never cut, and has one state, of its end. That of a replicated one is as of the high watermark, with the
-//!   batches above beside it (`above`): a batch is judged by both, a cut drops the second, a rising watermark folds it into the first.
-//!   Nothing is ever rebuilt from headers.
-//! * [`ProducerState::snapshot`] is the state at exactly one offset, the log's end when it is taken. It must not
-//!   become the truth before everything below that offset is durable: a sequence remembered without its records
-//!   would turn the retry of a lost batch into a false success. [`ProducerState::restore`] demands the same offset,
-//!   and the caller replays every batch from there on with `record`.
+//! * Call `check`, assign the offsets and call [`ProducerState::record`] without yielding. The state reflects
+//!   the log's *staged* end, so batches in flight are checked against those before them.
+//! * A [`ProducerCheck::Duplicate`] may refer to a batch that is still in flight, so success must not be
+//!   returned until its last offset is flushed. Kafka compares only sequences. Here, a batch from a different
+//!   client must also have the same records ([`ContentCrc`]), so that records that were never stored are not
+//!   acknowledged.
+//! * Staged batches are never rolled back. They can fail only through a failed commit, which poisons the
+//!   shard's commit log until restart. Recovery then restores a snapshot and replays the batches on disk.
+//! * A log with one replica is never truncated, and has a single state as of its end. A replicated log has
+//!   its state as of the high watermark, plus the batches above it (see `uncommitted`). New batches are
+//!   checked against both, truncation drops uncommitted batches, and an advancing high watermark folds them
+//!   into the state. The state is never rebuilt from batch headers.
+//! * [`ProducerState::snapshot`] is the state at exactly one offset, the log end offset at that time. It must
+//!   not take effect until everything below that offset is durable, or the retry of a lost batch would be
+//!   acknowledged as a duplicate. [`ProducerState::restore`] requires the same offset, and the caller replays
+//!   all later batches with `record`.
 //!
 //! # Memory
-//! A partition without producers owns no heap. One producer costs about 120 bytes, however much it writes. They are bounded
-//! for the shard, by a [`ProducerBudget`]: of a client that takes much of it new producers are refused, and none is forgotten that
-//! may still send something again ([`ProducerExpiry`]). Time here is the broker's clock, not the records' timestamps as in Kafka,
-//! where a producer of old records is expired at once.
+//! A partition without producers allocates nothing, and each producer takes about 120 bytes. A
+//! [`ProducerBudget`] limits the total per shard. A client that uses too much has its new producers rejected,
+//! but no producer that might still retry is dropped (see [`ProducerExpiry`]). Expiry uses the broker's
+//! clock. Kafka uses record timestamps, and so immediately expires a producer of old records.
 
-mod above;
 mod active;
 mod budget;
 mod content;
@@ -36,51 +37,55 @@ mod expiry;
 mod producer;
 mod snapshot;
 mod table;
+mod uncommitted;
 
 use std::fmt;
 use std::rc::Rc;
 
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::corrupt::Corrupt;
 use crate::options::Purpose;
-use crate::shares::Origin;
 use crate::types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 pub use active::ActiveProducer;
 pub use budget::ProducerBudget;
-pub use content::Content;
+pub use content::ContentCrc;
 pub use expiry::ProducerExpiry;
-pub use producer::BATCHES_KEPT;
-pub(crate) use snapshot::{Parts, goes_on, parts};
+pub use producer::BATCHES_RETAINED;
+pub(crate) use snapshot::{SnapshotParts, is_continuation, parts};
 
-use above::Above;
-pub(crate) use above::AboveRecord;
 use producer::{Producer, WrittenBatch};
-use table::Table;
+use table::ProducerTable;
+use uncommitted::UncommittedBatches;
+pub(crate) use uncommitted::UncommittedRecord;
 
-/// The fields of an idempotent batch that its producer set, checked for sense.
+/// The validated producer fields of an idempotent batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerBatch {
-    /// Who wrote it; not negative.
+    /// The producer id. It is never negative.
     pub id: ProducerId,
-    /// In which incarnation; not negative.
+    /// The producer epoch. It is never negative.
     pub epoch: ProducerEpoch,
-    /// Sequence of its first record; [`Sequence::NONE`] in a control batch, and in what a coordinator writes for a producer.
+    /// The sequence of the first record. It is [`Sequence::NONE`] for control batches and for batches that a
+    /// coordinator writes on a producer's behalf.
     pub base_sequence: Sequence,
-    /// Offset of its last record less that of its first; not negative.
+    /// The last offset minus the base offset. It is never negative.
     pub last_offset_delta: i32,
-    /// Its largest timestamp as it will lie in the log.
+    /// The batch's maximum timestamp, as stored in the log.
     pub max_timestamp: Timestamp,
-    /// Who sent it.
-    pub origin: Origin,
-    /// What is in it: to be noted, not to be judged.
-    pub content: Content,
+    /// The client that sent the batch.
+    pub client: ClientKey,
+    /// The CRC of the batch's records. It is stored with the batch, but [`ProducerState::check`] ignores it.
+    pub content: ContentCrc,
 }
 
-/// A batch has a producer id but a negative epoch or length, or a sequence below −1 (Kafka: `INVALID_RECORD`; it lets a negative epoch
-/// pass, which no client sends, for then nothing is checked).
+/// A batch has a producer id, but a negative epoch or offset delta, or a sequence below -1
+/// (`INVALID_RECORD`).
+///
+/// Kafka accepts a negative epoch and then skips all checks, but no client sends one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidProducerBatch;
 
@@ -93,8 +98,12 @@ impl fmt::Display for InvalidProducerBatch {
 impl std::error::Error for InvalidProducerBatch {}
 
 impl ProducerBatch {
-    /// What `header` says about its producer, the content left out; `None` when it has none.
-    pub fn of(header: &BatchHeader, origin: Origin) -> Result<Option<Self>, InvalidProducerBatch> {
+    /// Extracts the producer fields from `header`, leaving the content unknown. Returns `None` if the batch
+    /// has no producer id.
+    pub fn from_header(
+        header: &BatchHeader,
+        client: ClientKey,
+    ) -> Result<Option<Self>, InvalidProducerBatch> {
         if !ProducerId(header.producer_id).is_some() {
             return Ok(None);
         }
@@ -111,23 +120,23 @@ impl ProducerBatch {
             },
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),
-            origin,
-            content: Content::UNKNOWN,
+            client,
+            content: ContentCrc::UNKNOWN,
         }))
     }
 
-    /// The same with the content of the batch, which its client `sent` with this header.
+    /// Sets the content CRC from the header that the client sent.
     #[must_use]
-    pub fn with_content(self, sent: &BatchHeader) -> Self {
-        Self { content: Content::of(sent), ..self }
+    pub fn with_content(self, client_header: &BatchHeader) -> Self {
+        Self { content: ContentCrc::from_header(client_header), ..self }
     }
 
-    /// Whether its records are numbered. If not, only its epoch counts.
+    /// Returns whether the batch has sequence numbers. If not, only its epoch is checked.
     pub fn has_sequence(&self) -> bool {
         self.base_sequence != Sequence::NONE
     }
 
-    /// Sequence of the last record, if they have any.
+    /// Returns the sequence of the last record, or [`Sequence::NONE`].
     pub fn last_sequence(&self) -> Sequence {
         if self.has_sequence() {
             self.base_sequence.wrapping_add(self.last_offset_delta)
@@ -137,219 +146,237 @@ impl ProducerBatch {
     }
 }
 
-/// Where a batch lies that a producer has sent again.
+/// The original of a batch that a producer has retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DuplicateBatch {
-    /// Offset of its first record: what the producer is answered.
+    /// The offset of the first record, which is returned to the producer.
     pub base_offset: Offset,
-    /// Offset of its last record: what must be flushed before the answer.
+    /// The offset of the last record, which must be flushed before responding.
     pub last_offset: Offset,
-    /// Its largest timestamp. Kafka 4.3.1 answers it as the append time, whatever the topic's timestamp type.
+    /// The batch's maximum timestamp. Kafka 4.3.1 returns it as the log append time, regardless of the
+    /// topic's timestamp type.
     pub timestamp: Timestamp,
-    /// What is in it.
-    pub content: Content,
-    /// Who wrote last with the producer's id; nobody can say of one that has not since a start.
-    pub origin: Origin,
+    /// The CRC of the batch's records.
+    pub content: ContentCrc,
+    /// The client that last wrote with this producer id. It is unknown if the producer has not written since
+    /// startup.
+    pub client: ClientKey,
 }
 
-/// What the state says about a batch.
+/// The result of checking a batch against the producer state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProducerCheck {
-    /// It continues, or begins: append it.
+    /// The batch is the producer's first or next one, and should be appended.
     Ok,
-    /// It is one of the producer's last five: answer success, once that one is flushed.
+    /// The batch repeats one of the producer's last five. Return success once the original is flushed.
     Duplicate(DuplicateBatch),
-    /// One of the last five has its sequences and other records, and somebody else writes with the same id
-    /// (`UNKNOWN_PRODUCER_ID`, upon which clients begin anew with another id or epoch).
-    OtherRecords,
-    /// It leaves a gap, or is older than the last five (Kafka: `OUT_OF_ORDER_SEQUENCE_NUMBER`).
+    /// One of the last five batches has the same sequences but different records, and came from another
+    /// client with the same producer id. This maps to `UNKNOWN_PRODUCER_ID`, which makes clients restart with
+    /// a new id or epoch.
+    ConflictingRecords,
+    /// The batch leaves a sequence gap, or is older than the last five (`OUT_OF_ORDER_SEQUENCE_NUMBER`).
     OutOfOrderSequence {
-        /// The sequence that would continue.
+        /// The next expected sequence.
         expected: Sequence,
     },
-    /// A newer incarnation of the producer has written here (Kafka: `INVALID_PRODUCER_EPOCH`).
+    /// The producer has been fenced by a newer epoch (`INVALID_PRODUCER_EPOCH`).
     InvalidProducerEpoch {
-        /// The epoch of the newer incarnation.
+        /// The producer's current epoch.
         current: ProducerEpoch,
     },
-    /// The producer is new here, and there is no memory for this client to recognise its retries (`POLICY_VIOLATION`, which
-    /// clients give to their users with its text, without trying again).
-    NoRoom,
+    /// The producer is new, and its client has exhausted its share of the producer state memory. This maps to
+    /// `POLICY_VIOLATION`, which clients report with its message and do not retry.
+    TooManyProducers,
 }
 
-/// The producers of one partition.
+/// The state of all producers of one partition.
 pub struct ProducerState {
-    /// In a box: most partitions have none, and 100,000 of them pay 8 bytes each. Never an empty one.
-    producers: Option<Box<Table>>,
-    /// The same.
-    above: Option<Box<Above>>,
+    /// The committed state, or `None` if it is empty. It is boxed so that a partition without producers pays
+    /// only 8 bytes.
+    producers: Option<Box<ProducerTable>>,
+    /// The batches at or above the high watermark, or `None` if there are none.
+    uncommitted: Option<Box<UncommittedBatches>>,
     budget: Rc<ProducerBudget>,
 }
 
 impl ProducerState {
-    /// No producer yet. Allocates nothing.
+    /// Creates an empty state without allocating.
     pub fn new(budget: Rc<ProducerBudget>) -> Self {
-        Self { producers: None, above: None, budget }
+        Self { producers: None, uncommitted: None, budget }
     }
 
-    /// Judges a batch that a client sent, by the rules of Kafka in this order:
+    /// Checks a client's batch using Kafka's rules, in this order:
     ///
-    /// 1. a producer without state here may begin at any sequence, also where there has never been a record: its topic may have been
-    ///    made again, or its first batch refused for good, and many clients never number anew;
-    /// 2. same epoch and exactly the sequences of one of the last five batches: a duplicate, if the content or the client is the same,
-    ///    which the caller looks at ([`ProducerState::check_content`]);
-    /// 3. an older epoch is refused, and nothing else of a batch without sequence;
-    /// 4. a newer epoch begins at sequence 0, else it is out of order;
-    /// 5. the same epoch continues right after its last sequence (0 after `i32::MAX`), else it is out of order.
+    /// 1. A producer without state may start at any sequence, even in an empty log. Its topic may have been
+    ///    recreated or its first batch rejected permanently, and many clients never reset their sequences.
+    /// 2. A batch with the same epoch and sequences as one of the last five is a duplicate, provided that its
+    ///    content or client is the same. [`ProducerState::check_content`] checks that condition.
+    /// 3. An older epoch is rejected. This is the only check for a batch without a sequence.
+    /// 4. A newer epoch must start at sequence 0.
+    /// 5. The same epoch must continue right after its last sequence, wrapping to 0 after `i32::MAX`.
     ///
-    /// And one that Kafka does not have: nobody is taken whom there is no memory to remember.
+    /// Unlike Kafka, this also rejects a new producer if there is no memory for its state.
     pub fn check(&self, batch: &ProducerBatch) -> ProducerCheck {
         if let Some(producer) = self.get(batch.id) {
             return producer.check(batch);
         }
-        if self.budget.has_room(batch.origin) || batch.id.is_own() || planted(Planted::ProducersForgotten) {
+        if self.budget.has_capacity(batch.client)
+            || batch.id.is_internal()
+            || is_injected(InjectedBug::ProducerStateEvicted)
+        {
             return ProducerCheck::Ok;
         }
-        self.budget.refuse();
-        ProducerCheck::NoRoom
+        self.budget.count_rejection();
+        ProducerCheck::TooManyProducers
     }
 
-    /// As [`Self::check`], with the whole of rule 2, for the batch that its client `sent` with this header.
+    /// Like [`Self::check`], but also compares the content of a duplicate from a different client, using the
+    /// header that the client sent.
     ///
-    /// Clients are believed that they send their own batch again: some make it anew then, with the time of the new sending.
-    pub fn check_content(&self, batch: &ProducerBatch, sent: &BatchHeader) -> ProducerCheck {
+    /// A duplicate from the same client is trusted, because some clients rebuild a batch with new timestamps
+    /// when they retry.
+    pub fn check_content(&self, batch: &ProducerBatch, client_header: &BatchHeader) -> ProducerCheck {
         match self.check(batch) {
             ProducerCheck::Duplicate(found)
-                if found.origin.is_another_client(batch.origin)
-                    && !found.content.may_be(Content::of(sent))
-                    && !planted(Planted::RetriesBelieved) =>
+                if found.client.is_different_client(batch.client)
+                    && !found.content.may_match(ContentCrc::from_header(client_header))
+                    && !is_injected(InjectedBug::DuplicateBySequenceOnly) =>
             {
-                ProducerCheck::OtherRecords
+                ProducerCheck::ConflictingRecords
             }
             other => other,
         }
     }
 
-    /// Notes a batch that was staged at `base_offset`, or is replayed from disk, at `now` by the broker's clock.
+    /// Records a batch that was staged or replayed at `base_offset`, at broker time `now`.
     ///
-    /// For a new batch `check` must have answered [`ProducerCheck::Ok`]. A replayed batch is believed: it was
-    /// checked when it was written. Offsets of one producer must ascend, which is asserted.
+    /// For a new batch, `check` must have returned [`ProducerCheck::Ok`]. A replayed batch is trusted, since
+    /// it was checked when it was first written. Panics if a producer's offsets do not ascend.
     pub fn record(&mut self, batch: &ProducerBatch, base_offset: Offset, now: Timestamp) {
-        let written = WrittenBatch::of(batch, base_offset);
+        let written = WrittenBatch::new(batch, base_offset);
         if let Some(producer) = self.producers.as_mut().and_then(|producers| producers.get_mut(batch.id)) {
-            // Its client may have another address since, or have been unknown since a start.
-            // Who has no room takes over none of others: these would make as many again.
-            let before = producer.origin;
-            let is_own = || before.client() == batch.origin.client();
-            if before != batch.origin
+            // Move the charge to the current client, whose address may have changed or been unknown since
+            // startup. A client at its limit cannot take over the producers of another, which could then
+            // create as many again.
+            let before = producer.client;
+            let is_same_client = || before.client_buckets() == batch.client.client_buckets();
+            if before != batch.client
                 && batch.has_sequence()
-                && (is_own() || self.budget.has_room(batch.origin))
+                && (is_same_client() || self.budget.has_capacity(batch.client))
             {
-                producer.origin = batch.origin;
-                self.budget.forget(before);
-                self.budget.remember(batch.origin, 1);
+                producer.client = batch.client;
+                self.budget.release(before);
+                self.budget.charge(batch.client, 1);
             }
             return producer.record(batch.epoch, written, now);
         }
-        if planted(Planted::ProducersForgotten) && !self.budget.has_room(batch.origin) {
+        if is_injected(InjectedBug::ProducerStateEvicted) && !self.budget.has_capacity(batch.client) {
             self.clear();
         }
         let mut producer = Producer::new(batch.epoch, written, now);
-        producer.origin = batch.origin;
+        producer.client = batch.client;
         self.change(|producers, budget| {
-            budget.remember(batch.origin, 1);
+            budget.charge(batch.client, 1);
             producers.insert(batch.id, producer);
         });
     }
 
-    /// As [`Self::record`], of a batch above the high watermark.
-    pub(crate) fn record_above(&mut self, batch: &ProducerBatch, base_offset: Offset, now: Timestamp) {
-        if planted(Planted::NothingAboveWatermark) {
+    /// Like [`Self::record`], for a batch at or above the high watermark.
+    pub(crate) fn record_uncommitted(&mut self, batch: &ProducerBatch, base_offset: Offset, now: Timestamp) {
+        if is_injected(InjectedBug::ProducerStateCommittedEarly) {
             return self.record(batch, base_offset, now);
         }
-        if self.above.as_ref().is_some_and(|above| above.is_full()) {
+        if self.uncommitted.as_ref().is_some_and(|above| above.is_full()) {
             self.commit_oldest(Offset::MAX);
         }
-        self.budget.shares.take(batch.origin, above::BYTES_EACH);
-        self.above.get_or_insert_default().push((*batch, base_offset, now), self.producers.as_deref());
+        self.budget.usage.charge(batch.client, uncommitted::BYTES_PER_BATCH);
+        self.uncommitted.get_or_insert_default().push((*batch, base_offset, now), self.producers.as_deref());
     }
 
-    /// Whether a leader may take another batch above the high watermark. Who has no memory left goes on with as many as a producer has
-    /// on their way.
-    pub(crate) fn has_room_above(&self, batch: &ProducerBatch, purpose: Purpose) -> bool {
-        self.above.as_ref().is_none_or(|above| {
-            let is_usual = purpose != Purpose::Data || above.count_of(batch.id) < BATCHES_KEPT;
-            !above.is_full() && (is_usual || self.budget.has_room(batch.origin))
+    /// Returns whether the leader may accept another batch above the high watermark. A client at its memory
+    /// limit still gets the usual five batches in flight per producer.
+    pub(crate) fn can_add_uncommitted(&self, batch: &ProducerBatch, purpose: Purpose) -> bool {
+        self.uncommitted.as_ref().is_none_or(|above| {
+            let is_exempt = purpose != Purpose::Data || above.count_of(batch.id) < BATCHES_RETAINED;
+            !above.is_full() && (is_exempt || self.budget.has_capacity(batch.client))
         })
     }
 
-    /// For a new producer of a partition with several replicas, whom [`Self::check`] has refused.
-    pub(crate) fn has_room_beside_followed(&self, batch: &ProducerBatch) -> bool {
-        self.budget.has_room_beside_followed(batch.origin)
+    /// Returns whether a replicated log may accept a new producer that [`Self::check`] has rejected for lack
+    /// of memory, by not counting the state held as a follower.
+    pub(crate) fn has_capacity_excluding_replicated(&self, batch: &ProducerBatch) -> bool {
+        self.budget.has_capacity_excluding_replicated(batch.client)
     }
 
-    /// The batches below this offset are committed.
+    /// Folds the batches below the new high watermark into the committed state.
     pub(crate) fn commit_below(&mut self, high_watermark: Offset) {
         while self.commit_oldest(high_watermark) {}
     }
 
     fn commit_oldest(&mut self, below: Offset) -> bool {
-        let Some((batch, base_offset, seen)) = self.above.as_mut().and_then(|above| above.pop_below(below))
+        let Some((batch, base_offset, last_seen)) =
+            self.uncommitted.as_mut().and_then(|above| above.pop_below(below))
         else {
             return false;
         };
-        self.above.take_if(|above| above.is_empty());
-        self.budget.shares.give_back(batch.origin, above::BYTES_EACH);
-        self.record(&batch, base_offset, seen);
+        self.uncommitted.take_if(|above| above.is_empty());
+        self.budget.usage.release(batch.client, uncommitted::BYTES_PER_BATCH);
+        self.record(&batch, base_offset, last_seen);
         true
     }
 
-    /// Takes all batches above the high watermark away, oldest first.
-    fn take_above(&mut self) -> Vec<above::Noted> {
-        let all: Vec<_> = self.above.take().into_iter().flat_map(|above| above.into_batches()).collect();
-        for (batch, ..) in &all {
-            self.budget.shares.give_back(batch.origin, above::BYTES_EACH);
+    /// Removes and returns all uncommitted batches, oldest first.
+    fn take_uncommitted(&mut self) -> Vec<uncommitted::UncommittedBatch> {
+        let batches: Vec<_> =
+            self.uncommitted.take().into_iter().flat_map(|above| above.into_batches()).collect();
+        for (batch, ..) in &batches {
+            self.budget.usage.release(batch.client, uncommitted::BYTES_PER_BATCH);
         }
-        all
+        batches
     }
 
-    /// The batches above the high watermark, for a checkpoint. The others are in [`Self::parts`].
-    pub(crate) fn above(&self) -> Vec<AboveRecord> {
-        self.above.as_ref().map_or_else(Vec::new, |above| above.records())
+    /// Returns the uncommitted batches for a checkpoint. The committed state is in [`Self::parts`].
+    pub(crate) fn uncommitted_records(&self) -> Vec<UncommittedRecord> {
+        self.uncommitted.as_ref().map_or_else(Vec::new, |above| above.records())
     }
 
-    /// Takes those in again, after the others, for a log that ends at `end`.
-    pub(crate) fn take_in_above(&mut self, records: &[AboveRecord], end: Offset) -> Result<(), Corrupt> {
+    /// Restores the uncommitted batches of a log that ends at `end`. The committed state must be restored
+    /// first.
+    pub(crate) fn restore_uncommitted(
+        &mut self,
+        records: &[UncommittedRecord],
+        end: Offset,
+    ) -> Result<(), Corrupt> {
         let mut from = Offset::ZERO;
         for (entry, record) in records.iter().enumerate() {
-            let follows = |(batch, base_offset, _): &above::Noted| {
+            let follows = |(batch, base_offset, _): &uncommitted::UncommittedBatch| {
                 self.get(batch.id).is_none_or(|known| known.newest.last_offset < *base_offset)
             };
-            let Some((batch, base_offset, seen)) = record.noted(from..end).filter(follows) else {
+            let Some((batch, base_offset, last_seen)) = record.to_batch(from..end).filter(follows) else {
                 return Err(Corrupt {
-                    what: "batches above the high watermark",
+                    structure: "batches above the high watermark",
                     entry,
-                    why: "out of its place",
+                    reason: "batch is invalid or out of order",
                 });
             };
-            self.record_above(&batch, base_offset, seen);
+            self.record_uncommitted(&batch, base_offset, last_seen);
             from = Offset(base_offset.0 + i64::from(batch.last_offset_delta) + 1);
         }
         Ok(())
     }
 
-    /// Forgets some idle producers, as [`ProducerExpiry`] says. Begins at 0; answers where the next step does, `None` after the
-    /// last.
+    /// Performs one step of expiring idle producers. Start with `from` set to 0. Returns the `from` for the
+    /// next step, or `None` when done.
     pub fn expire(&mut self, expiry: &ProducerExpiry, from: usize) -> Option<usize> {
-        self.expire_but(expiry, from, |_| false)
+        self.expire_except(expiry, from, |_| false)
     }
 
-    /// The same, but for some.
-    pub(crate) fn expire_but(
+    /// Like [`Self::expire`], but keeps the producers for which `is_exempt` returns `true`.
+    pub(crate) fn expire_except(
         &mut self,
         expiry: &ProducerExpiry,
         from: usize,
-        stays: impl Fn(ProducerId) -> bool,
+        is_exempt: impl Fn(ProducerId) -> bool,
     ) -> Option<usize> {
         if self.is_empty() {
             return None;
@@ -357,111 +384,118 @@ impl ProducerState {
         let mut early = 0;
         let next = self.change(|producers, budget| {
             producers.retain_from(from, |id, producer| {
-                let kept = id.is_own() || expiry.keeps(producer) || stays(id);
+                let kept = id.is_internal() || expiry.retains(producer) || is_exempt(id);
                 if !kept {
                     early += u64::from(!expiry.is_due(producer));
-                    budget.forget(producer.origin);
+                    budget.release(producer.client);
                 }
                 kept
             })
         });
-        self.budget.note_forgotten_early(early);
+        self.budget.count_expired_early(early);
         next
     }
 
-    /// The log was cut to end at `log_end`: forgets the batches at or above.
+    /// Removes the batches at or above `log_end`, after a truncation.
     ///
-    /// At or above the high watermark the state is as it was there. Below, where only an unclean election cuts, a producer of which no
-    /// batch is left is forgotten as a whole, and may begin anew at any sequence; one that
-    /// keeps some continues after them. What was displaced from the last five, or from an older epoch, by the
-    /// batches that are gone does not come back: the state then recognises fewer retries, but refuses no batch that
-    /// continues.
+    /// At or above the high watermark, this restores the exact state at that offset. Only an unclean election
+    /// truncates below it. A producer with no remaining batch is then dropped, and may restart at any
+    /// sequence; other producers continue after their last remaining batch. Older batches or epochs that the
+    /// removed batches had displaced are not restored, so fewer retries are recognized, but no valid next
+    /// batch is rejected.
     pub fn truncate(&mut self, log_end: Offset) {
-        let above = self.take_above();
-        let is_all_above = above.first().is_some_and(|(_, base_offset, _)| *base_offset <= log_end);
-        for (batch, base_offset, seen) in above.into_iter().take_while(|(_, base, _)| *base < log_end) {
-            self.record_above(&batch, base_offset, seen);
+        let above = self.take_uncommitted();
+        let only_uncommitted = above.first().is_some_and(|(_, base_offset, _)| *base_offset <= log_end);
+        for (batch, base_offset, last_seen) in above.into_iter().take_while(|(_, base, _)| *base < log_end) {
+            self.record_uncommitted(&batch, base_offset, last_seen);
         }
-        if self.is_empty() || is_all_above {
+        if self.is_empty() || only_uncommitted {
             return;
         }
         self.change(|producers, budget| {
             producers.retain(|_, producer| {
                 let kept = producer.truncate(log_end);
                 if !kept {
-                    budget.forget(producer.origin);
+                    budget.release(producer.client);
                 }
                 kept
             });
         });
     }
 
-    /// Forgets everything.
+    /// Removes all producers.
     pub fn clear(&mut self) {
-        self.take_above();
+        self.take_uncommitted();
         if let Some(producers) = self.producers.take() {
-            self.budget.forget_all(*producers);
+            self.budget.release_all(*producers);
         }
     }
 
-    /// Number of producers, as of the high watermark.
+    /// Returns the number of producers as of the high watermark.
     pub fn len(&self) -> usize {
         self.producers.as_ref().map_or(0, |producers| producers.len())
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no producers as of the high watermark.
     pub fn is_empty(&self) -> bool {
         self.producers.is_none()
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap memory used by the committed state.
     pub fn heap_bytes(&self) -> usize {
         self.producers.as_ref().map_or(0, |producers| producers.heap_bytes())
     }
 
-    /// The state as bytes, at `at`, the log's end; `None` when there is no producer.
+    /// Encodes the state as of `at`, the log end offset. Returns `None` if there are no producers.
     ///
-    /// Every batch noted must lie below `at`, which is asserted.
+    /// Panics if a recorded batch is not below `at`.
     pub fn snapshot(&self, at: Offset) -> Option<Vec<u8>> {
         self.parts(at, usize::MAX).next()
     }
 
-    /// The same in parts of about `most` bytes, each made when it is asked for: of the state as it is now, whatever comes meanwhile.
-    pub(crate) fn parts(&self, at: Offset, most: usize) -> Parts {
-        Parts::new(self.producers.as_ref().map_or_else(Vec::new, |producers| producers.chunks()), at, most)
+    /// Like [`Self::snapshot`], but in parts of about `max_bytes`. The parts are encoded lazily, and reflect
+    /// the state at the time of this call.
+    pub(crate) fn parts(&self, at: Offset, max_bytes: usize) -> SnapshotParts {
+        SnapshotParts::new(
+            self.producers.as_ref().map_or_else(Vec::new, |producers| producers.chunks()),
+            at,
+            max_bytes,
+        )
     }
 
-    /// The state whose [`ProducerState::snapshot`] at `at` is `bytes`, whatever the budget says: these producers were taken.
+    /// Restores the state from a [`ProducerState::snapshot`] taken at `at`. The budget is charged but not
+    /// enforced, since these producers were already accepted.
     ///
-    /// The bytes are checked whole: layout, version, the offset, and that what they say can have come from
-    /// `record`. Fails without allocating more than the bytes justify. A flipped bit inside a number may pass, so
-    /// the file around carries a checksum.
+    /// The layout, version, offset and internal consistency are validated, and allocations are proportional
+    /// to the input. A flipped bit inside a number may go undetected, so the enclosing file must have a
+    /// checksum.
     pub fn restore(bytes: &[u8], at: Offset, budget: Rc<ProducerBudget>) -> Result<Self, Corrupt> {
         let mut state = Self::new(budget);
         for part in parts(bytes) {
-            state.take_in(part, at)?;
+            state.restore_part(part, at)?;
         }
         Ok(state)
     }
 
-    /// Takes in the producers of one of the [`parts`] of a snapshot, after those before it.
-    pub(crate) fn take_in(&mut self, part: &[u8], at: Offset) -> Result<(), Corrupt> {
+    /// Restores one of the [`parts`] of a snapshot. Parts must be passed in order.
+    pub(crate) fn restore_part(&mut self, part: &[u8], at: Offset) -> Result<(), Corrupt> {
         let producers = snapshot::decode(part, at)?;
         let count = producers.len();
-        let follow = self.change(|all, budget| {
-            let follow = all.append(producers);
-            if follow {
-                budget.remember(Origin::UNKNOWN, count);
+        let in_order = self.change(|table, budget| {
+            let in_order = table.append(producers);
+            if in_order {
+                budget.charge(ClientKey::UNKNOWN, count);
             }
-            follow
+            in_order
         });
-        let why = "producers do not follow those before";
-        if follow { Ok(()) } else { Err(Corrupt { what: "producer state", entry: 0, why }) }
+        let reason = "producer ids are not ascending across parts";
+        if in_order { Ok(()) } else { Err(Corrupt { structure: "producer state", entry: 0, reason }) }
     }
 
-    /// Takes in one of the [`parts`] of another replica's state, which knows batches that this one never had. Who has written at or above
-    /// `committed` there is left out: that batch comes by itself.
-    pub(crate) fn adopt(
+    /// Merges one of the [`parts`] of another replica's snapshot, which may cover batches that this replica
+    /// never had. Producers whose last batch is at or above `committed` are skipped, because replication
+    /// delivers that batch.
+    pub(crate) fn merge(
         &mut self,
         part: &[u8],
         at: Offset,
@@ -469,28 +503,29 @@ impl ProducerState {
         now: Timestamp,
     ) -> Result<(), Corrupt> {
         let theirs = snapshot::decode(part, at)?;
-        self.change(|all, budget| {
-            for (id, producer) in theirs.behind(None).filter(|(_, each)| each.newest.last_offset < committed)
+        self.change(|table, budget| {
+            for (id, producer) in
+                theirs.iter_after(None).filter(|(_, each)| each.newest.last_offset < committed)
             {
-                // The leader's clock is not the one by which it gets old here.
+                // Expiry uses the local clock, not the leader's.
                 let mut producer = producer.clone();
-                producer.seen = now;
-                match all.get_mut(*id) {
-                    // Not if all that it knows of the epoch is a marker.
-                    Some(own)
-                        if own.newest.last_offset > producer.newest.last_offset
-                            && (own.newest.has_sequence() || own.epoch != producer.epoch) => {}
-                    Some(own) => {
-                        let origin = own.origin;
-                        if own.newest.last_offset == producer.newest.last_offset {
-                            producer.seen = own.seen;
+                producer.last_seen = now;
+                match table.get_mut(*id) {
+                    // Keep newer local state, unless it is only a marker of the same epoch.
+                    Some(local)
+                        if local.newest.last_offset > producer.newest.last_offset
+                            && (local.newest.has_sequence() || local.epoch != producer.epoch) => {}
+                    Some(local) => {
+                        let client = local.client;
+                        if local.newest.last_offset == producer.newest.last_offset {
+                            producer.last_seen = local.last_seen;
                         }
-                        *own = producer;
-                        own.origin = origin;
+                        *local = producer;
+                        local.client = client;
                     }
                     None => {
-                        budget.remember(Origin::UNKNOWN, 1);
-                        all.insert(*id, producer);
+                        budget.charge(ClientKey::UNKNOWN, 1);
+                        table.insert(*id, producer);
                     }
                 }
             }
@@ -498,18 +533,18 @@ impl ProducerState {
         Ok(())
     }
 
-    /// Whether this producer has a state.
-    pub fn knows(&self, id: ProducerId) -> bool {
+    /// Returns whether there is state for this producer.
+    pub fn contains(&self, id: ProducerId) -> bool {
         self.get(id).is_some()
     }
 
     fn get(&self, id: ProducerId) -> Option<&Producer> {
-        self.above.as_ref().and_then(|above| above.get(id)).or_else(|| self.producers.as_ref()?.get(id))
+        self.uncommitted.as_ref().and_then(|above| above.get(id)).or_else(|| self.producers.as_ref()?.get(id))
     }
 
-    /// Every change in the number of producers comes by here, so that the budget knows what they take beside their own bytes,
-    /// which `change` tells it of.
-    fn change<R>(&mut self, change: impl FnOnce(&mut Table, &ProducerBudget) -> R) -> R {
+    /// Runs `change` on the table and updates the budget for the table's overhead. Every change to the number
+    /// of producers goes through here. `change` must account for the producers themselves.
+    fn change<R>(&mut self, change: impl FnOnce(&mut ProducerTable, &ProducerBudget) -> R) -> R {
         let before = self.spare_bytes();
         let producers = self.producers.get_or_insert_default();
         let result = change(producers, &self.budget);

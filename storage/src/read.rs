@@ -1,4 +1,4 @@
-//! What clients read of a log: bytes from an offset on, and an offset by a time.
+//! The read path: reads by offset, searches by timestamp, and transactional reads.
 
 pub(crate) mod parts;
 pub(crate) mod reader;

@@ -1,32 +1,41 @@
-//! Recovery: what the checkpoint and the ring say, with what was salvaged of logs that had failed, becomes the state of a shard, and
-//! nothing else does. Whether segments have what this state promises is looked at afterwards ([`lost_segments`](crate::lost_segments)).
+//! Recovers a shard's state from its checkpoint, its commit log and the salvage files of failed logs.
 //!
-//! * The newest whole checkpoint is read.
-//! * Every block of the ring is scanned for commits (`scan`).
-//! * If the two belong together, the checkpoint is written again and synced: it may lie in the page cache only, and from here on
-//!   files are emptied, removed and written that the one before it needs.
-//! * The chain of commits is followed from the first one that the checkpoint needs.
-//! * Entries are replayed over the checkpoint's records (`replay`). When that holds too much, segments get it (`spill`).
-//! * The ring's files are synced: after a kill, commits may sit only in the drive's cache.
-//! * The ring gets the first commit of its new life (`first_commit`).
-//! * A full checkpoint is written that raises the incarnation, so that what lies behind the end of the chain can never
-//!   count again.
-//! * Only then is anything accepted.
+//! Nothing else is trusted. Whether the segment files match this state is checked afterwards (see
+//! [`lost_segments`](crate::lost_segments)). The steps are:
 //!
-//! The time is that of reading the ring and the checkpoint, whatever the size of the data. Refused, with the place
-//! named: a missing or older checkpoint than headers in the ring name or compacted segments show, a ring that is not
-//! the one of the checkpoint's life, commits missing that a header, the checkpoint or the note in the data folder (`reached`) calls durable,
-//! entries that do not fit the records, logs that the metadata log has never issued.
+//! 1. Load the latest complete checkpoint.
+//! 2. Scan every block of the ring for commits (`scan`).
+//! 3. If the two match, rewrite and sync the checkpoint. It may exist only in the page cache, and the
+//!    following steps modify files that the previous checkpoint needs.
+//! 4. Follow the chain of commits from the first one that the checkpoint needs.
+//! 5. Replay their entries on top of the checkpoint's records (`replay`), spilling to segments if that takes
+//!    too much memory (`spill`).
+//! 6. Sync the ring files. After a kill, commits may be only in the drive's cache.
+//! 7. Write the first commit of the new incarnation (`first_commit`).
+//! 8. Write a full checkpoint with the new incarnation, so that stale commits after the end of the chain can
+//!    never become valid.
+//!
+//! Appends are accepted only after that. Recovery time depends on the size of the ring and the checkpoint,
+//! not on the amount of data.
+//!
+//! Recovery fails, naming the affected path, if:
+//!
+//! * the checkpoint is missing, or is older than commit headers or compacted segments imply;
+//! * the ring does not belong to the checkpoint's incarnation;
+//! * commits are missing that a header, the checkpoint or the progress file (`progress_file`) records as
+//!   durable;
+//! * entries are inconsistent with the checkpoint's records;
+//! * a log id was never issued by the metadata log.
 
 mod first_commit;
 mod probe;
-pub(crate) mod reached;
-mod replaced;
+pub(crate) mod progress_file;
 pub(crate) mod replay;
 mod scan;
 mod spill;
+mod stale_checkpoint;
 
-pub(crate) use scan::no_commit_log;
+pub(crate) use scan::missing_commit_log;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -36,17 +45,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use reactor::SyncMethod;
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
 
-use crate::checkpoint::log_record::{Extent, LogRecord};
-use crate::checkpoint::{Slots, Snapshot, Summary, load_with_bytes, write_again, write_full};
+use crate::checkpoint::log_record::{LogRecord, RecordScope};
+use crate::checkpoint::{CheckpointSlots, RingSummary, Snapshot, load_with_bytes, rewrite_slot, write_full};
 use crate::commit_log::ring::{self, Ring};
-use crate::commit_log::{Beginning, CommitLimits, CommitLog, Retained};
+use crate::commit_log::{CommitLimits, CommitLog, InitialState, RetainedCommit};
 use crate::commit_rate::CommitRate;
 use crate::data_dir::age_clock::AgeClock;
-use crate::data_dir::beside::remove_unfinished;
 use crate::data_dir::slot_files::slot_path;
+use crate::data_dir::temp_files::remove_temp_files;
 use crate::error::StorageError;
 use crate::limits::{
     BLOCK, CHECKPOINT_FRAME_BYTES, COMMIT_BYTES_MAX, COMMITS_IN_FLIGHT_MAX, RING_FILE_BYTES_MIN,
@@ -54,10 +63,10 @@ use crate::limits::{
 };
 use crate::log_state::LogCell;
 use crate::log_state::index_budget::IndexBudget;
-use crate::options::{Catalog, Direct, Known, StoreOptions};
+use crate::options::{Catalog, DirectIo, ShardPresence, StoreOptions};
 use crate::producer_state::ProducerBudget;
 use crate::shard_state::SyncProbe;
-use crate::shard_state::space::{Reserve, new_slot, with_reserves};
+use crate::shard_state::space::{Reserve, create_replacement_slot, with_reserves};
 use crate::sweep;
 use crate::types::{LogId, Lsn};
 use crate::writeback::salvage;
@@ -65,7 +74,7 @@ use replay::{Replay, ReplayError};
 use scan::{Chain, Scan};
 use spill::Spill;
 
-/// What recovery hands over.
+/// The state from which a store is assembled after recovery.
 pub(crate) struct Recovered {
     pub(crate) options: StoreOptions,
     pub(crate) commit: CommitLog,
@@ -73,45 +82,45 @@ pub(crate) struct Recovered {
     pub(crate) probe: SyncProbe,
     pub(crate) logs: BTreeMap<LogId, Rc<LogCell>>,
     pub(crate) orphans: BTreeSet<LogId>,
-    /// Folders of deleted logs.
+    /// The directories of deleted logs that remain to be removed.
     pub(crate) leftovers: Vec<String>,
     pub(crate) budget: Rc<ProducerBudget>,
     pub(crate) index_memory: Rc<IndexBudget>,
-    pub(crate) slots: Slots,
-    pub(crate) summary: Summary,
-    pub(crate) ages: AgeClock,
+    pub(crate) slots: CheckpointSlots,
+    pub(crate) summary: RingSummary,
+    pub(crate) age_clock: AgeClock,
 }
 
-/// What a recovery did, for the start line.
+/// Statistics about a recovery, for the startup log message.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryReport {
-    /// How long it took.
+    /// How long recovery took.
     pub duration: Duration,
-    /// Commits read again.
+    /// The number of commits replayed.
     pub commits: u64,
-    /// Their bytes.
+    /// The total size of those commits.
     pub bytes: u64,
-    /// The most bytes of them that were in memory at a time.
-    pub held_max: u64,
-    /// How often segments were given them, because that was too much.
-    pub relieved: u64,
-    /// Logs with state.
+    /// The peak memory held by replayed commits, in bytes.
+    pub peak_memory_bytes: u64,
+    /// How many times replayed data was spilled to segments to limit memory.
+    pub spills: u64,
+    /// The number of logs recovered.
     pub logs: usize,
-    /// Deleted logs of which there was still something.
+    /// The number of deleted logs that still appeared in the checkpoint or the commit log.
     pub deleted: usize,
-    /// Which life of the ring begins; 1 is the first.
+    /// The new incarnation of the ring, starting at 1.
     pub incarnation: u64,
 }
 
-/// What the chain of commits gave.
+/// The result of replaying the chain of commits.
 struct Replayed {
     logs: BTreeMap<LogId, Rc<LogCell>>,
     deleted: usize,
     chain: Chain,
-    retained: Vec<Retained>,
+    retained: Vec<RetainedCommit>,
 }
 
-/// Recovers a shard. See the module.
+/// Recovers a shard and starts its commit log. The module documentation lists the steps.
 pub(crate) async fn recover(
     options: StoreOptions,
     catalog: &Catalog,
@@ -119,47 +128,48 @@ pub(crate) async fn recover(
     let options = with_usable_ring(options);
     let started = reactor::now();
     let mut report = RecoveryReport::default();
-    // Where no time is noted it goes by the dates of checkpoints, so before any shard writes one.
-    let ages = AgeClock::of(&options.data_dir).await;
+    // Without a clock file, the clock starts from checkpoint modification times, so load it before any shard
+    // writes a checkpoint.
+    let age_clock = AgeClock::load(&options.data_dir).await;
     prepare_dirs(&options).await?;
     let (shard_dir, ring_dir) = (options.shard_dir(), options.ring_dir());
     let (snapshot, checkpoint_bytes) = load_with_bytes(&shard_dir).await?.unzip();
     let summary = snapshot.as_ref().map(|snapshot| snapshot.summary);
     let mut scan = scan::scan(&ring_dir, options.direct, summary.as_ref()).await?;
-    let options = with_room_for(options, &scan.files);
+    let options = fit_existing_files(options, &scan.files);
     check_checkpoint(&options, catalog, snapshot.as_ref(), &scan)?;
-    if let (Some(believed), Some(bytes)) = (&snapshot, checkpoint_bytes) {
-        replaced::refuse_older(&options, catalog, believed).await?;
-        make_believed(&options, believed, &bytes).await?;
+    if let (Some(loaded), Some(bytes)) = (&snapshot, checkpoint_bytes) {
+        stale_checkpoint::check_not_stale(&options, catalog, loaded).await?;
+        make_checkpoint_durable(&options, loaded, &bytes).await?;
     }
     let (budget, index_memory) = budgets(&options);
-    let replay = Replay::new(catalog, Rc::clone(&budget), Rc::clone(&index_memory), ages.moment());
+    let replay = Replay::new(catalog, Rc::clone(&budget), Rc::clone(&index_memory), age_clock.reading());
     let mut replayed = replay_all(&options, replay, snapshot.as_ref(), &mut scan, &mut report).await?;
     scan.make_durable().await?;
     report.deleted = replayed.deleted;
 
     let incarnation_before = scan.incarnation;
-    let mut ring = ring_of(&options, scan.files, &replayed.chain).await?;
-    let old = summary.unwrap_or_else(|| Summary { ring_id: new_ring_id(), ..Summary::default() });
+    let mut ring = build_ring(&options, scan.files, &replayed.chain).await?;
+    let old = summary.unwrap_or_else(|| RingSummary { ring_id: new_ring_id(), ..RingSummary::default() });
     let incarnation = old.incarnation.max(incarnation_before) + 1;
-    let summary = Summary { incarnation, incarnation_from: replayed.chain.sequence + 1, ..old };
-    let mut slots = Slots::new(&shard_dir, snapshot.as_ref());
+    let summary = RingSummary { incarnation, incarnation_start: replayed.chain.sequence + 1, ..old };
+    let mut slots = CheckpointSlots::new(&shard_dir, snapshot.as_ref());
     let chain = &mut replayed.chain;
-    let begun = first_commit::write(&options, &mut ring, chain, &summary, slots.sequence()).await?;
-    slots.set_begun(begun);
+    let ring_started = first_commit::write(&options, &mut ring, chain, &summary, slots.sequence()).await?;
+    slots.set_ring_started(ring_started);
     let next = Lsn { sequence: replayed.chain.sequence + 1, entry: 0 };
-    make_place(&options, &slots, snapshot.as_ref()).await?;
+    recreate_next_slot(&options, &slots, snapshot.as_ref()).await?;
     write_checkpoint(&mut slots, &replayed.logs, next, summary, &shard_dir).await?;
     let probe = probe::probe(&options, &ring).await?;
-    let folders = folders(&options)?;
-    let leftovers = sweep::leftovers(&options, catalog, &folders);
+    let dirs = partition_dirs(&options)?;
+    let leftovers = sweep::leftovers(&options, catalog, &dirs);
     let orphans: BTreeSet<LogId> =
-        folders.iter().map(|(_, id)| *id).filter(|id| !replayed.logs.contains_key(id)).collect();
+        dirs.iter().map(|(_, id)| *id).filter(|id| !replayed.logs.contains_key(id)).collect();
     (report.incarnation, report.logs) = (summary.incarnation, replayed.logs.len());
 
     let pressure = Rc::new(Notify::new());
-    let limits = limits_of(&ring, &options, probe.method);
-    let beginning = Beginning {
+    let limits = limits_for_ring(&ring, &options, probe.method);
+    let initial = InitialState {
         ring,
         ring_id: u128::from_le_bytes(summary.ring_id),
         incarnation: summary.incarnation,
@@ -167,10 +177,10 @@ pub(crate) async fn recover(
         previous_crc: replayed.chain.crc,
         checkpoint: slots.sequence(),
         retained: replayed.retained,
-        rate: CommitRate::new(Arc::clone(&options.commit_marks)),
+        rate: CommitRate::new(Arc::clone(&options.commit_activity)),
     };
-    let commit = CommitLog::start(beginning, limits, Rc::clone(&pressure));
-    commit.recovered_dirty(replayed.logs.values().map(|cell| cell.core.borrow().unhandled).sum());
+    let commit = CommitLog::start(initial, limits, Rc::clone(&pressure));
+    commit.add_recovered_dirty(replayed.logs.values().map(|cell| cell.core.borrow().dirty_bytes).sum());
     report.duration = started.elapsed();
     let recovered = Recovered {
         options,
@@ -184,62 +194,65 @@ pub(crate) async fn recover(
         index_memory,
         slots,
         summary,
-        ages,
+        age_clock,
     };
     Ok((recovered, report))
 }
 
-/// Makes the checkpoint that the start goes on from durable: in a new file if there is space. That gets all the space that the old one
-/// had before it takes its place, so that nobody else comes by that.
-async fn make_believed(
+/// Makes the loaded checkpoint durable, in a new file if there is space. The new file is given as much space
+/// as the old one before it replaces it, so that the space cannot be taken by anything else.
+async fn make_checkpoint_durable(
     options: &StoreOptions,
-    believed: &Snapshot,
+    loaded: &Snapshot,
     bytes: &Bytes,
 ) -> Result<(), StorageError> {
-    let (shard_dir, slot) = (options.shard_dir(), slot_path(&options.shard_dir(), believed.slot));
-    if let Some(anew) = new_slot(options, &slot, believed.end as u64).await? {
-        match write_again(&shard_dir, believed, bytes, Some(&anew)).await {
-            // What the old one has is enough.
-            Err(error) if error.is_no_space() => remove_unfinished(&shard_dir).await?,
+    let (shard_dir, slot) = (options.shard_dir(), slot_path(&options.shard_dir(), loaded.slot));
+    if let Some(replacement) = create_replacement_slot(options, &slot, loaded.end as u64).await? {
+        match rewrite_slot(&shard_dir, loaded, bytes, Some(&replacement)).await {
+            // Fall back to the old file, which already has enough space.
+            Err(error) if error.is_no_space() => remove_temp_files(&shard_dir).await?,
             written => return written,
         }
     }
-    let again = async |_: Option<&Path>| write_again(&shard_dir, believed, bytes, None).await;
-    with_reserves(&shard_dir, &Reserve::ALL, again).await
+    let rewrite = async |_: Option<&Path>| rewrite_slot(&shard_dir, loaded, bytes, None).await;
+    with_reserves(&shard_dir, &Reserve::ALL, rewrite).await
 }
 
-/// Gives the slot of the next checkpoint a new file if there is space for another: a sync of it may have failed in an earlier life, or it
-/// is very long.
-async fn make_place(
+/// Recreates the slot for the next checkpoint if there is space. The old file may have had a failed sync in
+/// an earlier process, or may be oversized.
+async fn recreate_next_slot(
     options: &StoreOptions,
-    slots: &Slots,
+    slots: &CheckpointSlots,
     snapshot: Option<&Snapshot>,
 ) -> Result<(), StorageError> {
     let slot = slots.next_slot();
-    if let Some(anew) = new_slot(options, &slot, snapshot.map_or(0, |snapshot| snapshot.end as u64)).await? {
-        reactor::fs::rename(&anew, &slot).await.map_err(StorageError::io("name", &anew))?;
-        // Its name becomes durable with the checkpoint.
+    if let Some(replacement) =
+        create_replacement_slot(options, &slot, snapshot.map_or(0, |snapshot| snapshot.end as u64)).await?
+    {
+        reactor::fs::rename(&replacement, &slot).await.map_err(StorageError::io("rename", &replacement))?;
+        // The rename becomes durable when the checkpoint is written.
     }
     Ok(())
 }
 
-/// Whether there is a commit in a shard's ring that a start without a checkpoint refuses to lose.
+/// Returns whether a shard's ring has commits that would make recovery fail without a checkpoint.
 pub(crate) async fn has_commits(options: &StoreOptions) -> Result<bool, StorageError> {
     let dir = options.ring_dir();
-    if !reactor::fs::exists(&dir).await.map_err(StorageError::io("look for", &dir))? {
+    if !reactor::fs::exists(&dir).await.map_err(StorageError::io("check for", &dir))? {
         return Ok(false);
     }
     Ok(scan::scan(&dir, options.direct, None).await?.has_commits)
 }
 
-/// Memory for idempotent producers, and for indexes.
+/// Creates the memory budgets for producer state and for indexes.
 fn budgets(options: &StoreOptions) -> (Rc<ProducerBudget>, Rc<IndexBudget>) {
     let indexes = options.index_bytes_max.map_or_else(IndexBudget::default, IndexBudget::new);
     (Rc::new(ProducerBudget::new(options.producer_bytes_max)), Rc::new(indexes))
 }
 
-/// The ring as it goes on behind the chain; a new one if there is none.
-async fn ring_of(
+/// Builds the ring, positioned after the last commit of `chain`. Creates the first ring file if there is
+/// none.
+async fn build_ring(
     options: &StoreOptions,
     files: Vec<ring::RingFile>,
     chain: &Chain,
@@ -250,7 +263,7 @@ async fn ring_of(
     }
     if ring.len() == 0 {
         let bytes = options.ring_first_file_bytes;
-        ring.add(ring::make_file(&options.ring_dir(), 0, bytes, options.direct, || true).await?);
+        ring.add(ring::create_file(&options.ring_dir(), 0, bytes, options.direct, || true).await?);
     }
     if let Some((number, end)) = chain.end {
         ring.resume(number, end);
@@ -258,11 +271,12 @@ async fn ring_of(
     Ok(ring)
 }
 
-/// A ring of fewer than four files could not free one while it fills another: small rings have smaller files.
+/// Adjusts the file sizes so that the ring has at least four files, which it needs in order to reclaim one
+/// while filling another.
 fn with_usable_ring(options: StoreOptions) -> StoreOptions {
     let bytes = options.commit_log_bytes.max(RING_FILES_MIN * RING_FILE_BYTES_MIN);
     let file_max = bytes / RING_FILES_MIN / BLOCK * BLOCK;
-    let fit = |wanted: u64| wanted.next_multiple_of(BLOCK).clamp(RING_FILE_BYTES_MIN, file_max);
+    let fit = |configured: u64| configured.next_multiple_of(BLOCK).clamp(RING_FILE_BYTES_MIN, file_max);
     StoreOptions {
         commit_log_bytes: bytes,
         ring_first_file_bytes: fit(options.ring_first_file_bytes),
@@ -271,18 +285,21 @@ fn with_usable_ring(options: StoreOptions) -> StoreOptions {
     }
 }
 
-/// The ring that is there may have larger files than today's settings make: it too must free one while it fills another.
-fn with_room_for(options: StoreOptions, files: &[ring::RingFile]) -> StoreOptions {
+/// Raises the ring size if existing files are larger than the current settings would create, so that the ring
+/// still has at least four files.
+fn fit_existing_files(options: StoreOptions, files: &[ring::RingFile]) -> StoreOptions {
     let largest = files.iter().map(|file| file.bytes).max().unwrap_or(0);
     StoreOptions { commit_log_bytes: options.commit_log_bytes.max(RING_FILES_MIN * largest), ..options }
 }
 
-/// Bounds of the commit log; a commit must fit every file several times, whatever the options were when it was made.
+/// Computes the commit log's limits. Several commits must fit in the `smallest` file, whatever the options
+/// were when it was created.
 fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLimits {
     let smallest = smallest.min(options.ring_file_bytes) as usize;
     let (first, file) = (options.ring_first_file_bytes, options.ring_file_bytes);
-    // Of a write from the page cache that fails the kernel tells one sync of the file, which need not be that of the commit.
-    let one_by_one = options.direct == Direct::Off && !planted(Planted::SyncsBesideOthers);
+    // The kernel reports a failed buffered write to only one sync of the file, which might belong to a
+    // different commit.
+    let one_by_one = options.direct == DirectIo::Off && !is_injected(InjectedBug::ConcurrentSyncsHideError);
     CommitLimits {
         ring_bytes_max: first + (options.commit_log_bytes - first) / file * file,
         file_bytes_max: first.max(file),
@@ -295,18 +312,20 @@ fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLi
     }
 }
 
-/// The same of a ring that is there: it may be larger, have larger files, or so many small ones that it cannot grow to its size.
-fn limits_of(ring: &Ring, options: &StoreOptions, method: SyncMethod) -> CommitLimits {
+/// Like [`limits`], adjusted for an existing ring. It may be larger than configured, have larger files, or
+/// have too many small files to grow to the configured size.
+fn limits_for_ring(ring: &Ring, options: &StoreOptions, method: SyncMethod) -> CommitLimits {
     let limits = limits(options, method, ring.smallest());
-    let may_get = (RING_FILES_MAX - ring.len()) as u64 * options.ring_file_bytes;
+    let growth_max = (RING_FILES_MAX - ring.len()) as u64 * options.ring_file_bytes;
     CommitLimits {
-        ring_bytes_max: limits.ring_bytes_max.clamp(ring.total(), ring.total() + may_get),
+        ring_bytes_max: limits.ring_bytes_max.clamp(ring.total(), ring.total() + growth_max),
         file_bytes_max: limits.file_bytes_max.max(ring.largest()),
         ..limits
     }
 }
 
-/// Largest batch that commit logs of `commit_log_bytes` take, in bytes. One that has larger files from before may take more.
+/// Returns the size of the largest batch that a commit log of `commit_log_bytes` accepts. A ring with larger
+/// files from earlier settings may accept more.
 pub fn append_bytes_max(commit_log_bytes: u64) -> usize {
     let options = with_usable_ring(StoreOptions { commit_log_bytes, ..StoreOptions::new("", 0) });
     limits(&options, SyncMethod::WriteDsync, u64::MAX).append_max()
@@ -317,26 +336,28 @@ fn new_ring_id() -> [u8; 16] {
     id.to_le_bytes()
 }
 
-/// Makes the folders, durably, and looks whether they can be written as asked.
+/// Durably creates the shard's directories, and checks for direct I/O support if it is required.
 async fn prepare_dirs(options: &StoreOptions) -> Result<(), StorageError> {
     let (shard, ring, topics) = (options.shard_dir(), options.ring_dir(), options.topics_dir());
     for dir in [&shard, &ring, &topics] {
-        reactor::fs::create_dir_all(dir).await.map_err(StorageError::io("make folder", dir))?;
-        // What a crash left takes room too. Among the partitions it leaves nothing.
+        reactor::fs::create_dir_all(dir).await.map_err(StorageError::io("create directory", dir))?;
+        // Free the space of temporary files left by a crash. There are none in the topics directory.
         if *dir != topics {
-            remove_unfinished(dir).await?;
+            remove_temp_files(dir).await?;
         }
-        // Its own names too: of a ring file that a killed process has just made, records would rely on it.
+        // Sync the directory itself too: a killed process may have just created a ring file that records will
+        // depend on.
         for synced in dir.ancestors().take(3).filter(|synced| !synced.as_os_str().is_empty()) {
             reactor::fs::sync_dir(synced).await.map_err(StorageError::io("sync", synced))?;
         }
     }
-    if options.direct == Direct::Required {
+    if options.direct == DirectIo::Required {
         for dir in [ring, topics] {
-            match reactor::fs::supports_direct(&dir).await.map_err(StorageError::io("write in", &dir)) {
+            match reactor::fs::supports_direct(&dir).await.map_err(StorageError::io("write to", &dir)) {
                 Ok(true) => {}
                 Ok(false) => return Err(StorageError::NoDirectIo(dir)),
-                // A full disk cannot be asked; the files that are there can be opened, or the start ends with them.
+                // The probe cannot run on a full disk. If direct I/O is unsupported, opening the existing
+                // files fails later.
                 Err(error) if error.is_no_space() => {}
                 Err(error) => return Err(error),
             }
@@ -345,8 +366,8 @@ async fn prepare_dirs(options: &StoreOptions) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// A checkpoint that is missing, or older than one that the ring names, is damage whatever the options say: without
-/// it nothing in the ring has a place.
+/// Checks that the checkpoint matches the ring. A missing checkpoint, or one older than the ring advertises,
+/// is always corruption, because the ring's entries cannot be applied without it.
 fn check_checkpoint(
     options: &StoreOptions,
     catalog: &Catalog,
@@ -356,32 +377,34 @@ fn check_checkpoint(
     let dir = options.shard_dir();
     scan.check_files(snapshot.is_some())?;
     if let Some(snapshot) = snapshot
-        && snapshot.begun
+        && snapshot.ring_started
         && scan.incarnation < snapshot.summary.incarnation
-        && !planted(Planted::EmptyRingBelieved)
+        && !is_injected(InjectedBug::EmptyCommitLogTrusted)
     {
-        let what = if scan.incarnation == 0 {
-            "this is not the commit log that the data folder was used with: commit.log.dir or its disk is another one"
+        let reason = if scan.incarnation == 0 {
+            "this is not the commit log that was used with the data directory; commit.log.dir or its \
+             disk has changed"
         } else {
-            "this commit log is an older copy of the one that the data folder was used with last"
+            "this commit log is an older copy of the one last used with the data directory"
         };
-        return Err(StorageError::corrupt(scan.dir(), what));
+        return Err(StorageError::corrupt(scan.dir(), reason));
     }
     match snapshot {
-        None if options.known == Known::Surely && catalog.issued_max > LogId(0) => {
-            let what = "this shard was here before, but there is no readable checkpoint";
-            Err(StorageError::corrupt(dir, what))
+        None if options.presence == ShardPresence::MustExist && catalog.issued_max > LogId(0) => {
+            let reason = "this shard existed before, but has no readable checkpoint";
+            Err(StorageError::corrupt(dir, reason))
         }
         None if scan.has_commits => {
-            let what = format!("{} has commits, but there is no readable checkpoint", scan.dir().display());
-            Err(StorageError::corrupt(dir, what))
+            let reason = format!("{} has commits, but there is no readable checkpoint", scan.dir().display());
+            Err(StorageError::corrupt(dir, reason))
         }
-        Some(snapshot) if snapshot.sequence < scan.named_checkpoint => {
-            let (have, named) = (snapshot.sequence, scan.named_checkpoint);
-            let what = format!(
-                "checkpoint {named} is named in the commit log, but the newest readable one is {have}"
+        Some(snapshot) if snapshot.sequence < scan.advertised_checkpoint => {
+            let (latest, advertised) = (snapshot.sequence, scan.advertised_checkpoint);
+            let reason = format!(
+                "the commit log refers to checkpoint {advertised}, but the latest readable checkpoint \
+                 is {latest}"
             );
-            Err(StorageError::corrupt(dir, what))
+            Err(StorageError::corrupt(dir, reason))
         }
         _ => Ok(()),
     }
@@ -395,49 +418,50 @@ async fn replay_all(
     report: &mut RecoveryReport,
 ) -> Result<Replayed, StorageError> {
     let dir = scan.dir().to_path_buf();
-    let place = |error| match error {
-        ReplayError::Damage(what) => StorageError::corrupt(&dir, what),
-        ReplayError::Unknown { id, name } => StorageError::UnknownLog { id, name },
+    let to_storage_error = |error| match error {
+        ReplayError::Corrupt(reason) => StorageError::corrupt(&dir, reason),
+        ReplayError::UnknownLog { id, name } => StorageError::UnknownLog { id, name },
     };
     for record in snapshot.into_iter().flat_map(|snapshot| snapshot.logs.values()) {
-        replay.record(record).map_err(place)?;
+        replay.restore_log(record).map_err(to_storage_error)?;
         for part in record.producer_parts() {
-            replay.producers(record, part).map_err(place)?;
-            reactor::give_way().await;
+            replay.restore_producers(record, part).map_err(to_storage_error)?;
+            reactor::yield_if_needed().await;
         }
-        replay.above(record).map_err(place)?;
-        reactor::give_way().await;
+        replay.restore_uncommitted(record).map_err(to_storage_error)?;
+        reactor::yield_if_needed().await;
     }
     for salvaged in salvage::load_all(options).await? {
         let (log, path) = (salvaged.log, salvaged.path);
-        if replay.salvaged(log, salvaged.pieces) {
-            tracing::warn!(%log, file = %path.display(), "salvaged records are taken in again");
+        if replay.restore_salvaged(log, salvaged.pieces) {
+            tracing::warn!(%log, file = %path.display(), "restoring salvaged records");
         } else {
             salvage::remove(options, log).await?;
         }
     }
     let mut chain = Chain::new(snapshot.map_or(0, |snapshot| snapshot.summary.reclaimed));
-    let mut spill = Spill::new(options, scan.named_durable);
+    let mut spill = Spill::new(options, scan.advertised_durable);
     let mut held: Vec<(u64, usize, Vec<LogId>)> = Vec::new();
-    let mut is_whole = false;
+    let mut is_chain_checked = false;
     while let Some(found) = scan.next(&mut chain).await? {
         report.commits += 1;
         report.bytes += found.bytes;
         let mut ids = Vec::new();
         for (number, (entry, payload)) in found.entries.into_iter().enumerate() {
             let lsn = Lsn { sequence: found.sequence, entry: number as u32 };
-            if replay.entry(lsn, &entry, payload).map_err(place)? {
+            if replay.entry(lsn, &entry, payload).map_err(to_storage_error)? {
                 ids.push(entry.log);
             }
         }
         ids.sort_unstable();
         ids.dedup();
-        if spill.holds(&replay, found.sequence, found.bytes, &ids) {
-            if !std::mem::replace(&mut is_whole, true) {
-                // What a damaged ring lacks may lie in segments: a start that is refused leaves them as they are.
-                refuse_lost_end(options, snapshot, scan, &scan.end_of(chain.clone()).await?).await?;
+        if spill.add_commit(&replay, found.sequence, found.bytes, &ids) {
+            if !std::mem::replace(&mut is_chain_checked, true) {
+                // Check the whole chain before the first spill. Segments may hold data that a corrupt ring
+                // lacks, and a failed recovery must leave them untouched.
+                check_chain_complete(options, snapshot, scan, &scan.find_end(chain.clone()).await?).await?;
             }
-            spill.relieve(&mut replay, found.sequence).await?;
+            spill.spill(&mut replay, found.sequence).await?;
             held.clear();
         } else {
             held.push((found.sequence, found.bytes as usize, ids));
@@ -446,82 +470,99 @@ async fn replay_all(
             reactor::yield_now().await;
         }
     }
-    refuse_lost_end(options, snapshot, scan, &chain).await?;
-    (report.held_max, report.relieved) = (spill.held_max, spill.relieved);
+    check_chain_complete(options, snapshot, scan, &chain).await?;
+    (report.peak_memory_bytes, report.spills) = (spill.peak_bytes, spill.spills);
     let deleted = replay.deleted.len();
-    let logs = replay.finish().map_err(place)?;
+    let logs = replay.finish().map_err(to_storage_error)?;
     let logs: BTreeMap<LogId, Rc<LogCell>> =
         logs.into_iter().map(|(id, core)| (id, LogCell::new(id, core))).collect();
     let retained = held.into_iter().map(|(sequence, bytes, ids)| {
         let cells = ids.iter().filter_map(|id| logs.get(id).cloned()).collect();
-        Retained { sequence, bytes, chunks: ids.len(), cells }
+        RetainedCommit { sequence, bytes, chunks: ids.len(), cells }
     });
     Ok(Replayed { retained: retained.collect(), logs, deleted, chain })
 }
 
-/// A chain that ends before a commit that is known to have been durable.
-async fn refuse_lost_end(
+/// Fails if `chain` ends before a commit that is known to have been durable.
+async fn check_chain_complete(
     options: &StoreOptions,
     snapshot: Option<&Snapshot>,
     scan: &Scan,
     chain: &Chain,
 ) -> Result<(), StorageError> {
-    refuse_older_copy(options, snapshot, chain).await?;
-    let known = snapshot.map_or(0, |snapshot| snapshot.summary.incarnation_from.saturating_sub(1));
-    let durable = scan.named_durable.max(if planted(Planted::EmptyRingBelieved) { 0 } else { known });
+    check_not_older_copy(options, snapshot, chain).await?;
+    let known = snapshot.map_or(0, |snapshot| snapshot.summary.incarnation_start.saturating_sub(1));
+    let durable =
+        scan.advertised_durable.max(if is_injected(InjectedBug::EmptyCommitLogTrusted) { 0 } else { known });
     if durable > chain.sequence {
         let (first, last) = (chain.sequence + 1, durable);
-        let what = format!("commits {first} to {last} were acknowledged and are missing or damaged");
-        return Err(StorageError::corrupt(scan.dir(), what));
+        let reason = format!("commits {first} to {last} were acknowledged but are missing or corrupt");
+        return Err(StorageError::corrupt(scan.dir(), reason));
     }
     Ok(())
 }
 
-/// A commit log that ends before what was noted of it: nothing in it says what is missing.
-async fn refuse_older_copy(
+/// Fails if the commit log ends before the sequence in the progress file. An older copy of the ring is
+/// self-consistent, so only that file reveals it.
+async fn check_not_older_copy(
     options: &StoreOptions,
     snapshot: Option<&Snapshot>,
     chain: &Chain,
 ) -> Result<(), StorageError> {
-    let Some(snapshot) = snapshot.filter(|_| !planted(Planted::EmptyRingBelieved)) else { return Ok(()) };
-    let reached = reached::read(options, snapshot.summary.ring_id).await;
+    let Some(snapshot) = snapshot.filter(|_| !is_injected(InjectedBug::EmptyCommitLogTrusted)) else {
+        return Ok(());
+    };
+    let reached = progress_file::read(options, snapshot.summary.ring_id).await;
     if reached <= chain.sequence {
         return Ok(());
     }
-    let (first, note) = (chain.sequence + 1, reached::path_of(options));
-    let way_on = if options.is_of_a_cluster {
-        "remove no file, or the other nodes may lose these records too: start this one on empty folders, and run `corelane cluster replace`".to_owned()
+    let (first, progress_path) = (chain.sequence + 1, progress_file::file_path(options));
+    let remedy = if options.is_clustered {
+        "do not remove any file, or the other nodes may lose these records too; start this node with \
+         empty directories and run `corelane cluster replace`"
+            .to_owned()
     } else {
-        format!("a start may go on without these records when {} is removed", note.display())
+        format!("remove {} to start without these records", progress_path.display())
     };
-    let what = format!(
-        "commits {first} to {reached} were acknowledged and are missing: this commit log is an older copy of the one that the data \
-         folder was used with last, or its disk has lost them. If they cannot be had back, {way_on}"
+    let reason = format!(
+        "commits {first} to {reached} were acknowledged but are missing: this commit log is an older \
+         copy of the one last used with the data directory, or its disk has lost them. If they cannot \
+         be restored, {remedy}"
     );
-    Err(StorageError::corrupt(options.ring_dir(), what))
+    Err(StorageError::corrupt(options.ring_dir(), reason))
 }
 
-/// The folders of segments, with the logs that they are of.
-fn folders(options: &StoreOptions) -> Result<Vec<(String, LogId)>, StorageError> {
+/// Returns the names of all partition directories, with their log ids.
+fn partition_dirs(options: &StoreOptions) -> Result<Vec<(String, LogId)>, StorageError> {
     let topics = options.topics_dir();
-    let entries = reactor::fs::read_dir(&topics).map_err(StorageError::io("read folder", &topics))?;
-    let of_log = |name: &str| sweep::log_of(name).map(|id| (name.to_owned(), id));
-    Ok(entries.iter().filter(|entry| entry.is_dir).filter_map(|entry| of_log(entry.name.to_str()?)).collect())
+    let entries = reactor::fs::read_dir(&topics).map_err(StorageError::io("read directory", &topics))?;
+    let with_id = |name: &str| sweep::parse_log_id(name).map(|id| (name.to_owned(), id));
+    Ok(entries
+        .iter()
+        .filter(|entry| entry.is_dir)
+        .filter_map(|entry| with_id(entry.name.to_str()?))
+        .collect())
 }
 
-/// A full checkpoint of what was recovered.
+/// Writes a full checkpoint of the recovered logs.
 async fn write_checkpoint(
-    slots: &mut Slots,
+    slots: &mut CheckpointSlots,
     logs: &BTreeMap<LogId, Rc<LogCell>>,
     lsn: Lsn,
-    summary: Summary,
+    summary: RingSummary,
     shard_dir: &Path,
 ) -> Result<(), StorageError> {
     let records = || {
         logs.values().flat_map(|cell| {
             let mut core = cell.core.borrow_mut();
             core.changed = false;
-            LogRecord::pieces(cell.id, &mut core, lsn, Extent::Whole, CHECKPOINT_FRAME_BYTES.count())
+            LogRecord::capture_split(
+                cell.id,
+                &mut core,
+                lsn,
+                RecordScope::Full,
+                CHECKPOINT_FRAME_BYTES.count(),
+            )
         })
     };
     let write = async |reserve: Option<&Path>| write_full(slots, reserve, records(), summary).await;

@@ -1,21 +1,23 @@
-//! Pseudo-random numbers for this crate's property tests: the same seed gives the same run, for ever.
+//! A seeded pseudo-random number generator for this crate's property tests. A given seed always produces the
+//! same values.
 //!
-//! A test walks `SEEDS` and names the seed in its assertions, so that a failure is repeated by its number alone.
-//! The generator is `SplitMix64` (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
+//! Tests iterate over `SEEDS` and include the seed in their assertions, so a failure can be reproduced from
+//! its seed alone. The generator is `SplitMix64` (Steele, Lea and Flood, "Fast splittable pseudorandom number
+//! generators", 2014).
 
-/// Seeds that a property test walks.
+/// The seeds that property tests iterate over.
 pub(crate) const SEEDS: std::ops::Range<u64> = 0..200;
 
-/// A stream of pseudo-random numbers.
+/// A `SplitMix64` generator.
 pub(crate) struct Random(u64);
 
 impl Random {
-    /// The stream of this seed.
+    /// Creates a generator from a seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number, from all of them.
+    /// Returns a random `u64`.
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -24,12 +26,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// The next number below `end`, which is not 0.
+    /// Returns a random number below `end`, which must not be 0.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }
 
-    /// True once in `times`.
+    /// Returns `true` with probability `1 / times`.
     pub(crate) fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }

@@ -1,4 +1,4 @@
-//! Reading the files of segments and their indexes: what readers, searches and cuts are built of.
+//! Access to segment, index and aborted transaction files, used by reads, timestamp searches and truncation.
 
 pub(crate) mod aborted_file;
 pub(crate) mod cold_indexes;

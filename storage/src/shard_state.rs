@@ -1,47 +1,50 @@
-//! What all of a shard's storage shares: the state, without what is done with it.
+//! The state shared by all parts of a shard's storage.
 //!
-//! Writeback, checkpoints, readers and recovery are given this, or a [handle](handle) of one log, and know nothing of the public faces
-//! above them, [`Store`](crate::Store) and the operations of a [`Log`](crate::Log).
+//! Writeback, checkpoints, reads and recovery work on this state or on the [handle](handle) of one log. They
+//! do not depend on the public API built on top of them, which is [`Store`](crate::Store) and the operations
+//! of [`Log`](crate::Log).
 
+pub(crate) mod checkpoint_progress;
 pub(crate) mod cleaner;
 pub(crate) mod cold_segments;
-pub(crate) mod ended_segments;
-pub(crate) mod ended_watches;
 pub(crate) mod handle;
 pub(crate) mod metrics;
-pub(crate) mod recorded;
+pub(crate) mod rolled_segments;
 pub(crate) mod space;
 pub(crate) mod unlinked;
+pub(crate) mod watch_sweep;
 
-use crate::checkpoint::{Slots, Summary};
-use crate::commit_log::CommitLog;
-use crate::data_dir::age_clock::AgeClock;
-use crate::error::StorageError;
-use crate::fair_turns::FairTurns;
-use crate::limits::{DOOMED_KEPT_MS_MAX, FOLDER_NAME_KEPT};
-use crate::log_state::index_budget::IndexBudget;
-use crate::log_state::{Health, Listed, LogCell};
-use crate::options::{LogConfig, StoreOptions};
-use crate::producer_state::ProducerBudget;
-use crate::types::LogId;
-use cleaner::Cleaner;
-use cold_segments::ColdSegments;
-use ended_segments::EndedSegments;
-use ended_watches::Sweeps;
-use metrics::Counters;
-use reactor::sync::{Notify, Semaphore};
-use reactor::{File, Instant, SyncMethod, Task};
-use recorded::Recorded;
-use space::Space;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
-use unlinked::Unlinked;
 
-/// What the store's handles, its logs and its tasks share.
+use reactor::resource::FairSemaphore;
+use reactor::sync::{Notify, Semaphore};
+use reactor::{File, Instant, SyncMethod, Task};
+
+use crate::checkpoint::{CheckpointSlots, RingSummary};
+use crate::commit_log::CommitLog;
+use crate::data_dir::age_clock::AgeClock;
+use crate::error::StorageError;
+use crate::limits::{DELETE_DELAY_MS_MAX, DIR_NAME_PREFIX_BYTES_MAX};
+use crate::log_state::index_budget::IndexBudget;
+use crate::log_state::{DirtyListState, Health, LogCell};
+use crate::options::{LogConfig, StoreOptions};
+use crate::producer_state::ProducerBudget;
+use crate::types::LogId;
+use checkpoint_progress::CheckpointProgress;
+use cleaner::Cleaner;
+use cold_segments::ColdSegments;
+use metrics::Counters;
+use rolled_segments::RolledSegments;
+use space::Space;
+use unlinked::UnlinkedFiles;
+use watch_sweep::WatchSweep;
+
+/// The state shared by a store's handles, logs and background tasks.
 pub(crate) struct StoreInner {
     pub(crate) options: StoreOptions,
     pub(crate) commit: CommitLog,
@@ -49,77 +52,81 @@ pub(crate) struct StoreInner {
     pub(crate) logs: RefCell<BTreeMap<LogId, Rc<LogCell>>>,
     pub(crate) budget: Rc<ProducerBudget>,
     pub(crate) index_memory: Rc<IndexBudget>,
-    /// Logs that a checkpoint must look at: changed, or with bytes that no segment holds safely.
-    pub(crate) listed: RefCell<Vec<Rc<LogCell>>>,
-    /// Logs with a folder that recovery knew nothing of.
+    /// The dirty list: the logs that have changed since the last checkpoint or have unsynced data.
+    pub(crate) dirty_logs: RefCell<Vec<Rc<LogCell>>>,
+    /// The logs that have a directory but were unknown to recovery.
     pub(crate) orphans: BTreeSet<LogId>,
-    /// Settings of the log that was made or set last.
+    /// The most recently used log configuration, kept for deduplication.
     pub(crate) last_config: RefCell<Rc<LogConfig>>,
-    /// Deleted logs that the last checkpoint still names.
+    /// Deleted logs that are still in the last checkpoint.
     pub(crate) removed: RefCell<Vec<LogId>>,
-    /// Deleted logs that may have a folder again: writeback had them at hand.
-    pub(crate) remade: RefCell<BTreeSet<LogId>>,
-    pub(crate) slots: RefCell<Slots>,
-    pub(crate) recorded: Recorded,
+    /// Deleted logs whose directory concurrent writeback may have recreated.
+    pub(crate) recreated_dirs: RefCell<BTreeSet<LogId>>,
+    pub(crate) slots: RefCell<CheckpointSlots>,
+    pub(crate) checkpoint_progress: CheckpointProgress,
     pub(crate) cold: ColdSegments,
     pub(crate) cleaner: Cleaner,
-    pub(crate) unlinked: Unlinked,
-    pub(crate) sweeps: Sweeps,
-    /// Turns of reads that look into segments.
-    pub(crate) cold_reads: Rc<FairTurns>,
-    /// Places of searches by time that have just begun.
-    pub(crate) short_searches: Rc<FairTurns>,
-    /// The turn of searches by time that take long.
-    pub(crate) long_searches: Rc<FairTurns>,
-    /// See [`Store::long_unpacking`].
-    pub(crate) long_unpacking: Rc<FairTurns>,
+    pub(crate) unlinked: UnlinkedFiles,
+    pub(crate) watch_sweep: WatchSweep,
+    /// Limits the reads that validate segment data.
+    pub(crate) cold_reads: Rc<FairSemaphore>,
+    /// Limits the timestamp searches that have done little work so far.
+    pub(crate) short_searches: Rc<FairSemaphore>,
+    /// Allows one long timestamp search at a time.
+    pub(crate) long_searches: Rc<FairSemaphore>,
+    /// See [`Store::large_decompression`](crate::Store::large_decompression).
+    pub(crate) large_decompression: Rc<FairSemaphore>,
     pub(crate) pressure: Rc<Notify>,
-    /// Tells the task that makes ring files that the ring is used.
+    /// Wakes the task that adds ring files.
     pub(crate) growth: Notify,
-    /// Tells tasks that pause that the store is closed.
+    /// Wakes sleeping tasks when the store is closed.
     pub(crate) closing: Notify,
-    /// Tells those who wait for a log that is being cut.
-    pub(crate) cut_ended: Notify,
-    /// Maintenance, growth, compaction, freeing, and the sweep after a start.
+    /// Notified when any log's truncation finishes.
+    pub(crate) truncation_done: Notify,
+    /// The background tasks, which are awaited when the store is closed.
     pub(crate) tasks: RefCell<Vec<Task<()>>>,
-    /// One at a time: writeback, checkpoint, deletion.
+    /// The maintenance lock, which serializes writeback, checkpoints and deletion.
     pub(crate) maintenance: Semaphore,
     pub(crate) counters: Counters,
-    /// What checkpoints say of the ring; `reclaimed` moves.
-    pub(crate) summary: Cell<Summary>,
-    /// Folders with new names that are not yet durable. Not as paths, which are compared part by part.
+    /// The ring state that checkpoints record. Only `reclaimed` changes.
+    pub(crate) summary: Cell<RingSummary>,
+    /// The directories with unsynced entries. They are stored as strings because comparing paths by component
+    /// is slower.
     pub(crate) unsynced_dirs: RefCell<BTreeSet<OsString>>,
-    pub(crate) ended: EndedSegments,
+    pub(crate) rolled: RolledSegments,
     pub(crate) space: Space,
-    /// By which everything gets old.
-    pub(crate) ages: AgeClock,
-    /// When files of segments that left their log are to be unlinked, if there are any.
+    /// The clock used for retention and expiry.
+    pub(crate) age_clock: AgeClock,
+    /// The deadline for unlinking segments that are pending deletion, if there are any.
     pub(crate) unlink_at: Cell<Option<Instant>>,
-    /// The store is being closed, which waits for whoever writes or removes many files.
-    pub(crate) hurries: Cell<bool>,
-    /// The folder of segments, held open to sync its file system; `None` where that is no sync of every file.
+    /// Whether a close is waiting for the maintenance lock. Long file operations then stop early.
+    pub(crate) close_requested: Cell<bool>,
+    /// The topics directory, held open for syncing its file system, or `None` if that would not sync every
+    /// file.
     pub(crate) file_system: Option<File>,
-    /// A sync through it has returned: from now on it tells only of what has failed since.
-    pub(crate) heard_of_file_system: Cell<bool>,
-    /// Whether the device takes writes from memory that is aligned to [`SECTOR`](crate::limits::SECTOR) only, as far as is known.
-    pub(crate) writes_in_place: Cell<bool>,
+    /// Whether a file system sync has returned. Later syncs report only failures that occurred after it.
+    pub(crate) has_synced_file_system: Cell<bool>,
+    /// Whether the device is believed to accept direct writes that are aligned only to
+    /// [`SECTOR`](crate::limits::SECTOR).
+    pub(crate) zero_copy_writes: Cell<bool>,
     pub(crate) closed: Cell<bool>,
 }
 
-/// How commits are synced, and how long that took at start.
+/// The sync method chosen for commits, and its latency at startup.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncProbe {
     /// The method in use.
     pub method: SyncMethod,
-    /// Median time of a 4 KiB commit with it, at start.
+    /// The median latency of a 4 KiB commit with this method, measured at startup.
     pub latency: Duration,
 }
 
 impl StoreInner {
-    /// A folder was made for a log, which may have been deleted meanwhile.
-    pub(crate) fn note_made_for(&self, log: LogId) {
+    /// Records that a log's directory was created, so that it is removed again if the log has been deleted in
+    /// the meantime.
+    pub(crate) fn on_dir_created(&self, log: LogId) {
         if !self.logs.borrow().contains_key(&log) {
-            self.remade.borrow_mut().insert(log);
+            self.recreated_dirs.borrow_mut().insert(log);
         }
     }
 
@@ -127,8 +134,9 @@ impl StoreInner {
         self.closed.get()
     }
 
-    /// Settings as logs keep them: those that are made or set one after the other with the same ones share them.
-    pub(crate) fn shared(&self, mut config: LogConfig) -> Rc<LogConfig> {
+    /// Caps the segment size for this disk, and returns a shared configuration. Logs configured consecutively
+    /// with equal settings share one allocation.
+    pub(crate) fn intern_config(&self, mut config: LogConfig) -> Rc<LogConfig> {
         config.segment_bytes = config.segment_bytes.min(self.space.segment_bytes_max());
         let mut last = self.last_config.borrow_mut();
         if **last != config {
@@ -137,58 +145,63 @@ impl StoreInner {
         Rc::clone(&last)
     }
 
-    /// Puts a log on the list of those that the next checkpoint looks at.
-    pub(crate) fn list(&self, cell: &Rc<LogCell>) {
+    /// Adds a log to the dirty list, so that the next checkpoint visits it.
+    pub(crate) fn mark_dirty(&self, cell: &Rc<LogCell>) {
         let mut core = cell.core.borrow_mut();
-        let before = std::mem::replace(&mut core.listed, Listed::Yes);
-        if before == Listed::Yes {
+        let before = std::mem::replace(&mut core.dirty_list_state, DirtyListState::Listed);
+        if before == DirtyListState::Listed {
             return;
         }
-        self.listed.borrow_mut().push(Rc::clone(cell));
+        self.dirty_logs.borrow_mut().push(Rc::clone(cell));
         if core.health == Health::Gone {
             return;
         }
-        self.options.claims.add_undrained();
-        if before == Listed::Never {
+        self.options.claims.add_dirty_log();
+        if before == DirtyListState::NeverListed {
             self.space.add_log(&core.name);
             drop(core);
             self.claim_reserves();
         }
     }
 
-    /// Sees to it that a checkpoint comes for files that segments have left behind, if a log has such.
-    pub(crate) fn note_doomed(&self, cell: &Rc<LogCell>) {
-        let none = {
+    /// Schedules a checkpoint to unlink a log's segments that are pending deletion, if it has any.
+    pub(crate) fn schedule_deletion(&self, cell: &Rc<LogCell>) {
+        let nothing_pending = {
             let core = cell.core.borrow();
-            core.doomed.is_empty() || core.health == Health::Gone
+            core.pending_deletion.is_empty() || core.health == Health::Gone
         };
-        if none {
+        if nothing_pending {
             return;
         }
-        self.list(cell);
+        self.mark_dirty(cell);
         if self.unlink_at.get().is_none() {
-            self.unlink_at.set(Some(reactor::now() + Duration::from_millis(DOOMED_KEPT_MS_MAX.get())));
+            self.unlink_at.set(Some(reactor::now() + Duration::from_millis(DELETE_DELAY_MS_MAX.get())));
         }
     }
 
-    /// Asked between files by whoever writes or removes many of them.
+    /// Lets an operation on many files stop early. Call it between files.
     ///
     /// # Errors
-    /// [`StorageError::Gone`] when the store is being closed: its last checkpoint does the rest, or the next start.
-    pub(crate) fn go_on(&self) -> Result<(), StorageError> {
-        if self.hurries.get() { Err(StorageError::Gone) } else { Ok(()) }
+    /// [`StorageError::Gone`] if the store is closing. The final checkpoint or the next start does the
+    /// remaining work.
+    pub(crate) fn check_not_closing(&self) -> Result<(), StorageError> {
+        if self.close_requested.get() { Err(StorageError::Gone) } else { Ok(()) }
     }
 
-    /// Folder of a log's segments.
+    /// Returns the directory of a log's segments.
     pub(crate) fn log_dir(&self, id: LogId, name: &str) -> PathBuf {
         log_dir(&self.options, id, name)
     }
 }
 
-/// Folder of a log's segments: the log id in the name keeps a re-created topic apart from the deleted one. The longest
-/// of Kafka's names leave no room for it and are cut; the id alone tells folders apart.
+/// Returns the directory of a log's segments.
+///
+/// The log id in the name distinguishes a recreated topic from the deleted one. The longest Kafka topic names
+/// are truncated to leave space for it, which is safe because the id alone is unique.
 pub(crate) fn log_dir(options: &StoreOptions, id: LogId, name: &str) -> PathBuf {
-    let kept =
-        name.char_indices().map(|(at, char)| at + char.len_utf8()).take_while(|end| *end <= FOLDER_NAME_KEPT);
-    options.topics_dir().join(format!("{}-{:016x}", &name[..kept.last().unwrap_or(0)], id.0))
+    let boundaries = name
+        .char_indices()
+        .map(|(at, char)| at + char.len_utf8())
+        .take_while(|end| *end <= DIR_NAME_PREFIX_BYTES_MAX);
+    options.topics_dir().join(format!("{}-{:016x}", &name[..boundaries.last().unwrap_or(0)], id.0))
 }

@@ -1,14 +1,14 @@
-//! Folders of partitions that are no more: a deletion that was cut short leaves them, and no checkpoint names a log that is gone.
+//! Removes the directories that interrupted deletions have left behind. No checkpoint refers to them.
 //!
-//! A start compares the folder of segments with the catalog and removes what is proven deleted: an id that was issued and is not
-//! live. It does so behind a store that serves already, one file after the other, and touches nothing that this program would not
-//! have made.
+//! Startup compares the topics directory with the catalog. A log is known to be deleted if its id was issued
+//! but is not live. Its directory is removed in the background, one file at a time, and only if it contains
+//! nothing that the broker did not create.
 
 use std::ffi::OsStr;
 use std::path::Path;
 use std::rc::Rc;
 
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use crate::deletion::remove_dir;
 use crate::error::StorageError;
@@ -16,30 +16,26 @@ use crate::options::{Catalog, StoreOptions};
 use crate::shard_state::StoreInner;
 use crate::types::LogId;
 
-/// The shard that does it, for all.
-const SWEEPER: u32 = 0;
+/// The shard that sweeps on behalf of all shards.
+const SWEEPING_SHARD: u32 = 0;
 
-/// The log that a folder of segments is of; `None`: it is no such folder.
-pub(crate) fn log_of(folder: &str) -> Option<LogId> {
-    let id = folder.rsplit_once('-')?.1;
+/// Parses the log id from a partition directory's name. Returns `None` for any other name.
+pub(crate) fn parse_log_id(dir: &str) -> Option<LogId> {
+    let id = dir.rsplit_once('-')?.1;
     let is_id = id.len() == 16 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     is_id.then(|| u64::from_str_radix(id, 16).ok().map(LogId)).flatten()
 }
 
-/// Of these folders of segments, those of deleted logs that this store is to remove.
-pub(crate) fn leftovers(
-    options: &StoreOptions,
-    catalog: &Catalog,
-    folders: &[(String, LogId)],
-) -> Vec<String> {
-    if options.shard != SWEEPER || planted(Planted::NoSweep) {
+/// Returns the directories of deleted logs that this store should remove.
+pub(crate) fn leftovers(options: &StoreOptions, catalog: &Catalog, dirs: &[(String, LogId)]) -> Vec<String> {
+    if options.shard != SWEEPING_SHARD || is_injected(InjectedBug::NoSweep) {
         return Vec::new();
     }
     let is_deleted = |id: &LogId| *id <= catalog.issued_max && !catalog.live.contains_key(id);
-    folders.iter().filter(|(_, id)| is_deleted(id)).map(|(name, _)| name.clone()).collect()
+    dirs.iter().filter(|(_, id)| is_deleted(id)).map(|(name, _)| name.clone()).collect()
 }
 
-/// Removes them, until the store is closed.
+/// Removes the leftover directories, stopping early if the store is closed.
 pub(crate) async fn run(inner: Rc<StoreInner>, leftovers: Vec<String>) {
     let topics = inner.options.topics_dir();
     let (mut removed, count) = (0_usize, leftovers.len());
@@ -50,33 +46,33 @@ pub(crate) async fn run(inner: Rc<StoreInner>, leftovers: Vec<String>) {
         let dir = topics.join(name);
         match remove_leftover(&dir).await {
             Ok(()) => removed += 1,
-            Err(error) => tracing::warn!(%error, "a folder of a deleted partition stays"),
+            Err(error) => tracing::warn!(%error, "failed to remove the directory of a deleted partition"),
         }
         inner.counters.leftovers.set(inner.counters.leftovers.get() - 1);
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
     if count > 0 {
-        tracing::info!(removed, "folders of deleted partitions, left by an earlier life, are removed");
+        tracing::info!(removed, "removed leftover directories of deleted partitions");
     }
 }
 
 async fn remove_leftover(dir: &Path) -> Result<(), StorageError> {
-    let is_other = |name: &OsStr, is_dir| is_dir || !name.to_str().is_some_and(is_ours);
-    let others = match reactor::fs::find_names(dir, 1, is_other).await {
+    let is_foreign = |name: &OsStr, is_dir| is_dir || !name.to_str().is_some_and(is_segment_file_name);
+    let foreign = match reactor::fs::find_entries(dir, 1, is_foreign).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        others => others.map_err(StorageError::io("read folder", dir))?,
+        foreign => foreign.map_err(StorageError::io("read directory", dir))?,
     };
-    match others.first() {
+    match foreign.first() {
         Some(name) => {
-            let what = format!("{} in it is not of the broker", name.display());
-            Err(StorageError::not_ours(dir, what))
+            let reason = format!("it contains {}, which the broker did not create", name.display());
+            Err(StorageError::foreign_dir(dir, reason))
         }
         None => remove_dir(dir).await,
     }
 }
 
-/// Whether this program gives a file of a segment such a name.
-fn is_ours(name: &str) -> bool {
+/// Returns whether `name` is a name that the broker uses for a segment or index file.
+fn is_segment_file_name(name: &str) -> bool {
     let digits = name
         .trim_end_matches(".new")
         .split_once('.')
@@ -93,17 +89,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_that_this_program_makes_are_of_logs() {
-        assert_eq!(log_of("orders-3-00000000000000ff"), Some(LogId(255)));
-        assert_eq!(log_of("gone-00000000000000ff"), Some(LogId(255)));
+    fn only_broker_created_names_are_recognized() {
+        assert_eq!(parse_log_id("orders-3-00000000000000ff"), Some(LogId(255)));
+        assert_eq!(parse_log_id("gone-00000000000000ff"), Some(LogId(255)));
         for other in
             ["shard-0", "orders-3", "lost+found", "orders-3-00000000000000FF", "orders-3-+0000000000000ff"]
         {
-            assert_eq!(log_of(other), None, "{other}");
+            assert_eq!(parse_log_id(other), None, "{other}");
         }
         for generation in [0, 1, 40] {
-            assert!(is_ours(&format!("{}.index", crate::types::SegmentId::new(7, generation).file_stem())));
+            assert!(is_segment_file_name(&format!(
+                "{}.index",
+                crate::types::SegmentId::new(7, generation).file_stem()
+            )));
         }
-        assert!(!is_ours("00000000000000000007-.log") && !is_ours("00000000000000000007-old.log"));
+        assert!(
+            !is_segment_file_name("00000000000000000007-.log")
+                && !is_segment_file_name("00000000000000000007-old.log")
+        );
     }
 }

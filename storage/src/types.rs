@@ -1,15 +1,15 @@
-//! The integers of storage, each with its meaning in its type.
+//! Newtypes for offsets, positions, epochs and ids.
 //!
-//! An [`Offset`] counts records in a log, a [`Position`] counts bytes in a segment file; mixing them up is the
-//! classic bug of a log, so the compiler keeps them apart. The widths and signs are Kafka's, because these values
-//! travel in its protocol; the special values (`-1` for "none") are constants here and never bare numbers elsewhere.
+//! An [`Offset`] counts records in a log and a [`Position`] counts bytes in a segment file. Separate types
+//! keep the two from being confused. Widths and signedness match the Kafka protocol, and sentinel values such
+//! as `-1` for "none" are defined here as constants.
 //!
-//! Arithmetic with numbers that come from bytes is checked (`checked_add`, `checked_next`); `since` and friends
-//! answer `None` where the difference does not fit. Only [`Sequence`] wraps, as the protocol says it does.
+//! Arithmetic on decoded values is checked: `checked_add`, `checked_next` and `since` return `None` if the
+//! result does not fit. Only [`Sequence`] wraps around, as the protocol requires.
 
 use std::fmt;
 
-/// Defines a newtype over one integer, ordered and printed as that integer.
+/// Defines an integer newtype that is ordered and displayed like the underlying integer.
 macro_rules! newtype {
     ($(#[$doc:meta])* $name:ident($int:ty)) => {
         $(#[$doc])*
@@ -17,7 +17,7 @@ macro_rules! newtype {
         pub struct $name(pub $int);
 
         impl $name {
-            /// The integer itself, as it travels in the protocol or lies on disk.
+            /// Returns the underlying integer, as used on the wire and on disk.
             #[inline]
             pub const fn get(self) -> $int {
                 self.0
@@ -45,55 +45,60 @@ macro_rules! newtype {
 }
 
 newtype! {
-    /// Place of a record in a partition's log, from 0. Printed as a number.
+    /// The zero-based offset of a record in a partition's log.
     Offset(i64)
 }
 newtype! {
-    /// Place of a byte in a segment file, from 0.
+    /// The zero-based position of a byte in a segment file.
     Position(u64)
 }
 newtype! {
-    /// First offset of a segment: the zero of the relative offsets in its indexes.
+    /// The base offset of a segment. Offsets in the segment's indexes are relative to it.
     SegmentBase(i64)
 }
 newtype! {
-    /// How often a log had been cut, or had begun anew, when a segment began; or which pass of compaction has made it.
+    /// Distinguishes segments with the same base offset: the number of truncations that preceded the segment,
+    /// or the number of the compaction pass that wrote it.
     Generation(u32)
 }
 newtype! {
-    /// Number of a partition's leadership; it grows with every change of leader (KIP-101).
+    /// A partition's leader epoch, which increases with every change of leader (KIP-101).
     LeaderEpoch(i32)
 }
 newtype! {
-    /// Identity of one partition instance on this node; never reused, also not by a topic of the same name.
+    /// Identifies one instance of a partition on this node. Ids are never reused, even if a topic is
+    /// recreated under the same name.
     LogId(u64)
 }
 newtype! {
-    /// Identity of an idempotent producer (KIP-98); negative means the batch has none.
+    /// The id of an idempotent producer (KIP-98). A negative value means that the batch has no producer id.
     ProducerId(i64)
 }
 newtype! {
-    /// Incarnation of a producer id: a higher one fences a lower one.
+    /// The epoch of a producer id. A higher epoch fences a lower one.
     ProducerEpoch(i16)
 }
 newtype! {
-    /// Sequence number of a record of one producer epoch in one partition: from 0 to `i32::MAX`, then 0 again.
+    /// A record's sequence number, per producer epoch and partition. It wraps to 0 after `i32::MAX`.
     Sequence(i32)
 }
 newtype! {
-    /// Milliseconds since the Unix epoch, UTC; −1 means the record has none.
+    /// Milliseconds since the Unix epoch, or -1 if the record has no timestamp.
     Timestamp(i64)
 }
 
-/// Names a segment of a log, and its files. No two ever have the same, so a byte at a position of one is never another. Those of one
-/// log are ordered as it is.
+/// Identifies a segment within a log, and determines its file names.
+///
+/// Ids are never reused, so a given position in a segment always holds the same byte. The ids of one log sort
+/// in log order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SegmentId {
     pub(crate) base: SegmentBase,
     pub(crate) generation: Generation,
 }
 
-/// Place of an entry in the order of all in a commit log: the commit's sequence, then the entry's number in it.
+/// Log sequence number: the position of an entry in the commit log, as the commit's sequence and the entry's
+/// index within that commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lsn {
     pub(crate) sequence: u64,
@@ -101,18 +106,19 @@ pub(crate) struct Lsn {
 }
 
 impl SegmentId {
-    /// From the numbers on disk.
+    /// Builds an id from its on-disk representation.
     pub(crate) const fn new(base: i64, generation: u32) -> Self {
         Self { base: SegmentBase(base), generation: Generation(generation) }
     }
 
-    /// Its first offset.
+    /// Returns the segment's base offset.
     #[inline]
     pub(crate) const fn offset(self) -> Offset {
         self.base.offset()
     }
 
-    /// Stem of its file names: Kafka's, and from the second generation on that one behind a dash.
+    /// Returns the stem of the segment's file names: the base offset as in Kafka, followed by `-<generation>`
+    /// unless the generation is 0.
     pub(crate) fn file_stem(self) -> String {
         match self.generation {
             Generation(0) => self.base.file_stem(),
@@ -131,40 +137,41 @@ impl fmt::Display for SegmentId {
 }
 
 impl Generation {
-    /// Passes of compaction count from here, and cuts stay below: a start repeats cuts, and knows nothing of passes that it has lost.
+    /// The lowest generation of compacted segments. Truncations use the range below it, because recovery
+    /// replays truncations but knows nothing about compaction passes lost in a crash.
     pub(crate) const COMPACTED: Generation = Generation(1_000_000_000);
-    /// One on disk that is higher is damage: counting on from here cannot overflow.
+    /// The highest valid generation. A higher value on disk is corruption, so incrementing cannot overflow.
     pub(crate) const MAX: Generation = Generation(u32::MAX / 2);
 }
 
 impl Offset {
-    /// Start of a new log.
+    /// The start offset of a new log.
     pub const ZERO: Offset = Offset(0);
-    /// "No offset" in the protocol's answers.
+    /// The protocol's sentinel for "no offset".
     pub const NONE: Offset = Offset(-1);
-    /// Larger than any offset that a record can have.
+    /// An offset greater than that of any record.
     pub const MAX: Offset = Offset(i64::MAX);
 
-    /// This offset moved up by `count` records; `None` when that does not fit or `count` is negative.
+    /// Adds `count` records. Returns `None` on overflow or if `count` is negative.
     #[inline]
     pub fn checked_add(self, count: i64) -> Option<Offset> {
         if count < 0 { None } else { self.0.checked_add(count).map(Offset) }
     }
 
-    /// The offset of the next record; `None` after `i64::MAX`.
+    /// Returns the next offset, or `None` on overflow.
     #[inline]
     pub fn checked_next(self) -> Option<Offset> {
         self.0.checked_add(1).map(Offset)
     }
 
-    /// Records from `earlier` up to this one; `None` when `earlier` is larger or the distance does not fit.
+    /// Returns the number of records from `earlier` to this offset, or `None` if `earlier` is greater.
     #[inline]
     pub fn since(self, earlier: Offset) -> Option<u64> {
         if self < earlier { None } else { Some(self.0.wrapping_sub(earlier.0) as u64) }
     }
 
-    /// This offset counted from the base of its segment; `None` when it lies below or does not fit Kafka's
-    /// index entries, whose relative offsets end at `i32::MAX`.
+    /// Returns this offset relative to a segment's base offset, or `None` if it is below the base or exceeds
+    /// `i32::MAX`, the limit of Kafka's index entries.
     #[inline]
     pub fn relative_to(self, base: SegmentBase) -> Option<u32> {
         let relative = self.since(base.offset())?;
@@ -173,22 +180,22 @@ impl Offset {
 }
 
 impl Position {
-    /// Start of a file.
+    /// The start of a file.
     pub const ZERO: Position = Position(0);
 
-    /// This position moved up by `bytes`; `None` when that does not fit.
+    /// Adds `bytes`. Returns `None` on overflow.
     #[inline]
     pub fn checked_add(self, bytes: u64) -> Option<Position> {
         self.0.checked_add(bytes).map(Position)
     }
 
-    /// Bytes from `earlier` up to this one; `None` when `earlier` is larger.
+    /// Returns the number of bytes from `earlier` to this position, or `None` if `earlier` is greater.
     #[inline]
     pub fn since(self, earlier: Position) -> Option<u64> {
         self.0.checked_sub(earlier.0)
     }
 
-    /// This position rounded down to a multiple of `block`, which must be a power of two.
+    /// Rounds down to a multiple of `block`, which must be a power of two.
     #[must_use]
     #[inline]
     pub fn align_down(self, block: u64) -> Position {
@@ -196,7 +203,7 @@ impl Position {
         Position(self.0 & !(block - 1))
     }
 
-    /// This position rounded up to a multiple of `block`, a power of two; `None` when that does not fit.
+    /// Rounds up to a multiple of `block`, which must be a power of two. Returns `None` on overflow.
     #[inline]
     pub fn align_up(self, block: u64) -> Option<Position> {
         self.0.checked_add(block - 1).map(|end| Position(end).align_down(block))
@@ -204,19 +211,19 @@ impl Position {
 }
 
 impl SegmentBase {
-    /// The same number as the offset that it is.
+    /// Returns the base as an [`Offset`].
     #[inline]
     pub const fn offset(self) -> Offset {
         Offset(self.0)
     }
 
-    /// The offset of an index entry; `None` when it does not fit.
+    /// Converts the relative offset of an index entry to an absolute one. Returns `None` on overflow.
     #[inline]
     pub fn absolute(self, relative: u32) -> Option<Offset> {
         self.0.checked_add(i64::from(relative)).map(Offset)
     }
 
-    /// As in the names of Kafka's files: twenty digits.
+    /// Formats the base as twenty digits, as in Kafka's segment file names.
     pub fn file_stem(self) -> String {
         format!("{:020}", self.0)
     }
@@ -229,25 +236,28 @@ impl From<Offset> for SegmentBase {
 }
 
 impl LeaderEpoch {
-    /// "No epoch", as in batches from before epochs and in the protocol's answers.
+    /// The sentinel for "no leader epoch", used in responses and in batches that predate epochs.
     pub const NONE: LeaderEpoch = LeaderEpoch(-1);
 }
 
 impl ProducerId {
-    /// "No producer id": the batch is not idempotent.
+    /// The producer id of a batch that is not idempotent.
     pub const NONE: ProducerId = ProducerId(-1);
 
-    /// Those under which the broker itself appends: right below the ones that are drawn for clients (decision 0016), and far above
-    /// any that were counted. They are never forgotten, and no client may use one.
-    pub const OWN: std::ops::Range<i64> = (1 << 62) - (1 << 40)..1 << 62;
+    /// The producer ids reserved for the broker's own appends.
+    ///
+    /// The range is directly below the ids that are assigned randomly to clients (decision 0016), and far
+    /// above any that were assigned sequentially. These producers never expire, and clients may not use their
+    /// ids.
+    pub const INTERNAL: std::ops::Range<i64> = (1 << 62) - (1 << 40)..1 << 62;
 
-    /// Whether it is one of [`Self::OWN`].
+    /// Returns whether this id is in [`Self::INTERNAL`].
     #[inline]
-    pub fn is_own(self) -> bool {
-        Self::OWN.contains(&self.0)
+    pub fn is_internal(self) -> bool {
+        Self::INTERNAL.contains(&self.0)
     }
 
-    /// Whether a batch with this id takes part in idempotence.
+    /// Returns whether this is a real producer id, that is, whether the batch is idempotent.
     #[inline]
     pub const fn is_some(self) -> bool {
         self.0 >= 0
@@ -255,19 +265,19 @@ impl ProducerId {
 }
 
 impl ProducerEpoch {
-    /// "No epoch": the batch is not idempotent.
+    /// The producer epoch of a batch that is not idempotent.
     pub const NONE: ProducerEpoch = ProducerEpoch(-1);
 }
 
 impl Sequence {
-    /// The first sequence of a producer epoch.
+    /// The first sequence number of a producer epoch.
     pub const ZERO: Sequence = Sequence(0);
-    /// "No sequence": the batch is not idempotent, or carries only control records.
+    /// The sequence of a control batch or of a batch that is not idempotent.
     pub const NONE: Sequence = Sequence(-1);
 
-    /// The sequence `count` records later: after `i32::MAX` comes 0, as in Kafka.
+    /// Returns the sequence `count` records later, wrapping to 0 after `i32::MAX` as in Kafka.
     ///
-    /// Both sides must be non-negative; a batch from outside is checked before it comes here.
+    /// Both operands must be non-negative. Client batches are validated before they get here.
     #[must_use]
     #[inline]
     pub fn wrapping_add(self, count: i32) -> Sequence {
@@ -275,7 +285,7 @@ impl Sequence {
         Sequence(((i64::from(self.0) + i64::from(count)) & i64::from(i32::MAX)) as i32)
     }
 
-    /// The sequence `count` records earlier: before 0 comes `i32::MAX`.
+    /// Returns the sequence `count` records earlier, wrapping to `i32::MAX` before 0.
     #[must_use]
     #[inline]
     pub fn wrapping_sub(self, count: i32) -> Sequence {
@@ -283,7 +293,7 @@ impl Sequence {
         Sequence(((i64::from(self.0) - i64::from(count)) & i64::from(i32::MAX)) as i32)
     }
 
-    /// Whether `next` is the sequence right after this one.
+    /// Returns whether `next` immediately follows this sequence.
     #[inline]
     pub fn is_followed_by(self, next: Sequence) -> bool {
         self.0 >= 0 && self.wrapping_add(1) == next
@@ -291,14 +301,26 @@ impl Sequence {
 }
 
 impl Timestamp {
-    /// "No timestamp".
+    /// The sentinel for "no timestamp".
     pub const NONE: Timestamp = Timestamp(-1);
 
-    /// Milliseconds from `earlier` to this, 0 when the clock went back, the largest value when it does not fit.
+    /// Returns the milliseconds from `earlier` to this timestamp, or 0 if `earlier` is later.
     #[inline]
     pub fn saturating_ms_since(self, earlier: Timestamp) -> u64 {
         if self <= earlier { 0 } else { self.0.wrapping_sub(earlier.0) as u64 }
     }
+}
+
+/// The admission class of an append, based on how much its client sends.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Weight {
+    /// The client sends little, and its appends are latency-sensitive.
+    #[default]
+    Light,
+    /// The client sends a lot, and its appends wait behind light ones.
+    Heavy,
+    /// A heavy append that has an [`AppendReservation`](crate::AppendReservation).
+    Reserved,
 }
 
 #[cfg(test)]
@@ -306,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_the_largest_sequence_comes_zero() {
+    fn sequence_wraps_to_zero() {
         assert_eq!(Sequence(i32::MAX).wrapping_add(1), Sequence(0));
         assert_eq!(Sequence(i32::MAX - 2).wrapping_add(5), Sequence(2));
         assert_eq!(Sequence(0).wrapping_sub(1), Sequence(i32::MAX));
@@ -317,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn going_forth_and_back_gives_the_same_sequence() {
+    fn sequence_add_and_sub_round_trip() {
         for start in [0, 1, 7, i32::MAX - 1, i32::MAX] {
             for count in [0, 1, 5, i32::MAX - 1, i32::MAX] {
                 assert_eq!(Sequence(start).wrapping_add(count).wrapping_sub(count), Sequence(start));
@@ -335,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_offset_ends_where_kafkas_index_entries_end() {
+    fn relative_offset_is_limited_to_i32_max() {
         let base = SegmentBase(100);
         assert_eq!(Offset(99).relative_to(base), None);
         assert_eq!(Offset(100).relative_to(base), Some(0));
@@ -346,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_named_by_twenty_digits() {
+    fn segment_file_stem_has_twenty_digits() {
         assert_eq!(SegmentBase(4096).file_stem(), "00000000000000004096");
     }
 
@@ -359,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_gives_no_negative_age() {
+    fn age_is_zero_when_clock_goes_backwards() {
         assert_eq!(Timestamp(5).saturating_ms_since(Timestamp(9)), 0);
         assert_eq!(Timestamp(9).saturating_ms_since(Timestamp(5)), 4);
         assert_eq!(Timestamp(i64::MAX).saturating_ms_since(Timestamp(i64::MIN)), u64::MAX);

@@ -1,5 +1,7 @@
-//! Whether the device has what a log says, piece by piece. A read cannot tell: it checks bytes only the first time, and takes them from
-//! memory, from the page cache, or from a file that is open and has no name any more.
+//! Verifies, one range at a time, that the device really holds a log's data.
+//!
+//! A normal read cannot do this. It validates bytes only the first time, and may take them from memory, from
+//! the page cache, or from an open file that has been unlinked.
 
 use std::ops::Range;
 use std::path::Path;
@@ -10,42 +12,52 @@ use wire::kafka::record_batch::{Batch, Batches};
 
 use crate::error::{ReadError, StorageError};
 use crate::limits::BLOCK;
-use crate::log_state::tail::Place;
-use crate::log_state::transactions::Filed;
-use crate::options::Direct;
-use crate::read::parts::ReadPlace;
+use crate::log_state::tail::LogPosition;
+use crate::log_state::transactions::AbortedFile;
+use crate::options::DirectIo;
+use crate::read::parts::ReadPosition;
 use crate::segments::aborted_file;
 use crate::segments::segment_reader::SegmentReader;
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::handle::Log;
 use crate::types::Offset;
 
-/// What is known of a piece.
+/// The result of verifying one range of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verified {
-    /// The next begins here.
-    SoundBelow(Offset),
-    /// The log has damage until it starts here, at least.
-    DamagedBelow(Offset),
-    /// Nothing: the log has changed meanwhile, or descriptors are short.
-    NotNow,
+pub enum VerifyOutcome {
+    /// The range is intact. The next range starts at this offset.
+    HealthyBelow(Offset),
+    /// The range is corrupt, and the log start offset must reach at least this offset to remove the
+    /// corruption.
+    CorruptBelow(Offset),
+    /// There is no result, because the log changed in the meantime or file descriptors are scarce.
+    Inconclusive,
 }
 
 impl Log {
-    /// Of the batches that [`read`](Self::read) would give, committed or not, and of the files of aborted transactions that end in them.
-    /// It may go beyond `up_to` in what is committed: compaction may have joined the batches around it.
-    pub async fn verify(&self, from: Offset, max_bytes: usize, up_to: Offset) -> Verified {
+    /// Verifies the batches that [`read`](Self::read) would return, committed or not, and the aborted
+    /// transaction files that end within them.
+    ///
+    /// It may go beyond `up_to` within committed data, because compaction may have merged the batches around
+    /// that offset.
+    pub async fn verify(&self, from: Offset, max_bytes: usize, up_to: Offset) -> VerifyOutcome {
         let swaps = self.cell.core.borrow().swaps();
         let verified = match self.verify_batches(from, max_bytes, up_to).await {
-            Ok(Verified::SoundBelow(next)) => self.verify_aborted(from..next).await,
+            Ok(VerifyOutcome::HealthyBelow(next)) => self.verify_aborted(from..next).await,
             Ok(other) => other,
-            Err(ReadError::Storage(cause)) if cause.is_damage() => Verified::DamagedBelow(Offset(from.0 + 1)),
-            Err(_) => Verified::NotNow,
+            Err(ReadError::Storage(cause)) if cause.is_corruption() => {
+                VerifyOutcome::CorruptBelow(Offset(from.0 + 1))
+            }
+            Err(_) => VerifyOutcome::Inconclusive,
         };
-        // Files that were taken from under it have not failed.
+        // Files that were deleted or replaced in the meantime are not corrupt.
         let has_changed =
             self.is_gone() || from < self.start_offset() || self.cell.core.borrow().swaps() != swaps;
-        if has_changed && matches!(verified, Verified::DamagedBelow(_)) { Verified::NotNow } else { verified }
+        if has_changed && matches!(verified, VerifyOutcome::CorruptBelow(_)) {
+            VerifyOutcome::Inconclusive
+        } else {
+            verified
+        }
     }
 
     async fn verify_batches(
@@ -53,62 +65,67 @@ impl Log {
         from: Offset,
         max_bytes: usize,
         up_to: Offset,
-    ) -> Result<Verified, ReadError> {
+    ) -> Result<VerifyOutcome, ReadError> {
         let read = self.with_uncommitted().read(from, max_bytes, up_to.max(self.high_watermark())).await?;
-        let Some(Place { segment, position }) = read.at.map(ReadPlace::place) else {
-            return Ok(Verified::NotNow);
+        let Some(LogPosition { segment, position }) = read.at.map(ReadPosition::log_position) else {
+            return Ok(VerifyOutcome::Inconclusive);
         };
-        let path = segment_path(&self.folder(), segment, "log");
-        let known = read.into_bytes().await.map_err(StorageError::io("read", &path))?;
-        // The rest is yet to be written.
-        let safe = self.cell.core.borrow().segment(segment).map_or(0, |segment| segment.safe);
-        let stored = self.stored(&path, position..safe.min(position + known.len() as u64)).await?;
-        let (reader, mut stored, mut next) = (SegmentReader::new(self, segment, safe), &stored[..], None);
-        for Batch { header, bytes } in Batches::new(known).map_while(Result::ok) {
-            let own;
-            (own, stored) = stored.split_at(bytes.len().min(stored.len()));
-            if !bytes.starts_with(own)
-                || reader.vet(position, &header, next).is_err()
+        let path = segment_path(&self.dir(), segment, "log");
+        let expected = read.into_bytes().await.map_err(StorageError::io("read", &path))?;
+        // Only the synced part can be compared, since the rest is yet to be written.
+        let synced = self.cell.core.borrow().segment(segment).map_or(0, |segment| segment.synced);
+        let stored =
+            self.read_from_device(&path, position..synced.min(position + expected.len() as u64)).await?;
+        let (reader, mut stored, mut next) = (SegmentReader::new(self, segment, synced), &stored[..], None);
+        for Batch { header, bytes } in Batches::new(expected).map_while(Result::ok) {
+            let on_disk;
+            (on_disk, stored) = stored.split_at(bytes.len().min(stored.len()));
+            if !bytes.starts_with(on_disk)
+                || reader.check_header(position, &header, next).is_err()
                 || header.verify_crc(&bytes).is_err()
             {
-                return Ok(Verified::DamagedBelow(Offset(next.unwrap_or(from.0) + 1)));
+                return Ok(VerifyOutcome::CorruptBelow(Offset(next.unwrap_or(from.0) + 1)));
             }
             next = Some(header.next_offset());
         }
-        Ok(next.map_or(Verified::DamagedBelow(Offset(from.0 + 1)), |next| Verified::SoundBelow(Offset(next))))
+        Ok(next.map_or(VerifyOutcome::CorruptBelow(Offset(from.0 + 1)), |next| {
+            VerifyOutcome::HealthyBelow(Offset(next))
+        }))
     }
 
-    async fn verify_aborted(&self, Range { start, end }: Range<Offset>) -> Verified {
-        let behind = |at: i64| -> Option<Filed> {
+    async fn verify_aborted(&self, Range { start, end }: Range<Offset>) -> VerifyOutcome {
+        let next_file = |at: i64| -> Option<AbortedFile> {
             let core = self.cell.core.borrow();
-            let all = &core.transactions.as_ref()?.filed;
-            all.get(all.partition_point(|filed| filed.below <= at)).copied()
+            let files = &core.transactions.as_ref()?.files;
+            files.get(files.partition_point(|file| file.end_offset <= at)).copied()
         };
         let mut at = start.0;
-        while let Some(filed) = behind(at).filter(|filed| filed.below <= end.0) {
-            let length = u64::from(filed.count) * aborted_file::ENTRY_BYTES as u64;
-            match self.stored(&aborted_file::path(&self.folder(), filed.number), 0..length).await {
-                Ok(bytes) if crc32c::crc32c(&bytes) == filed.crc => at = filed.below,
-                Err(cause) if !cause.is_damage() => return Verified::NotNow,
-                _ if behind(at) != Some(filed) => return Verified::NotNow,
-                _ => return Verified::DamagedBelow(Offset(filed.below)),
+        while let Some(file) = next_file(at).filter(|file| file.end_offset <= end.0) {
+            let length = u64::from(file.count) * aborted_file::ENTRY_BYTES as u64;
+            match self.read_from_device(&aborted_file::path(&self.dir(), file.number), 0..length).await {
+                Ok(bytes) if crc32c::crc32c(&bytes) == file.crc => at = file.end_offset,
+                Err(cause) if !cause.is_corruption() => return VerifyOutcome::Inconclusive,
+                _ if next_file(at) != Some(file) => return VerifyOutcome::Inconclusive,
+                _ => return VerifyOutcome::CorruptBelow(Offset(file.end_offset)),
             }
         }
-        Verified::SoundBelow(end)
+        VerifyOutcome::HealthyBelow(end)
     }
 
-    /// Past the page cache.
-    async fn stored(&self, path: &Path, range: Range<u64>) -> Result<Bytes, StorageError> {
+    /// Reads a range of a file, bypassing the page cache.
+    async fn read_from_device(&self, path: &Path, range: Range<u64>) -> Result<Bytes, StorageError> {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        let options = OpenOptions::new().read(true).direct(self.store.options.direct == Direct::Required);
+        let options = OpenOptions::new().read(true).direct(self.store.options.direct == DirectIo::Required);
         let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
         let (skipped, length) = ((range.start % BLOCK) as usize, (range.end - range.start) as usize);
-        let all = (skipped + length).next_multiple_of(BLOCK as usize);
-        let (read, bytes) = file.read_at(reactor::aligned(all), all, range.start - skipped as u64).await;
+        let aligned_length = (skipped + length).next_multiple_of(BLOCK as usize);
+        let (read, bytes) = file
+            .read_at(reactor::aligned(aligned_length), aligned_length, range.start - skipped as u64)
+            .await;
         if read.map_err(StorageError::io("read", path))? < skipped + length {
-            return Err(StorageError::corrupt(path, "the file ends"));
+            return Err(StorageError::corrupt(path, "unexpected end of file"));
         }
         Ok(bytes.freeze().slice(skipped..skipped + length))
     }

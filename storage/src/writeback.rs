@@ -1,19 +1,22 @@
-//! From memory to segment files, in the background.
+//! Writeback: copies data from memory to segment files in the background.
 //!
-//! Only bytes that are durable in the ring are written, in whole aligned blocks, past the page cache, large batches from
-//! where they lie in memory (`write_gather`). What is left of the last block stays in memory (and in the ring) and is
-//! written, padded with zeros, only when no more bytes can come into the same write: at roll, at shutdown, and for a
-//! partition that has gone quiet. Writing that block again later, longer, is safe for its old bytes: both versions hold
-//! them, sector by sector.
+//! Only bytes that are durable in the commit log are written. They are written in whole aligned blocks with
+//! direct I/O, and large batches are written without copying (see `write_gather`).
 //!
-//! Crash order: data → sync of the file, or of all files at once (`shared_sync`) → `safe` moves → a checkpoint says so. A finished segment also gets its exact
-//! length and its index files, before `safe` reaches its end. New names are noted, and synced by the checkpoint.
+//! A partial last block stays in memory and in the commit log. It is written, padded with zeros, only when no
+//! more bytes are expected: on roll, on shutdown, and for an idle partition. Rewriting that block later with
+//! more data is safe, because both versions hold the old bytes in every sector.
+//!
+//! For crash safety, data is written first, then the file or the whole file system is synced (see
+//! `shared_sync`), then the segment's `synced` position advances, and finally a checkpoint records it. A
+//! rolled segment also gets its exact length and its index files before `synced` reaches its end. Directories
+//! with new entries are recorded, and are synced by the checkpoint.
 
 pub(crate) mod drain;
 pub(crate) mod new_segments;
 pub(crate) mod salvage;
+pub(crate) mod scheduling;
 pub(crate) mod shared_sync;
-pub(crate) mod turns;
 pub(crate) mod write_gather;
 
 use std::io::ErrorKind;
@@ -23,96 +26,97 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use reactor::fs::NewFile;
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, OpenOptions};
 
 use crate::error::StorageError;
 use crate::limits::{
-    BLOCK, GATHER_STEP_BYTES, SEGMENT_AHEAD_BYTES, SEGMENT_AHEAD_FROM_BYTES, SEGMENT_AHEAD_ONE_IN,
-    SEGMENT_WRITE_BESIDE_LIGHT_BYTES, SEGMENT_WRITE_BYTES, WALK_BYTES,
+    BLOCK, GATHER_STEP_BYTES, HEADER_SCAN_BYTES, PREALLOCATE_BYTES_MAX, PREALLOCATE_DIVISOR,
+    PREALLOCATE_THRESHOLD_BYTES, SEGMENT_WRITE_BYTES, SEGMENT_WRITE_LOW_LATENCY_BYTES,
 };
 use crate::log_state::segment::Segment;
-use crate::log_state::tail::Place;
+use crate::log_state::tail::LogPosition;
 use crate::log_state::{Health, LogCell, LogCore};
-use crate::options::Direct;
+use crate::options::DirectIo;
 use crate::segments::index_file;
 use crate::shard_state::StoreInner;
 use crate::shard_state::cold_segments::segment_path;
 use crate::types::SegmentId;
 use new_segments::NewSegments;
-use shared_sync::{SharedSync, Written};
-use write_gather::{Gather, Lying, WriteSource};
+use shared_sync::{SharedSync, WrittenSegment};
+use write_gather::{Gather, WriteBuffers, WriteSource};
 
-/// How far writeback goes.
+/// How much of a log's durable data writeback writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Extent {
-    /// Whole blocks.
+pub(crate) enum WritebackExtent {
+    /// Only whole blocks.
     Blocks,
-    /// Also the partial last block, padded.
+    /// Also the partial last block, padded with zeros.
     Everything,
 }
 
-/// Whether what was written is made durable.
+/// When the written data is synced.
 #[derive(Clone, Copy)]
-pub(crate) enum Sync<'a> {
-    Yes,
-    /// By the caller, with others.
-    With(&'a SharedSync),
-    /// By a checkpoint, one day.
-    No(&'a NewSegments),
+pub(crate) enum SyncPolicy<'a> {
+    Immediate,
+    /// The caller syncs it together with other files.
+    Shared(&'a SharedSync),
+    /// A later checkpoint syncs it.
+    Deferred(&'a NewSegments),
 }
 
-impl Sync<'_> {
-    fn is_wanted(self) -> bool {
-        !matches!(self, Sync::No(_))
+impl SyncPolicy<'_> {
+    fn will_sync(self) -> bool {
+        !matches!(self, SyncPolicy::Deferred(_))
     }
 
-    /// Files that were made before.
-    fn made(&self) -> Option<&NewSegments> {
+    /// Returns the files that were created in advance, if any.
+    fn precreated(&self) -> Option<&NewSegments> {
         match self {
-            Sync::Yes => None,
-            Sync::With(shared_sync) => Some(&shared_sync.new),
-            Sync::No(new) => Some(new),
+            SyncPolicy::Immediate => None,
+            SyncPolicy::Shared(shared_sync) => Some(&shared_sync.new_segments),
+            SyncPolicy::Deferred(new) => Some(new),
         }
     }
 }
 
-/// One segment's work.
+/// The writeback work for one segment.
 #[derive(Clone, Copy, Debug)]
 struct Job {
     segment_id: SegmentId,
-    /// First byte to write; a block boundary.
+    /// The position at which to start writing, which is a block boundary.
     from: u64,
-    /// First byte not to write.
+    /// The position at which to stop writing.
     to: u64,
-    /// Rolled and wholly durable: exact length, index files.
-    finish: bool,
+    /// Whether the segment is rolled and fully durable, so that it gets its exact length and index files.
+    finalize: bool,
     is_new: bool,
     allocated: u64,
-    ahead: bool,
+    may_preallocate: bool,
 }
 
-/// Writes back what one log has. Holds the store's maintenance turn.
+/// Writes back the durable data of one log. The caller must hold the maintenance lock.
 ///
 /// # Errors
-/// [`StorageError::Gone`] when the store is being closed: what was not written stays in the ring.
+/// [`StorageError::Gone`] if the store is closing. Unwritten data stays in the commit log.
 pub(crate) async fn write_back(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
-    extent: Extent,
-    sync: Sync<'_>,
+    extent: WritebackExtent,
+    sync: SyncPolicy<'_>,
 ) -> Result<(), StorageError> {
-    // Before the files of thousands of new logs take the room: each is blocks, however few its bytes are.
-    if inner.reserves_are_due() {
-        Box::pin(inner.keep_reserves()).await;
+    // Preallocate first, before the files of thousands of new logs take the space. Each takes whole blocks,
+    // however small it is.
+    if inner.needs_preallocation() {
+        Box::pin(inner.preallocate_checkpoint_files()).await;
     }
     let mut after: Option<SegmentId> = None;
     let due = {
         let core = cell.core.borrow();
-        core.unhandled.saturating_sub(core.unflushed_bytes())
+        core.dirty_bytes.saturating_sub(core.unflushed_bytes())
     };
     loop {
-        inner.go_on()?;
+        inner.check_not_closing()?;
         let (job, dir) = {
             let core = cell.core.borrow();
             if core.health != Health::Serving {
@@ -123,63 +127,67 @@ pub(crate) async fn write_back(
                 None => break,
             }
         };
-        if let Err(error) = run(inner, cell, &dir, job, sync).await {
-            return failed(inner, cell, error).await;
+        if let Err(error) = run_job(inner, cell, &dir, job, sync).await {
+            return handle_error(inner, cell, error).await;
         }
-        // One that was shortened meanwhile has other work.
-        if is_there(cell, job.segment_id, job.to) {
+        // If the segment was truncated in the meantime, visit it again.
+        if is_still_in_log(cell, job.segment_id, job.to) {
             after = Some(job.segment_id);
         }
     }
     if cell.core.borrow().health != Health::Serving {
-        return salvage::finish(inner, cell).await;
+        return salvage::salvage_pending(inner, cell).await;
     }
     let mut core = cell.core.borrow_mut();
-    // What has come meanwhile has its turn later; some may have been deleted.
-    let handled = due.min(core.unhandled.saturating_sub(core.unflushed_bytes()));
-    core.unhandled -= handled;
+    // Data appended in the meantime stays dirty, and some data may have been deleted.
+    let released = due.min(core.dirty_bytes.saturating_sub(core.unflushed_bytes()));
+    core.dirty_bytes -= released;
     drop(core);
-    if !sync.is_wanted() {
-        inner.commit.note_unsynced(handled);
+    if !sync.will_sync() {
+        inner.commit.add_unsynced(released);
     }
-    inner.commit.handled(handled);
+    inner.commit.release_dirty(released);
     Ok(())
 }
 
-/// No space is a state of the store, too few descriptors or too little memory one of the process; any other failure
-/// takes the partition offline, which is handled then.
-async fn failed(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, error: StorageError) -> Result<(), StorageError> {
+/// Handles a writeback error. Lack of disk space, file descriptors or memory is temporary and is returned.
+/// Any other error takes the partition offline and salvages its data.
+async fn handle_error(
+    inner: &Rc<StoreInner>,
+    cell: &Rc<LogCell>,
+    error: StorageError,
+) -> Result<(), StorageError> {
     if error.is_no_space() {
-        inner.note_full(true);
+        inner.set_disk_full(true);
         return Err(error);
     }
-    if error.is_shortage() {
+    if error.is_resource_exhausted() {
         return Err(error);
     }
     salvage::take_offline(inner, cell, &error).await
 }
 
-/// Files that writeback with a sync would write or sync, up to a count.
-pub(crate) fn files_due(core: &LogCore, extent: Extent, most: usize) -> usize {
+/// Returns the number of files that writeback with a sync would write or sync, up to `max`.
+pub(crate) fn pending_files(core: &LogCore, extent: WritebackExtent, max: usize) -> usize {
     if core.health != Health::Serving {
         return 0;
     }
     let mut after = None;
-    for count in 0..most {
-        match next_job(core, after, extent, Sync::Yes) {
+    for count in 0..max {
+        match next_job(core, after, extent, SyncPolicy::Immediate) {
             Some(job) => after = Some(job.segment_id),
             None => return count,
         }
     }
-    most
+    max
 }
 
-/// The first file that writeback would make for a log.
+/// Returns the first file that writeback would create for a log.
 pub(crate) fn new_segment(
     inner: &StoreInner,
     cell: &LogCell,
-    extent: Extent,
-    sync: Sync<'_>,
+    extent: WritebackExtent,
+    sync: SyncPolicy<'_>,
 ) -> Option<(SegmentId, NewFile)> {
     let core = cell.core.borrow();
     if core.health != Health::Serving {
@@ -196,157 +204,172 @@ pub(crate) fn new_segment(
     }
 }
 
-/// The first segment after `after` that has something to write or sync.
-fn next_job(core: &LogCore, after: Option<SegmentId>, extent: Extent, sync: Sync<'_>) -> Option<Job> {
+/// Returns the job for the first segment after `after` that has something to write or sync.
+fn next_job(
+    core: &LogCore,
+    after: Option<SegmentId>,
+    extent: WritebackExtent,
+    sync: SyncPolicy<'_>,
+) -> Option<Job> {
     let active = core.active().id;
-    let behind = after.map_or(0, |after| core.segments.partition_point(|segment| segment.id <= after));
-    for segment in core.segments.range(behind.max(core.first_unfinished())..) {
-        let is_done = if segment.id == active { segment.is_safe() } else { segment.is_finished() };
+    let first = after.map_or(0, |after| core.segments.partition_point(|segment| segment.id <= after));
+    for segment in core.segments.range(first.max(core.first_unfinalized())..) {
+        let is_done = if segment.id == active { segment.is_synced() } else { segment.is_finalized() };
         if is_done {
             continue;
         }
         let flushed = core.flushed_bytes(segment);
         assert!(
-            segment.written.max(segment.safe) <= flushed,
-            "a file has what the ring has not made durable"
+            segment.written.max(segment.synced) <= flushed,
+            "a segment file has data that is not durable in the commit log"
         );
-        let finish = segment.id != active && flushed == segment.bytes && sync.is_wanted();
-        let to = if finish || extent == Extent::Everything { flushed } else { flushed / BLOCK * BLOCK };
-        let writes = to > segment.written.max(segment.safe);
-        let syncs = sync.is_wanted() && segment.written > segment.safe;
-        if writes || syncs || finish {
+        let finalize = segment.id != active && flushed == segment.bytes && sync.will_sync();
+        let to =
+            if finalize || extent == WritebackExtent::Everything { flushed } else { flushed / BLOCK * BLOCK };
+        let writes = to > segment.written.max(segment.synced);
+        let syncs = sync.will_sync() && segment.written > segment.synced;
+        if writes || syncs || finalize {
             return Some(Job {
                 segment_id: segment.id,
-                from: if segment.is_safe() { to } else { segment.written },
+                from: if segment.is_synced() { to } else { segment.written },
                 to: to.max(segment.written),
-                finish,
-                is_new: segment.written == 0 && segment.safe == 0 && segment.allocated == 0,
+                finalize,
+                is_new: segment.written == 0 && segment.synced == 0 && segment.allocated == 0,
                 allocated: segment.allocated,
-                ahead: segment.id == active && core.config.segment_bytes > 2 * SEGMENT_AHEAD_BYTES,
+                may_preallocate: segment.id == active
+                    && core.config.segment_bytes > 2 * PREALLOCATE_BYTES_MAX,
             });
         }
     }
     None
 }
 
-async fn run(
+async fn run_job(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
     dir: &Path,
     job: Job,
-    sync: Sync<'_>,
+    sync: SyncPolicy<'_>,
 ) -> Result<(), StorageError> {
     let path = segment_path(dir, job.segment_id, "log");
     let file = open(inner, cell, dir, &path, job, sync).await?;
-    allocate(inner, cell, &file, &job).await;
+    preallocate(inner, cell, &file, &job).await;
     if write_blocks(inner, cell, &file, &path, job).await?.is_break() {
         return Ok(());
     }
-    if job.finish {
+    if job.finalize {
         file.set_len(job.to).await.map_err(StorageError::io("set the length of", &path))?;
         write_indexes(inner, cell, dir, job.segment_id, sync).await?;
     }
     match sync {
-        Sync::No(_) => return Ok(()),
-        Sync::With(shared_sync) => {
-            let Job { segment_id, to, finish, .. } = job;
-            shared_sync.add(Written { cell: Rc::clone(cell), segment_id, to, finish }, file);
+        SyncPolicy::Deferred(_) => return Ok(()),
+        SyncPolicy::Shared(shared_sync) => {
+            let Job { segment_id, to, finalize, .. } = job;
+            shared_sync.add(WrittenSegment { cell: Rc::clone(cell), segment_id, to, finalize }, file);
             return Ok(());
         }
-        Sync::Yes => {}
+        SyncPolicy::Immediate => {}
     }
-    let synced = if planted(Planted::CheckpointBeforeData) { Ok(()) } else { file.sync_data().await };
+    let synced = if is_injected(InjectedBug::CheckpointBeforeData) { Ok(()) } else { file.sync_data().await };
     let mut core = cell.core.borrow_mut();
     let Some(segment) = core.segment_mut(job.segment_id) else { return Ok(()) };
     if let Err(error) = synced {
-        // Its pages count as written now: another sync would say that all is well.
-        if !planted(Planted::SyncedAgain) {
-            segment.write_again();
+        // The kernel has marked the pages clean, so another sync would wrongly succeed.
+        if !is_injected(InjectedBug::FailedSyncRetried) {
+            segment.reset_written();
         }
         return Err(StorageError::io("sync", path)(error));
     }
-    segment.note_synced(job.to, job.finish);
+    segment.on_synced(job.to, job.finalize);
     core.changed = true;
     Ok(())
 }
 
-/// Opens a segment's file; a new one is made, unless it was already.
+/// Opens a segment's file, creating it if it is new and was not created in advance.
 async fn open(
     inner: &StoreInner,
     cell: &LogCell,
     dir: &Path,
     path: &Path,
     job: Job,
-    sync: Sync<'_>,
+    sync: SyncPolicy<'_>,
 ) -> Result<File, StorageError> {
-    let made = sync.made().filter(|_| job.is_new).and_then(|new| new.take(cell.id, job.segment_id));
+    let precreated =
+        sync.precreated().filter(|_| job.is_new).and_then(|new| new.take(cell.id, job.segment_id));
     if job.is_new {
-        // A name that is noted is of a folder that is there.
-        if made.is_none() && !inner.unsynced_dirs.borrow().contains(dir.as_os_str()) {
-            reactor::fs::create_dir_all(dir).await.map_err(StorageError::io("make folder", dir))?;
+        // Every entry in `unsynced_dirs` is an existing directory.
+        if precreated.is_none() && !inner.unsynced_dirs.borrow().contains(dir.as_os_str()) {
+            reactor::fs::create_dir_all(dir).await.map_err(StorageError::io("create directory", dir))?;
         }
         let mut unsynced = inner.unsynced_dirs.borrow_mut();
         unsynced.insert(dir.into());
         unsynced.insert(inner.options.topics_dir().into());
     }
-    let file = match made {
-        Some(file) if inner.options.direct == Direct::Required => return Ok(file),
-        // It may have been there, from a first attempt.
+    let file = match precreated {
+        Some(file) if inner.options.direct == DirectIo::Required => return Ok(file),
+        // The file may have existed already, from an earlier attempt.
         Some(file) => file,
         None => {
             let file = File::open(path, &open_options(inner, &job)).await;
             if job.is_new {
-                inner.note_made_for(cell.id);
+                inner.on_dir_created(cell.id);
             }
             file.map_err(StorageError::io("open", path))?
         }
     };
-    let safe = cell.core.borrow().segment(job.segment_id).map(|segment| segment.safe);
-    let Some(safe) = safe else { return Ok(file) };
-    let length = length_with(&file, path, safe).await?;
-    if inner.options.direct == Direct::Off && job.from <= safe {
-        cut_unsynced(&file, path, safe..length).await?;
+    let synced = cell.core.borrow().segment(job.segment_id).map(|segment| segment.synced);
+    let Some(synced) = synced else { return Ok(file) };
+    let length = checked_length(&file, path, synced).await?;
+    if inner.options.direct == DirectIo::Off && job.from <= synced {
+        truncate_unsynced(&file, path, synced..length).await?;
     }
     Ok(file)
 }
 
 fn open_options(inner: &StoreInner, job: &Job) -> OpenOptions {
-    let direct = inner.options.direct == Direct::Required;
+    let direct = inner.options.direct == DirectIo::Required;
     OpenOptions::new().read(true).write(true).create(job.is_new).direct(direct)
 }
 
-/// The length of a file. One that is shorter than what was synced into it has lost records.
-pub(crate) async fn length_with(file: &File, path: &Path, safe: u64) -> Result<u64, StorageError> {
-    let length = file.size().await.map_err(StorageError::io("look at", path))?;
-    if length < safe {
+/// Returns the length of a file. Fails if it is shorter than `synced`, which means that records were lost.
+pub(crate) async fn checked_length(file: &File, path: &Path, synced: u64) -> Result<u64, StorageError> {
+    let length = file.size().await.map_err(StorageError::io("stat", path))?;
+    if length < synced {
         return Err(StorageError::corrupt(
             path,
-            format!("it has {length} bytes, of which {safe} were synced"),
+            format!("the file has {length} bytes, but {synced} were synced"),
         ));
     }
     Ok(length)
 }
 
-/// Takes the blocks of its unsynced end from a file, before they are written through the page cache once more. A sync of them may
-/// have failed, in this life or in the one before: then ext4 (Linux 6.18) syncs what is written there with success, and has zeros after
-/// a power cut.
-pub(crate) async fn cut_unsynced(file: &File, path: &Path, unsynced: Range<u64>) -> Result<(), StorageError> {
+/// Truncates the unsynced blocks at the end of a file before they are rewritten through the page cache.
+///
+/// A sync of those blocks may have failed, in this process or an earlier one. In that case ext4 (Linux 6.18)
+/// reports success for later syncs of them, but returns zeros after a power failure.
+pub(crate) async fn truncate_unsynced(
+    file: &File,
+    path: &Path,
+    unsynced: Range<u64>,
+) -> Result<(), StorageError> {
     let end = unsynced.start.next_multiple_of(BLOCK);
-    if end >= unsynced.end || planted(Planted::FailedBlocksKept) {
+    if end >= unsynced.end || is_injected(InjectedBug::FailedBlocksReused) {
         return Ok(());
     }
     file.set_len(end).await.map_err(StorageError::io("set the length of", path))
 }
 
-/// Reserves space ahead where much is written and there is much, best effort. No more than a part of what the segment has: nothing
-/// may follow, and the space stays until it ends.
-async fn allocate(inner: &StoreInner, cell: &Rc<LogCell>, file: &File, job: &Job) {
-    let wanted = job.ahead && (job.to - job.from >= SEGMENT_AHEAD_FROM_BYTES || job.allocated > 0);
-    // The page cache gathers writes by itself, and there an unsynced end is cut off.
-    if !wanted || job.to <= job.allocated || inner.options.direct == Direct::Off {
+/// Preallocates space in a large, fast-growing segment, best effort. The amount is limited to a fraction of
+/// the segment's size, because it may never be used and stays allocated until the segment rolls.
+async fn preallocate(inner: &StoreInner, cell: &Rc<LogCell>, file: &File, job: &Job) {
+    let is_worthwhile =
+        job.may_preallocate && (job.to - job.from >= PREALLOCATE_THRESHOLD_BYTES || job.allocated > 0);
+    // With buffered I/O the page cache coalesces writes anyway, and the unsynced end of the file is
+    // truncated.
+    if !is_worthwhile || job.to <= job.allocated || inner.options.direct == DirectIo::Off {
         return;
     }
-    let end = (job.to + SEGMENT_AHEAD_BYTES.min(job.to / SEGMENT_AHEAD_ONE_IN)).next_multiple_of(BLOCK);
+    let end = (job.to + PREALLOCATE_BYTES_MAX.min(job.to / PREALLOCATE_DIVISOR)).next_multiple_of(BLOCK);
     if !inner.has_space_for(&inner.options.topics_dir(), end - job.from + inner.commit.dirty()) {
         return;
     }
@@ -357,7 +380,7 @@ async fn allocate(inner: &StoreInner, cell: &Rc<LogCell>, file: &File, job: &Job
     }
 }
 
-/// Breaks off when the bytes have left the log.
+/// Writes the blocks of a job. Returns `Break` if the bytes have been removed from the log.
 async fn write_blocks(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
@@ -367,19 +390,19 @@ async fn write_blocks(
 ) -> Result<ControlFlow<()>, StorageError> {
     let mut from = job.from;
     while from < job.to {
-        assert!(from.is_multiple_of(BLOCK), "a write begins inside a block, at {from}");
-        let light = inner.options.commit_marks.are_light(reactor::now());
-        let most = if light { SEGMENT_WRITE_BESIDE_LIGHT_BYTES } else { SEGMENT_WRITE_BYTES };
-        let to = job.to.min(from + most as u64);
-        let block = match start_in_file(cell, job.segment_id, from) {
-            Some(length) => read_start(file, path, from, length).await?,
+        assert!(from.is_multiple_of(BLOCK), "write at {from} is not block-aligned");
+        let light = inner.options.commit_activity.has_light_producer(reactor::now());
+        let max_bytes = if light { SEGMENT_WRITE_LOW_LATENCY_BYTES } else { SEGMENT_WRITE_BYTES };
+        let to = job.to.min(from + max_bytes as u64);
+        let block = match synced_prefix_len(cell, job.segment_id, from) {
+            Some(length) => read_block_prefix(file, path, from, length).await?,
             None => Bytes::new(),
         };
-        let (buffer, in_place) = (reactor::fixed_buffer().await, inner.writes_in_place.get());
+        let (buffer, in_place) = (reactor::fixed_buffer().await, inner.zero_copy_writes.get());
         let to_fill = Gather::new(buffer, from, in_place);
         let Some(source) = gather(to_fill, cell, job.segment_id, from..to, &block).await else {
-            // The segment went, or its bytes did: the log was deleted or cut, or its start moved.
-            return if is_there(cell, job.segment_id, to) {
+            // The log was deleted or truncated, or its start offset has moved past these bytes.
+            return if is_still_in_log(cell, job.segment_id, to) {
                 Err(StorageError::corrupt(path, format!("bytes at {from} are not in memory")))
             } else {
                 Ok(ControlFlow::Break(()))
@@ -387,11 +410,11 @@ async fn write_blocks(
         };
         let length = (to - from).next_multiple_of(BLOCK);
         let written = match source.bytes {
-            Lying::Contiguous(bytes) => file.write_at(bytes, from).await,
-            Lying::Parts(parts) => match file.write_parts_at(parts, from).await {
-                // A device with larger sectors: from now on everything is copied.
+            WriteBuffers::Contiguous(bytes) => file.write_at(bytes, from).await,
+            WriteBuffers::Vectored(parts) => match file.write_parts_at(parts, from).await {
+                // The device has larger sectors, so copy everything from now on.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                    inner.writes_in_place.set(false);
+                    inner.zero_copy_writes.set(false);
                     continue;
                 }
                 written => written,
@@ -402,7 +425,7 @@ async fn write_blocks(
         counters.writeback_writes.add(1);
         counters.writeback_bytes.add(length);
         counters.writeback_copied_bytes.add(source.copied);
-        inner.look_at_space_again()?;
+        inner.refresh_space_if_stale()?;
         if let Some(segment) = cell.core.borrow_mut().segment_mut(job.segment_id) {
             segment.advance_written(to / BLOCK * BLOCK);
         }
@@ -414,20 +437,27 @@ async fn write_blocks(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Whether a log that serves has the bytes of a segment up to `to`.
-fn is_there(cell: &LogCell, segment_id: SegmentId, to: u64) -> bool {
+/// Returns whether the log is online and still contains the segment's bytes up to `to`.
+fn is_still_in_log(cell: &LogCell, segment_id: SegmentId, to: u64) -> bool {
     let core = cell.core.borrow();
-    core.health == Health::Serving && core.has_bytes(Place { segment: segment_id, position: to })
+    core.health == Health::Serving
+        && core.contains_position(LogPosition { segment: segment_id, position: to })
 }
 
-/// Bytes of the block at `from` that only the file may have: it was written padded before.
-fn start_in_file(cell: &LogCell, segment_id: SegmentId, from: u64) -> Option<usize> {
+/// Returns how many leading bytes of the block at `from` may exist only in the file, because the block was
+/// written with padding earlier.
+fn synced_prefix_len(cell: &LogCell, segment_id: SegmentId, from: u64) -> Option<usize> {
     let core = cell.core.borrow();
     let segment: &Segment = core.segment(segment_id)?;
-    (segment.written == from && segment.safe > from).then(|| (segment.safe - from) as usize)
+    (segment.written == from && segment.synced > from).then(|| (segment.synced - from) as usize)
 }
 
-async fn read_start(file: &File, path: &Path, from: u64, length: usize) -> Result<Bytes, StorageError> {
+async fn read_block_prefix(
+    file: &File,
+    path: &Path,
+    from: u64,
+    length: usize,
+) -> Result<Bytes, StorageError> {
     let (read, block) = file.read_at(reactor::aligned(BLOCK as usize), BLOCK as usize, from).await;
     let read = read.map_err(StorageError::io("read", path))?;
     if read < length {
@@ -436,18 +466,18 @@ async fn read_start(file: &File, path: &Path, from: u64, length: usize) -> Resul
     Ok(block.freeze().slice(..length))
 }
 
-/// A range for one write, padded with zeros; `None` when memory does not have all of it. Takes turns with others: of small
-/// batches there are thousands in one.
+/// Gathers a range for one write, padded with zeros. Returns `None` if not all of it is in memory. It yields,
+/// because one write can contain thousands of small batches.
 async fn gather(
     mut gather: Gather,
     cell: &LogCell,
     segment_id: SegmentId,
     range: Range<u64>,
-    start: &Bytes,
+    prefix: &Bytes,
 ) -> Option<WriteSource> {
     let length = (range.end - range.start) as usize;
-    gather.add(&start.slice(..start.len().min(length)));
-    let parts = cell.core.borrow().memory(segment_id, gather.at(), range.end);
+    gather.add(&prefix.slice(..prefix.len().min(length)));
+    let parts = cell.core.borrow().cached_bytes(segment_id, gather.at(), range.end);
     let mut step_end = gather.at() + GATHER_STEP_BYTES;
     for part in &parts {
         gather.add(part);
@@ -459,13 +489,13 @@ async fn gather(
     (gather.at() == range.end).then(|| gather.finish())
 }
 
-/// Writes the index files of a segment that is complete, and syncs them unless that is done with others.
+/// Writes the index files of a rolled segment, and syncs them unless a shared sync will.
 async fn write_indexes(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
     dir: &Path,
     segment_id: SegmentId,
-    sync: Sync<'_>,
+    sync: SyncPolicy<'_>,
 ) -> Result<(), StorageError> {
     let (offsets, times, are_lost) = {
         let core = cell.core.borrow();
@@ -474,17 +504,19 @@ async fn write_indexes(
         let (offsets, times) =
             indexes.map(|indexes| (indexes.offsets.clone(), indexes.times.clone())).unwrap_or_default();
         let next = core.segments.get(core.segments.partition_point(|other| other.id <= segment_id));
-        let was_cut = next.is_some_and(|next| next.id.generation != segment_id.generation);
-        let are_lost = was_cut && offsets.entries().is_empty() && segment.bytes > WALK_BYTES as u64;
+        let was_truncated = next.is_some_and(|next| next.id.generation != segment_id.generation);
+        let are_lost =
+            was_truncated && offsets.entries().is_empty() && segment.bytes > HEADER_SCAN_BYTES as u64;
         (offsets, times, are_lost)
     };
-    // The cut was replayed, and replay reads no indexes. Without files its first reader makes them again.
+    // The indexes are lost if the truncation was replayed, since replay does not load them. Without index
+    // files, the first reader rebuilds them.
     let files = if are_lost {
         index_file::remove(dir, segment_id).await.map(|()| Vec::new())?
     } else {
         index_file::write(dir, segment_id, &offsets, &times).await?
     };
-    if !matches!(sync, Sync::With(_)) {
+    if !matches!(sync, SyncPolicy::Shared(_)) {
         index_file::sync(dir, segment_id, files).await?;
     }
     inner.unsynced_dirs.borrow_mut().insert(dir.into());

@@ -1,7 +1,8 @@
-//! The hot messages, ours and the `kafka-protocol` crate's, side by side: `cargo bench -p wire --bench messages`.
+//! Benchmarks the hot-path messages against the `kafka-protocol` crate: `cargo bench -p wire --bench
+//! messages`.
 //!
-//! Best of several rounds, in nanoseconds per message; rounds of the two codecs alternate, so that a busy machine hurts
-//! both. Nothing is asserted.
+//! It prints the best of several rounds in nanoseconds per message. The two codecs alternate, so that machine
+//! load affects both equally.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -20,14 +21,14 @@ const RECORDS_BYTES: usize = 100_000;
 const TOPICS: i32 = 500;
 const PARTITIONS_PER_TOPIC: i32 = 10;
 
-/// Nanoseconds per call of each, best of the rounds.
-fn race(name: &str, calls: u32, mut ours: impl FnMut(), mut theirs: impl FnMut()) {
+/// Times both implementations and prints the best round of each in nanoseconds per call.
+fn compare(name: &str, calls: u32, mut ours: impl FnMut(), mut theirs: impl FnMut()) {
     let time = |run: &mut dyn FnMut()| {
-        let began = Instant::now();
+        let start = Instant::now();
         for _ in 0..calls {
             run();
         }
-        began.elapsed().as_nanos() / u128::from(calls)
+        start.elapsed().as_nanos() / u128::from(calls)
     };
     let (mut our_best, mut their_best) = (u128::MAX, u128::MAX);
     for _ in 0..ROUNDS {
@@ -57,7 +58,7 @@ fn produce(version: i16) {
         ..Default::default()
     };
     let frame = encoded(&request, version);
-    race(
+    compare(
         &format!("decode Produce v{version}, 6 partitions x 100 kB"),
         20_000,
         || drop(black_box(ProduceRequest::decode(&mut Reader::new(frame.clone()), version))),
@@ -81,11 +82,11 @@ fn fetch(version: i16) {
         }],
         ..Default::default()
     };
-    let Ok(same) = theirs::FetchResponse::decode(&mut encoded(&response, version), version) else {
+    let Ok(their_response) = theirs::FetchResponse::decode(&mut encoded(&response, version), version) else {
         return;
     };
     let mut buffer = BytesMut::with_capacity(1 << 20);
-    race(
+    compare(
         &format!("encode Fetch v{version}, 6 partitions x 100 kB"),
         5_000,
         || {
@@ -95,7 +96,7 @@ fn fetch(version: i16) {
         },
         || {
             buffer.clear();
-            drop(black_box(same.encode(&mut buffer, version)));
+            drop(black_box(their_response.encode(&mut buffer, version)));
         },
     );
 }
@@ -114,9 +115,9 @@ fn metadata(version: i16) {
     };
     let response = MetadataResponse { topics: (0..TOPICS).map(topic).collect(), ..Default::default() };
     let frame = encoded(&response, version);
-    let Ok(same) = theirs::MetadataResponse::decode(&mut frame.clone(), version) else { return };
+    let Ok(their_response) = theirs::MetadataResponse::decode(&mut frame.clone(), version) else { return };
     let mut buffer = BytesMut::with_capacity(1 << 20);
-    race(
+    compare(
         &format!("encode Metadata v{version}, 500 topics x 10"),
         100,
         || {
@@ -126,10 +127,10 @@ fn metadata(version: i16) {
         },
         || {
             buffer.clear();
-            drop(black_box(same.encode(&mut buffer, version)));
+            drop(black_box(their_response.encode(&mut buffer, version)));
         },
     );
-    race(
+    compare(
         &format!("decode Metadata v{version}, 500 topics x 10"),
         100,
         || drop(black_box(MetadataResponse::decode(&mut Reader::new(frame.clone()), version))),

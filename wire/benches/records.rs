@@ -1,7 +1,8 @@
-//! Speed of what the broker does with every batch: CRC, validation's walk, and the same through LZ4.
-//! `cargo bench -p wire --bench records`; the best of several runs is told, in nanoseconds a record.
+//! Benchmarks the per-batch work of the broker for each codec: the CRC, the record walk and full validation.
+//!
+//! `cargo bench -p wire --bench records` prints the best of several runs in nanoseconds per record.
 
-#![allow(clippy::unwrap_used)] // a bench
+#![allow(clippy::unwrap_used)] // benchmark code
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -10,14 +11,14 @@ use bytes::Bytes;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{TimestampType, single_batch};
-use wire::kafka::record_validation::{Keys, Rules, validate};
-use wire::kafka::record_walk::{Gaps, Step, walk};
+use wire::kafka::record_validation::{KeyPolicy, ValidationRules, validate};
+use wire::kafka::record_walk::{OffsetGaps, Step, walk};
 
 const RUNS: usize = 15;
 const RUN_TIME: Duration = Duration::from_millis(40);
 
-/// The best time of one call, in nanoseconds.
-fn best(mut call: impl FnMut()) -> f64 {
+/// Returns the best time per call in nanoseconds.
+fn best_time_ns(mut call: impl FnMut()) -> f64 {
     let mut best = f64::MAX;
     for _ in 0..RUNS {
         let start = Instant::now();
@@ -33,7 +34,8 @@ fn best(mut call: impl FnMut()) -> f64 {
     best
 }
 
-/// A batch of about `bytes` bytes; the values are text-like, so that they compress to about a third.
+/// Builds a batch of about `bytes` bytes with text-like values that compress to about a third. Also returns
+/// the record count.
 fn batch(codec: Codec, bytes: usize, value_len: usize) -> (Bytes, usize) {
     let mut builder = BatchBuilder::new(codec);
     let mut state = 1_u64;
@@ -56,12 +58,12 @@ fn batch(codec: Codec, bytes: usize, value_len: usize) -> (Bytes, usize) {
 }
 
 fn main() {
-    let rules = Rules {
+    let rules = ValidationRules {
         now_ms: 1_700_000_000_000,
         timestamp_type: TimestampType::CreateTime,
         timestamp_before_max_ms: i64::MAX,
         timestamp_after_max_ms: 3_600_000,
-        keys: Keys::Optional,
+        keys: KeyPolicy::Optional,
         decompressed_bytes_max: 1 << 20,
     };
     println!(
@@ -72,17 +74,17 @@ fn main() {
         for (size, value_len) in [(100, 100), (64 * 1024, 100), (64 * 1024, 1024)] {
             let (bytes, count) = batch(codec, size, value_len);
             let parsed = single_batch(&bytes).unwrap();
-            let crc = best(|| parsed.header.verify_crc(black_box(&bytes)).unwrap());
-            let walked = best(|| {
+            let crc = best_time_ns(|| parsed.header.verify_crc(black_box(&bytes)).unwrap());
+            let walked = best_time_ns(|| {
                 let mut largest = 0;
-                walk(black_box(&bytes), &parsed.header, 1 << 20, Gaps::Refused, |record| {
+                walk(black_box(&bytes), &parsed.header, 1 << 20, OffsetGaps::Forbidden, |record| {
                     largest = record.timestamp.max(largest);
                     Step::Next
                 })
                 .unwrap();
                 black_box(largest);
             });
-            let all = best(|| {
+            let all = best_time_ns(|| {
                 black_box(validate(&single_batch(black_box(&bytes)).unwrap(), &rules).unwrap());
             });
             println!(

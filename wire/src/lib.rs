@@ -1,8 +1,8 @@
-//! Protocols as bytes and back: Kafka's messages and record batches, SCRAM, and which certificates are believed.
+//! Wire protocols: Kafka messages and record batches, SCRAM, and TLS certificate verification.
 //!
-//! This crate does no I/O, keeps no clock and never panics on bytes: what a peer sent is either a value or an error.
-//! Values borrow from the frame they arrived in ([`bytes::Bytes`] slices), so a decoded message costs its vectors and
-//! nothing per field, and record batches are passed on without being copied or understood.
+//! This crate does no I/O, reads no clock and never panics on untrusted input: decoding returns either a
+//! value or an error. Decoded values are [`bytes::Bytes`] slices of their frame, so a message allocates only
+//! for its arrays, and record batches pass through without being copied or parsed.
 #![forbid(unsafe_code)]
 
 pub mod kafka;

@@ -1,4 +1,7 @@
-//! Whom the calling end of TLS believes: a node that calls another, the command line and loadgen. And how long a chain either end looks at.
+//! TLS certificate verification.
+//!
+//! This module verifies server certificates for outgoing connections (between nodes, from the CLI and from
+//! loadgen), and limits the length of certificate chains on both sides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,74 +18,80 @@ use x509_cert::der::Decode as _;
 
 use crate::limits::INTERMEDIATES_MAX;
 
-/// Whether a certificate must have the name that is called.
+/// Whether a server certificate must match the host name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Names {
-    /// It must.
-    Checked,
-    /// An empty `ssl.endpoint.identification.algorithm`.
-    Any,
+pub enum HostnameVerification {
+    /// The certificate must match the host name.
+    Enabled,
+    /// Any name is accepted, as with an empty `ssl.endpoint.identification.algorithm`.
+    Disabled,
 }
 
-/// A certificate is believed if one of the trusted ones vouches for it or, as by OpenSSL and Java, if it is one of them.
+/// Accepts a server certificate that chains to a trusted certificate or, as in OpenSSL and Java, is itself
+/// trusted.
 #[derive(Debug)]
-pub struct Trust {
+pub struct TrustStore {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
-    names: Names,
+    hostname_verification: HostnameVerification,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Trust {
-    /// In these.
-    pub fn new(trusted: Vec<CertificateDer<'static>>, names: Names) -> Arc<Self> {
+impl TrustStore {
+    /// Creates a verifier that trusts the given certificates.
+    pub fn new(
+        trusted: Vec<CertificateDer<'static>>,
+        hostname_verification: HostnameVerification,
+    ) -> Arc<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let algorithms = provider().signature_verification_algorithms;
-        Arc::new(Self { trusted, roots, names, algorithms })
+        Arc::new(Self { trusted, roots, hostname_verification, algorithms })
     }
 }
 
-/// The cryptography of all TLS.
+/// Returns the crypto provider for all TLS connections.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange: decision 0026")]
 pub fn provider() -> crypto::CryptoProvider {
     crypto::ring::default_provider()
 }
 
-/// The host of `host:port`.
-pub fn name_of(address: &str) -> std::io::Result<ServerName<'static>> {
+/// Returns the TLS server name for a `host:port` address.
+pub fn server_name(address: &str) -> std::io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)
 }
 
-/// From when until when a certificate holds, in seconds since 1970.
+/// Returns the validity period of a DER certificate in seconds since the Unix epoch, or `None` if it cannot
+/// be parsed.
 pub fn validity(certificate: &[u8]) -> Option<std::ops::Range<u64>> {
     let validity = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
     Some(validity.not_before.to_unix_duration().as_secs()..validity.not_after.to_unix_duration().as_secs())
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        check_length(between)?;
-        let parsed = ParsedCertificate::try_from(own)?;
-        if !(self.trusted.contains(own) && validity(own).is_some_and(|times| times.contains(&now.as_secs())))
+        check_chain(intermediates)?;
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        if !(self.trusted.contains(end_entity)
+            && validity(end_entity).is_some_and(|times| times.contains(&now.as_secs())))
         {
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &self.roots,
-                between,
+                intermediates,
                 now,
                 self.algorithms.all,
             )?;
         }
-        if self.names == Names::Checked {
+        if self.hostname_verification == HostnameVerification::Enabled {
             verify_server_name(&parsed, name)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -91,19 +100,19 @@ impl ServerCertVerifier for Trust {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, own, signed, &self.algorithms)
+        crypto::verify_tls12_signature(message, end_entity, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, own, signed, &self.algorithms)
+        crypto::verify_tls13_signature(message, end_entity, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -111,38 +120,40 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-/// Nine that name each other, among thousands of a byte, have taken 13 seconds.
-fn check_length(between: &[CertificateDer<'_>]) -> Result<(), Error> {
-    if between.len() > INTERMEDIATES_MAX {
+/// Rejects chains that are too expensive to validate. Nine certificates that name each other, among thousands
+/// of one-byte entries, have taken 13 seconds.
+fn check_chain(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+    if intermediates.len() > INTERMEDIATES_MAX {
         return Err(Error::General(format!(
-            "it has more than {INTERMEDIATES_MAX} certificates behind its own"
+            "certificate chain has more than {INTERMEDIATES_MAX} intermediate certificates"
         )));
     }
-    // Five with the name of the authority make hundreds of paths, each with a signature to check. One may be cross-signed.
-    // The store only reads their names, as bytes: to decode a stranger's may take half a second.
+    // Five certificates with the CA's subject produce hundreds of paths, each with a signature to verify.
+    // Allow one duplicate for cross-signing. The store reads subjects as raw bytes, whereas fully decoding an
+    // untrusted certificate can take half a second.
     let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(between.iter().cloned());
-    let names: BTreeSet<&[u8]> = store.roots.iter().map(|each| each.subject.as_ref()).collect();
-    if between.len() > names.len() + 1 {
-        Err(Error::General("the certificates behind its own repeat their names".to_owned()))
+    store.add_parsable_certificates(intermediates.iter().cloned());
+    let subjects: BTreeSet<&[u8]> = store.roots.iter().map(|anchor| anchor.subject.as_ref()).collect();
+    if intermediates.len() > subjects.len() + 1 {
+        Err(Error::General("certificate chain has too many intermediates with the same subject".to_owned()))
     } else {
         Ok(())
     }
 }
 
-/// Judges clients as another does, but for long chains.
+/// Wraps a client certificate verifier and rejects chains that are too expensive to validate.
 #[derive(Debug)]
-pub struct ShortChains(pub Arc<dyn ClientCertVerifier>);
+pub struct ChainLimitVerifier(pub Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for ShortChains {
+impl ClientCertVerifier for ChainLimitVerifier {
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        check_length(between)?;
-        self.0.verify_client_cert(own, between, now)
+        check_chain(intermediates)?;
+        self.0.verify_client_cert(end_entity, intermediates, now)
     }
 
     fn client_auth_mandatory(&self) -> bool {
@@ -156,19 +167,19 @@ impl ClientCertVerifier for ShortChains {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, own, signed)
+        self.0.verify_tls12_signature(message, end_entity, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, own, signed)
+        self.0.verify_tls13_signature(message, end_entity, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

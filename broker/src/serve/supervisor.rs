@@ -1,5 +1,5 @@
-//! Tells systemd how far the broker is, with `Type=notify`: datagrams to the socket that `NOTIFY_SOCKET` names
-//! (`sd_notify(3)`). Without the variable nobody wants to know.
+//! Reports the broker's state to systemd (`Type=notify`) by sending datagrams to the socket named in
+//! `NOTIFY_SOCKET` (`sd_notify(3)`). Does nothing if the variable is not set.
 
 use std::ffi::OsStr;
 use std::io;
@@ -9,20 +9,20 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tracing::warn;
 
-/// Clients are served.
-pub(super) const READY: &str = "READY=1\nSTATUS=clients are served";
-/// Nothing new is accepted.
-pub(super) const STOPPING: &str = "STOPPING=1\nSTATUS=answering what is in flight, writing back";
+/// The broker is serving clients.
+pub(super) const READY: &str = "READY=1\nSTATUS=serving clients";
+/// The broker is shutting down and accepts no new work.
+pub(super) const STOPPING: &str = "STOPPING=1\nSTATUS=finishing in-flight requests and flushing segments";
 
-/// Tells a state. A supervisor that does not listen is no reason to stop.
+/// Sends a state notification. A failure is logged but does not stop the broker.
 pub(super) fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
-        warn!(%error, "the supervisor is not told how far the broker is");
+        warn!(%error, "failed to notify the service manager");
     }
 }
 
-/// A name that begins with `@` is of the abstract namespace, where files have no part.
+/// Sends one datagram. A socket name that starts with `@` is in the abstract namespace.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -37,9 +37,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_reaches_sockets_with_a_path_and_abstract_ones() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+    fn notifies_path_and_abstract_sockets() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let abstract_name = format!("corelane-notify-{}", std::process::id());
         let listening = [
             (path.as_os_str().to_owned(), UnixDatagram::bind(&path).unwrap()),
@@ -50,9 +50,9 @@ mod tests {
         ];
         for (name, socket) in listening {
             send(&name, READY).unwrap();
-            let mut told = [0; 200];
-            let length = socket.recv(&mut told).unwrap();
-            assert_eq!(&told[..length], READY.as_bytes());
+            let mut received = [0; 200];
+            let length = socket.recv(&mut received).unwrap();
+            assert_eq!(&received[..length], READY.as_bytes());
         }
         assert!(send(OsStr::new("/nowhere/at/all"), READY).is_err());
     }

@@ -1,7 +1,10 @@
-//! The broker's part of `corelane backup create`: it holds its stores still ([`storage::Still`]), and copies nothing. Decision 0031.
+//! The broker side of `corelane backup create`. The broker only freezes its stores ([`storage::FrozenStore`]); the
+//! command does the copying (decision 0031).
 //!
-//! Who connects to [the socket of its data folder](name_socket), as its user or as root, is told a line of JSON: `rings`, for each shard the
-//! parts of its commit log, or `refused`. He sends a byte when he has what may change, and gets another line, without `refused` if all was held until then.
+//! A client connects to [the data directory's socket](create_socket_address) as the broker's user or as root.
+//! It receives one line of JSON with either `rings`, the commit log files of each shard, or `refused`. After
+//! copying the files that can change, the client sends one byte. It then receives a second line, which has no
+//! `refused` field if the freeze lasted until then.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -11,134 +14,145 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender, bounded};
+use broker_cli::backup::{create_socket_address, current_uid};
+use broker_kafka::handlers::Context;
 use futures_util::future::{join, select};
 use serde_json::{Value, json};
-use storage::RingPart;
+use storage::RingFileExtent;
 use tracing::{info, warn};
 
-use crate::cli::backup::{name_socket, own_user};
-use crate::handlers::Context;
+/// Maximum duration of a freeze, even if the command or another shard stalls.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Backoff after a failed accept.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// For so long at most, whatever becomes of the command or of another shard.
-const STILL_MAX: Duration = Duration::from_secs(30);
-/// When no connection can be accepted.
-const REST: Duration = Duration::from_millis(100);
+/// A shard's commit log files, and the version of the metadata image that it has applied.
+type ShardCut = (Vec<RingFileExtent>, u64);
 
-/// The ring of a shard, and the version of the metadata that it goes by.
-type Cut = (Vec<RingPart>, u64);
-
-/// A shard's end of one backup: it says when it has taken a step, and waits until all have.
-pub(super) struct Hold {
-    done: Sender<Result<Cut, String>>,
+/// A shard's side of the barrier for one backup. The shard reports each completed step and waits until all
+/// shards have completed it.
+pub(super) struct BackupBarrier {
+    done: Sender<Result<ShardCut, String>>,
     next: Receiver<()>,
 }
 
-/// Serves on a thread of its own. A node of a cluster has no `shards` for it.
-pub(super) fn listen(folder: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<Hold>>>) {
-    let begun = name_socket(folder).and_then(|address| {
-        let (listener, owner) = (UnixListener::bind_addr(&address)?, own_user()?);
+/// Serves backup requests on a dedicated thread. `shards` is `None` on a cluster node, where backups are
+/// rejected.
+pub(super) fn listen(dir: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<BackupBarrier>>>) {
+    let spawned = create_socket_address(dir).and_then(|address| {
+        let (listener, owner) = (UnixListener::bind_addr(&address)?, current_uid()?);
         std::thread::Builder::new().name("backups".to_owned()).spawn(move || {
-            for asker in listener.incoming() {
-                let Ok(asker) = asker.inspect_err(|_| std::thread::sleep(REST)) else { continue };
-                let may = reactor::process::user_behind(&asker).is_ok_and(|user| user == 0 || user == owner);
+            for client in listener.incoming() {
+                let Ok(client) = client.inspect_err(|_| std::thread::sleep(ACCEPT_BACKOFF)) else { continue };
+                let is_authorized =
+                    reactor::process::peer_uid(&client).is_ok_and(|user| user == 0 || user == owner);
                 let outcome = match &shards {
-                    _ if !may => Err("only its own user and root may copy its data".to_owned()),
-                    None => {
-                        Err("it is a node of a cluster, and none may be given a backup: see docs/backup.md"
-                            .to_owned())
+                    _ if !is_authorized => {
+                        Err("only the broker's user or root may create a backup".to_owned())
                     }
-                    Some(shards) => serve(&asker, reserve_bytes, shards).map_err(|error| error.to_string()),
+                    None => Err("backups are not supported on cluster nodes; see docs/backup.md".to_owned()),
+                    Some(shards) => serve(&client, reserve_bytes, shards).map_err(|error| error.to_string()),
                 };
-                let _ = outcome.map_err(|why| writeln!(&asker, "{}", json!({ "refused": why })));
+                let _ = outcome.map_err(|reason| writeln!(&client, "{}", json!({ "refused": reason })));
             }
         })
     });
-    if let Err(error) = begun {
-        warn!(%error, "no backup can be made while this process runs");
+    if let Err(error) = spawned {
+        warn!(%error, "failed to open the backup socket; backups are unavailable until restart");
     }
 }
 
-fn serve(mut asker: &UnixStream, reserve_bytes: u64, shards: &[Sender<Hold>]) -> io::Result<()> {
-    let ended = || io::Error::other(format!("it stops, or was held still for {STILL_MAX:?}"));
-    let mut ends = Vec::new();
+fn serve(mut client: &UnixStream, reserve_bytes: u64, shards: &[Sender<BackupBarrier>]) -> io::Result<()> {
+    let aborted = || {
+        io::Error::other(format!("the broker is shutting down, or the freeze exceeded {FREEZE_TIMEOUT:?}"))
+    };
+    let mut channels = Vec::new();
     for shard in shards {
-        let ((done, is_done), (go_on, next)) = (bounded(1), bounded(1));
-        shard.send_blocking(Hold { done, next }).map_err(|_| ended())?;
-        ends.push((is_done, go_on));
+        let ((done, is_done), (proceed, next)) = (bounded(1), bounded(1));
+        shard.send_blocking(BackupBarrier { done, next }).map_err(|_| aborted())?;
+        channels.push((is_done, proceed));
     }
     let all_done = || -> io::Result<Vec<_>> {
-        ends.iter()
-            .map(|(is_done, _)| is_done.recv_blocking().map_err(|_| ended())?.map_err(io::Error::other))
+        channels
+            .iter()
+            .map(|(is_done, _)| is_done.recv_blocking().map_err(|_| aborted())?.map_err(io::Error::other))
             .collect()
     };
     let step = || {
-        ends.iter()
-            .try_for_each(|(_, go_on)| go_on.try_send(()).map_err(|_| ended()))
+        channels
+            .iter()
+            .try_for_each(|(_, proceed)| proceed.try_send(()).map_err(|_| aborted()))
             .and_then(|()| all_done())
     };
     let _checkpointed = all_done()?;
-    let (_still, began) = (step()?, Instant::now());
+    let (_frozen, frozen_at) = (step()?, Instant::now());
     let (_paused, rings, _resumed) = (step()?, step()?, step()?);
-    let paused_ms = began.elapsed().as_millis();
-    let part = |part: &RingPart| {
+    let paused_ms = frozen_at.elapsed().as_millis();
+    let part = |part: &RingFileExtent| {
         Ok(json!([std::path::absolute(&part.path)?.to_string_lossy(), part.bytes, part.used_bytes]))
     };
     let version = rings.iter().map(|(_, version)| version).max();
     let rings = rings.iter().map(|(ring, _)| ring.iter().map(part).collect::<io::Result<Value>>());
-    let told = json!({
+    let reply = json!({
         "rings": rings.collect::<io::Result<Value>>()?,
         "format": storage::FORMAT_VERSION,
         "metadata_version": version,
         "reserve_bytes": reserve_bytes,
     });
-    asker.set_write_timeout(Some(STILL_MAX)).and(asker.set_read_timeout(Some(STILL_MAX)))?;
-    asker.write_all(format!("{told}\n").as_bytes())?;
-    asker.read_exact(&mut [0]).map_err(|_| ended())?;
-    let _held_until_now = step()?;
-    info!(paused_ms, still_ms = began.elapsed().as_millis(), "held still for a backup");
-    asker.write_all(b"{}\n")
+    client.set_write_timeout(Some(FREEZE_TIMEOUT)).and(client.set_read_timeout(Some(FREEZE_TIMEOUT)))?;
+    client.write_all(format!("{reply}\n").as_bytes())?;
+    client.read_exact(&mut [0]).map_err(|_| aborted())?;
+    let _stayed_frozen = step()?;
+    info!(paused_ms, still_ms = frozen_at.elapsed().as_millis(), "froze storage for a backup");
+    client.write_all(b"{}\n")
 }
 
-/// A shard's part, for as long as it lives.
-pub(super) async fn hold(context: Rc<Context>, holds: Receiver<Hold>) {
+/// Runs a shard's side of every backup for the lifetime of the shard.
+pub(super) async fn run_on_shard(context: Rc<Context>, requests: Receiver<BackupBarrier>) {
     let store = &context.shard.store;
-    while let Ok(hold) = holds.recv().await {
-        // Only so that little is in the ring, and much room.
+    while let Ok(barrier) = requests.recv().await {
+        // This checkpoint is only an optimization: it leaves little data to copy and much free space in the
+        // commit log.
         let _ = store.checkpoint().await;
         let steps = async {
-            let still = store.hold_still().await.ok()?;
-            let is_sound = context.shard.failed_files().await.is_empty()
+            let freeze = store.freeze().await.ok()?;
+            let is_healthy = context.shard.failed_files().await.is_empty()
                 && store.stats().offline_logs == 0
                 && !store.is_poisoned();
-            hold.step(
-                is_sound
-                    .then(Cut::default)
-                    .ok_or("some of its files have failed; see `corelane status`".to_owned()),
-            )
-            .await?;
-            still.pause();
-            hold.step(Ok(Cut::default())).await?;
-            hold.step(
-                still
-                    .cut()
-                    .await
-                    .map(|ring| (ring, context.shard.image().version()))
-                    .map_err(|error| error.to_string()),
-            )
-            .await?;
-            still.resume();
-            let (has_copied, checked) = join(hold.step(Ok(Cut::default())), still.check()).await;
+            barrier
+                .step(
+                    is_healthy
+                        .then(ShardCut::default)
+                        .ok_or("some of its files are offline or corrupt; see `corelane status`".to_owned()),
+                )
+                .await?;
+            freeze.pause();
+            barrier.step(Ok(ShardCut::default())).await?;
+            barrier
+                .step(
+                    freeze
+                        .snapshot_ring()
+                        .await
+                        .map(|ring| (ring, context.shard.image().version()))
+                        .map_err(|error| error.to_string()),
+                )
+                .await?;
+            freeze.resume();
+            let (has_copied, checked) = join(barrier.step(Ok(ShardCut::default())), freeze.check()).await;
             has_copied?;
-            hold.done.try_send(checked.map(|()| Cut::default()).map_err(|error| error.to_string())).ok()
+            barrier
+                .done
+                .try_send(checked.map(|()| ShardCut::default()).map_err(|error| error.to_string()))
+                .ok()
         };
-        if hold.step(Ok(Cut::default())).await.is_some() {
-            select(pin!(reactor::timeout(STILL_MAX, steps)), pin!(context.stopping.wait())).await;
+        if barrier.step(Ok(ShardCut::default())).await.is_some() {
+            select(pin!(reactor::timeout(FREEZE_TIMEOUT, steps)), pin!(context.stopping.wait())).await;
         }
     }
 }
 
-impl Hold {
-    async fn step(&self, outcome: Result<Cut, String>) -> Option<()> {
+impl BackupBarrier {
+    async fn step(&self, outcome: Result<ShardCut, String>) -> Option<()> {
         self.done.try_send(outcome).ok()?;
         self.next.recv().await.ok()
     }

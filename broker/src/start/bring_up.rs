@@ -1,153 +1,155 @@
-//! The order of a start, whoever runs the threads: the operating system, or a simulation.
+//! The startup sequence, shared by real threads and the simulator.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use async_channel::{Receiver, Sender, bounded};
+use broker_controller::cluster::{self, messages::ClusterRequest};
+use broker_controller::{ControlClient, ControlError, ControlOptions, ControlPlane};
+use broker_kafka::handlers::brokers::Brokers;
+use broker_kafka::handlers::client_keys::ClientKeyHasher;
+use broker_kafka::handlers::context::MeshCall;
+use broker_kafka::handlers::records::produce::ProduceCall;
+use broker_model::config::BrokerConfig;
+use broker_model::config::broker_ids::BrokerIds;
+use broker_model::config::listener::{Addresses, ListenerId};
+use broker_model::ids::ShardId;
+use broker_security::auth::listener_security::ListenerSecurity;
+use broker_shard::mesh::mesh;
 use storage::DataDir;
 
 use super::error::StartError;
-use super::on_shard::{Recovered, ShardSetup};
+use super::shard_lifecycle::{ShardRecovery, ShardSetup};
 use super::{check, joining, layout};
-use crate::auth::gate::Gate;
-use crate::cluster::{self, messages::Ask};
-use crate::config::BrokerConfig;
-use crate::config::broker_ids::BrokerIds;
-use crate::config::listener::{Addresses, ListenerId};
-use crate::control::{Control, ControlClient, ControlError, ControlOptions};
-use crate::handlers::brokers::Brokers;
-use crate::handlers::context::Call;
-use crate::handlers::origins::Origins;
-use crate::handlers::records::produce::ProduceCall;
-use crate::ids::ShardId;
 use crate::limits;
-use crate::shard::mesh::mesh;
 
-/// Who gives the planes what runs them.
-pub(super) trait Threads {
-    /// Lets the control plane serve.
-    fn start_control(&mut self, control: Control) -> Result<(), StartError>;
+/// Spawns the broker's components, on operating system threads or in the simulator.
+pub(super) trait Spawner {
+    /// Starts the control plane.
+    fn start_control(&mut self, control: ControlPlane) -> Result<(), StartError>;
 
-    /// Gives a node of a cluster the reactor that knows the others ([`cluster::run`]).
-    fn start_cluster(&mut self, setup: cluster::Setup) -> Result<(), StartError>;
+    /// Starts the reactor that communicates with the other cluster nodes ([`cluster::run`]).
+    fn start_cluster(&mut self, setup: cluster::ClusterSetup) -> Result<(), StartError>;
 
-    /// Gives a shard its reactor, on which it lives ([`on_shard::run`](super::on_shard::run)).
+    /// Starts a shard on its own reactor ([`shard_lifecycle::run`](super::shard_lifecycle::run)).
     fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError>;
 
-    /// Refuses addresses that another process has taken meanwhile: it would share them with the shards.
+    /// Fails if another process has bound one of the addresses during startup, because it would otherwise
+    /// share the port with the shards.
     fn check_free(&self, _addresses: &[Addresses]) -> Result<(), StartError> {
         Ok(())
     }
 }
 
-/// What runs, seen from outside.
-pub(super) struct Up {
-    /// What recovery found, by shard.
-    pub(super) recovered: Vec<Recovered>,
-    /// Asks the control plane.
+/// The handle to a started broker's components.
+pub(super) struct Started {
+    /// The recovery result of each shard.
+    pub(super) recovered: Vec<ShardRecovery>,
+    /// The client of the control plane.
     #[cfg_attr(not(feature = "simulator"), allow(dead_code))]
-    // a thread's end is waited for by its own handle
+    // Only the simulator uses this; real threads are joined through their own handles.
     pub(super) control: ControlClient,
     stops: Vec<Sender<()>>,
     data_dir: DataDir,
 }
 
-impl Up {
-    /// A folder of this broker that is no longer where it was.
-    pub(super) fn displaced(&self) -> Option<&Path> {
-        self.data_dir.displaced()
+impl Started {
+    /// Returns a storage directory that is no longer at its configured path.
+    pub(super) fn displaced_dir(&self) -> Option<&Path> {
+        self.data_dir.displaced_dir()
     }
 
-    /// Tells every shard to answer what is in flight, to write back and to end.
+    /// Signals every shard to finish in-flight requests, complete writeback and exit.
     pub(super) fn stop_shards(&self) {
         for stop in &self.stops {
-            // A shard that has already ended needs no word.
+            // Sending fails only if the shard has already exited.
             let _ = stop.try_send(());
         }
     }
 }
 
-/// What the starting reactor and the shards say to each other.
-struct Steps {
-    recovered: Receiver<(ShardId, Result<Recovered, StartError>)>,
+/// The channels through which the startup reactor and the shards synchronize.
+struct StartupChannels {
+    recovered: Receiver<(ShardId, Result<ShardRecovery, StartError>)>,
     listen: Vec<Sender<()>>,
     listening: Receiver<Result<(), StartError>>,
 }
 
-/// Starts a broker and returns when clients can connect at `addresses`, which are those of each listener. Runs on any reactor; its first part, opening the
-/// metadata log, holds that.
+/// Starts a broker and returns once clients can connect at `addresses`, which has one entry per listener. It
+/// can run on any reactor, but blocks that reactor while opening the metadata log.
 ///
 /// # Errors
-/// Whatever does not let it start. What was started by then ends by itself.
+/// Fails if any step of startup fails. Components that were already started then exit on their own.
 pub(super) async fn bring_up(
     mut config: BrokerConfig,
     addresses: Vec<Addresses>,
     shards: u32,
-    threads: &mut impl Threads,
-) -> Result<Up, StartError> {
-    let gates = Gate::all(&config).map_err(StartError::Security)?;
-    gates.iter().try_for_each(Gate::keep_fresh).map_err(StartError::Reactor)?;
-    let mut data_dir = take_folders(&mut config).await?;
+    spawner: &mut impl Spawner,
+) -> Result<Started, StartError> {
+    let gates = ListenerSecurity::for_all_listeners(&config).map_err(StartError::Security)?;
+    gates.iter().try_for_each(ListenerSecurity::spawn_reloader).map_err(StartError::Reactor)?;
+    let mut data_dir = open_directories(&mut config).await?;
     let dir = data_dir.path().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {
         if storage::has_older_format(data_dir.path()).await? {
-            let text = "the data folder has an older format: start it once without --cluster";
+            let text = "the data directory has an older format; start the broker once without --cluster to \
+             upgrade it";
             return Err(ControlError::Cluster(text.to_owned()).into());
         }
         let (config, control, joined) =
-            joining::join(config, &dir, (&addresses, &gates, shards), |setup| threads.start_cluster(setup))
+            joining::join(config, &dir, (&addresses, &gates, shards), |setup| spawner.start_cluster(setup))
                 .await?;
         (config, control, Some(joined))
     } else {
         let config = Arc::new(config);
         let loaded =
             layout::load(ControlOptions { config: Arc::clone(&config), dir, shards }, &data_dir).await?;
-        (config, Control::open(loaded)?, None)
+        (config, ControlPlane::open(loaded)?, None)
     };
     let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
-    let (mut setups, stops, steps) =
+    let (mut setups, stops, channels) =
         shard_setups(&config, &data_dir, &mut control, (&addresses, &gates), shards)?;
-    threads.start_control(control)?;
+    spawner.start_control(control)?;
     if let Some(joined) = &joined {
-        image = joined.registered(&mut setups).await?;
+        image = joined.wait_for_registration(&mut setups).await?;
     }
-    layout::hand_over(&config, &data_dir, &image).await?;
-    data_dir.hold_folders(shards).await?;
+    layout::redistribute_logs(&config, &data_dir, &image).await?;
+    data_dir.pin_dirs(shards).await?;
     for setup in setups {
-        threads.start_shard(setup)?;
+        spawner.start_shard(setup)?;
     }
-    let recovered = steps.wait_until_recovered(shards).await?;
-    // A node of a cluster has listened since it began.
+    let recovered = channels.wait_until_recovered(shards).await?;
+    // A cluster node has held its port since it began joining.
     if joined.is_none() {
-        threads.check_free(&addresses)?;
+        spawner.check_free(&addresses)?;
     }
-    steps.open_listeners().await?;
-    joined.inspect(|joined| joined.cluster.ask(Ask::Listening));
-    Ok(Up { recovered, control: client, stops, data_dir })
+    channels.open_listeners().await?;
+    joined.inspect(|joined| joined.cluster.request(ClusterRequest::Listening));
+    Ok(Started { recovered, control: client, stops, data_dir })
 }
 
-/// Takes the folders that this node writes to. One for the commit logs that is the data folder is as if it were not set.
-async fn take_folders(config: &mut BrokerConfig) -> Result<DataDir, StartError> {
-    check::belongings(config).await?;
+/// Opens and locks the node's directories. A `commit.log.dir` that is the data directory is treated as unset.
+async fn open_directories(config: &mut BrokerConfig) -> Result<DataDir, StartError> {
+    check::check_data_origin(config).await?;
     let mut data_dir = DataDir::open(config.data_dir()).await?;
-    if let Some(folder) = config.store.commit_log_dir.take()
-        && data_dir.take_commit_log_dir(Path::new(&folder)).await?
+    if let Some(dir) = config.store.commit_log_dir.take()
+        && data_dir.claim_commit_log_dir(Path::new(&dir)).await?
     {
-        config.store.commit_log_dir = Some(folder);
+        config.store.commit_log_dir = Some(dir);
     }
     Ok(data_dir)
 }
 
-type Shards = (Vec<ShardSetup>, Vec<Sender<()>>, Steps);
+type ShardSetups = (Vec<ShardSetup>, Vec<Sender<()>>, StartupChannels);
 
 fn shard_setups(
     config: &Arc<BrokerConfig>,
     data_dir: &DataDir,
-    control: &mut Control,
-    (addresses, gates): (&[Addresses], &[Arc<Gate>]),
+    control: &mut ControlPlane,
+    (addresses, gates): (&[Addresses], &[Arc<ListenerSecurity>]),
     count: u32,
-) -> Result<Shards, StartError> {
+) -> Result<ShardSetups, StartError> {
     let (recovered_tx, recovered) = bounded(count as usize);
     let (listening_tx, listening) = bounded(count as usize);
     let (mut setups, mut stops, mut listen) = (Vec::new(), Vec::new(), Vec::new());
@@ -156,8 +158,8 @@ fn shard_setups(
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
     let (commit_marks, claims) = (Arc::default(), Arc::default());
-    let origins = Origins::new(reactor::random_u64());
-    let lanes = mesh::<Call>(count, limits::MESH_CALLS_MAX.count());
+    let origins = ClientKeyHasher::new(reactor::random_u64());
+    let lanes = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
     let produce_lanes = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
     for (index, (lane, produce_lane)) in (0..count).zip(lanes.into_iter().zip(produce_lanes)) {
         let (stop_tx, stop) = bounded(1);
@@ -170,8 +172,8 @@ fn shard_setups(
             cluster: None,
             backups: None,
             image: Arc::clone(control.image()),
-            updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardEnded)?,
-            asks: control.asks(ShardId(index)).ok_or(StartError::ShardEnded)?,
+            updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardExited)?,
+            snapshot_requests: control.take_scrape_receiver(ShardId(index)).ok_or(StartError::ShardExited)?,
             produce_lane,
             lane,
             addresses: addresses_of(addresses, ShardId(index)),
@@ -188,33 +190,33 @@ fn shard_setups(
         stops.push(stop_tx);
         listen.push(listen_tx);
     }
-    Ok((setups, stops, Steps { recovered, listen, listening }))
+    Ok((setups, stops, StartupChannels { recovered, listen, listening }))
 }
 
 /// Where one shard listens.
-fn addresses_of(all: &[Addresses], shard: ShardId) -> Vec<(ListenerId, SocketAddr)> {
+fn addresses_of(listeners: &[Addresses], shard: ShardId) -> Vec<(ListenerId, SocketAddr)> {
     let mut addresses = Vec::new();
-    for (place, each) in all.iter().enumerate() {
-        addresses.extend(each.of(shard).map(|address| (ListenerId(place), address)));
+    for (index, listener) in listeners.iter().enumerate() {
+        addresses.extend(listener.for_shard(shard).map(|address| (ListenerId(index), address)));
     }
     addresses
 }
 
-impl Steps {
-    async fn wait_until_recovered(&self, shards: u32) -> Result<Vec<Recovered>, StartError> {
-        let mut all = Vec::with_capacity(shards as usize);
+impl StartupChannels {
+    async fn wait_until_recovered(&self, shards: u32) -> Result<Vec<ShardRecovery>, StartError> {
+        let mut results = Vec::with_capacity(shards as usize);
         for _ in 0..shards {
-            let (index, result) = self.recovered.recv().await.map_err(|_| StartError::ShardEnded)?;
-            all.push((index, result?));
+            let (index, result) = self.recovered.recv().await.map_err(|_| StartError::ShardExited)?;
+            results.push((index, result?));
         }
-        all.sort_by_key(|(index, _)| *index);
-        Ok(all.into_iter().map(|(_, recovered)| recovered).collect())
+        results.sort_by_key(|(index, _)| *index);
+        Ok(results.into_iter().map(|(_, recovered)| recovered).collect())
     }
 
     async fn open_listeners(&self) -> Result<(), StartError> {
         for listen in &self.listen {
-            listen.send(()).await.map_err(|_| StartError::ShardEnded)?;
-            self.listening.recv().await.map_err(|_| StartError::ShardEnded)??;
+            listen.send(()).await.map_err(|_| StartError::ShardExited)?;
+            self.listening.recv().await.map_err(|_| StartError::ShardExited)??;
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! What can be known of a start before it changes anything: what this machine cannot give to a configuration, and what it gives
-//! to no good.
+//! Preflight checks that run before startup changes anything. They reject configurations that cannot work on
+//! this machine and warn about those that would work badly.
 //!
-//! A start begins with [`folders`] and [`doubts`]; `corelane serve --check` asks all of it, of folders and addresses that another
-//! broker may be using, which is left alone.
+//! Startup begins with [`check_directories`] and [`warnings`]. `corelane serve --check` runs all checks,
+//! without disturbing a broker that is using the same directories and addresses.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -10,62 +10,64 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use broker_controller::ControlError;
+use broker_controller::admin::AdminPort;
+use broker_controller::metadata_log::MetadataLog;
+use broker_kafka::net::listener;
+use broker_model::config::BrokerConfig;
+use broker_model::config::listener::Addresses;
+use broker_model::ids::NodeId;
+use broker_model::metadata::records::Record;
 use reactor::fs;
 use storage::StorageError;
 
 use super::available_cores;
-use super::error::{StartError, never_passes};
-use crate::config::BrokerConfig;
-use crate::config::listener::Addresses;
-use crate::control::ControlError;
-use crate::control::admin::AdminPort;
-use crate::control::metadata_log::MetadataLog;
-use crate::ids::NodeId;
+use super::error::{StartError, is_permanent};
 use crate::limits;
-use crate::metadata::records::Record;
-use crate::net::listener;
 
-/// Refuses folders that this user cannot write to, or that forget.
-pub(super) fn folders(config: &BrokerConfig) -> Result<(), StartError> {
-    let all = [("log.dirs", config.data_dir()), ("commit.log.dir", config.commit_log_dir())];
-    for (setting, path) in all {
-        if let Some(what) = unusable(path).or_else(|| closed_file(path)) {
-            return Err(StartError::Folder { setting, path: path.to_path_buf(), what });
+/// Rejects directories that this user cannot write to or that are on a volatile file system.
+pub(super) fn check_directories(config: &BrokerConfig) -> Result<(), StartError> {
+    let directories = [("log.dirs", config.data_dir()), ("commit.log.dir", config.commit_log_dir())];
+    for (setting, path) in directories {
+        if let Some(reason) = unusable_reason(path).or_else(|| unwritable_file(path)) {
+            return Err(StartError::Directory { setting, path: path.to_path_buf(), reason });
         }
         if !config.store.volatile {
-            storage::refuse_volatile(path)?;
+            storage::check_not_volatile(path)?;
         }
     }
     Ok(())
 }
 
-/// Why no files can be made in a folder, or none above it.
-fn unusable(path: &Path) -> Option<String> {
-    let there = fs::nearest(path).ok()?;
-    if !there.is_dir() {
-        return Some(format!("{} is no folder", there.display()));
+/// Returns the reason why files cannot be created in a directory or, if it does not exist, in its nearest
+/// existing ancestor.
+fn unusable_reason(path: &Path) -> Option<String> {
+    let existing = fs::nearest_existing_path(path).ok()?;
+    if !existing.is_dir() {
+        return Some(format!("{} is not a directory", existing.display()));
     }
-    match fs::takes_direct(&there) {
-        Err(error) if never_passes(&error) => {
-            Some(format!("the user that this runs as cannot write in {} ({error})", there.display()))
+    match fs::probe_direct_io(&existing) {
+        Err(error) if is_permanent(&error) => {
+            Some(format!("the current user cannot write to {} ({error})", existing.display()))
         }
-        // As that of /proc.
-        Ok(None) if fs::space(&there).is_ok_and(|space| space.total_bytes == 0) => {
-            Some(format!("the file system of {} keeps no files", there.display()))
+        // A pseudo file system such as /proc.
+        Ok(None) if fs::space(&existing).is_ok_and(|space| space.total_bytes == 0) => {
+            Some(format!("the file system of {} cannot store files", existing.display()))
         }
         _ => None,
     }
 }
 
-/// Says which of the files that every start writes is not this user's to write: mostly root has run a broker there.
-fn closed_file(folder: &Path) -> Option<String> {
+/// Describes the first file that startup must write but this user cannot. The usual cause is that the broker
+/// was once run as root.
+fn unwritable_file(dir: &Path) -> Option<String> {
     let entries =
-        |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let begins = |path: &Path, starts: &[&str]| {
+        |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let has_prefix = |path: &Path, prefixes: &[&str]| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        starts.iter().any(|start| name.starts_with(start))
+        prefixes.iter().any(|prefix| name.starts_with(prefix))
     };
-    let is_closed = |path: &PathBuf| {
+    let is_denied = |path: &PathBuf| {
         let opened = if path.is_dir() {
             std::fs::read_dir(path).map(drop)
         } else {
@@ -73,103 +75,113 @@ fn closed_file(folder: &Path) -> Option<String> {
         };
         opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
     };
-    // Each may be a disk of its own, with more in it than is ours.
-    let files = |folder: &Path| {
-        entries(folder).filter(|file| begins(file, &["ring-", "checkpoint-", "reserve", "000"]))
+    // Each subdirectory may be a separate mount that also contains unrelated files.
+    let files = |dir: &Path| {
+        entries(dir).filter(|file| has_prefix(file, &["ring-", "checkpoint-", "reserve", "000"]))
     };
-    let folders = entries(folder).filter(|path| path.ends_with("metadata") || begins(path, &["shard-"]));
-    let closed = folders.flat_map(|folder| files(&folder).chain([folder])).find(is_closed)?;
-    let owner = std::fs::metadata(&closed).ok()?.uid();
+    let dirs = entries(dir).filter(|path| path.ends_with("metadata") || has_prefix(path, &["shard-"]));
+    let denied = dirs.flat_map(|dir| files(&dir).chain([dir])).find(is_denied)?;
+    let owner = std::fs::metadata(&denied).ok()?.uid();
     Some(format!(
-        "the user that this runs as cannot write {}, which belongs to uid {owner}: give the whole folder to the broker's user (chown -R)",
-        closed.display()
+        "the current user cannot write {}, which is owned by uid {owner}; use chown -R to give the \
+         whole directory to the broker's user",
+        denied.display()
     ))
 }
 
-/// What somebody should hear who asks more than there is; one sentence each.
-pub(super) fn doubts(config: &BrokerConfig, shards: u32) -> Vec<String> {
-    let mut doubts = Vec::new();
+/// Returns warnings about settings that exceed this machine's resources.
+pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
+    let mut warnings = Vec::new();
     let cores = available_cores();
     if shards > cores {
-        doubts.push(format!(
-            "cores={shards}, but this process may run on {cores}: more shards than cores make it slower, and each takes memory"
+        warnings.push(format!(
+            "cores={shards}, but this process can use only {cores}; more shards than cores reduce \
+             performance and use more memory"
         ));
     }
     if !config.store.retention {
-        doubts.push(
-            "storage.retention=false: no record is deleted for its age or size, whatever topics say"
+        warnings.push(
+            "storage.retention=false: records are never deleted by time or size, regardless of topic \
+             settings"
                 .to_owned(),
         );
     }
-    let space = |folder: &Path| fs::nearest(folder).and_then(|there| fs::space(&there)).ok();
-    let (folder, reserve) = (config.data_dir(), config.store.free_bytes_min);
-    if let Some(space) = space(folder).filter(|space| space.free_bytes < reserve) {
-        let (has, ever) = if space.total_bytes <= reserve {
-            (format!("has {} bytes in all", space.total_bytes), "")
+    let space = |dir: &Path| fs::nearest_existing_path(dir).and_then(|existing| fs::space(&existing)).ok();
+    let (dir, reserve) = (config.data_dir(), config.store.free_bytes_min);
+    if let Some(space) = space(dir).filter(|space| space.free_bytes < reserve) {
+        let (space_text, until_text) = if space.total_bytes <= reserve {
+            (format!("has a capacity of only {} bytes", space.total_bytes), "")
         } else {
-            (format!("has {} bytes free", space.free_bytes), " until there are more")
+            (format!("has only {} bytes free", space.free_bytes), " until space is freed")
         };
-        let folder = folder.display();
-        doubts.push(format!(
-            "free.bytes.min={reserve}, but the disk of {folder} {has}: no record is taken{ever}"
+        let dir = dir.display();
+        warnings.push(format!(
+            "free.bytes.min={reserve}, but the disk of {dir} {space_text}; all writes will be \
+             rejected{until_text}"
         ));
     }
-    let (folder, bytes) = (config.commit_log_dir(), config.store.commit_log_bytes);
-    let wanted = bytes.saturating_mul(shards.into());
-    if let Some(space) = space(folder).filter(|space| space.total_bytes < wanted) {
-        doubts.push(format!(
-            "commit.log.bytes={bytes} for each of {shards} cores, but the disk of {} has {} bytes in all: commit logs stay smaller, and still take much \
-             of it. Set less",
-            folder.display(),
+    let (dir, bytes) = (config.commit_log_dir(), config.store.commit_log_bytes);
+    let required = bytes.saturating_mul(shards.into());
+    if let Some(space) = space(dir).filter(|space| space.total_bytes < required) {
+        warnings.push(format!(
+            "commit.log.bytes={bytes} for each of {shards} cores, but the disk of {} has a capacity \
+             of only {} bytes; the commit logs will stay smaller but still take much of it. Lower \
+             commit.log.bytes",
+            dir.display(),
             space.total_bytes
         ));
     }
-    let (wanted, most) = (config.log.message_max_bytes, storage::append_bytes_max(bytes));
-    if usize::try_from(wanted).is_ok_and(|wanted| wanted > most) {
-        doubts.push(format!(
-            "message.max.bytes={wanted}, but with commit.log.bytes={bytes} a record batch may have {most} bytes at most"
+    let (configured, max_batch_bytes) = (config.log.message_max_bytes, storage::append_bytes_max(bytes));
+    if usize::try_from(configured).is_ok_and(|configured| configured > max_batch_bytes) {
+        warnings.push(format!(
+            "message.max.bytes={configured}, but commit.log.bytes={bytes} limits record batches to \
+             {max_batch_bytes} bytes"
         ));
     }
-    doubts
+    warnings
 }
 
-/// Refuses folders in which there is somebody else's data, or none where there must be some. Runs on any reactor.
-pub(super) async fn belongings(config: &BrokerConfig) -> Result<(), StartError> {
-    let has = async |folder: &Path, name| fs::exists(&folder.join(name)).await.unwrap_or(false);
+/// Rejects a directory that holds Kafka's data, or that is empty although `storage.new=false`. Can run on any
+/// reactor.
+pub(super) async fn check_data_origin(config: &BrokerConfig) -> Result<(), StartError> {
+    let has = async |dir: &Path, name| fs::exists(&dir.join(name)).await.unwrap_or(false);
     let (data, commit_logs) = (config.data_dir(), config.commit_log_dir());
     let is_new = !has(data, "format").await;
-    if is_new && !config.store.new_folder {
+    if is_new && !config.store.allow_new_data_dir {
         return Err(StartError::NoData(data.to_path_buf()));
     }
-    // Kafka does not start on a folder in which there is anything of ours.
-    for (folder, is_new) in [(data, is_new), (commit_logs, !has(commit_logs, "shard-0").await)] {
-        if is_new && has(folder, "meta.properties").await {
-            return Err(StartError::OfKafka(folder.to_path_buf()));
+    // Kafka would fail to start on a directory that contains any of Corelane's files.
+    for (dir, is_new) in [(data, is_new), (commit_logs, !has(commit_logs, "shard-0").await)] {
+        if is_new && has(dir, "meta.properties").await {
+            return Err(StartError::KafkaDataDir(dir.to_path_buf()));
         }
     }
     Ok(())
 }
 
-/// Looks at what is in the folders; who uses them now. Runs on any reactor.
-pub(super) async fn contents(config: &BrokerConfig) -> Result<Option<String>, StartError> {
+/// Validates the contents of the directories. Returns a description of the process that currently has them
+/// locked, if any. Can run on any reactor.
+pub(super) async fn check_contents(config: &BrokerConfig) -> Result<Option<String>, StartError> {
     let (data, commit_logs) = (config.data_dir(), config.commit_log_dir());
-    belongings(config).await?;
+    check_data_origin(config).await?;
     if config.store.o_direct {
-        for folder in [data, commit_logs] {
-            let takes = fs::nearest(folder).and_then(|there| fs::takes_direct(&there));
-            if matches!(takes, Ok(Some(false))) {
-                return Err(StorageError::NoDirectIo(folder.to_path_buf()).into());
+        for dir in [data, commit_logs] {
+            let supports_direct =
+                fs::nearest_existing_path(dir).and_then(|existing| fs::probe_direct_io(&existing));
+            if matches!(supports_direct, Ok(Some(false))) {
+                return Err(StorageError::NoDirectIo(dir.to_path_buf()).into());
             }
         }
     }
-    let holder = storage::check_folders(data, commit_logs).await?;
-    // One that cannot be read now is for the start to judge: whoever uses it may be replacing its files.
-    let metadata = MetadataLog::look(&data.join("metadata")).unwrap_or_default();
-    crate::control::membership::check_folder(config, &metadata)?;
+    let holder = storage::check_dirs(data, commit_logs).await?;
+    // Leave an unreadable metadata log to the real start, because a running broker may be replacing its
+    // files.
+    let metadata = MetadataLog::inspect(&data.join("metadata")).unwrap_or_default();
+    broker_controller::membership::check_data_dir(config, &metadata)?;
     if config.cluster.is_some() {
         return Ok(holder);
     }
-    let records = metadata.snapshot.iter().chain(&metadata.groups).flatten();
+    let records = metadata.snapshot.iter().chain(&metadata.batches).flatten();
     let nodes: Vec<NodeId> = records
         .filter_map(|record| match record {
             Record::Node { node, .. } => Some(NodeId(*node)),
@@ -185,14 +197,14 @@ pub(super) async fn contents(config: &BrokerConfig) -> Result<Option<String>, St
     }
 }
 
-/// Binds each address for a moment; those that somebody has now.
-pub(super) fn addresses(
+/// Briefly binds each address, and returns those that are already in use.
+pub(super) fn addresses_in_use(
     listeners: &[Addresses],
     admin: Option<SocketAddr>,
 ) -> Result<Vec<SocketAddr>, StartError> {
     let mut taken = Vec::new();
     for address in listeners.iter().flat_map(Addresses::all) {
-        match listener::bind_alone(address) {
+        match listener::bind_exclusive(address) {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::AddrInUse => taken.push(address),
             Err(error) => return Err(StartError::Listen { address, error }),
@@ -210,15 +222,15 @@ pub(super) fn addresses(
     Ok(taken)
 }
 
-/// A process that was killed gives up its ports one after the other.
-pub(super) fn wait_for_admin(address: SocketAddr, patience: Duration) -> Result<AdminPort, StartError> {
-    let until = reactor::now() + patience.min(limits::ADMIN_PORT_WAITED_FOR);
+/// Binds the admin port, retrying briefly, because a killed process releases its ports one at a time.
+pub(super) fn wait_for_admin(address: SocketAddr, timeout: Duration) -> Result<AdminPort, StartError> {
+    let deadline = reactor::now() + timeout.min(limits::ADMIN_PORT_WAIT_TIMEOUT);
     loop {
         match bind_admin(address) {
             Err(StartError::Admin { error, .. })
-                if error.kind() == ErrorKind::AddrInUse && reactor::now() < until =>
+                if error.kind() == ErrorKind::AddrInUse && reactor::now() < deadline =>
             {
-                std::thread::sleep(limits::BOUND_AGAIN_AFTER);
+                std::thread::sleep(limits::BIND_RETRY_INTERVAL);
             }
             bound => return bound,
         }
@@ -226,7 +238,7 @@ pub(super) fn wait_for_admin(address: SocketAddr, patience: Duration) -> Result<
 }
 
 fn bind_admin(address: SocketAddr) -> Result<AdminPort, StartError> {
-    let bound = AdminPort::bind(address).or_else(|error| match listener::without_ipv6(address, &error) {
+    let bound = AdminPort::bind(address).or_else(|error| match listener::ipv4_fallback(address, &error) {
         Some(address) => AdminPort::bind(address),
         None => Err(error),
     });

@@ -1,115 +1,115 @@
-//! Why the broker does not start.
+//! Errors that prevent the broker from starting.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use broker_controller::ControlError;
+use broker_controller::metadata_log::MetadataLogError;
 use storage::StorageError;
 
-use crate::control::ControlError;
-use crate::control::metadata_log::LogError;
-
-/// One sentence for the person who started it.
+/// A startup error. Its message is written for the operator.
 #[derive(Debug)]
 pub enum StartError {
-    /// The address is taken or not ours.
+    /// A listener address is in use or is not an address of this machine.
     Listen {
-        /// As configured.
+        /// The configured address.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The error from the operating system.
         error: io::Error,
     },
-    /// Not every shard can have a port and a number of its own.
+    /// With `listen=direct`, there are not enough ports or broker IDs for all shards.
     NoPorts {
-        /// Of the listener.
+        /// The listener's shared address.
         shared: SocketAddr,
-        /// How many shards there are.
+        /// The number of shards.
         shards: u32,
     },
-    /// No files can be made in a folder.
-    Folder {
-        /// That names it.
+    /// Files cannot be created in a configured directory.
+    Directory {
+        /// The setting that names the directory.
         setting: &'static str,
-        /// As configured.
+        /// The configured path.
         path: PathBuf,
-        /// Why.
-        what: String,
+        /// Why the directory is unusable.
+        reason: String,
     },
-    /// Two listeners, or one and the admin port, need the same port.
-    Overlap {
-        /// Their names.
+    /// Two listeners, or a listener and the admin port, need the same address.
+    AddressConflict {
+        /// The names of the conflicting listeners.
         listeners: [String; 2],
-        /// What both need.
+        /// The address that both need.
         address: SocketAddr,
     },
-    /// The address of the admin port is taken or not ours.
+    /// The admin port's address is in use or is not an address of this machine.
     Admin {
-        /// As configured.
+        /// The configured address.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The error from the operating system.
         error: io::Error,
     },
-    /// A certificate, a key or a way to log in cannot be used.
-    Security(crate::config::ConfigError),
-    /// A thread or its ring could not be made.
+    /// A certificate, key or SASL setting is unusable.
+    Security(broker_model::config::ConfigError),
+    /// A thread or its `io_uring` instance could not be created.
     Reactor(io::Error),
-    /// The data folder, a commit log or a segment.
+    /// The data directory, a commit log or a segment could not be opened or recovered.
     Storage(StorageError),
-    /// There is no data where there must be.
+    /// The data directory is empty although `storage.new=false`.
     NoData(PathBuf),
-    /// The data folder is one of Kafka's.
-    OfKafka(PathBuf),
-    /// The partitions cannot be brought to another number of shards.
-    NotHandedOver {
-        /// Why.
+    /// The directory contains Kafka's data.
+    KafkaDataDir(PathBuf),
+    /// The partitions could not be redistributed for a different number of shards.
+    Resharding {
+        /// The underlying storage error.
         error: StorageError,
-        /// The number that they are on.
+        /// The number of shards that the data is currently laid out for.
         shards: u32,
     },
-    /// The metadata log.
+    /// The control plane or its metadata log failed to start.
     Control(ControlError),
-    /// A shard ended before it served.
-    ShardEnded,
+    /// A shard exited during startup.
+    ShardExited,
 }
 
 impl StartError {
-    /// Whether somebody has to change a setting, of the broker or of the machine, before a start can succeed.
+    /// Returns whether startup cannot succeed until a broker or system setting is changed.
     pub fn is_configuration(&self) -> bool {
         match self {
             StartError::NoPorts { .. }
-            | StartError::Folder { .. }
-            | StartError::OfKafka(_)
+            | StartError::Directory { .. }
+            | StartError::KafkaDataDir(_)
             | StartError::Security(_)
-            | StartError::Overlap { .. }
+            | StartError::AddressConflict { .. }
             | StartError::Control(ControlError::OtherNode { .. } | ControlError::Cluster(_)) => true,
             StartError::Listen { error, .. }
             | StartError::Admin { error, .. }
-            | StartError::Control(ControlError::Log(LogError::Io(_, error))) => never_passes(error),
-            // What is refused of io_uring: by the kernel's age, by a profile, by a sysctl.
+            | StartError::Control(ControlError::Log(MetadataLogError::Io(_, error))) => is_permanent(error),
+            // io_uring is unavailable because of an old kernel, a seccomp profile or a sysctl.
             StartError::Reactor(error) => {
-                never_passes(error)
+                is_permanent(error)
                     || matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::InvalidInput)
             }
             StartError::Storage(error) => match error {
                 StorageError::UnknownFormat { .. }
-                | StorageError::NotOurs { .. }
+                | StorageError::ForeignDirectory { .. }
                 | StorageError::Volatile { .. }
                 | StorageError::NoDirectIo(_) => true,
-                StorageError::Io { cause, .. } => never_passes(cause),
-                // A commit log that is missing may be on a disk that is yet to be mounted; who has a folder may be ending.
+                StorageError::Io { cause, .. } => is_permanent(cause),
+                // These may be temporary: a missing commit log may be on a disk that is not mounted yet, and
+                // the process that holds the lock may be exiting.
                 _ => false,
             },
             StartError::NoData(_)
-            | StartError::NotHandedOver { .. }
+            | StartError::Resharding { .. }
             | StartError::Control(_)
-            | StartError::ShardEnded => false,
+            | StartError::ShardExited => false,
         }
     }
 }
 
-/// Whether the system will refuse the same again until somebody changes something.
-pub(crate) fn never_passes(error: &io::Error) -> bool {
+/// Returns whether the error will recur until the system's configuration is changed.
+pub(crate) fn is_permanent(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::PermissionDenied
@@ -124,53 +124,61 @@ impl fmt::Display for StartError {
         match self {
             StartError::Listen { address, error } if error.kind() == ErrorKind::AddrInUse => write!(
                 f,
-                "cannot listen on {address}: another process has this address; end it, if it is a broker that is still \
-                 running, or choose another address with --listen host:port"
+                "cannot listen on {address}: the address is already in use; stop the other process \
+                 (possibly a broker that is still running), or choose another address with --listen \
+                 host:port"
             ),
             StartError::Listen { address, error } if error.kind() == ErrorKind::AddrNotAvailable => write!(
                 f,
-                "cannot listen on {address}: this machine does not have that address; PLAINTEXT://:{} listens on all that it has",
+                "cannot listen on {address}: this machine does not have that address; use \
+                 PLAINTEXT://:{} to listen on all interfaces",
                 address.port()
             ),
             StartError::Listen { address, error } => write!(f, "cannot listen on {address}: {error}"),
-            StartError::Folder { setting, path, what } => write!(f, "{setting}={}: {what}", path.display()),
+            StartError::Directory { setting, path, reason } => {
+                write!(f, "{setting}={}: {reason}", path.display())
+            }
             StartError::NoPorts { shared, shards } => write!(
                 f,
-                "listen=direct gives each of {shards} shards the ports that follow {} and what is advertised for it, up to \
-                 65535, and the numbers of 1000 shards at most: use a lower port, fewer cores, or listen=shared",
+                "listen=direct needs {shards} consecutive ports after port {} and after the \
+                 advertised port, none above 65535, and supports at most 1000 shards; use a lower \
+                 port, fewer cores, or listen=shared",
                 shared.port()
             ),
-            StartError::Overlap { listeners: [one, other], address } => write!(
+            StartError::AddressConflict { listeners: [one, other], address } => write!(
                 f,
-                "the listeners {one} and {other} both need {address}: give them ports of their own; with listen=direct each \
-                 listener also takes the ports that follow its own, one for each shard"
+                "listeners {one} and {other} both need {address}; give them different ports. With \
+                 listen=direct, each listener also uses one port per shard after its own"
             ),
             StartError::Admin { address, error } => write!(
                 f,
-                "cannot serve metrics and health on {address}: {error}; give this node another address with \
-                 admin.listener=host:port, or admin.listener=none"
+                "cannot open the admin port on {address}: {error}; choose another address with \
+                 admin.listener=host:port, or disable it with admin.listener=none"
             ),
             StartError::Reactor(error) => write!(f, "cannot start a shard: {error}"),
             StartError::Security(error) => error.fmt(f),
             StartError::Storage(error) => write!(f, "{error}"),
             StartError::NoData(path) => write!(
                 f,
-                "{} has no data, and storage.new=false says that it must: is its disk mounted? For a new broker, start once \
-                 with storage.new=true",
+                "{} contains no data, but storage.new=false requires existing data; check that the \
+                 disk is mounted. For a new broker, start once with storage.new=true",
                 path.display()
             ),
-            StartError::OfKafka(path) => write!(
+            StartError::KafkaDataDir(path) => write!(
                 f,
-                "{} is a data folder of Kafka, which nothing but Kafka can use: give this broker another one with --data or \
-                 log.dirs, and copy topics from the one to the other with MirrorMaker",
+                "{} is a Kafka data directory, which Corelane cannot use; choose another directory \
+                 with --data or log.dirs, and migrate topics with MirrorMaker",
                 path.display()
             ),
-            StartError::NotHandedOver { error, shards } => write!(
+            StartError::Resharding { error, shards } => write!(
                 f,
-                "partitions cannot be handed over to another number of cores: {error}; start with --cores {shards} as before"
+                "cannot redistribute partitions for a different number of cores: {error}; start with \
+                 --cores {shards} as before"
             ),
             StartError::Control(error) => write!(f, "{error}"),
-            StartError::ShardEnded => write!(f, "a shard ended before it served; see the log above"),
+            StartError::ShardExited => {
+                write!(f, "a shard exited during startup; see the preceding log messages")
+            }
         }
     }
 }
@@ -181,15 +189,15 @@ impl std::error::Error for StartError {
             StartError::Listen { error, .. }
             | StartError::Admin { error, .. }
             | StartError::Reactor(error) => Some(error),
-            StartError::Storage(error) | StartError::NotHandedOver { error, .. } => Some(error),
+            StartError::Storage(error) | StartError::Resharding { error, .. } => Some(error),
             StartError::Control(error) => Some(error),
             StartError::NoPorts { .. }
-            | StartError::Folder { .. }
-            | StartError::Overlap { .. }
+            | StartError::Directory { .. }
+            | StartError::AddressConflict { .. }
             | StartError::NoData(_)
-            | StartError::OfKafka(_)
+            | StartError::KafkaDataDir(_)
             | StartError::Security(_)
-            | StartError::ShardEnded => None,
+            | StartError::ShardExited => None,
         }
     }
 }

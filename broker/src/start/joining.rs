@@ -1,60 +1,71 @@
-//! What a node of a cluster does before its shards begin: it finds its cluster, or founds it, and registers.
+//! Joins or bootstraps the cluster and registers the node, before its shards start.
 //!
-//! Its shards begin with an image that has its registration. So they lead nothing that an earlier process has led, and know every closing that
-//! it has answered. Without most voters there is no start: it waits.
+//! The shards start from a metadata image that includes this registration. As a result, they lead no
+//! partition that a previous incarnation led, and they know every leader epoch bump that it responded to.
+//! Startup waits until a majority of the voters is available.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use async_channel::Receiver;
+use broker_controller::cluster::{self, ClusterHandles, DataDirState, InboundConnection};
+use broker_controller::membership::Membership;
+use broker_controller::{ControlError, ControlPlane};
+use broker_model::config::BrokerConfig;
+use broker_model::config::listener::Addresses;
+use broker_model::ids::NodeId;
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::records::{EndpointRecord, Record};
+use broker_model::metadata::version::NodeRoles;
+use broker_security::auth::listener_security::ListenerSecurity;
 use tracing::warn;
 
 use super::error::StartError;
-use super::on_shard::ShardSetup;
-use crate::auth::gate::Gate;
-use crate::cluster::{self, Ends, Folder, Followed};
-use crate::config::BrokerConfig;
-use crate::config::listener::Addresses;
-use crate::control::membership::Membership;
-use crate::control::{Control, ControlError};
-use crate::ids::NodeId;
-use crate::limits::{CHANGE_WAITED_FOR, PEER_LOGGED_EVERY};
-use crate::metadata::image::MetadataImage;
-use crate::metadata::records::{EndpointRecord, Record};
-use crate::metadata::version::Traits;
+use super::shard_lifecycle::ShardSetup;
+use crate::limits::{METADATA_CHANGE_TIMEOUT, PEER_ERROR_LOG_INTERVAL};
 
-/// A node that is of a cluster, and is registering.
+/// A node that has joined its cluster and whose registration is in progress.
 pub(super) struct Joined {
-    pub(super) cluster: cluster::Client,
-    followed: Vec<Receiver<Followed>>,
-    /// In which version of the image it has.
+    pub(super) cluster: cluster::ClusterClient,
+    followed: Vec<Receiver<InboundConnection>>,
+    /// Yields the version of the first image that contains the registration.
     registered: Receiver<u64>,
-    /// Its traits, and the newest version that it knows.
-    started_with: (Traits, u8),
+    /// The node's roles and the highest metadata version that it supports.
+    started_with: (NodeRoles, u8),
 }
 
-/// Returns when the node knows its cluster, and its number there.
+/// Joins the cluster, and returns once the node knows the cluster and its own node ID.
 pub(super) async fn join(
     mut config: BrokerConfig,
     dir: &Path,
-    (addresses, gates, wanted): (&[Addresses], &[Arc<Gate>], u32),
-    start: impl FnOnce(cluster::Setup) -> Result<(), StartError>,
-) -> Result<(Arc<BrokerConfig>, Control, Joined), StartError> {
-    let Some(of_cluster) = config.cluster.clone() else { unreachable!("it is of a cluster") };
-    let started_with = (of_cluster.traits, of_cluster.version);
-    let mut membership = Membership::open(dir, wanted)?;
-    let told = config.settings.explicit("node.id").map(|_| NodeId(config.server.node_id));
-    let (address, life) = (addresses[of_cluster.listener.0].shared, reactor::random_u64());
-    let gate = gates[of_cluster.listener.0].clone();
-    let folder =
-        Folder { disk: membership.disk, past: membership.past.clone(), last_index: membership.last_index() };
-    let (setup, Ends { client, events, followed, founded }) =
-        cluster::Setup::new(of_cluster, (address, gate), folder, (told, wanted, life));
+    (addresses, gates, shards): (&[Addresses], &[Arc<ListenerSecurity>], u32),
+    start: impl FnOnce(cluster::ClusterSetup) -> Result<(), StartError>,
+) -> Result<(Arc<BrokerConfig>, ControlPlane, Joined), StartError> {
+    let Some(cluster_config) = config.cluster.clone() else {
+        unreachable!("join is called only for cluster nodes")
+    };
+    let started_with = (cluster_config.traits, cluster_config.version);
+    let mut membership = Membership::open(dir, shards)?;
+    let configured_id = config.settings.explicit("node.id").map(|_| NodeId(config.server.node_id));
+    let (address, incarnation) = (addresses[cluster_config.listener.0].shared, reactor::random_u64());
+    let gate = gates[cluster_config.listener.0].clone();
+    let dir = DataDirState {
+        disk: membership.disk,
+        origin: membership.origin.clone(),
+        last_index: membership.last_index(),
+    };
+    let (setup, ClusterHandles { client, events, inbound: followed, bootstrapped: founded }) =
+        cluster::ClusterSetup::new(
+            cluster_config,
+            (address, gate),
+            dir,
+            (configured_id, shards, incarnation),
+        );
     start(setup)?;
-    let founded = founded.await.map_err(|_| StartError::ShardEnded)?.map_err(ControlError::Cluster)?;
-    let node = membership.join(founded, told)?.0;
+    let founded = founded.await.map_err(|_| StartError::ShardExited)?.map_err(ControlError::Cluster)?;
+    let node = membership.join(founded, configured_id)?.0;
     (config.server.node_id, config.has_served) = (node, membership.has_served);
-    // The number is a valid one, and tools ask for it.
+    // Store the ID so that `DescribeConfigs` reports it. This cannot fail, because the ID is valid.
     let _ = Arc::make_mut(&mut config.settings).set("node.id", &node.to_string(), None);
     let endpoints = config.listeners.iter().zip(addresses).map(|(listener, bound)| EndpointRecord {
         listener: listener.name.clone(),
@@ -64,26 +75,30 @@ pub(super) async fn join(
     let registration =
         Record::Node { node, rack: config.server.rack.clone(), endpoints: endpoints.collect() };
     let config = Arc::new(config);
-    let (control, registered) =
-        membership.begin(Arc::clone(&config), (client.clone(), events, life), (registration, wanted))?;
+    let (control, registered) = membership.start(
+        Arc::clone(&config),
+        (client.clone(), events, incarnation),
+        (registration, shards),
+    )?;
     Ok((config, control, Joined { cluster: client, followed, registered, started_with }))
 }
 
 impl Joined {
-    /// Takes the images of shards that have not begun, up to one with the registration; they begin with that.
-    pub(super) async fn registered(
+    /// Consumes image updates on behalf of the shards, which have not started yet, until an image contains
+    /// the registration. The shards then start from that image.
+    pub(super) async fn wait_for_registration(
         &self,
         shards: &mut [ShardSetup],
     ) -> Result<Arc<MetadataImage>, StartError> {
-        let (mut version, mut patience) = (None, CHANGE_WAITED_FOR);
+        let (mut version, mut timeout) = (None, METADATA_CHANGE_TIMEOUT);
         while version.is_none_or(|version| shards[0].image.version() < version) {
             for shard in &mut *shards {
                 shard.image = loop {
-                    match reactor::timeout(patience, shard.updates.recv()).await {
-                        Ok(update) => break Arc::clone(&update.map_err(|_| StartError::ShardEnded)?.image),
+                    match reactor::timeout(timeout, shard.updates.recv()).await {
+                        Ok(update) => break Arc::clone(&update.map_err(|_| StartError::ShardExited)?.image),
                         Err(_) => self.log_wait(&shard.image),
                     }
-                    patience = PEER_LOGGED_EVERY;
+                    timeout = PEER_ERROR_LOG_INTERVAL;
                 };
             }
             version = version.or(self.registered.try_recv().ok());
@@ -96,10 +111,10 @@ impl Joined {
 
     fn log_wait(&self, image: &MetadataImage) {
         let node = image.local_node();
-        if let Some(reason) = image.hindrance(node, self.started_with) {
+        if let Some(reason) = image.registration_error(node, self.started_with) {
             warn!(%node, reason, "this node cannot serve in its cluster");
         } else {
-            warn!(%node, "this node waits for most voters of its cluster");
+            warn!(%node, "waiting for a majority of voters to register this node");
         }
     }
 }

@@ -1,107 +1,113 @@
-//! What storage is told of the node: settings, partitions, and on which shard each log lies.
+//! Translates the node's configuration and metadata into storage options, and assigns each log to a shard.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use broker_controller::{ControlOptions, LoadedMetadata};
+use broker_model::config::BrokerConfig;
+use broker_model::config::running::DynamicSettings;
+use broker_model::config::server::ListenMode;
+use broker_model::config::store::SyncMethodSetting;
+use broker_model::ids::ShardId;
+use broker_model::metadata::image::{MetadataImage, Topic};
+use broker_model::metadata::partition::Partition;
+use broker_model::metadata::records::LogKind;
+use broker_model::metadata::topic_name::is_coordinator_topic;
 use storage::types::LogId;
 use storage::{
-    Catalog, CleanerConfig, Compaction, DataDir, Direct, Known, LogConfig, LogSpec, Replicas, Retention,
-    StorageError, StoreOptions, SyncChoice,
+    Catalog, CleanerConfig, Compaction, DataDir, DirectIo, LogConfig, LogSpec, Replicas, Retention,
+    ShardPresence, StorageError, StoreOptions, SyncMode,
 };
 use tracing::{info, warn};
 
 use super::error::StartError;
-use crate::config::BrokerConfig;
-use crate::config::running::RunningSettings;
-use crate::config::server::ListenMode;
-use crate::config::store::SyncMethodSetting;
-use crate::control::{ControlOptions, Loaded};
-use crate::ids::ShardId;
 use crate::limits;
-use crate::metadata::image::{MetadataImage, Topic};
-use crate::metadata::partition::Partition;
-use crate::metadata::records::LogKind;
-use crate::metadata::topic_name::is_coordinated;
 
-/// Loads the metadata for so many shards, and gets the data folder ready to be handed over to them. Where the disk does not take
-/// what that needs, the node keeps the number of shards that it has.
-pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<Loaded, StartError> {
-    let loaded = Loaded::open(&options)?;
+/// Loads the metadata for the configured number of shards and, if that number changed, prepares the data
+/// directory for redistributing the logs. If the disk cannot take the necessary writes, the node keeps its
+/// previous shard count.
+pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<LoadedMetadata, StartError> {
+    let loaded = LoadedMetadata::open(&options)?;
     if storage::has_older_format(data_dir.path()).await? {
-        // A start that is refused for its settings leaves the way back open.
-        storage::check_folders(data_dir.path(), options.config.commit_log_dir()).await?;
+        // Check before upgrading, so that a start that fails on its settings still allows a downgrade.
+        storage::check_dirs(data_dir.path(), options.config.commit_log_dir()).await?;
     }
     if data_dir.upgrade().await? {
-        warn!(folder = %data_dir.path().display(), "the data folder has a newer format now: earlier versions refuse it");
+        warn!(folder = %data_dir.path().display(), "upgraded the data directory format; earlier versions can no longer open it");
     }
-    if !loaded.places_anew() {
+    if !loaded.is_resharding() {
         return Ok(loaded);
     }
     let store = store_options(&options.config, data_dir.path(), ShardId(0));
     let catalog = catalog(loaded.image()).await;
-    let begun = match loaded.make_room() {
+    let prepared = match loaded.reserve_space() {
         Ok(()) => {
-            let place = |log: LogId| place(loaded.image(), log);
-            storage::begin_move(data_dir, &store, &catalog, options.shards, place).await
+            let shard_for = |log: LogId| shard_of_log(loaded.image(), log);
+            storage::begin_reshard(data_dir, &store, &catalog, options.shards, shard_for).await
         }
         Err(_) => Err(StorageError::NoSpace),
     };
-    let Err(error) = begun else { return Ok(loaded) };
-    let (shards, wanted) = (loaded.shards_before(), options.shards);
+    let Err(error) = prepared else { return Ok(loaded) };
+    let (shards, wanted) = (loaded.previous_shards(), options.shards);
     drop(loaded);
     match error {
         StorageError::Offline(_)
         | StorageError::NoSpace
         | StorageError::Io { .. }
         | StorageError::Poisoned(_) => {}
-        refused => return Err(refused.into()),
+        other => return Err(other.into()),
     }
-    // Each shard has a port of its own then, and these are taken already.
+    // With `listen=direct`, the per-shard ports are already bound for the new shard count, so there is no
+    // falling back.
     if options.config.server.listen == ListenMode::Direct {
-        return Err(StartError::NotHandedOver { error, shards });
+        return Err(StartError::Resharding { error, shards });
     }
-    warn!(%error, shards, wanted, "partitions cannot be handed over, the number of cores stays");
-    Ok(Loaded::open(&ControlOptions { shards, ..options })?)
+    warn!(%error, shards, wanted, "failed to redistribute partitions; keeping the previous number of cores");
+    Ok(LoadedMetadata::open(&ControlOptions { shards, ..options })?)
 }
 
-/// Hands logs over when the node has another number of shards than the data folder is laid out for. Runs before any
-/// shard; a crash in the middle is made good by the next start.
-pub(super) async fn hand_over(
+/// Redistributes the logs if the shard count differs from the one that the data directory is laid out for.
+/// Runs before any shard starts. After a crash midway, the next start completes the work.
+pub(super) async fn redistribute_logs(
     config: &BrokerConfig,
     data_dir: &DataDir,
     image: &MetadataImage,
 ) -> Result<(), StartError> {
     let options = store_options(config, data_dir.path(), ShardId(0));
     let shards = image.shards();
-    let place = |log: LogId| place(image, log);
-    let moved = storage::place_anew(data_dir, &options, &catalog(image).await, shards, place).await?;
+    let shard_for = |log: LogId| shard_of_log(image, log);
+    let moved = storage::reshard(data_dir, &options, &catalog(image).await, shards, shard_for).await?;
     if moved > 0 {
-        info!(logs = moved, shards, "partitions handed over to another number of shards");
+        info!(logs = moved, shards, "redistributed partitions for the new number of shards");
     }
     Ok(())
 }
 
-/// The shard that a log belongs to.
-fn place(image: &MetadataImage, log: LogId) -> u32 {
+/// Returns the shard that owns a log.
+fn shard_of_log(image: &MetadataImage, log: LogId) -> u32 {
     let replica = image.partition_of(log).and_then(|(_, partition)| partition.replica_on(image.local_node()));
     replica.map_or(0, |replica| image.shard_of(replica).0)
 }
 
-/// Every log that is live, on any shard: recovery drops what is not among them.
+/// Builds the catalog of all live logs, on any shard. Recovery deletes logs that are not in it.
 pub(super) async fn catalog(image: &MetadataImage) -> Catalog {
     let mut live: HashMap<LogId, LogSpec> = HashMap::with_capacity(image.partition_count());
     for topic in image.topics() {
         for partition in &topic.partitions {
-            live.extend(partition.logs().map(|(kind, log)| (log, spec(topic, partition, (kind, log)))));
+            live.extend(partition.logs().map(|(kind, log)| (log, log_spec(topic, partition, (kind, log)))));
         }
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
     Catalog { live, issued_max: LogId(image.next_log().0.saturating_sub(1)) }
 }
 
-/// What storage must know of a log of a partition: of its own, or of a further one of this kind.
-pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<LogKind>, LogId)) -> LogSpec {
+/// Builds the storage specification of a partition's main log or, if `kind` is set, of an auxiliary log.
+pub(super) fn log_spec(
+    topic: &Topic,
+    partition: &Partition,
+    (kind, id): (Option<LogKind>, LogId),
+) -> LogSpec {
     let kind = match kind {
         None => "",
         Some(LogKind::Cursors) => ".cursors",
@@ -115,32 +121,32 @@ pub(super) fn spec(topic: &Topic, partition: &Partition, (kind, id): (Option<Log
     }
 }
 
-/// What a shard's storage is told.
+/// Builds the storage options of one shard.
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
-    let (has_served, is_of_a_cluster, config) = (config.has_served, config.cluster.is_some(), &config.store);
+    let (has_served, in_cluster, config) = (config.has_served, config.cluster.is_some(), &config.store);
     StoreOptions {
-        is_of_a_cluster,
+        is_clustered: in_cluster,
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
         commit_log_bytes: config.commit_log_bytes,
         dirty_bytes: config.dirty_bytes,
         tail_bytes: config.tail_bytes,
         free_bytes_min: config.free_bytes_min,
         producer_bytes_max: config.producer_state_bytes as usize,
-        direct: if config.o_direct { Direct::Required } else { Direct::Off },
+        direct: if config.o_direct { DirectIo::Required } else { DirectIo::Off },
         sync: match config.commit_sync_method {
-            SyncMethodSetting::Auto => SyncChoice::Auto,
-            SyncMethodSetting::Fdatasync => SyncChoice::Fdatasync,
-            SyncMethodSetting::Dsync => SyncChoice::Dsync,
+            SyncMethodSetting::Auto => SyncMode::Auto,
+            SyncMethodSetting::Fdatasync => SyncMode::Fdatasync,
+            SyncMethodSetting::Dsync => SyncMode::Dsync,
         },
-        // Partitions are handed over before any shard opens its store.
-        known: if has_served { Known::Surely } else { Known::Perhaps },
+        // Logs are redistributed before any shard opens its store.
+        presence: if has_served { ShardPresence::MustExist } else { ShardPresence::MayBeNew },
         ..StoreOptions::new(data_dir, shard.0)
     }
 }
 
-/// What each of so many shards may spend on compaction; nothing where records are to stay as they are.
+/// Returns each shard's share of the compaction budget, or `None` if compaction is disabled.
 pub(super) fn cleaner_config(
-    RunningSettings { log, store, .. }: &RunningSettings,
+    DynamicSettings { log, store, .. }: &DynamicSettings,
     shards: u32,
 ) -> Option<CleanerConfig> {
     let (buffer, rate) =
@@ -153,15 +159,16 @@ pub(super) fn cleaner_config(
     })
 }
 
-/// What storage reads of a topic's configuration, and of one of its partitions.
+/// Builds the storage configuration of a partition's log from its topic's settings.
 pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     let config = &topic.config;
-    // Without "delete" in the policy nothing goes for its age or size. -1 is "without bound".
-    let bound = |most: i64| u64::try_from(most).ok().filter(|_| config.deletes());
-    // The coordinator deletes what a snapshot replaces; positions of a quiet group are old and hold all the same.
-    let keeps = is_coordinated(&topic.name);
-    // Of positions each batch is found by itself, also behind one that is damaged.
-    let (index_interval, index_max) = if keeps {
+    // Time and size retention apply only with the `delete` policy. -1 means unlimited.
+    let bound = |limit: i64| u64::try_from(limit).ok().filter(|_| config.has_delete_policy());
+    // For internal topics, the coordinator deletes what a snapshot supersedes. Retention must not apply,
+    // because the committed offsets of an idle group are old but still valid.
+    let is_internal = is_coordinator_topic(&topic.name);
+    // Internal topics index every batch, so that batches after a corrupt one can still be found.
+    let (index_interval, index_max) = if is_internal {
         (0, limits::OFFSETS_INDEX_BYTES)
     } else {
         let bounds = (limits::INDEX_INTERVAL_BYTES_MIN, limits::INDEX_INTERVAL_BYTES_MAX);
@@ -174,14 +181,14 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
         segment_index_bytes: config.segment_index_bytes.min(index_max) as u32,
         retention_ms: bound(config.retention_ms),
         retention_bytes: bound(config.retention_bytes),
-        retention: if keeps { Retention::Keep } else { Retention::Delete },
-        compaction: (config.is_compacted() && !keeps).then(|| Compaction {
+        retention: if is_internal { Retention::Keep } else { Retention::Delete },
+        compaction: (config.is_compacted() && !is_internal).then(|| Compaction {
             dirty_millionths: (config.min_cleanable_dirty_ratio * 1e6).round() as u32,
             lag_ms_min: config.min_compaction_lag_ms as u64,
             lag_ms_max: config.max_compaction_lag_ms as u64,
             delete_retention_ms: config.delete_retention_ms as u64,
         }),
-        replicas: if partition.is_alone() { Replicas::One } else { Replicas::Several },
+        replicas: if partition.is_unreplicated() { Replicas::One } else { Replicas::Several },
     }
 }
 
@@ -190,38 +197,47 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::config::Settings;
-    use crate::config::topic_config::{self, Layers, Overrides};
+    use broker_model::config::Settings;
+    use broker_model::config::topic_config::{self, Layers, Overrides};
 
-    /// What storage is told to keep of a topic with these settings: milliseconds and bytes.
-    fn kept(settings: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
+    /// Returns the time (ms) and size (bytes) retention limits that storage gets for a topic with these
+    /// settings.
+    fn retention_limits(settings: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
         topic_config::check(settings.iter().copied()).unwrap();
-        let own: Overrides =
+        let overrides: Overrides =
             settings.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
         let (none, started) = (Overrides::new(), Settings::default());
-        let layers = Layers { topic: &own, node: &none, cluster: &none, started: &started };
+        let layers = Layers { topic: &overrides, node: &none, cluster: &none, startup: &started };
         let config = Arc::new(layers.resolve().unwrap());
         let topic = Topic {
             id: wire::kafka::Uuid::default(),
             name: "t".into(),
             internal: false,
             partitions: Vec::new(),
-            overrides: Arc::new(own),
+            overrides: Arc::new(overrides),
             config,
         };
         let partition =
-            Partition::of(0, &crate::metadata::records::PartitionRecord::new([(1, 1)], 0)).unwrap();
+            Partition::from_record(0, &broker_model::metadata::records::PartitionRecord::new([(1, 1)], 0))
+                .unwrap();
         let config = log_config(&topic, &partition);
-        assert_eq!(config.retention, Retention::Delete, "a lost segment is missed whatever the policy is");
+        assert_eq!(
+            config.retention,
+            Retention::Delete,
+            "a lost segment must be detected regardless of the cleanup policy"
+        );
         (config.retention_ms, config.retention_bytes)
     }
 
     #[test]
-    fn an_empty_policy_keeps_records_for_ever() {
+    fn empty_cleanup_policy_retains_records_forever() {
         let bounds = [("retention.ms", "1000"), ("retention.bytes", "7")];
-        assert_eq!(kept(&bounds), (Some(1000), Some(7)));
-        assert_eq!(kept(&[("cleanup.policy", "delete"), bounds[0], bounds[1]]), (Some(1000), Some(7)));
-        assert_eq!(kept(&[("cleanup.policy", ""), bounds[0], bounds[1]]), (None, None));
-        assert_eq!(kept(&[("retention.ms", "-1")]), (None, None));
+        assert_eq!(retention_limits(&bounds), (Some(1000), Some(7)));
+        assert_eq!(
+            retention_limits(&[("cleanup.policy", "delete"), bounds[0], bounds[1]]),
+            (Some(1000), Some(7))
+        );
+        assert_eq!(retention_limits(&[("cleanup.policy", ""), bounds[0], bounds[1]]), (None, None));
+        assert_eq!(retention_limits(&[("retention.ms", "-1")]), (None, None));
     }
 }

@@ -1,93 +1,108 @@
-//! Answers what the admin port asks of a shard, and says when a task held its core.
+//! Serves a shard's metrics snapshots to the admin port, and logs reactor stalls.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
+use broker_kafka::handlers::Context;
+use broker_kafka::handlers::groups::lag;
+use broker_kafka::net::connections::Connections;
+use broker_model::metrics::{
+    BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest,
+};
+use broker_shard::shard::Shard;
 
-use crate::handlers::Context;
-use crate::handlers::groups::lag;
-use crate::limits::{STALL_LOGGED_EVERY, STALL_LOGGED_FROM};
-use crate::metrics::{Ask, BudgetSnapshot, Lags, MemoryUse, Metrics, ShardSnapshot};
-use crate::net::connections::Connections;
-use crate::shard::shard::Shard;
+use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 
-/// Answers until nobody can ask any more.
-pub(super) async fn answer(context: Rc<Context>, connections: Rc<Connections>, asks: Receiver<Ask>) {
-    let lags = Rc::<RefCell<Arc<Lags>>>::default();
+/// Serves snapshot requests until the request channel closes.
+pub(super) async fn serve_snapshots(
+    context: Rc<Context>,
+    connections: Rc<Connections>,
+    requests: Receiver<SnapshotRequest>,
+) {
+    let lags = Rc::<RefCell<Arc<ConsumerLags>>>::default();
     if context.config.admin_address.is_some() && context.config.operation.lag_series_max > 0 {
-        reactor::spawn(reactor::Priority::Background, "lag", lag::keep(context.clone(), lags.clone()))
-            .detach();
+        reactor::spawn(
+            reactor::Priority::Background,
+            "lag",
+            lag::run_lag_monitor(context.clone(), lags.clone()),
+        )
+        .detach();
     }
-    while let Ok(ask) = asks.recv().await {
-        // Whoever asked may have given up.
-        let _ = ask.try_send(Box::new(snapshot(&context, &connections, lags.borrow().clone())));
+    while let Ok(reply) = requests.recv().await {
+        // The requester may have timed out.
+        let _ = reply.try_send(Box::new(snapshot(&context, &connections, lags.borrow().clone())));
     }
 }
 
-/// Says which task held the core for longest, if that was long, and at most once in [`STALL_LOGGED_EVERY`].
+/// Logs the task that blocked the reactor the longest if it exceeded the threshold, at most once per
+/// [`STALL_LOG_INTERVAL`].
 pub(super) async fn log_stalls(context: Rc<Context>) {
     loop {
-        reactor::sleep(STALL_LOGGED_EVERY).await;
-        let longest = reactor::take_longest_poll().filter(|(_, held)| *held >= STALL_LOGGED_FROM);
-        if let Some((task, held)) = longest {
-            let ms = held.as_secs_f64() * 1e3;
-            tracing::warn!(shard = %context.shard.index, task, ms, "a task held the core");
+        reactor::sleep(STALL_LOG_INTERVAL).await;
+        let longest = reactor::take_longest_poll().filter(|(_, duration)| *duration >= STALL_LOG_THRESHOLD);
+        if let Some((task, duration)) = longest {
+            let ms = duration.as_secs_f64() * 1e3;
+            tracing::warn!(shard = %context.shard.index, task, ms, "task stalled the reactor");
         }
     }
 }
 
-fn snapshot(context: &Context, connections: &Connections, lags: Arc<Lags>) -> ShardSnapshot {
+fn snapshot(context: &Context, connections: &Connections, lags: Arc<ConsumerLags>) -> ShardSnapshot {
     let shard = &context.shard;
-    // Those of the node are added up like all others.
+    // Node-wide metrics are summed across shards like all others, so only shard 0 reports them.
     if shard.index.index() == 0 {
         let Metrics { open_listeners, certificate_us, .. } = &shard.metrics;
-        open_listeners
-            .change(open_listeners.get(), context.gates.iter().filter(|gate| gate.is_open).count() as u64);
-        let left = context
-            .gates
+        open_listeners.change(
+            open_listeners.get(),
+            context.listener_security.iter().filter(|gate| gate.is_open).count() as u64,
+        );
+        let expiries = context
+            .listener_security
             .iter()
-            .filter_map(|gate| Some(gate.certificates.as_ref()?.seconds_left().max(1) * 1_000_000));
-        certificate_us.change(certificate_us.get(), left.min().unwrap_or(0));
+            .filter_map(|gate| Some(gate.certificates.as_ref()?.seconds_until_expiry().max(1) * 1_000_000));
+        certificate_us.change(certificate_us.get(), expiries.min().unwrap_or(0));
     }
     let queued = |lengths: &mut dyn Iterator<Item = usize>| lengths.sum::<usize>() as u64;
-    let calls = queued(&mut context.lane.incoming().iter().map(Receiver::len));
-    let appends = queued(&mut context.produce_lane.incoming().iter().map(Receiver::len));
+    let calls = queued(&mut context.mesh.incoming().iter().map(Receiver::len));
+    let appends = queued(&mut context.produce_mesh.incoming().iter().map(Receiver::len));
     ShardSnapshot {
-        counters: shard.metrics.copy(),
+        counters: shard.metrics.snapshot(),
         reactor: reactor::stats(),
         store: shard.store.stats(),
         poisoned: shard.store.poisoned(),
-        is_cut_off: context.is_cut_off(),
+        is_isolated: context.is_isolated(),
         connections: connections.count() as u64,
         mesh_queued: calls + appends,
-        requests: requests(shard),
-        memory: memory(context),
+        requests: request_budget(shard),
+        memory: memory_usage(context),
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
         lags,
     }
 }
 
-/// Also those closed for their answers count as closed for memory.
-fn requests(shard: &Shard) -> BudgetSnapshot {
+/// Returns the request memory snapshot. Connections that were closed for response memory also count as
+/// evicted.
+fn request_budget(shard: &Shard) -> BudgetSnapshot {
     let requests = shard.request_budget.snapshot();
-    BudgetSnapshot { evicted: requests.evicted + shard.memory.answers.closed(), ..requests }
+    BudgetSnapshot { evicted: requests.evicted + shard.memory.unread.evicted_count(), ..requests }
 }
 
-/// Each kind of memory that clients can make the shard hold; docs/operations.md explains them.
-fn memory(context: &Context) -> Vec<MemoryUse> {
+/// Returns the usage of each kind of memory that clients can make the shard hold. The kinds are described in
+/// docs/operations.md.
+fn memory_usage(context: &Context) -> Vec<MemoryUse> {
     let BudgetSnapshot { used_bytes, limit_bytes, .. } = context.shard.request_budget.snapshot();
-    let mut all = vec![MemoryUse { kind: "requests", used_bytes, limit_bytes }];
-    all.extend(context.shard.memory.copy());
+    let mut usage = vec![MemoryUse { kind: "requests", used_bytes, limit_bytes }];
+    usage.extend(context.shard.memory.snapshot());
     let groups = context.groups.memory();
     let (used_bytes, limit_bytes) = (groups.used() as u64, groups.limit() as u64);
-    all.push(MemoryUse { kind: "groups", used_bytes, limit_bytes });
+    usage.push(MemoryUse { kind: "groups", used_bytes, limit_bytes });
     let store = context.shard.store.stats();
     let (used_bytes, limit_bytes) = (store.producer_bytes, store.producer_bytes_max);
-    all.push(MemoryUse { kind: "producers", used_bytes, limit_bytes });
+    usage.push(MemoryUse { kind: "producers", used_bytes, limit_bytes });
     let (used_bytes, limit_bytes) = (store.index_bytes, store.index_bytes_max);
-    all.push(MemoryUse { kind: "indexes", used_bytes, limit_bytes });
-    all
+    usage.push(MemoryUse { kind: "indexes", used_bytes, limit_bytes });
+    usage
 }

@@ -1,44 +1,45 @@
-//! A shard follows the image: it takes the replicas that are placed on it, gives each its role and its settings, drops what has left,
-//! and hosts the coordinators of the internal partitions that it leads.
+//! Applies metadata images to a shard. It opens the replicas assigned to the shard, updates their roles and
+//! settings, removes replicas that are no longer assigned, and starts the coordinators of the internal
+//! partitions that the shard leads.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
-use reactor::planted::{Planted, planted};
-use reactor::{Pace, Priority};
-use storage::{Retired, StorageError};
+use broker_controller::ImageUpdate;
+use broker_coordinator::PartitionsAdded;
+use broker_coordinator::runtimes::GroupRuntimes;
+use broker_coordinator::transaction::runtimes::TransactionRuntimes;
+use broker_kafka::handlers::context::Context;
+use broker_model::metadata::image::{MetadataImage, Topic, TopicChange};
+use broker_model::metadata::partition::{self as described, Replica};
+use broker_model::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_coordinator_topic};
+use broker_server::replication::ReplicaManager;
+use broker_shard::PartitionId;
+use broker_shard::partition::{Leadership, Partition, Role};
+use broker_shard::shard::Shard;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{Priority, YieldBudget};
+use storage::{DetachedLog, StorageError};
 use tracing::error;
 
 use super::layout;
-use crate::control::ImageUpdate;
-use crate::coordinator::Added;
-use crate::coordinator::hosts::GroupHosts;
-use crate::coordinator::transaction::hosts::TransactionHosts;
-use crate::handlers::context::Context;
 use crate::limits;
-use crate::metadata::image::{MetadataImage, Topic, TopicChange};
-use crate::metadata::partition::{self as described, Replica};
-use crate::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_coordinated};
-use crate::shard::PartitionId;
-use crate::shard::partition::{Leadership, Partition, Role};
-use crate::shard::shard::Shard;
-use crate::streams::Streams;
 
-/// What of a shard follows the image.
+/// The parts of a shard that are updated from the metadata image.
 #[derive(Clone, Copy)]
-struct Here<'a> {
+struct ShardParts<'a> {
     shard: &'a Shard,
-    groups: &'a GroupHosts,
-    transactions: &'a TransactionHosts,
-    streams: Option<&'a Rc<Streams>>,
-    /// `offsets.topic.num.partitions`.
+    groups: &'a GroupRuntimes,
+    transactions: &'a TransactionRuntimes,
+    streams: Option<&'a Rc<ReplicaManager>>,
+    /// The value of `offsets.topic.num.partitions`.
     offsets_partitions: i32,
 }
 
-impl<'a> Here<'a> {
-    /// The leadership of a partition has ended, and with it what was coordinated there.
-    fn stop_hosting(self, topic: &Topic, index: i32) {
+impl<'a> ShardParts<'a> {
+    /// Stops the coordinator of a partition, if it has one, when the partition's leadership ends.
+    fn stop_coordinator(self, topic: &Topic, index: i32) {
         match topic.name.as_str() {
             OFFSETS_TOPIC => self.groups.stop(index),
             TRANSACTIONS_TOPIC => self.transactions.stop(index),
@@ -46,106 +47,112 @@ impl<'a> Here<'a> {
         }
     }
 
-    fn of(context: &'a Context) -> Self {
+    fn new(context: &'a Context) -> Self {
         let offsets_partitions = context.config.group.offsets_topic_partitions;
         Self {
             shard: &context.shard,
             groups: &context.groups,
             transactions: &context.transactions,
-            streams: context.streams.as_ref(),
+            streams: context.replica_manager.as_ref(),
             offsets_partitions,
         }
     }
 }
 
-/// Takes the replicas of the first image.
-pub(super) async fn take_all(context: &Context, image: &Arc<MetadataImage>) {
-    let here = Here::of(context);
-    set_cleaner(context);
+/// Opens the replicas of the initial image.
+pub(super) async fn apply_initial_image(context: &Context, image: &Arc<MetadataImage>) {
+    let parts = ShardParts::new(context);
+    update_cleaner_config(context);
     for topic in image.topics() {
-        take(here, image, topic).await;
+        reconcile_replicas(parts, image, topic).await;
     }
-    // They read their logs when nothing else is left to do of the start.
+    // Start the coordinators last, so that they load their logs when the rest of startup is done.
     for topic in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].iter().filter_map(|name| image.topic(name)) {
-        host(here, image, topic, Some(image));
+        start_coordinators(parts, image, topic, Some(image));
     }
 }
 
-/// Applies images in order, one at a time, and says so, so that a topic's creator is answered when it can be used.
-pub(super) async fn follow_images(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
+/// Applies images one at a time and in order. Each is acknowledged afterwards, so that a request such as
+/// `CreateTopics` completes only once the topic is usable.
+pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
     while let Ok(update) = updates.recv().await {
         for change in update.changes.iter() {
-            apply(Here::of(&context), &update.image, change).await;
+            apply(ShardParts::new(&context), &update.image, change).await;
         }
         context.shard.set_image(update.image.clone());
-        set_cleaner(&context);
-        context.streams.as_ref().inspect(|streams| streams.has_new_image());
+        update_cleaner_config(&context);
+        context.replica_manager.as_ref().inspect(|streams| streams.on_new_image());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
-            context.groups.topics_deleted();
+            context.groups.on_topics_deleted();
         }
         update.applied();
     }
 }
 
-fn set_cleaner(context: &Context) {
-    context.shard.store.set_cleaner(layout::cleaner_config(&context.shard.running(), context.lane.shards()));
+fn update_cleaner_config(context: &Context) {
+    context
+        .shard
+        .store
+        .set_cleaner(layout::cleaner_config(&context.shard.dynamic_settings(), context.mesh.shards()));
 }
 
-async fn apply(here: Here<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {
+async fn apply(parts: ShardParts<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {
     match change {
         TopicChange::Created(topic) => {
-            take(here, image, topic).await;
-            host(here, image, topic, None);
+            reconcile_replicas(parts, image, topic).await;
+            start_coordinators(parts, image, topic, None);
         }
         TopicChange::Changed { before, after } => {
-            drop_left(here, image, before, Some(after)).await;
-            take(here, image, after).await;
-            host(here, image, after, Some(image));
+            remove_unassigned(parts, image, before, Some(after)).await;
+            reconcile_replicas(parts, image, after).await;
+            start_coordinators(parts, image, after, Some(image));
         }
-        TopicChange::Removed(topic) => drop_left(here, image, topic, None).await,
+        TopicChange::Removed(topic) => remove_unassigned(parts, image, topic, None).await,
     }
 }
 
-/// Makes the replicas of a topic that are placed here what the image says.
-async fn take(here: Here<'_>, image: &MetadataImage, topic: &Topic) {
-    let shard = here.shard;
+/// Opens or updates this shard's replicas of a topic to match the image.
+async fn reconcile_replicas(parts: ShardParts<'_>, image: &MetadataImage, topic: &Topic) {
+    let shard = parts.shard;
     for partition in &topic.partitions {
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
         let Some(replica) = image.replica_at(partition, shard.index) else { continue };
         let role = if partition.leader == Some(replica.log) { Role::Leader } else { Role::Follower };
         let leadership = Leadership { role, epoch: partition.leader_epoch };
         let id = PartitionId { topic: topic.id, index: partition.index };
-        if let Some(known) = shard.partition(id) {
-            assert!(known.log.id() == replica.log, "the replica before is still there");
-            // First, so that nobody who waits in the leadership before is answered because there are fewer replicas now.
-            let is_deaf = planted(Planted::AcceptsAfterAnswer)
+        if let Some(existing) = shard.partition(id) {
+            assert!(existing.log.id() == replica.log, "the previous replica must have been removed");
+            // Change the leadership before the configuration. Otherwise a produce that is still waiting in
+            // the previous leader epoch could be acknowledged merely because there are now fewer replicas.
+            let skips_epoch_bump = is_injected(InjectedBug::AcceptsAfterElectionResponse)
                 && partition.leader.is_none()
-                && known.leadership().role == Role::Follower;
-            if !is_deaf && known.set_leadership(leadership) {
-                here.stop_hosting(topic, partition.index);
+                && existing.leadership().role == Role::Follower;
+            if !skips_epoch_bump && existing.set_leadership(leadership) {
+                parts.stop_coordinator(topic, partition.index);
             }
-            known.set_config(topic.config.clone(), layout::log_config(topic, partition));
+            existing.set_config(topic.config.clone(), layout::log_config(topic, partition));
         } else {
-            let is_forgotten = planted(Planted::ClosingForgotten) && partition.leader.is_none();
-            let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(is_forgotten));
-            open(shard, topic, (partition, replica), Leadership { epoch, ..leadership });
+            let forgets_epoch_bump =
+                is_injected(InjectedBug::EpochBumpForgotten) && partition.leader.is_none();
+            let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(forgets_epoch_bump));
+            open_replica(shard, topic, (partition, replica), Leadership { epoch, ..leadership });
         }
-        if let Some(streams) = here.streams
-            && let Some(known) = shard.partition(id)
+        if let Some(streams) = parts.streams
+            && let Some(existing) = shard.partition(id)
         {
-            streams.follow(&known, image, (topic, partition));
+            streams.update_replica(&existing, image, (topic, partition));
         }
     }
 }
 
-fn open(
+fn open_replica(
     shard: &Shard,
     topic: &Topic,
     (partition, replica): (&described::Partition, &Replica),
     leadership: Leadership,
 ) {
     let id = PartitionId { topic: topic.id, index: partition.index };
-    match shard.store.create_log(layout::spec(topic, partition, (None, replica.log))) {
+    match shard.store.create_log(layout::log_spec(topic, partition, (None, replica.log))) {
         Ok(log) => shard.insert(Rc::new(Partition::new(
             id,
             shard.store.clone(),
@@ -154,66 +161,88 @@ fn open(
             leadership,
         ))),
         Err(error) => {
-            if shard.log_pace.allows() {
-                error!(topic = %topic.name, partition = id.index, %error, "log not created");
+            if shard.log_limiter.allows() {
+                error!(topic = %topic.name, partition = id.index, %error, "failed to create the partition log");
             }
         }
     }
 }
 
-/// Drops the replicas that were here and are no more, and the logs that the topic names no more.
-async fn drop_left(here: Here<'_>, image: &MetadataImage, before: &Topic, after: Option<&Topic>) {
-    let (shard, mut gone) = (here.shard, Vec::new());
-    let mut pace = Pace::every(limits::PARTITIONS_STEP);
+/// Removes the replicas that are no longer assigned to this shard, and deletes the logs that the topic no
+/// longer references.
+async fn remove_unassigned(
+    parts: ShardParts<'_>,
+    image: &MetadataImage,
+    before: &Topic,
+    after: Option<&Topic>,
+) {
+    let (shard, mut retired) = (parts.shard, Vec::new());
+    let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for partition in &before.partitions {
-        pace.step().await;
-        let now = after.and_then(|after| after.partition(partition.index));
-        let log_here = |partition| Some(image.replica_at(partition, shard.index)?.log);
-        if log_here(partition).is_some_and(|log| now.and_then(log_here) != Some(log)) {
-            here.stop_hosting(before, partition.index);
+        budget.step().await;
+        let current = after.and_then(|after| after.partition(partition.index));
+        let local_log = |partition| Some(image.replica_at(partition, shard.index)?.log);
+        if local_log(partition).is_some_and(|log| current.and_then(local_log) != Some(log)) {
+            parts.stop_coordinator(before, partition.index);
             shard.remove(PartitionId { topic: before.id, index: partition.index });
-            here.streams.zip(log_here(partition)).inspect(|(streams, log)| streams.forget(*log));
+            parts.streams.zip(local_log(partition)).inspect(|(streams, log)| streams.remove_replica(*log));
         }
-        // Nobody says where one that was given up lies: the store knows which it has.
-        let left =
-            partition.logs().filter(|log| now.is_none_or(|now| now.logs().all(|live| live.1 != log.1)));
-        gone.extend(left.filter_map(|(_, log)| shard.store.retire_log(log)));
-        reactor::give_way().await;
+        // The metadata does not record where a lost replica's log is, so offer every removed log to the
+        // store, which knows the ones it has.
+        let removed = partition
+            .logs()
+            .filter(|log| current.is_none_or(|current| current.logs().all(|live| live.1 != log.1)));
+        retired.extend(removed.filter_map(|(_, log)| shard.store.detach_log(log)));
+        reactor::yield_if_needed().await;
     }
-    if !gone.is_empty() {
-        // Images do not wait for it; what is left when the broker ends is removed by the next start.
-        reactor::spawn(Priority::Background, "deletion", remove_files(gone)).detach();
+    if !retired.is_empty() {
+        // Delete in the background so that image updates do not wait. The next start removes any files that
+        // remain at shutdown.
+        reactor::spawn(Priority::Background, "deletion", remove_files(retired)).detach();
     }
 }
 
-async fn remove_files(gone: Vec<Retired>) {
-    match Retired::remove_files(gone).await {
+async fn remove_files(retired: Vec<DetachedLog>) {
+    match DetachedLog::remove_files(retired).await {
         Ok(()) | Err(StorageError::Gone) => {}
-        Err(error) => error!(%error, "files of deleted partitions stay until the next start"),
+        Err(error) => {
+            error!(%error, "failed to remove the files of deleted partitions; they remain until the next start")
+        }
     }
 }
 
-/// Begins to coordinate the groups or transactions of the partitions that this shard leads, if the topic keeps any; with the `topics`
-/// that there are, when their logs may have something from before.
-fn host(here: Here<'_>, image: &MetadataImage, topic: &Topic, topics: Option<&Arc<MetadataImage>>) {
-    if !is_coordinated(&topic.name) {
+/// Starts the group or transaction coordinator for each partition that this shard leads, if `topic` is one of
+/// their internal topics. `topics` is the current image if the partitions' logs may contain earlier records,
+/// and `None` for a new topic.
+fn start_coordinators(
+    parts: ShardParts<'_>,
+    image: &MetadataImage,
+    topic: &Topic,
+    topics: Option<&Arc<MetadataImage>>,
+) {
+    if !is_coordinator_topic(&topic.name) {
         return;
     }
-    let count_of_new = usize::try_from(here.offsets_partitions).unwrap_or(0);
+    let configured_count = usize::try_from(parts.offsets_partitions).unwrap_or(0);
     let logs = topic.partitions.iter().map(|partition| partition.replicas[0].log);
-    // No version that runs a cluster lets clients add any, and there logs change.
-    let added = if here.streams.is_some() { Added::None } else { Added::of(logs, count_of_new) };
-    let all = (topic.partitions.len() as u32, added);
-    let placed =
-        topic.partitions.iter().filter(|partition| image.replica_at(partition, here.shard.index).is_some());
-    let placed = placed.filter_map(|partition| {
-        here.shard.partition(PartitionId { topic: topic.id, index: partition.index })
+    // No version with cluster support lets clients add partitions to these topics, and in a cluster their log
+    // IDs change.
+    let added = if parts.streams.is_some() {
+        PartitionsAdded::No
+    } else {
+        PartitionsAdded::detect(logs, configured_count)
+    };
+    let layout_info = (topic.partitions.len() as u32, added);
+    let local =
+        topic.partitions.iter().filter(|partition| image.replica_at(partition, parts.shard.index).is_some());
+    let local = local.filter_map(|partition| {
+        parts.shard.partition(PartitionId { topic: topic.id, index: partition.index })
     });
-    for partition in placed.filter(|partition| partition.leadership().role == Role::Leader) {
+    for partition in local.filter(|partition| partition.leadership().role == Role::Leader) {
         if topic.name == OFFSETS_TOPIC {
-            here.groups.take(&partition, all, topics.cloned());
+            parts.groups.start(&partition, layout_info, topics.cloned());
         } else {
-            here.transactions.take(&partition, image.version());
+            parts.transactions.start(&partition, image.version());
         }
     }
 }
@@ -224,64 +253,74 @@ mod tests {
     use wire::kafka::{ErrorCode, Uuid};
 
     use super::*;
-    use crate::coordinator::GroupPolicy;
-    use crate::coordinator::hosts::Shared;
-    use crate::coordinator::tests::host::{image, shard_with};
-    use crate::metadata::records::{PartitionRecord, Record};
+    use broker_coordinator::GroupPolicy;
+    use broker_coordinator::runtimes::Shared;
+    use broker_coordinator::test_support::{image, shard_with};
+    use broker_model::metadata::records::{PartitionRecord, Record};
 
     const ID: PartitionId = PartitionId { topic: Uuid([1; 16]), index: 0 };
 
-    /// The partition has these logs, by node, and the first of them leads.
-    async fn follow(here: Here<'_>, logs: &[(i32, u64)], leader_epoch: i32) {
+    /// Applies an image in which the partition has the given `(node, log ID)` replicas, with the first as
+    /// leader.
+    async fn apply_replicas(parts: ShardParts<'_>, logs: &[(i32, u64)], leader_epoch: i32) {
         let state = PartitionRecord { leader_epoch, ..PartitionRecord::new(logs.iter().copied(), 0) };
-        let applied = here
+        let applied = parts
             .shard
             .image()
             .apply(&[Record::Partition { topic: ID.topic.0, index: 0, state: Box::new(state) }])
             .unwrap();
         let image = Arc::new(applied.image);
         for change in &applied.changes {
-            apply(here, &image, change).await;
+            apply(parts, &image, change).await;
         }
-        here.shard.set_image(image);
+        parts.shard.set_image(image);
     }
 
     #[test]
-    fn a_replica_leads_follows_leads_again_and_leaves_with_its_groups() {
+    fn coordinator_follows_replica_role_changes_and_removal() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let run = move || async move {
             let shard = Rc::new(shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await);
-            let config = crate::config::BrokerConfig::new((**shard.image().settings()).clone()).unwrap();
-            let groups = GroupHosts::new(Shared::new(GroupPolicy::default(), 1 << 20, 0, None));
-            let transactions = &TransactionHosts::new(Rc::clone(&shard), &config.transaction);
-            let here =
-                Here { transactions, streams: None, shard: &shard, groups: &groups, offsets_partitions: 1 };
-            let is = |role, epoch| Leadership { role, epoch: LeaderEpoch(epoch) };
+            let config =
+                broker_model::config::BrokerConfig::new((**shard.image().settings()).clone()).unwrap();
+            let groups = GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 20, 0, None));
+            let transactions = &TransactionRuntimes::new(Rc::clone(&shard), &config.transaction);
+            let parts = ShardParts {
+                transactions,
+                streams: None,
+                shard: &shard,
+                groups: &groups,
+                offsets_partitions: 1,
+            };
+            let leadership = |role, epoch| Leadership { role, epoch: LeaderEpoch(epoch) };
 
-            follow(here, &[(1, 1)], 0).await;
+            apply_replicas(parts, &[(1, 1)], 0).await;
             let (partition, first) = (shard.partition(ID).unwrap(), groups.get(0).unwrap());
-            follow(here, &[(1, 1), (2, 2)], 0).await;
+            apply_replicas(parts, &[(1, 1), (2, 2)], 0).await;
             assert!(partition.log.is_replicated() && Rc::ptr_eq(&first, &groups.get(0).unwrap()));
 
-            follow(here, &[(2, 2), (1, 1)], 1).await;
-            assert_eq!(partition.leadership(), is(Role::Follower, 1));
-            assert!(groups.get(0).is_none() && first.look(|_, _| ()) == Err(ErrorCode::NotCoordinator));
+            apply_replicas(parts, &[(2, 2), (1, 1)], 1).await;
+            assert_eq!(partition.leadership(), leadership(Role::Follower, 1));
+            assert!(
+                groups.get(0).is_none()
+                    && first.with_coordinator(|_, _| ()) == Err(ErrorCode::NotCoordinator)
+            );
 
-            follow(here, &[(1, 1), (2, 2)], 2).await;
-            assert_eq!(partition.leadership(), is(Role::Leader, 2));
+            apply_replicas(parts, &[(1, 1), (2, 2)], 2).await;
+            assert_eq!(partition.leadership(), leadership(Role::Leader, 2));
             assert!(!Rc::ptr_eq(&first, &groups.get(0).unwrap()));
 
-            // Its node has another log for the partition, an empty one.
-            follow(here, &[(2, 2), (1, 3)], 3).await;
+            // The node's replica is replaced by a new, empty log.
+            apply_replicas(parts, &[(2, 2), (1, 3)], 3).await;
             assert!(
-                partition.leadership().role == Role::Left
+                partition.leadership().role == Role::Removed
                     && partition.log.is_gone()
                     && groups.get(0).is_none()
             );
             assert_eq!(shard.partition(ID).unwrap().log.id(), LogId(3));
 
-            follow(here, &[(2, 2)], 3).await;
+            apply_replicas(parts, &[(2, 2)], 3).await;
             assert!(shard.partition(ID).is_none() && shard.store.log_ids().is_empty());
         };
         reactor::Builder::new("test").run(run).unwrap();

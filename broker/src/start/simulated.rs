@@ -1,78 +1,82 @@
-//! A broker in a simulation: the same code on simulated reactors of one machine. For tests; a build of the broker has no
-//! feature `simulator`.
+//! Runs the unmodified broker code on the simulated reactors of one machine. Only tests enable the
+//! `simulator` feature.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
+use broker_controller::ControlPlane;
 use reactor::sync::Notify;
 
-use super::bring_up::{Threads, Up, bring_up};
+use super::bring_up::{Spawner, Started, bring_up};
 use super::error::StartError;
-use super::on_shard::{self, Recovered, ShardSetup};
-pub use crate::cluster::told_votes::{forget_votes, take_voter};
-use crate::config::BrokerConfig;
-use crate::control::Control;
-use crate::handlers::Context;
-use crate::shard::shard::Shard;
+use super::shard_lifecycle::{self, ShardRecovery, ShardSetup};
+pub use broker_controller::cluster::vote_checker::{reset_votes, take_voter};
+use broker_kafka::handlers::Context;
+use broker_model::config::BrokerConfig;
+use broker_shard::shard::Shard;
 
 thread_local! {
-    /// Shards that have recovered on this thread, all brokers of all simulations.
+    /// All shards that have recovered on this thread, across all simulated brokers.
     static SHARDS: RefCell<Vec<Weak<Context>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Lets a test see a shard.
-pub(super) fn show(context: &Rc<Context>) {
+/// Registers a shard so that tests can inspect it.
+pub(super) fn register(context: &Rc<Context>) {
     SHARDS.with_borrow_mut(|shards| {
         shards.retain(|shard| shard.strong_count() > 0);
         shards.push(Rc::downgrade(context));
     });
 }
 
-/// The shards that live on this thread, as they are between two steps of the simulation. Only to be looked at; not to be
-/// kept over a step.
+/// Returns the live shards on this thread, for inspection between two simulation steps. Callers must not
+/// modify them or hold them across a step.
 pub fn shards() -> Vec<Rc<Shard>> {
     SHARDS.with_borrow(|shards| {
         shards.iter().filter_map(Weak::upgrade).map(|context| context.shard.clone()).collect()
     })
 }
 
-/// Of each shard of a cluster: whether it trusts its metadata, and whether it takes itself for cut off.
-pub fn beliefs() -> Vec<(Rc<Shard>, bool, bool)> {
-    let of = |context: Rc<Context>| {
-        let streams = context.streams.as_ref()?;
-        Some((context.shard.clone(), streams.is_in_touch(), streams.is_cut_off()))
+/// Returns each shard of a cluster node, with whether it considers its metadata fresh and whether it
+/// considers itself partitioned.
+pub fn connectivity_states() -> Vec<(Rc<Shard>, bool, bool)> {
+    let state = |context: Rc<Context>| {
+        let streams = context.replica_manager.as_ref()?;
+        Some((context.shard.clone(), streams.is_metadata_current(), streams.is_isolated()))
     };
-    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).filter_map(of).collect())
+    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).filter_map(state).collect())
 }
 
-/// Whether a coordinator of groups answers by a log whose end is not committed.
+/// Returns whether any group coordinator is serving from a log whose end is not committed.
 pub fn serves_uncommitted() -> bool {
     let serves = |context: Rc<Context>| context.groups.all().iter().any(|host| host.serves_uncommitted());
     SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).any(serves))
 }
 
-/// Whether a shard that coordinates no transactions has memory of some.
-pub fn keeps_transactions() -> bool {
-    let keeps =
+/// Returns whether any shard still holds transaction memory although it coordinates no transactions.
+pub fn leaks_transaction_memory() -> bool {
+    let leaks =
         |context: Rc<Context>| context.transactions.all().is_empty() && context.transactions.used_bytes() > 0;
-    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).any(keeps))
+    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).any(leaks))
 }
 
-/// As some shard knows it.
-pub fn controller() -> Option<crate::ids::NodeId> {
+/// Returns the controller according to the first shard that knows one.
+pub fn controller() -> Option<broker_model::ids::NodeId> {
     SHARDS.with_borrow(|shards| {
-        shards.iter().filter_map(Weak::upgrade).find_map(|context| context.streams.as_ref()?.controller())
+        shards
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find_map(|context| context.replica_manager.as_ref()?.controller())
     })
 }
 
-/// A running broker. When its machine stops, it is gone.
+/// A running simulated broker. It disappears when its machine stops.
 pub struct Broker {
-    up: Up,
+    started: Started,
     running: Rc<Running>,
 }
 
-/// Counts what has not ended.
+/// Counts the reactors that are still running.
 #[derive(Default)]
 struct Running {
     reactors: Cell<u32>,
@@ -86,8 +90,8 @@ impl Running {
         self.changed.notify_all();
     }
 
-    async fn wait_until(&self, left: u32) {
-        while self.reactors.get() > left {
+    async fn wait_until(&self, remaining: u32) {
+        while self.reactors.get() > remaining {
             self.changed.notified().await;
         }
     }
@@ -103,48 +107,48 @@ impl SimulatedThreads {
     }
 }
 
-impl Threads for SimulatedThreads {
-    fn start_control(&mut self, control: Control) -> Result<(), StartError> {
+impl Spawner for SimulatedThreads {
+    fn start_control(&mut self, control: ControlPlane) -> Result<(), StartError> {
         self.start(move || control.serve());
         Ok(())
     }
 
-    fn start_cluster(&mut self, setup: crate::cluster::Setup) -> Result<(), StartError> {
-        // It ends with the control plane.
-        reactor::sim::spawn(move || crate::cluster::run(setup));
+    fn start_cluster(&mut self, setup: broker_controller::cluster::ClusterSetup) -> Result<(), StartError> {
+        // This reactor exits with the control plane.
+        reactor::sim::spawn(move || broker_controller::cluster::run(setup));
         Ok(())
     }
 
     fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError> {
-        self.start(move || on_shard::run(setup));
+        self.start(move || shard_lifecycle::run(setup));
         Ok(())
     }
 }
 
 impl Broker {
-    /// Starts a broker on the machine of the calling simulated reactor, with one reactor for the control plane and one for
-    /// each of `shards` shards, and returns when clients can connect.
+    /// Starts a broker on the calling reactor's simulated machine, with one reactor for the control plane and
+    /// one for each of the `shards` shards. Returns once clients can connect.
     ///
     /// # Errors
-    /// As for a real one.
+    /// Fails in the same cases as a real broker's startup.
     pub async fn start(config: BrokerConfig, address: SocketAddr, shards: u32) -> Result<Broker, StartError> {
         let running = Rc::new(Running::default());
         let mut threads = SimulatedThreads(running.clone());
-        let addresses = super::addresses(&config, &config.listeners[0], address, shards)?;
-        let up = bring_up(config, vec![addresses], shards, &mut threads).await?;
-        Ok(Broker { up, running })
+        let addresses = super::listener_addresses(&config, &config.listeners[0], address, shards)?;
+        let started = bring_up(config, vec![addresses], shards, &mut threads).await?;
+        Ok(Broker { started, running })
     }
 
-    /// What recovery found and how commits are made durable, by shard.
-    pub fn recovered(&self) -> &[Recovered] {
-        &self.up.recovered
+    /// Returns each shard's recovery report and sync method.
+    pub fn recovered(&self) -> &[ShardRecovery] {
+        &self.started.recovered
     }
 
-    /// Answers what is in flight, writes back, checkpoints, and returns when everything has ended.
+    /// Finishes in-flight requests, completes writeback and a checkpoint, and waits for all reactors to exit.
     pub async fn stop(self) {
-        self.up.stop_shards();
+        self.started.stop_shards();
         self.running.wait_until(1).await;
-        self.up.control.close();
+        self.started.control.close();
         self.running.wait_until(0).await;
     }
 }

@@ -1,56 +1,56 @@
-//! The attacker: what it knows of its target, how it throws bytes, and the kinds of abuse.
+//! The attacking client: its target, helpers for sending raw bytes, and the table of attacks.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use wire::kafka::sample::Dice;
+use wire::kafka::sample::SampleRng;
 use wire::kafka::{Request, Str, frame};
 
 use super::support::Broker;
 use super::{apis, batches, connections, frames, mutations, readers, waiting};
 
-/// How long an answer or a close is waited for.
-pub const PATIENCE: Duration = Duration::from_secs(20);
-/// Who throws at the same time.
+/// How long to wait for the broker to respond or close the connection.
+pub const IO_TIMEOUT: Duration = Duration::from_secs(20);
+/// Number of concurrent attacker threads.
 const THREADS: u64 = 4;
-/// How often each throws at most: a thousand connections a second over all. More would show what a kernel without a core to
-/// spare does; against more there is `max.connection.creation.rate`.
-const PACE: Duration = Duration::from_millis(4);
+/// Minimum interval between sends on one thread, which gives 1,000 connections per second in total. A higher
+/// rate would only measure a kernel that is short of CPU; `max.connection.creation.rate` covers that case.
+const SEND_INTERVAL: Duration = Duration::from_millis(4);
 
-/// What a thread does until its time is over.
+/// An attack, which one thread runs until its deadline.
 type Attack = fn(&mut Attacker);
 
-/// Every kind of abuse, by name.
-pub const KINDS: &[(&str, Attack)] = &[
+/// All attacks, by name.
+pub const ATTACKS: &[(&str, Attack)] = &[
     ("frame-lengths", frames::lengths),
     ("unknown-apis", frames::unknown_apis),
     ("bad-headers", frames::headers),
     ("random-bytes", frames::random_bytes),
     ("mutated-requests", mutations::mutated),
-    ("giant-counts", mutations::giants),
+    ("giant-counts", mutations::extreme_counts),
     ("spliced-requests", mutations::spliced),
-    ("broken-batches", batches::broken),
-    ("lying-batches", batches::lying),
+    ("broken-batches", batches::corrupt),
+    ("lying-batches", batches::malformed_records),
     ("bombs", batches::bombs),
     ("bombs-inside-limit", batches::bombs_inside_limit),
     ("half-open", connections::half_open),
     ("slow-loris", connections::slow_loris),
-    ("stand-still", connections::stand_still),
+    ("stand-still", connections::stalled_frames),
     ("churn", connections::churn),
     ("idle", connections::idle),
     ("never-read", readers::never_read),
-    ("never-read-many", readers::never_read_answers),
+    ("never-read-many", readers::never_read_pipelined),
     ("byte-at-a-time", readers::byte_at_a_time),
     ("parked-polls", waiting::parked_polls),
-    ("gone", waiting::gone),
-    ("lanes", waiting::lanes),
+    ("gone", waiting::abandoned_polls),
+    ("lanes", waiting::cross_shard_flood),
     ("sessions", waiting::sessions),
     ("repeated-partitions", waiting::repeated_partitions),
 ];
 
-/// Whom to attack.
+/// The broker and topic under attack.
 #[derive(Clone)]
 pub struct Target {
     pub address: String,
@@ -72,45 +72,45 @@ impl Target {
     }
 }
 
-/// What became of what was thrown.
+/// Outcome counts for the requests and connections of an attack.
 #[derive(Clone, Copy, Default)]
-pub struct Tally {
-    pub answered: u64,
+pub struct AttackStats {
+    pub responded: u64,
     pub closed: u64,
-    /// Requests that wait by their nature, and were left.
+    /// Requests that are allowed to wait and were abandoned without a response.
     pub waiting: u64,
-    /// Connections that were held.
+    /// Connections that were held open.
     pub held: u64,
 }
 
-/// One of the attacker's threads.
+/// The state of one attacker thread.
 pub struct Attacker {
     pub target: Target,
-    pub dice: Dice,
-    pub until: Instant,
-    pub tally: Tally,
-    /// When the next throw is due.
-    pub due: Instant,
-    /// Which thread, from 0.
+    pub rng: SampleRng,
+    pub deadline: Instant,
+    pub stats: AttackStats,
+    /// The earliest time of the next send.
+    pub next_send: Instant,
+    /// Zero-based thread index.
     pub index: u64,
 }
 
-/// Whether a request may be left without an answer when the wait is over.
+/// Whether a request may still be pending when the read times out.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Wait {
-    /// It must be answered, or its connection closed.
-    Must,
-    /// It may ask to wait.
-    May,
+pub enum Reply {
+    /// The broker must respond or close the connection.
+    Required,
+    /// The request may legitimately block, as a long poll does.
+    Optional,
 }
 
 impl Attacker {
-    fn new(target: Target, dice: Dice, until: Instant, index: u64) -> Self {
-        Self { target, dice, until, tally: Tally::default(), due: Instant::now(), index }
+    fn new(target: Target, rng: SampleRng, deadline: Instant, index: u64) -> Self {
+        Self { target, rng, deadline, stats: AttackStats::default(), next_send: Instant::now(), index }
     }
 
-    pub fn goes_on(&self) -> bool {
-        Instant::now() < self.until
+    pub fn is_running(&self) -> bool {
+        Instant::now() < self.deadline
     }
 
     pub fn topic(&self) -> Str {
@@ -118,49 +118,60 @@ impl Attacker {
     }
 
     pub fn connect(&self) -> TcpStream {
-        let stream = TcpStream::connect(&self.target.address).expect("the broker listens");
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        let stream = TcpStream::connect(&self.target.address).expect("failed to connect to the broker");
+        stream.set_read_timeout(Some(IO_TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(IO_TIMEOUT)).unwrap();
         stream
     }
 
-    /// Sends, says that no more comes, and takes what comes until the broker closes: every whole request is answered or
-    /// closes the connection, and so does a half one.
-    pub fn throw(&mut self, bytes: &[u8], wait: Wait) -> Vec<u8> {
+    /// Sends `bytes` on a new connection, shuts down the write side, and returns everything received until
+    /// the broker closes the connection.
+    ///
+    /// The broker must respond to every request, complete or truncated, or else close the connection.
+    pub fn send_raw(&mut self, bytes: &[u8], reply: Reply) -> Vec<u8> {
         let now = Instant::now();
-        std::thread::sleep(self.due.saturating_duration_since(now));
-        self.due = self.due.max(now) + PACE;
+        std::thread::sleep(self.next_send.saturating_duration_since(now));
+        self.next_send = self.next_send.max(now) + SEND_INTERVAL;
         let mut stream = self.connect();
-        if wait == Wait::May {
+        if reply == Reply::Optional {
             stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
         }
-        // It may be closed before all is sent.
+        // The broker may close the connection before everything is sent.
         let sent = stream.write_all(bytes);
         assert!(
             !sent.is_err_and(|error| timed_out(error.kind())),
-            "not read and not closed: {}",
-            shown(bytes)
+            "broker neither read the request nor closed the connection: {}",
+            hex_dump(bytes)
         );
         let _ = stream.shutdown(Shutdown::Write);
-        let mut answer = Vec::new();
-        match stream.read_to_end(&mut answer) {
+        let mut response = Vec::new();
+        match stream.read_to_end(&mut response) {
             Err(error) if timed_out(error.kind()) => {
-                assert!(wait == Wait::May, "neither answered nor closed: {}", shown(bytes));
-                self.tally.waiting += 1;
+                assert!(
+                    reply == Reply::Optional,
+                    "broker neither responded nor closed the connection: {}",
+                    hex_dump(bytes)
+                );
+                self.stats.waiting += 1;
             }
-            _ if answer.is_empty() => self.tally.closed += 1,
-            _ => self.tally.answered += 1,
+            _ if response.is_empty() => self.stats.closed += 1,
+            _ => self.stats.responded += 1,
         }
-        answer
+        response
     }
 
-    /// Throws what must close the connection without an answer.
-    pub fn throw_unanswerable(&mut self, bytes: &[u8]) {
-        let answer = self.throw(bytes, Wait::Must);
-        assert!(answer.is_empty(), "answered with {} instead of closed: {}", shown(&answer), shown(bytes));
+    /// Sends `bytes` and asserts that the broker closes the connection without responding.
+    pub fn send_expecting_close(&mut self, bytes: &[u8]) {
+        let response = self.send_raw(bytes, Reply::Required);
+        assert!(
+            response.is_empty(),
+            "expected the connection to be closed, but got response {} to request {}",
+            hex_dump(&response),
+            hex_dump(bytes)
+        );
     }
 
-    /// A whole valid frame.
+    /// Encodes a complete, valid request frame.
     pub fn request<R: Request>(version: i16, body: &R) -> Vec<u8> {
         frame::request(version, 7, Some(&Str::from("abuse")), body).into_contiguous().to_vec()
     }
@@ -170,44 +181,45 @@ pub fn timed_out(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
-fn shown(bytes: &[u8]) -> String {
+fn hex_dump(bytes: &[u8]) -> String {
     format!("{} bytes {:02x?}", bytes.len(), &bytes[..bytes.len().min(400)])
 }
 
-/// The attacking process: the kind that the environment names, until its time is over.
+/// Entry point of the attacker process. Runs the attack named by `ABUSE_KIND` until the deadline.
 pub fn run(target: Target) {
     let kind = std::env::var("ABUSE_KIND").unwrap();
-    let (_, attack) = KINDS.iter().find(|(name, _)| *name == kind).expect("a kind of abuse");
-    let until = Instant::now() + Duration::from_secs(super::seconds());
-    let total = Mutex::new(Tally::default());
+    let (_, attack) =
+        ATTACKS.iter().find(|(name, _)| *name == kind).expect("ABUSE_KIND should name a known attack");
+    let deadline = Instant::now() + Duration::from_secs(super::round_seconds());
+    let total = Mutex::new(AttackStats::default());
     std::thread::scope(|scope| {
         for index in 0..THREADS {
             let (target, total) = (target.clone(), &total);
             scope.spawn(move || {
-                let dice = Dice::new(apis::seed() ^ (index << 32));
-                let mut attacker = Attacker::new(target, dice, until, index);
+                let rng = SampleRng::new(apis::seed() ^ (index << 32));
+                let mut attacker = Attacker::new(target, rng, deadline, index);
                 attack(&mut attacker);
-                let (mut total, own) = (total.lock().unwrap(), attacker.tally);
-                total.answered += own.answered;
+                let (mut total, own) = (total.lock().unwrap(), attacker.stats);
+                total.responded += own.responded;
                 total.closed += own.closed;
                 total.waiting += own.waiting;
                 total.held += own.held;
             });
         }
     });
-    let Tally { answered, closed, waiting, held } = total.into_inner().unwrap();
-    assert!(answered + closed + waiting + held > 0, "nothing was thrown");
-    println!("tally: {answered} answered, {closed} closed, {waiting} left waiting, {held} held");
+    let AttackStats { responded: answered, closed, waiting, held } = total.into_inner().unwrap();
+    assert!(answered + closed + waiting + held > 0, "the attack sent nothing");
+    println!("tally: {answered} responded, {closed} closed, {waiting} left waiting, {held} held");
 }
 
-/// Puts records into the attacked topic, to be fetched by those who do not read.
+/// Produces records to the target topic, so that the slow-reader attacks have data to fetch.
 pub fn fill(target: &Target) {
-    let until = Instant::now() + PATIENCE;
-    let mut filler = Attacker::new(target.clone(), Dice::new(1), until, 0);
+    let deadline = Instant::now() + IO_TIMEOUT;
+    let mut filler = Attacker::new(target.clone(), SampleRng::new(1), deadline, 0);
     let mut stream = filler.connect();
     for number in 0..64 {
-        let batch = batches::plain(900_000, &mut filler.dice);
-        let request = Attacker::request(9, &batches::produce(&filler.topic(), number % 4, batch));
+        let batch = batches::random_batch(900_000, &mut filler.rng);
+        let request = Attacker::request(9, &batches::produce_request(&filler.topic(), number % 4, batch));
         stream.write_all(&request).unwrap();
         let mut length = [0; 4];
         stream.read_exact(&mut length).unwrap();

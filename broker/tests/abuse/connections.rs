@@ -1,4 +1,4 @@
-//! Connections that are opened and then not used, or hardly.
+//! Attacks that open connections and leave them idle or barely used.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -6,49 +6,49 @@ use std::time::Duration;
 
 use wire::kafka::metadata::MetadataRequest;
 
-use super::attacker::{Attacker, Wait};
+use super::attacker::{Attacker, Reply};
 use super::batches;
 
-/// Connections that do nothing, over all threads.
-pub const IDLE_MAX: usize = 10_000;
-const HELD_A_THREAD: usize = 125;
+/// Total number of idle connections across all threads.
+pub const MAX_IDLE_CONNECTIONS: usize = 10_000;
+const CONNECTIONS_PER_THREAD: usize = 125;
 
-fn rest(attacker: &mut Attacker, held: &[TcpStream]) {
-    attacker.tally.held += held.len() as u64;
-    while attacker.goes_on() {
+fn hold_until_deadline(attacker: &mut Attacker, held: &[TcpStream]) {
+    attacker.stats.held += held.len() as u64;
+    while attacker.is_running() {
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Connections that stop inside a length, a header, or a small body.
+/// Opens connections that stall in the middle of a length prefix, a header or a small body.
 pub fn half_open(attacker: &mut Attacker) {
     let request = Attacker::request(9, &MetadataRequest::default());
     let mut held = Vec::new();
-    for _ in 0..HELD_A_THREAD {
+    for _ in 0..CONNECTIONS_PER_THREAD {
         let mut stream = attacker.connect();
-        let sent = attacker.dice.below(request.len());
+        let sent = attacker.rng.below(request.len());
         stream.write_all(&request[..sent]).unwrap();
         held.push(stream);
     }
-    rest(attacker, &held);
+    hold_until_deadline(attacker, &held);
 }
 
-/// Produce requests of all sizes that come in byte by byte, from each connection a few a second.
+/// Trickles `Produce` requests of various sizes one byte at a time, at a few bytes per second per connection.
 pub fn slow_loris(attacker: &mut Attacker) {
-    // Made once: what making them costs the machine is not what is looked at.
+    // Build the requests once, so that the cost of building them does not affect the measurement.
     let requests = [100, 10_000, 100_000, 900_000].map(|size| {
-        let batch = batches::plain(size, &mut attacker.dice);
-        Attacker::request(9, &batches::produce(&attacker.topic(), 0, batch))
+        let batch = batches::random_batch(size, &mut attacker.rng);
+        Attacker::request(9, &batches::produce_request(&attacker.topic(), 0, batch))
     });
     let mut held = Vec::new();
-    for number in 0..HELD_A_THREAD {
+    for number in 0..CONNECTIONS_PER_THREAD {
         held.push((attacker.connect(), &requests[number % requests.len()], 0));
     }
-    attacker.tally.held += held.len() as u64;
-    while attacker.goes_on() {
+    attacker.stats.held += held.len() as u64;
+    while attacker.is_running() {
         for (stream, request, sent) in &mut held {
             if *sent < request.len() {
-                // Closed, when others wait for the memory that it holds.
+                // The broker closes the connection if other clients are waiting for the memory that it holds.
                 let _ = stream.write_all(&request[*sent..=*sent]);
                 *sent += 1;
                 std::thread::sleep(Duration::from_millis(1));
@@ -58,54 +58,55 @@ pub fn slow_loris(attacker: &mut Attacker) {
     }
 }
 
-/// Requests of 400 kB that are half sent, more of them than there is memory for, and then nothing.
-pub fn stand_still(attacker: &mut Attacker) {
+/// Sends the first 400 kB of a large request on each connection and then stalls. Together the partial
+/// requests exceed the broker's request memory.
+pub fn stalled_frames(attacker: &mut Attacker) {
     let mut held = Vec::new();
-    for _ in 0..HELD_A_THREAD {
+    for _ in 0..CONNECTIONS_PER_THREAD {
         let mut stream = attacker.connect();
         stream.set_write_timeout(Some(Duration::from_millis(5))).unwrap();
         let mut bytes = vec![0; 400_000];
         bytes[..8].copy_from_slice(&[0, 0x10, 0, 0, 0, 0, 0, 9]);
-        // Without memory the broker does not read on.
+        // The broker stops reading when it runs out of request memory.
         let _ = stream.write_all(&bytes);
         held.push(stream);
     }
-    rest(attacker, &held);
+    hold_until_deadline(attacker, &held);
 }
 
-/// A connection for every request, and connections that are gone before they are served.
+/// Opens a new connection for every request, and also drops connections before they are served.
 pub fn churn(attacker: &mut Attacker) {
     let request = Attacker::request(9, &MetadataRequest { topics: Some(Vec::new()), ..Default::default() });
-    while attacker.goes_on() {
+    while attacker.is_running() {
         drop(attacker.connect());
-        let mut gone = attacker.connect();
-        gone.write_all(&request).unwrap();
-        drop(gone);
-        attacker.throw(&request, Wait::Must);
+        let mut abandoned = attacker.connect();
+        abandoned.write_all(&request).unwrap();
+        drop(abandoned);
+        attacker.send_raw(&request, Reply::Required);
     }
 }
 
-/// Ten thousand that do nothing, or as many as this process may have.
+/// Holds 10,000 idle connections, or as many as the open file limit allows.
 pub fn idle(attacker: &mut Attacker) {
-    let room = open_files_max().saturating_sub(100);
-    let count = IDLE_MAX.min(room);
-    if count < IDLE_MAX && attacker.index == 0 {
-        println!("only {count} idle connections: no more open files are allowed");
+    let available = open_files_max().saturating_sub(100);
+    let count = MAX_IDLE_CONNECTIONS.min(available);
+    if count < MAX_IDLE_CONNECTIONS && attacker.index == 0 {
+        println!("opening only {count} idle connections because of the open file limit");
     }
-    // Thousands a second, but not all at once, and so when they leave: see `attacker::PACE`.
+    // Open and close a few thousand per second rather than all at once. See `attacker::SEND_INTERVAL`.
     let mut held = Vec::new();
     for _ in 0..count / 4 {
         held.push(attacker.connect());
         std::thread::sleep(Duration::from_micros(500));
     }
-    rest(attacker, &held);
+    hold_until_deadline(attacker, &held);
     for stream in held {
         drop(stream);
         std::thread::sleep(Duration::from_micros(200));
     }
 }
 
-/// How many files this process may have open.
+/// Returns the soft limit on open files for this process.
 fn open_files_max() -> usize {
     let text = std::fs::read_to_string("/proc/self/limits").unwrap();
     let line = text.lines().find(|line| line.starts_with("Max open files")).unwrap();

@@ -1,4 +1,7 @@
-//! The light client: small produce requests at a steady pace, each timed from when it was due, and all read back.
+//! A well-behaved, low-rate client that runs alongside the attacks.
+//!
+//! It sends small `Produce` requests at a fixed rate, measures latency from each request's scheduled time,
+//! and finally reads all records back.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,51 +17,52 @@ use wire::kafka::{ApiKey, Message as _, Reader, Str, frame};
 
 use super::support::Broker;
 use super::support::admin::Admin;
-use super::support::records::{Record, assert_topic_holds, now_ms};
+use super::support::records::{Record, assert_topic_contains, now_ms};
 
-/// Several, so that every shard is met; each has a thread, so that one late answer does not delay other requests.
+/// Number of connections, enough to reach every shard. Each has its own thread, so that one slow response
+/// does not delay other requests.
 pub const CONNECTIONS: usize = 6;
 const PARTITIONS: i32 = CONNECTIONS as i32;
-/// Between two requests of a connection: 200 a second over all.
-const PACE: Duration = Duration::from_millis(5 * CONNECTIONS as u64);
+/// Interval between requests on one connection, which gives 200 requests per second in total.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5 * CONNECTIONS as u64);
 const VERSION: i16 = 9;
-const PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub struct Light {
+pub struct LightClient {
     topic: Str,
-    lanes: Vec<Lane>,
+    producers: Vec<PartitionProducer>,
 }
 
-/// One connection, and what was acknowledged on it: all records of one partition.
-struct Lane {
+/// A connection that produces to one partition, and the records acknowledged on it.
+struct PartitionProducer {
     stream: TcpStream,
     partition: i32,
     acknowledged: Vec<Record>,
 }
 
-/// What the requests of one stretch of time took.
+/// Latency samples from one measurement period.
 #[derive(Default)]
-pub struct Window {
-    /// From when each was due until its answer.
-    took: Vec<Duration>,
-    /// From when each was due until its sender had a core.
-    late: Vec<Duration>,
+pub struct Samples {
+    /// Time from each request's scheduled send until its response.
+    latencies: Vec<Duration>,
+    /// Time from each request's scheduled send until the sending thread was running.
+    wakeup_delays: Vec<Duration>,
 }
 
-impl Window {
-    pub fn and(mut self, other: Self) -> Self {
-        self.took.extend(other.took);
-        self.late.extend(other.late);
+impl Samples {
+    pub fn merge(mut self, other: Self) -> Self {
+        self.latencies.extend(other.latencies);
+        self.wakeup_delays.extend(other.wakeup_delays);
         self
     }
 
     pub fn p99(&mut self) -> Duration {
-        p99(&mut self.took)
+        p99(&mut self.latencies)
     }
 
-    /// The part that nobody else than the machine is to blame for: the client was not even running.
-    pub fn late_p99(&mut self) -> Duration {
-        p99(&mut self.late)
+    /// Returns the p99 of the wakeup delay, which is caused by the machine and not by the broker.
+    pub fn wakeup_delay_p99(&mut self) -> Duration {
+        p99(&mut self.wakeup_delays)
     }
 }
 
@@ -67,58 +71,61 @@ fn p99(times: &mut [Duration]) -> Duration {
     times[(times.len() * 99).div_ceil(100).saturating_sub(1)]
 }
 
-impl Light {
+impl LightClient {
     pub fn new(broker: &Broker, admin: &Admin) -> Self {
-        let lane = |partition| {
+        let producer = |partition| {
             let stream = TcpStream::connect(broker.bootstrap()).unwrap();
             stream.set_nodelay(true).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
-            Lane { stream, partition, acknowledged: Vec::new() }
+            stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+            PartitionProducer { stream, partition, acknowledged: Vec::new() }
         };
         let topic = Str::from(admin.create("light", PARTITIONS));
-        Self { topic, lanes: (0..PARTITIONS).map(lane).collect() }
+        Self { topic, producers: (0..PARTITIONS).map(producer).collect() }
     }
 
-    /// Produces for so long, and while `more` says so.
-    pub fn run(&mut self, time: Duration, mut more: impl FnMut() -> bool) -> Window {
-        let (start, over, topic) = (Instant::now(), AtomicBool::new(false), &self.topic);
+    /// Produces until `duration` has elapsed or `keep_going` returns `false`.
+    pub fn run(&mut self, duration: Duration, mut keep_going: impl FnMut() -> bool) -> Samples {
+        let (start, stop, topic) = (Instant::now(), AtomicBool::new(false), &self.topic);
         std::thread::scope(|scope| {
-            let (mut lanes, over) = (Vec::new(), &over);
-            for lane in &mut self.lanes {
-                // Named as traces of the scheduler show it.
-                let thread = std::thread::Builder::new().name(format!("lane-{}", lane.partition));
-                lanes.push(thread.spawn_scoped(scope, move || lane.run(topic, over)).unwrap());
+            let (mut producers, stop) = (Vec::new(), &stop);
+            for producer in &mut self.producers {
+                // Name the thread so that it can be identified in scheduler traces.
+                let thread = std::thread::Builder::new().name(format!("lane-{}", producer.partition));
+                producers.push(thread.spawn_scoped(scope, move || producer.run(topic, stop)).unwrap());
             }
-            while start.elapsed() < time && more() {
+            while start.elapsed() < duration && keep_going() {
                 std::thread::sleep(Duration::from_millis(10));
             }
-            over.store(true, Ordering::Relaxed);
-            let joined = lanes.into_iter().map(|lane| lane.join().expect("a healthy connection"));
-            joined.fold(Window::default(), Window::and)
+            stop.store(true, Ordering::Relaxed);
+            let joined =
+                producers.into_iter().map(|producer| producer.join().expect("light client thread panicked"));
+            joined.fold(Samples::default(), Samples::merge)
         })
     }
 
-    /// Every acknowledged record is where it was acknowledged, in order, and nothing else.
-    pub fn assert_all_kept(&self, broker: &Broker) {
-        let all: Vec<Record> = self.lanes.iter().flat_map(|lane| lane.acknowledged.clone()).collect();
+    /// Asserts that the topic contains exactly the acknowledged records, in order and at their acknowledged
+    /// offsets.
+    pub fn assert_no_records_lost(&self, broker: &Broker) {
+        let all: Vec<Record> =
+            self.producers.iter().flat_map(|producer| producer.acknowledged.clone()).collect();
         println!("{} records of the light client were acknowledged", all.len());
-        assert_topic_holds(broker.bootstrap(), &self.topic, PARTITIONS, &all);
+        assert_topic_contains(broker.bootstrap(), &self.topic, PARTITIONS, &all);
     }
 }
 
-impl Lane {
-    /// Produces until it is over. Each request is timed from when it was due.
-    fn run(&mut self, topic: &Str, over: &AtomicBool) -> Window {
-        let mut due = Instant::now() + PACE * self.partition as u32 / CONNECTIONS as u32;
-        let mut window = Window::default();
-        while !over.load(Ordering::Relaxed) {
+impl PartitionProducer {
+    /// Produces until `stop` is set. Latency is measured from each request's scheduled time.
+    fn run(&mut self, topic: &Str, stop: &AtomicBool) -> Samples {
+        let mut due = Instant::now() + REQUEST_INTERVAL * self.partition as u32 / CONNECTIONS as u32;
+        let mut samples = Samples::default();
+        while !stop.load(Ordering::Relaxed) {
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            window.late.push(due.elapsed());
+            samples.wakeup_delays.push(due.elapsed());
             self.produce(topic);
-            window.took.push(due.elapsed());
-            due += PACE;
+            samples.latencies.push(due.elapsed());
+            due += REQUEST_INTERVAL;
         }
-        window
+        samples
     }
 
     fn produce(&mut self, topic: &Str) {
@@ -136,22 +143,22 @@ impl Lane {
             TopicProduceData { name: topic.clone(), partition_data: vec![data], ..Default::default() };
         let body =
             ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: vec![topic], ..Default::default() };
-        let answer = ask(&mut self.stream, &body)
-            .unwrap_or_else(|error| panic!("the light client's request {number}: {error}"));
-        let answer = &answer.responses[0].partition_responses[0];
-        assert_eq!(answer.error_code, 0, "the light client's request {number}");
-        record.offset = Some(answer.base_offset);
+        let response = call(&mut self.stream, &body)
+            .unwrap_or_else(|error| panic!("light client request {number} failed: {error}"));
+        let response = &response.responses[0].partition_responses[0];
+        assert_eq!(response.error_code, 0, "light client request {number} was rejected");
+        record.offset = Some(response.base_offset);
         self.acknowledged.push(record);
     }
 }
 
-fn ask(stream: &mut TcpStream, body: &ProduceRequest) -> std::io::Result<ProduceResponse> {
+fn call(stream: &mut TcpStream, body: &ProduceRequest) -> std::io::Result<ProduceResponse> {
     stream.write_all(&frame::request(VERSION, 1, Some(&Str::from("light")), body).into_contiguous())?;
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; u32::from_be_bytes(length) as usize];
-    stream.read_exact(&mut answer)?;
-    let mut reader = Reader::new(Bytes::from(answer));
+    let mut response = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut response)?;
+    let mut reader = Reader::new(Bytes::from(response));
     ResponseHeader::decode(&mut reader, ApiKey::Produce, VERSION).unwrap();
     Ok(ProduceResponse::decode(&mut reader, VERSION).unwrap())
 }

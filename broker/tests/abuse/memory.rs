@@ -1,13 +1,13 @@
-//! The broker's memory, and the bound that follows from its budgets.
+//! Tracks the broker's resident memory and checks it against the bound implied by its budgets.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use broker::limits::Budgets;
+use broker_shard::limits::Budgets;
 
-use super::connections::IDLE_MAX;
+use super::connections::MAX_IDLE_CONNECTIONS;
 use super::support::Broker;
 
 const MIB: usize = 1 << 20;
@@ -16,12 +16,12 @@ const DIRTY_BYTES: usize = 16 * MIB;
 const TAIL_BYTES: usize = 32 * MIB;
 const GROUPS_BYTES: usize = 16 * MIB;
 const SHARDS: usize = 2;
-/// What a connection may cost, its share of the sockets' own memory apart.
+/// Memory allowed per connection, excluding kernel socket buffers.
 const CONNECTION_BYTES: usize = 20 << 10;
-/// Codec windows, metadata of topics that mutated requests make, fragmentation.
+/// Allowance for codec windows, fragmentation, and the metadata of topics that mutated requests create.
 const SPARE_BYTES: usize = 96 * MIB;
 
-/// Budgets small enough for the bound to mean something.
+/// Broker settings with budgets small enough to make the bound meaningful.
 pub const SETTINGS: [&str; 4] = [
     "socket.request.max.bytes=16777216",
     "dirty.bytes=16777216",
@@ -29,30 +29,31 @@ pub const SETTINGS: [&str; 4] = [
     "groups.bytes=16777216",
 ];
 
-/// Resident memory as seen since the start.
-pub struct Memory {
+/// The broker's resident set size (RSS) at the start of the test and at its peak.
+pub struct MemoryMonitor {
     pid: u32,
     start_bytes: usize,
     peak_bytes: usize,
 }
 
-impl Memory {
+impl MemoryMonitor {
     pub fn start(broker: &Broker) -> Self {
-        let start_bytes = resident(broker.pid());
+        let start_bytes = rss_bytes(broker.pid());
         let memory = Self { pid: broker.pid(), start_bytes, peak_bytes: start_bytes };
-        println!("RSS {} MiB at the start, bound {} MiB", start_bytes / MIB, memory.bound_bytes() / MIB);
+        println!("initial RSS {} MiB, bound {} MiB", start_bytes / MIB, memory.bound_bytes() / MIB);
         memory
     }
 
-    /// Per shard: what clients may make it hold, bytes not yet in segments, and the tail.
+    /// Returns the RSS limit. Each shard is allowed its client memory budgets, its dirty bytes, its tail
+    /// cache and its group state.
     fn bound_bytes(&self) -> usize {
         let clients = Budgets::default().total_bytes(REQUEST_BYTES_MAX as u64) as usize;
         let shard = clients + DIRTY_BYTES + TAIL_BYTES + GROUPS_BYTES;
-        self.start_bytes + SHARDS * shard + IDLE_MAX * CONNECTION_BYTES + SPARE_BYTES
+        self.start_bytes + SHARDS * shard + MAX_IDLE_CONNECTIONS * CONNECTION_BYTES + SPARE_BYTES
     }
 
-    pub fn look(&mut self) {
-        self.peak_bytes = self.peak_bytes.max(resident(self.pid));
+    pub fn sample(&mut self) {
+        self.peak_bytes = self.peak_bytes.max(rss_bytes(self.pid));
     }
 
     pub fn peak_mib(&self) -> usize {
@@ -61,22 +62,26 @@ impl Memory {
 
     pub fn check(&self, kind: &str) {
         let bound = self.bound_bytes();
-        assert!(self.peak_bytes <= bound, "{kind}: RSS {} is above {bound}", self.peak_bytes);
+        assert!(
+            self.peak_bytes <= bound,
+            "{kind}: RSS of {} bytes exceeds the bound of {bound}",
+            self.peak_bytes
+        );
     }
 }
 
-fn resident(pid: u32) -> usize {
+fn rss_bytes(pid: u32) -> usize {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
 }
 
-/// Kinds of memory that stays in use when the clients have gone.
-const LASTING: [&str; 3] = ["\"producers\"", "\"groups\"", "\"indexes\""];
+/// Label values of the memory categories that stay in use after clients disconnect.
+const RETAINED_KINDS: [&str; 3] = ["\"producers\"", "\"groups\"", "\"indexes\""];
 
-/// The sum of a metric's samples, but for memory that stays.
+/// Returns the sum of a metric's samples, excluding those in `RETAINED_KINDS`.
 pub fn metric(broker: &Broker, name: &str) -> f64 {
-    let mut stream = TcpStream::connect(broker.admin()).unwrap();
+    let mut stream = TcpStream::connect(broker.admin_address()).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     write!(stream, "GET /metrics HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").unwrap();
     let mut text = String::new();
@@ -84,9 +89,9 @@ pub fn metric(broker: &Broker, name: &str) -> f64 {
     let samples = text.lines().filter_map(|line| line.rsplit_once(' '));
     let found: Vec<f64> = samples
         .filter(|(key, _)| key.split('{').next() == Some(name))
-        .filter(|(key, _)| !LASTING.iter().any(|kind| key.contains(kind)))
+        .filter(|(key, _)| !RETAINED_KINDS.iter().any(|kind| key.contains(kind)))
         .map(|(_, value)| value.parse().unwrap())
         .collect();
-    assert!(!found.is_empty(), "no {name}");
+    assert!(!found.is_empty(), "metric {name} not found");
     found.iter().sum()
 }

@@ -1,22 +1,22 @@
-//! Valid requests of every API in every version, damaged.
+//! Attacks that mutate valid requests of every API and version.
 
 use wire::kafka::sample::Sample;
 use wire::kafka::{ApiKey, Request};
 
 use super::apis;
-use super::attacker::{Attacker, Wait};
+use super::attacker::{Attacker, Reply};
 
-type Maker = fn(&mut Attacker, i16) -> Vec<u8>;
+type Generator = fn(&mut Attacker, i16) -> Vec<u8>;
 
-/// A random valid frame.
+/// Generates a random valid request frame.
 fn sample<R: Request + Sample>(attacker: &mut Attacker, version: i16) -> Vec<u8> {
-    let body = R::sample(&mut attacker.dice, R::form(version));
+    let body = R::sample(&mut attacker.rng, R::form(version));
     Attacker::request(version, &body)
 }
 
-/// How to make a frame of each API in each version.
-fn makers() -> Vec<(ApiKey, i16, Maker)> {
-    let mut all: Vec<(ApiKey, i16, Maker)> = Vec::new();
+/// Returns a frame generator for every API and version.
+fn generators() -> Vec<(ApiKey, i16, Generator)> {
+    let mut all: Vec<(ApiKey, i16, Generator)> = Vec::new();
     macro_rules! each {
         ($module:ident $request:ident $response:ident) => {
             for version in apis::versions::<wire::kafka::$module::$request>() {
@@ -29,11 +29,11 @@ fn makers() -> Vec<(ApiKey, i16, Maker)> {
     all
 }
 
-/// Requests that may ask to wait: for records, for members of a group, or for no answer at all.
-fn wait(key: ApiKey) -> Wait {
+/// Returns whether requests of this API may block, waiting for records or for other group members.
+fn reply_for(key: ApiKey) -> Reply {
     match key {
-        ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup => Wait::May,
-        _ => Wait::Must,
+        ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup => Reply::Optional,
+        _ => Reply::Required,
     }
 }
 
@@ -42,43 +42,44 @@ fn set_length(frame: &mut [u8]) {
     frame[..4].copy_from_slice(&len.to_be_bytes());
 }
 
-/// Goes through all APIs and versions again and again, beginning somewhere else on each thread.
-fn each_request(attacker: &mut Attacker, damage: impl Fn(&mut Attacker, Vec<u8>, Maker, i16) -> Vec<u8>) {
-    let makers = makers();
-    let mut next = attacker.index as usize * makers.len() / 4;
-    while attacker.goes_on() {
-        let (key, version, make) = makers[next % makers.len()];
+/// Cycles through all APIs and versions, sending each request after applying `mutate` to it. Each thread
+/// starts at a different position.
+fn send_mutated(attacker: &mut Attacker, mutate: impl Fn(&mut Attacker, Vec<u8>, Generator, i16) -> Vec<u8>) {
+    let generators = generators();
+    let mut next = attacker.index as usize * generators.len() / 4;
+    while attacker.is_running() {
+        let (key, version, generate) = generators[next % generators.len()];
         next += 1;
-        let valid = make(attacker, version);
-        let mut damaged = damage(attacker, valid, make, version);
-        set_length(&mut damaged);
-        attacker.throw(&damaged, wait(key));
+        let valid = generate(attacker, version);
+        let mut mutated = mutate(attacker, valid, generate, version);
+        set_length(&mut mutated);
+        attacker.send_raw(&mutated, reply_for(key));
     }
 }
 
-/// Bits turned over, bytes put in, taken out and cut off; the frame's length is made right again.
+/// Flips bits, and overwrites, inserts, removes or truncates bytes. The length prefix is corrected afterward.
 pub fn mutated(attacker: &mut Attacker) {
-    each_request(attacker, |attacker, mut bytes, _, _| {
+    send_mutated(attacker, |attacker, mut bytes, _, _| {
         const EDGES: [u8; 8] = [0, 1, 2, 0x7f, 0x80, 0x81, 0xfe, 0xff];
-        let dice = &mut attacker.dice;
-        // Behind length, key and version.
-        for _ in 0..=dice.below(4) {
-            let at = 8 + dice.below(bytes.len() - 8);
-            match dice.below(5) {
-                0 => bytes[at] ^= 1 << dice.below(8),
-                1 => bytes[at] = EDGES[dice.below(EDGES.len())],
-                2 if bytes.len() > 40 => drop(bytes.drain(at..(at + 1 + dice.below(8)).min(bytes.len()))),
+        let rng = &mut attacker.rng;
+        // Leave the length, API key and version intact.
+        for _ in 0..=rng.below(4) {
+            let at = 8 + rng.below(bytes.len() - 8);
+            match rng.below(5) {
+                0 => bytes[at] ^= 1 << rng.below(8),
+                1 => bytes[at] = EDGES[rng.below(EDGES.len())],
+                2 if bytes.len() > 40 => drop(bytes.drain(at..(at + 1 + rng.below(8)).min(bytes.len()))),
                 3 if at > 12 => bytes.truncate(at),
-                _ => bytes.insert(at, EDGES[dice.below(EDGES.len())]),
+                _ => bytes.insert(at, EDGES[rng.below(EDGES.len())]),
             }
         }
         bytes
     });
 }
 
-/// The largest counts and lengths, and varints without an end, wherever a field may be.
-pub fn giants(attacker: &mut Attacker) {
-    const GIANTS: [&[u8]; 8] = [
+/// Injects extreme counts and lengths, and unterminated varints, at random positions.
+pub fn extreme_counts(attacker: &mut Attacker) {
+    const EXTREMES: [&[u8]; 8] = [
         &[0x7f, 0xff, 0xff, 0xff],
         &[0x80, 0, 0, 0],
         &[0xff, 0xff, 0xff, 0xfe],
@@ -88,21 +89,21 @@ pub fn giants(attacker: &mut Attacker) {
         &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01],
         &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80],
     ];
-    each_request(attacker, |attacker, mut bytes, _, _| {
-        let giant = GIANTS[attacker.dice.below(GIANTS.len())];
-        let at = 12 + attacker.dice.below(bytes.len() - 12);
-        let over = if attacker.dice.below(2) == 0 { 0 } else { giant.len() };
-        bytes.splice(at..(at + over).min(bytes.len()), giant.iter().copied());
+    send_mutated(attacker, |attacker, mut bytes, _, _| {
+        let extreme = EXTREMES[attacker.rng.below(EXTREMES.len())];
+        let at = 12 + attacker.rng.below(bytes.len() - 12);
+        let overwrite_len = if attacker.rng.below(2) == 0 { 0 } else { extreme.len() };
+        bytes.splice(at..(at + overwrite_len).min(bytes.len()), extreme.iter().copied());
         bytes
     });
 }
 
-/// The beginning of one request with the end of another.
+/// Joins the start of one request to the end of another.
 pub fn spliced(attacker: &mut Attacker) {
-    each_request(attacker, |attacker, bytes, make, version| {
-        let other = make(attacker, version);
+    send_mutated(attacker, |attacker, bytes, generate, version| {
+        let other = generate(attacker, version);
         let (end, begin) =
-            (12 + attacker.dice.below(bytes.len() - 12), 12 + attacker.dice.below(other.len() - 12));
+            (12 + attacker.rng.below(bytes.len() - 12), 12 + attacker.rng.below(other.len() - 12));
         [&bytes[..end], &other[begin..]].concat()
     });
 }

@@ -1,4 +1,4 @@
-//! Clients that ask for much and read little.
+//! Attacks that request large responses and read them slowly or not at all.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,9 +12,9 @@ use super::attacker::Attacker;
 use super::batches;
 
 const VERSION: i16 = 12;
-const HELD_A_THREAD: usize = 50;
+const CONNECTIONS_PER_THREAD: usize = 50;
 
-/// Asks for all that there is, in one answer of tens of megabytes.
+/// Builds a `Fetch` request for the whole topic, whose response is tens of megabytes.
 fn fetch_all(attacker: &Attacker) -> Vec<u8> {
     let partition = |partition| FetchPartition {
         partition,
@@ -39,56 +39,56 @@ fn fetch_all(attacker: &Attacker) -> Vec<u8> {
     Attacker::request(VERSION, &body)
 }
 
-/// Connections that have each asked for much.
-fn ask_for_much(attacker: &mut Attacker) -> Vec<TcpStream> {
+/// Opens connections and sends a large fetch on each.
+fn start_large_fetches(attacker: &mut Attacker) -> Vec<TcpStream> {
     let request = fetch_all(attacker);
     let mut held = Vec::new();
-    for _ in 0..HELD_A_THREAD {
+    for _ in 0..CONNECTIONS_PER_THREAD {
         let mut stream = attacker.connect();
         stream.write_all(&request).unwrap();
         held.push(stream);
     }
-    attacker.tally.held += held.len() as u64;
+    attacker.stats.held += held.len() as u64;
     held
 }
 
-/// Large fetches whose answers nobody reads, while new records come in.
+/// Sends large fetches and never reads the responses, while producing new records.
 pub fn never_read(attacker: &mut Attacker) {
-    let _held = ask_for_much(attacker);
-    while attacker.goes_on() {
-        let batch = batches::plain(50_000, &mut attacker.dice);
-        let produce = Attacker::request(9, &batches::produce(&attacker.topic(), 0, batch));
-        attacker.throw(&produce, super::attacker::Wait::Must);
+    let _held = start_large_fetches(attacker);
+    while attacker.is_running() {
+        let batch = batches::random_batch(50_000, &mut attacker.rng);
+        let produce = Attacker::request(9, &batches::produce_request(&attacker.topic(), 0, batch));
+        attacker.send_raw(&produce, super::attacker::Reply::Required);
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Requests one behind the other, and no answer is read.
-pub fn never_read_answers(attacker: &mut Attacker) {
+/// Pipelines `Metadata` requests and never reads a response.
+pub fn never_read_pipelined(attacker: &mut Attacker) {
     let all = Attacker::request(9, &MetadataRequest { topics: None, ..Default::default() });
     let requests = all.repeat(200);
     let mut held = Vec::new();
-    for _ in 0..HELD_A_THREAD {
+    for _ in 0..CONNECTIONS_PER_THREAD {
         let mut stream = attacker.connect();
         stream.set_write_timeout(Some(Duration::from_millis(1))).unwrap();
-        // When nothing is read, the broker reads nothing more.
+        // The broker stops reading requests when its responses are not read.
         let _ = stream.write_all(&requests);
         held.push(stream);
     }
-    attacker.tally.held += held.len() as u64;
-    while attacker.goes_on() {
+    attacker.stats.held += held.len() as u64;
+    while attacker.is_running() {
         for stream in &mut held {
             let _ = stream.write_all(&requests);
         }
     }
 }
 
-/// Large fetches that are read a byte at a time.
+/// Sends large fetches and reads the responses one byte at a time.
 pub fn byte_at_a_time(attacker: &mut Attacker) {
-    let mut held = ask_for_much(attacker);
-    while attacker.goes_on() {
+    let mut held = start_large_fetches(attacker);
+    while attacker.is_running() {
         for stream in &mut held {
-            stream.read_exact(&mut [0]).expect("an answer, however slowly it is read");
+            stream.read_exact(&mut [0]).expect("a slow reader should still receive its response");
         }
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -1,4 +1,4 @@
-//! Requests that wait, or that are much work, from clients that cost nothing.
+//! Attacks with requests that are cheap to send but block or are expensive to serve.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -8,19 +8,24 @@ use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::produce::PartitionProduceData;
 
-use super::attacker::{Attacker, Wait};
+use super::attacker::{Attacker, Reply};
 use super::batches;
 
 const VERSION: i16 = 12;
-/// Connections of each thread.
-const HELD_A_THREAD: usize = 20;
-/// Long polls that are sent on each, one behind the other.
-const POLLS: usize = 64;
+const CONNECTIONS_PER_THREAD: usize = 20;
+/// Number of long polls pipelined on each connection.
+const POLLS_PER_CONNECTION: usize = 64;
 
-/// A fetch that waits for weeks. `number` says which partition comes at which place.
-fn poll(attacker: &Attacker, count: i32, number: impl Fn(i32) -> i32, session_epoch: i32) -> Vec<u8> {
-    let partition = |place| FetchPartition {
-        partition: number(place),
+/// Builds a `Fetch` request for `count` partitions with a maximum wait of several weeks. `partition_at` maps
+/// a position in the request to a partition index.
+fn long_poll(
+    attacker: &Attacker,
+    count: i32,
+    partition_at: impl Fn(i32) -> i32,
+    session_epoch: i32,
+) -> Vec<u8> {
+    let partition = |position| FetchPartition {
+        partition: partition_at(position),
         fetch_offset: i64::from(i32::MAX),
         partition_max_bytes: 1,
         ..Default::default()
@@ -37,8 +42,9 @@ fn poll(attacker: &Attacker, count: i32, number: impl Fn(i32) -> i32, session_ep
     Attacker::request(VERSION, &body)
 }
 
-/// A fetch that finds nothing to read and nothing to be told.
-fn quiet(attacker: &Attacker) -> Vec<u8> {
+/// Builds a `Fetch` request that stays parked, because it never reaches `min_bytes` and has no error to
+/// report.
+fn parked_fetch(attacker: &Attacker) -> Vec<u8> {
     let body = FetchRequest {
         max_wait_ms: i32::MAX,
         min_bytes: i32::MAX,
@@ -53,43 +59,45 @@ fn quiet(attacker: &Attacker) -> Vec<u8> {
     Attacker::request(VERSION, &body)
 }
 
-/// Long polls by the dozen on each connection, each of which names its partition hundreds of times.
+/// Pipelines dozens of long polls on each connection. Each poll lists the same partition hundreds of times.
 pub fn parked_polls(attacker: &mut Attacker) {
-    let polls = quiet(attacker).repeat(POLLS);
+    let polls = parked_fetch(attacker).repeat(POLLS_PER_CONNECTION);
     let mut held = Vec::new();
-    for _ in 0..HELD_A_THREAD {
-        held.push(send_some(attacker, &polls));
+    for _ in 0..CONNECTIONS_PER_THREAD {
+        held.push(send_best_effort(attacker, &polls));
     }
-    attacker.tally.held += held.len() as u64;
-    while attacker.goes_on() {
+    attacker.stats.held += held.len() as u64;
+    while attacker.is_running() {
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// As much as the broker takes; it may take no more than the first request.
-fn send_some(attacker: &Attacker, bytes: &[u8]) -> TcpStream {
+/// Opens a connection and writes as much of `bytes` as the broker accepts, which may be only the first
+/// request.
+fn send_best_effort(attacker: &Attacker, bytes: &[u8]) -> TcpStream {
     let mut stream = attacker.connect();
     stream.set_write_timeout(Some(Duration::from_millis(20))).unwrap();
     let _ = stream.write_all(bytes);
     stream
 }
 
-/// Clients that ask for what waits, and are gone.
-pub fn gone(attacker: &mut Attacker) {
-    let poll = quiet(attacker);
-    while attacker.goes_on() {
+/// Sends long polls and disconnects immediately.
+pub fn abandoned_polls(attacker: &mut Attacker) {
+    let poll = parked_fetch(attacker);
+    while attacker.is_running() {
         let mut stream = attacker.connect();
         stream.write_all(&poll).unwrap();
         drop(stream);
-        attacker.tally.held += 1;
+        attacker.stats.held += 1;
         std::thread::sleep(Duration::from_millis(2));
     }
 }
 
-/// Large batches for all partitions, so that half of them go from shard to shard, faster than a disk takes them.
-pub fn lanes(attacker: &mut Attacker) {
-    let batch = batches::plain(900_000, &mut attacker.dice);
-    let mut request = batches::produce(&attacker.topic(), 0, batch);
+/// Produces large batches to all partitions faster than the disk can write them. Half of the batches have to
+/// cross to another shard.
+pub fn cross_shard_flood(attacker: &mut Attacker) {
+    let batch = batches::random_batch(900_000, &mut attacker.rng);
+    let mut request = batches::produce_request(&attacker.topic(), 0, batch);
     let first = request.topic_data[0].partition_data[0].clone();
     for index in 1..4 {
         request.topic_data[0].partition_data.push(PartitionProduceData { index, ..first.clone() });
@@ -97,13 +105,13 @@ pub fn lanes(attacker: &mut Attacker) {
     request.acks = 0;
     let request = Attacker::request(9, &request);
     let mut held: Vec<TcpStream> = (0..4).map(|_| attacker.connect()).collect();
-    attacker.tally.held += held.len() as u64;
+    attacker.stats.held += held.len() as u64;
     for stream in &held {
         stream.set_write_timeout(Some(Duration::from_millis(20))).unwrap();
     }
-    while attacker.goes_on() {
+    while attacker.is_running() {
         for stream in &mut held {
-            // What is cut short is of no use any more.
+            // A partial write breaks the framing, so reconnect.
             if stream.write_all(&request).is_err() {
                 *stream = attacker.connect();
                 stream.set_write_timeout(Some(Duration::from_millis(20))).unwrap();
@@ -112,36 +120,37 @@ pub fn lanes(attacker: &mut Attacker) {
     }
 }
 
-/// Fetch sessions over thousands of partitions that do not exist.
+/// Creates fetch sessions with thousands of nonexistent partitions.
 pub fn sessions(attacker: &mut Attacker) {
-    let begin = poll(attacker, 20_000, |place| 1_000 + place, 0);
+    let request = long_poll(attacker, 20_000, |position| 1_000 + position, 0);
     let mut held = Vec::new();
-    while attacker.goes_on() && held.len() < HELD_A_THREAD {
-        held.push(send_some(attacker, &begin));
+    while attacker.is_running() && held.len() < CONNECTIONS_PER_THREAD {
+        held.push(send_best_effort(attacker, &request));
         std::thread::sleep(Duration::from_millis(20));
     }
-    attacker.tally.held += held.len() as u64;
-    while attacker.goes_on() {
+    attacker.stats.held += held.len() as u64;
+    while attacker.is_running() {
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Requests of a megabyte that name one partition tens of thousands of times, or as many that do not exist.
+/// Sends requests of about 1 MB that list one partition tens of thousands of times, or list that many
+/// nonexistent partitions.
 pub fn repeated_partitions(attacker: &mut Attacker) {
-    let asked =
+    let partition =
         |partition_index| ListOffsetsPartition { partition_index, timestamp: -1, ..Default::default() };
-    let topic = ListOffsetsTopic { name: attacker.topic(), partitions: vec![asked(0); 60_000] };
+    let topic = ListOffsetsTopic { name: attacker.topic(), partitions: vec![partition(0); 60_000] };
     let offsets = ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
-    let all = [
+    let requests = [
         Attacker::request(5, &offsets),
-        poll(attacker, 30_000, |_| 0, -1),
-        poll(attacker, 30_000, |place| 1_000 + place, -1),
+        long_poll(attacker, 30_000, |_| 0, -1),
+        long_poll(attacker, 30_000, |position| 1_000 + position, -1),
     ];
-    // One at least: on a slow machine the time may be over when they are made.
+    // Send at least one request: on a slow machine, building them may already take until the deadline.
     loop {
-        let one = attacker.dice.below(all.len());
-        attacker.throw(&all[one], Wait::May);
-        if !attacker.goes_on() {
+        let index = attacker.rng.below(requests.len());
+        attacker.send_raw(&requests[index], Reply::Optional);
+        if !attacker.is_running() {
             break;
         }
     }

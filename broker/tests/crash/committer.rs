@@ -1,7 +1,8 @@
-//! A group that commits one offset after the other while the broker dies and comes back.
+//! A client that commits increasing offsets for one group while the broker crashes and restarts.
 //!
-//! It speaks the protocol itself. The crate of librdkafka tells no outcome of a commit that is not waited for, and neither waiting nor
-//! closing ends while one is left for a broker that is gone.
+//! It uses the wire protocol directly. The `rdkafka` crate does not report the result of an asynchronous
+//! commit, and both a synchronous commit and closing the consumer block while a commit is pending for a
+//! broker that is down.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -17,44 +18,44 @@ use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use wire::kafka::{Message as _, Reader, Request, frame};
 
 use crate::support::admin::eventually;
-use crate::support::records::PATIENCE;
+use crate::support::records::TIMEOUT;
 
 const GROUP: &str = "committer";
 
-/// What was acknowledged, and what was tried.
+/// Commits offsets, and tracks the last one attempted and the last one acknowledged.
 pub struct Committer {
     bootstrap: String,
     topic: &'static str,
     connection: Option<TcpStream>,
-    tried: i64,
+    attempted: i64,
     acked: i64,
 }
 
 impl Committer {
     pub fn new(bootstrap: &str, topic: &'static str) -> Self {
-        Self { bootstrap: bootstrap.to_owned(), topic, connection: None, tried: 0, acked: -1 }
+        Self { bootstrap: bootstrap.to_owned(), topic, connection: None, attempted: 0, acked: -1 }
     }
 
-    /// None when the broker is away.
-    fn ask<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
+    /// Sends a request and returns the response, or `None` if the broker is down.
+    fn call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
         let mut stream = self.connection.take().or_else(|| TcpStream::connect(&self.bootstrap).ok())?;
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&frame::request(version, 0, None, request).into_contiguous()).ok()?;
         let mut length = [0; frame::LENGTH_BYTES];
         stream.read_exact(&mut length).ok()?;
-        let mut answer = vec![0; frame::body_len(length, 1 << 20).unwrap()];
-        stream.read_exact(&mut answer).ok()?;
+        let mut response = vec![0; frame::body_len(length, 1 << 20).unwrap()];
+        stream.read_exact(&mut response).ok()?;
         self.connection = Some(stream);
-        let mut reader = Reader::new(answer.into());
+        let mut reader = Reader::new(response.into());
         ResponseHeader::decode(&mut reader, R::API_KEY, version).unwrap();
         Some(R::Response::decode(&mut reader, version).unwrap())
     }
 
-    /// Whether the next offset is acknowledged.
+    /// Commits the next offset and returns whether the commit was acknowledged.
     fn commit(&mut self) -> bool {
-        self.tried += 1;
+        self.attempted += 1;
         let partitions =
-            vec![OffsetCommitRequestPartition { committed_offset: self.tried, ..Default::default() }];
+            vec![OffsetCommitRequestPartition { committed_offset: self.attempted, ..Default::default() }];
         let topics =
             vec![OffsetCommitRequestTopic { name: self.topic.into(), partitions, ..Default::default() }];
         let request = OffsetCommitRequest {
@@ -63,43 +64,45 @@ impl Committer {
             topics,
             ..Default::default()
         };
-        if self.ask(8, &request).is_some_and(|answer| answer.topics[0].partitions[0].error_code == 0) {
-            self.acked = self.tried;
+        if self.call(8, &request).is_some_and(|response| response.topics[0].partitions[0].error_code == 0) {
+            self.acked = self.attempted;
         } else {
-            self.ask(3, &FindCoordinatorRequest { key: GROUP.into(), ..Default::default() });
+            self.call(3, &FindCoordinatorRequest { key: GROUP.into(), ..Default::default() });
         }
-        self.acked == self.tried
+        self.acked == self.attempted
     }
 
-    /// So that there is something to lose from the first round on.
-    pub fn begin(&mut self) {
+    /// Retries until a commit succeeds, so that there is an offset to lose from the first round on.
+    pub fn commit_until_acked(&mut self) {
         eventually("an offset is committed", || self.commit());
     }
 
-    /// One commit at a time, until the broker goes: a later one would hide that this was lost.
+    /// Commits one offset at a time and stops at the first failure, because a later commit would mask a lost
+    /// one.
     pub fn run(&mut self, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) && self.commit() {
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
-    /// The group's offset is the last acknowledged one, or one that was tried after it; and the group goes on.
+    /// Checks that the committed offset is the last acknowledged one or a later attempt, and that the group
+    /// can still commit.
     pub fn check(&mut self) {
         let topics =
             Some(vec![OffsetFetchRequestTopic { name: self.topic.into(), partition_indexes: vec![0] }]);
         let (request, mut found) =
             (OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() }, None);
-        eventually("the offset is told", || {
-            found = self.ask(7, &request).filter(|answer| answer.error_code == 0);
+        eventually("the committed offset is returned", || {
+            found = self.call(7, &request).filter(|response| response.error_code == 0);
             found.is_some()
         });
         let (offset, expected) =
-            (found.unwrap().topics[0].partitions[0].committed_offset, self.acked..=self.tried);
+            (found.unwrap().topics[0].partitions[0].committed_offset, self.acked..=self.attempted);
         assert!(
             expected.contains(&offset),
-            "{offset} is committed; acknowledged and tried were {expected:?}"
+            "committed offset is {offset}, expected acknowledged..=attempted ({expected:?})"
         );
-        self.begin();
+        self.commit_until_acked();
     }
 
     pub fn acked(&self) -> i64 {

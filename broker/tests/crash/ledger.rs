@@ -1,7 +1,7 @@
-//! What was sent and what was acknowledged, and the check of a log against both.
+//! Tracks which records were sent and acknowledged, and verifies a log against both.
 //!
-//! A record's content follows from its stamp (writer, partition, sequence), so that nothing but stamps is remembered
-//! and any record found in a log can be told from one that was never sent.
+//! A record's content is derived from its stamp (writer, partition, sequence). Only stamps need to be stored,
+//! and any record in a log can be distinguished from one that was never sent.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -10,13 +10,13 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::records::{Random, client_config, is_passing};
+use crate::support::records::{Random, client_config, is_transient};
 
-/// How long the records of one topic are waited for.
-const READ_WITHIN: Duration = Duration::from_secs(60);
+/// Time allowed for reading one topic.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const STAMP_BYTES: usize = 16;
 
-/// Which record of which writer; sequences count from 0 for each writer and partition.
+/// Identifies a record. Sequences start at 0 for each writer and partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     pub writer: u32,
@@ -25,7 +25,8 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The whole value: the stamp, then bytes that follow from it; mostly small, now and then large.
+    /// Returns the record value: the stamp, followed by bytes derived from it. Most values are small, and a
+    /// few are large.
     pub fn value(self) -> Vec<u8> {
         let mut random = Random::new(
             u64::from(self.writer) << 48 ^ (self.partition as u64) << 40 ^ self.sequence << 4 ^ 0x5bd1,
@@ -39,13 +40,13 @@ impl Stamp {
         value.extend(self.writer.to_be_bytes());
         value.extend(self.partition.to_be_bytes());
         value.extend(self.sequence.to_be_bytes());
-        // Half of it compresses.
+        // Make half of the payload compressible.
         value.resize(STAMP_BYTES + length / 2, self.sequence as u8);
         value.extend(random.bytes(length - length / 2));
         value
     }
 
-    fn of_value(value: &[u8]) -> Option<Self> {
+    fn from_value(value: &[u8]) -> Option<Self> {
         Some(Self {
             writer: u32::from_be_bytes(value.get(0..4)?.try_into().ok()?),
             partition: i32::from_be_bytes(value.get(4..8)?.try_into().ok()?),
@@ -54,14 +55,16 @@ impl Stamp {
     }
 }
 
-/// How strictly a writer's records are counted.
+/// The delivery guarantee that is checked for a writer's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// Idempotent: each record once, in the order of sequences, none missing once all are acknowledged.
+    /// Idempotent: every record appears exactly once and in sequence order.
     ExactlyOnce,
-    /// Offsets of acknowledged records grow with their sequences; one without an answer may be there, once or more.
+    /// Offsets of acknowledged records increase with their sequences. An unacknowledged record may appear any
+    /// number of times.
     InOrder,
-    /// Each acknowledged record at its offset, nothing more: the client may send a lost batch after its successor.
+    /// Only requires each acknowledged record to be at its offset, because the client may retry a batch after
+    /// its successor.
     Acknowledged,
 }
 
@@ -71,12 +74,13 @@ struct Partition {
     acked: BTreeMap<i64, Stamp>,
     last_ack: HashMap<u32, (u64, i64)>,
     ack_count: HashMap<u32, u64>,
-    /// All below was checked in an earlier round, and these sequences come next.
+    /// The first offset that has not been verified yet. `next_sequence` holds each writer's expected sequence
+    /// at that offset.
     checked: i64,
-    next_seen: HashMap<u32, u64>,
+    next_sequence: HashMap<u32, u64>,
 }
 
-/// One topic's history over all crashes.
+/// The produce history of one topic across all crashes.
 pub struct Ledger {
     topic: String,
     writers: HashMap<u32, Delivery>,
@@ -98,7 +102,7 @@ impl Ledger {
         self.writers.insert(writer, delivery);
     }
 
-    /// The next record of this writer; it counts as sent from now on.
+    /// Returns the stamp of the writer's next record, and counts the record as sent.
     pub fn next(&mut self, writer: u32, partition: i32) -> Stamp {
         let next = self.partitions[partition as usize].sent.entry(writer).or_default();
         let sequence = *next;
@@ -106,11 +110,11 @@ impl Ledger {
         Stamp { writer, partition, sequence }
     }
 
-    pub fn acked(&mut self, stamp: Stamp, offset: i64) {
+    pub fn record_ack(&mut self, stamp: Stamp, offset: i64) {
         let partition = &mut self.partitions[stamp.partition as usize];
         *partition.ack_count.entry(stamp.writer).or_default() += 1;
         if offset < 0 {
-            return; // a duplicate whose offset the broker no longer knows
+            return; // A duplicate whose offset the broker no longer knows.
         }
         if let Some(before) = partition.last_ack.insert(stamp.writer, (stamp.sequence, offset))
             && self.writers[&stamp.writer] != Delivery::Acknowledged
@@ -124,9 +128,9 @@ impl Ledger {
         }
     }
 
-    pub fn failed(&mut self, stamp: Stamp, reason: &str) {
+    pub fn record_failure(&mut self, stamp: Stamp, reason: &str) {
         if self.writers[&stamp.writer] == Delivery::ExactlyOnce {
-            self.failures.push(format!("{stamp:?} was given up: {reason}"));
+            self.failures.push(format!("delivery of {stamp:?} failed: {reason}"));
         }
     }
 
@@ -134,14 +138,15 @@ impl Ledger {
         self.partitions.iter().flat_map(|p| p.ack_count.values()).sum()
     }
 
-    /// Reads what is in the log, from its beginning or from where the last check ended, and panics at the first
-    /// record that is missing, doubled, out of place, changed or invented.
-    pub fn check(&mut self, bootstrap: &str, whole: bool) {
+    /// Reads the log and panics at the first record that is missing, duplicated, misplaced, altered or was
+    /// never sent. Reads from the beginning if `from_start` is set, and otherwise from where the last check
+    /// ended.
+    pub fn check(&mut self, bootstrap: &str, from_start: bool) {
         assert!(self.failures.is_empty(), "{}: {:#?}", self.topic, self.failures);
-        if whole {
+        if from_start {
             for partition in &mut self.partitions {
                 partition.checked = 0;
-                partition.next_seen.clear();
+                partition.next_sequence.clear();
             }
         }
         let settings = [("group.id", "unused"), ("fetch.wait.max.ms", "20"), ("check.crcs", "true")];
@@ -153,16 +158,16 @@ impl Ledger {
         }
     }
 
-    /// Assigns all partitions from where they were checked; the offsets at which they end.
+    /// Assigns every partition at its first unverified offset, and returns the high watermarks.
     fn assign(&self, consumer: &BaseConsumer) -> Vec<i64> {
         let mut ends = Vec::new();
         let mut list = TopicPartitionList::new();
         for (index, partition) in self.partitions.iter().enumerate() {
-            let place = format!("{}-{index}", self.topic);
-            let (low, high) = consumer.fetch_watermarks(&self.topic, index as i32, READ_WITHIN).unwrap();
-            assert_eq!(low, 0, "{place}: log start");
+            let name = format!("{}-{index}", self.topic);
+            let (low, high) = consumer.fetch_watermarks(&self.topic, index as i32, READ_TIMEOUT).unwrap();
+            assert_eq!(low, 0, "{name}: log start");
             let last_acked = partition.acked.last_key_value().map_or(-1, |(offset, _)| *offset);
-            assert!(high > last_acked, "{place}: ends at {high}, but {last_acked} was acknowledged");
+            assert!(high > last_acked, "{name}: ends at {high}, but {last_acked} was acknowledged");
             list.add_partition_offset(&self.topic, index as i32, Offset::Offset(partition.checked)).unwrap();
             ends.push(high);
         }
@@ -171,65 +176,68 @@ impl Ledger {
     }
 
     fn read(&mut self, consumer: &BaseConsumer, ends: &[i64]) {
-        let deadline = Instant::now() + READ_WITHIN;
-        let mut left =
+        let deadline = Instant::now() + READ_TIMEOUT;
+        let mut remaining =
             self.partitions.iter().zip(ends).filter(|(partition, end)| partition.checked < **end).count();
-        while left > 0 {
+        while remaining > 0 {
             assert!(
                 Instant::now() < deadline,
-                "{}: {left} partitions are not read to their ends",
+                "{}: timed out with {remaining} partitions not read to the end",
                 self.topic
             );
             let message = match consumer.poll(Duration::from_millis(50)) {
                 Some(Ok(message)) => message,
                 Some(Err(error)) => {
-                    assert!(is_passing(&error), "{}: {error}", self.topic);
+                    assert!(is_transient(&error), "{}: {error}", self.topic);
                     continue;
                 }
                 None => continue,
             };
             let index = message.partition() as usize;
-            let place = format!("{}-{index}", self.topic);
+            let name = format!("{}-{index}", self.topic);
             let partition = &mut self.partitions[index];
             let value = message.payload().unwrap_or_default();
-            partition.check_next(&place, &self.writers, message.offset(), value);
-            left -= usize::from(partition.checked == ends[index]);
+            partition.check_next(&name, &self.writers, message.offset(), value);
+            remaining -= usize::from(partition.checked == ends[index]);
         }
     }
 }
 
 impl Partition {
-    fn check_next(&mut self, place: &str, writers: &HashMap<u32, Delivery>, offset: i64, value: &[u8]) {
-        assert_eq!(offset, self.checked, "{place}: next offset");
+    fn check_next(&mut self, name: &str, writers: &HashMap<u32, Delivery>, offset: i64, value: &[u8]) {
+        assert_eq!(offset, self.checked, "{name}: next offset");
         self.checked += 1;
-        let stamp =
-            Stamp::of_value(value).unwrap_or_else(|| panic!("{place}: {offset} holds no record of ours"));
+        let stamp = Stamp::from_value(value)
+            .unwrap_or_else(|| panic!("{name}: {offset} holds a record without a valid stamp"));
         let sent = self.sent.get(&stamp.writer).copied().unwrap_or(0);
-        assert!(stamp.sequence < sent, "{place}: {offset} holds {stamp:?}, but only {sent} were sent");
-        assert!(value == stamp.value(), "{place}: {offset} holds {stamp:?} with other bytes");
+        assert!(stamp.sequence < sent, "{name}: {offset} holds {stamp:?}, but only {sent} were sent");
+        assert!(value == stamp.value(), "{name}: {offset} holds {stamp:?} with altered content");
         if let Some(acked) = self.acked.get(&offset) {
-            assert_eq!(stamp, *acked, "{place}: {offset} holds another record than was acknowledged there");
+            assert_eq!(
+                stamp, *acked,
+                "{name}: {offset} does not hold the record acknowledged at that offset"
+            );
         }
         if writers[&stamp.writer] == Delivery::ExactlyOnce {
-            let next = self.next_seen.entry(stamp.writer).or_default();
-            assert_eq!(stamp.sequence, *next, "{place}: {offset}, next sequence of writer {}", stamp.writer);
+            let next = self.next_sequence.entry(stamp.writer).or_default();
+            assert_eq!(stamp.sequence, *next, "{name}: {offset}, next sequence of writer {}", stamp.writer);
             *next += 1;
         }
     }
 
-    /// All that an idempotent writer got an answer for was seen.
-    fn check_complete(&self, place: &str, writers: &HashMap<u32, Delivery>) {
+    /// Checks that every record of an idempotent writer was acknowledged and found in the log.
+    fn check_complete(&self, name: &str, writers: &HashMap<u32, Delivery>) {
         for (writer, sent) in &self.sent {
             if writers[writer] == Delivery::ExactlyOnce {
                 assert_eq!(
                     self.ack_count.get(writer),
                     Some(sent),
-                    "{place}: records acknowledged to {writer}"
+                    "{name}: records acknowledged to {writer}"
                 );
                 assert_eq!(
-                    self.next_seen.get(writer),
+                    self.next_sequence.get(writer),
                     Some(sent),
-                    "{place}: records of writer {writer} found"
+                    "{name}: records of writer {writer} found"
                 );
             }
         }

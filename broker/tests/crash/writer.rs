@@ -1,4 +1,4 @@
-//! A producer under load that goes on while the broker dies and comes back.
+//! A producer that keeps sending while the broker crashes and restarts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,80 +11,82 @@ use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, Prod
 use crate::ledger::{Delivery, Ledger, Stamp};
 use crate::support::records::{Random, client_config};
 
-/// How long the answers to all records may take once the broker is back.
-const SETTLED_WITHIN: Duration = Duration::from_secs(60);
-/// Records without an answer at which a writer waits.
-const PENDING_MAX: i32 = 500;
+/// Time allowed for all delivery reports to arrive after the broker has restarted.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A writer stops sending while this many records are in flight.
+const MAX_IN_FLIGHT: i32 = 500;
 
-/// A producer's settings that matter here.
+/// A producer configuration and the delivery guarantee that it provides.
 #[derive(Clone, Copy)]
-pub struct Kind {
+pub struct ProducerProfile {
     pub name: &'static str,
     pub delivery: Delivery,
     pub settings: &'static [(&'static str, &'static str)],
 }
 
-/// Plain producers keep their order only with one request in flight.
-pub const KINDS: [Kind; 6] = [
-    Kind {
+/// The producer configurations under test. A non-idempotent producer preserves order only with one request in
+/// flight.
+pub const PROFILES: [ProducerProfile; 6] = [
+    ProducerProfile {
         name: "idempotent zstd",
         delivery: Delivery::ExactlyOnce,
         settings: &[("enable.idempotence", "true"), ("compression.type", "zstd"), ("linger.ms", "5")],
     },
-    Kind {
+    ProducerProfile {
         name: "idempotent tiny batches",
         delivery: Delivery::ExactlyOnce,
         settings: &[("enable.idempotence", "true"), ("batch.num.messages", "3"), ("linger.ms", "0")],
     },
-    Kind {
+    ProducerProfile {
         name: "acks=all lz4, retries, one in flight",
         delivery: Delivery::InOrder,
         settings: &[("acks", "all"), ("compression.type", "lz4"), ("max.in.flight", "1"), ("linger.ms", "2")],
     },
-    Kind {
+    ProducerProfile {
         name: "acks=all snappy, no retries",
         delivery: Delivery::Acknowledged,
         settings: &[("acks", "all"), ("compression.type", "snappy"), ("retries", "0"), ("linger.ms", "1")],
     },
-    Kind {
+    ProducerProfile {
         name: "acks=1 gzip, no retries",
         delivery: Delivery::Acknowledged,
         settings: &[("acks", "1"), ("compression.type", "gzip"), ("retries", "0"), ("linger.ms", "10")],
     },
-    Kind {
+    ProducerProfile {
         name: "acks=1 plain, no retries",
         delivery: Delivery::Acknowledged,
         settings: &[("acks", "1"), ("retries", "0"), ("linger.ms", "0")],
     },
 ];
 
-struct Answers {
+/// Records delivery reports in the ledger.
+struct DeliveryRecorder {
     writer: u32,
     ledger: Arc<Mutex<Ledger>>,
 }
 
-impl ClientContext for Answers {}
+impl ClientContext for DeliveryRecorder {}
 
-impl ProducerContext for Answers {
+impl ProducerContext for DeliveryRecorder {
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, sequence: usize) {
         let stamp = |partition| Stamp { writer: self.writer, partition, sequence: sequence as u64 };
         let mut ledger = self.ledger.lock().unwrap();
         match result {
-            Ok(message) => ledger.acked(stamp(message.partition()), message.offset()),
-            Err((error, message)) => ledger.failed(stamp(message.partition()), &error.to_string()),
+            Ok(message) => ledger.record_ack(stamp(message.partition()), message.offset()),
+            Err((error, message)) => ledger.record_failure(stamp(message.partition()), &error.to_string()),
         }
     }
 }
 
-/// One producer of one topic.
+/// A producer that writes to one topic.
 pub struct Writer {
     id: u32,
-    kind: &'static str,
+    profile: &'static str,
     topic: String,
     partitions: i32,
-    producer: BaseProducer<Answers>,
+    producer: BaseProducer<DeliveryRecorder>,
     ledger: Arc<Mutex<Ledger>>,
 }
 
@@ -92,24 +94,24 @@ impl Writer {
     pub fn new(
         bootstrap: &str,
         id: u32,
-        kind: Kind,
+        profile: ProducerProfile,
         topic: &str,
         partitions: i32,
         ledger: &Arc<Mutex<Ledger>>,
     ) -> Self {
-        ledger.lock().unwrap().add_writer(id, kind.delivery);
-        let mut config = client_config(bootstrap, kind.settings);
+        ledger.lock().unwrap().add_writer(id, profile.delivery);
+        let mut config = client_config(bootstrap, profile.settings);
         config
             .set("reconnect.backoff.ms", "20")
             .set("reconnect.backoff.max.ms", "100")
             .set("retry.backoff.ms", "20")
             .set("message.timeout.ms", "120000")
             .set("log_level", "2");
-        let answers = Answers { writer: id, ledger: Arc::clone(ledger) };
-        let producer = config.create_with_context(answers).unwrap();
+        let context = DeliveryRecorder { writer: id, ledger: Arc::clone(ledger) };
+        let producer = config.create_with_context(context).unwrap();
         Self {
             id,
-            kind: kind.name,
+            profile: profile.name,
             topic: topic.to_owned(),
             partitions,
             producer,
@@ -117,16 +119,16 @@ impl Writer {
         }
     }
 
-    /// Bursts of records with short pauses until told to stop.
+    /// Sends bursts of records, with short pauses, until `stop` is set.
     pub fn run(&self, seed: u64, stop: &AtomicBool) {
         let mut random = Random::new(seed ^ u64::from(self.id) << 32);
         while !stop.load(Ordering::Relaxed) {
             for _ in 0..=random.below(8) {
-                if self.producer.in_flight_count() < PENDING_MAX {
+                if self.producer.in_flight_count() < MAX_IN_FLIGHT {
                     self.send_one(random.below(self.partitions as u64) as i32);
                 }
             }
-            // A poll returns with the first answer.
+            // A poll returns after the first delivery report, so sleep separately.
             self.producer.poll(Duration::ZERO);
             std::thread::sleep(Duration::from_millis(1 + random.below(4)));
         }
@@ -143,24 +145,24 @@ impl Writer {
         if stamp.sequence.is_multiple_of(2) {
             pending = pending.key(&key);
         }
-        let deadline = Instant::now() + SETTLED_WITHIN;
-        while let Err((error, again)) = self.producer.send(pending) {
-            assert!(Instant::now() < deadline, "{} cannot queue: {error}", self.topic);
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
+        while let Err((error, unsent)) = self.producer.send(pending) {
+            assert!(Instant::now() < deadline, "{}: failed to enqueue record: {error}", self.topic);
             self.producer.poll(Duration::from_millis(5));
-            pending = again;
+            pending = unsent;
         }
     }
 
-    /// Waits until every record has its answer.
-    pub fn settle(&self) {
-        let deadline = Instant::now() + SETTLED_WITHIN;
+    /// Waits until every record has a delivery report.
+    pub fn flush(&self) {
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
         while self.producer.in_flight_count() > 0 {
-            let left = self.producer.in_flight_count();
+            let in_flight = self.producer.in_flight_count();
             assert!(
                 Instant::now() < deadline,
-                "{} ({}): {left} records without an answer",
+                "{} ({}): {in_flight} records have no delivery report",
                 self.topic,
-                self.kind
+                self.profile
             );
             self.producer.poll(Duration::from_millis(5));
         }

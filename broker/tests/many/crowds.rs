@@ -1,39 +1,48 @@
-//! Whether a crowd can make the broker hold what no budget has: each API is sent on many connections at once, with each of its arrays as
-//! long as fits just below the sizes from which a request is charged otherwise, and nobody reads before all have sent. The peak of
-//! memory is judged, that another client is served meanwhile, and that nothing stays charged.
+//! Checks that many concurrent clients cannot make the broker use memory outside its budgets.
 //!
-//! `MANY=full API=Metadata cargo test -p broker --test many crowds -- --nocapture` tries one of them.
+//! Every API is sent on many connections at once, and no response is read until all requests have been sent.
+//! Each array in turn is stretched so that the request is just below a size at which its memory accounting
+//! changes. The test checks peak memory, that another client is served meanwhile, and that all memory is
+//! released afterward.
+//!
+//! To test one API, run `MANY=full API=Metadata cargo test -p broker --test many crowds -- --nocapture`.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use broker::limits::{
-    CONNECTION_BYTES, CONNECTION_SHARD_BYTES, FRAME_SMALL_BYTES, FRAME_TINY_BYTES, WORK_FROM_BYTES,
-};
+use broker_kafka::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES, WORK_THRESHOLD_BYTES};
+use broker_shard::limits::{FRAME_SMALL_BYTES, FRAME_TINY_BYTES};
 use wire::kafka::ApiKey;
-use wire::kafka::sample::{Dice, Stretch};
+use wire::kafka::sample::{LongArray, SampleRng};
 
-use crate::arrays::{Make, requests};
+use crate::arrays::{Generator, requests};
 use crate::client::Client;
 use crate::load::create;
-use crate::look::{Look, forget_peak, process};
+use crate::stats::{MetricsSnapshot, process_stats, reset_peak_rss};
 use crate::support::Broker;
 
-/// Connections, and the frames that each sends one of; with `MANY=full`, which wants a release build.
-const FULL: (usize, &[usize]) = (2_000, &[FRAME_TINY_BYTES, WORK_FROM_BYTES, FRAME_SMALL_BYTES]);
-/// In any build: enough for what takes a megabyte a request.
+/// The connection count and frame size limits for `MANY=full`, which needs a release build.
+const FULL: (usize, &[usize]) = (2_000, &[FRAME_TINY_BYTES, WORK_THRESHOLD_BYTES, FRAME_SMALL_BYTES]);
+/// The connection count and frame size limits for any build. This is enough to catch a request that uses 1
+/// MB.
 const SMALL: (usize, &[usize]) = (100, &[FRAME_TINY_BYTES]);
-/// More than the budgets that one kind of such requests is charged to: frames, work, `parked`, answers made and unread.
+/// Upper bound on the budgets that one kind of request is charged to: frames, work, `parked`, and built and
+/// unread responses.
 const BUDGETS_MB: f64 = 50.0;
 
-/// The longest request below so many bytes in which this array is stretched; none if it has no such array.
-fn below(bytes: usize, (version, make): (i16, Make), array: usize) -> Option<Vec<u8>> {
+/// Returns the longest request smaller than `bytes` in which array number `array` is stretched, or `None` if
+/// there is no such request.
+fn largest_request_below(
+    bytes: usize,
+    (version, generate): (i16, Generator),
+    array: usize,
+) -> Option<Vec<u8>> {
     let mut heap_bytes = 64 * bytes;
     loop {
-        let mut dice = Dice::stretched(Stretch::new(array, heap_bytes, 1, 0));
-        let request = make(version, &mut dice);
-        if dice.arrays() <= array || heap_bytes == 0 {
+        let mut rng = SampleRng::with_long_array(LongArray::new(array, heap_bytes, 1, 0));
+        let request = generate(version, &mut rng);
+        if rng.arrays() <= array || heap_bytes == 0 {
             return None;
         }
         if request.len() < bytes {
@@ -43,60 +52,68 @@ fn below(bytes: usize, (version, make): (i16, Make), array: usize) -> Option<Vec
     }
 }
 
-/// Everybody sends it, and then takes his answer, or hears that he gets none.
-fn throw(broker: &Broker, connections: usize, request: &[u8]) {
+/// Sends `request` on every connection, then waits for each to receive a response or be closed.
+fn send_from_crowd(broker: &Broker, connections: usize, request: &[u8]) {
     let mut crowd: Vec<TcpStream> =
         (0..connections).map(|_| TcpStream::connect(broker.bootstrap()).unwrap()).collect();
     for stream in &mut crowd {
         stream.write_all(request).unwrap();
     }
-    Client::connect(broker).greet();
+    Client::connect(broker).ping();
     for stream in &mut crowd {
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         if let Err(error) = stream.read(&mut [0]) {
-            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "neither answered nor closed");
+            assert_eq!(
+                error.kind(),
+                std::io::ErrorKind::ConnectionReset,
+                "broker neither responded nor closed the connection"
+            );
         }
     }
 }
 
-fn await_nothing_charged(broker: &Broker, what: &str) {
-    let begun = Instant::now();
+fn await_memory_released(broker: &Broker, what: &str) {
+    let started = Instant::now();
     loop {
-        let look = Look::at(broker);
-        if look.sum("corelane_memory_used_bytes") + look.sum("corelane_connections") == 0.0 {
+        let metrics = MetricsSnapshot::take(broker);
+        if metrics.sum("corelane_memory_used_bytes") + metrics.sum("corelane_connections") == 0.0 {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(30), "{what}: something stays when all have gone");
+        assert!(
+            started.elapsed() < Duration::from_secs(30),
+            "{what}: memory or connections remain after all clients disconnected"
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[test]
-fn a_crowd_takes_no_more_than_the_budgets_whatever_it_asks() {
-    let (connections, sizes) = if crate::scale().judged { FULL } else { SMALL };
+fn concurrent_requests_of_every_api_stay_within_budgets() {
+    let (connections, sizes) = if crate::scale().enforce_limits { FULL } else { SMALL };
     reactor::process::raise_descriptor_limit().unwrap();
     let broker = Broker::spawn(&["cores=1", "auto.create.topics.enable=false"]);
     create(&mut Client::connect(&broker), &["t0".to_owned(), "t1".to_owned()], 2_000);
-    let most = BUDGETS_MB + (connections * (CONNECTION_BYTES + CONNECTION_SHARD_BYTES)) as f64 / 1e6;
+    let limit_mb = BUDGETS_MB + (connections * (CONNECTION_BYTES + CONNECTION_SHARD_BYTES)) as f64 / 1e6;
     let mut failed = Vec::new();
-    // With all numbers 0 a produce request wants no answer.
-    for (key, version, make) in requests().into_iter().filter(|(key, ..)| *key != ApiKey::Produce) {
+    // Skip `Produce`: with all numbers set to 0 it has `acks=0` and gets no response.
+    for (key, version, generate) in requests().into_iter().filter(|(key, ..)| *key != ApiKey::Produce) {
         for bytes in sizes {
-            for (array, request) in (0..).map_while(|array| below(*bytes, (version, make), array)).enumerate()
+            for (array, request) in
+                (0..).map_while(|array| largest_request_below(*bytes, (version, generate), array)).enumerate()
             {
                 let what = format!("{key:?} v{version}, array {array}, {} bytes", request.len());
-                forget_peak(&broker);
-                let (before, begun) = (process(&broker).resident_mb(), Instant::now());
-                throw(&broker, connections, &request);
-                await_nothing_charged(&broker, &what);
-                let taken = process(&broker).peak_mb() - before;
-                if taken > most / 2.0 || begun.elapsed() > Duration::from_secs(2) {
-                    println!("{what}: {taken:.0} MB more, {:.1} s", begun.elapsed().as_secs_f64());
+                reset_peak_rss(&broker);
+                let (before, started) = (process_stats(&broker).resident_mb(), Instant::now());
+                send_from_crowd(&broker, connections, &request);
+                await_memory_released(&broker, &what);
+                let growth_mb = process_stats(&broker).peak_mb() - before;
+                if growth_mb > limit_mb / 2.0 || started.elapsed() > Duration::from_secs(2) {
+                    println!("{what}: {growth_mb:.0} MB more, {:.1} s", started.elapsed().as_secs_f64());
                 }
-                failed.extend((taken > most).then_some((what, taken)));
+                failed.extend((growth_mb > limit_mb).then_some((what, growth_mb)));
             }
         }
     }
-    assert!(!broker.said().contains("panicked"));
-    assert!(failed.is_empty(), "more than {most:.0} MB: {failed:#?}");
+    assert!(!broker.log().contains("panicked"));
+    assert!(failed.is_empty(), "memory grew by more than {limit_mb:.0} MB: {failed:#?}");
 }

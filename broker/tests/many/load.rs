@@ -1,4 +1,4 @@
-//! The load: on all partitions at once, and one light producer beside it.
+//! Workloads that cover all partitions, and a light producer that measures latency alongside them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,14 +20,14 @@ use crate::Scale;
 use crate::client::Client;
 use crate::support::Broker;
 
-/// Partitions that one request may make.
-const CREATED_AT_ONCE: usize = 10_000;
-/// Partitions that one produce request goes to.
-const PRODUCED_AT_ONCE: usize = 1_000;
-/// Partitions that get the heavy load.
-const LOADED: i32 = 12;
+/// Maximum number of partitions created by one request.
+const PARTITIONS_PER_CREATE: usize = 10_000;
+/// Maximum number of partitions in one `Produce` request.
+const PARTITIONS_PER_PRODUCE: usize = 1_000;
+/// Number of partitions per topic that receive the heavy load.
+const HOT_PARTITIONS: i32 = 12;
 
-/// All topics.
+/// The topics under test, which all have the same number of partitions.
 #[derive(Clone)]
 pub(crate) struct Topics {
     names: Vec<String>,
@@ -49,8 +49,9 @@ impl Topics {
         let name =
             |name: &String| DeleteTopicState { name: Some(Str::from(name.as_str())), topic_id: Uuid::ZERO };
         let topics = self.half().iter().map(name).collect();
-        let answer = client.ask(6, &DeleteTopicsRequest { topics, timeout_ms: 60_000, ..Default::default() });
-        assert!(answer.responses.iter().all(|topic| topic.error_code == 0));
+        let response =
+            client.call(6, &DeleteTopicsRequest { topics, timeout_ms: 60_000, ..Default::default() });
+        assert!(response.responses.iter().all(|topic| topic.error_code == 0));
     }
 
     pub(crate) fn create_half(&self, client: &mut Client, scale: Scale) {
@@ -58,8 +59,8 @@ impl Topics {
     }
 
     pub(crate) fn metadata(&self, client: &mut Client) {
-        let answer = client.ask(12, &MetadataRequest { topics: None, ..Default::default() });
-        let found: usize = answer
+        let response = client.call(12, &MetadataRequest { topics: None, ..Default::default() });
+        let found: usize = response
             .topics
             .iter()
             .filter(|topic| topic.name.as_ref().is_some_and(|name| name.starts_with("many-")))
@@ -85,16 +86,23 @@ impl Topics {
             topics: self.names.iter().map(topic).collect(),
             ..Default::default()
         };
-        let answer = client.ask(7, &request);
-        assert!(answer.topics.iter().flat_map(|topic| &topic.partitions).all(|one| one.error_code == 0));
+        let response = client.call(7, &request);
+        assert!(
+            response
+                .topics
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .all(|partition| partition.error_code == 0)
+        );
     }
 
-    /// One fetch of this many partitions; with a wait there is never enough.
+    /// Sends one fetch for `count` partitions. With a nonzero `wait`, `min_bytes` is unreachable, so the
+    /// fetch waits for the full time.
     pub(crate) fn fetch(&self, client: &mut Client, count: usize, wait: Duration) -> usize {
         let bytes_min = if wait.is_zero() { 0 } else { 1 << 30 };
-        let answer = client.ask(12, &self.fetch_request(count, wait, bytes_min, 0));
-        let found: usize = answer.responses.iter().map(|topic| topic.partitions.len()).sum();
-        assert_eq!((answer.error_code, found), (0, count));
+        let response = client.call(12, &self.fetch_request(count, wait, bytes_min, 0));
+        let found: usize = response.responses.iter().map(|topic| topic.partitions.len()).sum();
+        assert_eq!((response.error_code, found), (0, count));
         found
     }
 
@@ -122,10 +130,11 @@ impl Topics {
         }
     }
 
-    /// Long polls over this many partitions, of which many grow, one after the other.
-    pub(crate) fn poll_beside(&self, broker: &Broker, count: usize) -> Beside<usize> {
+    /// Runs back-to-back long polls of `count` partitions in the background. The task returns the number of
+    /// polls.
+    pub(crate) fn spawn_long_polls(&self, broker: &Broker, count: usize) -> Background<usize> {
         let (topics, mut client) = (self.clone(), Client::connect(broker));
-        Beside::begin(move |stop| {
+        Background::spawn(move |stop| {
             let mut polls = 0;
             while !stop.load(Ordering::Relaxed) {
                 topics.fetch(&mut client, count, Duration::from_millis(500));
@@ -135,35 +144,41 @@ impl Topics {
         })
     }
 
-    /// One small record to every partition.
+    /// Produces one small record to every partition.
     pub(crate) fn touch(&self, client: &mut Client) {
         let records = batch(Codec::None, 1, 100);
         for name in &self.names {
-            for from in (0..self.partitions).step_by(PRODUCED_AT_ONCE) {
-                let indexes = from..self.partitions.min(from + PRODUCED_AT_ONCE as i32);
+            for from in (0..self.partitions).step_by(PARTITIONS_PER_PRODUCE) {
+                let indexes = from..self.partitions.min(from + PARTITIONS_PER_PRODUCE as i32);
                 produce(client, name, indexes, &records);
             }
         }
     }
 
-    /// Large batches of every kind to a few partitions, and small ones to a thousand.
+    /// Produces large batches to a few partitions, with a codec that depends on `round`, and small batches to
+    /// up to 1,000 partitions.
     pub(crate) fn load(&self, client: &mut Client, round: usize) {
         const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
         let (codec, size) = (CODECS[round % 5], [40, 1_000][round % 2]);
-        // Compressed, a batch within the limit may hold much more than that.
+        // A compressed batch can hold much more data than the batch size limit.
         let bytes = if codec == Codec::None { 900_000 } else { 8_000_000 };
         let records = batch(codec, bytes / (size + 15), size);
         let name = &self.names[round % 2];
-        for index in 0..LOADED.min(self.partitions) {
+        for index in 0..HOT_PARTITIONS.min(self.partitions) {
             produce(client, name, index..index + 1, &records);
         }
         let name = &self.names[round % self.names.len()];
-        produce(client, name, 0..self.partitions.min(PRODUCED_AT_ONCE as i32), &batch(Codec::None, 1, 100));
+        produce(
+            client,
+            name,
+            0..self.partitions.min(PARTITIONS_PER_PRODUCE as i32),
+            &batch(Codec::None, 1, 100),
+        );
     }
 }
 
 pub(crate) fn create(client: &mut Client, names: &[String], partitions: i32) {
-    for names in names.chunks((CREATED_AT_ONCE / partitions as usize).max(1)) {
+    for names in names.chunks((PARTITIONS_PER_CREATE / partitions as usize).max(1)) {
         let topic = |name: &String| CreatableTopic {
             name: Str::from(name.as_str()),
             num_partitions: partitions,
@@ -171,8 +186,8 @@ pub(crate) fn create(client: &mut Client, names: &[String], partitions: i32) {
             ..Default::default()
         };
         let topics = names.iter().map(topic).collect();
-        let answer = client.ask(7, &CreateTopicsRequest { topics, ..Default::default() });
-        assert!(answer.topics.iter().all(|topic| topic.error_code == 0), "{:?}", answer.topics.first());
+        let response = client.call(7, &CreateTopicsRequest { topics, ..Default::default() });
+        assert!(response.topics.iter().all(|topic| topic.error_code == 0), "{:?}", response.topics.first());
     }
 }
 
@@ -195,68 +210,69 @@ fn produce(client: &mut Client, topic: &str, indexes: std::ops::Range<i32>, reco
     };
     let request =
         ProduceRequest { acks: -1, timeout_ms: 60_000, topic_data: vec![topic], ..Default::default() };
-    let answer = client.ask(9, &request);
-    for partition in &answer.responses[0].partition_responses {
+    let response = client.call(9, &request);
+    for partition in &response.responses[0].partition_responses {
         assert_eq!(partition.error_code, 0, "{:?}", partition.error_message);
     }
 }
 
-/// Something that runs beside the load until it is ended.
-pub(crate) struct Beside<T> {
+/// A background thread that runs until it is stopped.
+pub(crate) struct Background<T> {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<T>,
 }
 
-impl<T: Send + 'static> Beside<T> {
-    fn begin(run: impl FnOnce(&AtomicBool) -> T + Send + 'static) -> Beside<T> {
+impl<T: Send + 'static> Background<T> {
+    fn spawn(run: impl FnOnce(&AtomicBool) -> T + Send + 'static) -> Background<T> {
         let stop = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&stop);
-        Beside { stop, thread: thread::spawn(move || run(&told)) }
+        let stop_flag = Arc::clone(&stop);
+        Background { stop, thread: thread::spawn(move || run(&stop_flag)) }
     }
 
-    pub(crate) fn end(self) -> T {
+    pub(crate) fn join(self) -> T {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("what runs beside the load finds nothing odd")
+        self.thread.join().expect("background thread panicked")
     }
 }
 
-/// One record of 100 bytes at a time, each timed from its sending to its acknowledgement.
-pub(crate) struct Light;
+/// A producer that sends one 100-byte record at a time and measures the latency of each.
+pub(crate) struct LightProducer;
 
-impl Light {
-    pub(crate) fn begin(address: &str) -> Beside<Latencies> {
-        let mut client = Client::to(address);
+impl LightProducer {
+    pub(crate) fn spawn(address: &str) -> Background<Latencies> {
+        let mut client = Client::connect_to(address);
         create(&mut client, &["light".to_owned()], 2);
         let records = batch(Codec::None, 1, 100);
-        Beside::begin(move |stop| {
-            let mut took = Vec::new();
+        Background::spawn(move |stop| {
+            let mut latencies = Vec::new();
             while !stop.load(Ordering::Relaxed) {
-                let begin = Instant::now();
-                let index = (took.len() % 2) as i32;
+                let started = Instant::now();
+                let index = (latencies.len() % 2) as i32;
                 produce(&mut client, "light", index..index + 1, &records);
-                took.push(begin.elapsed());
+                latencies.push(started.elapsed());
                 thread::sleep(Duration::from_millis(1));
             }
-            took.sort();
-            Latencies(took)
+            latencies.sort();
+            Latencies(latencies)
         })
     }
 }
 
-/// Times of all answers, the shortest first.
+/// Request latencies in ascending order.
 pub(crate) struct Latencies(Vec<Duration>);
 
 impl Latencies {
-    pub(crate) fn tell(&self, what: &str) {
+    pub(crate) fn print(&self, what: &str) {
         assert!(!self.0.is_empty());
-        let at = |share: f64| self.0[((self.0.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e3;
+        let percentile_ms =
+            |quantile: f64| self.0[((self.0.len() - 1) as f64 * quantile) as usize].as_secs_f64() * 1e3;
         println!(
-            "{what}: {} records, p50 {:.2} ms, p99 {:.2} ms, p99.9 {:.2} ms, longest {:.2} ms",
+            "{what}: {} records, p50 {:.2} ms, p99 {:.2} ms, p99.9 {:.2} ms, max {:.2} ms",
             self.0.len(),
-            at(0.5),
-            at(0.99),
-            at(0.999),
-            at(1.0)
+            percentile_ms(0.5),
+            percentile_ms(0.99),
+            percentile_ms(0.999),
+            percentile_ms(1.0)
         );
     }
 }

@@ -1,8 +1,9 @@
-//! Every order of events within small bounds, over the quorum and the rule of replication as they ship. A failure prints the shortest way
-//! to it. The large spaces are ignored here, and run by `.ci/long search`.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
+//! Model checks the production Raft and replication rules by exploring every interleaving within small
+//! bounds. A failure prints its shortest trace. The large state spaces are ignored by default and run by
+//! `.ci/long search`.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on unexpected errors")]
 
-mod breadth;
+mod model_checker;
 mod partition;
 mod quorum;
-mod weather;
+mod randomized;

@@ -1,69 +1,71 @@
-//! One partition on three or four nodes: leaders that go on as zombies, crashes, lost disks, changes of the in-sync set. The controller's
-//! state is one for all, as the quorum makes it. Followers sync at once; what they say is heard at once.
+//! A model of one partition on three or four nodes, with zombie leaders, crashes, lost disks and ISR changes.
+//!
+//! The controller's state is global, as the quorum guarantees. Followers sync immediately, and their reports
+//! arrive immediately.
 
-use broker::replication::election::{Answer, Election};
-use broker::replication::feed::{Due, Feed};
-use broker::replication::in_sync::{Change, InSync};
-use broker::replication::leader::{Leader, Synced};
-use broker::replication::parting::{History, Parting, part};
-use reactor::planted::Planted;
+use broker_model::isr::divergence::{Divergence, EpochHistory, find_divergence};
+use broker_model::isr::election::{Election, ElectionReport};
+use broker_model::isr::in_sync::{Isr, IsrChange};
+use broker_model::isr::leader::{DurableState, IsrTracker};
+use broker_model::isr::send_cursor::{SendCursor, SendItem};
+use reactor::injected_bugs::InjectedBug;
 use storage::types::{LeaderEpoch, LogId, Offset};
 
-use crate::breadth::{Next, World, breaks, holds};
+use crate::model_checker::{Model, Transitions, assert_safe, assert_violated};
 
-/// What the rule needs of storage and of the controller, not done.
+/// A requirement of the replication rules that storage or the controller violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Mistake {
-    TakesFromOldLeader,
-    ForgetsClosing,
-    LeadsOnAfterRestart,
-    EmptyDiskKeepsName,
-    EmptyDiskLeavesSet,
-    CutForgetsMark,
+enum Fault {
+    AcceptsFromOldLeader,
+    ForgetsEpochBump,
+    KeepsLeadingAfterRestart,
+    EmptyDiskKeepsLogId,
+    EmptyDiskLeavesIsr,
+    TruncationForgetsMarker,
     UnknownEpochStays,
 }
 
-/// How much may still happen, and how.
+/// The remaining budget of events, and the model's options.
 #[derive(Clone, Copy, Hash)]
-struct Left {
-    /// The last one.
+struct Bounds {
+    /// The highest leader epoch to explore.
     epoch: i32,
     records: u8,
     crashes: u8,
     wipes: u8,
     changes: u8,
-    copies_min: usize,
-    /// A leader's append becomes durable by a step of its own; else at once.
-    syncs_apart: bool,
-    /// A closing is applied, and answered, by steps of its own; else by those who are asked, at once.
-    elects_in_steps: bool,
-    mistake: Option<Mistake>,
+    min_isr: usize,
+    /// Whether a leader's append becomes durable in a separate step, rather than immediately.
+    separate_sync: bool,
+    /// Whether applying an epoch bump and reporting are separate steps, rather than one atomic election.
+    stepwise_election: bool,
+    fault: Option<Fault>,
 }
 
-const LITTLE: Left = Left {
+const SMALL: Bounds = Bounds {
     epoch: 3,
     records: 1,
     crashes: 0,
     wipes: 0,
     changes: 0,
-    copies_min: 1,
-    syncs_apart: false,
-    elects_in_steps: false,
-    mistake: None,
+    min_isr: 1,
+    separate_sync: false,
+    stepwise_election: false,
+    fault: None,
 };
 
-/// A log as storage keeps it.
+/// A model of a log in storage.
 #[derive(Clone, Hash)]
 struct Replica {
     id: LogId,
     records: Vec<(LeaderEpoch, u8)>,
     synced: usize,
     epochs: Vec<(LeaderEpoch, Offset)>,
-    newest_mark: LeaderEpoch,
-    /// It takes nothing of older ones.
+    marker_epoch: LeaderEpoch,
+    /// The replica accepts nothing from earlier epochs.
     fence: LeaderEpoch,
-    leads: Option<Leader>,
-    fed: Option<(LeaderEpoch, Feed)>,
+    tracker: Option<IsrTracker>,
+    session: Option<(LeaderEpoch, SendCursor)>,
 }
 
 impl Replica {
@@ -74,10 +76,10 @@ impl Replica {
             records,
             synced: 0,
             epochs,
-            newest_mark: LeaderEpoch::NONE,
+            marker_epoch: LeaderEpoch::NONE,
             fence,
-            leads: None,
-            fed: None,
+            tracker: None,
+            session: None,
         }
     }
 
@@ -85,36 +87,36 @@ impl Replica {
         Offset(self.records.len() as i64)
     }
 
-    fn on_disk(&self) -> Synced {
-        Synced { newest_mark: self.newest_mark, end: Offset(self.synced as i64) }
+    fn on_disk(&self) -> DurableState {
+        DurableState { marker_epoch: self.marker_epoch, end: Offset(self.synced as i64) }
     }
 
     fn begin_epoch(&mut self, epoch: LeaderEpoch) {
         let end = self.end();
         if self.epochs.last().is_none_or(|(latest, _)| *latest < epoch) {
-            self.epochs.retain(|(_, begin)| *begin < end);
+            self.epochs.retain(|(_, start)| *start < end);
             self.epochs.push((epoch, end));
         }
     }
 
-    fn cut(&mut self, to: Offset) {
+    fn truncate(&mut self, to: Offset) {
         self.records.truncate(to.0 as usize);
         self.synced = self.records.len();
-        self.epochs.retain(|(_, begin)| *begin < to);
+        self.epochs.retain(|(_, start)| *start < to);
     }
 
-    /// It has heard of this epoch.
-    fn close_before(&mut self, epoch: LeaderEpoch) {
+    /// Fences all epochs before `epoch`, which the replica has just learned of.
+    fn fence_before(&mut self, epoch: LeaderEpoch) {
         if epoch > self.fence {
-            (self.fence, self.leads, self.fed, self.synced) = (epoch, None, None, self.records.len());
+            (self.fence, self.tracker, self.session, self.synced) = (epoch, None, None, self.records.len());
         }
     }
 
-    /// Its epochs before one; a single one at a time, so that it has to be asked again.
-    fn history(&self, before: LeaderEpoch) -> History<'_> {
+    /// Returns only the last epoch before `before`, which forces the leader to ask repeatedly.
+    fn history(&self, before: LeaderEpoch) -> EpochHistory<'_> {
         let count = self.epochs.partition_point(|(epoch, _)| *epoch < before);
-        let end = self.epochs.get(count).map_or(self.end(), |(_, begin)| *begin);
-        History {
+        let end = self.epochs.get(count).map_or(self.end(), |(_, start)| *start);
+        EpochHistory {
             start: Offset::ZERO,
             epochs: &self.epochs[count.saturating_sub(1)..count],
             end,
@@ -126,84 +128,92 @@ impl Replica {
 #[derive(Clone, Hash)]
 struct Partition {
     replicas: Vec<Replica>,
-    /// What metadata says.
+    /// The leader epoch according to the metadata.
     epoch: LeaderEpoch,
-    set: InSync,
+    isr: Isr,
     election: Option<Election>,
-    /// Who leads that epoch, and whether it has begun to.
+    /// The leader of that epoch, and whether it has started leading.
     elected: Option<(LogId, bool)>,
     committed: Vec<u8>,
-    left: Left,
+    bounds: Bounds,
 }
 
 #[derive(Debug)]
-#[allow(dead_code, reason = "printed")]
+#[allow(dead_code, reason = "the fields are only printed")]
 enum Step {
-    Appends(usize),
-    Syncs(usize),
-    Feeds(usize, usize),
-    Crashes(usize),
-    LosesItsDisk(usize),
-    Asks(usize, Change),
-    SetChanges,
-    LearnsOfSet(usize),
-    Closing,
-    LearnsOfClosing(usize),
-    Answers(usize),
-    Elected(LogId),
-    Leads(usize),
-    /// All of that in one, among the replicas of these bits.
+    Append(usize),
+    Sync(usize),
+    Replicate(usize, usize),
+    Crash(usize),
+    LoseDisk(usize),
+    RequestIsrChange(usize, IsrChange),
+    CommitIsrChange,
+    LearnIsr(usize),
+    BumpEpoch,
+    LearnEpochBump(usize),
+    Report(usize),
+    Elect(LogId),
+    BecomeLeader(usize),
+    /// A whole election in one step, among the replicas in the bit mask.
     Election(u32, LogId),
 }
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 impl Partition {
-    /// So many replicas, the first `members` of them in sync; the first leads.
-    fn new((count, members): (usize, usize), left: Left) -> Self {
-        let (epoch, set) = (LeaderEpoch(1), InSync::new(0, (0..members as u64).map(LogId)).unwrap());
+    /// Creates `count` replicas, of which the first `members` are in sync. The first one leads.
+    fn new((count, members): (usize, usize), bounds: Bounds) -> Self {
+        let (epoch, isr) = (LeaderEpoch(1), Isr::new(0, (0..members as u64).map(LogId)).unwrap());
         let replicas = (0..count).map(|id| Replica::new(id, epoch)).collect();
         let mut first =
-            Self { replicas, epoch, set, election: None, elected: None, committed: Vec::new(), left };
+            Self { replicas, epoch, isr, election: None, elected: None, committed: Vec::new(), bounds };
         first.lead(0);
         first
     }
 
-    fn errs(&self, mistake: Mistake) -> bool {
-        self.left.mistake == Some(mistake)
+    fn has_fault(&self, fault: Fault) -> bool {
+        self.bounds.fault == Some(fault)
     }
 
-    fn after(&self, step: Step, out: &mut Next<Self>, change: impl FnOnce(&mut Self) -> Checked) {
+    fn push_step(
+        &self,
+        step: Step,
+        out: &mut Transitions<Self>,
+        change: impl FnOnce(&mut Self) -> CheckResult,
+    ) {
         let mut next = self.clone();
         let checked = change(&mut next).and_then(|()| next.commit());
         out.push((step, checked.map(|()| next)));
     }
 
-    /// [`after`](Self::after) a change that has nothing of its own to check.
-    fn surely(&self, step: Step, out: &mut Next<Self>, change: impl FnOnce(&mut Self)) {
-        self.after(step, out, |next| {
+    /// Like [`Self::push_step`], for a change that has no checks of its own.
+    fn push_infallible_step(&self, step: Step, out: &mut Transitions<Self>, change: impl FnOnce(&mut Self)) {
+        self.push_step(step, out, |next| {
             change(next);
             Ok(())
         });
     }
 
-    /// Leaders hear what there is to hear, and acknowledge what they may.
-    fn commit(&mut self) -> Checked {
+    /// Delivers all progress to the leaders and checks the records that they acknowledge.
+    fn commit(&mut self) -> CheckResult {
         for index in 0..self.replicas.len() {
-            let Some(mut leader) = self.replicas[index].leads.take() else { continue };
+            let Some(mut leader) = self.replicas[index].tracker.take() else { continue };
             for (other, replica) in self.replicas.iter().enumerate() {
-                if other == index || replica.fed.is_some_and(|(epoch, _)| epoch == leader.epoch()) {
-                    leader.synced(replica.id, replica.on_disk());
+                if other == index || replica.session.is_some_and(|(epoch, _)| epoch == leader.epoch()) {
+                    leader.record_durable(replica.id, replica.on_disk());
                 }
             }
             let count = leader.high_watermark().map_or(0, |below| below.0 as usize);
             let values: Vec<u8> =
                 self.replicas[index].records[..count].iter().map(|(_, value)| *value).collect();
             if values.iter().zip(&self.committed).any(|(one, other)| one != other) {
-                return Err(format!("{values:?} is acknowledged, and {:?} was", self.committed));
+                return Err(format!(
+                    "{values:?} is acknowledged, which conflicts with the earlier {:?}",
+                    self.committed
+                ));
             }
             self.committed.extend(values.into_iter().skip(self.committed.len()));
-            self.replicas[index].leads = Some(leader);
+            self.replicas[index].tracker = Some(leader);
         }
         Ok(())
     }
@@ -211,40 +221,43 @@ impl Partition {
     fn lead(&mut self, index: usize) {
         let replica = &mut self.replicas[index];
         replica.begin_epoch(self.epoch);
-        replica.newest_mark = self.epoch;
-        replica.leads = Some(Leader::new(
+        replica.marker_epoch = self.epoch;
+        replica.tracker = Some(IsrTracker::new(
             replica.id,
             (self.epoch, replica.end()),
-            self.set.clone(),
-            self.left.copies_min,
+            self.isr.clone(),
+            self.bounds.min_isr,
         ));
         self.elected = Some((replica.id, true));
     }
 
-    fn close(&mut self) {
+    fn bump_epoch(&mut self) {
         self.epoch.0 += 1;
-        (self.election, self.elected) = (Some(Election::new(self.set.clone(), self.epoch.0 as u64)), None);
+        (self.election, self.elected) = (Some(Election::new(self.isr.clone(), self.epoch.0 as u64)), None);
     }
 
-    fn answer(&mut self, index: usize) {
+    fn report(&mut self, index: usize) {
         let replica = &self.replicas[index];
-        let answer =
-            Answer { applied: replica.fence.0 as u64, synced: replica.on_disk(), start: Offset::ZERO };
-        self.election.as_mut().unwrap().answer(replica.id, answer);
+        let report = ElectionReport {
+            image_version: replica.fence.0 as u64,
+            durable: replica.on_disk(),
+            start: Offset::ZERO,
+        };
+        self.election.as_mut().unwrap().report(replica.id, report);
     }
 
-    fn elect(&mut self, log: LogId) -> Checked {
+    fn elect(&mut self, log: LogId) -> CheckResult {
         (self.election, self.elected) = (None, Some((log, false)));
         let Some(replica) = self.replicas.iter().find(|replica| replica.id == log) else { return Ok(()) };
-        let has: Vec<u8> = replica.records[..replica.synced].iter().map(|(_, value)| *value).collect();
-        if has.starts_with(&self.committed) {
+        let values: Vec<u8> = replica.records[..replica.synced].iter().map(|(_, value)| *value).collect();
+        if values.starts_with(&self.committed) {
             Ok(())
         } else {
-            Err(format!("{:?} was acknowledged, the new leader has {has:?}", self.committed))
+            Err(format!("{:?} was acknowledged, but the new leader has {values:?}", self.committed))
         }
     }
 
-    /// Whom the controller may choose, whatever it prefers.
+    /// Returns every replica that the controller could elect under some ranking.
     fn winners(&self) -> impl Iterator<Item = LogId> {
         let wins = |log: &LogId| {
             self.election
@@ -252,148 +265,164 @@ impl Partition {
                 .and_then(|election| election.winner(|other| other != *log))
                 .is_some_and(|won| won.log == *log)
         };
-        self.set.members().iter().copied().filter(wins)
+        self.isr.members().iter().copied().filter(wins)
     }
 
-    /// A leader opens a follower, or sends it the next thing.
-    fn feed(&mut self, from: &Replica, leader: &Leader, to: usize) -> Checked {
-        let (epoch, mistake, follower) = (leader.epoch(), self.left.mistake, &mut self.replicas[to]);
-        follower.close_before(epoch);
-        if let Some((_, mut feed)) = follower.fed.filter(|(fed, _)| *fed == epoch) {
-            match feed.due(leader.mark(), from.end()) {
-                Some(Due::Mark) => {
-                    if follower.end() >= leader.mark() {
+    /// Has the leader open a session with a follower, or send it the next item.
+    fn replicate(&mut self, from: &Replica, leader: &IsrTracker, to: usize) -> CheckResult {
+        let (epoch, fault, follower) = (leader.epoch(), self.bounds.fault, &mut self.replicas[to]);
+        follower.fence_before(epoch);
+        if let Some((_, mut cursor)) = follower.session.filter(|(session_epoch, _)| *session_epoch == epoch) {
+            match cursor.pending(leader.epoch_start(), from.end()) {
+                Some(SendItem::EpochMarker) => {
+                    if follower.end() >= leader.epoch_start() {
                         follower.begin_epoch(epoch);
                     }
-                    follower.newest_mark = follower.newest_mark.max(epoch);
-                    feed.sent(&Due::Mark);
+                    follower.marker_epoch = follower.marker_epoch.max(epoch);
+                    cursor.sent(&SendItem::EpochMarker);
                 }
-                Some(Due::Records(offsets)) => {
+                Some(SendItem::Records(offsets)) => {
                     let record = from.records[offsets.start.0 as usize];
                     follower.begin_epoch(record.0);
                     follower.records.push(record);
                     follower.synced += 1;
-                    feed.sent(&Due::Records(offsets.start..follower.end()));
+                    cursor.sent(&SendItem::Records(offsets.start..follower.end()));
                 }
                 None => {}
             }
-            follower.fed = Some((epoch, feed));
+            follower.session = Some((epoch, cursor));
             return Ok(());
         }
-        let own = History { start: Offset::ZERO, epochs: &from.epochs, end: from.end(), has_older: false };
+        let leader_history =
+            EpochHistory { start: Offset::ZERO, epochs: &from.epochs, end: from.end(), has_older: false };
         let mut before = LeaderEpoch(i32::MAX);
-        let cut = loop {
-            match part(own, follower.history(before)) {
-                Parting::Older(oldest) => before = oldest,
-                Parting::Cut(at) | Parting::Begin(at) => break at,
+        let truncate_at = loop {
+            match find_divergence(leader_history, follower.history(before)) {
+                Divergence::NeedOlderEpochs(oldest) => before = oldest,
+                Divergence::Truncate(at) | Divergence::Reset(at) => break at,
             }
         };
-        if cut < follower.end() || mistake != Some(Mistake::UnknownEpochStays) {
-            follower.cut(cut);
+        if truncate_at < follower.end() || fault != Some(Fault::UnknownEpochStays) {
+            follower.truncate(truncate_at);
         }
-        if mistake == Some(Mistake::CutForgetsMark) {
-            follower.newest_mark = follower.epochs.last().map_or(LeaderEpoch::NONE, |(epoch, _)| *epoch);
+        if fault == Some(Fault::TruncationForgetsMarker) {
+            follower.marker_epoch = follower.epochs.last().map_or(LeaderEpoch::NONE, |(epoch, _)| *epoch);
         }
-        (follower.synced, follower.fed) = (follower.records.len(), Some((epoch, Feed::new(cut))));
+        (follower.synced, follower.session) =
+            (follower.records.len(), Some((epoch, SendCursor::new(truncate_at))));
         if from.records.starts_with(&follower.records) {
             Ok(())
         } else {
-            Err(format!("{:?} stays of {:?}", follower.records, from.records))
+            Err(format!(
+                "the follower keeps {:?}, which is not a prefix of {:?}",
+                follower.records, from.records
+            ))
         }
     }
 
-    fn of_leader(&self, index: usize, leader: &Leader, out: &mut Next<Self>) {
-        let (own, left) = (&self.replicas[index], self.left);
-        if left.records > 0 {
-            self.after(Step::Appends(index), out, |next| {
-                next.left.records -= 1;
-                next.replicas[index].records.push((leader.epoch(), left.records));
-                next.replicas[index].synced += usize::from(!left.syncs_apart);
+    fn leader_steps(&self, index: usize, leader: &IsrTracker, out: &mut Transitions<Self>) {
+        let (replica, bounds) = (&self.replicas[index], self.bounds);
+        if bounds.records > 0 {
+            self.push_step(Step::Append(index), out, |next| {
+                next.bounds.records -= 1;
+                next.replicas[index].records.push((leader.epoch(), bounds.records));
+                next.replicas[index].synced += usize::from(!bounds.separate_sync);
                 Ok(())
             });
         }
         for (to, follower) in self.replicas.iter().enumerate().filter(|(to, _)| *to != index) {
             let is_open = follower.fence <= leader.epoch()
-                || (self.errs(Mistake::TakesFromOldLeader) && follower.newest_mark <= leader.epoch());
-            if is_open && follower.leads.is_none() || follower.fence < leader.epoch() {
-                self.after(Step::Feeds(index, to), out, |next| next.feed(own, leader, to));
+                || (self.has_fault(Fault::AcceptsFromOldLeader) && follower.marker_epoch <= leader.epoch());
+            if is_open && follower.tracker.is_none() || follower.fence < leader.epoch() {
+                self.push_step(Step::Replicate(index, to), out, |next| next.replicate(replica, leader, to));
             }
         }
-        let comes = self.replicas.iter().map(|replica| Change::In(replica.id));
-        for change in
-            comes.chain(leader.set().members().iter().copied().map(Change::Out)).filter(|_| left.changes > 0)
+        let additions = self.replicas.iter().map(|replica| IsrChange::Add(replica.id));
+        for change in additions
+            .chain(leader.isr().members().iter().copied().map(IsrChange::Remove))
+            .filter(|_| bounds.changes > 0)
         {
-            let mut asks = leader.clone();
-            if asks.ask(change).is_ok() {
-                self.after(Step::Asks(index, change), out, |next| {
-                    (next.replicas[index].leads, next.left.changes) = (Some(asks), left.changes - 1);
+            let mut requesting = leader.clone();
+            if requesting.request_change(change).is_ok() {
+                self.push_step(Step::RequestIsrChange(index, change), out, |next| {
+                    (next.replicas[index].tracker, next.bounds.changes) =
+                        (Some(requesting), bounds.changes - 1);
                     Ok(())
                 });
             }
         }
-        if let Some(set) = leader.request().and_then(|request| self.set.granted(self.epoch, request)) {
-            self.surely(Step::SetChanges, out, |next| next.set = set);
+        if let Some(isr) =
+            leader.pending_request().and_then(|request| self.isr.apply_request(self.epoch, request))
+        {
+            self.push_infallible_step(Step::CommitIsrChange, out, |next| next.isr = isr);
         }
-        if leader.epoch() == self.epoch && leader.set().version < self.set.version {
-            self.surely(Step::LearnsOfSet(index), out, |next| {
-                next.replicas[index].leads.as_mut().unwrap().follow(&self.set);
+        if leader.epoch() == self.epoch && leader.isr().version < self.isr.version {
+            self.push_infallible_step(Step::LearnIsr(index), out, |next| {
+                next.replicas[index].tracker.as_mut().unwrap().update_isr(&self.isr);
             });
         }
     }
 
     fn crash(&mut self, index: usize) {
-        self.left.crashes -= 1;
-        let leads_on =
-            self.errs(Mistake::LeadsOnAfterRestart) && self.elected == Some((self.replicas[index].id, true));
-        let forgets = self.errs(Mistake::ForgetsClosing);
+        self.bounds.crashes -= 1;
+        let keeps_leading = self.has_fault(Fault::KeepsLeadingAfterRestart)
+            && self.elected == Some((self.replicas[index].id, true));
+        let forgets = self.has_fault(Fault::ForgetsEpochBump);
         let replica = &mut self.replicas[index];
         replica.records.truncate(replica.synced);
-        let mark = replica.leads.take().map(|leader| leader.mark());
-        replica.fed = None;
+        let epoch_start = replica.tracker.take().map(|leader| leader.epoch_start());
+        replica.session = None;
         if forgets {
-            replica.fence = replica.newest_mark;
+            replica.fence = replica.marker_epoch;
         }
-        if let Some(mark) = mark.filter(|_| leads_on) {
-            replica.leads =
-                Some(Leader::new(replica.id, (self.epoch, mark), self.set.clone(), self.left.copies_min));
-            self.replicas.iter_mut().for_each(|other| other.fed = None);
+        if let Some(epoch_start) = epoch_start.filter(|_| keeps_leading) {
+            replica.tracker = Some(IsrTracker::new(
+                replica.id,
+                (self.epoch, epoch_start),
+                self.isr.clone(),
+                self.bounds.min_isr,
+            ));
+            self.replicas.iter_mut().for_each(|other| other.session = None);
         }
     }
 
     fn wipe(&mut self, index: usize) {
-        self.left.wipes -= 1;
+        self.bounds.wipes -= 1;
         let old = self.replicas[index].id;
-        let id =
-            if self.errs(Mistake::EmptyDiskKeepsName) { index } else { old.0 as usize + self.replicas.len() };
+        let id = if self.has_fault(Fault::EmptyDiskKeepsLogId) {
+            index
+        } else {
+            old.0 as usize + self.replicas.len()
+        };
         self.replicas[index] = Replica::new(id, self.epoch);
-        if self.errs(Mistake::EmptyDiskLeavesSet) {
-            let others = self.set.members().iter().copied().filter(|member| *member != old);
-            self.set = InSync::new(self.set.version, others).unwrap_or(self.set.clone());
+        if self.has_fault(Fault::EmptyDiskLeavesIsr) {
+            let others = self.isr.members().iter().copied().filter(|member| *member != old);
+            self.isr = Isr::new(self.isr.version, others).unwrap_or(self.isr.clone());
         }
     }
 
-    fn of_controller(&self, out: &mut Next<Self>) {
+    fn controller_steps(&self, out: &mut Transitions<Self>) {
         for log in self.winners() {
-            self.after(Step::Elected(log), out, |next| next.elect(log));
+            self.push_step(Step::Elect(log), out, |next| next.elect(log));
         }
-        if self.epoch.0 == self.left.epoch {
+        if self.epoch.0 == self.bounds.epoch {
             return;
         }
-        if self.left.elects_in_steps {
-            return self.surely(Step::Closing, out, Self::close);
+        if self.bounds.stepwise_election {
+            return self.push_infallible_step(Step::BumpEpoch, out, Self::bump_epoch);
         }
-        for asked in (1..1_u32 << self.replicas.len())
-            .filter(|asked| asked.count_ones() as usize == self.set.answers_needed())
+        for reporters in (1..1_u32 << self.replicas.len())
+            .filter(|reporters| reporters.count_ones() as usize == self.isr.election_quorum())
         {
-            let mut closed = self.clone();
-            closed.close();
-            for index in (0..self.replicas.len()).filter(|index| asked >> index & 1 == 1) {
-                closed.replicas[index].close_before(closed.epoch);
-                closed.answer(index);
+            let mut bumped = self.clone();
+            bumped.bump_epoch();
+            for index in (0..self.replicas.len()).filter(|index| reporters >> index & 1 == 1) {
+                bumped.replicas[index].fence_before(bumped.epoch);
+                bumped.report(index);
             }
-            for log in closed.winners() {
+            for log in bumped.winners() {
                 let index = self.replicas.iter().position(|replica| replica.id == log).unwrap();
-                closed.after(Step::Election(asked, log), out, |next| {
+                bumped.push_step(Step::Election(reporters, log), out, |next| {
                     next.elect(log).map(|()| next.lead(index))
                 });
             }
@@ -401,43 +430,43 @@ impl Partition {
     }
 }
 
-impl World for Partition {
+impl Model for Partition {
     type Step = Step;
 
-    fn next(&self) -> Next<Self> {
+    fn transitions(&self) -> Transitions<Self> {
         let mut out = Vec::new();
         for (index, replica) in self.replicas.iter().enumerate() {
-            if let Some(leader) = &replica.leads {
-                self.of_leader(index, leader, &mut out);
+            if let Some(leader) = &replica.tracker {
+                self.leader_steps(index, leader, &mut out);
             }
             if replica.synced < replica.records.len() {
-                self.surely(Step::Syncs(index), &mut out, |next| {
+                self.push_infallible_step(Step::Sync(index), &mut out, |next| {
                     next.replicas[index].synced = replica.records.len();
                 });
             }
-            if self.left.crashes > 0 {
-                self.surely(Step::Crashes(index), &mut out, |next| next.crash(index));
+            if self.bounds.crashes > 0 {
+                self.push_infallible_step(Step::Crash(index), &mut out, |next| next.crash(index));
             }
-            if self.left.wipes > 0 {
-                self.surely(Step::LosesItsDisk(index), &mut out, |next| next.wipe(index));
+            if self.bounds.wipes > 0 {
+                self.push_infallible_step(Step::LoseDisk(index), &mut out, |next| next.wipe(index));
             }
-            if self.left.elects_in_steps && replica.fence < self.epoch {
-                self.surely(Step::LearnsOfClosing(index), &mut out, |next| {
-                    next.replicas[index].close_before(self.epoch);
+            if self.bounds.stepwise_election && replica.fence < self.epoch {
+                self.push_infallible_step(Step::LearnEpochBump(index), &mut out, |next| {
+                    next.replicas[index].fence_before(self.epoch);
                 });
             }
             if self.election.is_some() {
-                self.surely(Step::Answers(index), &mut out, |next| next.answer(index));
+                self.push_infallible_step(Step::Report(index), &mut out, |next| next.report(index));
             }
             if self.elected == Some((replica.id, false)) && replica.fence == self.epoch {
-                self.surely(Step::Leads(index), &mut out, |next| next.lead(index));
+                self.push_infallible_step(Step::BecomeLeader(index), &mut out, |next| next.lead(index));
             }
         }
-        self.of_controller(&mut out);
+        self.controller_steps(&mut out);
         out
     }
 
-    fn has_got_on(&self) -> bool {
+    fn has_progressed(&self) -> bool {
         !self.committed.is_empty()
     }
 }
@@ -445,67 +474,70 @@ impl World for Partition {
 const THREE: (usize, usize) = (3, 3);
 
 #[test]
-fn nothing_acknowledged_is_lost() {
-    holds(&Partition::new(
+fn acknowledged_records_are_never_lost() {
+    assert_safe(&Partition::new(
         THREE,
-        Left { epoch: 2, crashes: 1, syncs_apart: true, elects_in_steps: true, ..LITTLE },
+        Bounds { epoch: 2, crashes: 1, separate_sync: true, stepwise_election: true, ..SMALL },
     ));
-    holds(&Partition::new(THREE, Left { epoch: 2, changes: 2, ..LITTLE }));
-    holds(&Partition::new(THREE, Left { records: 2, ..LITTLE }));
+    assert_safe(&Partition::new(THREE, Bounds { epoch: 2, changes: 2, ..SMALL }));
+    assert_safe(&Partition::new(THREE, Bounds { records: 2, ..SMALL }));
 }
 
 #[test]
-fn a_set_grows_to_what_its_setting_asks_and_one_of_two_goes_on_without_its_dead_member() {
-    holds(&Partition::new((3, 1), Left { epoch: 1, changes: 2, copies_min: 3, ..LITTLE }));
-    let mut alone = Partition::new((2, 2), Left { epoch: 2, changes: 1, ..LITTLE });
+fn isr_grows_to_min_isr_and_pair_survives_dead_member() {
+    assert_safe(&Partition::new((3, 1), Bounds { epoch: 1, changes: 2, min_isr: 3, ..SMALL }));
+    let mut alone = Partition::new((2, 2), Bounds { epoch: 2, changes: 1, ..SMALL });
     alone.replicas.remove(0);
-    holds(&alone);
+    assert_safe(&alone);
 }
 
 #[test]
-fn each_mistake_of_the_rule_loses_a_record() {
-    let in_steps = Left { epoch: 2, elects_in_steps: true, ..LITTLE };
-    for (bug, left) in [
-        (Planted::AnyMemberLeads, LITTLE),
-        (Planted::AnswerBeforeClosing, in_steps),
-        (Planted::SetUnchecked, Left { changes: 1, ..LITTLE }),
-        (Planted::NewSetAlone, Left { changes: 2, ..LITTLE }),
-        (Planted::SetBelowMark, Left { changes: 2, ..LITTLE }),
-        (Planted::MarkFirst, LITTLE),
-        (Planted::CutTooDeep, Left { epoch: 4, ..LITTLE }),
-        (Planted::CountsWithoutMark, Left { epoch: 4, records: 2, ..LITTLE }),
+fn each_injected_rule_bug_is_detected() {
+    let in_steps = Bounds { epoch: 2, stepwise_election: true, ..SMALL };
+    for (bug, bounds) in [
+        (InjectedBug::AnyMemberLeads, SMALL),
+        (InjectedBug::ResponseBeforeEpochBump, in_steps),
+        (InjectedBug::IsrShrinkUnchecked, Bounds { changes: 1, ..SMALL }),
+        (InjectedBug::OnlyProposedIsrCounts, Bounds { changes: 2, ..SMALL }),
+        (InjectedBug::IsrChangeBelowEpochMarker, Bounds { changes: 2, ..SMALL }),
+        (InjectedBug::EpochMarkerFirst, SMALL),
+        (InjectedBug::TruncatesTooFar, Bounds { epoch: 4, ..SMALL }),
+        (InjectedBug::CountsWithoutEpochMarker, Bounds { epoch: 4, records: 2, ..SMALL }),
     ] {
-        breaks(Some(bug), &Partition::new(THREE, left));
+        assert_violated(Some(bug), &Partition::new(THREE, bounds));
     }
 }
 
 #[test]
-fn so_does_each_mistake_of_those_around_it() {
-    let in_steps = Left { epoch: 2, elects_in_steps: true, ..LITTLE };
-    for (mistake, left) in [
-        (Mistake::TakesFromOldLeader, in_steps),
-        (Mistake::ForgetsClosing, Left { crashes: 1, ..in_steps }),
+fn each_storage_or_controller_fault_is_detected() {
+    let in_steps = Bounds { epoch: 2, stepwise_election: true, ..SMALL };
+    for (fault, bounds) in [
+        (Fault::AcceptsFromOldLeader, in_steps),
+        (Fault::ForgetsEpochBump, Bounds { crashes: 1, ..in_steps }),
         (
-            Mistake::LeadsOnAfterRestart,
-            Left { epoch: 1, records: 2, crashes: 1, syncs_apart: true, ..LITTLE },
+            Fault::KeepsLeadingAfterRestart,
+            Bounds { epoch: 1, records: 2, crashes: 1, separate_sync: true, ..SMALL },
         ),
-        (Mistake::EmptyDiskKeepsName, Left { wipes: 1, ..LITTLE }),
-        (Mistake::EmptyDiskLeavesSet, Left { wipes: 1, ..LITTLE }),
-        (Mistake::CutForgetsMark, Left { epoch: 5, records: 2, ..LITTLE }),
-        (Mistake::UnknownEpochStays, Left { epoch: 5, records: 2, ..LITTLE }),
+        (Fault::EmptyDiskKeepsLogId, Bounds { wipes: 1, ..SMALL }),
+        (Fault::EmptyDiskLeavesIsr, Bounds { wipes: 1, ..SMALL }),
+        (Fault::TruncationForgetsMarker, Bounds { epoch: 5, records: 2, ..SMALL }),
+        (Fault::UnknownEpochStays, Bounds { epoch: 5, records: 2, ..SMALL }),
     ] {
-        print!("{mistake:?}, ");
-        breaks(None, &Partition::new(THREE, Left { mistake: Some(mistake), ..left }));
+        print!("{fault:?}, ");
+        assert_violated(None, &Partition::new(THREE, Bounds { fault: Some(fault), ..bounds }));
     }
 }
 
 #[test]
-#[ignore = "minutes: .ci/long search"]
-fn large_spaces_of_a_partition() {
-    holds(&Partition::new(THREE, Left { crashes: 1, syncs_apart: true, elects_in_steps: true, ..LITTLE }));
-    holds(&Partition::new(THREE, Left { epoch: 5, records: 2, ..LITTLE }));
-    holds(&Partition::new(THREE, Left { changes: 3, ..LITTLE }));
-    holds(&Partition::new(THREE, Left { epoch: 2, wipes: 1, changes: 2, copies_min: 2, ..LITTLE }));
+#[ignore = "takes minutes; run with .ci/long search"]
+fn partition_is_safe_in_large_state_spaces() {
+    assert_safe(&Partition::new(
+        THREE,
+        Bounds { crashes: 1, separate_sync: true, stepwise_election: true, ..SMALL },
+    ));
+    assert_safe(&Partition::new(THREE, Bounds { epoch: 5, records: 2, ..SMALL }));
+    assert_safe(&Partition::new(THREE, Bounds { changes: 3, ..SMALL }));
+    assert_safe(&Partition::new(THREE, Bounds { epoch: 2, wipes: 1, changes: 2, min_isr: 2, ..SMALL }));
     // A fourth member joins, as in a reassignment.
-    holds(&Partition::new((4, 3), Left { epoch: 2, changes: 2, ..LITTLE }));
+    assert_safe(&Partition::new((4, 3), Bounds { epoch: 2, changes: 2, ..SMALL }));
 }

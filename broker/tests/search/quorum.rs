@@ -1,57 +1,59 @@
-//! Members of the metadata quorum. A message arrives at once or never; late and repeated ones are [`weather`](crate::weather)'s.
+//! A model of the metadata quorum. A message arrives immediately or never; [`randomized`](crate::randomized)
+//! covers delays and duplicates.
 
-use broker::ids::NodeId;
-use broker::quorum::{Entry, Member, Raft, Stored, Voters};
+use broker_model::ids::NodeId;
+use broker_model::quorum::{Entry, Member, PersistentState, Raft, Voters};
 use bytes::Bytes;
-use reactor::planted::Planted;
+use reactor::injected_bugs::InjectedBug;
 
-use crate::breadth::{Next, World, breaks, holds};
+use crate::model_checker::{Model, Transitions, assert_safe, assert_violated};
 
-/// How much may still happen.
+/// The remaining budget of events, and the model's options.
 #[derive(Clone, Copy, Default, Hash)]
-struct Left {
-    /// The last one.
+struct Bounds {
+    /// The highest term to explore.
     term: u64,
-    groups: u8,
+    proposals: u8,
     restarts: u8,
     changes: u8,
-    /// Disks that are lost, and whose members go on under their old names: a mistake of whoever runs the quorum.
+    /// Lost disks whose members keep their old identity, which is a bug in the driver.
     wipes: u8,
-    /// A write becomes durable by a step of its own; else at once.
-    syncs_apart: bool,
-    /// An election is one step, and is won: so more terms can be searched.
-    elects_at_once: bool,
+    /// Whether a write becomes durable in a separate step, rather than immediately.
+    separate_sync: bool,
+    /// Whether an election is a single, successful step, which allows exploring more terms.
+    atomic_election: bool,
 }
 
 #[derive(Clone, Hash)]
 struct Quorum {
-    members: Vec<(Raft, Stored)>,
-    founders: Voters,
-    /// What was ever shown anywhere.
-    shown: Vec<Entry>,
-    /// Who has led each term.
+    members: Vec<(Raft, PersistentState)>,
+    initial_voters: Voters,
+    /// Every entry that any member has reported as committed.
+    committed: Vec<Entry>,
+    /// The leader of each term.
     leaders: Vec<Option<Member>>,
-    /// Why a start would not believe what was written.
-    damage: Option<&'static str>,
-    left: Left,
+    /// The reason why recovery would reject a write, if any.
+    corruption: Option<&'static str>,
+    bounds: Bounds,
 }
 
 #[derive(Debug)]
-#[allow(dead_code, reason = "printed")]
+#[allow(dead_code, reason = "the fields are only printed")]
 enum Step {
-    TimesOut(usize),
-    /// With the votes of these bits.
-    Wins(usize, u32),
-    /// So many times messages go to and fro; the next are lost, and so is all for others.
-    Talk(usize, usize, u8),
-    Syncs(usize),
-    Proposes(usize),
-    Changes {
+    ElectionTimeout(usize),
+    /// Wins an election with the votes of the members in the bit mask.
+    WinElection(usize, u32),
+    /// Two members exchange messages this many times. Later messages, and all those for other members, are
+    /// lost.
+    Exchange(usize, usize, u8),
+    Sync(usize),
+    Propose(usize),
+    ChangeVoters {
         by: usize,
-        of: usize,
+        toggled: usize,
     },
-    Restarts(usize),
-    LosesItsDisk(usize),
+    Restart(usize),
+    LoseDisk(usize),
 }
 
 pub(crate) fn member(index: usize) -> Member {
@@ -59,195 +61,207 @@ pub(crate) fn member(index: usize) -> Member {
 }
 
 impl Quorum {
-    fn new(count: usize, left: Left) -> Self {
-        let founders = Voters::new((0..count).map(member)).unwrap();
-        let mut all = Self {
+    fn new(count: usize, bounds: Bounds) -> Self {
+        let initial_voters = Voters::new((0..count).map(member)).unwrap();
+        let mut quorum = Self {
             members: Vec::new(),
-            founders,
-            shown: Vec::new(),
-            leaders: vec![None; left.term as usize + 1],
-            damage: None,
-            left,
+            initial_voters,
+            committed: Vec::new(),
+            leaders: vec![None; bounds.term as usize + 1],
+            corruption: None,
+            bounds,
         };
-        all.members =
-            (0..count).map(|index| started(index, count, Stored::new(all.founders.clone()))).collect();
-        all
+        quorum.members = (0..count)
+            .map(|index| start_member(index, count, PersistentState::new(quorum.initial_voters.clone())))
+            .collect();
+        quorum
     }
 
     fn sync(&mut self, index: usize) {
         let (raft, stored) = &mut self.members[index];
         while let Some(write) = raft.take_write() {
-            self.damage = self.damage.or(stored.add(write).err());
-            raft.synced();
+            self.corruption = self.corruption.or(stored.apply_write(write).err());
+            raft.on_synced();
         }
     }
 
-    fn after(&self, step: Step, change: impl FnOnce(&mut Self), out: &mut Next<Self>) {
+    fn push_step(&self, step: Step, change: impl FnOnce(&mut Self), out: &mut Transitions<Self>) {
         let mut next = self.clone();
         change(&mut next);
         for index in 0..next.members.len() {
-            if !next.left.syncs_apart {
+            if !next.bounds.separate_sync {
                 next.sync(index);
             }
             next.members[index].0.take_messages();
         }
-        if next.members.iter().all(|(raft, _)| raft.term() <= self.left.term) {
+        if next.members.iter().all(|(raft, _)| raft.term() <= self.bounds.term) {
             out.push((step, next.checked()));
         }
     }
 
     fn checked(mut self) -> Result<Self, String> {
-        self.damage.map_or(Ok(()), Err)?;
+        self.corruption.map_or(Ok(()), Err)?;
         for (raft, _) in &self.members {
-            let (own, shown) = (raft.own(), raft.shown_behind(0));
-            if shown.iter().zip(&self.shown).any(|(one, other)| one != other) {
-                return Err(format!("{own:?} shows {shown:?}, and {:?} was shown", self.shown));
+            let (id, entries) = (raft.id(), raft.committed_after(0));
+            if entries.iter().zip(&self.committed).any(|(one, other)| one != other) {
+                return Err(format!(
+                    "{id:?} has committed {entries:?}, which conflicts with the earlier {:?}",
+                    self.committed
+                ));
             }
-            self.shown.extend(shown.iter().skip(self.shown.len()).cloned());
-            if raft.leads() && *self.leaders[raft.term() as usize].get_or_insert(own) != own {
-                return Err(format!("two lead term {}", raft.term()));
+            self.committed.extend(entries.iter().skip(self.committed.len()).cloned());
+            if raft.is_leader() && *self.leaders[raft.term() as usize].get_or_insert(id) != id {
+                return Err(format!("two leaders in term {}", raft.term()));
             }
         }
         Ok(self)
     }
 
-    fn elections(&self, candidate: usize, out: &mut Next<Self>) {
+    fn elections(&self, candidate: usize, out: &mut Transitions<Self>) {
         for voters in (0..1_u32 << self.members.len()).filter(|voters| voters >> candidate & 1 == 0) {
-            let mut world = self.clone();
-            world.members[candidate].0.time_out();
-            // Whether it would win, and then in earnest.
+            let mut state = self.clone();
+            state.members[candidate].0.on_election_timeout();
+            // Run the pre-vote round and then the real one.
             for _ in 0..2 {
-                world.sync(candidate);
-                for (to, question) in world.members[candidate].0.take_messages() {
+                state.sync(candidate);
+                for (to, request) in state.members[candidate].0.take_messages() {
                     let voter = to.node.0 as usize;
-                    if voters >> voter & 1 == 1 && !world.members[candidate].0.leads() {
-                        world.members[voter].0.receive(member(candidate), question);
-                        world.sync(voter);
-                        for (_, answer) in world.members[voter].0.take_messages() {
-                            world.members[candidate].0.receive(to, answer);
+                    if voters >> voter & 1 == 1 && !state.members[candidate].0.is_leader() {
+                        state.members[voter].0.receive(member(candidate), request);
+                        state.sync(voter);
+                        for (_, response) in state.members[voter].0.take_messages() {
+                            state.members[candidate].0.receive(to, response);
                         }
                     }
                 }
             }
-            if world.members[candidate].0.leads() {
-                world.after(Step::Wins(candidate, voters), |_| {}, out);
+            if state.members[candidate].0.is_leader() {
+                state.push_step(Step::WinElection(candidate, voters), |_| {}, out);
             }
         }
     }
 
-    /// Each beginning of a talk that one begins with another.
-    fn talks(&self, (one, other): (usize, usize), out: &mut Next<Self>) {
-        let (mut world, mut from, mut to) = (self.clone(), one, other);
-        world.members[one].0.repeat();
+    /// Adds a step for each prefix of an exchange that `one` starts with `other`.
+    fn exchanges(&self, (one, other): (usize, usize), out: &mut Transitions<Self>) {
+        let (mut state, mut from, mut to) = (self.clone(), one, other);
+        state.members[one].0.retransmit();
         for count in 1..=6 {
-            let mut said = world.members[from].0.take_messages();
-            said.retain(|(receiver, _)| *receiver == member(to));
-            if said.is_empty() {
+            let mut messages = state.members[from].0.take_messages();
+            messages.retain(|(receiver, _)| *receiver == member(to));
+            if messages.is_empty() {
                 return;
             }
-            for (_, message) in said {
-                world.members[to].0.receive(member(from), message);
+            for (_, message) in messages {
+                state.members[to].0.receive(member(from), message);
             }
-            if !world.left.syncs_apart {
-                world.sync(to);
+            if !state.bounds.separate_sync {
+                state.sync(to);
             }
-            world.after(Step::Talk(one, other, count), |_| {}, out);
+            state.push_step(Step::Exchange(one, other, count), |_| {}, out);
             (from, to) = (to, from);
         }
     }
 }
 
-fn started(index: usize, count: usize, stored: Stored) -> (Raft, Stored) {
+fn start_member(index: usize, count: usize, stored: PersistentState) -> (Raft, PersistentState) {
     let mut raft = Raft::new(member(index), stored.clone());
     raft.set_members((0..count).map(member).collect());
     (raft, stored)
 }
 
-impl World for Quorum {
+impl Model for Quorum {
     type Step = Step;
 
-    fn next(&self) -> Next<Self> {
-        let (mut out, left, count) = (Vec::new(), self.left, self.members.len());
+    fn transitions(&self) -> Transitions<Self> {
+        let (mut out, bounds, count) = (Vec::new(), self.bounds, self.members.len());
         for (index, (raft, stored)) in self.members.iter().enumerate() {
-            if raft.term() < left.term && !raft.leads() && left.elects_at_once {
+            if raft.term() < bounds.term && !raft.is_leader() && bounds.atomic_election {
                 self.elections(index, &mut out);
-            } else if raft.term() < left.term && !raft.leads() {
-                self.after(Step::TimesOut(index), |next| next.members[index].0.time_out(), &mut out);
+            } else if raft.term() < bounds.term && !raft.is_leader() {
+                self.push_step(
+                    Step::ElectionTimeout(index),
+                    |next| next.members[index].0.on_election_timeout(),
+                    &mut out,
+                );
             }
-            if left.syncs_apart {
-                self.after(Step::Syncs(index), |next| next.sync(index), &mut out);
+            if bounds.separate_sync {
+                self.push_step(Step::Sync(index), |next| next.sync(index), &mut out);
             }
-            if left.groups > 0 && raft.decides() {
+            if bounds.proposals > 0 && raft.is_active_leader() {
                 let propose = |next: &mut Self| {
-                    next.left.groups -= 1;
-                    next.members[index].0.propose(Bytes::from(vec![left.groups])).unwrap();
+                    next.bounds.proposals -= 1;
+                    next.members[index].0.propose(Bytes::from(vec![bounds.proposals])).unwrap();
                 };
-                self.after(Step::Proposes(index), propose, &mut out);
+                self.push_step(Step::Propose(index), propose, &mut out);
             }
-            if left.restarts > 0 {
+            if bounds.restarts > 0 {
                 let restart = |next: &mut Self| {
-                    (next.members[index], next.left.restarts) =
-                        (started(index, count, stored.clone()), left.restarts - 1);
+                    (next.members[index], next.bounds.restarts) =
+                        (start_member(index, count, stored.clone()), bounds.restarts - 1);
                 };
-                self.after(Step::Restarts(index), restart, &mut out);
+                self.push_step(Step::Restart(index), restart, &mut out);
             }
-            if left.wipes > 0 {
-                let empty = started(index, count, Stored::new(self.founders.clone()));
-                self.after(
-                    Step::LosesItsDisk(index),
-                    |next| (next.members[index], next.left.wipes) = (empty, left.wipes - 1),
+            if bounds.wipes > 0 {
+                let empty = start_member(index, count, PersistentState::new(self.initial_voters.clone()));
+                self.push_step(
+                    Step::LoseDisk(index),
+                    |next| (next.members[index], next.bounds.wipes) = (empty, bounds.wipes - 1),
                     &mut out,
                 );
             }
             for other in 0..count {
-                let is_voter = |each: &Member| raft.voters().has(*each) != (*each == member(other));
+                let is_voter =
+                    |candidate: &Member| raft.voters().contains(*candidate) != (*candidate == member(other));
                 let voters = Voters::new((0..count).map(member).filter(is_voter))
-                    .filter(|_| left.changes > 0 && raft.leads());
+                    .filter(|_| bounds.changes > 0 && raft.is_leader());
                 if let Some(voters) = voters {
                     let change = |next: &mut Self| {
-                        next.left.changes -= u8::from(next.members[index].0.change_voters(voters).is_ok());
+                        next.bounds.changes -= u8::from(next.members[index].0.change_voters(voters).is_ok());
                     };
-                    self.after(Step::Changes { by: index, of: other }, change, &mut out);
+                    self.push_step(Step::ChangeVoters { by: index, toggled: other }, change, &mut out);
                 }
                 if other != index {
-                    self.talks((index, other), &mut out);
+                    self.exchanges((index, other), &mut out);
                 }
             }
         }
         out
     }
 
-    fn has_got_on(&self) -> bool {
-        self.shown.len() > 1
+    fn has_progressed(&self) -> bool {
+        self.committed.len() > 1
     }
 }
 
 #[test]
-fn one_order_is_shown_whoever_leads() {
-    holds(&Quorum::new(3, Left { term: 1, groups: 1, restarts: 1, ..Left::default() }));
-    holds(&Quorum::new(2, Left { term: 2, changes: 1, restarts: 1, syncs_apart: true, ..Left::default() }));
+fn all_members_commit_the_same_log() {
+    assert_safe(&Quorum::new(3, Bounds { term: 1, proposals: 1, restarts: 1, ..Bounds::default() }));
+    assert_safe(&Quorum::new(
+        2,
+        Bounds { term: 2, changes: 1, restarts: 1, separate_sync: true, ..Bounds::default() },
+    ));
 }
 
 #[test]
-fn a_voter_that_forgets_breaks_it() {
-    breaks(None, &Quorum::new(3, Left { term: 1, wipes: 1, ..Left::default() }));
-    breaks(
-        Some(Planted::VoteBeforeSync),
-        &Quorum::new(3, Left { term: 1, restarts: 1, syncs_apart: true, ..Left::default() }),
+fn lost_votes_violate_safety() {
+    assert_violated(None, &Quorum::new(3, Bounds { term: 1, wipes: 1, ..Bounds::default() }));
+    assert_violated(
+        Some(InjectedBug::VoteBeforeSync),
+        &Quorum::new(3, Bounds { term: 1, restarts: 1, separate_sync: true, ..Bounds::default() }),
     );
 }
 
 #[test]
-#[ignore = "minutes: .ci/long search"]
-fn large_spaces_of_the_quorum() {
-    holds(&Quorum::new(3, Left { term: 2, groups: 1, restarts: 1, ..Left::default() }));
-    holds(&Quorum::new(3, Left { term: 2, changes: 1, ..Left::default() }));
-    let at_once = Left { elects_at_once: true, ..Left::default() };
-    for (bug, count, left) in [
-        (Planted::OldTermsCounted, 3, Left { term: 4, ..at_once }),
-        (Planted::VotersChangeAtOnce, 4, Left { term: 3, changes: 2, ..at_once }),
+#[ignore = "takes minutes; run with .ci/long search"]
+fn quorum_is_safe_in_large_state_spaces() {
+    assert_safe(&Quorum::new(3, Bounds { term: 2, proposals: 1, restarts: 1, ..Bounds::default() }));
+    assert_safe(&Quorum::new(3, Bounds { term: 2, changes: 1, ..Bounds::default() }));
+    let at_once = Bounds { atomic_election: true, ..Bounds::default() };
+    for (bug, count, bounds) in [
+        (InjectedBug::OldTermsCounted, 3, Bounds { term: 4, ..at_once }),
+        (InjectedBug::VoterChangeBeforeCommit, 4, Bounds { term: 3, changes: 2, ..at_once }),
     ] {
-        breaks(Some(bug), &Quorum::new(count, left));
+        assert_violated(Some(bug), &Quorum::new(count, bounds));
     }
-    holds(&Quorum::new(3, Left { term: 4, ..at_once }));
+    assert_safe(&Quorum::new(3, Bounds { term: 4, ..at_once }));
 }

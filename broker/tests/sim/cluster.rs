@@ -1,4 +1,5 @@
-//! The machines of a run: the broker's, whose lives begin and end, and the clients'.
+//! The machines of a single-broker simulation: one for the broker, which is repeatedly started and stopped,
+//! and one for the clients.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -6,35 +7,35 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use broker::config::BrokerConfig;
-use broker::start::Recovered;
+use broker::start::ShardRecovery;
 use broker::start::simulated::{self, Broker};
+use broker_model::config::BrokerConfig;
 use reactor::Instant;
-use reactor::sim::{Fault, MachineId, On, Options, Random, Simulation};
+use reactor::sim::{Fault, FaultOp, MachineId, Options, Random, Simulation};
 use storage::StoreStats;
 
-use crate::checkers::bounds::Bounds;
-use crate::checkers::recovery::{self, Start};
-use crate::checkers::{Verdict, budgets, folders};
+use crate::checkers::bounds::BoundsChecker;
+use crate::checkers::recovery::{self, StartupStats};
+use crate::checkers::{Verdict, budgets, directories};
 use crate::history::{Counts, Phase, Shared};
-use crate::plan::{End, Plan, clock_wrong_by};
+use crate::plan::{Plan, Termination, pick_clock_skew_ms};
 use crate::workload;
 
-/// Room on the broker's disk, as long as nobody fills it.
+/// Capacity of the broker's disk, except while a test fills it.
 const DISK_BYTES: u64 = 4 << 30;
-/// When all clients have gone, what was held for them is given back within this time.
-const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(2);
-/// Steps between two looks at the shards.
-const STEPS_A_LOOK: u64 = 64;
-/// Virtual time that the files of deleted topics may take to go, in seconds.
-const SECONDS_FOR_DELETIONS: u32 = 20;
-/// Virtual time that anything may take that must end.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Time allowed for releasing all client resources after the clients have disconnected.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of simulator steps between two checks of the shards.
+const STEPS_PER_CHECK: u64 = 64;
+/// Virtual time allowed for removing the files of deleted topics, in seconds.
+const DELETION_TIMEOUT_SECS: u32 = 20;
+/// Virtual time allowed for any operation that must complete.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What the process of the broker says.
+/// The status that the broker process reports.
 #[derive(Default)]
-struct Process {
-    started: Option<Result<Vec<Recovered>, String>>,
+struct ProcessStatus {
+    started: Option<Result<Vec<ShardRecovery>, String>>,
     stopped: bool,
 }
 
@@ -44,18 +45,18 @@ pub(crate) struct Cluster {
     clients: MachineId,
     config: BrokerConfig,
     address: SocketAddr,
-    process: Rc<RefCell<Process>>,
+    process: Rc<RefCell<ProcessStatus>>,
     stop: Option<Sender<()>>,
     shards: u32,
-    shards_before: u32,
-    began: Instant,
-    read_before: u64,
-    slowness: u32,
+    previous_shards: u32,
+    started_at: Instant,
+    read_bytes_at_start: u64,
+    disk_slowdown: u32,
     steps: u64,
-    bounds: Bounds,
-    /// Draws by how much the broker's clock is wrong.
+    bounds: BoundsChecker,
+    /// Random source for the broker's clock skew.
     clocks: Random,
-    /// Of the shards of this life, as last seen.
+    /// The last sampled statistics of this incarnation's shards.
     stats: Vec<StoreStats>,
     pub(crate) shared: Shared,
 }
@@ -76,19 +77,19 @@ impl Cluster {
             process: Rc::default(),
             stop: None,
             shards: 0,
-            shards_before: 0,
-            began: reactor::now(),
-            read_before: 0,
-            slowness: 1,
+            previous_shards: 0,
+            started_at: reactor::now(),
+            read_bytes_at_start: 0,
+            disk_slowdown: 1,
             steps: 0,
-            bounds: Bounds::default(),
+            bounds: BoundsChecker::default(),
             clocks: Random::new(plan.seed, "clocks"),
             stats: Vec::new(),
             shared: Shared::new(plan.seed, address),
         }
     }
 
-    /// Lets the clients begin.
+    /// Starts the workload clients.
     pub(crate) fn start_clients(&self, plan: Plan) {
         let shared = self.shared.clone();
         self.sim.start(self.clients, move || async move {
@@ -97,45 +98,45 @@ impl Cluster {
         });
     }
 
-    /// Reads and judges everything; the contents.
+    /// Reads and verifies all partitions, and returns their contents.
     pub(crate) fn read_all(&mut self) -> workload::reader::Contents {
-        let (shared, place) = (self.shared.clone(), Rc::new(RefCell::new(None)));
-        let read = place.clone();
+        let (shared, slot) = (self.shared.clone(), Rc::new(RefCell::new(None)));
+        let read = slot.clone();
         self.sim.start(self.clients, move || async move {
             let contents = workload::reader::read_all(&shared).await;
             *read.borrow_mut() = Some(contents);
         });
-        self.run_until("everything is read", || place.borrow().is_some());
-        place.take().unwrap_or_default()
+        self.run_until("all partitions to be read", || slot.borrow().is_some());
+        slot.take().unwrap_or_default()
     }
 
-    /// Lets one more client begin; whether it is through.
+    /// Starts an additional client. Returns a flag that is set when it finishes.
     pub(crate) fn start_client(&self, client: impl Future<Output = ()> + 'static) -> Rc<Cell<bool>> {
-        let is_through = Rc::new(Cell::new(false));
-        let through = is_through.clone();
+        let is_done = Rc::new(Cell::new(false));
+        let done = is_done.clone();
         self.sim.start(self.clients, move || async move {
             client.await;
-            through.set(true);
+            done.set(true);
         });
-        is_through
+        is_done
     }
 
-    /// Begins a life of the broker. Nothing has happened yet when this returns.
-    pub(crate) fn begin(&mut self, shards: u32) {
+    /// Starts a new incarnation of the broker. It does not run until the simulation is stepped.
+    pub(crate) fn start_broker(&mut self, shards: u32) {
         let is_new = !self.sim.files(self.broker).iter().any(|(path, _)| path == "/data/clock");
-        let wrong_by = clock_wrong_by(&self.clocks, is_new);
-        self.sim.set_wall_clock_wrong_by(wrong_by);
-        self.count("wrong clocks", u64::from(wrong_by != 0));
+        let skew_ms = pick_clock_skew_ms(&self.clocks, is_new);
+        self.sim.set_wall_clock_skew(skew_ms);
+        self.count("skewed clocks", u64::from(skew_ms != 0));
         let (stop, stopping): (Sender<()>, Receiver<()>) = async_channel::bounded(1);
         self.process = Rc::default();
         self.stop = Some(stop);
         if self.shards != 0 && self.shards != shards {
             self.count("core-count changes", 1);
         }
-        (self.shards_before, self.shards) = (self.shards, shards);
-        self.shared.lives.set(self.shared.lives.get() + 1);
-        self.began = reactor::now();
-        self.read_before = self.sim.disk_stats(self.broker).read_bytes;
+        (self.previous_shards, self.shards) = (self.shards, shards);
+        self.shared.incarnations.set(self.shared.incarnations.get() + 1);
+        self.started_at = reactor::now();
+        self.read_bytes_at_start = self.sim.disk_stats(self.broker).read_bytes;
         self.stats.clear();
         let (process, config, address) = (self.process.clone(), self.config.clone(), self.address);
         self.sim.start(self.broker, move || async move {
@@ -148,35 +149,35 @@ impl Cluster {
                 }
                 Err(error) => {
                     process.borrow_mut().started = Some(Err(error.to_string()));
-                    // What was started by then ends by itself.
+                    // Any tasks that were already started exit by themselves.
                     std::future::pending::<()>().await;
                 }
             }
         });
     }
 
-    /// Whether the broker has started, or why not.
-    fn started(&self) -> Option<Result<Vec<Recovered>, String>> {
+    /// Returns the result of startup, or `None` while it is in progress.
+    fn started(&self) -> Option<Result<Vec<ShardRecovery>, String>> {
         self.process.borrow().started.clone()
     }
 
-    /// Whether the broker ended before its life was over: the power failed, or it ended itself.
+    /// Returns whether the broker went down on its own, because the power failed or it exited.
     fn is_down(&self) -> bool {
-        self.sim.power_has_failed(self.broker) || self.sim.has_ended_itself(self.broker)
+        self.sim.power_has_failed(self.broker) || self.sim.has_self_terminated(self.broker)
     }
 
-    /// As [`Self::wait_until_started`]; false: it was down before.
+    /// Like [`Self::wait_until_started`], but returns `false` if the broker goes down first.
     pub(crate) fn wait_until_started_or_down(&mut self) -> bool {
         while self.process.borrow().started.is_none() {
             if self.is_down() {
                 return false;
             }
             self.step();
-            if self.began.elapsed() > PATIENCE {
-                self.fail(&format!("the broker has not started in {PATIENCE:?}"));
+            if self.started_at.elapsed() > TIMEOUT {
+                self.fail(&format!("the broker did not start within {TIMEOUT:?}"));
             }
         }
-        // What fails for want of power is no failure.
+        // A startup that fails because of a power failure is not an error.
         let is_up = !self.is_down();
         if is_up {
             self.wait_until_started();
@@ -184,29 +185,29 @@ impl Cluster {
         is_up
     }
 
-    /// Waits until clients can connect, and judges how long that took.
+    /// Waits until clients can connect, and checks the cost of recovery.
     pub(crate) fn wait_until_started(&mut self) {
         let process = self.process.clone();
-        self.run_until("the broker starts", || process.borrow().started.is_some());
+        self.run_until("the broker to start", || process.borrow().started.is_some());
         match self.started() {
             Some(Ok(recovered)) => {
                 let replayed = recovered.iter().map(|shard| shard.report.commits).sum();
                 self.count("commits replayed", replayed);
-                let shards = u64::from(self.shards.max(self.shards_before));
-                let start = Start {
-                    took: self.began.elapsed(),
-                    read_bytes: self.sim.disk_stats(self.broker).read_bytes - self.read_before,
-                    ring_bytes: shards * self.config.store.commit_log_bytes,
-                    slowness: self.slowness,
+                let shards = u64::from(self.shards.max(self.previous_shards));
+                let start = StartupStats {
+                    duration: self.started_at.elapsed(),
+                    read_bytes: self.sim.disk_stats(self.broker).read_bytes - self.read_bytes_at_start,
+                    commit_log_bytes: shards * self.config.store.commit_log_bytes,
+                    disk_slowdown: self.disk_slowdown,
                 };
-                self.judge(recovery::bounded(start));
+                self.record_verdict(recovery::check_bounded(start));
             }
-            Some(Err(why)) => self.fail(&format!("the broker does not start: {why}")),
+            Some(Err(reason)) => self.fail(&format!("the broker failed to start: {reason}")),
             None => {}
         }
     }
 
-    /// Lets a moment come, or the broker's end before. True: it still runs.
+    /// Runs the simulation for `time`, or until the broker goes down. Returns whether it is still up.
     pub(crate) fn run_for(&mut self, time: Duration) -> bool {
         let deadline = reactor::now() + time;
         while reactor::now() < deadline && !self.is_down() {
@@ -218,108 +219,109 @@ impl Cluster {
     }
 
     fn run_until(&mut self, what: &str, done: impl Fn() -> bool) {
-        let deadline = reactor::now() + PATIENCE;
-        while !done() && self.shared.history().broken.is_none() {
+        let deadline = reactor::now() + TIMEOUT;
+        while !done() && self.shared.history().violation.is_none() {
             if reactor::now() > deadline || !self.step() {
-                self.fail(&format!("in {PATIENCE:?} it did not happen that {what}"));
+                self.fail(&format!("timed out after {TIMEOUT:?} waiting for {what}"));
             }
         }
-        self.fail_if_broken();
+        self.fail_on_violation();
     }
 
-    /// Waits until all clients have left.
+    /// Waits until all workload clients have finished.
     pub(crate) fn wait_for_clients(&mut self) {
         let clients = self.shared.clients.clone();
-        self.run_until("all clients end what they began", || clients.get() == 0);
+        self.run_until("all clients to finish", || clients.get() == 0);
     }
 
-    /// Lets the crowd leave, and waits until the shards hold nothing for clients any more.
-    pub(crate) fn wait_until_all_is_given_back(&mut self) {
+    /// Stops the disruptive clients, and waits until the shards have released all client resources.
+    pub(crate) fn wait_until_resources_released(&mut self) {
         self.shared.set_phase(Phase::Over);
-        let crowd = self.shared.crowd.clone();
-        self.run_until("the crowd leaves", || crowd.get() == 0);
-        let gone = reactor::now();
-        let look = || simulated::shards().iter().try_for_each(|shard| budgets::nothing_is_held(shard));
-        while let Err(held) = look() {
-            if gone.elapsed() > GIVEN_BACK_WITHIN || !self.step() {
-                self.fail(&format!("{GIVEN_BACK_WITHIN:?} after all clients have gone, {held}"));
+        let crowd = self.shared.disruptive_clients.clone();
+        self.run_until("the disruptive clients to finish", || crowd.get() == 0);
+        let disconnected_at = reactor::now();
+        let check = || simulated::shards().iter().try_for_each(|shard| budgets::check_released(shard));
+        while let Err(leak) = check() {
+            if disconnected_at.elapsed() > RELEASE_TIMEOUT || !self.step() {
+                self.fail(&format!(
+                    "resources were still held {RELEASE_TIMEOUT:?} after all clients disconnected: {leak}"
+                ));
             }
         }
     }
 
     fn step(&mut self) -> bool {
-        let goes_on = self.sim.step();
+        let has_more = self.sim.step();
         self.steps += 1;
-        if self.steps.is_multiple_of(STEPS_A_LOOK) {
-            self.look();
+        if self.steps.is_multiple_of(STEPS_PER_CHECK) {
+            self.check_shards();
         }
-        goes_on
+        has_more
     }
 
-    /// Looks at the shards from inside.
-    fn look(&mut self) {
+    /// Checks the invariants on the shards' internal state, and updates the coverage counters.
+    fn check_shards(&mut self) {
         let shards = simulated::shards();
         let verdict: Verdict = shards.iter().try_for_each(|shard| {
-            budgets::look(&self.config, shard)?;
-            self.bounds.look(shard)
+            budgets::check(&self.config, shard)?;
+            self.bounds.check(shard)
         });
         if !shards.is_empty() {
             self.stats = shards.iter().map(|shard| shard.store.stats()).collect();
             let full = self.stats.iter().filter(|stats| stats.no_space).count() as u64;
-            self.count("looks at a full disk", full);
+            self.count("full-disk samples", full);
             let segments = shards.iter().flat_map(|shard| shard.partitions());
             let rolled = segments.filter(|partition| partition.log.segment_count() > 1).count() as u64;
             let logs = shards.iter().flat_map(|shard| shard.partitions());
-            let cut = logs.filter(|partition| partition.log_start_offset() > 0);
-            let shortened =
-                cut.filter(|partition| partition.log.name().starts_with("__consumer_offsets")).count();
+            let advanced = logs.filter(|partition| partition.log_start_offset() > 0);
+            let trimmed =
+                advanced.filter(|partition| partition.log.name().starts_with("__consumer_offsets")).count();
             let mut history = self.shared.history_mut();
-            for (what, now) in
-                [("rolled partitions", rolled), ("logs of positions shortened", shortened as u64)]
-            {
-                let most = history.counts.0.entry(what).or_default();
-                *most = now.max(*most);
+            for (what, now) in [("rolled partitions", rolled), ("offsets logs trimmed", trimmed as u64)] {
+                let max = history.counts.0.entry(what).or_default();
+                *max = now.max(*max);
             }
         }
         drop(shards);
-        self.judge(verdict);
-        self.fail_if_broken();
+        self.record_verdict(verdict);
+        self.fail_on_violation();
     }
 
-    /// Whatever was deleted in whatever life leaves the disk, while nobody asks for anything.
+    /// Waits until the directories of the partitions deleted in any incarnation have been removed, without
+    /// any client activity.
     pub(crate) fn wait_for_deletions(&mut self) {
         let mut verdict = Ok(());
-        for _ in 0..SECONDS_FOR_DELETIONS {
+        for _ in 0..DELETION_TIMEOUT_SECS {
             let shards = simulated::shards();
             let live =
                 shards.iter().flat_map(|shard| shard.partitions()).map(|partition| partition.log.id().0);
-            verdict = folders::live_only(&self.sim.folders(self.broker), &live.collect());
+            verdict = directories::check_no_orphans(&self.sim.dirs(self.broker), &live.collect());
             drop(shards);
             if verdict.is_ok() {
                 break;
             }
             self.run_for(Duration::from_secs(1));
         }
-        self.judge(verdict);
-        self.fail_if_broken();
+        self.record_verdict(verdict);
+        self.fail_on_violation();
     }
 
-    /// Ends the life of the broker.
-    pub(crate) fn end(&mut self, how: End) {
-        self.look();
-        let recovers = self.process.borrow().started.is_none();
-        self.count("ends by itself", u64::from(self.sim.has_ended_itself(self.broker)));
+    /// Terminates the current incarnation of the broker, and clears all disk faults.
+    pub(crate) fn terminate(&mut self, how: Termination) {
+        self.check_shards();
+        let is_recovering = self.process.borrow().started.is_none();
+        self.count("broker exits", u64::from(self.sim.has_self_terminated(self.broker)));
         match how {
-            End::PowerCut | End::PowerCutInControl => {
+            Termination::PowerCut | Termination::PowerCutInControlPlane => {
                 self.sim.power_cut(self.broker);
                 self.count("power cuts", 1);
-                self.count("cuts during recovery", u64::from(recovers));
+                self.count("power cuts during recovery", u64::from(is_recovering));
             }
-            End::Kill => {
+            Termination::Kill => {
                 self.sim.kill(self.broker);
                 self.count("kills", 1);
             }
-            End::Stop => self.stop(),
+            Termination::Stop => self.stop(),
         }
         self.sim.heal(self.broker);
         self.sim.set_capacity(self.broker, DISK_BYTES);
@@ -331,54 +333,54 @@ impl Cluster {
         if let Some(stop) = self.stop.take() {
             let _ = stop.try_send(());
         }
-        let deadline = reactor::now() + PATIENCE;
-        // It may also end itself, before or meanwhile.
+        let deadline = reactor::now() + TIMEOUT;
+        // The broker may also exit by itself, before or during the shutdown.
         while !self.process.borrow().stopped && !self.is_down() {
             if reactor::now() > deadline || !self.step() {
-                self.fail(&format!("the broker does not stop in {PATIENCE:?}"));
+                self.fail(&format!("the broker did not stop within {TIMEOUT:?}"));
             }
         }
-        // The process has ended, the machine goes on.
+        // The process has exited, but the machine keeps running.
         self.sim.kill(self.broker);
         self.count("stops", 1);
     }
 
     fn count_stats(&mut self) {
         for stats in std::mem::take(&mut self.stats) {
-            self.count("ring wraps", stats.commits.bytes / stats.ring_bytes.max(1));
+            self.count("commit log wraps", stats.commits.bytes / stats.ring_bytes.max(1));
             self.count("checkpoints", stats.checkpoints);
-            self.count("blocks carried forward", stats.carried);
-            self.count("rings poisoned", u64::from(stats.poisoned));
+            self.count("blocks carried forward", stats.carried_blocks);
+            self.count("commit logs poisoned", u64::from(stats.poisoned));
         }
     }
 
-    /// Lets the power fail after so many calls of the control plane's to its files.
+    /// Schedules a power failure after the control plane has made `calls` file system calls.
     pub(crate) fn fail_power_after_calls(&self, calls: u64) {
         self.sim.fail_power_after_calls(self.broker, calls);
     }
 
-    /// Leaves so much room on the disk.
-    pub(crate) fn fill_disk(&self, left: u64) {
-        self.sim.set_capacity(self.broker, self.sim.used(self.broker) + left);
+    /// Reduces the disk's free space to `free_bytes`.
+    pub(crate) fn fill_disk(&self, free_bytes: u64) {
+        self.sim.set_capacity(self.broker, self.sim.used(self.broker) + free_bytes);
     }
 
-    pub(crate) fn empty_disk(&self) {
+    pub(crate) fn restore_disk_capacity(&self) {
         self.sim.set_capacity(self.broker, DISK_BYTES);
     }
 
     pub(crate) fn slow_disk(&mut self, factor: u32) {
-        self.slowness = factor;
+        self.disk_slowdown = factor;
         self.sim.slow_disks(u64::from(factor));
     }
 
-    /// So many syncs of files whose paths have this part fail, after some that do not.
+    /// Lets `after` syncs succeed and then fails `times` syncs, for files whose path contains `path`.
     pub(crate) fn fail_syncs(&self, path: &str, after: u64, times: u64) {
-        let fault = Fault { on: On::Sync, path: path.to_owned(), errno: 5, after, times };
+        let fault = Fault { on: FaultOp::Sync, path: path.to_owned(), errno: 5, after, times };
         self.sim.fail(self.broker, fault);
     }
 
-    fn judge(&self, verdict: Verdict) {
-        self.shared.history_mut().judge(verdict);
+    fn record_verdict(&self, verdict: Verdict) {
+        self.shared.history_mut().record_verdict(verdict);
     }
 
     pub(crate) fn count(&self, what: &'static str, count: u64) {
@@ -388,19 +390,19 @@ impl Cluster {
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = self.shared.history().counts.clone();
         let disk = self.sim.disk_stats(self.broker);
-        counts.add("writes without room", disk.no_space);
+        counts.add("writes to a full disk", disk.no_space);
         counts.add("failed operations", disk.failed);
         counts
     }
 
-    pub(crate) fn fail_if_broken(&self) {
-        let broken = self.shared.history().broken.clone();
-        if let Some(why) = broken {
-            self.fail(&why);
+    pub(crate) fn fail_on_violation(&self) {
+        let violation = self.shared.history().violation.clone();
+        if let Some(reason) = violation {
+            self.fail(&reason);
         }
     }
 
-    fn fail(&self, why: &str) -> ! {
+    fn fail(&self, reason: &str) -> ! {
         let seed = self.shared.seed;
         for shard in simulated::shards() {
             eprintln!(
@@ -411,7 +413,8 @@ impl Cluster {
             );
         }
         panic!(
-            "seed {seed}: {why}\n\nthe last events:\n{}\nto repeat it: SEED={seed} cargo test -p broker --test sim one_seed\n",
+            "seed {seed}: {reason}\n\nlast events:\n{}\nto reproduce: SEED={seed} cargo test -p \
+             broker --test sim one_seed\n",
             self.sim.last_events()
         );
     }

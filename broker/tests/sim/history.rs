@@ -1,4 +1,4 @@
-//! What clients did and saw: the facts that the checkers judge.
+//! The history of what clients did and observed, which the checkers verify.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::BTreeMap;
@@ -10,93 +10,94 @@ use wire::kafka::Uuid;
 
 use crate::checkers::bytes::Stamp;
 
-/// How strictly a writer's records are counted.
+/// The delivery guarantee that is checked for a writer's records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Delivery {
-    /// Each record once, in the order of numbers.
+    /// Every record appears exactly once, in sequence order.
     Idempotent,
-    /// An acknowledged record at its offset; one without an answer may be there or not.
+    /// An acknowledged record is at its offset. An unacknowledged one may or may not be present.
     Plain,
 }
 
-/// One writer to one partition.
+/// The state of one writer to one partition.
 #[derive(Clone, Debug)]
 pub(crate) struct Writer {
     pub(crate) delivery: Delivery,
-    /// Records sent: their numbers are below this.
+    /// Number of records sent, which is also the next sequence.
     pub(crate) sent: u32,
-    /// Records acknowledged: their numbers are below this, but for those that were given up.
+    /// All records below this sequence were acknowledged, except for the abandoned ones.
     pub(crate) acked: u32,
-    /// Batches that were refused for good: the number of the first record, and how many.
-    pub(crate) given_up: BTreeMap<u32, u32>,
-    /// Those that were on their way behind these, and whose answers were lost. They are not sent again: each may be refused as well.
-    pub(crate) unanswered: BTreeMap<u32, u32>,
+    /// Batches that were permanently rejected, as first sequence and record count.
+    pub(crate) abandoned: BTreeMap<u32, u32>,
+    /// Batches that were in flight behind an abandoned one and whose responses were lost. They are not
+    /// retried, and each may have been rejected too.
+    pub(crate) in_doubt: BTreeMap<u32, u32>,
 }
 
 impl Writer {
-    /// The next number from this one on that may be stored.
-    pub(crate) fn next(&self, mut number: u32) -> u32 {
-        while let Some(count) = self.given_up.get(&number) {
-            number += count;
+    /// Returns the first sequence at or after `sequence` that was not abandoned.
+    pub(crate) fn skip_abandoned(&self, mut sequence: u32) -> u32 {
+        while let Some(count) = self.abandoned.get(&sequence) {
+            sequence += count;
         }
-        number
+        sequence
     }
 }
 
-/// One partition of one topic.
+/// The history of one partition.
 #[derive(Default, Debug)]
 pub(crate) struct Partition {
     /// Acknowledged records by offset.
     pub(crate) acked: BTreeMap<i64, Stamp>,
-    /// Records that a consumer saw, by offset.
-    pub(crate) seen: BTreeMap<i64, Stamp>,
+    /// Records that a consumer has seen, by offset.
+    pub(crate) consumed: BTreeMap<i64, Stamp>,
     pub(crate) writers: BTreeMap<u32, Writer>,
-    /// The largest offset before which records were asked to be deleted.
-    pub(crate) start_asked: i64,
-    /// The largest log start that was acknowledged or seen.
-    pub(crate) start_promised: i64,
+    /// The highest offset passed to `DeleteRecords`.
+    pub(crate) requested_start: i64,
+    /// The highest log start offset that was acknowledged or observed.
+    pub(crate) acked_start: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Existence {
+pub(crate) enum TopicState {
     Live,
-    /// A deletion was asked for; it may have happened.
+    /// Deletion was requested and may or may not have happened.
     Deleting,
     Deleted,
 }
 
-/// Settings of a topic by name.
+/// A topic's configs, by name.
 pub(crate) type Settings = BTreeMap<&'static str, String>;
 
-/// One topic: what has its id. Another of the same name is another topic.
+/// The history of one topic ID. A topic that is recreated under the same name gets a new entry.
 #[derive(Debug)]
 pub(crate) struct Topic {
     pub(crate) name: String,
     pub(crate) id: Uuid,
-    pub(crate) existence: Existence,
-    /// Retention may drop records.
-    pub(crate) retains: bool,
+    pub(crate) state: TopicState,
+    /// Whether retention may delete records.
+    pub(crate) has_retention: bool,
     pub(crate) idle: bool,
-    /// `max.message.bytes`, if it has one of its own.
+    /// The topic's `max.message.bytes` override, if any.
     pub(crate) batch_bytes_max: Option<usize>,
-    /// Its own settings, as acknowledged last.
+    /// The topic's config overrides, as last acknowledged.
     pub(crate) settings: Settings,
     pub(crate) partitions: Vec<Partition>,
 }
 
-/// A position that a group committed.
+/// A group's offset commits for one partition.
 #[derive(Default, Clone, Debug)]
-pub(crate) struct Position {
+pub(crate) struct CommittedOffset {
     pub(crate) acked: i64,
     pub(crate) sent: i64,
-    /// Those whose connections broke, each with the life of the broker in which it may have arrived last.
-    pub(crate) unanswered: Vec<(i64, u32)>,
+    /// Commits whose connections broke, each with the last broker incarnation in which it may have arrived.
+    pub(crate) in_doubt: Vec<(i64, u32)>,
 }
 
-/// By group, topic and partition.
-pub(crate) type Positions = BTreeMap<(String, usize, i32), Position>;
+/// Offset commits by group, topic index and partition.
+pub(crate) type CommittedOffsets = BTreeMap<(String, usize, i32), CommittedOffset>;
 
-/// What must have happened in a batch of runs, or it tested less than it says.
+/// Event counters, used to verify that a batch of runs covered what it is meant to test.
 #[derive(Default, Clone, Debug)]
 pub(crate) struct Counts(pub(crate) BTreeMap<&'static str, u64>);
 
@@ -106,22 +107,22 @@ impl Counts {
     }
 }
 
-/// Everything so far.
+/// The history of a run.
 #[derive(Default)]
 pub(crate) struct History {
     pub(crate) topics: Vec<Topic>,
-    pub(crate) positions: Positions,
+    pub(crate) offsets: CommittedOffsets,
     pub(crate) counts: Counts,
     pub(crate) writers: u32,
-    /// The first rule that was broken.
-    pub(crate) broken: Option<String>,
+    /// The first invariant violation.
+    pub(crate) violation: Option<String>,
 }
 
 impl History {
     pub(crate) fn new_writer(&mut self, topic: usize, partition: i32, delivery: Delivery) -> u32 {
         self.writers += 1;
         let writer =
-            Writer { delivery, sent: 0, acked: 0, given_up: BTreeMap::new(), unanswered: BTreeMap::new() };
+            Writer { delivery, sent: 0, acked: 0, abandoned: BTreeMap::new(), in_doubt: BTreeMap::new() };
         let id = self.writers;
         self.partition(topic, partition).writers.insert(id, writer);
         id
@@ -131,51 +132,52 @@ impl History {
         &mut self.topics[topic].partitions[partition as usize]
     }
 
-    /// A name for messages.
-    pub(crate) fn place(&self, topic: usize, partition: i32) -> String {
+    /// Returns a partition's name for use in messages.
+    pub(crate) fn partition_label(&self, topic: usize, partition: i32) -> String {
         let topic = &self.topics[topic];
         format!("{}-{partition} of {:?}", topic.name, topic.id)
     }
 
     pub(crate) fn live(&self) -> impl Iterator<Item = (usize, &Topic)> {
-        self.topics.iter().enumerate().filter(|(_, topic)| topic.existence == Existence::Live)
+        self.topics.iter().enumerate().filter(|(_, topic)| topic.state == TopicState::Live)
     }
 
     pub(crate) fn is_live(&self, topic: usize) -> bool {
-        self.topics[topic].existence == Existence::Live
+        self.topics[topic].state == TopicState::Live
     }
 
-    pub(crate) fn judge(&mut self, verdict: Result<(), String>) {
-        if let Err(why) = verdict {
-            self.broken.get_or_insert(why);
+    /// Records the violation in `verdict`, unless an earlier one has been recorded.
+    pub(crate) fn record_verdict(&mut self, verdict: Result<(), String>) {
+        if let Err(reason) = verdict {
+            self.violation.get_or_insert(reason);
         }
     }
 }
 
-/// How far a run is.
+/// The phase of a run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Phase {
-    /// Clients do what they like.
+    /// Clients run their workloads.
     Busy,
-    /// Clients end what they have begun and leave.
+    /// Clients finish their pending operations and exit.
     Draining,
-    /// The crowd leaves, too.
+    /// The disruptive clients exit too.
     Over,
 }
 
-/// What all clients share.
+/// State shared by all clients.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub(crate) seed: u64,
     pub(crate) address: SocketAddr,
     history: Rc<RefCell<History>>,
     phase: Rc<Cell<Phase>>,
-    /// Lives of the broker that have begun.
-    pub(crate) lives: Rc<Cell<u32>>,
-    /// Clients that have not left.
+    /// Number of broker incarnations started so far.
+    pub(crate) incarnations: Rc<Cell<u32>>,
+    /// Number of workload clients that are still running.
     pub(crate) clients: Rc<Cell<u32>>,
-    /// Those of the crowd that have not.
-    pub(crate) crowd: Rc<Cell<u32>>,
+    /// Number of disruptive clients that are still running.
+    pub(crate) disruptive_clients: Rc<Cell<u32>>,
 }
 
 impl Shared {
@@ -185,9 +187,9 @@ impl Shared {
             address,
             history: Rc::default(),
             phase: Rc::new(Cell::new(Phase::Busy)),
-            lives: Rc::default(),
+            incarnations: Rc::default(),
             clients: Rc::default(),
-            crowd: Rc::default(),
+            disruptive_clients: Rc::default(),
         }
     }
 

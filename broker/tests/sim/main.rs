@@ -1,20 +1,23 @@
-//! The whole broker in the simulator: the shards, the connections, the coordinator, the control plane and their files as they
-//! are, on simulated reactors; clients on another machine; power cuts, kills, full and failing disks at moments that follow
-//! from the seed; and checkers that judge all that clients see.
+//! Deterministic simulation of the whole broker.
 //!
-//! * `cargo test -p broker --test sim`: some seeds, and that the batch did what it is for.
-//! * `SIM_SEEDS=2000 cargo test -p broker --test sim many`: so many, from `SIM_FROM` or from the clock.
-//! * `SEED=7 cargo test -p broker --test sim one_seed`: one, with the last events when it fails; with `RUST_LOG=info`
-//!   before it also what the broker logs.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
+//! The real shards, connections, coordinator, control plane and file formats run on simulated reactors, with
+//! clients on a second machine. The seed determines when power failures, kills, full disks and disk errors
+//! occur, and checkers verify everything that the clients observe.
+//!
+//! * `cargo test -p broker --test sim` runs a few seeds and checks their coverage.
+//! * `SIM_SEEDS=2000 cargo test -p broker --test sim many` runs that many seeds, starting at `SIM_FROM` or at
+//!   a seed derived from the clock.
+//! * `SEED=7 cargo test -p broker --test sim one_seed` runs one seed and prints the last events if it fails.
+//!   Add `RUST_LOG=info` to see the broker's log.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod checkers;
 mod client;
 mod cluster;
 mod history;
-mod kept;
 mod nodes;
 mod plan;
+mod regression_seeds;
 mod replicated;
 mod run;
 mod scenarios;
@@ -23,20 +26,21 @@ mod workload;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::SystemTime;
 
-use history::Counts;
-use reactor::planted::Planted;
-use run::run;
+use reactor::injected_bugs::InjectedBug;
 use tracing_subscriber::EnvFilter;
 
-/// Seeds of an ordinary test run.
+use history::Counts;
+use run::run;
+
+/// Number of seeds in a default test run.
 const SEEDS: u64 = 12;
-/// One seed in so many also runs situations that random runs next to never meet.
-const SEEDS_A_SCENARIO: u64 = 25;
-/// What a batch must have done at least once, or it tested less than it says.
-const MUST_HAPPEN: [&str; 29] = [
+/// One in this many seeds also runs scenarios that random runs almost never reach.
+const SEEDS_PER_SCENARIO: u64 = 25;
+/// Events that must occur at least once in a batch of runs, to guard against silently losing coverage.
+const REQUIRED_EVENTS: [&str; 29] = [
     "acknowledged",
-    "asked by time",
-    "batches sent again",
+    "timestamp lookups",
+    "batches resent",
     "batches too large",
     "blocks carried forward",
     "checkpoints",
@@ -44,90 +48,92 @@ const MUST_HAPPEN: [&str; 29] = [
     "connections cut",
     "consumed",
     "core-count changes",
-    "cuts during recovery",
-    "ids of others",
+    "power cuts during recovery",
+    "spoofed producer ids rejected",
     "kills",
-    "meddled",
+    "tampering attempts",
     "partitions added",
-    "positions",
-    "positions by name",
+    "offset commits",
+    "offset commits by topic name",
     "power cuts",
-    "producers refused",
+    "producers rejected",
     "records deleted",
     "retries",
-    "ring wraps",
+    "commit log wraps",
     "rolled partitions",
     "settings altered",
     "tables restored after compaction",
     "topics deleted",
-    "topics made again",
-    "looks at a full disk",
-    "wrong clocks",
+    "topics recreated",
+    "full-disk samples",
+    "skewed clocks",
 ];
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text}")))
 }
 
-/// So many seeds as a variable says, from `SIM_FROM` or from the clock; without it the first few.
-fn first_and_count(variable: &str, few: u64) -> (u64, u64) {
+/// Returns the first seed and the number of seeds. If `variable` is set, it gives the count, and seeds start
+/// at `SIM_FROM` or are derived from the clock. Otherwise the seeds are 1 to `default_count`.
+fn seed_range(variable: &str, default_count: u64) -> (u64, u64) {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    number(variable).map_or((1, few), |count| (number("SIM_FROM").unwrap_or(now.as_secs() * 1000), count))
+    env_number(variable)
+        .map_or((1, default_count), |count| (env_number("SIM_FROM").unwrap_or(now.as_secs() * 1000), count))
 }
 
-fn log_if_asked() {
+fn init_logging() {
     if let Ok(filter) = EnvFilter::try_from_default_env() {
-        // Unless it logs already.
+        // This fails harmlessly if logging is already initialized.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).try_init();
     }
 }
 
 #[test]
 fn many_seeds_break_no_rule() {
-    let (first, count) = first_and_count("SIM_SEEDS", SEEDS);
+    let (first, count) = seed_range("SIM_SEEDS", SEEDS);
     let mut all = Counts::default();
     for seed in first..first + count {
         for (what, times) in run(seed, None).counts.0 {
             all.add(what, times);
         }
-        if seed.is_multiple_of(SEEDS_A_SCENARIO) {
+        if seed.is_multiple_of(SEEDS_PER_SCENARIO) {
             println!("scenarios with seed {seed}");
-            scenarios::room_comes_and_goes(seed, None);
-            nodes::every_trouble(seed);
+            scenarios::disk_fills_and_frees(seed, None);
+            nodes::run_every_fault(seed);
         }
     }
     println!("{count} seeds from {first}: {:#?}", all.0);
     let missing: Vec<_> =
-        MUST_HAPPEN.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
-    assert!(missing.is_empty(), "seeds from {first} on, {count} of them, never had: {missing:?}; {all:?}");
+        REQUIRED_EVENTS.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
+    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}; {all:?}");
 }
 
 #[test]
 fn one_seed() {
-    if let Some(seed) = number("SEED") {
-        log_if_asked();
+    if let Some(seed) = env_number("SEED") {
+        init_logging();
         let outcome = run(seed, None);
         println!("seed {seed}: trace {:016x}, {:#?}", outcome.trace_hash, outcome.counts.0);
     }
 }
 
 #[test]
-fn seeds_that_found_bugs_find_none_again() {
-    for (seed, found) in kept::SEEDS {
-        println!("seed {seed}: {found}");
+fn regression_seeds_pass() {
+    for (seed, description) in regression_seeds::SEEDS {
+        println!("seed {seed}: {description}");
         run(seed, None);
     }
 }
 
 #[test]
-fn one_seed_gives_one_trace_and_another_gives_another() {
+fn trace_is_determined_by_seed() {
     let (first, again, other) = (run(3, None), run(3, None), run(4, None));
     assert_eq!(first.trace_hash, again.trace_hash);
     assert_ne!(first.trace_hash, other.trace_hash);
 }
 
 #[test]
-fn one_seed_gives_one_trace_in_two_processes() {
+fn trace_is_identical_across_processes() {
     let hash = |_| {
         let program = std::env::current_exe().unwrap();
         let mut command = std::process::Command::new(program);
@@ -138,67 +144,81 @@ fn one_seed_gives_one_trace_in_two_processes() {
             .nth(1)
             .and_then(|rest| rest.get(..16))
             .map(str::to_owned)
-            .expect("a trace's hash")
+            .expect("the output should contain a trace hash")
     };
     let [first, second] = [0, 1].map(hash);
     assert_eq!(first, second);
 }
 
-/// Seeds within which a bug must be found.
-const SEEDS_FOR_THE_PLANTED: u64 = 200;
-/// The same for one that shows in rare moments only.
-const SEEDS_FOR_THE_RARE: u64 = 2_000;
+/// Number of seeds within which an injected bug must be detected.
+const MAX_SEEDS_PER_BUG: u64 = 200;
+/// Number of seeds within which an injected bug that rarely triggers must be detected.
+const MAX_SEEDS_PER_RARE_BUG: u64 = 2_000;
 
-fn finds(seed: u64, bug: Planted) -> bool {
+fn detects(seed: u64, bug: InjectedBug) -> bool {
     catch_unwind(AssertUnwindSafe(|| run(seed, Some(bug)))).is_err()
 }
 
-/// The first seed with which a planted bug is found.
-fn found_with(bug: Planted) -> Option<u64> {
-    found_within(SEEDS_FOR_THE_PLANTED, bug)
+/// Returns the first seed that detects the injected `bug`.
+fn first_detecting_seed(bug: InjectedBug) -> Option<u64> {
+    first_detecting_seed_within(MAX_SEEDS_PER_BUG, bug)
 }
 
-fn found_within(seeds: u64, bug: Planted) -> Option<u64> {
-    let found = (1..=seeds).find(|seed| finds(*seed, bug));
+fn first_detecting_seed_within(seeds: u64, bug: InjectedBug) -> Option<u64> {
+    let found = (1..=seeds).find(|seed| detects(*seed, bug));
     println!("{bug:?} found with seed {found:?}");
     found
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn requests_that_wait_and_keep_their_frames_or_wait_for_nobody_are_found() {
-    for bug in Planted::OF_CONNECTIONS {
-        assert!(found_with(bug).is_some(), "{bug:?} is not found within {SEEDS_FOR_THE_PLANTED} seeds");
+fn detects_injected_connection_bugs() {
+    for bug in InjectedBug::CONNECTIONS {
+        assert!(
+            first_detecting_seed(bug).is_some(),
+            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
+        );
     }
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn what_clients_can_see_is_found() {
-    for bug in [Planted::EarlyDuplicate].into_iter().chain(Planted::SEEN_BY_CLIENTS) {
-        assert!(found_with(bug).is_some(), "{bug:?} is not found within {SEEDS_FOR_THE_PLANTED} seeds");
+fn detects_injected_client_visible_bugs() {
+    for bug in [InjectedBug::EarlyDuplicate].into_iter().chain(InjectedBug::CLIENT_VISIBLE) {
+        assert!(
+            first_detecting_seed(bug).is_some(),
+            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
+        );
     }
 }
 
-/// It needs a kill within the moment between a topic's deletion and that of its positions.
+/// This bug needs a kill between the deletion of a topic and the deletion of its committed offsets.
 #[test]
 #[ignore = "takes minutes"]
-fn positions_that_outlive_their_topic_are_found() {
-    assert!(found_within(SEEDS_FOR_THE_RARE, Planted::PositionsByName).is_some());
+fn detects_committed_offsets_outliving_their_topic() {
+    assert!(first_detecting_seed_within(MAX_SEEDS_PER_RARE_BUG, InjectedBug::OffsetsKeyedByName).is_some());
 }
 
-/// Storage's simulator finds them sooner; this shows that a client would.
+/// The storage simulator detects these bugs sooner. This test shows that they are also visible to clients.
 #[test]
 #[ignore = "takes minutes"]
-fn what_compaction_may_do_to_a_table_is_found() {
-    for bug in Planted::OF_COMPACTION.into_iter().filter(|bug| *bug != Planted::ReplicaForgetsAlone) {
-        assert!(found_within(SEEDS_FOR_THE_RARE, bug).is_some(), "{bug:?} is not found");
+fn detects_injected_compaction_bugs() {
+    for bug in
+        InjectedBug::COMPACTION.into_iter().filter(|bug| *bug != InjectedBug::ReplicaDropsTombstonesLocally)
+    {
+        assert!(
+            first_detecting_seed_within(MAX_SEEDS_PER_RARE_BUG, bug).is_some(),
+            "{bug:?} was not detected"
+        );
     }
 }
 
 #[test]
-fn clients_that_meddle_with_the_topic_of_positions_are_found() {
-    for bug in Planted::OF_INTERNAL_TOPICS {
-        assert!(found_with(bug).is_some(), "{bug:?} is not found within {SEEDS_FOR_THE_PLANTED} seeds");
+fn detects_injected_internal_topic_bugs() {
+    for bug in InjectedBug::INTERNAL_TOPICS {
+        assert!(
+            first_detecting_seed(bug).is_some(),
+            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
+        );
     }
 }

@@ -1,13 +1,15 @@
-//! Several nodes in the test bed. They are no cluster (`replicated/` has that): each is a broker with a topic of the same name, and a client
-//! that has the addresses of two goes on at the other when its own is in trouble.
+//! Exercises the simulator's support for multiple machines.
+//!
+//! The nodes do not form a cluster (see `replicated/` for that). Each is a standalone broker with a topic of
+//! the same name, and a client fails over between two of them.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::config::BrokerConfig;
 use broker::start::simulated::Broker;
+use broker_model::config::BrokerConfig;
 use bytes::Bytes;
 use reactor::sim::{Link, MachineId, Options, Random, Simulation};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
@@ -22,37 +24,37 @@ use crate::client::Client;
 use crate::plan::Plan;
 
 const TOPIC: &str = "orders";
-/// How long the client waits for a node before it goes to the other.
-const PATIENCE: Duration = Duration::from_secs(1);
-const BETWEEN_RECORDS: Duration = Duration::from_millis(100);
+/// How long the client waits for a node before failing over to the other.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
+const PRODUCE_INTERVAL: Duration = Duration::from_millis(100);
 const VALUE_BYTES: usize = 2_000;
-/// Two that the client knows, and one for a clone.
+/// Two nodes that the client knows, and a third that runs on a cloned disk.
 const NODES: usize = 3;
 
-/// What happens to the node that the client writes to.
+/// A fault injected into the node that the client is producing to.
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
-    Cable,
-    /// Requests do not arrive.
-    WayThere,
-    /// They do, and are served; answers do not.
-    WayBack,
-    Slow,
-    Thin,
+enum NodeFault {
+    Isolated,
+    /// Requests are dropped.
+    DropRequests,
+    /// Requests are served, but responses are dropped.
+    DropResponses,
+    HighLatency,
+    LowBandwidth,
     Pause,
     Kill,
     PowerCut,
 }
 
-const TROUBLES: [Trouble; 8] = [
-    Trouble::Cable,
-    Trouble::WayThere,
-    Trouble::WayBack,
-    Trouble::Slow,
-    Trouble::Thin,
-    Trouble::Pause,
-    Trouble::Kill,
-    Trouble::PowerCut,
+const FAULTS: [NodeFault; 8] = [
+    NodeFault::Isolated,
+    NodeFault::DropRequests,
+    NodeFault::DropResponses,
+    NodeFault::HighLatency,
+    NodeFault::LowBandwidth,
+    NodeFault::Pause,
+    NodeFault::Kill,
+    NodeFault::PowerCut,
 ];
 
 /// A record that a node has acknowledged.
@@ -77,7 +79,7 @@ fn address(node: usize) -> SocketAddr {
 }
 
 impl Nodes {
-    /// Two brokers run, each by a clock of its own, and the client writes to the first.
+    /// Starts two brokers with independently skewed clocks, and a client that produces to the first.
     fn new(seed: u64) -> Nodes {
         let sim = Simulation::new(Options::new(seed));
         let clocks = Random::new(seed, "clocks");
@@ -100,8 +102,8 @@ impl Nodes {
             nodes.as_client(create_topic(address(node)));
         }
         let acked = nodes.acked.clone();
-        nodes.sim.start(client, move || write_to_either(acked));
-        nodes.sim.run_for(PATIENCE);
+        nodes.sim.start(client, move || produce_with_failover(acked));
+        nodes.sim.run_for(FAILOVER_TIMEOUT);
         nodes
     }
 
@@ -113,49 +115,55 @@ impl Nodes {
             up.set(true);
             std::future::pending::<()>().await;
         });
-        assert!(self.sim.run_until(reactor::now() + 60 * PATIENCE, || is_up.get()), "seed {}", self.seed);
+        assert!(
+            self.sim.run_until(reactor::now() + 60 * FAILOVER_TIMEOUT, || is_up.get()),
+            "seed {}",
+            self.seed
+        );
     }
 
     fn as_client<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
         let result = Rc::new(RefCell::new(None));
-        let place = result.clone();
+        let slot = result.clone();
         self.sim.start(self.client, move || async move {
             let done = work.await;
-            *place.borrow_mut() = Some(done);
+            *slot.borrow_mut() = Some(done);
         });
-        self.sim.run_until(reactor::now() + 60 * PATIENCE, || result.borrow().is_some());
-        result.take().unwrap_or_else(|| panic!("seed {}: a client hangs", self.seed))
+        self.sim.run_until(reactor::now() + 60 * FAILOVER_TIMEOUT, || result.borrow().is_some());
+        result.take().unwrap_or_else(|| panic!("seed {}: a client timed out", self.seed))
     }
 
-    fn begin(&self, trouble: Trouble, node: usize) {
+    fn inject(&self, fault: NodeFault, node: usize) {
         let (sim, machine) = (&self.sim, self.machines[node]);
-        match trouble {
-            Trouble::Cable => sim.set_cable(machine, Link::Silent),
-            Trouble::WayThere => sim.set_link(self.client, machine, Link::Silent),
-            Trouble::WayBack => sim.set_link(machine, self.client, Link::Silent),
-            Trouble::Slow => sim.set_links(machine, self.client, Link::Slow(PATIENCE)),
-            Trouble::Thin => sim.set_link(self.client, machine, Link::Thin(VALUE_BYTES as u64 / 2)),
-            Trouble::Pause => sim.pause(machine),
-            Trouble::Kill => sim.kill(machine),
-            Trouble::PowerCut => sim.power_cut(machine),
+        match fault {
+            NodeFault::Isolated => sim.set_all_links(machine, Link::Partitioned),
+            NodeFault::DropRequests => sim.set_link(self.client, machine, Link::Partitioned),
+            NodeFault::DropResponses => sim.set_link(machine, self.client, Link::Partitioned),
+            NodeFault::HighLatency => sim.set_links(machine, self.client, Link::Slow(FAILOVER_TIMEOUT)),
+            NodeFault::LowBandwidth => {
+                sim.set_link(self.client, machine, Link::Throttled(VALUE_BYTES as u64 / 2))
+            }
+            NodeFault::Pause => sim.pause(machine),
+            NodeFault::Kill => sim.kill(machine),
+            NodeFault::PowerCut => sim.power_cut(machine),
         }
     }
 
-    fn end(&self, trouble: Trouble, node: usize) {
-        self.sim.set_cable(self.machines[node], Link::Open);
+    fn heal(&self, fault: NodeFault, node: usize) {
+        self.sim.set_all_links(self.machines[node], Link::Healthy);
         self.sim.resume(self.machines[node]);
-        if matches!(trouble, Trouble::Kill | Trouble::PowerCut) {
+        if matches!(fault, NodeFault::Kill | NodeFault::PowerCut) {
             self.start(node);
         }
-        self.sim.run_for(PATIENCE);
+        self.sim.run_for(FAILOVER_TIMEOUT);
     }
 
-    /// The node that has acknowledged last.
-    fn in_use(&self) -> usize {
-        self.acked.borrow().last().expect("a record").node
+    /// Returns the node that acknowledged the latest record.
+    fn active_node(&self) -> usize {
+        self.acked.borrow().last().expect("at least one record should be acknowledged").node
     }
 
-    /// All that `writer` has acknowledged, of the first `count` records, is at `reader`.
+    /// Asserts that node `reader` has every record among the first `count` that node `writer` acknowledged.
     fn check(&self, writer: usize, count: usize, reader: usize) {
         let stored = self.as_client(read_all(address(reader)));
         for acked in self.acked.borrow()[..count].iter().filter(|acked| acked.node == writer) {
@@ -167,19 +175,19 @@ impl Nodes {
 async fn create_topic(address: SocketAddr) {
     let topic =
         CreatableTopic { name: TOPIC.into(), num_partitions: 1, replication_factor: 1, ..Default::default() };
-    let ask = CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, ..Default::default() };
-    assert_eq!(Client::new(address, "admin").ask(7, &ask).await.unwrap().topics[0].error_code, 0);
+    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, ..Default::default() };
+    assert_eq!(Client::new(address, "admin").call(7, &request).await.unwrap().topics[0].error_code, 0);
 }
 
-/// Writes numbered records to one node for as long as that acknowledges them, then to the other.
-async fn write_to_either(acked: Rc<RefCell<Vec<Acked>>>) {
+/// Produces numbered records to one node until it stops acknowledging them, and then switches to the other.
+async fn produce_with_failover(acked: Rc<RefCell<Vec<Acked>>>) {
     let mut number = 0;
     for node in [0, 1].into_iter().cycle() {
         let mut client = Client::new(address(node), "writer");
-        while let Ok(Some(offset)) = reactor::timeout(PATIENCE, write(&mut client, number)).await {
+        while let Ok(Some(offset)) = reactor::timeout(FAILOVER_TIMEOUT, write(&mut client, number)).await {
             acked.borrow_mut().push(Acked { node, offset, number });
             number += 1;
-            reactor::sleep(BETWEEN_RECORDS).await;
+            reactor::sleep(PRODUCE_INTERVAL).await;
         }
     }
 }
@@ -194,13 +202,13 @@ async fn write(client: &mut Client, number: u64) -> Option<usize> {
     });
     let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch.build().unwrap()) }];
     let topic_data = vec![TopicProduceData { name: TOPIC.into(), partition_data, ..Default::default() }];
-    let ask = ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..Default::default() };
-    let answer = client.ask(9, &ask).await.ok()?;
-    let partition = &answer.responses[0].partition_responses[0];
+    let request = ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..Default::default() };
+    let response = client.call(9, &request).await.ok()?;
+    let partition = &response.responses[0].partition_responses[0];
     (partition.error_code == 0).then_some(partition.base_offset as usize)
 }
 
-/// The numbers of a node's records, by offset.
+/// Returns the numbers of a node's records, indexed by offset.
 async fn read_all(address: SocketAddr) -> Vec<u64> {
     let (mut client, mut numbers) = (Client::new(address, "reader"), Vec::new());
     loop {
@@ -208,9 +216,9 @@ async fn read_all(address: SocketAddr) -> Vec<u64> {
         let partitions =
             vec![FetchPartition { fetch_offset, partition_max_bytes: i32::MAX, ..Default::default() }];
         let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
-        let ask = FetchRequest { max_bytes: i32::MAX, topics, ..Default::default() };
-        let answer = client.ask(12, &ask).await.unwrap();
-        let partition = &answer.responses[0].partitions[0];
+        let request = FetchRequest { max_bytes: i32::MAX, topics, ..Default::default() };
+        let response = client.call(12, &request).await.unwrap();
+        let partition = &response.responses[0].partitions[0];
         assert_eq!(partition.error_code, 0);
         if let Records::Bytes(parts) = &partition.records {
             for batch in Batches::new(Bytes::from(parts.concat())) {
@@ -225,21 +233,21 @@ async fn read_all(address: SocketAddr) -> Vec<u64> {
     }
 }
 
-/// Each trouble once, in an order and at moments of the seed's. The trace's hash.
-pub(crate) fn every_trouble(seed: u64) -> u64 {
+/// Injects each fault once, in an order and at times determined by the seed. Returns the trace hash.
+pub(crate) fn run_every_fault(seed: u64) -> u64 {
     let nodes = Nodes::new(seed);
-    let (random, mut troubles) = (Random::new(seed, "troubles"), TROUBLES.to_vec());
-    while !troubles.is_empty() {
-        let trouble = troubles.swap_remove(random.below(troubles.len() as u64) as usize);
+    let (random, mut faults) = (Random::new(seed, "troubles"), FAULTS.to_vec());
+    while !faults.is_empty() {
+        let fault = faults.swap_remove(random.below(faults.len() as u64) as usize);
         nodes.sim.run_for(Duration::from_micros(random.below(200_000)));
-        let (node, before) = (nodes.in_use(), nodes.acked.borrow().len());
-        nodes.begin(trouble, node);
-        nodes.sim.run_for(2 * PATIENCE);
-        // One may have been on its way.
+        let (node, before) = (nodes.active_node(), nodes.acked.borrow().len());
+        nodes.inject(fault, node);
+        nodes.sim.run_for(2 * FAILOVER_TIMEOUT);
+        // Skip one acknowledgment, which may have been in flight already.
         let since: Vec<Acked> = nodes.acked.borrow().iter().skip(before + 1).copied().collect();
-        let goes_on = since.len() >= 3 && since.iter().all(|acked| acked.node != node);
-        assert!(goes_on, "seed {seed}: {trouble:?} at node {node}, then {since:?}");
-        nodes.end(trouble, node);
+        let failed_over = since.len() >= 3 && since.iter().all(|acked| acked.node != node);
+        assert!(failed_over, "seed {seed}: no failover after {fault:?} on node {node}: {since:?}");
+        nodes.heal(fault, node);
     }
     for node in [0, 1] {
         let count = nodes.acked.borrow().len();
@@ -249,31 +257,31 @@ pub(crate) fn every_trouble(seed: u64) -> u64 {
 }
 
 #[test]
-fn a_client_whose_node_is_cut_off_goes_on_at_the_other_and_nothing_acknowledged_is_lost() {
+fn client_fails_over_without_losing_acked_records() {
     for seed in 1..=4 {
-        every_trouble(seed);
+        run_every_fault(seed);
     }
 }
 
 #[test]
-fn several_nodes_give_one_trace_for_one_seed() {
-    let [first, again, other] = [11, 11, 12].map(every_trouble);
+fn multi_node_trace_is_determined_by_seed() {
+    let [first, again, other] = [11, 11, 12].map(run_every_fault);
     assert!(first == again && first != other);
 }
 
 #[test]
-fn a_clone_of_a_running_node_has_all_that_was_acknowledged_and_an_empty_disk_nothing() {
+fn cloned_disk_has_all_acked_records_and_empty_disk_has_none() {
     for seed in 1..=4 {
         let nodes = Nodes::new(seed);
         let (count, [first, _, third]) = (nodes.acked.borrow().len(), nodes.machines);
-        assert!(count > 3 && nodes.in_use() == 0);
+        assert!(count > 3 && nodes.active_node() == 0);
         nodes.sim.put_disk(third, nodes.sim.clone_disk(first));
         nodes.start(2);
         nodes.check(0, count, 2);
 
         nodes.sim.power_cut(first);
         let (count, disk) = (nodes.acked.borrow().len(), nodes.sim.take_disk(first));
-        nodes.sim.run_for(2 * PATIENCE);
+        nodes.sim.run_for(2 * FAILOVER_TIMEOUT);
         nodes.start(0);
         nodes.as_client(create_topic(address(0)));
         assert!(nodes.as_client(read_all(address(0))).is_empty());

@@ -1,73 +1,75 @@
-//! What a seed makes of a run: sizes, how many lives the broker has, how each ends, what goes wrong in between.
+//! Derives the plan of a run from its seed: sizes, the broker's incarnations, how each one ends, and which
+//! faults occur.
 
-use broker::config::{BrokerConfig, Settings};
+use broker_model::config::{BrokerConfig, Settings};
 use reactor::sim::Random;
 
-/// How a life ends.
+/// How an incarnation ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum Termination {
     PowerCut,
-    /// The power fails between two calls of the control plane's.
-    PowerCutInControl,
+    /// The power fails between two file system calls of the control plane.
+    PowerCutInControlPlane,
     Kill,
     Stop,
 }
 
-/// What is the matter with the disk in one life, for a while.
+/// A temporary disk fault during an incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum DiskFault {
     None,
     Full,
     Slow,
     /// A sync of a commit log fails.
-    RingFails,
+    CommitLogSyncFails,
     /// A sync of the metadata log fails.
-    MetadataFails,
+    MetadataSyncFails,
 }
 
-/// What a client does to the topic of positions.
+/// How a client tampers with the offsets topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Meddling {
-    /// All that it can think of.
+pub(crate) enum Tampering {
+    /// Writes to the topic, adds partitions, deletes records and deletes the topic.
     Anything,
-    /// Writes what no coordinator can read.
+    /// Only writes records that the coordinator cannot parse.
     Garbage,
 }
 
-/// One life of the broker.
+/// One incarnation of the broker.
 #[derive(Clone, Debug)]
-pub(crate) struct Life {
+pub(crate) struct Incarnation {
     pub(crate) shards: u32,
-    /// Virtual microseconds, from the start of the process if it ends during recovery, else from when clients can connect.
-    pub(crate) length_us: u64,
-    pub(crate) end: End,
-    /// Ends so early that it probably still recovers.
-    pub(crate) early: bool,
-    pub(crate) trouble: Trouble,
-    /// Connections cut.
-    pub(crate) cuts: u64,
+    /// Duration in virtual microseconds. It counts from process start if `ends_early` is set, and otherwise
+    /// from when clients can connect.
+    pub(crate) duration_us: u64,
+    pub(crate) termination: Termination,
+    /// Whether the incarnation ends so early that it is probably still recovering.
+    pub(crate) ends_early: bool,
+    pub(crate) fault: DiskFault,
+    /// Number of client connections to break.
+    pub(crate) connection_cuts: u64,
 }
 
-/// A whole run.
+/// The parameters of a whole run.
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) config: BrokerConfig,
     pub(crate) fua: Option<bool>,
-    pub(crate) lives: Vec<Life>,
+    pub(crate) incarnations: Vec<Incarnation>,
     pub(crate) producers: u64,
-    /// Of one producer id, at most.
+    /// Maximum number of batches per producer ID.
     pub(crate) batches_max: u64,
     pub(crate) consumers: u64,
     pub(crate) groups: u64,
     pub(crate) idle_partitions: i32,
-    /// Whoever makes topics mostly deletes and alters them.
-    pub(crate) fickle: bool,
-    /// Clients that the others must not notice.
-    pub(crate) crowd: u64,
-    pub(crate) meddling: Option<Meddling>,
-    /// Clients that do nothing but wait.
-    pub(crate) waiting: u64,
-    /// A client uses a compacted topic.
+    /// Whether the admin client mostly deletes and alters topics.
+    pub(crate) topic_churn: bool,
+    /// Number of disruptive clients, which must not affect the others.
+    pub(crate) disruptive_clients: u64,
+    pub(crate) tampering: Option<Tampering>,
+    /// Number of clients that only send long polls.
+    pub(crate) long_pollers: u64,
+    /// Whether a client uses a compacted topic.
     pub(crate) has_table: bool,
 }
 
@@ -75,41 +77,42 @@ impl Plan {
     pub(crate) fn new(seed: u64) -> Self {
         let random = Random::new(seed, "plan");
         let shards = random.range(1..4) as u32;
-        let lives = (0..random.range(3..7)).map(|_| life(&random, shards)).collect();
+        let incarnations = (0..random.range(3..7)).map(|_| random_incarnation(&random, shards)).collect();
         Self {
             seed,
             config: config(&random, seed),
-            // Drawn apart, so that seeds keep what else they were.
-            crowd: *Random::new(seed, "crowd").pick(&[0, 2, 12]),
-            waiting: *Random::new(seed, "waiting").pick(&[0, 4, 30]),
+            // These use separate random streams, so that adding them did not change what existing seeds do.
+            disruptive_clients: *Random::new(seed, "crowd").pick(&[0, 2, 12]),
+            long_pollers: *Random::new(seed, "waiting").pick(&[0, 4, 30]),
             has_table: Random::new(seed, "has a table").one_in(2),
             fua: *random.pick(&[None, Some(false), Some(true)]),
-            lives,
+            incarnations,
             producers: random.range(2..6),
             batches_max: 39,
             consumers: random.range(1..4),
             groups: random.range(0..3),
             idle_partitions: *random.pick(&[0, 8, 80]),
-            fickle: false,
-            meddling: random.one_in(2).then_some(Meddling::Anything),
+            topic_churn: false,
+            tampering: random.one_in(2).then_some(Tampering::Anything),
         }
     }
 }
 
 const DAY_MS: i64 = 86_400_000;
-/// By how much the clock of the broker's machine is wrong in a life: some of it more than records and positions are kept.
-const CLOCKS_WRONG_BY: [i64; 7] = [0, 0, 0, -40 * DAY_MS, 5 * DAY_MS, 30 * DAY_MS, 400 * DAY_MS];
+/// Possible clock skews of the broker's machine. Some exceed the retention of records and committed offsets.
+const CLOCK_SKEWS_MS: [i64; 7] = [0, 0, 0, -40 * DAY_MS, 5 * DAY_MS, 30 * DAY_MS, 400 * DAY_MS];
 
-/// By how much it is in the next life. When the folder is new it is right: it is believed, and nothing tells.
-pub(crate) fn clock_wrong_by(random: &Random, is_new: bool) -> i64 {
-    let wrong = *random.pick(&CLOCKS_WRONG_BY);
-    if is_new { 0 } else { wrong }
+/// Picks the clock skew for the next incarnation. It is zero for a new data directory, because the broker
+/// then has to trust the clock.
+pub(crate) fn pick_clock_skew_ms(random: &Random, is_new: bool) -> i64 {
+    let skew_ms = *random.pick(&CLOCK_SKEWS_MS);
+    if is_new { 0 } else { skew_ms }
 }
 
 fn config(random: &Random, seed: u64) -> BrokerConfig {
     let mut settings = Settings::default();
-    let ring = random.range(6..33) * (64 << 10);
-    let settled = [
+    let commit_log_bytes = random.range(6..33) * (64 << 10);
+    let overrides = [
         ("listeners", "PLAINTEXT://127.0.0.1:9092".to_owned()),
         ("log.dirs", "/data".to_owned()),
         ("admin.listener", "none".to_owned()),
@@ -119,16 +122,16 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
         ("log.retention.check.interval.ms", random.range(20..200).to_string()),
         ("log.cleaner.backoff.ms", Random::new(seed, "cleaner").range(10..40).to_string()),
         ("free.bytes.min", (1 << 20).to_string()),
-        // Positions are looked at in each life.
+        // Make offset expiration run in every incarnation.
         ("offsets.retention.check.interval.ms", "50".to_owned()),
         ("commit.sync.method", (*random.pick(&["auto", "fdatasync", "dsync"])).to_owned()),
     ];
-    for (name, value) in settled {
-        settings.set(name, &value, None).expect("a setting");
+    for (name, value) in overrides {
+        settings.set(name, &value, None).expect("invalid setting");
     }
-    let mut config = BrokerConfig::new(settings).expect("a configuration");
-    // Below what the settings allow, so that rings wrap and budgets are met within a second.
-    config.store.commit_log_bytes = ring;
+    let mut config = BrokerConfig::new(settings).expect("invalid configuration");
+    // These are below the configurable minimums, so that commit logs wrap and budgets fill within a second.
+    config.store.commit_log_bytes = commit_log_bytes;
     config.store.dirty_bytes = random.range(2..17) * (64 << 10);
     config.store.tail_bytes = random.range(2..17) * (64 << 10);
     if random.one_in(3) {
@@ -140,23 +143,23 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
     config
 }
 
-fn life(random: &Random, shards: u32) -> Life {
-    let end = match random.below(12) {
-        0..6 => End::PowerCut,
-        6..8 => End::PowerCutInControl,
-        8..10 => End::Kill,
-        _ => End::Stop,
+fn random_incarnation(random: &Random, shards: u32) -> Incarnation {
+    let termination = match random.below(12) {
+        0..6 => Termination::PowerCut,
+        6..8 => Termination::PowerCutInControlPlane,
+        8..10 => Termination::Kill,
+        _ => Termination::Stop,
     };
-    let early = end != End::Stop && random.one_in(4);
-    let length_us = if early { random.range(50..15_000) } else { random.range(20_000..400_000) };
-    let trouble = match random.below(12) {
-        0 => Trouble::Full,
-        1 => Trouble::Slow,
-        2 => Trouble::RingFails,
-        3 => Trouble::MetadataFails,
-        _ => Trouble::None,
+    let ends_early = termination != Termination::Stop && random.one_in(4);
+    let duration_us = if ends_early { random.range(50..15_000) } else { random.range(20_000..400_000) };
+    let fault = match random.below(12) {
+        0 => DiskFault::Full,
+        1 => DiskFault::Slow,
+        2 => DiskFault::CommitLogSyncFails,
+        3 => DiskFault::MetadataSyncFails,
+        _ => DiskFault::None,
     };
     let shards = if random.one_in(4) { random.range(1..4) as u32 } else { shards };
-    let cuts = if random.one_in(3) { random.range(1..8) } else { 0 };
-    Life { shards, length_us, end, early, trouble, cuts }
+    let connection_cuts = if random.one_in(3) { random.range(1..8) } else { 0 };
+    Incarnation { shards, duration_us, termination, ends_early, fault, connection_cuts }
 }

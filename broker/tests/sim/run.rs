@@ -1,113 +1,115 @@
-//! One run: the lives of a broker, then the reckoning.
+//! Runs one seed: a series of broker incarnations with faults, followed by the final verification.
 
 use std::time::Duration;
 
-use reactor::planted::Planted;
+use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Random;
 
 use crate::cluster::Cluster;
 use crate::history::{Counts, Phase};
-use crate::plan::{End, Life, Plan, Trouble};
+use crate::plan::{DiskFault, Incarnation, Plan, Termination};
 
-/// What came of a run in which no rule was broken.
+/// The result of a run without invariant violations.
 pub(crate) struct Outcome {
     pub(crate) trace_hash: u64,
     pub(crate) counts: Counts,
 }
 
-/// Runs a seed.
+/// Runs the simulation for one seed.
 ///
 /// # Panics
-/// With the first rule that was broken, and how to repeat it.
-pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Outcome {
+/// Panics at the first invariant violation, with instructions for reproducing it.
+pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Outcome {
     let plan = Plan::new(seed);
     let random = Random::new(seed, "troubles");
     let mut cluster = Cluster::new(&plan);
-    if let Some(bug) = planted {
-        cluster.sim.plant(bug);
+    if let Some(bug) = injected {
+        cluster.sim.inject_bug(bug);
     }
-    let lives = plan.lives.clone();
+    let incarnations = plan.incarnations.clone();
     cluster.start_clients(plan);
-    for life in &lives {
-        live(&mut cluster, &random, life);
+    for incarnation in &incarnations {
+        run_incarnation(&mut cluster, &random, incarnation);
     }
-    // Nothing disturbs the broker any more: what was begun must come to its end.
-    let shards = lives[0].shards;
-    cluster.begin(shards);
+    // No more faults are injected, so all pending operations must complete.
+    let shards = incarnations[0].shards;
+    cluster.start_broker(shards);
     cluster.wait_until_started();
     cluster.shared.set_phase(Phase::Draining);
     cluster.wait_for_clients();
     let first = cluster.read_all();
-    cluster.end(End::PowerCut);
-    cluster.begin(shards % 3 + 1);
+    cluster.terminate(Termination::PowerCut);
+    cluster.start_broker(shards % 3 + 1);
     cluster.wait_until_started();
     let second = cluster.read_all();
-    cluster.end(End::Stop);
-    cluster.begin(shards);
+    cluster.terminate(Termination::Stop);
+    cluster.start_broker(shards);
     cluster.wait_until_started();
     let third = cluster.read_all();
     cluster.wait_for_deletions();
     for (at, content) in first {
         let after = [&second[&at], &third[&at]];
-        // Retention may go on.
-        let same = |other: &&crate::checkers::Content| {
+        // Retention may have advanced the log start offset.
+        let same = |other: &&crate::checkers::LogContents| {
             other.end == content.end && content.records.range(other.start..).eq(other.records.iter())
         };
-        assert!(after.iter().all(same), "seed {seed}: partition {at:?} changed while nobody wrote");
+        assert!(after.iter().all(same), "seed {seed}: partition {at:?} changed without any writes");
     }
-    cluster.wait_until_all_is_given_back();
-    cluster.fail_if_broken();
+    cluster.wait_until_resources_released();
+    cluster.fail_on_violation();
     Outcome { trace_hash: cluster.sim.trace_hash(), counts: cluster.counts() }
 }
 
-/// One life of the broker, with its troubles and its end.
-fn live(cluster: &mut Cluster, random: &Random, life: &Life) {
-    tracing::info!(at_us = reactor::now().as_ns() / 1000, ?life, "a life begins");
-    cluster.begin(life.shards);
-    if life.end == End::PowerCutInControl {
+/// Runs one incarnation of the broker, including its faults and its termination.
+fn run_incarnation(cluster: &mut Cluster, random: &Random, incarnation: &Incarnation) {
+    tracing::info!(at_us = reactor::now().as_ns() / 1000, ?incarnation, "starting incarnation");
+    cluster.start_broker(incarnation.shards);
+    if incarnation.termination == Termination::PowerCutInControlPlane {
         cluster.fail_power_after_calls(random.range(1..120));
     }
-    if life.early {
-        cluster.run_for(Duration::from_micros(life.length_us));
-        return cluster.end(life.end);
+    if incarnation.ends_early {
+        cluster.run_for(Duration::from_micros(incarnation.duration_us));
+        return cluster.terminate(incarnation.termination);
     }
     if !cluster.wait_until_started_or_down() {
-        return cluster.end(life.end);
+        return cluster.terminate(incarnation.termination);
     }
-    let part = Duration::from_micros(life.length_us / (life.cuts + 4));
-    begin_trouble(cluster, random, life.trouble);
-    for step in 0..life.cuts + 4 {
-        if !cluster.run_for(part) {
-            return cluster.end(life.end);
+    let interval = Duration::from_micros(incarnation.duration_us / (incarnation.connection_cuts + 4));
+    inject_fault(cluster, random, incarnation.fault);
+    for step in 0..incarnation.connection_cuts + 4 {
+        if !cluster.run_for(interval) {
+            return cluster.terminate(incarnation.termination);
         }
-        if step < life.cuts {
-            cluster.sim.cut_a_connection();
+        if step < incarnation.connection_cuts {
+            cluster.sim.reset_random_connection();
             cluster.count("connections cut", 1);
         }
-        // The last part is without.
-        if step == life.cuts + 2 {
-            end_trouble(cluster, life.trouble);
+        // The last interval runs without the fault.
+        if step == incarnation.connection_cuts + 2 {
+            heal_fault(cluster, incarnation.fault);
         }
     }
-    cluster.end(life.end);
+    cluster.terminate(incarnation.termination);
 }
 
-fn begin_trouble(cluster: &mut Cluster, random: &Random, trouble: Trouble) {
-    match trouble {
-        Trouble::None => {}
-        Trouble::Full => cluster.fill_disk(random.range(0..3 << 20)),
-        Trouble::Slow => cluster.slow_disk(random.range(5..50) as u32),
-        Trouble::RingFails => cluster.fail_syncs("/ring-", random.range(0..200), 1),
-        // With the second the change cannot be taken back either.
-        Trouble::MetadataFails => cluster.fail_syncs("/metadata/", random.range(0..8), random.range(1..3)),
+fn inject_fault(cluster: &mut Cluster, random: &Random, fault: DiskFault) {
+    match fault {
+        DiskFault::None => {}
+        DiskFault::Full => cluster.fill_disk(random.range(0..3 << 20)),
+        DiskFault::Slow => cluster.slow_disk(random.range(5..50) as u32),
+        DiskFault::CommitLogSyncFails => cluster.fail_syncs("/ring-", random.range(0..200), 1),
+        // If a second sync fails, the change cannot be rolled back either.
+        DiskFault::MetadataSyncFails => {
+            cluster.fail_syncs("/metadata/", random.range(0..8), random.range(1..3))
+        }
     }
 }
 
-fn end_trouble(cluster: &mut Cluster, trouble: Trouble) {
-    match trouble {
-        Trouble::Full => cluster.empty_disk(),
-        Trouble::Slow => cluster.slow_disk(1),
-        // A sync that fails has its consequences at once.
-        Trouble::None | Trouble::RingFails | Trouble::MetadataFails => {}
+fn heal_fault(cluster: &mut Cluster, fault: DiskFault) {
+    match fault {
+        DiskFault::Full => cluster.restore_disk_capacity(),
+        DiskFault::Slow => cluster.slow_disk(1),
+        // A failed sync takes effect immediately, so there is nothing to undo.
+        DiskFault::None | DiskFault::CommitLogSyncFails | DiskFault::MetadataSyncFails => {}
     }
 }

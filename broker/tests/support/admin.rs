@@ -1,4 +1,4 @@
-//! Topics made, changed and deleted through librdkafka.
+//! Creates, alters and deletes topics through librdkafka.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,12 @@ use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::Broker;
-use super::records::{PATIENCE, client_config, now_ms};
+use super::records::{TIMEOUT, client_config, now_ms};
 
-/// How long one of several tries may take.
-const ONE_TRY: Duration = Duration::from_secs(1);
+/// Timeout for one attempt of an operation that is retried.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The admin client, waited for on the test's own thread.
+/// A blocking wrapper around librdkafka's admin client.
 pub struct Admin {
     bootstrap: String,
     pub client: AdminClient<DefaultClientContext>,
@@ -27,7 +27,7 @@ impl Admin {
         Self {
             bootstrap: broker.bootstrap().to_owned(),
             client: client_config(broker.bootstrap(), &[]).create().unwrap(),
-            options: AdminOptions::new().operation_timeout(Some(PATIENCE)).request_timeout(Some(PATIENCE)),
+            options: AdminOptions::new().operation_timeout(Some(TIMEOUT)).request_timeout(Some(TIMEOUT)),
             runtime: tokio::runtime::Builder::new_current_thread().build().unwrap(),
         }
     }
@@ -41,30 +41,32 @@ impl Admin {
         results.into_iter().next().unwrap().map(|_| ()).map_err(|(_, code)| code)
     }
 
-    /// A topic whose name no other run has, led: a record sent with acks=0 before that may be lost.
+    /// Creates a topic with a unique name derived from `name`, and returns that name. Waits until all
+    /// partitions have leaders, because a record sent earlier with `acks=0` could be lost.
     pub fn create(&self, name: &str, partitions: i32) -> String {
         let unique = unique(name);
         self.create_named(&unique, partitions);
         unique
     }
 
-    /// A topic of exactly this name, led.
+    /// Creates a topic with exactly this name, and waits until all partitions have leaders.
     pub fn create_named(&self, name: &str, partitions: i32) {
         self.try_create(&NewTopic::new(name, partitions, TopicReplication::Fixed(1))).unwrap();
-        eventually("the new topic is led", || self.is_led(name, partitions));
+        eventually("the new topic has leaders", || self.has_leaders(name, partitions));
     }
 
-    /// Asked by a new client each time: librdkafka remembers that a topic was not there.
-    pub fn is_led(&self, topic: &str, partitions: i32) -> bool {
-        if self.partitions_of(topic) != partitions as usize {
+    /// Returns whether the topic has `partitions` partitions, all with a leader. Uses a new client each time,
+    /// because librdkafka caches the absence of a topic.
+    pub fn has_leaders(&self, topic: &str, partitions: i32) -> bool {
+        if self.partition_count(topic) != partitions as usize {
             return false;
         }
         let fresh: BaseConsumer = client_config(&self.bootstrap, &[]).create().unwrap();
-        (0..partitions).all(|partition| fresh.fetch_watermarks(topic, partition, ONE_TRY).is_ok())
+        (0..partitions).all(|partition| fresh.fetch_watermarks(topic, partition, ATTEMPT_TIMEOUT).is_ok())
     }
 
-    /// One setting of a topic; its others get their defaults.
-    pub fn set_only(&self, topic: &str, (name, value): (&str, &str)) {
+    /// Sets one config of a topic, and resets all others to their defaults.
+    pub fn replace_configs(&self, topic: &str, (name, value): (&str, &str)) {
         let change = rdkafka::admin::AlterConfig::new(rdkafka::admin::ResourceSpecifier::Topic(topic))
             .set(name, value);
         self.wait(self.client.alter_configs([&change], &self.options)).unwrap().remove(0).unwrap();
@@ -75,7 +77,7 @@ impl Admin {
         results.into_iter().next().unwrap().map(|_| ()).map_err(|(_, code)| code)
     }
 
-    /// Deletes the records of a partition before an offset.
+    /// Deletes the records of a partition before the given offset.
     pub fn delete_records(&self, topic: &str, partition: i32, before: i64) -> Result<(), RDKafkaErrorCode> {
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(topic, partition, Offset::Offset(before)).unwrap();
@@ -84,8 +86,8 @@ impl Admin {
         result.map_err(|error| error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Unknown))
     }
 
-    pub fn partitions_of(&self, topic: &str) -> usize {
-        let metadata = self.client.inner().fetch_metadata(Some(topic), PATIENCE).unwrap();
+    pub fn partition_count(&self, topic: &str) -> usize {
+        let metadata = self.client.inner().fetch_metadata(Some(topic), TIMEOUT).unwrap();
         metadata.topics()[0].partitions().len()
     }
 }
@@ -94,11 +96,11 @@ pub fn unique(name: &str) -> String {
     format!("rdkafka-{name}-{}-{}", std::process::id(), now_ms())
 }
 
-/// Looks again until it holds.
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+/// Polls `condition` until it returns `true`. Panics with the description `what` on timeout.
+pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -1,35 +1,35 @@
-//! A disk that fails when a test says so: rules for the reactor's fault injection, replaced as a whole.
+//! Disk fault injection: manages the rules file that the reactor of a broker process reads.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-/// The file of rules of one broker.
+/// The fault rules file of one broker.
 pub struct Faults {
     dir: TempDir,
 }
 
 impl Faults {
-    /// A healthy disk.
+    /// Creates a rules file without any faults.
     pub fn none() -> Self {
         let faults = Self { dir: tempfile::tempdir().unwrap() };
         faults.set(&[]);
         faults
     }
 
-    /// What the broker is started with.
+    /// Returns the environment variable that points a broker at this file.
     pub fn env(&self) -> [(&'static str, &'static Path); 1] {
-        // Leaked by each test once: the path outlives every start.
+        // The path is leaked, once per test, so that it outlives every restart.
         let path: &'static Path = Box::leak(self.path().into_boxed_path());
         [("REACTOR_FAULTS", path)]
     }
 
-    /// These rules and no others, from the next operation on.
+    /// Atomically replaces all rules. The new rules apply from the next file operation on.
     pub fn set(&self, rules: &[&str]) {
-        let beside = self.dir.path().join("rules.new");
-        fs::write(&beside, rules.join("\n")).unwrap();
-        fs::rename(&beside, self.path()).unwrap();
+        let temp_path = self.dir.path().join("rules.new");
+        fs::write(&temp_path, rules.join("\n")).unwrap();
+        fs::rename(&temp_path, self.path()).unwrap();
     }
 
     fn path(&self) -> PathBuf {

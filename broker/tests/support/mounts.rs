@@ -1,35 +1,36 @@
-//! Programs of the system, and file systems that they mount for a test. Most of it needs root.
+//! Runs system commands that create and mount file systems for tests. Most of them need root.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// A killed process's last operations end a moment after it, and keep its disk busy until then.
-const UNMOUNTED_WITHIN: Duration = Duration::from_secs(20);
+/// Time allowed for unmounting. The last I/O of a killed process completes shortly after its exit, and keeps
+/// the disk busy until then.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs a program to its end; what it said if it failed.
+/// Runs a program to completion. Returns its stderr as the error if it fails.
 pub fn run(program: &str, options: &[&str], paths: &[&Path]) -> Result<(), String> {
     let output = Command::new(program).args(options).args(paths).output();
     let output = output.map_err(|error| format!("{program}: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() { Ok(()) } else { Err(format!("{program}: {said}")) }
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if output.status.success() { Ok(()) } else { Err(format!("{program}: {stderr}")) }
 }
 
-/// An empty ext4 in an image of a disk.
+/// Creates an empty ext4 file system in a disk image.
 pub fn make_ext4(image: &Path, options: &[&str]) -> Result<(), String> {
     run("mkfs.ext4", &[&["-q", "-F", "-m", "0"], options].concat(), &[image])
 }
 
-/// Mounts an image by a loop device.
-pub fn mount(image: &Path, folder: &Path) -> Result<(), String> {
-    run("mount", &["-o", "loop"], &[image, folder])
+/// Mounts a disk image through a loop device.
+pub fn mount(image: &Path, dir: &Path) -> Result<(), String> {
+    run("mount", &["-o", "loop"], &[image, dir])
 }
 
-/// Unmounts what nobody uses, or will soon.
-pub fn unmount(folder: &Path) -> Result<(), String> {
-    let deadline = Instant::now() + UNMOUNTED_WITHIN;
+/// Unmounts a file system, retrying while it is still busy.
+pub fn unmount(dir: &Path) -> Result<(), String> {
+    let deadline = Instant::now() + UNMOUNT_TIMEOUT;
     loop {
-        match run("umount", &[], &[folder]) {
+        match run("umount", &[], &[dir]) {
             Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(10)),
             result => return result,
         }

@@ -1,4 +1,4 @@
-//! Records sent through librdkafka and compared, when they come back, to the last byte.
+//! Produces and consumes records through librdkafka, and compares them byte for byte.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,10 +12,10 @@ use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, Prod
 use rdkafka::util::Timeout;
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-/// How long an answer of the broker is waited for.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// How long to wait for the broker.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One record as sent, or as received.
+/// A record as it was sent or received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub partition: i32,
@@ -23,7 +23,7 @@ pub struct Record {
     pub value: Option<Vec<u8>>,
     pub headers: Vec<(String, Option<Vec<u8>>)>,
     pub timestamp_ms: i64,
-    /// Where the broker put it; none before it answered, and for acks=0.
+    /// The assigned offset. `None` until the record is acknowledged, and always with `acks=0`.
     pub offset: Option<i64>,
 }
 
@@ -39,7 +39,7 @@ impl Record {
         }
     }
 
-    pub fn of_message(message: &BorrowedMessage<'_>) -> Self {
+    pub fn from_message(message: &BorrowedMessage<'_>) -> Self {
         let headers = message.headers().map_or_else(Vec::new, |headers| {
             headers.iter().map(|h| (h.key.to_owned(), h.value.map(<[u8]>::to_vec))).collect()
         });
@@ -60,10 +60,11 @@ impl Record {
     }
 }
 
-/// Every shape: keyed and keyless, null and empty values, headers with repeated keys and null values.
-pub fn shapes(partitions: i32, random: &mut Random) -> Vec<Record> {
+/// Returns records of every shape: with and without keys, with null and empty values, and with headers that
+/// have repeated keys and null values.
+pub fn varied_records(partitions: i32, random: &mut Random) -> Vec<Record> {
     let mut records = Vec::new();
-    // Not older: retention deletes by the records' own time.
+    // Keep the timestamps recent, because retention is based on them.
     let start = now_ms() - 3_600_000;
     for i in 0..24 {
         let mut record = Record::new(i % partitions, random.bytes(10 + i as usize * 40));
@@ -87,29 +88,29 @@ pub fn shapes(partitions: i32, random: &mut Random) -> Vec<Record> {
     records
 }
 
-/// Partition and offset, or why not.
-pub type Answer = Result<(i32, i64), RDKafkaErrorCode>;
+/// The delivery result of one record: its partition and offset, or an error.
+pub type DeliveryOutcome = Result<(i32, i64), RDKafkaErrorCode>;
 
-/// What became of each record of one [`send`], by its index.
+/// Collects the delivery results of one [`send`] call, by record index.
 #[derive(Default)]
-pub struct Answers(Mutex<BTreeMap<usize, Answer>>);
+pub struct DeliveryCollector(Mutex<BTreeMap<usize, DeliveryOutcome>>);
 
-impl ClientContext for Answers {}
+impl ClientContext for DeliveryCollector {}
 
-impl ProducerContext for Answers {
+impl ProducerContext for DeliveryCollector {
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, index: usize) {
-        let answer = match result {
+        let outcome = match result {
             Ok(message) => Ok((message.partition(), message.offset())),
             Err((error, _)) => Err(code(error)),
         };
-        let before = self.0.lock().unwrap().insert(index, answer);
-        assert!(before.is_none(), "record {index} was answered twice");
+        let before = self.0.lock().unwrap().insert(index, outcome);
+        assert!(before.is_none(), "record {index} got two delivery reports");
     }
 }
 
-/// The code inside an error.
+/// Returns the librdkafka error code of `error`.
 pub fn code(error: &KafkaError) -> RDKafkaErrorCode {
     error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Unknown)
 }
@@ -123,20 +124,30 @@ pub fn client_config(bootstrap: &str, settings: &[(&str, &str)]) -> ClientConfig
     config
 }
 
-/// Sends all records to their partitions and waits for each answer; an offset is filled in where one came.
-pub fn send(bootstrap: &str, topic: &str, settings: &[(&str, &str)], records: &mut [Record]) -> Vec<Answer> {
-    send_by(&producer(bootstrap, settings), topic, records)
+/// Sends each record to its partition and waits for all delivery reports. Fills in the offsets of the
+/// acknowledged records.
+pub fn send(
+    bootstrap: &str,
+    topic: &str,
+    settings: &[(&str, &str)],
+    records: &mut [Record],
+) -> Vec<DeliveryOutcome> {
+    send_with(&producer(bootstrap, settings), topic, records)
 }
 
-/// A producer for [`send_by`].
-pub fn producer(bootstrap: &str, settings: &[(&str, &str)]) -> BaseProducer<Answers> {
+/// Creates a producer for [`send_with`].
+pub fn producer(bootstrap: &str, settings: &[(&str, &str)]) -> BaseProducer<DeliveryCollector> {
     let mut config = client_config(bootstrap, settings);
     config.set("message.max.bytes", "8000000").set("message.timeout.ms", "20000");
-    config.create_with_context(Answers::default()).unwrap()
+    config.create_with_context(DeliveryCollector::default()).unwrap()
 }
 
-/// [`send`] by a producer that may have sent before.
-pub fn send_by(producer: &BaseProducer<Answers>, topic: &str, records: &mut [Record]) -> Vec<Answer> {
+/// Like [`send`], but with an existing producer.
+pub fn send_with(
+    producer: &BaseProducer<DeliveryCollector>,
+    topic: &str,
+    records: &mut [Record],
+) -> Vec<DeliveryOutcome> {
     for (index, record) in records.iter().enumerate() {
         let mut pending = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, index)
             .partition(record.partition)
@@ -150,30 +161,30 @@ pub fn send_by(producer: &BaseProducer<Answers>, topic: &str, records: &mut [Rec
         if !record.headers.is_empty() {
             pending = pending.headers(record.owned_headers());
         }
-        while let Err((error, again)) = producer.send(pending) {
+        while let Err((error, unsent)) = producer.send(pending) {
             assert_eq!(code(&error), RDKafkaErrorCode::QueueFull, "{error}");
             producer.poll(Duration::from_millis(10));
-            pending = again;
+            pending = unsent;
         }
     }
-    producer.flush(Timeout::After(PATIENCE)).unwrap();
-    let answers = std::mem::take(&mut *producer.context().0.lock().unwrap());
-    assert_eq!(answers.len(), records.len(), "every record is answered once");
-    for (record, answer) in records.iter_mut().zip(answers.values()) {
-        record.offset = answer.as_ref().ok().and_then(|(_, offset)| (*offset >= 0).then_some(*offset));
+    producer.flush(Timeout::After(TIMEOUT)).unwrap();
+    let outcomes = std::mem::take(&mut *producer.context().0.lock().unwrap());
+    assert_eq!(outcomes.len(), records.len(), "every record should get exactly one delivery report");
+    for (record, outcome) in records.iter_mut().zip(outcomes.values()) {
+        record.offset = outcome.as_ref().ok().and_then(|(_, offset)| (*offset >= 0).then_some(*offset));
     }
-    answers.values().copied().collect()
+    outcomes.values().copied().collect()
 }
 
-/// [`send`] where every record must be accepted.
+/// Like [`send`], but panics unless every record is accepted.
 pub fn send_all(bootstrap: &str, topic: &str, settings: &[(&str, &str)], records: &mut [Record]) {
-    for (index, answer) in send(bootstrap, topic, settings, records).into_iter().enumerate() {
-        let (partition, _) = answer.unwrap_or_else(|error| panic!("record {index} of {topic}: {error}"));
+    for (index, outcome) in send(bootstrap, topic, settings, records).into_iter().enumerate() {
+        let (partition, _) = outcome.unwrap_or_else(|error| panic!("record {index} of {topic}: {error}"));
         assert_eq!(partition, records[index].partition);
     }
 }
 
-/// A consumer without group assigned to all partitions of the topic from their beginning.
+/// Returns a consumer that is manually assigned to all partitions of `topic`, starting at the beginning.
 pub fn reader(bootstrap: &str, topic: &str, partitions: i32) -> BaseConsumer {
     let settings = [("group.id", "unused"), ("enable.auto.commit", "false"), ("fetch.wait.max.ms", "50")];
     let consumer: BaseConsumer = client_config(bootstrap, &settings).create().unwrap();
@@ -185,23 +196,23 @@ pub fn reader(bootstrap: &str, topic: &str, partitions: i32) -> BaseConsumer {
     consumer
 }
 
-/// Polls until `count` records came; panics when they do not come in time.
+/// Polls until `count` records have arrived. Panics on timeout.
 pub fn poll(consumer: &BaseConsumer, count: usize) -> Vec<Record> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut records = Vec::new();
     while records.len() < count && Instant::now() < deadline {
         match consumer.poll(Duration::from_millis(100)) {
-            Some(Ok(message)) => records.push(Record::of_message(&message)),
-            Some(Err(error)) => assert!(is_passing(&error), "{error}"),
+            Some(Ok(message)) => records.push(Record::from_message(&message)),
+            Some(Err(error)) => assert!(is_transient(&error), "{error}"),
             None => {}
         }
     }
-    assert_eq!(records.len(), count, "records consumed");
+    assert_eq!(records.len(), count, "timed out before consuming all records");
     records
 }
 
-/// Errors that librdkafka reports and gets over by itself.
-pub fn is_passing(error: &KafkaError) -> bool {
+/// Returns whether librdkafka recovers from `error` by itself.
+pub fn is_transient(error: &KafkaError) -> bool {
     matches!(
         code(error),
         RDKafkaErrorCode::BrokerTransportFailure
@@ -213,25 +224,35 @@ pub fn is_passing(error: &KafkaError) -> bool {
     )
 }
 
-/// The whole topic is exactly what was sent: per partition in order, without a gap, equal in every field.
-pub fn assert_topic_holds(bootstrap: &str, topic: &str, partitions: i32, sent: &[Record]) {
-    let got = poll(&reader(bootstrap, topic, partitions), sent.len());
-    assert_same(sent, &got);
+/// Asserts that the topic contains the `sent` records: in order within each partition, without gaps, and
+/// equal in every field.
+pub fn assert_topic_contains(bootstrap: &str, topic: &str, partitions: i32, sent: &[Record]) {
+    let received = poll(&reader(bootstrap, topic, partitions), sent.len());
+    assert_same(sent, &received);
 }
 
-pub fn assert_same(sent: &[Record], got: &[Record]) {
-    let (sent, got) = (by_partition(sent), by_partition(got));
-    assert_eq!(sent.keys().collect::<Vec<_>>(), got.keys().collect::<Vec<_>>(), "partitions with records");
+pub fn assert_same(sent: &[Record], received: &[Record]) {
+    let (sent, received) = (by_partition(sent), by_partition(received));
+    assert_eq!(
+        sent.keys().collect::<Vec<_>>(),
+        received.keys().collect::<Vec<_>>(),
+        "partitions with records"
+    );
     for (partition, sent) in sent {
-        let got = &got[&partition];
-        assert_eq!(sent.len(), got.len(), "records of partition {partition}");
-        let first = got[0].offset.unwrap();
-        for (index, (sent, got)) in sent.iter().zip(got).enumerate() {
-            let place = format!("record {index} of partition {partition}");
-            assert_eq!(got.offset, Some(first + index as i64), "{place}: offset without a gap");
+        let received = &received[&partition];
+        assert_eq!(sent.len(), received.len(), "records of partition {partition}");
+        let first = received[0].offset.unwrap();
+        for (index, (sent, received)) in sent.iter().zip(received).enumerate() {
+            let label = format!("record {index} of partition {partition}");
+            assert_eq!(received.offset, Some(first + index as i64), "{label}: offset gap");
             let mut expected = (*sent).clone();
-            expected.offset = expected.offset.or(got.offset);
-            assert!(expected == **got, "{place}\n  sent {}\n   got {}", brief(&expected), brief(got));
+            expected.offset = expected.offset.or(received.offset);
+            assert!(
+                expected == **received,
+                "{label}\n  sent {}\n   got {}",
+                brief(&expected),
+                brief(received)
+            );
         }
     }
 }
@@ -250,7 +271,7 @@ fn brief(record: &Record) -> String {
     text
 }
 
-/// xorshift64*: the same bytes for the same seed.
+/// A deterministic xorshift64* random number generator.
 pub struct Random(u64);
 
 impl Random {
@@ -265,7 +286,7 @@ impl Random {
         self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
-    /// A number below `bound`.
+    /// Returns a number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         (self.next() >> 11) % bound
     }

@@ -1,19 +1,20 @@
-//! The table of docs/compatibility.md is that of the handlers, beside what a live Kafka said of itself.
+//! Checks that the API table in `docs/compatibility.md` matches the handler table and the versions captured
+//! from a real Kafka broker.
 
 use std::fmt::Write as _;
 use std::fs;
 
-use broker::handlers::table;
+use broker_kafka::handlers::table;
 use wire::kafka::api_versions::ApiVersionsResponse;
 use wire::kafka::header::ResponseHeader;
 use wire::kafka::{ApiKey, Message as _, Reader};
 
 use super::root;
 
-/// Spoken only so that clients give up at once (`broker/src/handlers/missing.rs`).
-const REFUSED: [ApiKey; 1] = [ApiKey::ShareGroupHeartbeat];
+/// APIs that are advertised only so that clients fail fast (see `broker/kafka/src/handlers/unsupported.rs`).
+const STUB_APIS: [ApiKey; 1] = [ApiKey::ShareGroupHeartbeat];
 
-fn kafkas_versions() -> ApiVersionsResponse {
+fn kafka_api_versions() -> ApiVersionsResponse {
     let text = fs::read_to_string(root().join("wire/tests/golden/kafka-4.3.1/api_versions.txt")).unwrap();
     let hex = text.lines().find_map(|line| line.strip_prefix("v4 response probe ")).unwrap();
     let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
@@ -27,15 +28,15 @@ fn range(first: i16, last: i16) -> String {
 }
 
 #[test]
-fn the_page_of_compatibility_has_the_table_of_the_handlers() {
-    let kafkas = kafkas_versions().api_keys;
-    assert!(table::rows().iter().all(|row| kafkas.iter().any(|each| each.api_key == row.key.key())));
+fn compatibility_doc_matches_handler_table() {
+    let kafka_apis = kafka_api_versions().api_keys;
+    assert!(table::rows().iter().all(|row| kafka_apis.iter().any(|api| api.api_key == row.key.key())));
     let mut expected = "| key | API | Kafka 4.3 | Corelane |\n|---|---|---|---|\n".to_owned();
-    for kafka in kafkas {
+    for kafka in kafka_apis {
         let key = ApiKey::try_from(kafka.api_key).unwrap();
         let ours = match table::rows().iter().find(|row| row.key == key) {
             None => "no".to_owned(),
-            Some(_) if REFUSED.contains(&key) => "refused".to_owned(),
+            Some(_) if STUB_APIS.contains(&key) => "refused".to_owned(),
             Some(row) => range(*row.advertised.start(), *row.advertised.end()),
         };
         let theirs = range(kafka.min_version, kafka.max_version);
@@ -44,6 +45,6 @@ fn the_page_of_compatibility_has_the_table_of_the_handlers() {
     let page = fs::read_to_string(root().join("docs/compatibility.md")).unwrap();
     assert!(
         page.contains(&format!("\n{expected}\n")),
-        "docs/compatibility.md must have this table:\n{expected}"
+        "docs/compatibility.md must contain this table:\n{expected}"
     );
 }

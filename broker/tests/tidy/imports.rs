@@ -1,55 +1,58 @@
-//! Which file of a crate uses which: by `use` and by paths in code, through `super::`, braces and re-exports. Tests and comments do not
-//! count.
+//! Builds the import graph between the files of a crate.
+//!
+//! It follows `use` declarations and inline paths, including `super::`, brace groups and re-exports. Tests
+//! and comments are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 type Path = Vec<String>;
 
-/// For each file those that it uses; all by their paths below `src/`.
+/// Maps each file to the files that it imports from. All paths are relative to `src/`.
 pub(crate) struct Imports(pub(crate) BTreeMap<String, BTreeSet<String>>);
 
-/// One file.
+/// The imports and re-exports of one file.
 struct Module<'a> {
     file: &'a str,
     uses: Vec<Path>,
-    /// Names that it only passes on, and what they stand for.
-    passed_on: BTreeMap<String, Path>,
+    /// Re-exported names and the paths that they refer to.
+    reexports: BTreeMap<String, Path>,
 }
 
 impl Imports {
-    /// From the files of one crate with their texts.
-    pub(crate) fn of(files: &[(&str, &str)]) -> Imports {
+    /// Builds the graph from the `(path, source)` pairs of one crate.
+    pub(crate) fn from_files(files: &[(&str, &str)]) -> Imports {
         let names: BTreeSet<Path> = files.iter().map(|(file, _)| module_of(file)).collect();
         let modules: BTreeMap<Path, Module<'_>> =
-            files.iter().map(|(file, text)| (module_of(file), Module::read(file, text, &names))).collect();
+            files.iter().map(|(file, text)| (module_of(file), Module::parse(file, text, &names))).collect();
         let used = |module: &Module<'_>| {
-            let homes = module.uses.iter().map(|path| home_of(path, &modules));
-            homes.filter(|home| *home != module.file).map(str::to_owned).collect()
+            let targets = module.uses.iter().map(|path| defining_file(path, &modules));
+            targets.filter(|target| *target != module.file).map(str::to_owned).collect()
         };
         Imports(modules.values().map(|module| (module.file.to_owned(), used(module))).collect())
     }
 
-    /// Sets of files of which each leads to all the others.
-    pub(crate) fn circles(&self) -> BTreeSet<BTreeSet<&str>> {
+    /// Returns the import cycles, as the sets of files that can all reach each other.
+    pub(crate) fn cycles(&self) -> BTreeSet<BTreeSet<&str>> {
         let reached: BTreeMap<&str, BTreeSet<&str>> =
             self.0.keys().map(|file| (file.as_str(), self.reached_from(file))).collect();
-        let circle = |(file, from_it): (&&str, &BTreeSet<_>)| -> BTreeSet<&str> {
-            from_it.iter().copied().filter(|other| reached[other].contains(file)).collect()
+        let cycle = |(file, reachable): (&&str, &BTreeSet<_>)| -> BTreeSet<&str> {
+            reachable.iter().copied().filter(|other| reached[other].contains(file)).collect()
         };
-        reached.iter().map(circle).filter(|circle| !circle.is_empty()).collect()
+        reached.iter().map(cycle).filter(|cycle| !cycle.is_empty()).collect()
     }
 
     fn reached_from<'a>(&'a self, file: &'a str) -> BTreeSet<&'a str> {
-        let (mut reached, mut open) = (BTreeSet::new(), vec![file]);
-        while let Some(next) = open.pop() {
-            open.extend(self.0[next].iter().map(String::as_str).filter(|used| reached.insert(*used)));
+        let (mut reached, mut stack) = (BTreeSet::new(), vec![file]);
+        while let Some(next) = stack.pop() {
+            stack.extend(self.0[next].iter().map(String::as_str).filter(|used| reached.insert(*used)));
         }
         reached
     }
 }
 
-/// The first part of a file's path: `serve.rs` belongs to `serve/`.
-pub(crate) fn floor_of(file: &str) -> &str {
+/// Returns the top-level module of a file. For example, `serve.rs` and the files in `serve/` all belong to
+/// `serve`.
+pub(crate) fn top_level_module(file: &str) -> &str {
     file.split('/').next().unwrap().trim_end_matches(".rs")
 }
 
@@ -58,22 +61,22 @@ fn module_of(file: &str) -> Path {
     parts.filter(|part| !matches!(*part, "mod" | "lib")).map(str::to_owned).collect()
 }
 
-/// The file in which what a path names is written.
-fn home_of<'a>(path: &[String], modules: &BTreeMap<Path, Module<'a>>) -> &'a str {
+/// Returns the file that defines the item at `path`, following re-exports.
+fn defining_file<'a>(path: &[String], modules: &BTreeMap<Path, Module<'a>>) -> &'a str {
     let length = (0..=path.len()).rev().find(|length| modules.contains_key(&path[..*length])).unwrap();
     let module = &modules[&path[..length]];
-    match path.get(length).and_then(|name| module.passed_on.get(name)) {
-        Some(origin) => home_of(origin, modules),
+    match path.get(length).and_then(|name| module.reexports.get(name)) {
+        Some(origin) => defining_file(origin, modules),
         None => module.file,
     }
 }
 
 impl<'a> Module<'a> {
-    fn read(file: &'a str, text: &str, names: &BTreeSet<Path>) -> Module<'a> {
+    fn parse(file: &'a str, text: &str, names: &BTreeSet<Path>) -> Module<'a> {
         let own = module_of(file);
-        let mut module = Module { file, uses: Vec::new(), passed_on: BTreeMap::new() };
+        let mut module = Module { file, uses: Vec::new(), reexports: BTreeMap::new() };
         let tokens = tokens(text);
-        // Modules by the names that they have here.
+        // The modules in scope, by their local names.
         let children = names.iter().filter_map(|name| Some((name.strip_prefix(&own[..])?, name)));
         let children = children.filter(|(rest, _)| rest.len() == 1);
         let mut known: BTreeMap<String, Path> =
@@ -81,27 +84,27 @@ impl<'a> Module<'a> {
         let mut at = 0;
         while at < tokens.len() {
             let before = |back: usize| at.checked_sub(back).map_or("", |at| tokens[at].as_str());
-            let is_ours =
+            let is_crate_path =
                 matches!(tokens[at].as_str(), "crate" | "super" | "self") || known.contains_key(&tokens[at]);
-            if !is_ours || before(1) == "::" || tokens.get(at + 1).is_none_or(|next| next != "::") {
+            if !is_crate_path || before(1) == "::" || tokens.get(at + 1).is_none_or(|next| next != "::") {
                 at += 1;
                 continue;
             }
             let (is_use, is_public) = (before(1) == "use", matches!(before(2), "pub" | ")"));
             let from = known.get(&tokens[at]).inspect(|_| at += 2).unwrap_or(&own).clone();
             let mut found = Vec::new();
-            tree(&tokens, &mut at, from, &mut found);
+            parse_use_tree(&tokens, &mut at, from, &mut found);
             for (name, path) in found {
                 if is_use && names.contains(&path) {
                     known.insert(name.clone(), path.clone());
                 }
-                // A folder's face passes on what lies in it, and needs none of it.
+                // A module that only re-exports an item of its own submodules does not depend on it.
                 let is_named_once = tokens.iter().filter(|token| **token == name).count() == 1;
                 if !(is_use && is_public && path.starts_with(&own) && is_named_once && name != "*") {
                     module.uses.push(path.clone());
                 }
                 if is_use && is_public && !names.contains(&path) {
-                    module.passed_on.insert(name, path);
+                    module.reexports.insert(name, path);
                 }
             }
         }
@@ -109,14 +112,14 @@ impl<'a> Module<'a> {
     }
 }
 
-/// Reads `a::{b, c::d}` as paths from the crate's root, each with the name that it gets.
-fn tree(tokens: &[String], at: &mut usize, mut path: Path, out: &mut Vec<(String, Path)>) {
+/// Parses a use tree such as `a::{b, c::d}` into paths from the crate root, each paired with its local name.
+fn parse_use_tree(tokens: &[String], at: &mut usize, mut path: Path, out: &mut Vec<(String, Path)>) {
     loop {
         *at += 1;
         match tokens[*at - 1].as_str() {
             "{" => {
                 while tokens[*at] != "}" {
-                    tree(tokens, at, path.clone(), out);
+                    parse_use_tree(tokens, at, path.clone(), out);
                     *at += usize::from(tokens[*at] == ",");
                 }
                 *at += 1;
@@ -135,18 +138,19 @@ fn tree(tokens: &[String], at: &mut usize, mut path: Path, out: &mut Vec<(String
     }
 }
 
-/// Words, `::` and single signs of the code before a file's tests.
+/// Splits the code before a file's test module into words, `::` and single punctuation characters.
 fn tokens(text: &str) -> Vec<String> {
     let opens_module = |line: &str| line.contains("mod ") && line.ends_with('{');
-    let mut marks = text.match_indices("#[cfg(test)]\n");
-    let tests = marks.find(|(at, mark)| text[at + mark.len()..].lines().next().is_some_and(opens_module));
+    let mut attributes = text.match_indices("#[cfg(test)]\n");
+    let tests = attributes
+        .find(|(at, attribute)| text[at + attribute.len()..].lines().next().is_some_and(opens_module));
     let code = &text[..tests.map_or(text.len(), |(at, _)| at)];
-    let is_of_word = |sign: char| sign.is_alphanumeric() || sign == '_';
+    let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     let mut tokens = Vec::new();
     for line in code.lines().map(str::trim_start).filter(|line| !line.starts_with("//")) {
         let mut rest = line;
         while let Some(first) = rest.chars().next() {
-            let length = match rest.find(|sign| !is_of_word(sign)) {
+            let length = match rest.find(|c| !is_word_char(c)) {
                 Some(0) if rest.starts_with("::") => 2,
                 Some(0) => first.len_utf8(),
                 end => end.unwrap_or(rest.len()),
@@ -159,8 +163,8 @@ fn tokens(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn imports_are_seen_however_they_are_written() {
-    let imports = Imports::of(&[
+fn all_import_forms_are_recognized() {
+    let imports = Imports::from_files(&[
         ("lib.rs", "mod a; mod b; pub use b::deep::Other as Thing;"),
         ("a/mod.rs", "use crate::{b::{self as c, flat::X}, Thing};\n// crate::a::one::Y"),
         (
@@ -172,12 +176,12 @@ fn imports_are_seen_however_they_are_written() {
         ("b/flat.rs", "use crate::a::one::f;"),
         ("b/deep.rs", "use std::a::one; use crate::a; fn f() { a::two::g(); }"),
     ]);
-    let of = |file: &str| imports.0[file].iter().cloned().collect::<Vec<_>>().join(" ");
-    let all = ["lib.rs", "a/mod.rs", "a/one.rs", "a/two.rs", "b.rs", "b/deep.rs"].map(of);
+    let imports_of = |file: &str| imports.0[file].iter().cloned().collect::<Vec<_>>().join(" ");
+    let all = ["lib.rs", "a/mod.rs", "a/one.rs", "a/two.rs", "b.rs", "b/deep.rs"].map(imports_of);
     assert_eq!(
         all,
         ["", "b.rs b/deep.rs b/flat.rs", "a/two.rs", "b/flat.rs", "a/two.rs b/flat.rs", "a/mod.rs a/two.rs"]
     );
-    let circles = [["a/mod.rs", "b/deep.rs"].into(), ["a/one.rs", "a/two.rs", "b/flat.rs"].into()];
-    assert_eq!(imports.circles(), circles.into());
+    let cycles = [["a/mod.rs", "b/deep.rs"].into(), ["a/one.rs", "a/two.rs", "b/flat.rs"].into()];
+    assert_eq!(imports.cycles(), cycles.into());
 }

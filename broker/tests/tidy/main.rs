@@ -1,5 +1,6 @@
-//! The rules of the house that a compiler does not check: lengths, imports, and pages that name real paths.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test stops at the first surprise")]
+//! Checks project conventions that the compiler does not: file length, module layering, log lines, settings,
+//! and paths and links in the documentation.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod compatibility;
 mod imports;
@@ -8,45 +9,59 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use broker::config;
-use broker::config::definition::{Definition, Scope};
-use broker::config::topic_config::TOPIC;
-use imports::{Imports, floor_of};
+use broker_model::config;
+use broker_model::config::definition::{Definition, Scope};
+use broker_model::config::topic_config::TOPIC;
+
+use imports::{Imports, top_level_module};
 
 const CRATES: [&str; 6] = ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports"];
 const LINES_MAX: usize = 700;
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the crate should be inside the workspace")
+        .to_path_buf()
 }
 
 fn sources(under: &Path, out: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(under) else { return };
     for entry in entries {
-        let path = entry.expect("a folder entry").path();
-        let name = path.file_name().expect("a name").to_string_lossy().to_string();
+        let path = entry.expect("failed to read a directory entry").path();
+        let name = path
+            .file_name()
+            .expect("a directory entry should have a file name")
+            .to_string_lossy()
+            .to_string();
         if path.is_dir() {
             if !matches!(name.as_str(), "target" | "node_modules" | ".git" | "data") {
                 sources(&path, out);
             }
-        } else if path.extension().is_some_and(|ending| ending == "rs") {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             out.push(path);
         }
     }
 }
 
-/// Source files with their path from the root and their text.
+/// Returns every Rust file as its path relative to the workspace root and its contents.
 fn crate_sources() -> Vec<(String, String)> {
     let mut paths = Vec::new();
     for crate_name in CRATES {
         sources(&root().join(crate_name), &mut paths);
     }
-    assert!(paths.len() > 30, "the sources were found");
+    assert!(paths.len() > 30, "found suspiciously few source files");
     paths
         .into_iter()
         .map(|path| {
-            let text = fs::read_to_string(&path).expect("readable source");
-            (path.strip_prefix(root()).expect("under the root").to_string_lossy().to_string(), text)
+            let text = fs::read_to_string(&path).expect("failed to read a source file");
+            (
+                path.strip_prefix(root())
+                    .expect("the path should be inside the workspace")
+                    .to_string_lossy()
+                    .to_string(),
+                text,
+            )
         })
         .collect()
 }
@@ -60,7 +75,7 @@ fn code_lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn no_source_file_holds_two_nouns() {
+fn source_files_are_within_line_limit() {
     let long: Vec<String> = crate_sources()
         .into_iter()
         .filter(|(path, text)| is_source(path) && text.lines().count() > LINES_MAX)
@@ -84,15 +99,15 @@ fn unsafe_code_lives_in_the_reactor() {
         }
     }
     for crate_root in ["wire/src/lib.rs", "storage/src/lib.rs", "broker/src/lib.rs", "broker/src/main.rs"] {
-        let text = fs::read_to_string(root().join(crate_root)).expect("crate root");
-        assert!(text.contains("#![forbid(unsafe_code)]"), "{crate_root} forbids unsafe code");
+        let text = fs::read_to_string(root().join(crate_root)).expect("failed to read the crate root");
+        assert!(text.contains("#![forbid(unsafe_code)]"), "{crate_root} must forbid unsafe code");
     }
 }
 
 #[test]
 fn tokio_stays_on_the_control_thread() {
     for (path, text) in crate_sources() {
-        if path.starts_with("broker/src/control/") || !is_source(&path) {
+        if path.starts_with("broker/controller/src/") || !is_source(&path) {
             continue;
         }
         for line in code_lines(&text) {
@@ -101,20 +116,20 @@ fn tokio_stays_on_the_control_thread() {
     }
 }
 
-/// Of a crate's library, or of its program if it has none.
+/// Returns the import graph of a crate's library, or of its binary if it has no library.
 fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
-    let folder = format!("{crate_name}/src/");
-    let has_library = root().join(&folder).join("lib.rs").exists();
-    let own = all.iter().filter_map(|(path, text)| match path.strip_prefix(&folder)? {
+    let dir = format!("{crate_name}/src/");
+    let has_library = root().join(&dir).join("lib.rs").exists();
+    let own = all.iter().filter_map(|(path, text)| match path.strip_prefix(&dir)? {
         "main.rs" if has_library => None,
         "main.rs" => Some(("lib.rs", text.as_str())),
         file => Some((file, text.as_str())),
     });
-    Imports::of(&own.collect::<Vec<_>>())
+    Imports::from_files(&own.collect::<Vec<_>>())
 }
 
-/// The broker's folders and files from the lowest floor up. None uses what is on a higher one.
-const FLOORS: [&[&str]; 12] = [
+/// The layers of the broker's top-level modules, lowest first. A module must not import from a higher layer.
+const BROKER_LAYERS: [&[&str]; 12] = [
     &["lib", "ids", "metrics"],
     &["config", "limits"],
     &["auth", "session", "quorum", "replication"],
@@ -129,8 +144,8 @@ const FLOORS: [&[&str]; 12] = [
     &["serve"],
 ];
 
-/// The same of storage.
-const STORAGE_FLOORS: [&[&str]; 13] = [
+/// The layers of the storage crate's top-level modules, lowest first.
+const STORAGE_LAYERS: [&[&str]; 13] = [
     &[
         "lib",
         "types",
@@ -160,88 +175,95 @@ const STORAGE_FLOORS: [&[&str]; 13] = [
     &["hand_over"],
 ];
 
-fn check_floors(crate_name: &str, floors: &[&[&str]], all: &[(String, String)]) {
-    let height = |file: &str| {
-        let found = floors.iter().position(|floor| floor.contains(&floor_of(file)));
-        found.unwrap_or_else(|| panic!("{crate_name}/src/{file} is on no floor"))
+fn check_layers(crate_name: &str, layers: &[&[&str]], all: &[(String, String)]) {
+    let layer_of = |file: &str| {
+        let found = layers.iter().position(|layer| layer.contains(&top_level_module(file)));
+        found.unwrap_or_else(|| panic!("{crate_name}/src/{file} is not assigned to a layer"))
     };
     let imports = imports_of(crate_name, all);
     let uses = imports.0.iter().flat_map(|(file, used)| used.iter().map(move |other| (file, other)));
-    let upward: Vec<_> = uses.filter(|(file, other)| height(other) > height(file)).collect();
-    assert!(upward.is_empty(), "files of {crate_name} look up: {upward:#?}");
+    let upward: Vec<_> = uses.filter(|(file, other)| layer_of(other) > layer_of(file)).collect();
+    assert!(upward.is_empty(), "files of {crate_name} import from a higher layer: {upward:#?}");
 }
 
 #[test]
-fn lower_floors_do_not_look_up() {
+fn modules_do_not_import_from_higher_layers() {
     let mut all = crate_sources();
     all.retain(|(path, _)| !path.contains("/tests"));
-    check_floors("storage", &STORAGE_FLOORS, &all);
-    // The broker's tests keep to it too, but for the one that adds up the memory of all floors.
+    check_layers("storage", &STORAGE_LAYERS, &all);
+    // The broker's unit tests must follow the layering too, except for the one that sums the memory limits of
+    // all layers.
     let mut all = crate_sources();
     for (_, text) in all.iter_mut().filter(|(path, _)| path != "broker/src/limits.rs") {
         *text = text.replace("#[cfg(test)]", "");
     }
-    check_floors("broker", &FLOORS, &all);
+    check_layers("broker", &BROKER_LAYERS, &all);
 }
 
 #[test]
-fn clients_get_at_topics_by_one_look_up() {
-    let others = ["image.topic(", "image().topic(", "topic_by_id(", ".topics()", ".topics_from("];
-    let serves = |path: &str| {
-        ["broker/src/handlers/", "broker/src/control/commands/"].iter().any(|of| path.starts_with(of))
+fn request_handlers_use_only_authorized_topic_lookup() {
+    let forbidden = ["image.topic(", "image().topic(", "topic_by_id(", ".topics()", ".topics_from("];
+    let serves_clients = |path: &str| {
+        ["broker/kafka/src/handlers/", "broker/controller/src/commands/"]
+            .iter()
+            .any(|prefix| path.starts_with(prefix))
     };
-    let all: Vec<_> = crate_sources().into_iter().filter(|(path, _)| serves(path)).collect();
+    let all: Vec<_> = crate_sources().into_iter().filter(|(path, _)| serves_clients(path)).collect();
     assert!(all.len() > 30);
     for (path, text) in all {
         let code: String = code_lines(&text).map(str::trim).collect();
-        let found = others.iter().find(|other| code.contains(**other));
-        assert!(found.is_none(), "{path} has {found:?}: use `image.seen_by(session)`");
+        let found = forbidden.iter().find(|pattern| code.contains(**pattern));
+        assert!(found.is_none(), "{path} contains {found:?}; use `image.seen_by(session)` instead");
     }
 }
 
-/// Circles that there are, by one of their files, and how many they have at most.
-const CIRCLES_KNOWN: [(&str, &str, usize); 1] = [
-    // Everything reaches its thread's reactor, which owns the drivers of everything: that is its design.
+/// Allowed import cycles, as the crate, one file of the cycle, and its maximum number of files.
+const ALLOWED_CYCLES: [(&str, &str, usize); 1] = [
+    // By design, every module uses its thread's reactor, which in turn owns all drivers.
     ("reactor", "executor.rs", usize::MAX),
 ];
 
 #[test]
-fn no_circle_of_imports_leaves_its_folder() {
+fn import_cycles_stay_within_one_top_level_module() {
     let (mut all, mut known) = (crate_sources(), 0);
     all.retain(|(path, _)| !path.contains("/tests"));
     for crate_name in CRATES {
-        for circle in imports_of(crate_name, &all).circles() {
-            let is_known = |(of, file, most): &(&str, &str, usize)| {
-                *of == crate_name && circle.contains(file) && circle.len() <= *most
+        for cycle in imports_of(crate_name, &all).cycles() {
+            let is_known = |(owner, file, max_len): &(&str, &str, usize)| {
+                *owner == crate_name && cycle.contains(file) && cycle.len() <= *max_len
             };
-            if CIRCLES_KNOWN.iter().any(is_known) {
+            if ALLOWED_CYCLES.iter().any(is_known) {
                 known += 1;
                 continue;
             }
-            let folders: BTreeSet<&str> = circle.iter().map(|file| floor_of(file)).collect();
-            assert!(folders.len() == 1, "these files of {crate_name} use one another: {circle:#?}");
+            let modules: BTreeSet<&str> = cycle.iter().map(|file| top_level_module(file)).collect();
+            assert!(modules.len() == 1, "import cycle in {crate_name}: {cycle:#?}");
         }
     }
-    assert_eq!(known, CIRCLES_KNOWN.len(), "one that is gone is taken off the list");
+    assert_eq!(
+        known,
+        ALLOWED_CYCLES.len(),
+        "an allowed cycle no longer exists; remove it from ALLOWED_CYCLES"
+    );
 }
 
 #[test]
-fn every_path_that_the_architecture_names_exists() {
+fn paths_in_architecture_doc_exist() {
     let text = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md");
     let mut named = 0;
     for word in text.split('`').skip(1).step_by(2) {
         let looks_like_path = word.contains('/') && !word.contains(' ') && !word.contains('<');
         if looks_like_path {
             named += 1;
-            assert!(root().join(word).exists(), "ARCHITECTURE.md names {word}, which does not exist");
+            assert!(root().join(word).exists(), "ARCHITECTURE.md mentions {word}, which does not exist");
         }
     }
-    assert!(named > 10, "ARCHITECTURE.md names its paths");
+    assert!(named > 10, "found suspiciously few paths in ARCHITECTURE.md");
 }
 
-/// The arguments of every call of a macro in the code of a file, up to its tests.
-fn calls<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
-    let code = text.split("#[cfg(test)]\nmod tests {").next().expect("the first part");
+/// Returns the argument text of every call to the macro `name` before a file's test module.
+fn macro_calls<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().expect("split always yields a first part");
     let start = format!("{name}!(");
     let mut found = Vec::new();
     for (at, _) in code.match_indices(&start) {
@@ -263,13 +285,13 @@ fn calls<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
             }
             (depth == 0).then_some(index)
         });
-        found.push(&arguments[..end.expect("a call ends")]);
+        found.push(&arguments[..end.expect("unterminated macro call")]);
     }
     found
 }
 
 #[test]
-fn every_log_line_at_warn_or_above_has_fields_and_is_explained() {
+fn warn_and_error_logs_have_fields_and_are_documented() {
     let page = fs::read_to_string(root().join("docs/operations.md")).expect("docs/operations.md");
     let mut messages = BTreeSet::new();
     for (path, text) in crate_sources() {
@@ -278,46 +300,52 @@ fn every_log_line_at_warn_or_above_has_fields_and_is_explained() {
         if !is_broker || !is_source(&path) || path.contains("/tests") {
             continue;
         }
-        let of_level = |level| calls(&text, level).into_iter().map(move |arguments| (level, arguments));
-        for (level, arguments) in ["warn", "error"].into_iter().flat_map(of_level) {
+        let calls_at = |level| macro_calls(&text, level).into_iter().map(move |arguments| (level, arguments));
+        for (level, arguments) in ["warn", "error"].into_iter().flat_map(calls_at) {
             let arguments = arguments.trim().trim_end_matches(',').trim_end();
             let message = arguments.strip_suffix('"').and_then(|rest| rest.rsplit('"').next());
             let message = message.unwrap_or_else(|| panic!("{path}: no message in {arguments}"));
-            assert!(!message.contains('{'), "{path}: what varies is a field: {message}");
+            assert!(
+                !message.contains('{'),
+                "{path}: use fields instead of placeholders in log message: {message}"
+            );
             let fields = arguments[..arguments.len() - message.len() - 2].trim();
-            assert!(fields.ends_with(','), "{path}: no field in {arguments}");
+            assert!(fields.ends_with(','), "{path}: log line has no fields: {arguments}");
             let heading = if level == "warn" { "\n### Warn\n" } else { "\n### Error\n" };
             let table = page.split(heading).nth(1).and_then(|rest| rest.split("\n#").next());
             assert!(
                 table.is_some_and(|table| table.contains(&format!("| `{message}` |"))),
-                "docs/operations.md lacks `{message}` of {path} among those at {level}"
+                "docs/operations.md does not list `{message}` from {path} at level {level}"
             );
             messages.insert(message.to_owned());
         }
     }
-    assert!(messages.len() > 30, "the log lines were found");
-    let lines =
-        page.split("## Log lines").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("a section");
-    for explained in lines.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()) {
+    assert!(messages.len() > 30, "found suspiciously few log lines");
+    let lines = page
+        .split("## Log lines")
+        .nth(1)
+        .and_then(|rest| rest.split("\n## ").next())
+        .expect("docs/operations.md should have a section on log lines");
+    for documented in lines.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()) {
         assert!(
-            messages.contains(explained),
-            "docs/operations.md explains `{explained}`, which nothing says"
+            messages.contains(documented),
+            "docs/operations.md documents `{documented}`, which is never logged"
         );
     }
 }
 
-/// Lines of the data plane that need no pace, by what bounds them.
-const LINES_BOUNDED_OTHERWISE: [&str; 22] = [
-    // The pace itself, one a second.
+/// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 22] = [
+    // The rate limiter's own summary, at most once per second.
     "lines that clients caused were left out",
-    // Once, or with a pause of its own.
+    // Logged once, or with their own backoff.
     "address in use, waiting for it",
     "this machine does not have the address, waiting for it",
     "accept failed",
     "a client has no memory left for new groups",
     "read failed",
     "records not deleted",
-    // With each time that a partition's groups are loaded, or written once more.
+    // Logged once per load or snapshot of a coordinator partition.
     "groups not loaded: their consumers cannot work",
     "transactions not loaded: their producers cannot work",
     "transactions are loaded from a damaged log: some may hang, or end in part",
@@ -332,60 +360,64 @@ const LINES_BOUNDED_OTHERWISE: [&str; 22] = [
     "log of groups not shortened",
     "many group records could not be read",
     "group records that cannot be read are passed over",
-    // A bug.
+    // Logged only if there is a bug.
     "group records not encoded",
 ];
 
 #[test]
-fn no_client_writes_the_log_without_a_pace() {
-    let folders = ["net", "handlers", "coordinator", "shard"].map(|name| format!("broker/src/{name}/"));
-    let mut paced = 0;
+fn client_triggered_logs_are_rate_limited() {
+    let dirs = ["net", "handlers", "coordinator", "shard"].map(|name| format!("broker/src/{name}/"));
+    let mut rate_limited = 0;
     for (path, text) in crate_sources() {
-        if !folders.iter().any(|folder| path.starts_with(folder)) || path.contains("/tests") {
+        if !dirs.iter().any(|dir| path.starts_with(dir)) || path.contains("/tests") {
             continue;
         }
-        let code = text.split("#[cfg(test)]\nmod tests {").next().expect("the first part");
+        let code = text.split("#[cfg(test)]\nmod tests {").next().expect("split always yields a first part");
         let lines: Vec<&str> = code.lines().collect();
         for (at, line) in lines.iter().enumerate() {
-            let says = ["info!(", "warn!(", "error!("].iter().any(|name| line.contains(name));
-            if !says || line.trim_start().starts_with("//") {
+            let is_log_call = ["info!(", "warn!(", "error!("].iter().any(|name| line.contains(name));
+            if !is_log_call || line.trim_start().starts_with("//") {
                 continue;
             }
-            // The question stands in the condition before the line, or in a match's before that.
-            let asks = |before: &&str| before.contains(".allows()") || before.contains(".may_log()");
-            if lines[at.saturating_sub(8)..at].iter().any(asks) {
-                paced += 1;
+            // The rate limiter is checked in a preceding `if` condition or `match` guard.
+            let checks_limiter =
+                |before: &&str| before.contains(".allows()") || before.contains(".may_log()");
+            if lines[at.saturating_sub(8)..at].iter().any(checks_limiter) {
+                rate_limited += 1;
                 continue;
             }
             let call = lines[at..].iter().take(6).copied().collect::<String>();
             assert!(
-                LINES_BOUNDED_OTHERWISE.iter().any(|known| call.contains(&format!("\"{known}\""))),
-                "{path}:{}: a client may cause this line without end; ask a LogPace first",
+                RATE_LIMIT_EXEMPT_MESSAGES.iter().any(|known| call.contains(&format!("\"{known}\""))),
+                "{path}:{}: a client may trigger this log line without limit; check a LogRateLimiter \
+                 first",
                 at + 1
             );
         }
     }
-    assert!(paced > 10, "the lines were found");
+    assert!(rate_limited > 10, "found suspiciously few rate-limited log lines");
 }
 
-/// What the text of a setting says that nobody reads.
-const SAYS_UNREAD: [&str; 3] = ["No effect", "Kept for tools", "Not built"];
+/// Phrases that mark a setting's description as having no effect.
+const NO_EFFECT_MARKERS: [&str; 3] = ["No effect", "Kept for tools", "Not built"];
 
 #[test]
-fn every_setting_is_read_or_says_that_it_has_no_effect() {
+fn every_setting_is_read_or_documented_as_ignored() {
     let (mut code, mut fields) = (String::new(), BTreeMap::<String, BTreeSet<String>>::new());
     for (path, text) in crate_sources() {
         if !path.starts_with("broker/src/") || path.contains("/tests") {
             continue;
         }
-        for line in code_lines(text.split("#[cfg(test)]\nmod tests {").next().expect("the first part")) {
-            // A line of a table: "the.name" => field: its type.
+        for line in code_lines(
+            text.split("#[cfg(test)]\nmod tests {").next().expect("split always yields a first part"),
+        ) {
+            // A row of a settings table has the form `"the.name" => field: Type`.
             if let Some((name, rest)) = line.strip_prefix('"').and_then(|line| line.split_once("\" => "))
                 && let Some((field, _)) = rest.split_once(": ")
             {
                 fields.entry(name.to_owned()).or_default().insert(format!(".{field}"));
             }
-            // Without what is quoted.
+            // Strip string literals.
             code.extend(line.split('"').step_by(2).chain(["\n"]));
         }
     }
@@ -394,10 +426,11 @@ fn every_setting_is_read_or_says_that_it_has_no_effect() {
     let has_reader = |field: &String| {
         code.match_indices(field.as_str()).any(|(at, _)| is_field(&code[at + field.len()..]))
     };
-    let own = |setting: &Definition| fields[setting.name].iter().any(has_reader);
+    let is_read_directly = |setting: &Definition| fields[setting.name].iter().any(has_reader);
     let is_read = |setting: &Definition| {
-        let gives_default = |topic: &&Definition| topic.synonyms.iter().any(|each| each.name == setting.name);
-        own(setting) || TOPIC.iter().filter(gives_default).any(own)
+        let gives_default =
+            |topic: &&Definition| topic.synonyms.iter().any(|synonym| synonym.name == setting.name);
+        is_read_directly(setting) || TOPIC.iter().filter(gives_default).any(is_read_directly)
     };
     let takes_one_value = |setting: &Definition| {
         let allowed = setting.allowed();
@@ -405,23 +438,25 @@ fn every_setting_is_read_or_says_that_it_has_no_effect() {
     };
     let all = config::sections().into_iter().flat_map(|(_, table)| table).chain(TOPIC);
     let ignored: Vec<&str> = all
-        .filter(|each| !takes_one_value(each) && !SAYS_UNREAD.iter().any(|words| each.doc.contains(words)))
-        .filter(|each| !is_read(each))
-        .map(|each| each.name)
+        .filter(|setting| {
+            !takes_one_value(setting) && !NO_EFFECT_MARKERS.iter().any(|marker| setting.doc.contains(marker))
+        })
+        .filter(|setting| !is_read(setting))
+        .map(|setting| setting.name)
         .collect();
-    assert!(ignored.is_empty(), "these settings are taken and ignored: {ignored:?}");
+    assert!(ignored.is_empty(), "these settings are accepted but never read: {ignored:?}");
 }
 
 #[test]
-fn what_may_change_while_running_is_not_read_from_the_start() {
+fn dynamic_settings_are_not_read_from_startup_config() {
     let mut all = crate_sources();
-    // The check of a start is about that start.
+    // The startup check legitimately uses the startup values.
     all.retain(|(path, _)| {
         path.starts_with("broker/src/") && !path.contains("/tests") && path != "broker/src/start/check.rs"
     });
     let lines = all
         .iter()
-        .filter(|(path, _)| path.starts_with("broker/src/config/"))
+        .filter(|(path, _)| path.starts_with("broker/model/src/config/"))
         .flat_map(|(_, text)| code_lines(text));
     let fields = lines.filter_map(|line| {
         let (name, rest) = line.strip_prefix('"')?.split_once("\" => ")?;
@@ -442,12 +477,12 @@ fn what_may_change_while_running_is_not_read_from_the_start() {
 }
 
 #[test]
-fn pages_link_to_files_that_exist() {
+fn doc_links_point_to_existing_files() {
     for page in ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"] {
         let text = fs::read_to_string(root().join(page)).expect(page);
         for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if !target.contains("://") && !target.starts_with('#') {
-                let file = target.split('#').next().expect("a path");
+                let file = target.split('#').next().expect("split always yields a first part");
                 assert!(root().join(file).exists(), "{page} links to {target}, which does not exist");
             }
         }

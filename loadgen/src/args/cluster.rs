@@ -1,4 +1,4 @@
-//! The broker, and the topic.
+//! Options that select the cluster and the topic.
 
 use std::time::Duration;
 
@@ -6,22 +6,22 @@ use clap::Args;
 
 use super::parse;
 use super::security::SecurityArgs;
-use crate::client::{Access, ClientError, TopicSpec};
+use crate::client::{ClientError, ConnectConfig, TopicSpec};
 
-/// Whom to talk to.
+/// Connection and threading options.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClusterArgs {
-    /// A broker to ask for the others.
+    /// Bootstrap server used to discover the cluster.
     #[arg(short = 's', long = "server", visible_alias = "bootstrap-server", alias = "bootstrap")]
     #[arg(default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
     pub(crate) bootstrap: String,
-    /// Threads, each with its own share of the work and its own connections.
+    /// Number of worker threads, each with its own connections and part of the load.
     #[arg(long, default_value_t = 1, value_parser = parse::threads)]
     pub(crate) threads: usize,
-    /// Keep each thread on a core of its own: the first on the first of these, by the system's numbers, and so on round.
+    /// Pin the worker threads to these CPUs, assigned round-robin.
     #[arg(long, value_name = "CORE,…", value_delimiter = ',', value_parser = parse::core)]
     pub(crate) pin: Vec<usize>,
-    /// Longest wait for an answer.
+    /// Request timeout.
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..=2_000_000_000))]
     pub(crate) timeout_ms: u64,
     #[command(flatten)]
@@ -33,15 +33,15 @@ impl ClusterArgs {
         Duration::from_millis(self.timeout_ms)
     }
 
-    /// The way to the cluster: reads the files that it needs.
-    pub(crate) fn access(&self) -> Result<Access, ClientError> {
+    /// Builds the client configuration, reading any certificate and password files.
+    pub(crate) fn connect_config(&self) -> Result<ConnectConfig, ClientError> {
         let (bootstrap, timeout) = (self.bootstrap.clone(), self.timeout());
-        Ok(Access { bootstrap, timeout, security: self.security.read()? })
+        Ok(ConnectConfig { bootstrap, timeout, security: self.security.load()? })
     }
 
-    /// What it says, as settings of a scenario's parts.
-    pub(crate) fn given(&self) -> impl Iterator<Item = (&'static str, Vec<String>)> {
-        let security = self.security.given().into_iter();
+    /// Returns these options as default settings for the parts of a scenario.
+    pub(crate) fn scenario_defaults(&self) -> impl Iterator<Item = (&'static str, Vec<String>)> {
+        let security = self.security.scenario_defaults().into_iter();
         let security = security.map(|(key, value)| (key, value.into_iter().collect()));
         [
             ("server", vec![self.bootstrap.clone()]),
@@ -55,24 +55,26 @@ impl ClusterArgs {
     }
 }
 
-/// The broker and the topic.
+/// Cluster and topic options.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TargetArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
+    /// Topic name.
     #[arg(long, default_value = "loadgen")]
     pub(crate) topic: String,
-    /// Create the topic with as many partitions if it does not exist; refuse it if it has another number.
+    /// Create the topic with this many partitions if it does not exist. Fail if it exists with a different
+    /// count.
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// Replication factor of a topic that is created; -1 is the broker's default.
+    /// Replication factor if the topic is created; -1 uses the broker's default.
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     replication_factor: i16,
-    /// Configuration of a topic that is created.
+    /// Topic configuration if the topic is created.
     #[arg(long = "topic-config", value_name = "NAME=VALUE", value_parser = parse::name_and_value)]
     topic_configs: Vec<(String, String)>,
-    /// How long to go on trying when the broker is away in the middle of a run, or refuses for a reason that passes;
-    /// 0: the run ends at the first failure.
+    /// How long to keep retrying when the broker is unreachable or returns a retriable error during a run; 0
+    /// ends the run at the first failure.
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(..=2_000_000_000))]
     retry_ms: u64,
 }
@@ -87,7 +89,7 @@ impl TargetArgs {
         }
     }
 
-    pub(crate) fn retry_for(&self) -> Duration {
+    pub(crate) fn retry_timeout(&self) -> Duration {
         Duration::from_millis(self.retry_ms)
     }
 

@@ -1,25 +1,26 @@
-//! A command line that was read, and what it says as names and values: how a run file tells it.
+//! A parsed command line, together with its options as the name-value pairs that are stored in the run file.
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use super::{Arguments, Command, OutputArgs};
 use crate::report::{Rows, Value};
 
-/// A command with its options.
+/// A parsed command and its options.
 #[derive(Debug)]
 pub(crate) struct Invocation {
     pub(crate) output: OutputArgs,
     pub(crate) command: Command,
-    /// Every option of the command, defaults too, with `_` for `-`.
+    /// All options of the command, including defaults, with `-` in names replaced by `_`.
     pub(crate) settings: Rows,
 }
 
 impl Invocation {
-    /// Reads a command line, the program first.
-    pub(crate) fn read(line: &[String]) -> Result<Self, clap::Error> {
-        let matches = Arguments::command().try_get_matches_from(line).or_else(|error| {
-            // In `--json produce` and `scenario --json spike.toml` what follows is no file to write.
-            let as_flag = line.iter().map(|word| if word == "--json" { "--json=-" } else { word });
+    /// Parses a command line whose first element is the program name.
+    pub(crate) fn parse(argv: &[String]) -> Result<Self, clap::Error> {
+        let matches = Arguments::command().try_get_matches_from(argv).or_else(|error| {
+            // In `--json produce` and `scenario --json spike.toml`, the word after `--json` is not an output
+            // file. Retry with `--json` as a plain flag.
+            let as_flag = argv.iter().map(|word| if word == "--json" { "--json=-" } else { word });
             Arguments::command().try_get_matches_from(as_flag).map_err(|_| error)
         })?;
         let arguments = Arguments::from_arg_matches(&matches)?;
@@ -31,7 +32,7 @@ impl Invocation {
     }
 }
 
-/// The commands, each with its options: name, and whether a value follows.
+/// Returns each subcommand's name and options. An option is its long name and whether it takes a value.
 pub(crate) fn commands_and_options() -> Vec<(String, Vec<(String, bool)>)> {
     let options = |command: &clap::Command| {
         let named = command.get_arguments().filter_map(|argument| {
@@ -44,6 +45,7 @@ pub(crate) fn commands_and_options() -> Vec<(String, Vec<(String, bool)>)> {
     arguments.get_subcommands().map(|command| (command.get_name().to_owned(), options(command))).collect()
 }
 
+/// Collects the value of every option of subcommand `name`, including defaults.
 fn settings(name: &str, matches: &ArgMatches) -> Rows {
     let arguments = Arguments::command();
     let Some(command) = arguments.find_subcommand(name) else { return Rows::default() };
@@ -51,9 +53,9 @@ fn settings(name: &str, matches: &ArgMatches) -> Rows {
         let values = matches.get_raw(argument.get_id().as_str());
         let values: Vec<String> =
             values.into_iter().flatten().map(|value| value.to_string_lossy().into_owned()).collect();
-        let value = if values.is_empty() { Value::None } else { Value::of_text(&values.join(",")) };
-        let shown = argument.get_long().unwrap_or(argument.get_id().as_str());
-        (shown.replace('-', "_"), value)
+        let value = if values.is_empty() { Value::None } else { Value::infer(&values.join(",")) };
+        let option_name = argument.get_long().unwrap_or(argument.get_id().as_str());
+        (option_name.replace('-', "_"), value)
     };
     Rows(command.get_arguments().map(setting).collect())
 }
@@ -62,15 +64,15 @@ fn settings(name: &str, matches: &ArgMatches) -> Rows {
 mod tests {
     use super::*;
 
-    fn read(line: &str) -> Invocation {
-        Invocation::read(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()).unwrap()
+    fn parse(line: &str) -> Invocation {
+        Invocation::parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()).unwrap()
     }
 
     #[test]
-    fn settings_are_all_options_with_their_defaults() {
+    fn settings_include_all_options_and_defaults() {
         let line =
             "loadgen produce --rate 500 --topic-config a=b --topic-config c=d --idempotent --seed 5 --json x";
-        let invocation = read(line);
+        let invocation = parse(line);
         let get = |name: &str| {
             invocation.settings.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
         };
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_known_by_command() {
+    fn options_are_listed_per_command() {
         let commands = commands_and_options();
         let (_, consume) = commands.iter().find(|(name, _)| name == "consume").unwrap();
         assert!(
@@ -97,29 +99,32 @@ mod tests {
     }
 
     #[test]
-    fn the_words_of_corelane_and_the_older_ones_say_the_same() {
+    fn option_aliases_are_equivalent() {
         for words in [
             "-s b:1 -f end",
             "--server b:1 --from end",
             "--bootstrap-server b:1 -f end",
             "--bootstrap b:1 --from latest",
         ] {
-            let Command::Consume(args) = read(&format!("loadgen consume {words}")).command else {
+            let Command::Consume(args) = parse(&format!("loadgen consume {words}")).command else {
                 panic!("{words}")
             };
-            assert_eq!((args.target.cluster.bootstrap.as_str(), args.from), ("b:1", crate::args::From::End));
+            assert_eq!(
+                (args.target.cluster.bootstrap.as_str(), args.from),
+                ("b:1", crate::args::StartPosition::End)
+            );
         }
-        assert_eq!(read("loadgen profile -s b:1 --dir d --out o").command.bootstrap(), "b:1");
+        assert_eq!(parse("loadgen profile -s b:1 --dir d --out o").command.bootstrap(), "b:1");
     }
 
     #[test]
-    fn json_is_a_flag_wherever_it_stands_unless_a_file_follows() {
+    fn json_is_a_flag_unless_followed_by_a_file() {
         for line in ["produce --json", "produce --json --rate 5", "--json produce", "scenario --json a.toml"]
         {
-            assert!(read(&format!("loadgen {line}")).output.prints_json(), "{line}");
+            assert!(parse(&format!("loadgen {line}")).output.prints_json(), "{line}");
         }
         for line in ["produce --json x", "--json x produce", "scenario --json x a.toml"] {
-            assert_eq!(read(&format!("loadgen {line}")).output.json, Some("x".into()), "{line}");
+            assert_eq!(parse(&format!("loadgen {line}")).output.json, Some("x".into()), "{line}");
         }
     }
 }

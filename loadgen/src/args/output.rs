@@ -1,4 +1,4 @@
-//! What is recorded of a run, and where it goes: options of every command.
+//! Global options that control what is recorded during a run and where it is written.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,38 +8,41 @@ use clap::Args;
 use super::parse;
 use crate::metrics::MetricsUrl;
 
-/// Seeds are whole numbers that also a double can hold, so that every reader of JSON keeps them.
+/// Largest accepted seed. Seeds must fit exactly into an `f64` so that every JSON parser preserves them.
 pub(crate) const SEED_MAX: u64 = (1 << 53) - 1;
 
-/// What is recorded, and where it goes.
+/// Output options.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Record")]
+#[command(next_help_heading = "Output")]
 pub(crate) struct OutputArgs {
-    /// Print JSON in place of text, or write it to FILE: settings, results, series, all that is needed to repeat the run.
+    /// Print JSON instead of text, or write it to FILE. It contains the settings, results and time series,
+    /// and everything needed to repeat the run.
     #[arg(long, global = true, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
-    /// Write the histograms of each interval, as a standard `HdrHistogram` log.
+    /// Write per-interval histograms to FILE as a standard `HdrHistogram` log.
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) hdr: Option<PathBuf>,
-    /// Length of the intervals of the series, in seconds.
+    /// Reporting interval of the time series, in seconds.
     #[arg(long, global = true, default_value = "1", value_name = "S", value_parser = parse::interval)]
     pub(crate) interval: Duration,
-    /// Process id of a broker on this machine: record the CPU time, memory and disk writes it used.
+    /// Process ID of a local broker whose CPU time, memory and disk writes to record.
     #[arg(long, global = true)]
     pub(crate) pid: Option<u32>,
-    /// The broker's page of metrics: record it before and after, and without --pid the CPU time and memory it tells.
+    /// The broker's metrics endpoint, scraped before and after the run. Without --pid, it is also the source
+    /// of the broker's CPU time and memory.
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) metrics: Option<MetricsUrl>,
-    /// Something to remember about the run that a program cannot see: the disk, the broker's configuration.
+    /// Attach a note to the run, such as the disk model or the broker configuration.
     #[arg(long = "note", global = true, value_name = "NAME=VALUE", value_parser = parse::name_and_value)]
     pub(crate) notes: Vec<(String, String)>,
-    /// Repeats the chance of an earlier run: arrivals, sizes, keys, payloads. Without it, another each time.
+    /// Random seed, to reproduce the arrivals, sizes, keys and payloads of an earlier run. By default, each
+    /// run uses a new seed.
     #[arg(long, global = true, value_parser = clap::value_parser!(u64).range(..=SEED_MAX))]
     pub(crate) seed: Option<u64>,
 }
 
 impl OutputArgs {
-    /// Whether standard output is for JSON, and for nothing else.
+    /// Returns whether standard output is reserved for JSON.
     pub(crate) fn prints_json(&self) -> bool {
         self.json.as_ref().is_some_and(|path| path.as_os_str() == "-")
     }

@@ -1,12 +1,13 @@
-//! Values of options.
+//! Value parsers for command-line options.
 
 use std::time::Duration;
 
 use wire::kafka::compression::Codec;
 
-use crate::distributions::number;
+use crate::distributions::parse_number;
 use crate::limits::{
-    INTERVAL_MIN, OUTBOX_REQUESTS_MAX, THINGS_MAX, THREADS_MAX, TOPICS_PER_REQUEST_MAX, VALUE_BYTES_MAX,
+    INTERVAL_MIN, OUTBOX_REQUESTS_MAX, RESOURCE_COUNT_MAX, THREADS_MAX, TOPICS_PER_REQUEST_MAX,
+    VALUE_BYTES_MAX,
 };
 use crate::rate_curve::RATE_MAX;
 
@@ -16,11 +17,12 @@ pub(super) fn name_and_value(text: &str) -> Result<(String, String), String> {
 }
 
 pub(super) fn codec(name: &str) -> Result<Codec, String> {
-    let known = || Codec::ALL.map(Codec::name).join(", ");
-    Codec::from_name(name).ok_or_else(|| format!("expected one of {}", known()))
+    let valid_names = || Codec::ALL.map(Codec::name).join(", ");
+    Codec::from_name(name).ok_or_else(|| format!("expected one of {}", valid_names()))
 }
 
-pub(super) fn within(text: &str, max: usize) -> Result<usize, String> {
+/// Parses an integer from 1 to `max`.
+pub(super) fn bounded_count(text: &str, max: usize) -> Result<usize, String> {
     match text.parse() {
         Ok(number) if (1..=max).contains(&number) => Ok(number),
         _ => Err(format!("expected a number from 1 to {max}")),
@@ -28,57 +30,57 @@ pub(super) fn within(text: &str, max: usize) -> Result<usize, String> {
 }
 
 pub(super) fn threads(text: &str) -> Result<usize, String> {
-    within(text, THREADS_MAX)
+    bounded_count(text, THREADS_MAX)
 }
 
-/// A core that this program may use.
+/// Parses a CPU number that is in this process's affinity mask.
 pub(super) fn core(text: &str) -> Result<usize, String> {
     let allowed = reactor::allowed_cpus();
     match text.trim().parse() {
         Ok(core) if allowed.contains(&core) => Ok(core),
         _ => {
-            let known: Vec<String> = allowed.iter().map(usize::to_string).collect();
-            Err(format!("expected one of the cores that this program may use: {}", known.join(", ")))
+            let cores: Vec<String> = allowed.iter().map(usize::to_string).collect();
+            Err(format!("expected one of the CPUs available to this process: {}", cores.join(", ")))
         }
     }
 }
 
 pub(super) fn in_flight(text: &str) -> Result<usize, String> {
-    within(text, OUTBOX_REQUESTS_MAX)
+    bounded_count(text, OUTBOX_REQUESTS_MAX)
 }
 
 pub(super) fn value_bytes(text: &str) -> Result<usize, String> {
-    within(text, VALUE_BYTES_MAX)
+    bounded_count(text, VALUE_BYTES_MAX)
 }
 
 pub(super) fn rate(text: &str) -> Result<f64, String> {
-    number(text, 0.0, RATE_MAX)
+    parse_number(text, 0.0, RATE_MAX)
 }
 
 pub(super) fn seconds(text: &str) -> Result<f64, String> {
-    number(text, 0.0, 1e9)
+    parse_number(text, 0.0, 1e9)
 }
 
 pub(super) fn point_seconds(text: &str) -> Result<f64, String> {
-    number(text, 0.1, 3600.0)
+    parse_number(text, 0.1, 3600.0)
 }
 
 pub(super) fn profile_space(text: &str) -> Result<f64, String> {
-    number(text, 0.01, 1e6)
+    parse_number(text, 0.01, 1e6)
 }
 
-pub(super) fn part(text: &str) -> Result<f64, String> {
-    number(text, 0.0, 1.0)
+pub(super) fn fraction(text: &str) -> Result<f64, String> {
+    parse_number(text, 0.0, 1.0)
 }
 
 pub(super) fn interval(text: &str) -> Result<Duration, String> {
-    number(text, INTERVAL_MIN.as_secs_f64(), 3600.0).map(Duration::from_secs_f64)
+    parse_number(text, INTERVAL_MIN.as_secs_f64(), 3600.0).map(Duration::from_secs_f64)
 }
 
 pub(super) fn count(text: &str) -> Result<usize, String> {
-    within(text, THINGS_MAX)
+    bounded_count(text, RESOURCE_COUNT_MAX)
 }
 
 pub(super) fn topics_per_request(text: &str) -> Result<usize, String> {
-    within(text, TOPICS_PER_REQUEST_MAX)
+    bounded_count(text, TOPICS_PER_REQUEST_MAX)
 }

@@ -1,4 +1,4 @@
-//! What to profile, and how much of it.
+//! Options of the `profile` command.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,50 +7,51 @@ use clap::Args;
 
 use super::parse;
 use super::security::SecurityArgs;
-use crate::client::{Access, ClientError};
-use crate::profile::Size;
+use crate::client::{ClientError, ConnectConfig};
+use crate::profile::ProfileSize;
 
-/// The broker runs on this machine, and has it for itself but for this program.
+/// The broker must run on this machine, with no other load apart from loadgen.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ProfileArgs {
-    /// The broker; `--pid` says which process it is.
+    /// Broker address. Pass the broker's process ID with `--pid`.
     #[arg(short = 's', long = "server", visible_alias = "bootstrap-server", alias = "bootstrap")]
     #[arg(default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
     pub(crate) bootstrap: String,
-    /// Longest wait for an answer.
+    /// Request timeout.
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..=2_000_000_000))]
     timeout_ms: u64,
-    /// Where to write the profile. It is written anew after each point, so nothing is lost.
+    /// Output file. It is rewritten after each measurement point, so an interrupted profile keeps its
+    /// results.
     #[arg(long, value_name = "FILE")]
     pub(crate) out: PathBuf,
-    /// A folder on the disk that the broker writes to. Its limits are measured there, in a file that is gone afterwards.
-    #[arg(long, value_name = "FOLDER")]
+    /// A directory on the broker's data disk. The disk is benchmarked there with a temporary file.
+    #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Some minutes instead of about half an hour: fewer sizes and loads, shorter, two rounds.
+    /// Take a few minutes instead of about half an hour, with fewer workloads, shorter points and two rounds.
     #[arg(long)]
     quick: bool,
-    /// Go on with the profile in `--out`: make the points that are missing.
+    /// Resume the profile in `--out` and measure only the missing points.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Make at most so many points this time; `--resume` goes on.
+    /// Measure at most this many points. Continue later with `--resume`.
     #[arg(long, value_name = "N", value_parser = parse::count)]
     pub(crate) points: Option<usize>,
-    /// How long each point is measured: 5 s, or 2 s if quick.
+    /// Duration of each point in seconds [default: 5, or 2 with --quick].
     #[arg(long, value_name = "S", value_parser = parse::point_seconds)]
     seconds: Option<f64>,
-    /// How often each point is made: 3 times, or twice if quick.
+    /// Number of times each point is measured [default: 3, or 2 with --quick].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: Option<u32>,
-    /// Disk space in GB that is used at most. A point that would need more ends before its time.
+    /// Maximum disk space to use, in GB. A point that would need more ends early.
     #[arg(long, default_value_t = 12.0, value_name = "GB", value_parser = parse::profile_space)]
     space: f64,
-    /// Name of the broker, with its version; else from `--metrics` or the process.
+    /// Broker name and version. By default, taken from `--metrics` or from the process name.
     #[arg(long, value_name = "NAME")]
     pub(crate) broker_name: Option<String>,
-    /// Cores that the broker may use, if fewer than its process may run on.
+    /// Number of cores the broker uses, if fewer than its CPU affinity allows.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) broker_cores: Option<u32>,
-    /// Configuration of the topics.
+    /// Configuration of the created topics.
     #[arg(long = "topic-config", value_name = "NAME=VALUE", value_parser = parse::name_and_value)]
     pub(crate) topic_configs: Vec<(String, String)>,
     #[command(flatten)]
@@ -58,8 +59,8 @@ pub(crate) struct ProfileArgs {
 }
 
 impl ProfileArgs {
-    pub(crate) fn size(&self) -> Size {
-        if self.quick { Size::Quick } else { Size::Full }
+    pub(crate) fn size(&self) -> ProfileSize {
+        if self.quick { ProfileSize::Quick } else { ProfileSize::Full }
     }
 
     pub(crate) fn seconds(&self) -> f64 {
@@ -74,10 +75,10 @@ impl ProfileArgs {
         (self.space * 1e9) as u64
     }
 
-    /// The way to the broker: reads the files that it needs.
-    pub(crate) fn access(&self) -> Result<Access, ClientError> {
+    /// Builds the client configuration, reading any certificate and password files.
+    pub(crate) fn connect_config(&self) -> Result<ConnectConfig, ClientError> {
         let (bootstrap, timeout) = (self.bootstrap.clone(), self.timeout());
-        Ok(Access { bootstrap, timeout, security: self.security.read()? })
+        Ok(ConnectConfig { bootstrap, timeout, security: self.security.load()? })
     }
 
     pub(crate) fn timeout(&self) -> Duration {

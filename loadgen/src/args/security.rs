@@ -1,45 +1,45 @@
-//! TLS and SASL.
+//! TLS and SASL options.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::client::{ClientError, Login, Mechanism, OwnCertificate, Secret, Security, Tls};
+use crate::client::{ClientCertificate, ClientError, Credentials, Mechanism, Secret, Security, Tls};
 
-/// How connections are protected, and who logs in.
+/// Encryption and authentication options.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SecurityArgs {
-    /// Speak TLS, and trust the certificates of the system.
+    /// Use TLS and trust the system's root certificates.
     #[arg(long, help_heading = "Security")]
     tls: bool,
-    /// Speak TLS, and trust those in this PEM file.
+    /// Use TLS and trust the certificates in this PEM file.
     #[arg(long, help_heading = "Security", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// Our own certificate and those that vouch for it (PEM), for brokers that ask for one.
+    /// Client certificate chain (PEM), for brokers that require mutual TLS.
     #[arg(long, help_heading = "Security", value_name = "FILE")]
     tls_cert: Option<PathBuf>,
-    /// Its private key (PEM), if that is in another file.
+    /// Private key of the client certificate (PEM), if it is in a separate file.
     #[arg(long, help_heading = "Security", value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// The name that brokers' certificates must have, where it is not the host that is connected to.
+    /// Server name to verify in broker certificates, if it differs from the broker's host name.
     #[arg(long, help_heading = "Security", value_name = "NAME")]
     tls_name: Option<String>,
-    /// How to log in [default: SCRAM-SHA-256].
+    /// SASL mechanism [default: SCRAM-SHA-256].
     #[arg(long, help_heading = "Security", value_name = "NAME", requires = "sasl_user")]
     sasl_mechanism: Option<Mechanism>,
-    /// Log in as this user.
+    /// SASL user name.
     #[arg(long, help_heading = "Security", value_name = "USER", requires = "sasl_password_file")]
     sasl_user: Option<String>,
-    /// A file whose first line is the password: what stands on a command line others can read.
+    /// File whose first line is the SASL password. A file is used because other users can read command lines.
     #[arg(long, help_heading = "Security", value_name = "FILE", requires = "sasl_user")]
     sasl_password_file: Option<PathBuf>,
 }
 
 impl SecurityArgs {
-    /// The security protocol, as brokers call it.
+    /// Returns Kafka's name for the security protocol, such as `SASL_SSL`.
     pub(crate) fn protocol(&self) -> &'static str {
-        match (self.speaks_tls(), &self.sasl_user) {
+        match (self.uses_tls(), &self.sasl_user) {
             (false, None) => "PLAINTEXT",
             (true, None) => "SSL",
             (false, Some(_)) => "SASL_PLAINTEXT",
@@ -47,33 +47,35 @@ impl SecurityArgs {
         }
     }
 
-    /// Reads the files.
-    pub(crate) fn read(&self) -> Result<Security, ClientError> {
-        let own = self.tls_cert.as_deref();
-        let own = own.map(|chain| OwnCertificate { chain, key: self.tls_key.as_deref().unwrap_or(chain) });
-        let tls = self.speaks_tls().then(|| Tls::new(self.tls_ca.as_deref(), own, self.tls_name.as_deref()));
+    /// Loads the certificate, key and password files.
+    pub(crate) fn load(&self) -> Result<Security, ClientError> {
+        let client_cert = self.tls_cert.as_deref();
+        let client_cert = client_cert
+            .map(|chain| ClientCertificate { chain, key: self.tls_key.as_deref().unwrap_or(chain) });
+        let tls =
+            self.uses_tls().then(|| Tls::new(self.tls_ca.as_deref(), client_cert, self.tls_name.as_deref()));
         let mechanism = self.sasl_mechanism.unwrap_or(Mechanism::ScramSha256);
-        let login = match (&self.sasl_user, self.sasl_password_file.as_deref()) {
+        let credentials = match (&self.sasl_user, self.sasl_password_file.as_deref()) {
             (Some(user), Some(file)) => {
-                Some(Login { mechanism, user: user.clone(), password: password(file)? })
+                Some(Credentials { mechanism, user: user.clone(), password: read_password(file)? })
             }
             _ => None,
         };
-        Ok(Security { tls: tls.transpose()?, login })
+        Ok(Security { tls: tls.transpose()?, sasl: credentials })
     }
 
-    /// What it says, as words of a command line.
-    pub(crate) fn words(&self) -> Vec<String> {
-        let given = self.given().into_iter().filter_map(|(key, value)| Some((key, value?)));
-        let word = |(key, value): (&str, String)| match key {
+    /// Returns these options as command-line arguments.
+    pub(crate) fn to_args(&self) -> Vec<String> {
+        let options = self.scenario_defaults().into_iter().filter_map(|(key, value)| Some((key, value?)));
+        let to_arg = |(key, value): (&str, String)| match key {
             "tls" => "--tls".to_owned(),
             _ => format!("--{}={value}", key.replace('_', "-")),
         };
-        given.map(word).collect()
+        options.map(to_arg).collect()
     }
 
-    /// What it says, as settings of a scenario's parts.
-    pub(super) fn given(&self) -> [(&'static str, Option<String>); 8] {
+    /// Returns these options as default settings for the parts of a scenario.
+    pub(super) fn scenario_defaults(&self) -> [(&'static str, Option<String>); 8] {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         [
             ("tls", self.tls.then(|| true.to_string())),
@@ -87,17 +89,20 @@ impl SecurityArgs {
         ]
     }
 
-    fn speaks_tls(&self) -> bool {
+    fn uses_tls(&self) -> bool {
         self.tls || self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_name.is_some()
     }
 }
 
-fn password(file: &Path) -> Result<Secret, ClientError> {
+fn read_password(file: &Path) -> Result<Secret, ClientError> {
     let text = fs::read_to_string(file);
-    let text =
-        text.map_err(|cause| ClientError::Local { what: format!("cannot read {}", file.display()), cause })?;
+    let text = text
+        .map_err(|cause| ClientError::Local { context: format!("cannot read {}", file.display()), cause })?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(Secret::new(line.to_owned())),
-        _ => Err(ClientError::Usage(format!("{} has no password in its first line", file.display()))),
+        _ => Err(ClientError::Usage(format!(
+            "the first line of {} is empty; expected a password",
+            file.display()
+        ))),
     }
 }

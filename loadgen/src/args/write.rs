@@ -1,4 +1,4 @@
-//! How much to write, when, what, and how.
+//! Producer options: the amount, schedule and shape of the load, and how it is sent.
 
 use std::time::Duration;
 
@@ -7,58 +7,62 @@ use wire::kafka::compression::Codec;
 
 use super::parse;
 use crate::accumulator::BatchSettings;
-use crate::arrivals::{ArrivalsWish, Pattern};
+use crate::arrivals::{ArrivalPattern, ArrivalsSpec};
 use crate::client::ClientError;
-use crate::distributions::{HeaderShape, Keys, Sizes};
+use crate::distributions::{HeaderShape, KeyDistribution, SizeDistribution};
 use crate::records::RecordShape;
 use crate::sender::SendSettings;
 use crate::tally::Goal;
 
-/// Records that are written when nothing says how many or how long.
+/// Number of records to produce when neither a count nor a duration is given.
 const RECORDS_DEFAULT: u64 = 1_000_000;
 
-/// How much to write, and how.
+/// Producer options.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WriteArgs {
-    /// Records in all; 1,000,000 unless a time is given or the arrivals come to an end.
+    /// Total number of records. Defaults to 1,000,000 unless --seconds is given or the arrival pattern is
+    /// finite.
     #[arg(long)]
     records: Option<u64>,
-    /// Stop writing after this time, even if records are left.
+    /// Stop producing after this many seconds, even if records remain.
     #[arg(long, value_name = "S", value_parser = parse::seconds)]
     seconds: Option<f64>,
-    /// Records per second in all, each counted from its intended time (open loop); 0: flat out.
+    /// Total records per second, with latency measured from each record's intended send time (open loop); 0
+    /// means maximum throughput.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
     rate: f64,
-    /// When records are due. constant or poisson at --rate; steps:SECONDS:RATE,RATE,…; ramp:RATE-RATE:SECONDS;
-    /// bursts:RATE,PEAK:EVERY,FOR; replay:FILE, a CSV of seconds,rate; poisson:SHAPE for one of these with the gaps of
-    /// chance; closed, where the next record is written when there is room, and slowness of the broker hides itself.
-    /// Without it constant at --rate, or closed if that is 0.
+    /// Arrival pattern: constant or poisson (at --rate); steps:SECONDS:RATE,RATE,…; ramp:RATE-RATE:SECONDS;
+    /// bursts:RATE,PEAK:EVERY,FOR; replay:FILE (a CSV of seconds,rate); poisson:SHAPE (one of these shapes
+    /// with random gaps); or closed (send whenever there is capacity, which under-reports broker stalls).
+    /// Defaults to constant, or to closed if --rate is 0.
     #[arg(long, value_name = "SHAPE")]
-    arrivals: Option<ArrivalsWish>,
-    /// Bytes of a record's value: N, fixed:N, uniform:A-B or lognormal:MEDIAN,SIGMA[,MAX].
+    arrivals: Option<ArrivalsSpec>,
+    /// Size of record values in bytes: N, fixed:N, uniform:A-B or lognormal:MEDIAN,SIGMA[,MAX].
     #[arg(long, default_value = "fixed:1024", value_name = "SIZES")]
-    pub(crate) size: Sizes,
-    /// Keys of records: none, uniform:N or zipf:N,S. A key always goes to the same partition.
+    pub(crate) size: SizeDistribution,
+    /// Key distribution: none, uniform:N or zipf:N,S. Records with the same key go to the same partition.
     #[arg(long, default_value = "none")]
-    keys: Keys,
-    /// Headers of each record: how many, and bytes of each value.
+    keys: KeyDistribution,
+    /// Number of headers per record, and the size of each header value.
     #[arg(long, default_value = "0:0", value_name = "N:BYTES")]
     headers: HeaderShape,
-    /// Part of the payload that a codec can take away, from 0.0 to 1.0; without it random capital letters, of which it
-    /// is about 0.4.
-    #[arg(long, value_name = "PART", value_parser = parse::part)]
+    /// Fraction of the payload that compression can remove, from 0.0 to 1.0. By default, payloads are random
+    /// capital letters (about 0.4).
+    #[arg(long, value_name = "FRACTION", value_parser = parse::fraction)]
     compressibility: Option<f64>,
-    /// Largest batch, before compression.
+    /// Maximum batch size before compression.
     #[arg(long, default_value_t = 131_072, value_parser = parse::value_bytes)]
     batch_bytes: usize,
     /// How long an incomplete batch waits for more records.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
     linger_ms: f64,
+    /// Acknowledgements required from the broker.
     #[arg(long, default_value = "all")]
     acks: Acks,
+    /// Compression codec.
     #[arg(long, default_value = "none", value_parser = parse::codec)]
     codec: Codec,
-    /// Requests in flight per connection.
+    /// Maximum in-flight requests per connection.
     #[arg(long, default_value_t = 5, value_parser = parse::in_flight)]
     in_flight: usize,
 }
@@ -74,8 +78,8 @@ enum Acks {
 }
 
 impl WriteArgs {
-    /// Settings of the sending side.
-    pub(crate) fn send_settings(&self, timeout: Duration, retry_for: Duration) -> SendSettings {
+    /// Returns the settings for sending Produce requests.
+    pub(crate) fn send_settings(&self, timeout: Duration, retry_timeout: Duration) -> SendSettings {
         SendSettings {
             batches: BatchSettings {
                 batch_bytes: self.batch_bytes,
@@ -89,13 +93,13 @@ impl WriteArgs {
             },
             in_flight: self.in_flight,
             timeout,
-            retry_for,
+            retry_timeout,
         }
     }
 
-    /// What records are like; with room for a stamp of so many bytes.
+    /// Returns the shape of the generated records. Fails if the values cannot hold a stamp of `stamp_bytes`.
     pub(crate) fn shape(&self, stamp_bytes: usize) -> Result<RecordShape, ClientError> {
-        if !self.size.has_room_for(stamp_bytes) {
+        if !self.size.can_hold(stamp_bytes) {
             return Err(ClientError::Usage(format!("--size must be at least {stamp_bytes}")));
         }
         Ok(RecordShape {
@@ -106,17 +110,17 @@ impl WriteArgs {
         })
     }
 
-    /// When records come; `None`: closed loop.
-    pub(crate) fn pattern(&self) -> Result<Option<Pattern>, ClientError> {
-        Pattern::new(self.arrivals.as_ref(), self.rate).map_err(ClientError::Usage)
+    /// Returns the arrival pattern, or `None` for a closed loop.
+    pub(crate) fn pattern(&self) -> Result<Option<ArrivalPattern>, ClientError> {
+        ArrivalPattern::new(self.arrivals.as_ref(), self.rate).map_err(ClientError::Usage)
     }
 
-    /// How far to go.
-    pub(crate) fn goal(&self, pattern: Option<&Pattern>) -> Goal {
-        let ending = pattern.and_then(Pattern::seconds);
-        let seconds = match (self.seconds, ending) {
-            (Some(wanted), Some(ending)) => Some(wanted.min(ending)),
-            (wanted, ending) => wanted.or(ending),
+    /// Returns the record count and duration at which the run ends.
+    pub(crate) fn goal(&self, pattern: Option<&ArrivalPattern>) -> Goal {
+        let pattern_seconds = pattern.and_then(ArrivalPattern::seconds);
+        let seconds = match (self.seconds, pattern_seconds) {
+            (Some(requested), Some(pattern_seconds)) => Some(requested.min(pattern_seconds)),
+            (requested, pattern_seconds) => requested.or(pattern_seconds),
         };
         let records = self.records.or(seconds.is_none().then_some(RECORDS_DEFAULT));
         Goal { records, seconds }
@@ -130,18 +134,19 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Only {
+    struct TestCli {
         #[command(flatten)]
         write: WriteArgs,
     }
 
     fn goal(line: &str) -> Goal {
-        let write = Only::try_parse_from(std::iter::once("x").chain(line.split_whitespace())).unwrap().write;
+        let write =
+            TestCli::try_parse_from(std::iter::once("x").chain(line.split_whitespace())).unwrap().write;
         write.goal(write.pattern().unwrap().as_ref())
     }
 
     #[test]
-    fn a_run_ends_by_records_or_by_time_or_with_its_arrivals() {
+    fn run_ends_by_count_duration_or_end_of_pattern() {
         assert_eq!(goal(""), Goal { records: Some(RECORDS_DEFAULT), seconds: None });
         assert_eq!(goal("--seconds 5"), Goal { records: None, seconds: Some(5.0) });
         assert_eq!(goal("--seconds 5 --records 7"), Goal { records: Some(7), seconds: Some(5.0) });
@@ -151,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn a_value_has_room_for_its_stamp_or_is_refused() {
-        let write = Only::try_parse_from(["x", "--size", "20"]).unwrap().write;
+    fn rejects_value_size_smaller_than_stamp() {
+        let write = TestCli::try_parse_from(["x", "--size", "20"]).unwrap().write;
         assert!(write.shape(16).is_ok() && write.shape(32).is_err());
     }
 }

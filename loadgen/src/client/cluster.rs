@@ -1,4 +1,4 @@
-//! The brokers of a cluster, one topic, and who leads its partitions.
+//! Cluster metadata and admin requests: broker addresses, topic creation, partition leaders and offsets.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -15,21 +15,21 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::connection::Connection;
 use super::error::ClientError;
-use super::security::Access;
-use crate::client::Isolation;
-use crate::limits::RETRY_PAUSE;
+use super::security::ConnectConfig;
+use crate::client::IsolationLevel;
+use crate::limits::RETRY_BACKOFF;
 
-/// What a topic is to be like when it does not exist.
+/// The topic to use, and the settings to create it with if it does not exist.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicSpec {
     pub(crate) name: String,
-    /// `None`: the topic must exist already.
+    /// Partition count. If `None`, the topic must already exist.
     pub(crate) partitions: Option<i32>,
     pub(crate) replication_factor: i16,
     pub(crate) configs: Vec<(String, String)>,
 }
 
-/// A partition and the broker that leads it.
+/// A partition and its current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartitionLeader {
     pub(crate) partition: i32,
@@ -37,118 +37,121 @@ pub(crate) struct PartitionLeader {
     pub(crate) leader_epoch: i32,
 }
 
-/// A topic as metadata describes it.
+/// A topic as described by a Metadata response.
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
     pub(crate) name: Str,
     pub(crate) id: Uuid,
-    /// Ascending by partition.
+    /// The partitions, sorted by index.
     pub(crate) partitions: Vec<PartitionLeader>,
 }
 
-/// Which cluster it is.
+/// The ID and broker count of a cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct ClusterFacts {
+pub(crate) struct ClusterInfo {
     pub(crate) id: Option<String>,
     pub(crate) brokers: usize,
 }
 
-/// `ListOffsets` timestamp of a log's start.
+/// The `ListOffsets` timestamp that selects the log start offset.
 pub(crate) const EARLIEST: i64 = -2;
 
-/// `ListOffsets` timestamp of a log's end.
+/// The `ListOffsets` timestamp that selects the end of the log.
 pub(crate) const LATEST: i64 = -1;
 
-/// A cluster, as one thread sees it.
+/// One thread's view of a cluster.
 pub(crate) struct Cluster {
-    access: Access,
+    config: ConnectConfig,
     timeout: Duration,
-    /// `host:port` by broker id, also of those that metadata have left out since.
+    /// `host:port` by broker ID. Brokers that are missing from later Metadata responses are kept.
     brokers: RefCell<HashMap<i32, String>>,
-    asking: RefCell<Option<Rc<Connection>>>,
+    metadata_connection: RefCell<Option<Rc<Connection>>>,
 }
 
 impl Cluster {
-    /// Connects to the broker that `access` names.
-    pub(crate) async fn connect(access: &Access) -> Result<Self, ClientError> {
+    /// Connects to the bootstrap server in `config`.
+    pub(crate) async fn connect(config: &ConnectConfig) -> Result<Self, ClientError> {
         let cluster = Self {
-            access: access.clone(),
-            timeout: access.timeout,
+            config: config.clone(),
+            timeout: config.timeout,
             brokers: RefCell::default(),
-            asking: RefCell::default(),
+            metadata_connection: RefCell::default(),
         };
         cluster.connection().await?;
         Ok(cluster)
     }
 
-    /// The connection for questions to any broker; made anew after [`Cluster::forget_connection`].
+    /// Returns the connection for requests that any broker can handle. If there is none, connects to the
+    /// bootstrap server and falls back to the other known brokers.
     async fn connection(&self) -> Result<Rc<Connection>, ClientError> {
-        if let Some(connection) = &*self.asking.borrow() {
+        if let Some(connection) = &*self.metadata_connection.borrow() {
             return Ok(connection.clone());
         }
         let mut others: Vec<String> = self.brokers.borrow().values().cloned().collect();
-        let mut opened = Connection::open(&self.access.bootstrap, &self.access.security).await;
+        let mut opened = Connection::open(&self.config.bootstrap, &self.config.security).await;
         while let Some(other) = others.pop().filter(|_| opened.as_ref().is_err_and(ClientError::is_retriable))
         {
-            opened = Connection::open(&other, &self.access.security).await.or(opened);
+            opened = Connection::open(&other, &self.config.security).await.or(opened);
         }
         let connection = Rc::new(opened?);
-        *self.asking.borrow_mut() = Some(connection.clone());
+        *self.metadata_connection.borrow_mut() = Some(connection.clone());
         Ok(connection)
     }
 
-    /// Asks on a fresh connection next time: the old one was seen failing.
-    pub(crate) fn forget_connection(&self) {
-        self.asking.borrow_mut().take();
+    /// Drops the cached connection after a failure, so that the next request reconnects.
+    pub(crate) fn reset_connection(&self) {
+        self.metadata_connection.borrow_mut().take();
     }
 
-    /// Asks who it is.
-    pub(crate) async fn facts(&self) -> Result<ClusterFacts, ClientError> {
+    /// Fetches the cluster ID and the number of brokers.
+    pub(crate) async fn info(&self) -> Result<ClusterInfo, ClientError> {
         let request = MetadataRequest {
             topics: Some(Vec::new()),
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let response = self.connection().await?.call_within(self.timeout, &request).await?;
+        let response = self.connection().await?.call_with_timeout(self.timeout, &request).await?;
         let id = response.cluster_id.map(|id| id.as_str().to_owned());
-        Ok(ClusterFacts { id, brokers: response.brokers.len() })
+        Ok(ClusterInfo { id, brokers: response.brokers.len() })
     }
 
-    /// The topic, made as `spec` says if it does not exist, once all its partitions have leaders.
+    /// Creates the topic from `spec` if it does not exist, and returns it once all partitions have leaders.
     pub(crate) async fn ensure_topic(&self, spec: &TopicSpec) -> Result<Topic, ClientError> {
         match self.topic(&spec.name).await {
             Err(ClientError::Broker { code, .. }) if code == ErrorCode::UnknownTopicOrPartition.code() => {}
-            found => {
-                let topic = found?;
+            result => {
+                let topic = result?;
                 return Self::check_partitions(spec, topic);
             }
         }
         let Some(partitions) = spec.partitions else {
             return Err(ClientError::Usage(format!(
-                "topic {} does not exist on {}; give --partitions to create it",
-                spec.name, self.access.bootstrap
+                "topic {} does not exist on {}; pass --partitions to create it",
+                spec.name, self.config.bootstrap
             )));
         };
         self.create_topic(spec, partitions).await?;
-        let topic = Self::check_partitions(spec, self.created_topic(&spec.name).await?)?;
-        // Metadata is ahead of the brokers: a partition is there when its leader answers for it.
+        let topic = Self::check_partitions(spec, self.wait_for_topic(&spec.name).await?)?;
+        // Metadata can list a partition before its leader serves it, so wait for `ListOffsets` to succeed.
         self.offsets(&topic.name, &topic.partitions, LATEST).await?;
         Ok(topic)
     }
 
     fn check_partitions(spec: &TopicSpec, topic: Topic) -> Result<Topic, ClientError> {
         match spec.partitions {
-            Some(wanted) if topic.partitions.len() != wanted as usize => Err(ClientError::Usage(format!(
-                "topic {} exists with {} partitions, not {wanted}",
-                spec.name,
-                topic.partitions.len()
-            ))),
+            Some(expected) if topic.partitions.len() != expected as usize => {
+                Err(ClientError::Usage(format!(
+                    "topic {} exists with {} partitions, not {expected}",
+                    spec.name,
+                    topic.partitions.len()
+                )))
+            }
             _ => Ok(topic),
         }
     }
 
     async fn create_topic(&self, spec: &TopicSpec, partitions: i32) -> Result<(), ClientError> {
-        let config = |(name, value): &(String, String)| CreatableTopicConfig {
+        let to_topic_config = |(name, value): &(String, String)| CreatableTopicConfig {
             name: name.clone().into(),
             value: Some(value.clone().into()),
         };
@@ -157,69 +160,69 @@ impl Cluster {
                 name: spec.name.clone().into(),
                 num_partitions: partitions,
                 replication_factor: spec.replication_factor,
-                configs: spec.configs.iter().map(config).collect(),
+                configs: spec.configs.iter().map(to_topic_config).collect(),
                 ..CreatableTopic::default()
             }],
             timeout_ms: self.timeout.as_millis() as i32,
             ..CreateTopicsRequest::default()
         };
-        let response = self.connection().await?.call_within(self.timeout, &request).await?;
+        let response = self.connection().await?.call_with_timeout(self.timeout, &request).await?;
         for topic in response.topics {
-            // Another client, or another thread's retry, may have been first.
+            // Another client, or a retry on another thread, may have created the topic first.
             if topic.error_code != 0 && topic.error_code != ErrorCode::TopicAlreadyExists.code() {
-                let what = format!("cannot create topic {}", spec.name);
-                return Err(ClientError::broker(what, topic.error_code, topic.error_message.as_deref()));
+                let context = format!("cannot create topic {}", spec.name);
+                return Err(ClientError::broker(context, topic.error_code, topic.error_message.as_deref()));
             }
         }
         Ok(())
     }
 
-    /// Deletes a topic; one that does not exist is no error.
+    /// Deletes a topic. Succeeds if the topic does not exist.
     pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
         let connection = self.connection().await?;
-        let is_new = connection.version::<DeleteTopicsRequest>()? >= 6;
+        let is_v6_or_later = connection.version::<DeleteTopicsRequest>()? >= 6;
         let state = DeleteTopicState { name: Some(name.to_owned().into()), ..Default::default() };
         let request = DeleteTopicsRequest {
-            topics: if is_new { vec![state] } else { Vec::new() },
-            topic_names: if is_new { Vec::new() } else { vec![name.to_owned().into()] },
+            topics: if is_v6_or_later { vec![state] } else { Vec::new() },
+            topic_names: if is_v6_or_later { Vec::new() } else { vec![name.to_owned().into()] },
             timeout_ms: self.timeout.as_millis() as i32,
         };
-        let response = connection.call_within(self.timeout, &request).await?;
-        let fine = [0, ErrorCode::UnknownTopicOrPartition.code()];
-        match response.responses.iter().find(|topic| !fine.contains(&topic.error_code)) {
+        let response = connection.call_with_timeout(self.timeout, &request).await?;
+        let accepted_codes = [0, ErrorCode::UnknownTopicOrPartition.code()];
+        match response.responses.iter().find(|topic| !accepted_codes.contains(&topic.error_code)) {
             None => Ok(()),
             Some(topic) => {
-                let what = format!("cannot delete topic {name}");
-                Err(ClientError::broker(what, topic.error_code, topic.error_message.as_deref()))
+                let context = format!("cannot delete topic {name}");
+                Err(ClientError::broker(context, topic.error_code, topic.error_message.as_deref()))
             }
         }
     }
 
-    /// A topic that was created: the broker may not have heard of it yet.
-    async fn created_topic(&self, name: &str) -> Result<Topic, ClientError> {
-        let began = reactor::now();
+    /// Waits for a newly created topic to appear in the broker's metadata.
+    async fn wait_for_topic(&self, name: &str) -> Result<Topic, ClientError> {
+        let started = reactor::now();
         loop {
             match self.topic(name).await {
                 Err(ClientError::Broker { code, .. })
                     if code == ErrorCode::UnknownTopicOrPartition.code()
-                        && began.elapsed() < self.timeout => {}
-                found => return found,
+                        && started.elapsed() < self.timeout => {}
+                result => return result,
             }
-            reactor::sleep(RETRY_PAUSE).await;
+            reactor::sleep(RETRY_BACKOFF).await;
         }
     }
 
-    /// The topic with all its leaders; waits for them as long as this cluster's time-out.
+    /// Fetches the topic's metadata, retrying until all partitions have leaders or the timeout expires.
     pub(crate) async fn topic(&self, name: &str) -> Result<Topic, ClientError> {
-        let deadline = self.timeout;
-        let began = reactor::now();
+        let timeout = self.timeout;
+        let started = reactor::now();
         loop {
-            let found = self.describe(name).await;
-            match found {
-                Err(error) if is_settling(&error) && began.elapsed() < deadline => {}
+            let result = self.describe(name).await;
+            match result {
+                Err(error) if is_leader_unavailable(&error) && started.elapsed() < timeout => {}
                 done => return done,
             }
-            reactor::sleep(RETRY_PAUSE).await;
+            reactor::sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -230,7 +233,7 @@ impl Cluster {
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let response = self.connection().await?.call_within(self.timeout, &request).await?;
+        let response = self.connection().await?.call_with_timeout(self.timeout, &request).await?;
         let address = |host: &str, port: i32| {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         };
@@ -238,107 +241,109 @@ impl Cluster {
             response.brokers.iter().map(|broker| (broker.node_id, address(&broker.host, broker.port)));
         self.brokers.borrow_mut().extend(brokers);
         let described = response.topics.into_iter().next();
-        let described =
-            described.ok_or_else(|| ClientError::Corrupt(format!("metadata without topic {name}")))?;
-        leaders(name, &described)
+        let described = described.ok_or_else(|| {
+            ClientError::Corrupt(format!("Metadata response does not contain topic {name}"))
+        })?;
+        topic_from_metadata(name, &described)
     }
 
-    /// The way to it.
-    pub(crate) fn access(&self) -> &Access {
-        &self.access
+    /// Returns the client configuration.
+    pub(crate) fn config(&self) -> &ConnectConfig {
+        &self.config
     }
 
-    /// A new connection to the broker of this id.
+    /// Opens a new connection to the broker with the given ID.
     pub(crate) async fn connect_to(&self, broker: i32) -> Result<Rc<Connection>, ClientError> {
         let address = self.brokers.borrow().get(&broker).cloned();
         let address = address.ok_or_else(|| {
             ClientError::broker(
-                format!("metadata without broker {broker}"),
+                format!("broker {broker} is not in the cluster metadata"),
                 ErrorCode::LeaderNotAvailable.code(),
                 None,
             )
         })?;
-        Ok(Rc::new(Connection::open(&address, &self.access.security).await?))
+        Ok(Rc::new(Connection::open(&address, &self.config.security).await?))
     }
 
-    /// These partitions with the leaders that they have now.
-    async fn leaders_now(
+    /// Returns `partitions` with their current leaders.
+    async fn current_leaders(
         &self,
         topic: &str,
         partitions: &[PartitionLeader],
     ) -> Result<Vec<PartitionLeader>, ClientError> {
         let all = self.topic(topic).await?.partitions;
-        let now = |ours: &PartitionLeader| {
-            Some(all[all.binary_search_by_key(&ours.partition, |each| each.partition).ok()?])
+        let lookup = |wanted: &PartitionLeader| {
+            Some(all[all.binary_search_by_key(&wanted.partition, |candidate| candidate.partition).ok()?])
         };
         partitions
             .iter()
-            .map(now)
+            .map(lookup)
             .collect::<Option<_>>()
-            .ok_or_else(|| ClientError::Usage("the topic lost its partitions".to_owned()))
+            .ok_or_else(|| ClientError::Usage("partitions are missing from the topic's metadata".to_owned()))
     }
 
-    /// For each of these partitions a new connection to its leader; those of one leader share it.
-    pub(crate) async fn routes(
+    /// Opens one new connection per leader and returns the connection for each of `partitions`, in order.
+    pub(crate) async fn connect_to_leaders(
         &self,
         topic: &str,
         partitions: &[PartitionLeader],
     ) -> Result<Vec<Rc<Connection>>, ClientError> {
-        let (mut routes, mut open) = (Vec::new(), HashMap::new());
-        for PartitionLeader { leader, .. } in self.leaders_now(topic, partitions).await? {
-            if let Entry::Vacant(new) = open.entry(leader) {
-                new.insert(self.connect_to(leader).await?);
+        let (mut connections, mut by_leader) = (Vec::new(), HashMap::new());
+        for PartitionLeader { leader, .. } in self.current_leaders(topic, partitions).await? {
+            if let Entry::Vacant(entry) = by_leader.entry(leader) {
+                entry.insert(self.connect_to(leader).await?);
             }
-            routes.push(open[&leader].clone());
+            connections.push(by_leader[&leader].clone());
         }
-        Ok(routes)
+        Ok(connections)
     }
 
-    /// A producer id and epoch for an idempotent producer.
+    /// Obtains a producer ID and epoch for an idempotent producer.
     pub(crate) async fn init_producer_id(&self) -> Result<(i64, i16), ClientError> {
         let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
-        let began = reactor::now();
+        let started = reactor::now();
         loop {
-            let response = self.connection().await?.call_within(self.timeout, &request).await?;
+            let response = self.connection().await?.call_with_timeout(self.timeout, &request).await?;
             let error = match response.error_code {
                 0 => return Ok((response.producer_id, response.producer_epoch)),
-                code => ClientError::broker("cannot get a producer id", code, None),
+                code => ClientError::broker("cannot get a producer ID", code, None),
             };
-            if !error.is_retriable() || began.elapsed() > self.timeout {
+            if !error.is_retriable() || started.elapsed() > self.timeout {
                 return Err(error);
             }
-            reactor::sleep(RETRY_PAUSE).await;
+            reactor::sleep(RETRY_BACKOFF).await;
         }
     }
 
-    /// The offset of each partition at `timestamp`: [`EARLIEST`], or [`LATEST`], the high watermark. Waits for brokers
-    /// that are not ready, as long as this cluster's time-out.
+    /// Returns each partition's offset for `timestamp`, which is [`EARLIEST`] or [`LATEST`] (the high
+    /// watermark). Retriable errors are retried until the timeout expires.
     pub(crate) async fn offsets(
         &self,
         topic: &Str,
         partitions: &[PartitionLeader],
         timestamp: i64,
     ) -> Result<HashMap<i32, i64>, ClientError> {
-        self.offsets_seen(topic, partitions, timestamp, Isolation::ReadUncommitted).await
+        self.offsets_with_isolation(topic, partitions, timestamp, IsolationLevel::ReadUncommitted).await
     }
 
-    /// As [`Cluster::offsets`]; for who reads what is committed, [`LATEST`] is where the first open transaction begins.
-    pub(crate) async fn offsets_seen(
+    /// Like [`Cluster::offsets`], with an isolation level. Under `read_committed`, [`LATEST`] is the last
+    /// stable offset.
+    pub(crate) async fn offsets_with_isolation(
         &self,
         topic: &Str,
         partitions: &[PartitionLeader],
         timestamp: i64,
-        isolation: Isolation,
+        isolation: IsolationLevel,
     ) -> Result<HashMap<i32, i64>, ClientError> {
-        let (began, mut partitions) = (reactor::now(), partitions.to_vec());
+        let (started, mut partitions) = (reactor::now(), partitions.to_vec());
         loop {
             match self.list_offsets(topic, &partitions, timestamp, isolation).await {
-                Err(error) if error.is_retriable() && began.elapsed() < self.timeout => {}
+                Err(error) if error.is_retriable() && started.elapsed() < self.timeout => {}
                 done => return done,
             }
-            self.forget_connection();
-            reactor::sleep(RETRY_PAUSE).await;
-            partitions = self.leaders_now(topic, &partitions).await.unwrap_or(partitions);
+            self.reset_connection();
+            reactor::sleep(RETRY_BACKOFF).await;
+            partitions = self.current_leaders(topic, &partitions).await.unwrap_or(partitions);
         }
     }
 
@@ -347,7 +352,7 @@ impl Cluster {
         topic: &Str,
         partitions: &[PartitionLeader],
         timestamp: i64,
-        isolation: Isolation,
+        isolation: IsolationLevel,
     ) -> Result<HashMap<i32, i64>, ClientError> {
         let mut by_leader: HashMap<i32, Vec<ListOffsetsPartition>> = HashMap::new();
         for partition in partitions {
@@ -365,26 +370,28 @@ impl Cluster {
                 topics: vec![ListOffsetsTopic { name: topic.clone(), partitions }],
                 ..ListOffsetsRequest::default()
             };
-            let response = self.connect_to(leader).await?.call_within(self.timeout, &request).await?;
-            for found in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                if found.error_code != 0 {
-                    let what = format!("no offset for {topic}-{}", found.partition_index);
-                    return Err(ClientError::broker(what, found.error_code, None));
+            let response = self.connect_to(leader).await?.call_with_timeout(self.timeout, &request).await?;
+            for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                if result.error_code != 0 {
+                    let context = format!("cannot list offsets of {topic}-{}", result.partition_index);
+                    return Err(ClientError::broker(context, result.error_code, None));
                 }
-                offsets.insert(found.partition_index, found.offset);
+                offsets.insert(result.partition_index, result.offset);
             }
         }
         Ok(offsets)
     }
 }
 
-/// Whether the cluster may just not have come to it: a topic being created, a leader being elected.
-fn is_settling(error: &ClientError) -> bool {
+/// Returns whether `error` is `LEADER_NOT_AVAILABLE`, which is expected during topic creation and leader
+/// election.
+fn is_leader_unavailable(error: &ClientError) -> bool {
     let ClientError::Broker { code, .. } = error else { return false };
     *code == ErrorCode::LeaderNotAvailable.code()
 }
 
-fn leaders(name: &str, described: &MetadataResponseTopic) -> Result<Topic, ClientError> {
+/// Converts a topic's metadata. Fails with `LEADER_NOT_AVAILABLE` unless every partition has a leader.
+fn topic_from_metadata(name: &str, described: &MetadataResponseTopic) -> Result<Topic, ClientError> {
     let failed = |code| ClientError::broker(format!("topic {name}"), code, None);
     if described.error_code != 0 {
         return Err(failed(described.error_code));

@@ -1,10 +1,10 @@
-//! One connection to one broker, with several requests in flight.
+//! A connection to one broker, with pipelined requests.
 //!
-//! Two tasks own the socket: one writes what is in the outbox, several frames in one send; one reads frames and hands
-//! each to the oldest request that waits. When either ends, all that wait are told that the connection is lost, by
-//! dropping their end of the channel; why is kept for the message.
+//! Two tasks share the socket. The writer sends the frames in the outbox, coalescing several into one send.
+//! The reader passes each response frame to the oldest pending request. When either task ends, the channels
+//! of all pending requests are dropped, and their callers get an error with the recorded close reason.
 
-mod login;
+mod authentication;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -27,10 +27,10 @@ use super::security::{Security, Tls};
 use super::transport::Transport;
 use crate::limits::{CONNECT_TIMEOUT, OUTBOX_REQUESTS_MAX, RECV_BYTES, RESPONSE_BYTES_MAX};
 
-/// The newest version of `ApiVersions` that is tried first.
-const API_VERSIONS_FIRST: i16 = 3;
+/// The `ApiVersions` version that is tried first.
+const PREFERRED_API_VERSIONS_VERSION: i16 = 3;
 
-/// A connection. Dropping it closes the socket; what is in flight is lost.
+/// A connection to a broker. Dropping it closes the socket and fails all in-flight requests.
 pub(crate) struct Connection {
     shared: Rc<Shared>,
 }
@@ -38,91 +38,92 @@ pub(crate) struct Connection {
 struct Shared {
     address: String,
     transport: Transport,
-    /// Versions that the broker speaks, by key.
+    /// The broker's minimum and maximum supported version, by API key.
     versions: RefCell<HashMap<i16, (i16, i16)>>,
     next_correlation: Cell<i32>,
-    waiting: RefCell<VecDeque<Waiting>>,
+    pending: RefCell<VecDeque<PendingRequest>>,
     outbox: Queue<Vec<Bytes>>,
-    /// Frames taken from the outbox that the socket has not taken.
+    /// Whether frames taken from the outbox are still being written to the socket.
     writing: Cell<bool>,
-    /// Told when the outbox is empty and nothing is being written.
+    /// Notified after each completed write, and when the connection closes.
     written: Notify,
     client_id: Str,
-    session: login::Session,
-    why_lost: RefCell<Option<String>>,
+    session: authentication::Session,
+    close_reason: RefCell<Option<String>>,
 }
 
-struct Waiting {
+struct PendingRequest {
     correlation_id: i32,
-    answer: Sender<Bytes>,
+    response_tx: Sender<Bytes>,
 }
 
-/// The answer to a request that was sent.
-pub(crate) struct Reply<R: Request> {
+/// A handle to the response of an in-flight request.
+pub(crate) struct PendingResponse<R: Request> {
     shared: Rc<Shared>,
     version: i16,
-    answer: Receiver<Bytes>,
+    response_rx: Receiver<Bytes>,
     request: PhantomData<R>,
 }
 
 impl Connection {
-    /// Connects to `address` (`host:port`), learns which versions it speaks and logs in, if that is asked for.
+    /// Connects to `address` (`host:port`), negotiates API versions and authenticates if SASL is configured.
     ///
-    /// A name is resolved on this thread, which waits for it: that happens once per connection.
+    /// Name resolution blocks the calling thread. It happens once per connection.
     pub(crate) async fn open(address: &str, security: &Security) -> Result<Self, ClientError> {
-        let cannot = |cause| ClientError::Connect { address: address.to_owned(), cause };
-        let resolved = resolve(address).map_err(cannot)?;
+        let connect_error = |cause| ClientError::Connect { address: address.to_owned(), cause };
+        let resolved = resolve(address).map_err(connect_error)?;
         let stream = match reactor::timeout(CONNECT_TIMEOUT, TcpStream::connect(resolved)).await {
-            Ok(connected) => connected.map_err(cannot)?,
-            Err(_) => return Err(cannot(io::ErrorKind::TimedOut.into())),
+            Ok(connected) => connected.map_err(connect_error)?,
+            Err(_) => return Err(connect_error(io::ErrorKind::TimedOut.into())),
         };
-        stream.set_nodelay(true).map_err(cannot)?;
+        stream.set_nodelay(true).map_err(connect_error)?;
         let transport = match &security.tls {
             None => Transport::plain(stream),
-            Some(tls) => Self::secure(stream, tls, address).await?,
+            Some(tls) => Self::tls_handshake(stream, tls, address).await?,
         };
         let shared = Rc::new(Shared {
             address: address.to_owned(),
             transport,
             versions: RefCell::new(HashMap::new()),
             next_correlation: Cell::new(0),
-            waiting: RefCell::new(VecDeque::new()),
+            pending: RefCell::new(VecDeque::new()),
             outbox: Queue::new(OUTBOX_REQUESTS_MAX),
             writing: Cell::new(false),
             written: Notify::new(),
             client_id: Str::from_static("loadgen"),
-            session: login::Session::default(),
-            why_lost: RefCell::new(None),
+            session: authentication::Session::default(),
+            close_reason: RefCell::new(None),
         });
         reactor::spawn(Priority::Latency, "client-write", write_frames(shared.clone())).detach();
         reactor::spawn(Priority::Latency, "client-read", read_frames(shared.clone())).detach();
         let connection = Self { shared };
-        reactor::timeout(CONNECT_TIMEOUT, connection.learn_versions()).await.unwrap_or_else(|_| {
-            Err(ClientError::Timeout { address: address.to_owned(), what: "ApiVersions".to_owned() })
+        reactor::timeout(CONNECT_TIMEOUT, connection.negotiate_versions()).await.unwrap_or_else(|_| {
+            Err(ClientError::Timeout { address: address.to_owned(), context: "ApiVersions".to_owned() })
         })?;
-        if let Some(login) = &security.login {
-            login::first(&connection.shared, login).await?;
+        if let Some(credentials) = &security.sasl {
+            authentication::start_session(&connection.shared, credentials).await?;
         }
         Ok(connection)
     }
 
-    async fn secure(stream: TcpStream, tls: &Tls, address: &str) -> Result<Transport, ClientError> {
+    async fn tls_handshake(stream: TcpStream, tls: &Tls, address: &str) -> Result<Transport, ClientError> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let secured = reactor::timeout(CONNECT_TIMEOUT, Transport::secure(stream, tls, host)).await;
+        let secured = reactor::timeout(CONNECT_TIMEOUT, Transport::tls_handshake(stream, tls, host)).await;
         let secured =
-            secured.unwrap_or_else(|_| Err("no answer in time: does it speak TLS on this port?".to_owned()));
-        secured.map_err(|why| ClientError::Tls { address: address.to_owned(), why })
+            secured.unwrap_or_else(|_| Err("handshake timed out; check that this port uses TLS".to_owned()));
+        secured.map_err(|reason| ClientError::Tls { address: address.to_owned(), reason })
     }
 
-    async fn learn_versions(&self) -> Result<(), ClientError> {
+    async fn negotiate_versions(&self) -> Result<(), ClientError> {
         let body = ApiVersionsRequest {
             client_software_name: Str::from_static("corelane-loadgen"),
             client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
         };
-        let mut version = API_VERSIONS_FIRST;
+        let mut version = PREFERRED_API_VERSIONS_VERSION;
         let mut frame = self.send_version(version, &body).await?.frame().await?;
-        // A broker that does not know the version says so in version 0: the code comes right after the correlation id.
+        // A broker that does not support the version responds in version 0, where the error code directly
+        // follows the correlation ID.
         if frame.get(4..6) == Some(&ErrorCode::UnsupportedVersion.code().to_be_bytes()) {
             version = 0;
             frame = self.send_version(version, &body).await?.frame().await?;
@@ -131,93 +132,99 @@ impl Connection {
         if response.error_code != 0 {
             return Err(ClientError::broker("ApiVersions", response.error_code, None));
         }
-        let known = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
-        self.shared.versions.borrow_mut().extend(known);
+        let supported = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
+        self.shared.versions.borrow_mut().extend(supported);
         Ok(())
     }
 
-    /// The newest version of `R` that both sides speak.
+    /// Returns the highest version of `R` that both the client and the broker support.
     pub(crate) fn version<R: Request>(&self) -> Result<i16, ClientError> {
         self.shared.version::<R>()
     }
 
-    /// Sends a request in the newest version and waits for the answer.
+    /// Sends a request in the highest common version and waits for the response.
     pub(crate) async fn call<R: Request>(&self, body: &R) -> Result<R::Response, ClientError> {
         self.send(body).await?.wait().await
     }
 
-    /// As [`Connection::call`], but no longer than `limit`.
-    pub(crate) async fn call_within<R: Request>(
+    /// Like [`Connection::call`], but fails after `timeout`.
+    pub(crate) async fn call_with_timeout<R: Request>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         body: &R,
     ) -> Result<R::Response, ClientError> {
-        reactor::timeout(limit, self.call(body)).await.unwrap_or_else(|_| {
+        reactor::timeout(timeout, self.call(body)).await.unwrap_or_else(|_| {
             Err(ClientError::Timeout {
                 address: self.shared.address.clone(),
-                what: R::API_KEY.name().to_owned(),
+                context: R::API_KEY.name().to_owned(),
             })
         })
     }
 
-    /// As [`Connection::call_within`], in a version of at most `version_max`.
-    pub(crate) async fn call_at_most<R: Request>(
+    /// Like [`Connection::call_with_timeout`], but uses at most `max_version`.
+    pub(crate) async fn call_with_max_version<R: Request>(
         &self,
-        version_max: i16,
-        limit: Duration,
+        max_version: i16,
+        timeout: Duration,
         body: &R,
     ) -> Result<R::Response, ClientError> {
-        let call = async { self.send_at_most(version_max, body).await?.wait().await };
-        reactor::timeout(limit, call).await.unwrap_or_else(|_| {
+        let call = async { self.send_with_max_version(max_version, body).await?.wait().await };
+        reactor::timeout(timeout, call).await.unwrap_or_else(|_| {
             Err(ClientError::Timeout {
                 address: self.shared.address.clone(),
-                what: R::API_KEY.name().to_owned(),
+                context: R::API_KEY.name().to_owned(),
             })
         })
     }
 
-    /// Puts a request of the newest version in flight. Requests reach the broker in the order of these calls.
-    pub(crate) async fn send<R: Request>(&self, body: &R) -> Result<Reply<R>, ClientError> {
+    /// Sends a request in the highest common version without waiting for the response. Requests reach the
+    /// broker in call order.
+    pub(crate) async fn send<R: Request>(&self, body: &R) -> Result<PendingResponse<R>, ClientError> {
         let version = self.version::<R>()?;
         self.send_version(version, body).await
     }
 
-    /// As [`Connection::send`], in a version of at most `version_max`.
-    pub(crate) async fn send_at_most<R: Request>(
+    /// Like [`Connection::send`], but uses at most `max_version`.
+    pub(crate) async fn send_with_max_version<R: Request>(
         &self,
-        version_max: i16,
+        max_version: i16,
         body: &R,
-    ) -> Result<Reply<R>, ClientError> {
-        let version = self.version::<R>()?.min(version_max);
+    ) -> Result<PendingResponse<R>, ClientError> {
+        let version = self.version::<R>()?.min(max_version);
         self.send_version(version, body).await
     }
 
-    async fn send_version<R: Request>(&self, version: i16, body: &R) -> Result<Reply<R>, ClientError> {
-        let _entering = self.shared.session.enter().await;
+    async fn send_version<R: Request>(
+        &self,
+        version: i16,
+        body: &R,
+    ) -> Result<PendingResponse<R>, ClientError> {
+        let _permit = self.shared.session.acquire().await;
         self.shared.send_version(version, body).await
     }
 
-    /// Sends a request that the broker does not answer: a produce request with `acks` 0.
-    pub(crate) async fn send_unanswered<R: Request>(&self, body: &R) -> Result<(), ClientError> {
+    /// Sends a request that has no response, that is, a Produce request with `acks=0`.
+    pub(crate) async fn send_one_way<R: Request>(&self, body: &R) -> Result<(), ClientError> {
         let version = self.version::<R>()?;
-        let _entering = self.shared.session.enter().await;
+        let _permit = self.shared.session.acquire().await;
         self.shared.push(version, self.shared.next_correlation(), body).await
     }
 
-    /// Waits until the socket has taken everything: before a connection is dropped whose requests are not answered.
+    /// Waits until all queued frames are written to the socket. Call this before dropping a connection that
+    /// sent one-way requests.
     pub(crate) async fn flush(&self) -> Result<(), ClientError> {
         while self.shared.writing.get() || !self.shared.outbox.is_empty() {
             self.shared.written.notified().await;
         }
-        if self.shared.why_lost.borrow().is_some() { Err(self.shared.lost()) } else { Ok(()) }
+        if self.shared.close_reason.borrow().is_some() { Err(self.shared.closed_error()) } else { Ok(()) }
     }
 
-    /// Whether it has ended.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.shared.why_lost.borrow().is_some()
+    /// Returns whether the connection has been closed by either side.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.shared.close_reason.borrow().is_some()
     }
 
-    /// Where it is connected to, as it was asked for.
+    /// Returns the address that was passed to [`Connection::open`].
     pub(crate) fn address(&self) -> &str {
         &self.shared.address
     }
@@ -225,19 +232,19 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.shared.end("closed by this client");
+        self.shared.close("closed by the client");
     }
 }
 
-impl<R: Request> Reply<R> {
-    /// Waits for the answer.
+impl<R: Request> PendingResponse<R> {
+    /// Waits for the response and decodes it.
     pub(crate) async fn wait(self) -> Result<R::Response, ClientError> {
         let version = self.version;
         decode::<R>(self.frame().await?, version)
     }
 
     async fn frame(self) -> Result<Bytes, ClientError> {
-        self.answer.await.map_err(|_| self.shared.lost())
+        self.response_rx.await.map_err(|_| self.shared.closed_error())
     }
 }
 
@@ -249,7 +256,7 @@ fn decode<R: Request>(frame: Bytes, version: i16) -> Result<R::Response, ClientE
 }
 
 impl Shared {
-    /// The newest version of `R` that both sides speak.
+    /// Returns the highest version of `R` that both the client and the broker support.
     fn version<R: Request>(&self) -> Result<i16, ClientError> {
         let unsupported = || ClientError::Unsupported { address: self.address.clone(), api: R::API_KEY };
         let versions = self.versions.borrow();
@@ -258,7 +265,8 @@ impl Shared {
         if version < min.max(*R::VERSIONS.start()) { Err(unsupported()) } else { Ok(version) }
     }
 
-    /// Sends a request in the newest version and waits for the answer, also while a login is renewed.
+    /// Sends a request and waits for the response, bypassing the barrier that blocks requests during
+    /// re-authentication.
     async fn call<R: Request>(self: &Rc<Self>, body: &R) -> Result<R::Response, ClientError> {
         let version = self.version::<R>()?;
         self.send_version(version, body).await?.wait().await
@@ -268,20 +276,20 @@ impl Shared {
         self: &Rc<Self>,
         version: i16,
         body: &R,
-    ) -> Result<Reply<R>, ClientError> {
+    ) -> Result<PendingResponse<R>, ClientError> {
         let correlation_id = self.next_correlation();
-        let (answer_to, answer) = oneshot();
+        let (response_tx, response_rx) = oneshot();
         self.push(version, correlation_id, body).await?;
-        // Nothing runs between the push and this, so both queues have the same order.
-        self.waiting.borrow_mut().push_back(Waiting { correlation_id, answer: answer_to });
-        Ok(Reply { shared: self.clone(), version, answer, request: PhantomData })
+        // No other task runs between the two pushes, so both queues have the same order.
+        self.pending.borrow_mut().push_back(PendingRequest { correlation_id, response_tx });
+        Ok(PendingResponse { shared: self.clone(), version, response_rx, request: PhantomData })
     }
 
     async fn push<R: Request>(&self, version: i16, correlation: i32, body: &R) -> Result<(), ClientError> {
         let frame = frame::request(version, correlation, Some(&self.client_id), body);
-        // A request has no records that only the sender of files knows.
+        // Requests never contain file ranges, so every part is in memory.
         let parts = frame.parts().flatten().collect();
-        self.outbox.push(parts).await.map_err(|_| self.lost())
+        self.outbox.push(parts).await.map_err(|_| self.closed_error())
     }
 
     fn next_correlation(&self) -> i32 {
@@ -290,20 +298,20 @@ impl Shared {
         id
     }
 
-    fn lost(&self) -> ClientError {
-        let why = self.why_lost.borrow().clone().unwrap_or_else(|| "closed".to_owned());
-        ClientError::Lost { address: self.address.clone(), why }
+    fn closed_error(&self) -> ClientError {
+        let reason = self.close_reason.borrow().clone().unwrap_or_else(|| "closed".to_owned());
+        ClientError::Disconnected { address: self.address.clone(), reason }
     }
 
-    /// Ends the connection; the first reason counts.
-    fn end(&self, why: &str) {
-        self.why_lost.borrow_mut().get_or_insert_with(|| why.to_owned());
+    /// Closes the connection. Only the first reason is kept.
+    fn close(&self, reason: &str) {
+        self.close_reason.borrow_mut().get_or_insert_with(|| reason.to_owned());
         self.outbox.close();
         while self.outbox.try_pop().is_some() {}
         self.written.notify_all();
-        self.session.end();
+        self.session.shutdown();
         self.transport.shutdown();
-        self.waiting.borrow_mut().clear();
+        self.pending.borrow_mut().clear();
     }
 }
 
@@ -317,7 +325,7 @@ async fn write_frames(shared: Rc<Shared>) {
         let sent = shared.transport.send(parts).await;
         shared.writing.set(false);
         if let Err(error) = sent {
-            return shared.end(&error.to_string());
+            return shared.close(&error.to_string());
         }
         shared.written.notify_all();
     }
@@ -326,31 +334,35 @@ async fn write_frames(shared: Rc<Shared>) {
 async fn read_frames(shared: Rc<Shared>) {
     let mut buffer = BytesMut::with_capacity(RECV_BYTES);
     loop {
-        let missing = match take_frames(&shared, &mut buffer) {
+        let missing = match dispatch_frames(&shared, &mut buffer) {
             Ok(missing) => missing,
-            Err(why) => return shared.end(&why),
+            Err(reason) => return shared.close(&reason),
         };
         buffer.reserve(missing.max(RECV_BYTES));
-        let (received, back) = shared.transport.recv_into(buffer, missing).await;
-        buffer = back;
+        let (received, returned) = shared.transport.recv_into(buffer, missing).await;
+        buffer = returned;
         if shared.transport.wants_to_send() {
-            // Nothing of ours: the sender sends what the session has to say. When there is no room it is at work anyhow.
+            // Push an empty frame to make the writer flush pending TLS data. If the outbox is full, the
+            // writer is about to run anyway.
             let _ = shared.outbox.try_push(Vec::new());
         }
         match received {
             Ok(0) if shared.next_correlation.get() == 2 => {
-                return shared
-                    .end("the broker closed it at the first request: does it want a login (--sasl-user)?");
+                return shared.close(
+                    "closed by the broker on the first request; it may require authentication \
+                     (--sasl-user)",
+                );
             }
-            Ok(0) => return shared.end("the broker closed it"),
+            Ok(0) => return shared.close("closed by the broker"),
             Ok(_) => {}
-            Err(error) => return shared.end(&error.to_string()),
+            Err(error) => return shared.close(&error.to_string()),
         }
     }
 }
 
-/// Hands out the whole frames in `buffer`; says how many bytes at least are missing for the next.
-fn take_frames(shared: &Shared, buffer: &mut BytesMut) -> Result<usize, String> {
+/// Delivers all complete frames in `buffer` to their pending requests. Returns the minimum number of bytes
+/// still needed for the next frame.
+fn dispatch_frames(shared: &Shared, buffer: &mut BytesMut) -> Result<usize, String> {
     loop {
         let Some(prefix) = buffer.first_chunk::<LENGTH_BYTES>() else {
             return Ok(LENGTH_BYTES - buffer.len());
@@ -362,21 +374,21 @@ fn take_frames(shared: &Shared, buffer: &mut BytesMut) -> Result<usize, String> 
         }
         buffer.advance(LENGTH_BYTES);
         let frame = buffer.split_to(len).freeze();
-        let Some(waiting) = shared.waiting.borrow_mut().pop_front() else {
-            return Err("the broker answered what nobody asked".to_owned());
+        let Some(request) = shared.pending.borrow_mut().pop_front() else {
+            return Err("received a response with no request in flight".to_owned());
         };
         let correlation_id = frame.first_chunk::<4>().map(|id| i32::from_be_bytes(*id));
-        if correlation_id != Some(waiting.correlation_id) {
-            return Err("the broker answered out of order".to_owned());
+        if correlation_id != Some(request.correlation_id) {
+            return Err("received a response with an unexpected correlation ID".to_owned());
         }
-        // Who no longer waits does not mind.
-        let _ = waiting.answer.send(frame);
+        // The caller may have stopped waiting, which is not an error.
+        let _ = request.response_tx.send(frame);
     }
 }
 
 fn resolve(address: &str) -> io::Result<SocketAddr> {
-    let mut found: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    // Brokers on this machine often listen on IPv4 only.
-    found.sort_by_key(SocketAddr::is_ipv6);
-    found.first().copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+    let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    // Prefer IPv4, because local brokers often listen on IPv4 only.
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    addresses.first().copied().ok_or_else(|| io::ErrorKind::NotFound.into())
 }

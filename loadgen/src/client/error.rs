@@ -1,64 +1,64 @@
-//! What can go wrong between this client and a broker, said so that the reader knows what to look at.
+//! The client's error type.
 
 use std::{fmt, io};
 
 use wire::kafka::frame::FrameError;
 use wire::kafka::{ApiKey, DecodeError, ErrorCode};
 
-/// A failure of the client.
+/// An error that fails a request or the whole run.
 #[derive(Debug)]
 pub(crate) enum ClientError {
-    /// No connection could be made.
+    /// The TCP connection could not be established.
     Connect { address: String, cause: io::Error },
-    /// There is a connection, but it cannot be protected.
-    Tls { address: String, why: String },
-    /// The broker does not let us in.
-    Login { address: String, user: String, why: String },
-    /// The connection ended while an answer was due.
-    Lost { address: String, why: String },
-    /// The answer did not come in time.
-    Timeout { address: String, what: String },
-    /// The answer is no frame.
+    /// The TLS handshake failed.
+    Tls { address: String, reason: String },
+    /// SASL authentication failed.
+    Authentication { address: String, user: String, reason: String },
+    /// The connection closed while a response was outstanding.
+    Disconnected { address: String, reason: String },
+    /// The response did not arrive in time.
+    Timeout { address: String, context: String },
+    /// The response is not a valid Kafka frame.
     Frame { address: String, cause: FrameError },
-    /// The answer is no message.
+    /// The response could not be decoded.
     Decode { api: ApiKey, cause: DecodeError },
-    /// The broker does not speak the API in a version that this client speaks.
+    /// The client and the broker have no version of the API in common.
     Unsupported { address: String, api: ApiKey },
-    /// The broker answered an error.
-    Broker { what: String, code: i16, message: Option<String> },
-    /// Bytes that were fetched are not what a broker may send.
+    /// The broker returned an error code.
+    Broker { context: String, code: i16, message: Option<String> },
+    /// The broker returned invalid or incomplete data.
     Corrupt(String),
-    /// The run cannot be made as asked for.
+    /// The run cannot be performed with the given options.
     Usage(String),
-    /// The machine this runs on refused something.
-    Local { what: String, cause: io::Error },
-    /// It was one part of a run.
+    /// A local operation, such as file I/O, failed.
+    Local { context: String, cause: io::Error },
+    /// An error in the named part of a scenario.
     Part { name: String, cause: Box<ClientError> },
 }
 
 impl ClientError {
-    /// An error code that a broker answered.
-    pub(crate) fn broker(what: impl Into<String>, code: i16, message: Option<&str>) -> Self {
-        Self::Broker { what: what.into(), code, message: message.map(str::to_owned) }
+    /// Creates an error from a broker's error code and optional message.
+    pub(crate) fn broker(context: impl Into<String>, code: i16, message: Option<&str>) -> Self {
+        Self::Broker { context: context.into(), code, message: message.map(str::to_owned) }
     }
 
-    /// A reactor could not be started, or failed.
-    pub(crate) fn no_reactor(cause: io::Error) -> Self {
-        Self::Local { what: "cannot run a reactor (is io_uring allowed here?)".to_owned(), cause }
+    /// Creates the error for a reactor that could not start or that failed.
+    pub(crate) fn reactor_failed(cause: io::Error) -> Self {
+        Self::Local { context: "cannot run a reactor (check that io_uring is enabled)".to_owned(), cause }
     }
 
-    /// The same, of the part of this name.
-    pub(crate) fn of_part(self, name: &str) -> Self {
+    /// Wraps the error with the name of the part in which it occurred.
+    pub(crate) fn in_part(self, name: &str) -> Self {
         Self::Part { name: name.to_owned(), cause: Box::new(self) }
     }
 
-    /// Whether the same may work a little later.
+    /// Returns whether the operation may succeed if it is retried.
     pub(crate) fn is_retriable(&self) -> bool {
         match self {
-            Self::Connect { .. } | Self::Lost { .. } | Self::Timeout { .. } => true,
+            Self::Connect { .. } | Self::Disconnected { .. } | Self::Timeout { .. } => true,
             Self::Broker { code, .. } => ErrorCode::from_code(*code).is_some_and(ErrorCode::is_retriable),
             Self::Tls { .. }
-            | Self::Login { .. }
+            | Self::Authentication { .. }
             | Self::Frame { .. }
             | Self::Decode { .. }
             | Self::Unsupported { .. }
@@ -70,10 +70,10 @@ impl ClientError {
     }
 }
 
-/// An error code in words: its number and Kafka's text.
-pub(crate) fn describe(code: i16) -> String {
+/// Formats an error code with its name, number and Kafka's description.
+pub(crate) fn describe_error_code(code: i16) -> String {
     match ErrorCode::from_code(code) {
-        Some(known) => format!("{known:?} ({code}): {}", known.text()),
+        Some(error) => format!("{error:?} ({code}): {}", error.text()),
         None => format!("unknown error code {code}"),
     }
 }
@@ -82,25 +82,28 @@ impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Connect { address, cause } => write!(f, "cannot connect to {address}: {cause}"),
-            Self::Tls { address, why } => write!(f, "no TLS with {address}: {why}"),
-            Self::Login { address, user, why } => write!(f, "{address} does not let {user} in: {why}"),
-            Self::Lost { address, why } => write!(f, "lost the connection to {address}: {why}"),
-            Self::Timeout { address, what } => write!(f, "no answer from {address} in time: {what}"),
+            Self::Tls { address, reason } => write!(f, "TLS handshake with {address} failed: {reason}"),
+            Self::Authentication { address, user, reason } => {
+                write!(f, "authentication as {user} with {address} failed: {reason}")
+            }
+            Self::Disconnected { address, reason } => write!(f, "lost the connection to {address}: {reason}"),
+            Self::Timeout { address, context } => write!(f, "timed out waiting for {address}: {context}"),
             Self::Frame { address, cause } => write!(
                 f,
-                "{address} does not speak Kafka's protocol: {cause}; if it speaks TLS, give --tls or --tls-ca"
+                "invalid Kafka response from {address}: {cause}; if the listener uses TLS, pass --tls \
+                 or --tls-ca"
             ),
-            Self::Decode { api, cause } => write!(f, "cannot read the answer to {}: {cause}", api.name()),
+            Self::Decode { api, cause } => write!(f, "cannot decode {} response: {cause}", api.name()),
             Self::Unsupported { address, api } => {
-                write!(f, "{address} and this client share no version of {}", api.name())
+                write!(f, "{address} supports no compatible version of {}", api.name())
             }
-            Self::Broker { what, code, message } => {
-                write!(f, "{what}: {}", describe(*code))?;
+            Self::Broker { context, code, message } => {
+                write!(f, "{context}: {}", describe_error_code(*code))?;
                 message.as_ref().map_or(Ok(()), |message| write!(f, " ({message})"))
             }
-            Self::Corrupt(what) => write!(f, "corrupt: {what}"),
-            Self::Usage(what) => f.write_str(what),
-            Self::Local { what, cause } => write!(f, "{what}: {cause}"),
+            Self::Corrupt(context) => write!(f, "invalid data from broker: {context}"),
+            Self::Usage(context) => f.write_str(context),
+            Self::Local { context, cause } => write!(f, "{context}: {cause}"),
             Self::Part { name, cause } => write!(f, "{name}: {cause}"),
         }
     }

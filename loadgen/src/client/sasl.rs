@@ -1,16 +1,16 @@
-//! Saying who we are, before the first request (KIP-43, KIP-152).
+//! Client side of the SASL mechanisms PLAIN and SCRAM (KIP-43, KIP-152).
 
 use std::fmt;
 
 use bytes::Bytes;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use wire::scram::Hash;
-use wire::scram::client::Scram;
+use wire::scram::client::ScramClient;
 
-/// How a client proves who it is.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Mechanism {
-    /// The password itself: over TLS only, if it is worth anything.
+    /// Sends the password in clear text; use it only over TLS.
     #[value(name = "PLAIN")]
     Plain,
     #[value(name = "SCRAM-SHA-256")]
@@ -29,7 +29,7 @@ impl Mechanism {
     }
 }
 
-/// A password; never printed.
+/// A password that is redacted in `Debug` output.
 #[derive(Clone)]
 pub(crate) struct Secret(String);
 
@@ -45,58 +45,58 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Who we are.
+/// The SASL mechanism, user name and password.
 #[derive(Clone, Debug)]
-pub(crate) struct Login {
+pub(crate) struct Credentials {
     pub(crate) mechanism: Mechanism,
     pub(crate) user: String,
     pub(crate) password: Secret,
 }
 
-/// One proof of it: our messages and the broker's by turns.
+/// The state of one SASL exchange.
 pub(crate) struct Exchange<'l> {
-    login: &'l Login,
-    scram: Option<Scram>,
+    credentials: &'l Credentials,
+    scram: Option<ScramClient>,
 }
 
-impl Login {
+impl Credentials {
     pub(crate) fn begin(&self) -> Exchange<'_> {
         self.begin_with(nonce())
     }
 
     fn begin_with(&self, nonce: String) -> Exchange<'_> {
-        let scram = |hash| Scram::new(hash, &self.user, nonce);
+        let scram = |hash| ScramClient::new(hash, &self.user, nonce);
         let scram = match self.mechanism {
             Mechanism::Plain => None,
             Mechanism::ScramSha256 => Some(scram(Hash::Sha256)),
             Mechanism::ScramSha512 => Some(scram(Hash::Sha512)),
         };
-        Exchange { login: self, scram }
+        Exchange { credentials: self, scram }
     }
 }
 
 impl Exchange<'_> {
-    /// Our first message.
-    pub(crate) fn first(&self) -> Bytes {
-        let Login { user, password, .. } = self.login;
+    /// Returns the client's first message.
+    pub(crate) fn initial_response(&self) -> Bytes {
+        let Credentials { user, password, .. } = self.credentials;
         match &self.scram {
-            Some(scram) => scram.begin().into(),
-            // RFC 4616; nobody else is acted for.
+            Some(scram) => scram.first_message().into(),
+            // RFC 4616, with an empty authorization identity.
             None => format!("\0{user}\0{}", password.0).into(),
         }
     }
 
-    /// Our answer to the broker's message; `None` when all is said.
-    pub(crate) fn answer(&mut self, message: &[u8]) -> Result<Option<Bytes>, String> {
+    /// Returns the response to the broker's challenge, or `None` if the exchange is complete.
+    pub(crate) fn respond(&mut self, challenge: &[u8]) -> Result<Option<Bytes>, String> {
         match &mut self.scram {
-            Some(scram) => Ok(scram.answer(message, &self.login.password.0)?.map(Bytes::from)),
+            Some(scram) => Ok(scram.respond(challenge, &self.credentials.password.0)?.map(Bytes::from)),
             None => Ok(None),
         }
     }
 }
 
-/// Chance in printable letters. The kernel gives it; were it ever to refuse, the time is as good as anything: the nonce of a
-/// load generator guards nothing but its own login.
+/// Returns a SCRAM nonce of random lowercase letters. Falls back to the current time if the kernel's RNG
+/// fails, which is acceptable because the nonce only protects the load generator's own authentication.
 fn nonce() -> String {
     let mut bytes = [0_u8; 24];
     if SystemRandom::new().fill(&mut bytes).is_err() {
@@ -109,33 +109,36 @@ fn nonce() -> String {
 mod tests {
     use super::*;
 
-    fn login(mechanism: Mechanism) -> Login {
-        Login { mechanism, user: "alice".to_owned(), password: Secret::new("s3cret".to_owned()) }
+    fn credentials(mechanism: Mechanism) -> Credentials {
+        Credentials { mechanism, user: "alice".to_owned(), password: Secret::new("s3cret".to_owned()) }
     }
 
     #[test]
-    fn plain_says_all_in_its_first_message() {
-        let login = login(Mechanism::Plain);
-        let mut exchange = login.begin();
-        assert_eq!(exchange.first(), &b"\0alice\0s3cret"[..]);
-        assert_eq!(exchange.answer(b""), Ok(None));
+    fn plain_completes_in_one_message() {
+        let credentials = credentials(Mechanism::Plain);
+        let mut exchange = credentials.begin();
+        assert_eq!(exchange.initial_response(), &b"\0alice\0s3cret"[..]);
+        assert_eq!(exchange.respond(b""), Ok(None));
     }
 
     #[test]
-    fn scram_never_sends_the_password_and_each_login_has_its_own_nonce() {
+    fn scram_uses_fresh_nonce_and_never_sends_password() {
         for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
-            let login = login(mechanism);
-            let (mut exchange, other) = (login.begin_with("abc".to_owned()), login.begin());
-            assert_eq!(exchange.first(), &b"n,,n=alice,r=abc"[..]);
-            assert_ne!(other.first(), login.begin().first());
-            let proof = exchange.answer(b"r=abcdef,s=c2FsdA==,i=4096").unwrap().unwrap();
-            assert!(proof.starts_with(b"c=biws,r=abcdef,p=") && !proof.windows(6).any(|at| at == b"s3cret"));
-            assert!(exchange.answer(b"v=AAAA").is_err());
+            let credentials = credentials(mechanism);
+            let (mut exchange, other) = (credentials.begin_with("abc".to_owned()), credentials.begin());
+            assert_eq!(exchange.initial_response(), &b"n,,n=alice,r=abc"[..]);
+            assert_ne!(other.initial_response(), credentials.begin().initial_response());
+            let proof = exchange.respond(b"r=abcdef,s=c2FsdA==,i=4096").unwrap().unwrap();
+            assert!(
+                proof.starts_with(b"c=biws,r=abcdef,p=")
+                    && !proof.windows(6).any(|window| window == b"s3cret")
+            );
+            assert!(exchange.respond(b"v=AAAA").is_err());
         }
     }
 
     #[test]
-    fn a_password_is_never_printed() {
-        assert!(!format!("{:?}", login(Mechanism::Plain)).contains("s3cret"));
+    fn debug_output_redacts_password() {
+        assert!(!format!("{:?}", credentials(Mechanism::Plain)).contains("s3cret"));
     }
 }

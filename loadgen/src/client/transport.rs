@@ -1,7 +1,8 @@
-//! The bytes of a connection, as they are or within TLS.
+//! The byte stream of a connection, in plaintext or over TLS.
 //!
-//! One task sends and one receives. Under TLS both work on one session: what receiving makes it want to say (a new key, an
-//! alert) waits until the sender is next at work, which [`Transport::wants_to_send`] asks for.
+//! One task sends and another receives. With TLS, both share one session. Receiving can generate outgoing TLS
+//! messages (a key update or an alert), which are buffered until the sending task runs.
+//! [`Transport::wants_to_send`] reports whether there are any.
 
 use std::cell::RefCell;
 use std::io::{self, Read as _, Write as _};
@@ -17,55 +18,55 @@ use crate::limits::RECV_BYTES;
 /// A connected socket.
 pub(crate) struct Transport {
     stream: TcpStream,
-    tls: Option<RefCell<Session>>,
+    tls: Option<RefCell<TlsSession>>,
 }
 
-struct Session {
+struct TlsSession {
     connection: ClientConnection,
-    /// Received and not yet deciphered.
+    /// Ciphertext that was received but not yet decrypted.
     received: BytesMut,
 }
 
-/// The part of a plain text that is enciphered before the rest of the thread gets a turn.
-const ENCIPHER_BYTES: usize = 256 << 10;
+/// Maximum plaintext bytes to encrypt before other tasks on the thread get to run.
+const ENCRYPT_CHUNK_BYTES: usize = 256 << 10;
 
 impl Transport {
     pub(crate) fn plain(stream: TcpStream) -> Self {
         Self { stream, tls: None }
     }
 
-    /// Greets the broker of this host; an error in words.
-    pub(crate) async fn secure(stream: TcpStream, tls: &Tls, host: &str) -> Result<Self, String> {
+    /// Performs the TLS handshake with the broker at `host`. The error is a message for the user.
+    pub(crate) async fn tls_handshake(stream: TcpStream, tls: &Tls, host: &str) -> Result<Self, String> {
         let name = match &tls.name {
             Some(name) => name.clone(),
-            None => {
-                ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is no name of a host"))?
-            }
+            None => ServerName::try_from(host.to_owned()).map_err(|_| format!("invalid host name {host}"))?,
         };
         let connection =
             ClientConnection::new(tls.config.clone(), name).map_err(|error| error.to_string())?;
         let received = BytesMut::with_capacity(RECV_BYTES);
-        let transport = Self { stream, tls: Some(RefCell::new(Session { connection, received })) };
+        let transport = Self { stream, tls: Some(RefCell::new(TlsSession { connection, received })) };
         loop {
             transport.send_pending().await.map_err(|error| error.to_string())?;
-            if !transport.session(|session| session.connection.is_handshaking()).unwrap_or_default() {
+            if !transport.with_session(|session| session.connection.is_handshaking()).unwrap_or_default() {
                 return Ok(transport);
             }
             match transport.receive_more().await {
-                Ok(0) => return Err("the broker closed it: does it speak TLS on this port?".to_owned()),
+                Ok(0) => {
+                    return Err("connection closed by the broker; check that this port uses TLS".to_owned());
+                }
                 Ok(_) => {}
                 Err(error) => return Err(error.to_string()),
             }
-            let told = transport.session(Session::decipher).unwrap_or(Ok(()));
-            if let Err(error) = told {
-                // The broker is told why, as far as it listens.
+            let result = transport.with_session(TlsSession::decrypt).unwrap_or(Ok(()));
+            if let Err(error) = result {
+                // Send the TLS alert to the broker on a best-effort basis.
                 let _ = transport.send_pending().await;
-                return Err(in_words(&error));
+                return Err(describe_tls_error(&error));
             }
         }
     }
 
-    fn session<T>(&self, work: impl FnOnce(&mut Session) -> T) -> Option<T> {
+    fn with_session<T>(&self, work: impl FnOnce(&mut TlsSession) -> T) -> Option<T> {
         self.tls.as_ref().map(|session| work(&mut session.borrow_mut()))
     }
 
@@ -76,10 +77,10 @@ impl Transport {
         }
         for mut part in parts {
             while !part.is_empty() {
-                let piece = part.split_to(part.len().min(ENCIPHER_BYTES));
-                self.session(|session| {
+                let chunk = part.split_to(part.len().min(ENCRYPT_CHUNK_BYTES));
+                self.with_session(|session| {
                     session.connection.set_buffer_limit(None);
-                    session.connection.writer().write_all(&piece)
+                    session.connection.writer().write_all(&chunk)
                 })
                 .unwrap_or(Ok(()))?;
                 self.send_pending().await?;
@@ -88,13 +89,13 @@ impl Transport {
         self.send_pending().await
     }
 
-    /// Whether the session has something to say of itself.
+    /// Returns whether the TLS session has buffered output to send.
     pub(crate) fn wants_to_send(&self) -> bool {
-        self.session(|session| session.connection.wants_write()).unwrap_or_default()
+        self.with_session(|session| session.connection.wants_write()).unwrap_or_default()
     }
 
     async fn send_pending(&self) -> io::Result<()> {
-        let pending = self.session(|session| {
+        let pending = self.with_session(|session| {
             let mut pending = Vec::new();
             while session.connection.wants_write() {
                 session.connection.write_tls(&mut pending)?;
@@ -107,8 +108,8 @@ impl Transport {
         }
     }
 
-    /// Receives behind the bytes that `buffer` holds until at least `at_least` bytes have come or no more come, as
-    /// [`TcpStream::recv_into`]; the buffer grows when it must.
+    /// Appends received bytes to `buffer`, growing it if necessary, until `at_least` bytes have arrived or
+    /// the stream ends. See [`TcpStream::recv_into`].
     pub(crate) async fn recv_into(
         &self,
         mut buffer: BytesMut,
@@ -119,10 +120,10 @@ impl Transport {
         }
         let before = buffer.len();
         loop {
-            // What came with the greeting is there before the socket gives more.
-            let told = self.session(|session| session.read(&mut buffer)).unwrap_or(Ok(()));
+            // Data that arrived with the handshake is already buffered, so decrypt before reading the socket.
+            let result = self.with_session(|session| session.read(&mut buffer)).unwrap_or(Ok(()));
             let count = buffer.len() - before;
-            match told {
+            match result {
                 Err(error) => return (Err(error), buffer),
                 Ok(()) if count >= at_least.max(1) => return (Ok(count), buffer),
                 Ok(()) => {}
@@ -135,27 +136,28 @@ impl Transport {
         }
     }
 
-    /// Receives bytes to be deciphered; says how many.
+    /// Receives more ciphertext and returns its length in bytes.
     async fn receive_more(&self) -> io::Result<usize> {
-        let mut received = self.session(|session| std::mem::take(&mut session.received)).unwrap_or_default();
+        let mut received =
+            self.with_session(|session| std::mem::take(&mut session.received)).unwrap_or_default();
         received.reserve(RECV_BYTES);
         let (count, received) = self.stream.recv_into(received, 1).await;
-        self.session(|session| session.received = received);
+        self.with_session(|session| session.received = received);
         count
     }
 
     pub(crate) fn shutdown(&self) {
-        // Whatever becomes of it, the socket is closed when it is dropped.
+        // Errors are ignored because the socket is closed on drop anyway.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 }
 
-impl Session {
-    /// Takes in what was received, as much as the session has room for.
-    fn decipher(&mut self) -> Result<(), rustls::Error> {
+impl TlsSession {
+    /// Feeds received ciphertext to the TLS session until it is used up or plaintext is available.
+    fn decrypt(&mut self) -> Result<(), rustls::Error> {
         while !self.received.is_empty() {
             let mut rest = &self.received[..];
-            // An error: its own buffer is full of plain text, which is for the reader to take.
+            // An error means that the session's plaintext buffer is full and must be drained first.
             let Ok(taken) = self.connection.read_tls(&mut rest) else { return Ok(()) };
             self.received.advance(taken);
             let state = self.connection.process_new_packets()?;
@@ -166,15 +168,15 @@ impl Session {
         Ok(())
     }
 
-    /// Puts all plain text there is behind `out`.
+    /// Appends all available plaintext to `out`.
     fn read(&mut self, out: &mut BytesMut) -> io::Result<()> {
         loop {
-            let state = self.connection.process_new_packets().map_err(told)?;
-            let mut left = state.plaintext_bytes_to_read();
-            while left > 0 {
-                let mut limited = out.writer();
-                let copied = io::copy(&mut self.connection.reader().take(left as u64), &mut limited)?;
-                left = left.saturating_sub(copied as usize);
+            let state = self.connection.process_new_packets().map_err(to_io_error)?;
+            let mut remaining = state.plaintext_bytes_to_read();
+            while remaining > 0 {
+                let mut writer = out.writer();
+                let copied = io::copy(&mut self.connection.reader().take(remaining as u64), &mut writer)?;
+                remaining = remaining.saturating_sub(copied as usize);
                 if copied == 0 {
                     break;
                 }
@@ -183,29 +185,31 @@ impl Session {
                 return Ok(());
             }
             let before = self.received.len();
-            self.decipher().map_err(told)?;
+            self.decrypt().map_err(to_io_error)?;
             if self.received.len() == before {
-                return Err(io::Error::other("the broker sent more than a record of TLS may hold"));
+                return Err(io::Error::other("the broker sent an oversized TLS record"));
             }
         }
     }
 }
 
-fn told(error: rustls::Error) -> io::Error {
-    io::Error::other(in_words(&error))
+fn to_io_error(error: rustls::Error) -> io::Error {
+    io::Error::other(describe_tls_error(&error))
 }
 
-/// What a user can do something about.
-fn in_words(error: &rustls::Error) -> String {
+/// Converts a TLS error into an actionable message.
+fn describe_tls_error(error: &rustls::Error) -> String {
     use rustls::CertificateError;
     match error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "no certificate in --tls-ca vouches for the broker's".to_owned()
+            "the broker's certificate is not signed by a trusted CA; check --tls-ca".to_owned()
         }
-        rustls::Error::InvalidMessage(_) => "the broker does not speak TLS on this port".to_owned(),
-        rustls::Error::AlertReceived(alert) => format!("the broker refused it ({alert:?})"),
+        rustls::Error::InvalidMessage(_) => {
+            "received an invalid TLS message; check that this port uses TLS".to_owned()
+        }
+        rustls::Error::AlertReceived(alert) => format!("the broker sent a TLS alert ({alert:?})"),
         other if other.to_string().contains("CaUsedAsEndEntity") => {
-            "its certificate is self-signed: name that in --tls-ca".to_owned()
+            "the broker's certificate is self-signed; pass it with --tls-ca".to_owned()
         }
         other => other.to_string(),
     }
@@ -223,9 +227,9 @@ mod tests {
     use rustls::{ServerConfig, ServerConnection};
 
     use super::*;
-    use crate::client::OwnCertificate;
+    use crate::client::ClientCertificate;
 
-    /// Larger than any record, window or buffer of TLS.
+    /// A message size that exceeds every TLS record, window and buffer.
     const LARGE: usize = 3 << 20;
 
     fn file(name: &str) -> PathBuf {
@@ -236,7 +240,7 @@ mod tests {
         Tls::new(Some(&file(authority)), None, name).unwrap()
     }
 
-    /// Greets one client and gives back what it sends, `LARGE` bytes at a time, until it goes.
+    /// Accepts one TLS client and echoes its data, `LARGE` bytes at a time, until it disconnects.
     fn echo(certificate: &str) -> (SocketAddr, JoinHandle<()>) {
         let provider = Arc::new(wire::trust::provider());
         let builder =
@@ -259,24 +263,24 @@ mod tests {
         (address, thread::spawn(serve))
     }
 
-    /// What comes of greeting a broker there.
-    fn greet(address: SocketAddr, tls: Tls, host: &'static str) -> Result<(), String> {
-        let greeting = move || async move {
+    /// Connects to `address` and returns the result of the TLS handshake.
+    fn handshake(address: SocketAddr, tls: Tls, host: &'static str) -> Result<(), String> {
+        let connect = move || async move {
             let stream = TcpStream::connect(address).await.unwrap();
-            Transport::secure(stream, &tls, host).await.map(drop)
+            Transport::tls_handshake(stream, &tls, host).await.map(drop)
         };
-        reactor::Builder::new("test").run(greeting).unwrap()
+        reactor::Builder::new("test").run(connect).unwrap()
     }
 
     #[test]
-    fn large_messages_go_both_ways_through_tls() {
+    fn large_messages_round_trip_over_tls() {
         let (address, server) = echo("broker.pem");
         let (tls, sent) =
             (tls("authority.pem", None), (0..LARGE).map(|at| (at % 251) as u8).collect::<Bytes>());
-        let wanted = sent.clone();
-        let talk = move || async move {
+        let expected = sent.clone();
+        let round_trip = move || async move {
             let stream = TcpStream::connect(address).await.unwrap();
-            let transport = Transport::secure(stream, &tls, "127.0.0.1").await.unwrap();
+            let transport = Transport::tls_handshake(stream, &tls, "127.0.0.1").await.unwrap();
             for _ in 0..2 {
                 let parts = vec![
                     sent.slice(..10),
@@ -289,67 +293,68 @@ mod tests {
                 while got.len() < LARGE {
                     let missing = LARGE - got.len();
                     let before = got.len();
-                    let (count, back) = transport.recv_into(got, missing.min(100_000)).await;
-                    got = back;
+                    let (count, returned) = transport.recv_into(got, missing.min(100_000)).await;
+                    got = returned;
                     assert_eq!(count.unwrap(), got.len() - before);
                     assert!(got.len() - before >= missing.min(100_000));
                 }
-                assert!(got == wanted);
+                assert!(got == expected);
             }
         };
-        reactor::Builder::new("test").run(talk).unwrap();
+        reactor::Builder::new("test").run(round_trip).unwrap();
         server.join().unwrap();
     }
 
     #[test]
-    fn a_certificate_that_vouches_for_itself_is_believed_by_who_has_it() {
-        for (trusted, is_believed) in [("own.pem", true), ("authority.pem", false)] {
+    fn self_signed_certificate_is_accepted_only_if_trusted() {
+        for (trusted, is_accepted) in [("own.pem", true), ("authority.pem", false)] {
             let (address, _serving) = echo("own.pem");
-            assert_eq!(greet(address, tls(trusted, None), "127.0.0.1").is_ok(), is_believed);
+            assert_eq!(handshake(address, tls(trusted, None), "127.0.0.1").is_ok(), is_accepted);
         }
     }
 
     #[test]
-    fn a_broker_that_nobody_vouches_for_or_that_has_another_name_is_not_talked_to() {
-        let (stranger, _serving) = echo("broker.pem");
-        let why = greet(stranger, tls("stranger.pem", None), "127.0.0.1").unwrap_err();
-        assert_eq!(why, "no certificate in --tls-ca vouches for the broker's");
+    fn rejects_untrusted_certificate_and_wrong_server_name() {
+        let (untrusted, _serving) = echo("broker.pem");
+        let error = handshake(untrusted, tls("stranger.pem", None), "127.0.0.1").unwrap_err();
+        assert_eq!(error, "the broker's certificate is not signed by a trusted CA; check --tls-ca");
         let (other, _serving) = echo("broker.pem");
-        let why = greet(other, tls("authority.pem", Some("elsewhere")), "127.0.0.1").unwrap_err();
-        assert!(why.contains("not valid for name"), "{why}");
+        let error = handshake(other, tls("authority.pem", Some("elsewhere")), "127.0.0.1").unwrap_err();
+        assert!(error.contains("not valid for name"), "{error}");
         let (named, _serving) = echo("broker.pem");
-        assert_eq!(greet(named, tls("authority.pem", Some("127.0.0.1")), "somewhere"), Ok(()));
+        assert_eq!(handshake(named, tls("authority.pem", Some("127.0.0.1")), "somewhere"), Ok(()));
     }
 
     #[test]
-    fn a_port_without_tls_is_said_so() {
-        for answer in [&b""[..], b"not a greeting of TLS"] {
+    fn reports_port_without_tls() {
+        for response in [&b""[..], b"not a TLS server hello"] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap();
             let server = thread::spawn(move || {
                 let (mut socket, _) = listener.accept().unwrap();
-                let mut greeting = [0; 5];
-                socket.read_exact(&mut greeting).unwrap();
-                socket.write_all(answer).unwrap();
-                // Closed with bytes unread, it may also be reset.
+                let mut record_header = [0; 5];
+                socket.read_exact(&mut record_header).unwrap();
+                socket.write_all(response).unwrap();
+                // Drain the socket, because closing it with unread bytes may reset the connection.
                 let _ = socket.set_read_timeout(Some(std::time::Duration::from_millis(200)));
                 while socket.read(&mut [0; 512]).is_ok_and(|count| count > 0) {}
             });
-            let why = greet(address, tls("authority.pem", None), "127.0.0.1").unwrap_err();
-            assert!(why.contains("speak TLS on this port"), "{why}");
+            let error = handshake(address, tls("authority.pem", None), "127.0.0.1").unwrap_err();
+            assert!(error.contains("check that this port uses TLS"), "{error}");
             server.join().unwrap();
         }
     }
 
     #[test]
-    fn files_that_are_no_certificates_are_refused_with_their_name() {
-        let said = |ca: &str, own| Tls::new(Some(&file(ca)), own, None).unwrap_err().to_string();
-        assert!(said("nowhere.pem", None).contains("nowhere.pem"));
-        assert!(said("README.md", None).contains("README.md: it has no certificate in PEM"));
+    fn invalid_certificate_file_error_names_the_file() {
+        let error_of =
+            |ca: &str, client_cert| Tls::new(Some(&file(ca)), client_cert, None).unwrap_err().to_string();
+        assert!(error_of("nowhere.pem", None).contains("nowhere.pem"));
+        assert!(error_of("README.md", None).contains("README.md: no PEM certificate found"));
         let (chain, key) = (file("broker.pem"), file("broker.key"));
-        let own = OwnCertificate { chain: &chain, key: &chain };
-        assert!(said("authority.pem", Some(own)).contains("cannot use"));
-        let own = OwnCertificate { chain: &chain, key: &key };
-        assert!(Tls::new(Some(&file("authority.pem")), Some(own), None).is_ok());
+        let client_cert = ClientCertificate { chain: &chain, key: &chain };
+        assert!(error_of("authority.pem", Some(client_cert)).contains("cannot use"));
+        let client_cert = ClientCertificate { chain: &chain, key: &key };
+        assert!(Tls::new(Some(&file("authority.pem")), Some(client_cert), None).is_ok());
     }
 }

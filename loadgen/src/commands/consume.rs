@@ -1,4 +1,4 @@
-//! `loadgen consume`: read from the start, or the end, as fast as the broker gives or more slowly.
+//! `loadgen consume`: consumes from the beginning or the end of a topic, at full speed or at a limited rate.
 
 use std::cell::RefCell;
 use std::hint::black_box;
@@ -7,77 +7,76 @@ use std::time::Duration;
 
 use reactor::{Instant, Priority};
 use wire::kafka::record_batch::Batch;
-use wire::kafka::record_walk::{self, Gaps, RecordShape, Step};
+use wire::kafka::record_walk::{self, OffsetGaps, RecordSummary, Step};
 
 use super::{mb_per_second, per_second};
-use crate::args::{ConsumeArgs, From};
-use crate::client::{Access, ClientError, Cluster, EARLIEST, LATEST};
-use crate::fetcher::{FetchSettings, Fetched, Fetcher};
+use crate::args::{ConsumeArgs, StartPosition};
+use crate::client::{ClientError, Cluster, ConnectConfig, EARLIEST, LATEST};
+use crate::fetcher::{FetchSettings, FetchedPartition, Fetcher};
 use crate::limits::DECOMPRESSED_BATCH_BYTES_MAX;
-use crate::part::{Context, Meter};
-use crate::report::{Report, Work};
+use crate::part::{Context, UsageMeter};
+use crate::report::{Report, WorkTotals};
 use crate::tally::{Goal, Tally};
-use crate::threads::{self, Share};
+use crate::threads::{self, ThreadAssignment};
 
 #[derive(Clone)]
 struct Plan {
-    access: Access,
+    connect_config: ConnectConfig,
     settings: FetchSettings,
-    from: From,
+    from: StartPosition,
     records: Option<u64>,
-    after: Option<Duration>,
-    /// Records per second of each thread; 0: as fast as they come.
+    time_limit: Option<Duration>,
+    /// Maximum records per second across all threads; 0 means unlimited.
     rate: f64,
     check_crcs: bool,
     walk: bool,
 }
 
-/// What was read.
+/// Totals of the consumed data.
 #[derive(Clone, Copy, Debug, Default)]
-struct Consumed {
+struct ConsumeStats {
     records: u64,
     batches: u64,
     bytes: u64,
     requests: u64,
-    began: Option<Instant>,
-    last: Option<Instant>,
+    started: Option<Instant>,
+    last_received: Option<Instant>,
 }
 
 pub(super) fn run(args: &ConsumeArgs, context: &Context) -> Result<Report, ClientError> {
     let timeout = args.target.timeout();
     let plan = Plan {
-        access: args.target.cluster.access()?,
-        settings: args.read.fetch_settings(timeout, args.target.retry_for()),
+        connect_config: args.target.cluster.connect_config()?,
+        settings: args.read.fetch_settings(timeout, args.target.retry_timeout()),
         from: args.from,
         records: args.records,
-        after: args.seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
+        time_limit: args.seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
         rate: args.rate,
         check_crcs: args.check_crcs,
         walk: args.walk,
     };
-    if plan.from == From::End && plan.records.is_none() && plan.after.is_none() {
-        return Err(ClientError::Usage(
-            "--from end needs --records or --seconds to come to an end".to_owned(),
-        ));
+    if plan.from == StartPosition::End && plan.records.is_none() && plan.time_limit.is_none() {
+        return Err(ClientError::Usage("--from end requires --records or --seconds".to_owned()));
     }
-    let shares = threads::share_out(&args.target)?;
-    let (threads, partitions) = (shares.len(), shares[0].topic.partitions.len());
-    let meter = Meter::start(context)?;
+    let assignments = threads::assign_partitions(&args.target)?;
+    let (threads, partitions) = (assignments.len(), assignments[0].topic.partitions.len());
+    let meter = UsageMeter::start(context)?;
     context.link.begin(Goal { records: args.records, seconds: args.seconds });
-    let (results, counted) =
-        threads::run(shares, &args.target.cluster.pin, &context.link, |share, tally| {
-            work(share, tally, plan)
+    let (results, totals) =
+        threads::run(assignments, &args.target.cluster.pin, &context.link, |assignment, tally| {
+            run_worker(assignment, tally, plan)
         })?;
-    let mut all = Consumed::default();
+    let mut all = ConsumeStats::default();
     for thread in &results {
         all.records += thread.records;
         all.batches += thread.batches;
         all.bytes += thread.bytes;
         all.requests += thread.requests;
-        all.last = all.last.max(thread.last);
+        all.last_received = all.last_received.max(thread.last_received);
     }
-    all.began = results.iter().filter_map(|thread| thread.began).min();
-    let seconds = all.began.zip(all.last).map_or(0.0, |(began, last)| last.since(began).as_secs_f64());
+    all.started = results.iter().filter_map(|thread| thread.started).min();
+    let seconds =
+        all.started.zip(all.last_received).map_or(0.0, |(started, last)| last.since(started).as_secs_f64());
 
     let mut report = Report::new();
     report.put("topic", args.target.topic.as_str());
@@ -87,41 +86,47 @@ pub(super) fn run(args: &ConsumeArgs, context: &Context) -> Result<Report, Clien
     report.put("batch_bytes", all.bytes);
     report.put("batches", all.batches);
     report.put("requests", all.requests);
-    report.put("errors", counted.errors);
-    report.put("lag", counted.lag);
+    report.put("errors", totals.errors);
+    report.put("lag", totals.lag);
     report.put("seconds", seconds);
     report.put("records_per_s", per_second(all.records, seconds));
     report.put("batch_mb_per_s", mb_per_second(all.bytes, seconds));
-    meter.stop(&mut report, Work { records: all.records, bytes: all.bytes, requests: all.requests })?;
+    meter.stop(&mut report, WorkTotals { records: all.records, bytes: all.bytes, requests: all.requests })?;
     Ok(report)
 }
 
-async fn work(share: Share, tally: Rc<Tally>, plan: Plan) -> Result<Consumed, ClientError> {
-    let cluster = Rc::new(Cluster::connect(&plan.access).await?);
-    let topic = cluster.topic(&share.topic.name).await?;
-    let ends = cluster.offsets_seen(&topic.name, &share.partitions, LATEST, plan.settings.isolation).await?;
+async fn run_worker(
+    assignment: ThreadAssignment,
+    tally: Rc<Tally>,
+    plan: Plan,
+) -> Result<ConsumeStats, ClientError> {
+    let cluster = Rc::new(Cluster::connect(&plan.connect_config).await?);
+    let topic = cluster.topic(&assignment.topic.name).await?;
+    let ends = cluster
+        .offsets_with_isolation(&topic.name, &assignment.partitions, LATEST, plan.settings.isolation)
+        .await?;
     let starts = match plan.from {
-        From::Beginning => cluster.offsets(&topic.name, &share.partitions, EARLIEST).await?,
-        From::End => ends.clone(),
+        StartPosition::Beginning => cluster.offsets(&topic.name, &assignment.partitions, EARLIEST).await?,
+        StartPosition::End => ends.clone(),
     };
-    let consumed = Rc::new(RefCell::new(Consumed::default()));
-    let wanted = plan.records.map(|records| share.part_of(records));
-    let began = reactor::now();
-    consumed.borrow_mut().began = Some(began);
+    let stats = Rc::new(RefCell::new(ConsumeStats::default()));
+    let record_limit = plan.records.map(|records| assignment.portion_of(records));
+    let started = reactor::now();
+    stats.borrow_mut().started = Some(started);
     let mut tasks = Vec::new();
-    for group in share.by_leader().into_values() {
+    for group in assignment.by_leader().into_values() {
         let start = |partition: i32| starts.get(&partition).copied().unwrap_or_default();
         let end = |partition: i32| {
-            if wanted.is_some() || plan.after.is_some() { i64::MAX } else { ends[&partition] }
+            if record_limit.is_some() || plan.time_limit.is_some() { i64::MAX } else { ends[&partition] }
         };
         let positions = group.iter().map(|leader| (*leader, start(leader.partition), end(leader.partition)));
         let fetcher = Fetcher::new(cluster.clone(), topic.clone(), plan.settings, positions);
         let reader = Reader {
             plan: plan.clone(),
-            // A slow consumer is slow as a whole.
-            rate: plan.rate / share.threads as f64,
-            wanted,
-            consumed: consumed.clone(),
+            // The rate limit is divided evenly among the threads.
+            rate: plan.rate / assignment.threads as f64,
+            record_limit,
+            stats: stats.clone(),
             tally: tally.clone(),
         };
         tasks.push(reactor::spawn(Priority::Latency, "consume", reader.read(fetcher)));
@@ -129,26 +134,27 @@ async fn work(share: Share, tally: Rc<Tally>, plan: Plan) -> Result<Consumed, Cl
     for task in tasks {
         task.await?;
     }
-    let consumed = *consumed.borrow();
-    Ok(consumed)
+    let stats = *stats.borrow();
+    Ok(stats)
 }
 
-/// Reads what one leader has, for a thread.
+/// Consumes the partitions that one thread reads from one leader.
 struct Reader {
     plan: Plan,
     rate: f64,
-    wanted: Option<u64>,
-    consumed: Rc<RefCell<Consumed>>,
+    record_limit: Option<u64>,
+    stats: Rc<RefCell<ConsumeStats>>,
     tally: Rc<Tally>,
 }
 
 impl Reader {
     async fn read(self, mut fetcher: Fetcher) -> Result<(), ClientError> {
-        let (began, mut failures, mut lag) = (reactor::now(), 0, 0);
+        let (started, mut failures, mut lag) = (reactor::now(), 0, 0);
         loop {
-            let enough = self.wanted.is_some_and(|wanted| self.consumed.borrow().records >= wanted);
-            let late = self.plan.after.is_some_and(|after| began.elapsed() >= after);
-            if enough || late || fetcher.is_done() {
+            let count_reached =
+                self.record_limit.is_some_and(|record_limit| self.stats.borrow().records >= record_limit);
+            let time_reached = self.plan.time_limit.is_some_and(|limit| started.elapsed() >= limit);
+            if count_reached || time_reached || fetcher.is_done() {
                 break;
             }
             let Some(fetched) = self.tally.unless_stopped(fetcher.next()).await else { break };
@@ -158,36 +164,42 @@ impl Reader {
                 self.tally.count_error();
             }
             failures = fetcher.failures();
-            self.tally.change_lag(fetcher.lag() - lag);
+            self.tally.add_lag(fetcher.lag() - lag);
             lag = fetcher.lag();
             if self.rate > 0.0 {
-                self.digest(&mut fetcher, began, &mut lag).await?;
+                self.throttle(&mut fetcher, started, &mut lag).await?;
             }
         }
-        self.consumed.borrow_mut().requests += fetcher.requests();
+        self.stats.borrow_mut().requests += fetcher.requests();
         Ok(())
     }
 
-    /// Waits until what was read would have been dealt with at the rate, and sees how the log grows meanwhile.
-    async fn digest(&self, fetcher: &mut Fetcher, began: Instant, lag: &mut i64) -> Result<(), ClientError> {
-        /// How often to see.
-        const LOOK: Duration = Duration::from_millis(500);
-        let records = self.consumed.borrow().records;
-        let mut next = began + Duration::from_secs_f64(records as f64 / self.rate);
-        if let Some(after) = self.plan.after {
-            next = next.min(began + after);
+    /// Sleeps until the records consumed so far are within the rate limit, and keeps the lag up to date
+    /// meanwhile.
+    async fn throttle(
+        &self,
+        fetcher: &mut Fetcher,
+        started: Instant,
+        lag: &mut i64,
+    ) -> Result<(), ClientError> {
+        /// How often to refresh the lag.
+        const LAG_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+        let records = self.stats.borrow().records;
+        let mut next = started + Duration::from_secs_f64(records as f64 / self.rate);
+        if let Some(limit) = self.plan.time_limit {
+            next = next.min(started + limit);
         }
-        while reactor::now() < next && !self.tally.must_stop() {
-            self.tally.sleep_until(next.min(reactor::now() + LOOK)).await;
-            fetcher.learn_lag().await?;
-            self.tally.change_lag(fetcher.lag() - *lag);
+        while reactor::now() < next && !self.tally.is_stopping() {
+            self.tally.sleep_until(next.min(reactor::now() + LAG_REFRESH_INTERVAL)).await;
+            fetcher.refresh_lag().await?;
+            self.tally.add_lag(fetcher.lag() - *lag);
             *lag = fetcher.lag();
         }
         Ok(())
     }
 
-    fn count(&self, fetched: &[Fetched]) -> Result<(), ClientError> {
-        let mut consumed = self.consumed.borrow_mut();
+    fn count(&self, fetched: &[FetchedPartition]) -> Result<(), ClientError> {
+        let mut stats = self.stats.borrow_mut();
         for batch in fetched.iter().flat_map(|fetched| &fetched.batches) {
             if self.plan.check_crcs {
                 let checked = batch.header.verify_crc(&batch.bytes);
@@ -197,29 +209,34 @@ impl Reader {
             }
             let records = if self.plan.walk { walk(batch)? } else { batch.header.record_count.max(0) as u64 };
             let bytes = batch.bytes.len() as u64;
-            consumed.records += records;
-            consumed.batches += 1;
-            consumed.bytes += bytes;
+            stats.records += records;
+            stats.batches += 1;
+            stats.bytes += bytes;
             self.tally.count_records(records, bytes);
         }
         if !fetched.is_empty() {
-            consumed.last = Some(reactor::now());
+            stats.last_received = Some(reactor::now());
         }
         Ok(())
     }
 }
 
-/// Goes through every field of every record of a batch; says how many records there are.
+/// Decodes every field of every record in `batch` and returns the number of records.
 fn walk(batch: &Batch) -> Result<u64, ClientError> {
     let mut count = 0;
-    let visit = |record: &RecordShape| {
-        // Whoever used the record would look at least at where its value is.
+    let visit = |record: &RecordSummary| {
+        // An application would at least locate the value.
         black_box(record.value_len);
         count += 1;
         Step::Next
     };
-    let walked =
-        record_walk::walk(&batch.bytes, &batch.header, DECOMPRESSED_BATCH_BYTES_MAX, Gaps::Allowed, visit);
+    let walked = record_walk::walk(
+        &batch.bytes,
+        &batch.header,
+        DECOMPRESSED_BATCH_BYTES_MAX,
+        OffsetGaps::Allowed,
+        visit,
+    );
     let corrupt =
         |error| ClientError::Corrupt(format!("batch at offset {}: {error}", batch.header.base_offset));
     walked.map_err(corrupt)?;

@@ -1,7 +1,8 @@
-//! `loadgen groups`: how long joining takes, and how long a group is without assignments when members come and go.
+//! `loadgen groups`: measures how long joins and rebalances take while members join and leave.
 //!
-//! A rebalance is timed from the moment a member begins to leave or to join until every member that is to belong to the
-//! group has its assignment of one generation. The next change waits for that, so that each is timed by itself.
+//! A rebalance is timed from the moment a member starts to leave or join until all expected members have an
+//! assignment of the same generation. The next membership change waits for that, so rebalances do not
+//! overlap.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -11,14 +12,14 @@ use reactor::{Priority, Task};
 
 use crate::args::GroupsArgs;
 use crate::client::ClientError;
-use crate::group_member::{FORM, Group, JOIN, Leaving, Member, MemberSettings, REBALANCE};
-use crate::part::{Context, Meter};
-use crate::report::{Latency, Report, Work};
+use crate::group_member::{FORM, Group, JOIN, LeaveSignal, Member, MemberSettings, REBALANCE};
+use crate::part::{Context, UsageMeter};
+use crate::report::{Latency, Report, WorkTotals};
 use crate::tally::{Goal, Tally};
 use crate::threads;
 
-/// How often a group is looked at.
-const LOOK: Duration = Duration::from_millis(5);
+/// How often to check whether a group is stable.
+const STABLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone)]
 struct Plan {
@@ -28,19 +29,19 @@ struct Plan {
     seconds: Duration,
     churn: f64,
     threads: usize,
-    run: u64,
+    run_id: u64,
 }
 
 pub(super) fn run(args: &GroupsArgs, context: &Context) -> Result<Report, ClientError> {
-    let shares = threads::share_out(&args.target)?;
-    let partitions = shares[0].topic.partitions.len();
+    let assignments = threads::assign_partitions(&args.target)?;
+    let partitions = assignments[0].topic.partitions.len();
     let threads = args.target.cluster.threads.min(args.groups);
     let plan = Plan {
         settings: MemberSettings {
-            access: args.target.cluster.access()?,
+            connect_config: args.target.cluster.connect_config()?,
             topic: args.target.topic.clone(),
             partitions,
-            heartbeat: Duration::from_millis(args.heartbeat_ms),
+            heartbeat_interval: Duration::from_millis(args.heartbeat_ms),
             session_timeout_ms: args.session_timeout_ms,
             timeout: args.target.timeout(),
         },
@@ -49,14 +50,14 @@ pub(super) fn run(args: &GroupsArgs, context: &Context) -> Result<Report, Client
         seconds: Duration::from_secs_f64(args.seconds),
         churn: args.churn,
         threads,
-        run: reactor::wall_clock_ms() as u64,
+        run_id: reactor::wall_clock_ms() as u64,
     };
-    let meter = Meter::start(context)?;
+    let meter = UsageMeter::start(context)?;
     context.link.begin(Goal { records: None, seconds: Some(args.seconds) });
-    let numbers = (0..threads).collect();
-    let (results, counted) =
-        threads::run(numbers, &args.target.cluster.pin, &context.link, |thread, tally| {
-            work(thread, tally, plan)
+    let thread_indexes = (0..threads).collect();
+    let (results, totals) =
+        threads::run(thread_indexes, &args.target.cluster.pin, &context.link, |thread, tally| {
+            run_worker(thread, tally, plan)
         })?;
 
     let mut report = Report::new();
@@ -66,34 +67,38 @@ pub(super) fn run(args: &GroupsArgs, context: &Context) -> Result<Report, Client
     report.put("groups", args.groups);
     report.put("members_each", args.members);
     report.put("rebalances", results.iter().sum::<u64>());
-    report.put("requests", counted.requests);
-    report.put("errors", counted.errors);
-    let form = counted.latencies.get(FORM);
+    report.put("requests", totals.requests);
+    report.put("errors", totals.errors);
+    let form = totals.latencies.get(FORM);
     let to = "the last member's assignment";
     report.put_latency(Latency { name: FORM, from: "the first member's joining", to, histogram: form });
-    let join = counted.latencies.get(JOIN);
+    let join = totals.latencies.get(JOIN);
     report.put_latency(Latency { name: JOIN, from: "sending", to: "the first assignment", histogram: join });
-    let rebalance = counted.latencies.get(REBALANCE);
+    let rebalance = totals.latencies.get(REBALANCE);
     report.put_latency(Latency {
         name: REBALANCE,
         from: "a member's coming or going",
         to,
         histogram: rebalance,
     });
-    meter.stop(&mut report, Work { requests: counted.requests, ..Work::default() })?;
+    meter.stop(&mut report, WorkTotals { requests: totals.requests, ..WorkTotals::default() })?;
     Ok(report)
 }
 
-/// Rebalances of this thread's groups.
-async fn work(thread: usize, tally: Rc<Tally>, plan: Plan) -> Result<u64, ClientError> {
+/// Runs this thread's groups and returns their total number of rebalances.
+async fn run_worker(thread: usize, tally: Rc<Tally>, plan: Plan) -> Result<u64, ClientError> {
     let settings = Rc::new(plan.settings.clone());
     let groups: Vec<Task<Result<u64, ClientError>>> = (thread..plan.groups)
         .step_by(plan.threads)
         .map(|number| {
-            let group = Group::new(format!("loadgen-{:x}-{number}", plan.run));
-            let at_work =
-                AtWork { group, members: VecDeque::new(), settings: settings.clone(), tally: tally.clone() };
-            reactor::spawn(Priority::Latency, "group", at_work.run(plan.clone()))
+            let group = Group::new(format!("loadgen-{:x}-{number}", plan.run_id));
+            let driver = GroupDriver {
+                group,
+                members: VecDeque::new(),
+                settings: settings.clone(),
+                tally: tally.clone(),
+            };
+            reactor::spawn(Priority::Latency, "group", driver.run(plan.clone()))
         })
         .collect();
     let mut rebalances = 0;
@@ -103,96 +108,100 @@ async fn work(thread: usize, tally: Rc<Tally>, plan: Plan) -> Result<u64, Client
     Ok(rebalances)
 }
 
-type Running = (Rc<Leaving>, Task<Result<(), ClientError>>);
+type MemberHandle = (Rc<LeaveSignal>, Task<Result<(), ClientError>>);
 
-/// A group with its members, oldest first.
-struct AtWork {
+/// Drives the membership changes of one group. Members are kept oldest first.
+struct GroupDriver {
     group: Rc<Group>,
-    members: VecDeque<Running>,
+    members: VecDeque<MemberHandle>,
     settings: Rc<MemberSettings>,
     tally: Rc<Tally>,
 }
 
-impl AtWork {
+impl GroupDriver {
     async fn run(mut self, plan: Plan) -> Result<u64, ClientError> {
-        self.group.change(plan.members);
+        self.group.begin_rebalance(plan.members);
         for _ in 0..plan.members {
-            self.add();
+            self.add_member();
         }
-        self.settle().await?;
-        let began = reactor::now();
+        self.wait_until_stable().await?;
+        let started = reactor::now();
         let mut changes = 0_u64;
-        while began.elapsed() < plan.seconds && !self.tally.must_stop() {
+        while started.elapsed() < plan.seconds && !self.tally.is_stopping() {
             let next = if plan.churn > 0.0 {
-                began + Duration::from_secs_f64((changes + 1) as f64 / plan.churn)
+                started + Duration::from_secs_f64((changes + 1) as f64 / plan.churn)
             } else {
-                began + plan.seconds
+                started + plan.seconds
             };
-            self.tally.sleep_until(next.min(began + plan.seconds)).await;
-            self.check().await?;
-            if reactor::now() < next || plan.churn == 0.0 || self.tally.must_stop() {
+            self.tally.sleep_until(next.min(started + plan.seconds)).await;
+            self.check_members().await?;
+            if reactor::now() < next || plan.churn == 0.0 || self.tally.is_stopping() {
                 continue;
             }
             changes += 1;
-            // One leaves, the group settles; another joins, and it settles again.
+            // Remove one member and add another, waiting for the rebalance after each step.
             if plan.members > 1 {
-                self.group.change(plan.members - 1);
-                self.remove().await?;
-                self.settle().await?;
+                self.group.begin_rebalance(plan.members - 1);
+                self.remove_member().await?;
+                self.wait_until_stable().await?;
             } else {
-                self.remove().await?;
+                self.remove_member().await?;
             }
-            self.group.change(plan.members);
-            self.add();
-            self.settle().await?;
+            self.group.begin_rebalance(plan.members);
+            self.add_member();
+            self.wait_until_stable().await?;
         }
-        self.group.wanted.set(0);
+        self.group.expected_members.set(0);
         while !self.members.is_empty() {
-            self.remove().await?;
+            self.remove_member().await?;
         }
         Ok(self.group.rebalances.get())
     }
 
-    fn add(&mut self) {
-        let leaving = Rc::new(Leaving::default());
+    fn add_member(&mut self) {
+        let leave_signal = Rc::new(LeaveSignal::default());
         let (settings, group, tally) = (self.settings.clone(), self.group.clone(), self.tally.clone());
-        let member = Member::new(settings, group, tally, leaving.clone());
-        self.members.push_back((leaving, reactor::spawn(Priority::Latency, "group-member", member.run())));
+        let member = Member::new(settings, group, tally, leave_signal.clone());
+        self.members
+            .push_back((leave_signal, reactor::spawn(Priority::Latency, "group-member", member.run())));
     }
 
-    /// The oldest member leaves.
-    async fn remove(&mut self) -> Result<(), ClientError> {
-        let Some((leaving, task)) = self.members.pop_front() else { return Ok(()) };
-        leaving.ask();
+    /// Makes the oldest member leave the group.
+    async fn remove_member(&mut self) -> Result<(), ClientError> {
+        let Some((leave_signal, task)) = self.members.pop_front() else { return Ok(()) };
+        leave_signal.request();
         match task.await {
-            // Who interrupts does not mind how they part.
-            Err(_) if self.tally.must_stop() => Ok(()),
+            // Errors while leaving are ignored if the run was interrupted.
+            Err(_) if self.tally.is_stopping() => Ok(()),
             ended => ended,
         }
     }
 
-    /// Waits until the group is whole.
-    async fn settle(&mut self) -> Result<(), ClientError> {
-        let began = reactor::now();
-        while !self.group.is_settled() && !self.tally.must_stop() {
-            self.check().await?;
+    /// Waits until all members have an assignment of the same generation.
+    async fn wait_until_stable(&mut self) -> Result<(), ClientError> {
+        let started = reactor::now();
+        while !self.group.is_stable() && !self.tally.is_stopping() {
+            self.check_members().await?;
             let limit =
                 self.settings.timeout + Duration::from_millis(self.settings.session_timeout_ms as u64);
-            if began.elapsed() > limit {
-                let what = format!("group {} does not settle", self.group.name);
-                return Err(ClientError::Timeout { address: self.settings.access.bootstrap.clone(), what });
+            if started.elapsed() > limit {
+                let context = format!("group {} did not become stable", self.group.name);
+                return Err(ClientError::Timeout {
+                    address: self.settings.connect_config.bootstrap.clone(),
+                    context,
+                });
             }
-            reactor::sleep(LOOK).await;
+            reactor::sleep(STABLE_POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// A member that has failed ends the run.
-    async fn check(&mut self) -> Result<(), ClientError> {
+    /// Returns an error if any member's task has ended.
+    async fn check_members(&mut self) -> Result<(), ClientError> {
         let ended = self.members.iter().position(|(_, task)| task.is_finished());
-        let ended = ended.filter(|_| !self.tally.must_stop());
-        let Some((_, task)) = ended.and_then(|place| self.members.remove(place)) else { return Ok(()) };
+        let ended = ended.filter(|_| !self.tally.is_stopping());
+        let Some((_, task)) = ended.and_then(|index| self.members.remove(index)) else { return Ok(()) };
         task.await?;
-        Err(ClientError::Corrupt(format!("a member of {} has ended by itself", self.group.name)))
+        Err(ClientError::Corrupt(format!("a member of group {} stopped unexpectedly", self.group.name)))
     }
 }

@@ -1,7 +1,9 @@
-//! `loadgen latency`: from the intended time of a record until a consumer has it.
+//! `loadgen latency`: measures end-to-end latency, from a record's intended send time until a consumer
+//! receives it.
 //!
-//! At a rate the loop is open. With rate 0 each thread plays ping-pong: the next record is written when the one before
-//! was read. Writer and reader of a partition live on one thread and one clock.
+//! With a rate, the loop is open. With rate 0, each thread runs a ping-pong test: it produces the next record
+//! after consuming the previous one. A partition's producer and consumer run on the same thread and use the
+//! same clock.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,54 +15,54 @@ use wire::kafka::record::Records;
 
 use super::produce::{put_arrivals, put_sent};
 use crate::args::LatencyArgs;
-use crate::arrivals::Pattern;
-use crate::client::{Access, ClientError, Cluster, LATEST};
+use crate::arrivals::ArrivalPattern;
+use crate::client::{ClientError, Cluster, ConnectConfig, LATEST};
 use crate::fetcher::{FetchSettings, Fetcher};
-use crate::lanes::{Lanes, Promise, Stop};
 use crate::limits::{DECOMPRESSED_BATCH_BYTES_MAX, INTERRUPTED_GRACE};
-use crate::part::{Context, Meter};
+use crate::part::{Context, UsageMeter};
 use crate::payload::{STAMP_BYTES, read_stamp, stamp};
+use crate::producer::{DeliveryGuarantee, Producer, StopCondition};
 use crate::records::{RecordShape, RecordSource};
-use crate::report::{Latency, Report, Work};
+use crate::report::{Latency, Report, WorkTotals};
 use crate::send_stats::SendStats;
-use crate::sender::{Counting, Done, SendSettings};
+use crate::sender::{Completion, SendSettings, SenderMetrics};
 use crate::tally::{Goal, Tally};
-use crate::threads::{self, Share};
+use crate::threads::{self, ThreadAssignment};
 
 const END_TO_END: &str = "end_to_end";
 const PRODUCE: &str = "produce";
 
 #[derive(Clone)]
 struct Plan {
-    access: Access,
+    connect_config: ConnectConfig,
     timeout: Duration,
     send: SendSettings,
     fetch: FetchSettings,
-    promise: Promise,
+    guarantee: DeliveryGuarantee,
     shape: RecordShape,
-    pattern: Option<Pattern>,
+    pattern: Option<ArrivalPattern>,
     goal: Goal,
     seed: u64,
 }
 
-/// What the readers of a thread share with its writer.
-struct Seen {
+/// Consumer progress, shared between a thread's consumer tasks and its producer.
+struct ConsumerProgress {
     count: Cell<u64>,
-    failed: RefCell<Option<ClientError>>,
+    error: RefCell<Option<ClientError>>,
     tally: Rc<Tally>,
-    more: Notify,
-    run: u64,
+    changed: Notify,
+    run_id: u64,
 }
 
 pub(super) fn run(args: &LatencyArgs, context: &Context) -> Result<Report, ClientError> {
     let timeout = args.target.timeout();
     let pattern = args.write.pattern()?;
     let mut plan = Plan {
-        access: args.target.cluster.access()?,
+        connect_config: args.target.cluster.connect_config()?,
         timeout,
-        send: args.write.send_settings(timeout, args.target.retry_for()),
-        fetch: args.read.fetch_settings(timeout, args.target.retry_for()),
-        promise: if args.idempotent { Promise::Idempotent } else { Promise::None },
+        send: args.write.send_settings(timeout, args.target.retry_timeout()),
+        fetch: args.read.fetch_settings(timeout, args.target.retry_timeout()),
+        guarantee: if args.idempotent { DeliveryGuarantee::Idempotent } else { DeliveryGuarantee::None },
         shape: args.write.shape(STAMP_BYTES)?,
         goal: args.write.goal(pattern.as_ref()),
         pattern,
@@ -68,20 +70,20 @@ pub(super) fn run(args: &LatencyArgs, context: &Context) -> Result<Report, Clien
     };
     let from = if plan.pattern.is_some() { "intended time" } else { "sending" };
     if plan.pattern.is_none() {
-        // A single record waits for no company.
+        // Only one record is outstanding at a time, so lingering would only add latency.
         plan.send.batches.linger = Duration::ZERO;
     }
     let goal = plan.goal;
-    let shares = threads::share_out(&args.target)?;
-    let (threads, partitions) = (shares.len(), shares[0].topic.partitions.len());
-    let meter = Meter::start(context)?;
+    let assignments = threads::assign_partitions(&args.target)?;
+    let (threads, partitions) = (assignments.len(), assignments[0].topic.partitions.len());
+    let meter = UsageMeter::start(context)?;
     context.link.begin(goal);
-    let (results, counted) =
-        threads::run(shares, &args.target.cluster.pin, &context.link, |share, tally| {
-            work(share, tally, plan)
+    let (results, totals) =
+        threads::run(assignments, &args.target.cluster.pin, &context.link, |assignment, tally| {
+            run_worker(assignment, tally, plan)
         })?;
     let mut stats = SendStats::new();
-    let began = results.iter().map(|(began, _)| *began).min().unwrap_or_else(reactor::now);
+    let started = results.iter().map(|(started, _)| *started).min().unwrap_or_else(reactor::now);
     for (_, thread_stats) in results {
         stats.add(thread_stats);
     }
@@ -90,117 +92,130 @@ pub(super) fn run(args: &LatencyArgs, context: &Context) -> Result<Report, Clien
     report.put("topic", args.target.topic.as_str());
     report.put("partitions", partitions);
     report.put("threads", threads);
-    put_arrivals(&mut report, &args.write, &counted)?;
-    put_sent(&mut report, &stats, began);
-    let (end_to_end, produce) = (counted.latencies.get(END_TO_END), counted.latencies.get(PRODUCE));
+    put_arrivals(&mut report, &args.write, &totals)?;
+    put_sent(&mut report, &stats, started);
+    let (end_to_end, produce) = (totals.latencies.get(END_TO_END), totals.latencies.get(PRODUCE));
     report.put("records_read", end_to_end.count());
     report.put_latency(Latency { name: END_TO_END, from, to: "reading", histogram: end_to_end });
     report.put_latency(Latency { name: PRODUCE, from, to: "acknowledgement", histogram: produce });
-    let work = Work { records: stats.records, bytes: stats.value_bytes, requests: stats.requests };
+    let work = WorkTotals { records: stats.records, bytes: stats.value_bytes, requests: stats.requests };
     meter.stop(&mut report, work)?;
     Ok(report)
 }
 
-async fn work(share: Share, tally: Rc<Tally>, plan: Plan) -> Result<(Instant, SendStats), ClientError> {
-    let cluster = Rc::new(Cluster::connect(&plan.access).await?);
-    let topic = cluster.topic(&share.topic.name).await?;
-    let starts = cluster.offsets(&topic.name, &share.partitions, LATEST).await?;
-    let seen = Rc::new(Seen {
+async fn run_worker(
+    assignment: ThreadAssignment,
+    tally: Rc<Tally>,
+    plan: Plan,
+) -> Result<(Instant, SendStats), ClientError> {
+    let cluster = Rc::new(Cluster::connect(&plan.connect_config).await?);
+    let topic = cluster.topic(&assignment.topic.name).await?;
+    let starts = cluster.offsets(&topic.name, &assignment.partitions, LATEST).await?;
+    let progress = Rc::new(ConsumerProgress {
         count: Cell::new(0),
-        failed: RefCell::default(),
+        error: RefCell::default(),
         tally: tally.clone(),
-        more: Notify::new(),
-        run: reactor::random_u64(),
+        changed: Notify::new(),
+        run_id: reactor::random_u64(),
     });
-    for group in share.by_leader().into_values() {
+    for group in assignment.by_leader().into_values() {
         let positions = group.iter().map(|leader| (*leader, starts[&leader.partition], i64::MAX));
         let fetcher = Fetcher::new(cluster.clone(), topic.clone(), plan.fetch, positions);
-        reactor::spawn(Priority::Latency, "read-stamps", read(fetcher, seen.clone())).detach();
+        reactor::spawn(Priority::Latency, "read-stamps", consume(fetcher, progress.clone())).detach();
     }
-    let counting = Counting { tally: tally.clone(), latency: PRODUCE, done: Done::Read };
-    let lanes = Lanes::open(&cluster, &share, plan.send, plan.promise.clone(), counting).await?;
-    let stop = Stop::of(plan.goal, &share);
-    let mut source = RecordSource::new(plan.shape, plan.seed, share.place(), STAMP_BYTES);
-    let began = reactor::now();
-    let write = |lanes: &Lanes, number: u64, intended: Instant| {
-        let key = source.draw();
-        stamp(source.value_mut(), seen.run, intended);
-        lanes.push(lanes.place(key, number), source.record(), intended);
+    let metrics = SenderMetrics { tally: tally.clone(), latency: PRODUCE, completion: Completion::Consumed };
+    let producer = Producer::open(&cluster, &assignment, plan.send, plan.guarantee.clone(), metrics).await?;
+    let stop = StopCondition::for_thread(plan.goal, &assignment);
+    let mut source = RecordSource::new(plan.shape, plan.seed, assignment.index_and_count(), STAMP_BYTES);
+    let started = reactor::now();
+    let write = |producer: &Producer, number: u64, intended: Instant| {
+        let key = source.advance();
+        stamp(source.value_mut(), progress.run_id, intended);
+        producer.push(producer.partition_index(key, number), source.record(), intended);
     };
     match &plan.pattern {
-        Some(pattern) => lanes.pace(pattern.start(began, share.place(), plan.seed), stop, write).await,
-        None => ping_pong(&lanes, &seen, stop, plan.timeout, write).await?,
+        Some(pattern) => {
+            producer
+                .run_open_loop(pattern.start(started, assignment.index_and_count(), plan.seed), stop, write)
+                .await
+        }
+        None => ping_pong(&producer, &progress, stop, plan.timeout, write).await?,
     }
-    let stats = lanes.finish().await?;
-    let patience = if tally.must_stop() { INTERRUPTED_GRACE } else { plan.timeout };
-    match wait_for(&seen, stats.records, patience).await {
-        // Whoever interrupts does not ask for the rest.
-        Err(ClientError::Corrupt(_)) if tally.must_stop() => {}
-        waited => waited?,
+    let stats = producer.finish().await?;
+    let timeout = if tally.is_stopping() { INTERRUPTED_GRACE } else { plan.timeout };
+    match wait_for_consumed(&progress, stats.records, timeout).await {
+        // Unconsumed records are not an error if the run was interrupted.
+        Err(ClientError::Corrupt(_)) if tally.is_stopping() => {}
+        result => result?,
     }
-    Ok((began, stats))
+    Ok((started, stats))
 }
 
-/// One record at a time.
+/// Produces one record at a time and waits for it to be consumed.
 async fn ping_pong(
-    lanes: &Lanes,
-    seen: &Seen,
-    stop: Stop,
+    producer: &Producer,
+    progress: &ConsumerProgress,
+    stop: StopCondition,
     timeout: Duration,
-    mut write: impl FnMut(&Lanes, u64, Instant),
+    mut write: impl FnMut(&Producer, u64, Instant),
 ) -> Result<(), ClientError> {
-    let began = reactor::now();
+    let started = reactor::now();
     for number in 0..stop.records {
-        let over = stop.is_late(began) || seen.tally.must_stop();
-        if over || !lanes.wait_for_room().await {
+        let finished = stop.is_expired(started) || progress.tally.is_stopping();
+        if finished || !producer.wait_for_capacity().await {
             break;
         }
-        write(lanes, number, reactor::now());
-        wait_for(seen, number + 1, timeout).await?;
+        write(producer, number, reactor::now());
+        wait_for_consumed(progress, number + 1, timeout).await?;
     }
     Ok(())
 }
 
-/// Waits until `records` were read.
-async fn wait_for(seen: &Seen, records: u64, timeout: Duration) -> Result<(), ClientError> {
+/// Waits until `records` records have been consumed. Fails if no fetch completes within `timeout`.
+async fn wait_for_consumed(
+    progress: &ConsumerProgress,
+    records: u64,
+    timeout: Duration,
+) -> Result<(), ClientError> {
     loop {
-        if let Some(error) = seen.failed.borrow_mut().take() {
+        if let Some(error) = progress.error.borrow_mut().take() {
             return Err(error);
         }
-        let count = seen.count.get();
+        let count = progress.count.get();
         if count >= records {
             return Ok(());
         }
-        if reactor::timeout(timeout, seen.more.notified()).await.is_err() {
-            let what = format!("{} of {records} acknowledged records were not read", records - count);
-            return Err(ClientError::Corrupt(what));
+        if reactor::timeout(timeout, progress.changed.notified()).await.is_err() {
+            let message = format!("{} of {records} acknowledged records were not consumed", records - count);
+            return Err(ClientError::Corrupt(message));
         }
     }
 }
 
-/// Counts the latencies of this run's records; other records in the topic are passed over.
-async fn read(mut fetcher: Fetcher, seen: Rc<Seen>) {
+/// Consumes records and measures the end-to-end latency of those from this run. Other records are skipped.
+async fn consume(mut fetcher: Fetcher, progress: Rc<ConsumerProgress>) {
     loop {
         let fetched = fetcher.next().await;
         let now = reactor::now();
-        let counted = fetched.and_then(|fetched| {
+        let result = fetched.and_then(|fetched| {
             for batch in fetched.iter().flat_map(|fetched| &fetched.batches) {
-                let corrupt =
-                    |error| ClientError::Corrupt(format!("batch at {}: {error}", batch.header.base_offset));
+                let corrupt = |error| {
+                    ClientError::Corrupt(format!("batch at offset {}: {error}", batch.header.base_offset))
+                };
                 for record in Records::new(batch, DECOMPRESSED_BATCH_BYTES_MAX).map_err(corrupt)? {
                     let value = record.map_err(corrupt)?.value.unwrap_or_default();
-                    if let Some(intended) = read_stamp(&value, seen.run) {
-                        seen.tally.record(END_TO_END, now.since(intended), 1);
-                        seen.tally.finish_records(1);
-                        seen.count.set(seen.count.get() + 1);
+                    if let Some(intended) = read_stamp(&value, progress.run_id) {
+                        progress.tally.record(END_TO_END, now.since(intended), 1);
+                        progress.tally.count_completed(1);
+                        progress.count.set(progress.count.get() + 1);
                     }
                 }
             }
             Ok(())
         });
-        let failed = counted.is_err();
-        *seen.failed.borrow_mut() = counted.err();
-        seen.more.notify_all();
+        let failed = result.is_err();
+        *progress.error.borrow_mut() = result.err();
+        progress.changed.notify_all();
         if failed {
             return;
         }

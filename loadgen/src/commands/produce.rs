@@ -1,4 +1,4 @@
-//! `loadgen produce`: write, flat out or at a rate.
+//! `loadgen produce`: produces records at maximum throughput or at a given rate.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,28 +8,28 @@ use reactor::Instant;
 use super::{mb_per_second, per_second};
 use crate::accumulator::Template;
 use crate::args::{ProduceArgs, WriteArgs};
-use crate::arrivals::Pattern;
-use crate::client::{Access, ClientError, Cluster};
-use crate::distributions::Keys;
-use crate::lanes::{Lanes, Promise, Stop};
+use crate::arrivals::ArrivalPattern;
+use crate::client::{ClientError, Cluster, ConnectConfig};
+use crate::distributions::KeyDistribution;
 use crate::limits::TEMPLATES_MAX;
-use crate::part::{Context, Meter};
+use crate::part::{Context, UsageMeter};
+use crate::producer::{DeliveryGuarantee, Producer, StopCondition};
 use crate::records::{RecordShape, RecordSource};
-use crate::report::{Latency, Report, Work};
+use crate::report::{Latency, Report, WorkTotals};
 use crate::send_stats::SendStats;
-use crate::sender::{Counting, Done, SendSettings};
+use crate::sender::{Completion, SendSettings, SenderMetrics};
 use crate::tally::{Goal, Tally, Window};
-use crate::threads::{self, Share};
+use crate::threads::{self, ThreadAssignment};
 use crate::transaction::{ABORT, COMMIT};
 
-/// What a thread does.
+/// The parameters of a worker thread.
 #[derive(Clone)]
 struct Plan {
-    access: Access,
+    connect_config: ConnectConfig,
     settings: SendSettings,
-    promise: Promise,
+    guarantee: DeliveryGuarantee,
     shape: RecordShape,
-    pattern: Option<Pattern>,
+    pattern: Option<ArrivalPattern>,
     goal: Goal,
     fresh: bool,
     seed: u64,
@@ -38,37 +38,37 @@ struct Plan {
 pub(super) fn run(args: &ProduceArgs, context: &Context) -> Result<Report, ClientError> {
     let timeout = args.target.timeout();
     let pattern = args.write.pattern()?;
-    let settings = args.write.send_settings(timeout, args.target.retry_for());
+    let settings = args.write.send_settings(timeout, args.target.retry_timeout());
     let plan = Plan {
-        access: args.target.cluster.access()?,
+        connect_config: args.target.cluster.connect_config()?,
         settings,
-        promise: match (args.transaction.plan(settings.acks, context.seed)?, args.idempotent) {
-            (Some(transactions), _) => Promise::Transactional(transactions),
-            (None, true) => Promise::Idempotent,
-            (None, false) => Promise::None,
+        guarantee: match (args.transaction.plan(settings.acks, context.seed)?, args.idempotent) {
+            (Some(transactions), _) => DeliveryGuarantee::Transactional(transactions),
+            (None, true) => DeliveryGuarantee::Idempotent,
+            (None, false) => DeliveryGuarantee::None,
         },
         shape: args.write.shape(0)?,
         goal: args.write.goal(pattern.as_ref()),
         pattern,
-        // Batches made beforehand know no transactions.
-        fresh: args.fresh || args.transaction.is_on(),
+        // Batch templates do not support transactions.
+        fresh: args.fresh || args.transaction.is_enabled(),
         seed: context.seed,
     };
     let (acks, goal) = (plan.settings.acks, plan.goal);
     let from = match (&plan.pattern, plan.shape.keys) {
         (Some(_), _) => "intended time",
-        (None, Keys::None) if !plan.fresh => "sending",
+        (None, KeyDistribution::None) if !plan.fresh => "sending",
         (None, _) => "handing over",
     };
-    let shares = threads::share_out(&args.target)?;
-    let (threads, partitions) = (shares.len(), shares[0].topic.partitions.len());
-    let meter = Meter::start(context)?;
+    let assignments = threads::assign_partitions(&args.target)?;
+    let (threads, partitions) = (assignments.len(), assignments[0].topic.partitions.len());
+    let meter = UsageMeter::start(context)?;
     context.link.begin(goal);
-    let (results, counted) =
-        threads::run(shares, &args.target.cluster.pin, &context.link, |share, tally| {
-            work(share, tally, plan)
+    let (results, totals) =
+        threads::run(assignments, &args.target.cluster.pin, &context.link, |assignment, tally| {
+            run_worker(assignment, tally, plan)
         })?;
-    let began = results.iter().map(|(began, _)| *began).min().unwrap_or_else(reactor::now);
+    let started = results.iter().map(|(started, _)| *started).min().unwrap_or_else(reactor::now);
     let mut stats = SendStats::new();
     for (_, thread) in results {
         stats.add(thread);
@@ -78,38 +78,38 @@ pub(super) fn run(args: &ProduceArgs, context: &Context) -> Result<Report, Clien
     report.put("topic", args.target.topic.as_str());
     report.put("partitions", partitions);
     report.put("threads", threads);
-    put_arrivals(&mut report, &args.write, &counted)?;
-    put_sent(&mut report, &stats, began);
+    put_arrivals(&mut report, &args.write, &totals)?;
+    put_sent(&mut report, &stats, started);
     let to = if acks == 0 { "handing to the socket" } else { "acknowledgement" };
     report.put("latency_from", from);
     report.put("latency_to", to);
-    report.put_latency(Latency { name: "latency", from, to, histogram: counted.latencies.get("latency") });
-    put_transactions(&mut report, &stats, &counted);
-    let work = Work { records: stats.records, bytes: stats.value_bytes, requests: stats.requests };
+    report.put_latency(Latency { name: "latency", from, to, histogram: totals.latencies.get("latency") });
+    put_transactions(&mut report, &stats, &totals);
+    let work = WorkTotals { records: stats.records, bytes: stats.value_bytes, requests: stats.requests };
     meter.stop(&mut report, work)?;
     Ok(report)
 }
 
-/// When records were to come, and how many should have.
+/// Adds the arrival pattern, the number of scheduled records and the error count to the report.
 pub(super) fn put_arrivals(
     report: &mut Report,
     write: &WriteArgs,
-    counted: &Window,
+    totals: &Window,
 ) -> Result<(), ClientError> {
     match write.pattern()? {
         Some(pattern) => {
             report.put("arrivals", pattern.describe());
-            report.put("records_due", counted.due);
+            report.put("records_due", totals.due);
         }
         None => report.put("arrivals", "closed"),
     }
-    report.put("errors", counted.errors);
+    report.put("errors", totals.errors);
     Ok(())
 }
 
-/// How much was written since `began`, and how fast.
-pub(super) fn put_sent(report: &mut Report, stats: &SendStats, began: Instant) {
-    let seconds = stats.last_ack.map_or(Duration::ZERO, |last| last.since(began)).as_secs_f64();
+/// Adds the produced totals, and the throughput since `started`, to the report.
+pub(super) fn put_sent(report: &mut Report, stats: &SendStats, started: Instant) {
+    let seconds = stats.last_ack.map_or(Duration::ZERO, |last| last.since(started)).as_secs_f64();
     report.put("records", stats.records);
     report.put("value_bytes", stats.value_bytes);
     report.put("batch_bytes", stats.batch_bytes);
@@ -122,9 +122,9 @@ pub(super) fn put_sent(report: &mut Report, stats: &SendStats, began: Instant) {
     report.put("requests_per_s", per_second(stats.requests, seconds));
 }
 
-/// Transactions, where there were any.
-pub(super) fn put_transactions(report: &mut Report, stats: &SendStats, counted: &Window) {
-    let (commits, aborts) = (counted.latencies.get(COMMIT), counted.latencies.get(ABORT));
+/// Adds transaction counts and latencies to the report, if there were any transactions.
+pub(super) fn put_transactions(report: &mut Report, stats: &SendStats, totals: &Window) {
+    let (commits, aborts) = (totals.latencies.get(COMMIT), totals.latencies.get(ABORT));
     if commits.count() + aborts.count() == 0 {
         return;
     }
@@ -139,37 +139,46 @@ pub(super) fn put_transactions(report: &mut Report, stats: &SendStats, counted: 
     }
 }
 
-async fn work(share: Share, tally: Rc<Tally>, plan: Plan) -> Result<(Instant, SendStats), ClientError> {
-    let cluster = Rc::new(Cluster::connect(&plan.access).await?);
-    cluster.topic(&share.topic.name).await?;
-    let mut source = RecordSource::new(plan.shape, plan.seed, share.place(), 0);
-    let templates = templates(&mut source, &plan)?;
-    let counting = Counting { tally, latency: "latency", done: Done::Acknowledged };
-    let lanes = Lanes::open(&cluster, &share, plan.settings, plan.promise.clone(), counting).await?;
-    let stop = Stop::of(plan.goal, &share);
-    let began = reactor::now();
+async fn run_worker(
+    assignment: ThreadAssignment,
+    tally: Rc<Tally>,
+    plan: Plan,
+) -> Result<(Instant, SendStats), ClientError> {
+    let cluster = Rc::new(Cluster::connect(&plan.connect_config).await?);
+    cluster.topic(&assignment.topic.name).await?;
+    let mut source = RecordSource::new(plan.shape, plan.seed, assignment.index_and_count(), 0);
+    let templates = build_templates(&mut source, &plan)?;
+    let metrics = SenderMetrics { tally, latency: "latency", completion: Completion::Acknowledged };
+    let producer =
+        Producer::open(&cluster, &assignment, plan.settings, plan.guarantee.clone(), metrics).await?;
+    let stop = StopCondition::for_thread(plan.goal, &assignment);
+    let started = reactor::now();
     if !templates.is_empty() {
-        lanes.flood(&templates, &mut source, stop).await;
-        return Ok((began, lanes.finish().await?));
+        producer.run_templates(&templates, &mut source, stop).await;
+        return Ok((started, producer.finish().await?));
     }
-    let write = |lanes: &Lanes, number: u64, intended: Instant| {
-        let key = source.draw();
-        lanes.push(lanes.place(key, number), source.record(), intended);
+    let write = |producer: &Producer, number: u64, intended: Instant| {
+        let key = source.advance();
+        producer.push(producer.partition_index(key, number), source.record(), intended);
     };
     match &plan.pattern {
-        Some(pattern) => lanes.pace(pattern.start(began, share.place(), plan.seed), stop, write).await,
-        None => lanes.crowd(stop, write).await,
+        Some(pattern) => {
+            producer
+                .run_open_loop(pattern.start(started, assignment.index_and_count(), plan.seed), stop, write)
+                .await
+        }
+        None => producer.run_closed_loop(stop, write).await,
     }
-    Ok((began, lanes.finish().await?))
+    Ok((started, producer.finish().await?))
 }
 
-/// Batches for a closed loop. None at a rate, nor with keys (those say which partition a record goes to), nor when each
-/// record is to be made anew.
-fn templates(source: &mut RecordSource, plan: &Plan) -> Result<Vec<Template>, ClientError> {
+/// Builds the batch templates for a closed loop. Returns none in an open loop, with `--fresh`, or if records
+/// have keys, because keys determine the partition.
+fn build_templates(source: &mut RecordSource, plan: &Plan) -> Result<Vec<Template>, ClientError> {
     if plan.pattern.is_some() || source.has_keys() || plan.fresh {
         return Ok(Vec::new());
     }
-    let made: Result<Vec<_>, _> =
+    let templates: Result<Vec<_>, _> =
         (0..TEMPLATES_MAX).map(|_| Template::new(source, plan.settings.batches)).collect();
-    made.map_err(|error| ClientError::Usage(format!("cannot build a batch: {error}")))
+    templates.map_err(|error| ClientError::Usage(format!("cannot build a batch: {error}")))
 }

@@ -1,110 +1,122 @@
-//! The clients of a workload as command lines, and how many of them it takes until more do not give more.
+//! Builds the client command lines of a workload, and searches for the client concurrency that saturates the
+//! broker.
 
-use super::exercise::Exercise;
+use super::harness::WorkloadCommands;
 use super::plan::{Flow, Workload};
 use crate::limits::THREADS_MAX;
 
-/// How long an incomplete batch waits in an open loop; records that are sent one by one do not wait.
+/// Linger time in open loops. Workloads with one record per batch do not linger.
 const LINGER_MS: f64 = 1.0;
 
-/// For ever, for a consumer that is stopped when the writer has ended.
+/// An effectively unlimited duration, for consumers that are stopped when the producer finishes.
 const UNTIL_STOPPED_S: u64 = 100_000_000;
 
-/// Threads, and requests in flight of each.
+/// Client concurrency: the number of threads and the in-flight requests per thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Clients {
+pub(crate) struct Concurrency {
     pub(crate) threads: usize,
     pub(crate) in_flight: usize,
 }
 
-/// Of one thread at first, and at most.
+/// In-flight requests per thread at successive search steps. The final step uses [`IN_FLIGHT_MAX`].
 const IN_FLIGHT: [usize; 3] = [5, 10, 20];
 const IN_FLIGHT_MAX: usize = 60;
 
-/// Threads are tried up to so many for each core of this machine.
+/// Maximum client threads per core of this machine.
 const THREADS_PER_CORE: usize = 4;
 
-/// A rate this much above the best so far is more.
-const MORE: f64 = 1.1;
+/// A step is an improvement if its throughput exceeds the best so far by this factor.
+const IMPROVEMENT_FACTOR: f64 = 1.1;
 
-/// So many rungs without more end the search.
-const PATIENCE: usize = 2;
+/// The search ends after this many consecutive steps without improvement.
+const STEPS_WITHOUT_IMPROVEMENT_MAX: usize = 2;
 
-/// A rate within this share of the best is as good.
-const AS_GOOD: f64 = 0.9;
+/// A throughput of at least this fraction of the best counts as equal to it.
+const NEAR_BEST_FRACTION: f64 = 0.9;
 
-/// Going up a ladder of clients, with the rate that each gave.
+/// A search through increasing client concurrency, which records the throughput of each step.
 #[derive(Clone, Debug)]
-pub(crate) struct Search {
-    rungs: Vec<Clients>,
+pub(crate) struct SaturationSearch {
+    levels: Vec<Concurrency>,
     rates: Vec<f64>,
 }
 
-/// What a search came to.
+/// The result of a [`SaturationSearch`].
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Enough {
-    pub(crate) clients: Clients,
+pub(crate) struct Saturation {
+    pub(crate) clients: Concurrency,
     pub(crate) records_per_s: f64,
-    /// More clients did not give more; else the ladder was too short.
+    /// Whether throughput stopped improving. If `false`, the search ran out of steps first.
     pub(crate) saturates: bool,
 }
 
-impl Search {
-    /// Up a ladder of more threads and more in flight together, since either alone may be what is short.
-    pub(crate) fn of(workload: &Workload, cores: usize) -> Self {
+impl SaturationSearch {
+    /// Creates a search that raises threads and in-flight requests together, because either one may be the
+    /// bottleneck.
+    pub(crate) fn new(workload: &Workload, cores: usize) -> Self {
         let threads_max = (cores * THREADS_PER_CORE).clamp(1, THREADS_MAX);
         let threads = std::iter::successors(Some(1), |threads| Some(threads * 2));
         let steps = threads.take_while(|threads| *threads <= threads_max).enumerate();
-        let mut ladder: Vec<Clients> = steps
-            .map(|(step, threads)| Clients { threads, in_flight: IN_FLIGHT[step.min(IN_FLIGHT.len() - 1)] })
+        let mut candidates: Vec<Concurrency> = steps
+            .map(|(step, threads)| Concurrency {
+                threads,
+                in_flight: IN_FLIGHT[step.min(IN_FLIGHT.len() - 1)],
+            })
             .collect();
-        ladder.push(Clients { threads: threads_max, in_flight: IN_FLIGHT_MAX });
-        let mut rungs: Vec<Clients> = Vec::new();
-        for rung in ladder {
-            // A thread without a partition has nothing to do, and a consumer has one request in flight.
-            let threads = rung.threads.min(workload.partitions as usize);
-            let in_flight = if workload.flow == Flow::Read { 1 } else { rung.in_flight };
-            let rung = Clients { threads, in_flight };
-            if !rungs.contains(&rung) {
-                rungs.push(rung);
+        candidates.push(Concurrency { threads: threads_max, in_flight: IN_FLIGHT_MAX });
+        let mut levels: Vec<Concurrency> = Vec::new();
+        for level in candidates {
+            // Each thread needs at least one partition, and a consumer has only one request in flight.
+            let threads = level.threads.min(workload.partitions as usize);
+            let in_flight = if workload.flow == Flow::Read { 1 } else { level.in_flight };
+            let level = Concurrency { threads, in_flight };
+            if !levels.contains(&level) {
+                levels.push(level);
             }
         }
-        Self { rungs, rates: Vec::new() }
+        Self { levels, rates: Vec::new() }
     }
 
-    /// What to try next; nothing when it is known what is enough.
-    pub(crate) fn next(&self) -> Option<Clients> {
-        if self.since_more() >= PATIENCE { None } else { self.rungs.get(self.rates.len()).copied() }
+    /// Returns the concurrency to try next, or `None` if the search is complete.
+    pub(crate) fn next(&self) -> Option<Concurrency> {
+        if self.steps_since_improvement() >= STEPS_WITHOUT_IMPROVEMENT_MAX {
+            None
+        } else {
+            self.levels.get(self.rates.len()).copied()
+        }
     }
 
-    /// What the next clients gave.
-    pub(crate) fn put(&mut self, records_per_s: f64) {
+    /// Records the throughput of the concurrency last returned by [`SaturationSearch::next`].
+    pub(crate) fn record(&mut self, records_per_s: f64) {
         self.rates.push(records_per_s);
     }
 
-    /// The most clients that give as much as any; nothing if nothing was tried. Fewer would do as long as the machine is
-    /// as it was, and would be what is short as soon as it answers a little later.
-    pub(crate) fn enough(&self) -> Option<Enough> {
+    /// Returns the highest concurrency whose throughput is close to the best, or `None` if no step had any
+    /// throughput.
+    ///
+    /// A lower concurrency might suffice now, but would become the bottleneck as soon as latency rises
+    /// slightly.
+    pub(crate) fn saturation(&self) -> Option<Saturation> {
         let best = self.rates.iter().copied().fold(0.0, f64::max);
-        let place = self.rates.iter().rposition(|rate| *rate > 0.0 && *rate >= best * AS_GOOD)?;
-        // With a single rung there are no more clients to be had: one partition, one consumer.
-        let saturates = self.rungs.len() == 1 || self.since_more() > 0;
-        Some(Enough { clients: self.rungs[place], records_per_s: best, saturates })
+        let index = self.rates.iter().rposition(|rate| *rate > 0.0 && *rate >= best * NEAR_BEST_FRACTION)?;
+        // A single level (one partition, one consumer) cannot be exceeded, so it counts as saturated.
+        let saturates = self.levels.len() == 1 || self.steps_since_improvement() > 0;
+        Some(Saturation { clients: self.levels[index], records_per_s: best, saturates })
     }
 
-    /// Rungs since the last that gave more.
-    fn since_more(&self) -> usize {
+    /// Returns the number of steps since the last improvement.
+    fn steps_since_improvement(&self) -> usize {
         let mut best = 0.0;
         let mut since = 0;
         for rate in &self.rates {
-            since = if *rate > best * MORE { 0 } else { since + 1 };
+            since = if *rate > best * IMPROVEMENT_FACTOR { 0 } else { since + 1 };
             best = f64::max(best, *rate);
         }
         since
     }
 }
 
-/// Which broker, and which of its topics.
+/// The broker and topic to run against.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) bootstrap: String,
@@ -112,18 +124,18 @@ pub(crate) struct Target {
     pub(crate) topic: String,
 }
 
-/// How much of a workload.
+/// The intensity and duration of one run of a workload.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Amount {
-    pub(crate) clients: Clients,
-    /// Records a second of an open loop; nothing: flat out.
+pub(crate) struct LoadParams {
+    pub(crate) clients: Concurrency,
+    /// Records per second in an open loop, or `None` for maximum throughput.
     pub(crate) rate: Option<f64>,
     pub(crate) seconds: f64,
     pub(crate) records_max: u64,
 }
 
 impl Workload {
-    /// As long as an open loop's batches wait.
+    /// Returns the linger time to use in an open loop.
     pub(crate) fn linger_ms(&self) -> f64 {
         if self.batch_bytes > self.record_bytes { LINGER_MS } else { 0.0 }
     }
@@ -135,42 +147,43 @@ impl Workload {
         }
     }
 
-    /// The commands of it.
-    pub(crate) fn exercise(&self, target: &Target, amount: &Amount) -> Exercise {
+    /// Returns the commands that run this workload.
+    pub(crate) fn commands(&self, target: &Target, params: &LoadParams) -> WorkloadCommands {
         match self.flow {
             Flow::Write { readers } => {
                 let reader = || {
                     format!(
                         "consume {} --from end --seconds {UNTIL_STOPPED_S}",
-                        target.line(amount.clients.threads)
+                        target.common_args(params.clients.threads)
                     )
                 };
-                Exercise::Write {
-                    writer: self.writer(target, amount),
+                WorkloadCommands::Write {
+                    writer: self.produce_command(target, params),
                     readers: (0..readers).map(|_| reader()).collect(),
                 }
             }
             Flow::Read => {
-                let reader = format!("consume {} --from beginning", target.line(amount.clients.threads));
-                Exercise::Read { reader, seconds: amount.seconds }
+                let reader =
+                    format!("consume {} --from beginning", target.common_args(params.clients.threads));
+                WorkloadCommands::Read { reader, seconds: params.seconds }
             }
         }
     }
 
-    /// The commands that write what it reads.
-    pub(crate) fn filling(&self, target: &Target, amount: &Amount) -> Exercise {
-        Exercise::Write { writer: self.writer(target, amount), readers: Vec::new() }
+    /// Returns the commands that produce this workload's records without consuming them.
+    pub(crate) fn prefill_commands(&self, target: &Target, params: &LoadParams) -> WorkloadCommands {
+        WorkloadCommands::Write { writer: self.produce_command(target, params), readers: Vec::new() }
     }
 
-    fn writer(&self, target: &Target, amount: &Amount) -> String {
-        let Amount { clients, rate, seconds, records_max } = amount;
+    fn produce_command(&self, target: &Target, params: &LoadParams) -> String {
+        let LoadParams { clients, rate, seconds, records_max } = params;
         let arrivals = match rate {
             Some(rate) => format!("--arrivals poisson --rate {rate:.3} --linger-ms {}", self.linger_ms()),
             None => String::new(),
         };
         format!(
             "produce {} --size fixed:{} --batch-bytes {} --in-flight {} --seconds {seconds} --records {records_max} {arrivals}",
-            target.line(clients.threads),
+            target.common_args(clients.threads),
             self.record_bytes,
             self.batch_bytes,
             clients.in_flight,
@@ -179,7 +192,7 @@ impl Workload {
 }
 
 impl Target {
-    fn line(&self, threads: usize) -> String {
+    fn common_args(&self, threads: usize) -> String {
         let Self { bootstrap, timeout_ms, topic } = self;
         format!("--server {bootstrap} --timeout-ms {timeout_ms} --topic {topic} --threads {threads}")
     }
@@ -188,72 +201,78 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profile::plan::{Size, steps};
+    use crate::profile::plan::{ProfileSize, steps};
 
     fn workload(partitions: u32) -> Workload {
-        let six = steps(Size::Full, 1).into_iter().map(|step| step.case.workload);
-        let mut found = six.into_iter().find(|workload| workload.flow == Flow::Write { readers: 0 }).unwrap();
+        let workloads = steps(ProfileSize::Full, 1).into_iter().map(|step| step.case.workload);
+        let mut found =
+            workloads.into_iter().find(|workload| workload.flow == Flow::Write { readers: 0 }).unwrap();
         found.partitions = partitions;
         found
     }
 
-    fn clients(threads: usize, in_flight: usize) -> Clients {
-        Clients { threads, in_flight }
+    fn clients(threads: usize, in_flight: usize) -> Concurrency {
+        Concurrency { threads, in_flight }
     }
 
-    /// Goes up the ladder of two cores with these rates; how many were asked for, and what was enough.
-    fn search(partitions: u32, rates: &[f64]) -> (usize, Enough) {
-        let mut search = Search::of(&workload(partitions), 2);
+    /// Runs a search for two cores with the given throughputs. Returns the number of steps tried and the
+    /// result.
+    fn search(partitions: u32, rates: &[f64]) -> (usize, Saturation) {
+        let mut search = SaturationSearch::new(&workload(partitions), 2);
         for rate in rates {
             if search.next().is_none() {
                 break;
             }
-            search.put(*rate);
+            search.record(*rate);
         }
-        (search.rates.len(), search.enough().unwrap())
+        (search.rates.len(), search.saturation().unwrap())
     }
 
     #[test]
-    fn the_search_ends_when_more_clients_twice_give_no_more_and_takes_the_most_that_did() {
-        let (tried, enough) = search(100, &[100.0, 150.0, 155.0, 100.0, 400.0]);
+    fn search_stops_after_two_steps_without_improvement() {
+        let (tried, saturation) = search(100, &[100.0, 150.0, 155.0, 100.0, 400.0]);
         assert_eq!(tried, 4);
-        assert_eq!((enough.clients, enough.saturates), (clients(4, 20), true));
-        assert!((enough.records_per_s - 155.0).abs() < 1e-9);
+        assert_eq!((saturation.clients, saturation.saturates), (clients(4, 20), true));
+        assert!((saturation.records_per_s - 155.0).abs() < 1e-9);
     }
 
     #[test]
-    fn one_weak_rung_does_not_end_it() {
-        let (tried, enough) = search(100, &[100.0, 90.0, 150.0, 150.0, 150.0]);
-        assert_eq!((tried, enough.clients), (5, clients(8, 60)));
+    fn one_slow_step_does_not_stop_search() {
+        let (tried, saturation) = search(100, &[100.0, 90.0, 150.0, 150.0, 150.0]);
+        assert_eq!((tried, saturation.clients), (5, clients(8, 60)));
     }
 
     #[test]
-    fn what_still_grows_at_the_top_is_not_saturated() {
-        let (tried, enough) = search(100, &[100.0, 200.0, 300.0, 400.0, 500.0, 600.0]);
-        assert_eq!((tried, enough.clients, enough.saturates), (5, clients(8, 60), false));
+    fn growth_at_last_step_is_not_saturated() {
+        let (tried, saturation) = search(100, &[100.0, 200.0, 300.0, 400.0, 500.0, 600.0]);
+        assert_eq!((tried, saturation.clients, saturation.saturates), (5, clients(8, 60), false));
     }
 
     #[test]
-    fn threads_are_no_more_than_partitions_and_no_rung_is_tried_twice() {
-        let rungs = Search::of(&workload(1), 2).rungs;
-        assert_eq!(rungs, [clients(1, 5), clients(1, 10), clients(1, 20), clients(1, 60)]);
+    fn levels_are_distinct_and_capped_by_partitions() {
+        let levels = SaturationSearch::new(&workload(1), 2).levels;
+        assert_eq!(levels, [clients(1, 5), clients(1, 10), clients(1, 20), clients(1, 60)]);
         let reading = |partitions| Workload { flow: Flow::Read, ..workload(partitions) };
-        assert_eq!(Search::of(&reading(1), 2).rungs.len(), 1);
-        assert_eq!(Search::of(&reading(6), 2).rungs.len(), 4);
+        assert_eq!(SaturationSearch::new(&reading(1), 2).levels.len(), 1);
+        assert_eq!(SaturationSearch::new(&reading(6), 2).levels.len(), 4);
     }
 
     #[test]
-    fn readers_follow_the_tail_and_only_open_loops_have_a_rate() {
+    fn consumers_start_at_end_and_only_open_loops_have_rate() {
         let target = Target { bootstrap: "b:1".into(), timeout_ms: 5, topic: "t".into() };
-        let amount = Amount { clients: clients(2, 10), rate: None, seconds: 2.0, records_max: 9 };
+        let params = LoadParams { clients: clients(2, 10), rate: None, seconds: 2.0, records_max: 9 };
         let two = Workload { flow: Flow::Write { readers: 2 }, ..workload(6) };
-        let Exercise::Write { writer, readers } = two.exercise(&target, &amount) else { panic!("it writes") };
+        let WorkloadCommands::Write { writer, readers } = two.commands(&target, &params) else {
+            panic!("expected a write workload")
+        };
         assert!(!writer.contains("--rate") && writer.contains("--records 9"), "{writer}");
         assert!(readers.len() == 2 && readers.iter().all(|reader| reader.contains("--from end")));
-        let open = Amount { rate: Some(1234.5), ..amount };
-        let Exercise::Write { writer, .. } = two.exercise(&target, &open) else { panic!("it writes") };
+        let open = LoadParams { rate: Some(1234.5), ..params };
+        let WorkloadCommands::Write { writer, .. } = two.commands(&target, &open) else {
+            panic!("expected a write workload")
+        };
         assert!(writer.contains("--arrivals poisson --rate 1234.500"), "{writer}");
         let reading = Workload { flow: Flow::Read, ..two };
-        assert!(matches!(reading.exercise(&target, &amount), Exercise::Read { .. }));
+        assert!(matches!(reading.commands(&target, &params), WorkloadCommands::Read { .. }));
     }
 }

@@ -1,4 +1,4 @@
-//! What the machine can do without any broker: its disk past the page cache, and its loopback.
+//! Benchmarks the machine without a broker: the disk with direct I/O, and the loopback interface.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,22 +14,22 @@ use crate::histogram::Histogram;
 use crate::limits::{PROFILE_BLOCK_BYTES, PROFILE_LOOPBACK_SEND_BYTES};
 use crate::tally::StopFlag;
 
-/// Smallest write that a log makes durable.
-const SYNCED_BYTES: usize = 4096;
+/// Size of each write in the sync benchmark: the smallest write that a log makes durable.
+const SYNC_WRITE_BYTES: usize = 4096;
 
-/// Blocks on their way to or from the disk at a time.
-const DEPTH: usize = 16;
+/// Number of concurrent block reads or writes.
+const QUEUE_DEPTH: usize = 16;
 
-/// Times that the file is written and read: the best counts.
+/// Number of times the file is written and read. The best throughput is reported.
 const PASSES: usize = 3;
 
-/// Writers with a sync each, at the same time.
-const SYNCERS: [usize; 4] = [1, 4, 16, 64];
+/// The numbers of concurrent writers tried in the sync benchmark.
+const SYNC_WRITER_COUNTS: [usize; 4] = [1, 4, 16, 64];
 
-/// Connections at the same time.
-const CONNECTIONS: [usize; 3] = [1, 2, 4];
+/// The numbers of concurrent connections tried in the loopback benchmark.
+const CONNECTION_COUNTS: [usize; 3] = [1, 2, 4];
 
-/// A member of the profile.
+/// The `limits` object of a profile.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Limits {
     pub(crate) sync_p50_ms: f64,
@@ -42,34 +42,44 @@ pub(crate) struct Limits {
     pub(crate) disk_bytes: u64,
 }
 
-/// How long to look.
+/// The size and duration of the benchmarks.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Effort {
-    /// Of the file that is written and read.
+pub(crate) struct BenchmarkSettings {
+    /// Size of the file that is written and read.
     pub(crate) file_bytes: u64,
-    /// For each thing that is counted in a time.
-    pub(crate) each: Duration,
+    /// Duration of each timed benchmark.
+    pub(crate) duration: Duration,
 }
 
-/// Measures in a folder of the disk that the broker writes to. `None` when it was asked to stop.
-pub(crate) fn measure(dir: &Path, effort: Effort, stop: &StopFlag) -> Result<Option<Limits>, ClientError> {
-    let cannot =
-        |cause| ClientError::Local { what: format!("cannot measure the disk in {}", dir.display()), cause };
-    let disk_bytes = reactor::fs::space(dir).map_err(cannot)?.total_bytes;
-    let (folder, stopped) = (dir.to_path_buf(), stop.clone());
-    let work = move || async move { disk(&folder, effort, &stopped).await };
-    let Some(disk) =
-        reactor::Builder::new("profile-disk").run(work).map_err(ClientError::no_reactor)?.map_err(cannot)?
+/// Runs the benchmarks. `dir` must be on the broker's data disk. Returns `None` if interrupted.
+pub(crate) fn measure(
+    dir: &Path,
+    settings: BenchmarkSettings,
+    stop: &StopFlag,
+) -> Result<Option<Limits>, ClientError> {
+    let disk_error = |cause| ClientError::Local {
+        context: format!("cannot measure the disk in {}", dir.display()),
+        cause,
+    };
+    let disk_bytes = reactor::fs::space(dir).map_err(disk_error)?.total_bytes;
+    let (owned_dir, stop_flag) = (dir.to_path_buf(), stop.clone());
+    let work = move || async move { benchmark_disk(&owned_dir, settings, &stop_flag).await };
+    let Some(disk) = reactor::Builder::new("profile-disk")
+        .run(work)
+        .map_err(ClientError::reactor_failed)?
+        .map_err(disk_error)?
     else {
         return Ok(None);
     };
     let mut network_bytes_per_s: f64 = 0.0;
-    for connections in CONNECTIONS {
+    for connections in CONNECTION_COUNTS {
         if stop.is_set() {
             return Ok(None);
         }
-        let rate = loopback(connections, effort.each)
-            .map_err(|cause| ClientError::Local { what: "cannot measure the loopback".to_owned(), cause })?;
+        let rate = loopback(connections, settings.duration).map_err(|cause| ClientError::Local {
+            context: "cannot measure the loopback".to_owned(),
+            cause,
+        })?;
         network_bytes_per_s = network_bytes_per_s.max(rate);
     }
     Ok(Some(Limits {
@@ -84,50 +94,58 @@ pub(crate) fn measure(dir: &Path, effort: Effort, stop: &StopFlag) -> Result<Opt
     }))
 }
 
-struct Disk {
+struct DiskResults {
     syncs: Histogram,
     syncs_per_s: f64,
     append_bytes_per_s: f64,
     read_bytes_per_s: f64,
 }
 
-async fn disk(dir: &Path, effort: Effort, stop: &StopFlag) -> io::Result<Option<Disk>> {
+async fn benchmark_disk(
+    dir: &Path,
+    settings: BenchmarkSettings,
+    stop: &StopFlag,
+) -> io::Result<Option<DiskResults>> {
     let path = dir.join(format!("loadgen-profile-{:016x}.tmp", reactor::random_u64()));
     let options = OpenOptions::new().read(true).write(true).create_new(true).direct(true);
     let file = File::open(&path, &options).await?;
-    // Without a name it is gone when this program is, however it ends.
+    // Unlink the file now so that it disappears however the process ends.
     reactor::fs::remove_file(&path).await?;
-    let blocks = (effort.file_bytes / PROFILE_BLOCK_BYTES as u64).max(1);
-    // A log has its files before it writes to them.
+    let blocks = (settings.file_bytes / PROFILE_BLOCK_BYTES as u64).max(1);
+    // Preallocate the file, as a log does.
     file.allocate(0, blocks * PROFILE_BLOCK_BYTES as u64).await?;
-    let mut found =
-        Disk { syncs: Histogram::new(), syncs_per_s: 0.0, append_bytes_per_s: 0.0, read_bytes_per_s: 0.0 };
+    let mut results = DiskResults {
+        syncs: Histogram::new(),
+        syncs_per_s: 0.0,
+        append_bytes_per_s: 0.0,
+        read_bytes_per_s: 0.0,
+    };
     for _ in 0..PASSES {
-        found.append_bytes_per_s = found.append_bytes_per_s.max(append(&file, blocks).await?);
+        results.append_bytes_per_s = results.append_bytes_per_s.max(append(&file, blocks).await?);
         if stop.is_set() {
             return Ok(None);
         }
-        found.read_bytes_per_s = found.read_bytes_per_s.max(read(&file, blocks).await?);
+        results.read_bytes_per_s = results.read_bytes_per_s.max(read(&file, blocks).await?);
     }
-    for syncers in SYNCERS {
+    for writers in SYNC_WRITER_COUNTS {
         if stop.is_set() {
             return Ok(None);
         }
-        let (latencies, rate) = sync(&file, syncers, blocks, effort.each).await?;
-        if syncers == 1 {
-            found.syncs = latencies;
+        let (latencies, rate) = sync(&file, writers, blocks, settings.duration).await?;
+        if writers == 1 {
+            results.syncs = latencies;
         }
-        found.syncs_per_s = found.syncs_per_s.max(rate);
+        results.syncs_per_s = results.syncs_per_s.max(rate);
     }
-    Ok(Some(found))
+    Ok(Some(results))
 }
 
-/// Writes so many blocks in order, and makes them durable.
+/// Writes `blocks` blocks sequentially and syncs them. Returns bytes per second.
 async fn append(file: &File, blocks: u64) -> io::Result<f64> {
-    // Of chance: some disks do not write zeros, nor what repeats.
-    let block = noise(PROFILE_BLOCK_BYTES);
-    let began = reactor::now();
-    each_block(
+    // Use random data, because some disks skip or deduplicate zeros and repeated patterns.
+    let block = random_bytes(PROFILE_BLOCK_BYTES);
+    let started = reactor::now();
+    for_each_block(
         blocks,
         move |file, position| {
             let block = block.clone();
@@ -137,12 +155,13 @@ async fn append(file: &File, blocks: u64) -> io::Result<f64> {
     )
     .await?;
     file.sync_data().await?;
-    Ok((blocks * PROFILE_BLOCK_BYTES as u64) as f64 / began.elapsed().as_secs_f64())
+    Ok((blocks * PROFILE_BLOCK_BYTES as u64) as f64 / started.elapsed().as_secs_f64())
 }
 
+/// Reads `blocks` blocks sequentially. Returns bytes per second.
 async fn read(file: &File, blocks: u64) -> io::Result<f64> {
-    let began = reactor::now();
-    each_block(
+    let started = reactor::now();
+    for_each_block(
         blocks,
         |file, position| async move {
             let buffer = reactor::aligned(PROFILE_BLOCK_BYTES);
@@ -155,20 +174,20 @@ async fn read(file: &File, blocks: u64) -> io::Result<f64> {
         file,
     )
     .await?;
-    Ok((blocks * PROFILE_BLOCK_BYTES as u64) as f64 / began.elapsed().as_secs_f64())
+    Ok((blocks * PROFILE_BLOCK_BYTES as u64) as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Does something to all blocks, [`DEPTH`] at a time, in order.
-async fn each_block<Doing>(
+/// Runs `work` on each block in order, with [`QUEUE_DEPTH`] operations in flight.
+async fn for_each_block<Fut>(
     blocks: u64,
-    work: impl Fn(File, u64) -> Doing + Clone + 'static,
+    work: impl Fn(File, u64) -> Fut + Clone + 'static,
     file: &File,
 ) -> io::Result<()>
 where
-    Doing: Future<Output = io::Result<()>> + 'static,
+    Fut: Future<Output = io::Result<()>> + 'static,
 {
     let next = std::rc::Rc::new(std::cell::Cell::new(0));
-    let tasks: Vec<_> = (0..DEPTH)
+    let tasks: Vec<_> = (0..QUEUE_DEPTH)
         .map(|_| {
             let (next, work, file) = (next.clone(), work.clone(), file.clone());
             reactor::spawn(Priority::Latency, "block", async move {
@@ -180,30 +199,31 @@ where
             })
         })
         .collect();
-    let mut done = Ok(());
+    let mut result = Ok(());
     for task in tasks {
-        let each: io::Result<()> = task.await;
-        done = done.and(each);
+        let task_result: io::Result<()> = task.await;
+        result = result.and(task_result);
     }
-    done
+    result
 }
 
-/// Small writes, each made durable, so many at a time, for a time: how long each took, and how many there were a second.
-async fn sync(file: &File, syncers: usize, blocks: u64, time: Duration) -> io::Result<(Histogram, f64)> {
-    let began = reactor::now();
-    let places = blocks * (PROFILE_BLOCK_BYTES / SYNCED_BYTES) as u64;
-    let tasks: Vec<_> = (0..syncers)
-        .map(|syncer| {
+/// Runs `writers` concurrent loops of small synced writes for `duration`. Returns the latencies and the syncs
+/// per second.
+async fn sync(file: &File, writers: usize, blocks: u64, duration: Duration) -> io::Result<(Histogram, f64)> {
+    let started = reactor::now();
+    let slots = blocks * (PROFILE_BLOCK_BYTES / SYNC_WRITE_BYTES) as u64;
+    let tasks: Vec<_> = (0..writers)
+        .map(|writer| {
             let file = file.clone();
             reactor::spawn(Priority::Latency, "sync", async move {
-                let data = noise(SYNCED_BYTES);
-                let (mut place, mut latencies) = (syncer as u64, Histogram::new());
-                while began.elapsed() < time {
-                    let position = place % places * SYNCED_BYTES as u64;
+                let data = random_bytes(SYNC_WRITE_BYTES);
+                let (mut slot, mut latencies) = (writer as u64, Histogram::new());
+                while started.elapsed() < duration {
+                    let position = slot % slots * SYNC_WRITE_BYTES as u64;
                     let start = reactor::now();
                     file.write_and_sync(data.clone(), position, SyncMethod::LinkedFdatasync).await?;
                     latencies.record(start.elapsed(), 1);
-                    place += syncers as u64;
+                    slot += writers as u64;
                 }
                 Ok(latencies)
             })
@@ -212,18 +232,18 @@ async fn sync(file: &File, syncers: usize, blocks: u64, time: Duration) -> io::R
     let mut all = Histogram::new();
     let mut failed = None;
     for task in tasks {
-        let each: io::Result<Histogram> = task.await;
-        match each {
+        let result: io::Result<Histogram> = task.await;
+        match result {
             Ok(latencies) => all.add(&latencies),
             Err(error) => failed = Some(error),
         }
     }
-    let rate = all.count() as f64 / began.elapsed().as_secs_f64();
+    let rate = all.count() as f64 / started.elapsed().as_secs_f64();
     failed.map_or(Ok((all, rate)), Err)
 }
 
-/// Aligned bytes of chance.
-fn noise(length: usize) -> Bytes {
+/// Returns an aligned buffer of random bytes.
+fn random_bytes(length: usize) -> Bytes {
     let mut bytes = reactor::aligned(length);
     while bytes.len() < length {
         let word = reactor::random_u64().to_le_bytes();
@@ -232,13 +252,13 @@ fn noise(length: usize) -> Bytes {
     bytes.freeze()
 }
 
-/// Bytes a second from one reactor to another, over so many connections.
-fn loopback(connections: usize, time: Duration) -> io::Result<f64> {
-    let (tell, address) = std::sync::mpsc::sync_channel(1);
+/// Returns the loopback throughput between two reactors over `connections` connections, in bytes per second.
+fn loopback(connections: usize, duration: Duration) -> io::Result<f64> {
+    let (address_tx, address) = std::sync::mpsc::sync_channel(1);
     let receiver = reactor::Builder::new("profile-receiver").spawn(move || async move {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::bind(any, &ListenOptions { reuse_port: false, backlog: 16 })?;
-        let _ = tell.send(listener.local_addr()?);
+        let _ = address_tx.send(listener.local_addr()?);
         let mut tasks = Vec::new();
         for _ in 0..connections {
             let (stream, _) = listener.accept().await?;
@@ -246,9 +266,9 @@ fn loopback(connections: usize, time: Duration) -> io::Result<f64> {
         }
         let (mut bytes, mut first, mut last) = (0, None::<Instant>, None::<Instant>);
         for task in tasks {
-            let (count, began, ended): (u64, Instant, Instant) = task.await?;
+            let (count, started, ended): (u64, Instant, Instant) = task.await?;
             bytes += count;
-            first = Some(first.map_or(began, |first| first.min(began)));
+            first = Some(first.map_or(started, |first| first.min(started)));
             last = Some(last.map_or(ended, |last| last.max(ended)));
         }
         let seconds = first.zip(last).map_or(0.0, |(first, last)| last.since(first).as_secs_f64());
@@ -257,13 +277,13 @@ fn loopback(connections: usize, time: Duration) -> io::Result<f64> {
     if let Ok(address) = address.recv() {
         let send = move || async move {
             let data = Bytes::from(vec![b'x'; PROFILE_LOOPBACK_SEND_BYTES]);
-            let began = reactor::now();
+            let started = reactor::now();
             let mut tasks = Vec::new();
             for _ in 0..connections {
                 let stream = TcpStream::connect(address).await?;
                 let data = data.clone();
                 tasks.push(reactor::spawn(Priority::Latency, "send", async move {
-                    while began.elapsed() < time {
+                    while started.elapsed() < duration {
                         stream.send(vec![data.clone()]).await?;
                     }
                     stream.shutdown(reactor::Shutdown::Write)
@@ -279,16 +299,16 @@ fn loopback(connections: usize, time: Duration) -> io::Result<f64> {
     receiver.join()?
 }
 
-/// What came, when it began and when it ended.
+/// Receives until the stream ends. Returns the byte count, the start time and the end time.
 async fn receive(stream: TcpStream) -> io::Result<(u64, Instant, Instant)> {
-    let began = reactor::now();
+    let started = reactor::now();
     let mut bytes = 0;
     let mut buffer = BytesMut::with_capacity(PROFILE_LOOPBACK_SEND_BYTES);
     loop {
-        let (received, back) = stream.recv_into(buffer, 1).await;
-        buffer = back;
+        let (received, returned) = stream.recv_into(buffer, 1).await;
+        buffer = returned;
         match received? {
-            0 => return Ok((bytes, began, reactor::now())),
+            0 => return Ok((bytes, started, reactor::now())),
             count => bytes += count as u64,
         }
         buffer.clear();
@@ -299,27 +319,28 @@ async fn receive(stream: TcpStream) -> io::Result<(u64, Instant, Instant)> {
 mod tests {
     use super::*;
 
-    const EFFORT: Effort = Effort { file_bytes: 16 << 20, each: Duration::from_millis(100) };
+    const SETTINGS: BenchmarkSettings =
+        BenchmarkSettings { file_bytes: 16 << 20, duration: Duration::from_millis(100) };
 
     #[test]
-    fn every_limit_is_a_number_above_zero_and_nothing_stays_in_the_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let limits = measure(folder.path(), EFFORT, &StopFlag::default()).unwrap().unwrap();
+    fn limits_are_positive_and_no_file_is_left_behind() {
+        let dir = tempfile::tempdir().unwrap();
+        let limits = measure(dir.path(), SETTINGS, &StopFlag::default()).unwrap().unwrap();
         assert!(limits.sync_p50_ms > 0.0 && limits.sync_p99_ms >= limits.sync_p50_ms, "{limits:?}");
         assert!(limits.syncs_per_s > 1.0 && limits.disk_bytes > 1 << 20, "{limits:?}");
         for rate in [limits.append_bytes_per_s, limits.read_bytes_per_s, limits.network_bytes_per_s] {
             assert!(rate > 1e6, "{limits:?}");
         }
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
     #[test]
-    fn it_stops_when_it_is_asked_to_and_names_a_folder_that_is_not_there() {
-        let folder = tempfile::tempdir().unwrap();
+    fn honors_stop_flag_and_reports_missing_directory() {
+        let dir = tempfile::tempdir().unwrap();
         let stop = StopFlag::default();
         stop.set();
-        assert!(measure(folder.path(), EFFORT, &stop).unwrap().is_none());
-        let error = measure(&folder.path().join("none"), EFFORT, &stop).unwrap_err();
+        assert!(measure(dir.path(), SETTINGS, &stop).unwrap().is_none());
+        let error = measure(&dir.path().join("none"), SETTINGS, &stop).unwrap_err();
         assert!(error.to_string().contains("none"), "{error}");
     }
 }

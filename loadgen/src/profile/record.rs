@@ -1,5 +1,5 @@
-//! The profile as it is written and, to go on with it, read again. `perf-reports/PROFILE_FORMAT.md` says what each member
-//! means.
+//! The profile file: writing it, and reading it back for `--resume`. The fields are documented in
+//! `perf-reports/PROFILE_FORMAT.md`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use crate::host::Host;
 
 const KIND: &str = "profile";
 
-/// Rises when a member changes its meaning or goes.
+/// The format version. It is incremented when a field is removed or changes meaning.
 pub(crate) const FORMAT: u32 = 1;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub(crate) struct Tool {
 pub(crate) struct Broker {
     pub(crate) name: String,
     pub(crate) cores: f64,
-    /// How its clients came to it, as brokers call it.
+    /// Kafka's name for the security protocol that the clients used.
     #[serde(default = "plaintext")]
     pub(crate) protocol: String,
 }
@@ -55,17 +55,17 @@ fn plaintext() -> String {
     "PLAINTEXT".to_owned()
 }
 
-/// How much is to be measured.
+/// The planned scope of a profile.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Extent {
     pub(crate) size: String,
     pub(crate) rounds: u32,
     pub(crate) seconds: f64,
-    /// In all; fewer are in the file as long as it is not complete.
+    /// The planned number of points. An incomplete profile contains fewer.
     pub(crate) points: usize,
 }
 
-/// What is common to the points of a series.
+/// The parameters shared by all points of one workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Series {
     pub(crate) name: String,
@@ -74,21 +74,23 @@ pub(crate) struct Series {
     pub(crate) linger_ms: f64,
     pub(crate) partitions: u32,
     pub(crate) readers: u32,
-    /// Client threads, and requests in flight of each: the most that gave as much as any.
+    /// Client threads. Together with `in_flight`, the highest concurrency that came close to the best
+    /// throughput.
     pub(crate) threads: usize,
     pub(crate) in_flight: usize,
-    /// More threads and more in flight did not give more.
+    /// Whether throughput stopped improving with higher concurrency.
     pub(crate) saturates: bool,
-    /// What the search for them found.
+    /// The best throughput found by the saturation search.
     pub(crate) flat_out_records_per_s: f64,
-    /// Client threads of open loops.
+    /// Client threads used in open loops.
     pub(crate) open_threads: usize,
-    /// What of an open loop at more than the flat-out rate was acknowledged; null if no point of it is one. Clients that
-    /// make each record when it is due cost more than those that send what they have at hand.
+    /// The acknowledged throughput of an overloaded open loop, or `None` if the series has no open-loop
+    /// points. It is measured separately because generating each record on schedule costs more client CPU
+    /// than sending prebuilt batches.
     pub(crate) open_records_per_s: Option<f64>,
 }
 
-/// Bytes and numbers one way.
+/// Traffic totals in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Traffic {
     pub(crate) bytes: u64,
@@ -100,34 +102,34 @@ pub(crate) struct Traffic {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Point {
     pub(crate) name: String,
-    /// Points that differ in nothing but when they were made have one case.
+    /// The case name, shared by all rounds of the same measurement.
     pub(crate) case: String,
     pub(crate) series: String,
     pub(crate) role: String,
-    /// Share of `open_records_per_s` that was sent; null flat out.
+    /// The offered load as a fraction of `open_records_per_s`, or `None` at maximum throughput.
     pub(crate) load: Option<f64>,
     pub(crate) start_s: f64,
     #[serde(flatten)]
-    pub(crate) measured: Measured,
+    pub(crate) measured: Measurement,
     pub(crate) saturated: bool,
     pub(crate) record_bytes: usize,
     pub(crate) partitions: u32,
 }
 
-/// What a run gave.
+/// The results of one measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Measured {
+pub(crate) struct Measurement {
     pub(crate) seconds: f64,
     pub(crate) written: Traffic,
     pub(crate) read: Traffic,
-    pub(crate) broker: Used,
+    pub(crate) broker: BrokerUsage,
     pub(crate) clients_cpu_s: f64,
     pub(crate) host_cpu_s: Option<f64>,
     pub(crate) latency_ms: Option<Percentiles>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Used {
+pub(crate) struct BrokerUsage {
     pub(crate) cpu_s: f64,
     pub(crate) resident_bytes_max: u64,
     pub(crate) written_bytes: Option<u64>,
@@ -151,16 +153,16 @@ impl Role {
     }
 }
 
-impl Measured {
-    /// Written, or read where nothing was written.
+impl Measurement {
+    /// Returns the produce throughput, or the consume throughput if nothing was produced.
     pub(crate) fn records_per_s(&self) -> f64 {
-        let of = if self.written.records > 0 { self.written } else { self.read };
-        of.records as f64 / self.seconds
+        let traffic = if self.written.records > 0 { self.written } else { self.read };
+        traffic.records as f64 / self.seconds
     }
 }
 
 impl Tool {
-    pub(crate) fn this() -> Self {
+    pub(crate) fn current() -> Self {
         let build = if cfg!(debug_assertions) { "debug" } else { "release" };
         Self {
             name: "loadgen".to_owned(),
@@ -175,30 +177,32 @@ impl Profile {
         KIND.to_owned()
     }
 
-    /// Reads what an earlier command wrote.
+    /// Reads an existing profile in order to resume it.
     pub(crate) fn read(path: &Path) -> Result<Self, ClientError> {
-        let cannot = |cause| ClientError::Local { what: format!("cannot read {}", path.display()), cause };
-        let text = std::fs::read(path).map_err(cannot)?;
-        let wrong =
-            |why: String| ClientError::Usage(format!("{} cannot be gone on with: {why}", path.display()));
+        let read_error =
+            |cause| ClientError::Local { context: format!("cannot read {}", path.display()), cause };
+        let text = std::fs::read(path).map_err(read_error)?;
+        let invalid =
+            |reason: String| ClientError::Usage(format!("cannot resume {}: {reason}", path.display()));
         let value: serde_json::Value =
-            serde_json::from_slice(&text).map_err(|error| wrong(format!("it is no JSON ({error})")))?;
+            serde_json::from_slice(&text).map_err(|error| invalid(format!("invalid JSON ({error})")))?;
         if value["kind"] != KIND {
-            return Err(wrong("it is no profile".to_owned()));
+            return Err(invalid("not a profile".to_owned()));
         }
         if value["format"] != FORMAT {
-            return Err(wrong(format!(
-                "it has format {}, and this loadgen writes {FORMAT}",
+            return Err(invalid(format!(
+                "the file has format {}, but this loadgen writes format {FORMAT}",
                 value["format"]
             )));
         }
-        serde_json::from_value(value).map_err(|error| wrong(error.to_string()))
+        serde_json::from_value(value).map_err(|error| invalid(error.to_string()))
     }
 
-    /// Whether this command would measure the same; else what differs.
-    pub(crate) fn goes_on_as(&self, other: &Self) -> Result<(), String> {
-        let differs = |what: &str, one: &dyn std::fmt::Debug, other: &dyn std::fmt::Debug| {
-            Err(format!("its {what} is {one:?}, and now it would be {other:?}"))
+    /// Checks that `other` has the same tool, broker, extent and host. The error describes the first
+    /// difference.
+    pub(crate) fn check_resumable(&self, other: &Self) -> Result<(), String> {
+        let differs = |field: &str, stored: &dyn std::fmt::Debug, current: &dyn std::fmt::Debug| {
+            Err(format!("its {field} is {stored:?}, but this run has {current:?}"))
         };
         if self.tool != other.tool {
             return differs("tool", &self.tool, &other.tool);
@@ -215,15 +219,17 @@ impl Profile {
         Ok(())
     }
 
-    /// Writes the file whole: beside its place first, so that a reader never sees half of it.
+    /// Replaces the file atomically by writing a temporary file and renaming it.
     pub(crate) fn write(&self, path: &Path) -> Result<(), ClientError> {
-        let cannot = |cause| ClientError::Local { what: format!("cannot write {}", path.display()), cause };
-        let mut json = serde_json::to_vec_pretty(self).map_err(|error| cannot(io::Error::from(error)))?;
+        let write_error =
+            |cause| ClientError::Local { context: format!("cannot write {}", path.display()), cause };
+        let mut json =
+            serde_json::to_vec_pretty(self).map_err(|error| write_error(io::Error::from(error)))?;
         json.push(b'\n');
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(".part");
-        std::fs::write(&beside, json).map_err(cannot)?;
-        std::fs::rename(&beside, path).map_err(cannot)
+        let mut temp_path = path.as_os_str().to_owned();
+        temp_path.push(".part");
+        std::fs::write(&temp_path, json).map_err(write_error)?;
+        std::fs::rename(&temp_path, path).map_err(write_error)
     }
 
     pub(crate) fn series(&self, workload: &Workload) -> Option<&Series> {
@@ -231,7 +237,7 @@ impl Profile {
         self.series.iter().find(|series| series.name == name)
     }
 
-    pub(crate) fn has(&self, point: &str) -> bool {
-        self.points.iter().any(|known| known.name == point)
+    pub(crate) fn has_point(&self, point: &str) -> bool {
+        self.points.iter().any(|existing| existing.name == point)
     }
 }

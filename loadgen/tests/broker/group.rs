@@ -1,4 +1,4 @@
-//! One consumer group, as far as members that behave need it.
+//! A minimal coordinator for one consumer group with well-behaved members.
 
 use std::sync::{Mutex, MutexGuard};
 use std::thread;
@@ -14,8 +14,8 @@ const UNKNOWN_MEMBER: i16 = 25;
 const REBALANCING: i16 = 27;
 const ID_REQUIRED: i16 = 79;
 
-/// How long a rebalance waits for members that do not join anew.
-const PATIENCE: Duration = Duration::from_millis(400);
+/// How long a rebalance waits for members that do not rejoin.
+const REBALANCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 #[derive(Default)]
 pub(super) struct Group {
@@ -27,7 +27,8 @@ struct State {
     generation: i32,
     next_id: u32,
     members: Vec<String>,
-    /// Who has joined the generation to come, while one is being made.
+    /// The start time of the current rebalance and the members that have joined so far. `None` if no
+    /// rebalance is in progress.
     joining: Option<(Instant, Vec<String>)>,
     assignments: Option<Vec<SyncGroupRequestAssignment>>,
 }
@@ -44,11 +45,11 @@ impl Group {
         self.state.lock().unwrap()
     }
 
-    /// Asks again and again until there is an answer.
-    fn wait<T>(&self, mut answer: impl FnMut(&mut State) -> Option<T>) -> T {
+    /// Polls `poll` until it returns a value.
+    fn wait<T>(&self, mut poll: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
-            if let Some(answer) = answer(&mut self.lock()) {
-                return answer;
+            if let Some(value) = poll(&mut self.lock()) {
+                return value;
             }
             thread::sleep(Duration::from_millis(1));
         }
@@ -74,8 +75,8 @@ impl Group {
             if let Some((began, joining)) = &state.joining
                 && state.generation + 1 == target
             {
-                let all = state.members.iter().all(|member| joining.contains(member));
-                if !all && began.elapsed() < PATIENCE {
+                let all_joined = state.members.iter().all(|member| joining.contains(member));
+                if !all_joined && began.elapsed() < REBALANCE_TIMEOUT {
                     return None;
                 }
                 state.members = state.joining.take().unwrap().1;
@@ -98,24 +99,29 @@ impl Group {
     }
 
     pub(super) fn sync(&self, request: &SyncGroupRequest) -> SyncGroupResponse {
-        let refused = |error_code| SyncGroupResponse { error_code, ..SyncGroupResponse::default() };
+        let error_response = |error_code| SyncGroupResponse { error_code, ..SyncGroupResponse::default() };
         self.wait(|state| {
             if state.joining.is_some() || state.generation != request.generation_id {
-                return Some(refused(REBALANCING));
+                return Some(error_response(REBALANCING));
             }
             if !request.assignments.is_empty() {
-                assert_eq!(request.assignments.len(), state.members.len(), "each member gets its part");
+                assert_eq!(
+                    request.assignments.len(),
+                    state.members.len(),
+                    "every member should get an assignment"
+                );
                 state.assignments = Some(request.assignments.clone());
             }
-            let own = state.assignments.as_ref()?.iter().find(|own| own.member_id == *request.member_id);
-            Some(own.map_or_else(
-                || refused(UNKNOWN_MEMBER),
-                |own| SyncGroupResponse { assignment: own.assignment.clone(), ..Default::default() },
+            let entry =
+                state.assignments.as_ref()?.iter().find(|entry| entry.member_id == *request.member_id);
+            Some(entry.map_or_else(
+                || error_response(UNKNOWN_MEMBER),
+                |entry| SyncGroupResponse { assignment: entry.assignment.clone(), ..Default::default() },
             ))
         })
     }
 
-    pub(super) fn beat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
+    pub(super) fn heartbeat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
         let state = self.lock();
         let error_code = if !state.members.iter().any(|member| request.member_id == member.as_str()) {
             UNKNOWN_MEMBER

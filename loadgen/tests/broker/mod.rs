@@ -1,10 +1,12 @@
-//! A broker of a few hundred lines that can be told to misbehave: what the tests of a load generator need.
+//! A mock Kafka broker with injectable faults, for testing loadgen.
 //!
-//! One node, one topic, threads and a mutex, batches kept in memory. It deduplicates by producer and sequence
-//! and refuses gaps, as far as a client that retries in order needs. Its [`Fault`]s are the planted bugs that `verify` must find.
+//! It is a single node that uses one thread per connection and keeps batches in memory. All topics share one
+//! set of partitions. It deduplicates by producer ID and sequence number and rejects sequence gaps, which is
+//! enough for a client that retries in order. Each [`Fault`] is a misbehavior that `verify` must detect or
+//! tolerate.
 
 mod group;
-pub(crate) mod logins;
+pub(crate) mod sasl;
 mod transactions;
 
 use std::collections::{BTreeSet, HashMap};
@@ -44,54 +46,54 @@ use wire::kafka::sync_group::SyncGroupRequest;
 use wire::kafka::{ApiKey, Reader, Records, Request, Str, Uuid, frame};
 
 use group::Group;
-use logins::{Logins, Session};
-use transactions::{Marked, Transactions};
+use sasl::{SaslState, Session};
+use transactions::{PartitionTransactions, Transactions};
 
-/// What the broker does wrong, to the tenth batch unless said otherwise.
+/// A fault to inject. Unless noted otherwise, it affects the tenth batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
-    /// Acknowledges it and forgets it.
-    Loses,
-    /// Appends it twice.
-    Doubles,
-    /// Appends it after the batch that follows it in its partition.
-    Swaps,
-    /// Flips a bit of its last value and makes the CRC fit.
-    Alters,
-    /// Appends every seventh request and closes the connection instead of answering.
-    LosesAnswers,
-    /// Answers every seventh request with a retriable error, appending nothing.
-    Refuses,
-    /// Does not tell readers which transactions were aborted.
-    HidesAborts,
+    /// Acknowledges the batch without appending it.
+    DropBatch,
+    /// Appends the batch twice.
+    DuplicateBatch,
+    /// Appends the batch after the next batch of its partition.
+    ReorderBatch,
+    /// Flips a bit in the batch's last value and recomputes the CRC.
+    CorruptBatch,
+    /// For every seventh Produce request, appends the batches and closes the connection without responding.
+    DropResponses,
+    /// Fails every seventh Produce request with a retriable error and appends nothing.
+    RetriableErrors,
+    /// Omits aborted transactions from Fetch responses.
+    OmitAbortedTransactions,
 }
 
 struct Log {
-    /// Last offset of each batch, and its bytes.
+    /// The last offset and the bytes of each batch.
     batches: Vec<(i64, Bytes)>,
     next_offset: i64,
-    /// Held back to be swapped.
-    held: Option<Bytes>,
-    /// Base offsets by producer and base sequence.
+    /// A batch that is being delayed by [`Fault::ReorderBatch`].
+    delayed: Option<Bytes>,
+    /// Base offsets by producer ID and base sequence.
     written: HashMap<(i64, i32), i64>,
-    /// By producer.
+    /// The next expected sequence number, by producer ID.
     next_sequence: HashMap<i64, i32>,
-    marked: Marked,
+    transactions: PartitionTransactions,
 }
 
 struct State {
-    /// How many requests were answered, by the number of their API.
-    answered: HashMap<i16, u64>,
+    /// The number of responses sent, by API key.
+    response_counts: HashMap<i16, u64>,
     topics: BTreeSet<String>,
-    /// Of all topics.
+    /// The partition logs, shared by all topics.
     partitions: Vec<Log>,
     batches: u64,
     requests: u64,
     transactions: Transactions,
 }
 
-/// A running broker; its threads end with the test.
+/// A running mock broker. Its threads run until the test process exits.
 pub(crate) struct Broker {
     pub(crate) address: SocketAddr,
     state: Arc<Mutex<State>>,
@@ -100,22 +102,22 @@ pub(crate) struct Broker {
 const TOPIC_ID: Uuid = Uuid([7; 16]);
 
 impl Broker {
-    /// Listens on a free port of this machine. The topic exists once it was created, with one partition at least.
+    /// Starts a broker on a free local port, with no topics.
     pub(crate) fn start(fault: Fault) -> Self {
         Self::start_with(fault, None)
     }
 
-    /// The same, for those who log in.
-    pub(crate) fn start_for(logins: &Arc<Logins>) -> Self {
+    /// Starts a broker that requires SASL authentication.
+    pub(crate) fn start_with_sasl(logins: &Arc<SaslState>) -> Self {
         Self::start_with(Fault::None, Some(Arc::clone(logins)))
     }
 
-    fn start_with(fault: Fault, logins: Option<Arc<Logins>>) -> Self {
+    fn start_with(fault: Fault, logins: Option<Arc<SaslState>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let topics = BTreeSet::new();
         let state = Arc::new(Mutex::new(State {
-            answered: HashMap::new(),
+            response_counts: HashMap::new(),
             topics,
             partitions: Vec::new(),
             batches: 0,
@@ -134,9 +136,9 @@ impl Broker {
         Self { address, state }
     }
 
-    /// How many requests of an API it has answered.
-    pub(crate) fn answered(&self, api: ApiKey) -> u64 {
-        self.state.lock().unwrap().answered.get(&api.key()).copied().unwrap_or(0)
+    /// Returns the number of responses sent for `api`.
+    pub(crate) fn response_count(&self, api: ApiKey) -> u64 {
+        self.state.lock().unwrap().response_counts.get(&api.key()).copied().unwrap_or(0)
     }
 }
 
@@ -145,7 +147,7 @@ fn serve(
     address: SocketAddr,
     (state, group): (&Mutex<State>, &Group),
     fault: Fault,
-    logins: Option<&Logins>,
+    logins: Option<&SaslState>,
 ) {
     stream.set_nodelay(true).unwrap();
     let mut session = Session::default();
@@ -159,25 +161,25 @@ fn serve(
         let mut reader = Reader::new(body.freeze());
         let header = RequestHeader::decode(&mut reader).unwrap();
         let api = ApiKey::try_from(header.api_key).unwrap();
-        if logins.is_some_and(|logins| !session.admits(logins, api)) {
+        if logins.is_some_and(|logins| !session.allows(logins, api)) {
             return;
         }
         let call = Call { header, address, state, group, fault };
-        let answer = match (api, logins) {
+        let response_frame = match (api, logins) {
             (ApiKey::SaslHandshake, Some(_)) => {
-                call.reply::<SaslHandshakeRequest>(&session.agree(&call.request(&mut reader)))
+                call.reply::<SaslHandshakeRequest>(&session.handshake(&call.request(&mut reader)))
             }
             (ApiKey::SaslAuthenticate, Some(logins)) => {
-                let answer = session.authenticate(logins, &call.request(&mut reader));
-                call.reply::<SaslAuthenticateRequest>(&answer)
+                let response = session.authenticate(logins, &call.request(&mut reader));
+                call.reply::<SaslAuthenticateRequest>(&response)
             }
-            _ => call.answer(&mut reader),
+            _ => call.handle(&mut reader),
         };
-        let Some(answer) = answer else { return };
-        if stream.write_all(&answer).is_err() {
+        let Some(response_frame) = response_frame else { return };
+        if stream.write_all(&response_frame).is_err() {
             return;
         }
-        *state.lock().unwrap().answered.entry(api.key()).or_default() += 1;
+        *state.lock().unwrap().response_counts.entry(api.key()).or_default() += 1;
     }
 }
 
@@ -190,8 +192,9 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// The answer as a frame, empty when there is to be none; `None` closes the connection.
-    fn answer(&self, reader: &mut Reader) -> Option<Bytes> {
+    /// Handles the request and returns the response frame, which is empty if no response is due. `None`
+    /// closes the connection.
+    fn handle(&self, reader: &mut Reader) -> Option<Bytes> {
         match ApiKey::try_from(self.header.api_key).unwrap() {
             ApiKey::ApiVersions => self.reply::<ApiVersionsRequest>(&api_versions()),
             ApiKey::Metadata => self.reply::<MetadataRequest>(&self.metadata(&self.request(reader))),
@@ -222,7 +225,7 @@ impl Call<'_> {
             }
             ApiKey::JoinGroup => self.reply::<JoinGroupRequest>(&self.group.join(&self.request(reader))),
             ApiKey::SyncGroup => self.reply::<SyncGroupRequest>(&self.group.sync(&self.request(reader))),
-            ApiKey::Heartbeat => self.reply::<HeartbeatRequest>(&self.group.beat(&self.request(reader))),
+            ApiKey::Heartbeat => self.reply::<HeartbeatRequest>(&self.group.heartbeat(&self.request(reader))),
             ApiKey::LeaveGroup => self.reply::<LeaveGroupRequest>(&self.group.leave(&self.request(reader))),
             other => panic!("{other:?} is not expected"),
         }
@@ -239,7 +242,7 @@ impl Call<'_> {
     }
 
     fn metadata(&self, request: &MetadataRequest) -> MetadataResponse {
-        let asked = request.topics.clone().unwrap_or_default();
+        let requested = request.topics.clone().unwrap_or_default();
         let state = self.state.lock().unwrap();
         let count = state.partitions.len() as i32;
         let partition = |partition_index| MetadataResponsePartition {
@@ -262,7 +265,7 @@ impl Call<'_> {
                 port: i32::from(self.address.port()),
                 rack: None,
             }],
-            topics: asked.into_iter().map(|asked| topic(asked.name)).collect(),
+            topics: requested.into_iter().map(|requested| topic(requested.name)).collect(),
             ..MetadataResponse::default()
         }
     }
@@ -272,15 +275,15 @@ impl Call<'_> {
         let log = || Log {
             batches: Vec::new(),
             next_offset: 0,
-            held: None,
+            delayed: None,
             written: HashMap::new(),
             next_sequence: HashMap::new(),
-            marked: Marked::default(),
+            transactions: PartitionTransactions::default(),
         };
         state.partitions.resize_with(request.topics[0].num_partitions as usize, log);
-        let mut outcome = |asked: &CreatableTopic| CreatableTopicResult {
-            name: asked.name.clone(),
-            error_code: if state.topics.insert(asked.name.to_string()) { 0 } else { 36 },
+        let mut outcome = |requested: &CreatableTopic| CreatableTopicResult {
+            name: requested.name.clone(),
+            error_code: if state.topics.insert(requested.name.to_string()) { 0 } else { 36 },
             ..CreatableTopicResult::default()
         };
         let topics = request.topics.iter().map(&mut outcome).collect();
@@ -302,13 +305,13 @@ impl Call<'_> {
         let state = self.state.lock().unwrap();
         let topic = &request.topics[0];
         let partition =
-            |asked: &wire::kafka::list_offsets::ListOffsetsPartition| ListOffsetsPartitionResponse {
-                partition_index: asked.partition_index,
-                offset: match asked.timestamp {
+            |requested: &wire::kafka::list_offsets::ListOffsetsPartition| ListOffsetsPartitionResponse {
+                partition_index: requested.partition_index,
+                offset: match requested.timestamp {
                     -1 if request.isolation_level == 1 => {
-                        state.partitions[asked.partition_index as usize].last_stable()
+                        state.partitions[requested.partition_index as usize].last_stable()
                     }
-                    -1 => state.partitions[asked.partition_index as usize].next_offset,
+                    -1 => state.partitions[requested.partition_index as usize].next_offset,
                     _ => 0,
                 },
                 ..ListOffsetsPartitionResponse::default()
@@ -328,20 +331,20 @@ impl Call<'_> {
         let mut responses = Vec::new();
         for data in &topic.partition_data {
             let mut outcome = PartitionProduceResponse { index: data.index, ..Default::default() };
-            if self.fault == Fault::Refuses && seventh {
+            if self.fault == Fault::RetriableErrors && seventh {
                 outcome.error_code = 56;
-            } else if !state.is_in_order(data.index, data.records.as_ref().unwrap()) {
+            } else if !state.is_valid_for_transaction(data.index, data.records.as_ref().unwrap()) {
                 // INVALID_TXN_STATE
                 outcome.error_code = 48;
             } else {
-                match state.take(data.index, data.records.as_ref().unwrap(), self.fault) {
+                match state.append(data.index, data.records.as_ref().unwrap(), self.fault) {
                     Some(base_offset) => outcome.base_offset = base_offset,
                     None => outcome.error_code = 45,
                 }
             }
             responses.push(outcome);
         }
-        if self.fault == Fault::LosesAnswers && seventh {
+        if self.fault == Fault::DropResponses && seventh {
             return None;
         }
         let (name, topic_id) = (topic.name.clone(), topic.topic_id);
@@ -354,21 +357,22 @@ impl Call<'_> {
     fn fetch(&self, request: &FetchRequest) -> FetchResponse {
         let topic = &request.topics[0];
         let (mut partitions, mut bytes) = (Vec::new(), 0);
-        for asked in &topic.partitions {
+        for requested in &topic.partitions {
             let state = self.state.lock().unwrap();
-            let log = &state.partitions[asked.partition as usize];
-            let first = log.batches.partition_point(|(last_offset, _)| *last_offset < asked.fetch_offset);
+            let log = &state.partitions[requested.partition as usize];
+            let first = log.batches.partition_point(|(last_offset, _)| *last_offset < requested.fetch_offset);
             let committed_only = request.isolation_level == 1;
             let end = if committed_only { log.last_stable() } else { log.next_offset };
-            let shown = log.batches[first..].iter().take(3).take_while(|(last_offset, _)| *last_offset < end);
-            let found: Vec<Bytes> = shown.map(|(_, batch)| batch.clone()).collect();
+            let visible =
+                log.batches[first..].iter().take(3).take_while(|(last_offset, _)| *last_offset < end);
+            let found: Vec<Bytes> = visible.map(|(_, batch)| batch.clone()).collect();
             bytes += found.iter().map(Bytes::len).sum::<usize>();
             partitions.push(PartitionData {
-                partition_index: asked.partition,
+                partition_index: requested.partition,
                 high_watermark: log.next_offset,
                 last_stable_offset: log.last_stable(),
                 aborted_transactions: committed_only
-                    .then(|| log.aborted_from(asked.fetch_offset, self.fault)),
+                    .then(|| log.aborted_from(requested.fetch_offset, self.fault)),
                 records: Records::Bytes(found),
                 ..PartitionData::default()
             });
@@ -385,35 +389,36 @@ impl Call<'_> {
 }
 
 fn api_versions() -> ApiVersionsResponse {
-    fn spoken<R: Request>() -> ApiVersion {
+    fn supported<R: Request>() -> ApiVersion {
         let (min_version, max_version) = R::VERSIONS.into_inner();
         ApiVersion { api_key: R::API_KEY.key(), min_version, max_version }
     }
     let api_keys = vec![
-        spoken::<ApiVersionsRequest>(),
-        spoken::<MetadataRequest>(),
-        spoken::<CreateTopicsRequest>(),
-        spoken::<InitProducerIdRequest>(),
-        spoken::<ListOffsetsRequest>(),
-        spoken::<ProduceRequest>(),
-        spoken::<FetchRequest>(),
-        spoken::<DeleteTopicsRequest>(),
-        spoken::<FindCoordinatorRequest>(),
-        spoken::<JoinGroupRequest>(),
-        spoken::<SyncGroupRequest>(),
-        spoken::<HeartbeatRequest>(),
-        spoken::<LeaveGroupRequest>(),
-        spoken::<AddPartitionsToTxnRequest>(),
-        spoken::<EndTxnRequest>(),
-        spoken::<SaslHandshakeRequest>(),
-        spoken::<SaslAuthenticateRequest>(),
+        supported::<ApiVersionsRequest>(),
+        supported::<MetadataRequest>(),
+        supported::<CreateTopicsRequest>(),
+        supported::<InitProducerIdRequest>(),
+        supported::<ListOffsetsRequest>(),
+        supported::<ProduceRequest>(),
+        supported::<FetchRequest>(),
+        supported::<DeleteTopicsRequest>(),
+        supported::<FindCoordinatorRequest>(),
+        supported::<JoinGroupRequest>(),
+        supported::<SyncGroupRequest>(),
+        supported::<HeartbeatRequest>(),
+        supported::<LeaveGroupRequest>(),
+        supported::<AddPartitionsToTxnRequest>(),
+        supported::<EndTxnRequest>(),
+        supported::<SaslHandshakeRequest>(),
+        supported::<SaslAuthenticateRequest>(),
     ];
     ApiVersionsResponse { api_keys, ..ApiVersionsResponse::default() }
 }
 
 impl State {
-    /// Appends a batch, or does to it what the fault says; answers its base offset, `None` when it leaves a gap.
-    fn take(&mut self, partition: i32, bytes: &Bytes, fault: Fault) -> Option<i64> {
+    /// Appends a batch, applying `fault`. Returns the base offset, or `None` if the sequence number is out of
+    /// order.
+    fn append(&mut self, partition: i32, bytes: &Bytes, fault: Fault) -> Option<i64> {
         let header = BatchHeader::parse(bytes).unwrap();
         header.verify_crc(bytes).unwrap();
         let log = &mut self.partitions[partition as usize];
@@ -432,26 +437,26 @@ impl State {
         self.batches += 1;
         let base_offset = log.next_offset;
         match fault {
-            Fault::Loses if self.batches == 10 => {}
-            Fault::Doubles if self.batches == 10 => {
+            Fault::DropBatch if self.batches == 10 => {}
+            Fault::DuplicateBatch if self.batches == 10 => {
                 log.append(bytes);
                 log.append(bytes);
             }
-            Fault::Swaps if self.batches == 10 => log.held = Some(bytes.clone()),
-            Fault::Alters if self.batches == 10 => {
+            Fault::ReorderBatch if self.batches == 10 => log.delayed = Some(bytes.clone()),
+            Fault::CorruptBatch if self.batches == 10 => {
                 let mut altered = BytesMut::from(&bytes[..]);
-                // The last byte is the count of headers; before it ends the last value.
-                let place = altered.len() - 2;
-                altered[place] ^= 1;
+                // The last byte is the header count, and the byte before it ends the last value.
+                let index = altered.len() - 2;
+                altered[index] ^= 1;
                 set_crc(&mut altered);
                 log.append(&altered.freeze());
             }
             _ => log.append(bytes),
         }
         if log.next_offset > base_offset
-            && let Some(held) = log.held.take()
+            && let Some(delayed) = log.delayed.take()
         {
-            log.append(&held);
+            log.append(&delayed);
         }
         Some(base_offset)
     }
@@ -460,10 +465,10 @@ impl State {
 impl Log {
     fn append(&mut self, bytes: &Bytes) {
         let header = BatchHeader::parse(bytes).unwrap();
-        let mut placed = BytesMut::from(&bytes[..]);
-        set_base_offset(&mut placed, self.next_offset);
-        self.note(&header, self.next_offset);
+        let mut batch = BytesMut::from(&bytes[..]);
+        set_base_offset(&mut batch, self.next_offset);
+        self.track_transaction(&header, self.next_offset);
         self.next_offset += i64::from(header.record_count);
-        self.batches.push((self.next_offset - 1, placed.freeze()));
+        self.batches.push((self.next_offset - 1, batch.freeze()));
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions of the test broker: marks are written when a transaction ends, and nothing is answered later than that.
+//! Transaction support for the mock broker. Markers are written synchronously, before the `EndTxn` response.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -16,28 +16,28 @@ use wire::kafka::record_batch::BatchHeader;
 
 use super::{Fault, Log, State};
 
-/// The producer that is not transactional.
-const PRODUCER: i64 = 77;
-/// Of the first one that is.
-const FIRST_TRANSACTIONAL: i64 = 1000;
+/// The producer ID given to non-transactional producers.
+const IDEMPOTENT_PRODUCER_ID: i64 = 77;
+/// The producer ID of the first transactional producer.
+const FIRST_TRANSACTIONAL_PRODUCER_ID: i64 = 1000;
 
-/// What the coordinator knows.
+/// The state of the transaction coordinator.
 #[derive(Default)]
 pub(crate) struct Transactions {
-    /// Producers by transactional id.
+    /// Producer IDs by transactional ID.
     producers: HashMap<String, i64>,
-    /// Partitions of the open transaction, by producer.
+    /// The partitions of each producer's open transaction.
     added: HashMap<i64, BTreeSet<i32>>,
-    /// How often an end was asked for: the first time the coordinator is busy.
-    ends: u64,
+    /// The number of `EndTxn` requests. The first one fails with `CONCURRENT_TRANSACTIONS`.
+    end_requests: u64,
 }
 
-/// What a log knows of transactions.
+/// The transaction state of one partition.
 #[derive(Default)]
-pub(crate) struct Marked {
-    /// First offsets of open ones, by producer.
+pub(crate) struct PartitionTransactions {
+    /// The first offset of each open transaction, by producer ID.
     open: HashMap<i64, i64>,
-    /// Aborted ones: producer, first offset, offset of the mark.
+    /// The producer ID, first offset and marker offset of each aborted transaction.
     aborted: Vec<(i64, i64, i64)>,
 }
 
@@ -45,10 +45,12 @@ impl State {
     pub(crate) fn init_producer(&mut self, request: &InitProducerIdRequest) -> InitProducerIdResponse {
         let count = self.transactions.producers.len() as i64;
         let producer_id = match &request.transactional_id {
-            None => PRODUCER,
-            Some(id) => {
-                *self.transactions.producers.entry(id.to_string()).or_insert(FIRST_TRANSACTIONAL + count)
-            }
+            None => IDEMPOTENT_PRODUCER_ID,
+            Some(id) => *self
+                .transactions
+                .producers
+                .entry(id.to_string())
+                .or_insert(FIRST_TRANSACTIONAL_PRODUCER_ID + count),
         };
         InitProducerIdResponse { producer_id, ..InitProducerIdResponse::default() }
     }
@@ -74,20 +76,20 @@ impl State {
     }
 
     pub(crate) fn end_transaction(&mut self, request: &EndTxnRequest) -> EndTxnResponse {
-        self.transactions.ends += 1;
-        if self.transactions.ends == 1 {
+        self.transactions.end_requests += 1;
+        if self.transactions.end_requests == 1 {
             // CONCURRENT_TRANSACTIONS
             return EndTxnResponse { error_code: 51, ..EndTxnResponse::default() };
         }
         let producer = request.producer_id;
         for partition in self.transactions.added.remove(&producer).unwrap_or_default() {
-            self.partitions[partition as usize].mark(producer, request.committed);
+            self.partitions[partition as usize].append_marker(producer, request.committed);
         }
         EndTxnResponse::default()
     }
 
-    /// Whether the batch is in no transaction, or in one that its partition was added to.
-    pub(crate) fn is_in_order(&self, partition: i32, bytes: &Bytes) -> bool {
+    /// Returns whether the batch is non-transactional or its partition was added to its transaction.
+    pub(crate) fn is_valid_for_transaction(&self, partition: i32, bytes: &Bytes) -> bool {
         let header = BatchHeader::parse(bytes).unwrap();
         let added = self.transactions.added.get(&header.producer_id);
         !header.attributes.is_transactional() || added.is_some_and(|added| added.contains(&partition))
@@ -95,38 +97,40 @@ impl State {
 }
 
 impl Log {
-    /// A batch was placed at this offset.
-    pub(crate) fn note(&mut self, header: &BatchHeader, offset: i64) {
+    /// Tracks the start of a transaction for a batch appended at `offset`.
+    pub(crate) fn track_transaction(&mut self, header: &BatchHeader, offset: i64) {
         if header.attributes.is_transactional() && !header.attributes.is_control() {
-            self.marked.open.entry(header.producer_id).or_insert(offset);
+            self.transactions.open.entry(header.producer_id).or_insert(offset);
         }
     }
 
-    fn mark(&mut self, producer: i64, committed: bool) {
-        let Some(first) = self.marked.open.remove(&producer) else { return };
+    fn append_marker(&mut self, producer: i64, committed: bool) {
+        let Some(first) = self.transactions.open.remove(&producer) else { return };
         if !committed {
-            self.marked.aborted.push((producer, first, self.next_offset));
+            self.transactions.aborted.push((producer, first, self.next_offset));
         }
         let producer = Producer { id: producer, epoch: 0, base_sequence: -1 };
-        let mut mark = BatchBuilder::new(Codec::None).producer(producer).transactional().control();
+        let mut marker = BatchBuilder::new(Codec::None).producer(producer).transactional().control();
         let key = [0, 0, 0, u8::from(committed)];
-        mark.push(&NewRecord { key: Some(&key), value: Some(&[0; 6]), ..NewRecord::default() });
-        self.append(&mark.build().unwrap());
+        marker.push(&NewRecord { key: Some(&key), value: Some(&[0; 6]), ..NewRecord::default() });
+        self.append(&marker.build().unwrap());
     }
 
-    /// Where the first open transaction begins, or the end.
+    /// Returns the last stable offset.
     pub(crate) fn last_stable(&self) -> i64 {
-        self.marked.open.values().copied().min().unwrap_or(self.next_offset)
+        self.transactions.open.values().copied().min().unwrap_or(self.next_offset)
     }
 
-    /// Aborted transactions that a reader from this offset may meet.
+    /// Returns the aborted transactions that a fetch from `offset` may encounter.
     pub(crate) fn aborted_from(&self, offset: i64, fault: Fault) -> Vec<AbortedTransaction> {
-        let told =
-            self.marked.aborted.iter().filter(|(_, _, mark)| *mark >= offset && fault != Fault::HidesAborts);
-        told.map(|(producer_id, first_offset, _)| AbortedTransaction {
-            producer_id: *producer_id,
-            first_offset: *first_offset,
-        })
-        .collect()
+        let overlapping = self.transactions.aborted.iter().filter(|(_, _, marker_offset)| {
+            *marker_offset >= offset && fault != Fault::OmitAbortedTransactions
+        });
+        overlapping
+            .map(|(producer_id, first_offset, _)| AbortedTransaction {
+                producer_id: *producer_id,
+                first_offset: *first_offset,
+            })
+            .collect()
     }
 }

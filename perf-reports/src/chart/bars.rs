@@ -1,17 +1,17 @@
-//! Bars that lie: a name, a length, a value.
+//! Horizontal bar charts, with a label and a value for each bar.
 
 use std::fmt::Write as _;
 
-use super::{Axis, RIGHT, Scale, WIDTH, escape, open, style};
-use crate::number::short;
+use super::{Axis, RIGHT, Scale, WIDTH, escape, style, svg_header};
+use crate::number::significant;
 
-/// One bar for each run, all from zero.
+/// A bar chart with one bar per run, all starting at zero.
 #[derive(Clone, Debug)]
-pub(crate) struct Bars {
+pub(crate) struct BarChart {
     pub(crate) title: String,
     pub(crate) description: String,
     pub(crate) unit: String,
-    /// The scale reaches at least this far, so that next to nothing looks like it.
+    /// The minimum extent of the axis, so that negligible values look negligible.
     pub(crate) end_min: f64,
     pub(crate) values: Vec<(String, f64)>,
 }
@@ -19,21 +19,22 @@ pub(crate) struct Bars {
 const ROW: f64 = 34.0;
 const MARGIN: f64 = 6.0;
 
-/// Room for the value behind the longest bar.
-const VALUE_ROOM: f64 = 64.0;
+/// Space reserved for the value label after the longest bar.
+const VALUE_WIDTH: f64 = 64.0;
 
-impl Bars {
+impl BarChart {
     pub(crate) fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
 
     pub(crate) fn svg(&self, id: &str) -> String {
         let height = ROW * self.values.len() as f64 + 2.0 * MARGIN;
-        let mut out = open(id, &self.title, &self.description, height);
-        let axis = Axis::over("", Scale::Linear, self.values.iter().map(|bar| bar.1).chain([self.end_min]));
-        for (place, (name, value)) in self.values.iter().enumerate() {
-            let y = MARGIN + ROW * place as f64;
-            let length = axis.place(*value).unwrap_or(0.0) * (WIDTH - MARGIN - RIGHT - VALUE_ROOM);
+        let mut out = svg_header(id, &self.title, &self.description, height);
+        let axis =
+            Axis::covering("", Scale::Linear, self.values.iter().map(|bar| bar.1).chain([self.end_min]));
+        for (index, (name, value)) in self.values.iter().enumerate() {
+            let y = MARGIN + ROW * index as f64;
+            let length = axis.position(*value).unwrap_or(0.0) * (WIDTH - MARGIN - RIGHT - VALUE_WIDTH);
             let _ = write!(
                 out,
                 "<text class=\"label\" x=\"{MARGIN}\" y=\"{:.1}\">{}</text>",
@@ -43,17 +44,17 @@ impl Bars {
             let _ = write!(
                 out,
                 "<rect class=\"bar {}\" x=\"{MARGIN}\" y=\"{:.1}\" width=\"{:.1}\" height=\"13\"/>",
-                style(place),
+                style(index),
                 y + 15.0,
                 length.max(1.0)
             );
-            let said = format!("{} {}", short(*value), self.unit);
+            let label = format!("{} {}", significant(*value), self.unit);
             let _ = write!(
                 out,
                 "<text class=\"tick\" x=\"{:.1}\" y=\"{:.1}\">{}</text>",
                 MARGIN + length + 5.0,
                 y + 26.0,
-                escape(&said)
+                escape(&label)
             );
         }
         out.push_str("</svg>");
@@ -66,9 +67,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_are_as_long_as_their_values() {
+    fn bar_length_is_proportional_to_value() {
         let values = vec![("a".to_owned(), 2.0), ("b & c".to_owned(), 1.0), ("none".to_owned(), 0.0)];
-        let chart = Bars {
+        let chart = BarChart {
             title: "CPU".to_owned(),
             description: String::new(),
             unit: "s/GB".to_owned(),
@@ -83,7 +84,7 @@ mod tests {
             .collect();
         assert!((widths[0] / widths[1] - 2.0).abs() < 0.01, "{widths:?}");
         assert!(svg.contains("2.00 s/GB") && svg.contains("b &amp; c"), "{svg}");
-        let svg = Bars { end_min: 1.0, values: vec![("a".to_owned(), 0.0009)], ..chart }.svg("k");
-        assert!(svg.contains("width=\"1.0\""), "next to nothing: {svg}");
+        let svg = BarChart { end_min: 1.0, values: vec![("a".to_owned(), 0.0009)], ..chart }.svg("k");
+        assert!(svg.contains("width=\"1.0\""), "a negligible value gets the minimum width: {svg}");
     }
 }

@@ -1,32 +1,36 @@
-//! Non-negative least squares, exactly: of every subset of the columns the unbounded solution, and of those without a
-//! negative cost the one with the least sum of squares. With nine columns that is 512 small systems and no iteration.
+//! Exact non-negative least squares by exhaustive search.
+//!
+//! The solver computes the unconstrained solution for every subset of the columns, and picks the non-negative
+//! one with the smallest residual. With nine columns, that is 512 small systems and no iteration.
 
-/// Sums of squares closer to the least than this share of the whole explain the rows equally well.
-const SAME: f64 = 1e-12;
+/// Residuals that differ by less than this fraction of the total sum of squares count as equal.
+const RESIDUAL_EPSILON: f64 = 1e-12;
 
-/// A pivot below this share of its column's square: the column is, to the digits there are, made of others.
-const DEPENDENT: f64 = 1e-10;
+/// A pivot below this threshold means that the normalized column is numerically dependent on the others.
+const PIVOT_EPSILON: f64 = 1e-10;
 
-/// Costs `c ≥ 0` with the least sum of squares of `rows · c − targets`. Nothing without rows.
+/// Returns the costs `c ≥ 0` that minimize the sum of squares of `rows · c − targets`, or `None` if there are
+/// no rows.
 pub(crate) fn non_negative<const N: usize>(rows: &[[f64; N]], targets: &[f64]) -> Option<[f64; N]> {
-    assert_eq!(rows.len(), targets.len(), "a target for each row");
+    assert_eq!(rows.len(), targets.len(), "each row needs one target");
     if rows.is_empty() {
         return None;
     }
-    let system = System::of(rows, targets);
+    let system = NormalEquations::new(rows, targets);
     let mut best: Option<(f64, u32, [f64; N])> = None;
     for subset in 0..1_u32 << N {
         let Some(costs) = system.solve(subset) else { continue };
-        let rest = system.rest(&costs);
-        let closer = match &best {
+        let residual = system.residual(&costs);
+        let is_better = match &best {
             None => true,
-            Some((least, terms, _)) => {
-                let same = SAME * system.square;
-                rest < least - same || (rest < least + same && subset.count_ones() < *terms)
+            Some((best_residual, terms, _)) => {
+                let tolerance = RESIDUAL_EPSILON * system.target_sum_of_squares;
+                residual < best_residual - tolerance
+                    || (residual < best_residual + tolerance && subset.count_ones() < *terms)
             }
         };
-        if closer {
-            best = Some((rest, subset.count_ones(), costs));
+        if is_better {
+            best = Some((residual, subset.count_ones(), costs));
         }
     }
     let (_, _, mut costs) = best?;
@@ -36,87 +40,88 @@ pub(crate) fn non_negative<const N: usize>(rows: &[[f64; N]], targets: &[f64]) -
     Some(costs)
 }
 
-/// The normal equations, each column scaled to length 1.
-struct System<const N: usize> {
+/// The normal equations, with each column scaled to unit length.
+struct NormalEquations<const N: usize> {
     scales: [f64; N],
     products: [[f64; N]; N],
     with_targets: [f64; N],
-    square: f64,
+    target_sum_of_squares: f64,
 }
 
-impl<const N: usize> System<N> {
-    fn of(rows: &[[f64; N]], targets: &[f64]) -> Self {
+impl<const N: usize> NormalEquations<N> {
+    fn new(rows: &[[f64; N]], targets: &[f64]) -> Self {
         let mut scales = [0.0; N];
         for (column, scale) in scales.iter_mut().enumerate() {
             *scale = rows.iter().map(|row| row[column] * row[column]).sum::<f64>().sqrt();
         }
         let (mut products, mut with_targets) = ([[0.0; N]; N], [0.0; N]);
         for (row, target) in rows.iter().zip(targets) {
-            for one in 0..N {
-                if scales[one] == 0.0 {
+            for i in 0..N {
+                if scales[i] == 0.0 {
                     continue;
                 }
-                let value = row[one] / scales[one];
-                with_targets[one] += value * target;
-                for other in (0..N).filter(|other| scales[*other] > 0.0) {
-                    products[one][other] += value * row[other] / scales[other];
+                let value = row[i] / scales[i];
+                with_targets[i] += value * target;
+                for j in (0..N).filter(|j| scales[*j] > 0.0) {
+                    products[i][j] += value * row[j] / scales[j];
                 }
             }
         }
-        let square = targets.iter().map(|target| target * target).sum();
-        Self { scales, products, with_targets, square }
+        let target_sum_of_squares = targets.iter().map(|target| target * target).sum();
+        Self { scales, products, with_targets, target_sum_of_squares }
     }
 
-    /// The solution over the columns of `subset` (by bits), if they are independent and no cost is negative.
+    /// Solves the system for the columns in the bit set `subset`. Returns `None` if they are dependent or a
+    /// cost is negative.
     fn solve(&self, subset: u32) -> Option<[f64; N]> {
         let chosen: Vec<usize> = (0..N).filter(|column| (subset >> column) & 1 == 1).collect();
         let size = chosen.len();
-        // Cholesky: lower · lowerᵀ = products.
+        // Cholesky decomposition: lower · lowerᵀ = products.
         let mut lower = [[0.0; N]; N];
         for row in 0..size {
             for column in 0..=row {
                 let known: f64 = (0..column).map(|k| lower[row][k] * lower[column][k]).sum();
-                let left = self.products[chosen[row]][chosen[column]] - known;
+                let remainder = self.products[chosen[row]][chosen[column]] - known;
                 if row == column {
-                    if left < DEPENDENT {
+                    if remainder < PIVOT_EPSILON {
                         return None;
                     }
-                    lower[row][row] = left.sqrt();
+                    lower[row][row] = remainder.sqrt();
                 } else {
-                    lower[row][column] = left / lower[column][column];
+                    lower[row][column] = remainder / lower[column][column];
                 }
             }
         }
-        let mut between = [0.0; N];
+        let mut forward = [0.0; N];
         for row in 0..size {
-            let known: f64 = (0..row).map(|k| lower[row][k] * between[k]).sum();
-            between[row] = (self.with_targets[chosen[row]] - known) / lower[row][row];
+            let known: f64 = (0..row).map(|k| lower[row][k] * forward[k]).sum();
+            forward[row] = (self.with_targets[chosen[row]] - known) / lower[row][row];
         }
-        let mut found = [0.0; N];
+        let mut solution = [0.0; N];
         for row in (0..size).rev() {
-            let known: f64 = (row + 1..size).map(|k| lower[k][row] * found[k]).sum();
-            found[row] = (between[row] - known) / lower[row][row];
+            let known: f64 = (row + 1..size).map(|k| lower[k][row] * solution[k]).sum();
+            solution[row] = (forward[row] - known) / lower[row][row];
         }
         let mut costs = [0.0; N];
-        for (place, column) in chosen.iter().enumerate() {
-            if found[place] < 0.0 {
+        for (index, column) in chosen.iter().enumerate() {
+            if solution[index] < 0.0 {
                 return None;
             }
-            costs[*column] = found[place];
+            costs[*column] = solution[index];
         }
         Some(costs)
     }
 
-    /// The sum of squares that scaled `costs` leave.
-    fn rest(&self, costs: &[f64; N]) -> f64 {
-        let mut rest = self.square;
-        for one in 0..N {
-            rest -= 2.0 * costs[one] * self.with_targets[one];
-            for other in 0..N {
-                rest += costs[one] * self.products[one][other] * costs[other];
+    /// Returns the residual sum of squares for the scaled `costs`.
+    fn residual(&self, costs: &[f64; N]) -> f64 {
+        let mut residual = self.target_sum_of_squares;
+        for i in 0..N {
+            residual -= 2.0 * costs[i] * self.with_targets[i];
+            for j in 0..N {
+                residual += costs[i] * self.products[i][j] * costs[j];
             }
         }
-        rest
+        residual
     }
 }
 
@@ -124,19 +129,19 @@ impl<const N: usize> System<N> {
 mod tests {
     use super::*;
 
-    /// Numbers from 0 to 1 that are the same each time.
-    fn chance(state: &mut u64) -> f64 {
+    /// Returns the next deterministic pseudorandom number between 0 and 1.
+    fn next_random(state: &mut u64) -> f64 {
         *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (*state >> 11) as f64 / (1_u64 << 53) as f64
     }
 
     #[test]
-    fn costs_that_made_the_targets_are_found_though_columns_differ_by_orders() {
+    fn recovers_costs_despite_different_column_scales() {
         let truth = [0.5, 0.0, 3000.0, 2e-4];
         let mut state = 7;
         let rows: Vec<[f64; 4]> = (0..12)
             .map(|_| {
-                let mut next = || chance(&mut state);
+                let mut next = || next_random(&mut state);
                 [next(), next() * 10.0, next() * 1e-4, next() * 1e4]
             })
             .collect();
@@ -149,8 +154,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cost_that_would_be_negative_is_none_and_the_rest_is_the_best_without_it() {
-        // Without the bound: 2 and −1. With it the first stands alone: (1·1 + 2·1) / (1·1 + 2·2).
+    fn negative_cost_is_zeroed_and_the_rest_refitted() {
+        // The unconstrained solution is 2 and −1. With the constraint, only the first cost remains: (1·1 +
+        // 2·1) / (1·1 + 2·2).
         let rows = [[1.0, 1.0], [2.0, 3.0], [0.0, 1.0]];
         let targets = [1.0, 1.0, -1.0];
         let found = non_negative(&rows, &targets).unwrap();
@@ -159,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_are_one_are_counted_once() {
+    fn dependent_columns_are_used_once() {
         let rows = [[1.0, 2.0, 0.0], [2.0, 4.0, 0.0], [3.0, 6.0, 0.0]];
         let found = non_negative(&rows, &[5.0, 10.0, 15.0]).unwrap();
         let first = found[0] * rows[0][0] + found[1] * rows[0][1];
@@ -168,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_fitted_to_nothing() {
+    fn empty_input_has_no_solution() {
         assert!(non_negative::<3>(&[], &[]).is_none());
     }
 }

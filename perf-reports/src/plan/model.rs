@@ -1,6 +1,7 @@
-//! What a profile teaches: the CPU of any work, the utilisation that is, and the latency at it.
+//! The performance model fitted to a profile. It predicts a workload's CPU cost, the resulting utilization,
+//! and the latency at that utilization.
 //!
-//! The model is stated in `PROFILE_FORMAT.md`; nothing here knows of nodes or of what is asked.
+//! `PROFILE_FORMAT.md` specifies the model. This module knows nothing about nodes or user requirements.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,10 @@ use super::fit::non_negative;
 use super::profile::{Percentiles, Point};
 use crate::number::median;
 
-/// Costs of the model.
+/// The number of cost terms in the model.
 pub(crate) const TERMS: usize = 9;
 
-/// What each cost is for, in the order of the terms.
+/// The name of each cost term, in order. These are also JSON keys.
 pub(crate) const TERM_NAMES: [&str; TERMS] = [
     "s per GB written",
     "s per million records written",
@@ -27,13 +28,13 @@ pub(crate) const TERM_NAMES: [&str; TERMS] = [
     "s per million commits that requests share",
 ];
 
-/// Points that a model needs at least: fewer say nothing about nine costs.
+/// The minimum number of calibration points. Fewer cannot constrain nine costs.
 const POINTS_MIN: usize = 6;
 
-/// A host of which this share is used has not much left.
-pub(crate) const SPENT: f64 = 0.7;
+/// The utilization from which a host's resource counts as exhausted.
+pub(crate) const SATURATION_THRESHOLD: f64 = 0.7;
 
-/// Bytes and requests one way.
+/// The traffic in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
 pub(crate) struct Traffic {
     pub(crate) bytes: f64,
@@ -42,19 +43,19 @@ pub(crate) struct Traffic {
     pub(crate) requests: f64,
 }
 
-/// What a broker did, or is to do, in some time.
+/// The work that a broker did, or must do, in a period of time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Work {
     pub(crate) written: Traffic,
     pub(crate) read: Traffic,
     pub(crate) seconds: f64,
     pub(crate) partitions: f64,
-    /// Cores of the broker that does it.
+    /// The broker's number of cores.
     pub(crate) cores: f64,
 }
 
 impl Traffic {
-    fn times(self, factor: f64) -> Self {
+    fn scaled(self, factor: f64) -> Self {
         Self {
             bytes: self.bytes * factor,
             records: self.records * factor,
@@ -65,7 +66,7 @@ impl Traffic {
 }
 
 impl Work {
-    /// What costs something; a commit takes `commit_s`.
+    /// Returns the quantity for each cost term, given that a commit takes `commit_s` seconds.
     fn terms(&self, commit_s: f64) -> [f64; TERMS] {
         let Self { written, read, seconds, partitions, .. } = self;
         [
@@ -81,13 +82,14 @@ impl Work {
         ]
     }
 
-    /// Cores that its partitions can keep busy: a partition is served by one.
+    /// Returns how many cores the partitions can keep busy. Each partition is served by one core.
     fn busy_cores(&self) -> f64 {
         self.cores.min(self.partitions)
     }
 
-    /// Commits on all cores. Each takes `commit_s`; what comes meanwhile goes together into the next, which begins at
-    /// once, or with the next request if none has come.
+    /// Estimates the number of group commits on all cores. Each commit takes `commit_s`, and requests that
+    /// arrive meanwhile share the next one. That commit starts immediately, or with the next request if none
+    /// is waiting.
     fn commits(&self, commit_s: f64) -> f64 {
         let rate = self.written.requests / (self.seconds * self.busy_cores());
         if rate == 0.0 {
@@ -97,70 +99,72 @@ impl Work {
         self.seconds * self.busy_cores() / (commit_s + idle_s)
     }
 
-    /// So many times the traffic in the same time.
-    fn times(&self, factor: f64) -> Self {
-        Self { written: self.written.times(factor), read: self.read.times(factor), ..*self }
+    /// Returns this work with its traffic multiplied by `factor` over the same time.
+    fn scaled(&self, factor: f64) -> Self {
+        Self { written: self.written.scaled(factor), read: self.read.scaled(factor), ..*self }
     }
 }
 
-/// A model that was fitted to points.
+/// A model fitted to calibration points.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
     pub(crate) costs: [f64; TERMS],
-    /// How long a commit takes that requests share.
+    /// The duration of a group commit in seconds.
     pub(crate) commit_s: f64,
-    /// Share of a core that the broker got at saturation, beside the clients if they were on its host.
+    /// The fraction of each core that the broker got at saturation, after any clients on the same host.
     pub(crate) usable: f64,
-    /// Share of the cores that was busy at saturation, whoever used it; nothing if it was not measured.
+    /// The fraction of the host's cores that was busy at saturation, in any process. `None` if it was not
+    /// measured.
     pub(crate) busy: Option<f64>,
-    /// CPU of all others on the host at saturation, as costs of the broker's work.
-    others: Option<[f64; TERMS]>,
-    /// Bytes a second of each series flat out, written and read.
-    flat_out: BTreeMap<String, f64>,
-    /// Bytes written to disk per byte of ingress.
+    /// The CPU use of all other processes at saturation, expressed as costs per unit of the broker's work.
+    other_costs: Option<[f64; TERMS]>,
+    /// The maximum throughput of each series, in bytes written plus read per second.
+    max_throughput: BTreeMap<String, f64>,
+    /// Bytes written to disk per byte of ingress (write amplification).
     pub(crate) written_per_byte: Option<f64>,
-    /// What the disk took: its limit, or more if the broker wrote more.
+    /// The disk's write throughput: the measured limit, or the broker's observed rate if that is higher.
     pub(crate) disk_bytes_per_s: f64,
-    /// The most that a point wrote to the disk.
+    /// The highest disk write rate of any point, in bytes per second.
     written_max: f64,
     memory: Option<[f64; 3]>,
     host_cores: f64,
     curves: Curves,
 }
 
-/// Where a model is measured.
+/// The capacity of the profiled host.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ground {
-    /// Cores of the broker, and of its host.
+pub(crate) struct HostCapacity {
+    /// The number of cores that the broker used.
     pub(crate) cores: f64,
     pub(crate) host_cores: f64,
-    /// What its disk can take alone.
+    /// The raw append throughput of the disk.
     pub(crate) append_bytes_per_s: f64,
 }
 
 impl Model {
-    /// The model of these points.
-    pub(crate) fn of(points: &[&Point], ground: Ground) -> Result<Self, String> {
+    /// Fits a model to the calibration points.
+    pub(crate) fn fit(points: &[&Point], host: HostCapacity) -> Result<Self, String> {
         if points.len() < POINTS_MIN {
             return Err(format!(
-                "{} calibration points are too few: a model needs {POINTS_MIN}",
+                "too few calibration points: found {}, but the model needs {POINTS_MIN}",
                 points.len()
             ));
         }
-        let cores = ground.cores;
-        let (commit_s, costs) = costs(points, cores).ok_or("no costs explain its points")?;
+        let cores = host.cores;
+        let (commit_s, costs) =
+            fit_costs(points, cores).ok_or("the cost model cannot be fitted to its points")?;
         let mut model = Self {
             costs,
             commit_s,
             usable: 1.0,
             busy: None,
-            others: None,
-            flat_out: flat_out(points),
+            other_costs: None,
+            max_throughput: max_throughput(points),
             written_per_byte: written_per_byte(points),
-            disk_bytes_per_s: written_max(points).max(ground.append_bytes_per_s),
+            disk_bytes_per_s: written_max(points).max(host.append_bytes_per_s),
             written_max: written_max(points),
-            memory: memory(points),
-            host_cores: ground.host_cores,
+            memory: fit_memory(points),
+            host_cores: host.host_cores,
             curves: Curves::default(),
         };
         let saturated: Vec<&Point> =
@@ -172,33 +176,35 @@ impl Model {
                 model.cpu_s(&work) / (point.seconds * work.busy_cores())
             })
             .collect();
-        model.usable = median(&shares).ok_or("no calibration point is saturated: its limit is not known")?;
+        model.usable = median(&shares)
+            .ok_or("no calibration point is saturated, so the broker's capacity is unknown")?;
         let busy: Vec<f64> = saturated
             .iter()
             .filter(|point| point.partitions >= cores)
-            .filter_map(|point| Some((point.host_cpu_s? / (point.seconds * ground.host_cores)).min(1.0)))
+            .filter_map(|point| Some((point.host_cpu_s? / (point.seconds * host.host_cores)).min(1.0)))
             .collect();
         model.busy = median(&busy);
-        model.others = others(&saturated, &model, cores);
-        let open: Vec<&Point> = points.iter().copied().filter(|point| point.latency_ms.is_some()).collect();
-        model.curves = model.latencies(&open, cores);
+        model.other_costs = fit_other_costs(&saturated, &model, cores);
+        let open_loop: Vec<&Point> =
+            points.iter().copied().filter(|point| point.latency_ms.is_some()).collect();
+        model.curves = model.latencies(&open_loop, cores);
         Ok(model)
     }
 
-    /// The curves of open loops. Of what was repeated the median counts.
-    fn latencies(&self, open: &[&Point], cores: f64) -> Curves {
+    /// Builds the latency curves from open-loop points, using the median of repeated measurements.
+    fn latencies(&self, open_loop: &[&Point], cores: f64) -> Curves {
         let mut cases: BTreeMap<&str, Vec<&Point>> = BTreeMap::new();
-        for point in open {
+        for point in open_loop {
             cases.entry(point.case()).or_default().push(point);
         }
         let mut curves = Curves::default();
         for repeats in cases.values() {
-            let of = |which: &dyn Fn(&Point) -> Option<f64>| {
-                median(&repeats.iter().filter_map(|point| which(point)).collect::<Vec<_>>())
+            let median_of = |select: &dyn Fn(&Point) -> Option<f64>| {
+                median(&repeats.iter().filter_map(|point| select(point)).collect::<Vec<_>>())
             };
-            let p99 = of(&|point| Some(point.latency_ms?.p99));
-            let p999 = of(&|point| Some(point.latency_ms?.p999));
-            let load = of(&|point| Some(self.utilisation(point, cores)));
+            let p99 = median_of(&|point| Some(point.latency_ms?.p99));
+            let p999 = median_of(&|point| Some(point.latency_ms?.p999));
+            let load = median_of(&|point| Some(self.utilization(point, cores)));
             if let (Some(p99), Some(p999), Some(load)) = (p99, p999, load) {
                 let latency = Percentiles { p99, p999 };
                 curves.add(&repeats[0].series, shape(repeats[0]), load, latency);
@@ -208,39 +214,43 @@ impl Model {
         curves
     }
 
-    /// Whether the broker could do no more: flat out, and not much of the host was left. Where CPU and disk were idle,
-    /// something else held the point up: its clients, or a disk that answered late for a while.
+    /// Returns whether the broker was at its limit: the load was unthrottled and the host had little capacity
+    /// left. If both CPU and disk were idle, something else limited the run, such as its clients or a
+    /// temporary disk stall.
     pub(crate) fn is_saturated(&self, point: &Point, cores: f64) -> bool {
-        let is_spent = |used: f64, limit: f64| used >= SPENT * limit * point.seconds;
-        let cpu = point.host_cpu_s.is_none_or(|used| is_spent(used, self.host_cores));
-        let disk =
-            point.broker.written_bytes.is_some_and(|bytes| bytes > 0.0 && is_spent(bytes, self.written_max));
+        let is_exhausted = |used: f64, limit: f64| used >= SATURATION_THRESHOLD * limit * point.seconds;
+        let cpu = point.host_cpu_s.is_none_or(|used| is_exhausted(used, self.host_cores));
+        let disk = point
+            .broker
+            .written_bytes
+            .is_some_and(|bytes| bytes > 0.0 && is_exhausted(bytes, self.written_max));
         point.saturated && (cpu || disk || point.partitions < cores)
     }
 
-    /// CPU seconds that `work` takes.
+    /// Returns the CPU seconds that `work` takes.
     pub(crate) fn cpu_s(&self, work: &Work) -> f64 {
         cost(&self.costs, &work.terms(self.commit_s))
     }
 
-    /// The share of saturation that a point is: of its series flat out, where that was measured. An open loop's batches
-    /// are smaller than those of a broker that has no time, so so many times its work is not what it can be saturated
-    /// with.
-    pub(crate) fn utilisation(&self, point: &Point, cores: f64) -> f64 {
-        match self.flat_out.get(&point.series) {
-            Some(flat_out) => bytes_per_s(point) / flat_out,
+    /// Returns a point's load as a fraction of saturation, relative to the measured maximum throughput of its
+    /// series if there is one. That is more accurate than scaling the point's own work, because an open loop
+    /// produces smaller batches than a saturated broker receives.
+    pub(crate) fn utilization(&self, point: &Point, cores: f64) -> f64 {
+        match self.max_throughput.get(&point.series) {
+            Some(max_throughput) => bytes_per_s(point) / max_throughput,
             None => 1.0 / self.saturation(&point.work(cores)),
         }
     }
 
-    /// How many times as fast the broker that was measured could do `work`, beside its clients.
+    /// Returns the factor by which `work` could grow before the profiled broker, sharing its host with the
+    /// clients, saturates.
     pub(crate) fn saturation(&self, work: &Work) -> f64 {
-        let by_cpu = match self.others.zip(self.busy) {
-            Some((others, busy)) => most(|factor| {
-                let terms = work.times(factor).terms(self.commit_s);
-                let own = cost(&self.costs, &terms);
-                own > work.seconds * work.busy_cores()
-                    || own + cost(&others, &terms) > busy * self.host_cores * work.seconds
+        let by_cpu = match self.other_costs.zip(self.busy) {
+            Some((others, busy)) => max_factor(|factor| {
+                let terms = work.scaled(factor).terms(self.commit_s);
+                let broker_cpu = cost(&self.costs, &terms);
+                broker_cpu > work.seconds * work.busy_cores()
+                    || broker_cpu + cost(&others, &terms) > busy * self.host_cores * work.seconds
             }),
             None => self.saturation_within(work, self.usable),
         };
@@ -248,30 +258,33 @@ impl Model {
         if disk > 0.0 { by_cpu.min(self.disk_bytes_per_s / disk) } else { by_cpu }
     }
 
-    /// How many times as fast a broker could do `work` with this share of its cores, and nothing else short.
+    /// Returns the factor by which `work` could grow if the broker can use the fraction `usable` of its cores
+    /// and CPU is the only limit.
     pub(crate) fn saturation_within(&self, work: &Work, usable: f64) -> f64 {
-        let room = work.seconds * usable * work.busy_cores();
-        most(|factor| self.cpu_s(&work.times(factor)) > room)
+        let capacity = work.seconds * usable * work.busy_cores();
+        max_factor(|factor| self.cpu_s(&work.scaled(factor)) > capacity)
     }
 
-    /// Latency of work of this shape at a share of saturation; nothing above what was measured.
-    pub(crate) fn latency(&self, shape: &Shape, utilisation: f64) -> Option<Percentiles> {
-        self.curves.at(shape, utilisation)
+    /// Predicts the latency of a workload at a fraction of saturation. Returns `None` above the measured
+    /// range.
+    pub(crate) fn latency(&self, shape: &Shape, utilization: f64) -> Option<Percentiles> {
+        self.curves.at(shape, utilization)
     }
 
-    /// The lowest utilisation and the highest that a series near to `shape` was measured at.
+    /// Returns the lowest and highest utilization measured for the series nearest to `shape`.
     pub(crate) fn measured_loads(&self, shape: &Shape) -> Option<(f64, f64)> {
         self.curves.range(shape)
     }
 
-    /// Memory of one broker, in bytes, with so many partitions and bytes a second in and out.
+    /// Predicts one broker's memory in bytes from its partition count and its combined inbound and outbound
+    /// throughput.
     pub(crate) fn memory_bytes(&self, partitions: f64, bytes_per_s: f64) -> Option<f64> {
         let terms = memory_terms(partitions, bytes_per_s);
         Some(self.memory?.iter().zip(terms).map(|(cost, amount)| cost * amount).sum())
     }
 }
 
-/// What makes a point like another one, for its latency.
+/// Returns the workload parameters of a point that determine its latency.
 pub(crate) fn shape(point: &Point) -> Shape {
     Shape {
         record_bytes: point.record_bytes,
@@ -281,7 +294,7 @@ pub(crate) fn shape(point: &Point) -> Shape {
     }
 }
 
-/// Times of a commit that are tried, from 10 µs to 5 ms.
+/// The smallest commit duration tried. The search covers 10 µs to 5 ms in geometric steps.
 const COMMIT_S_MIN: f64 = 1e-5;
 const COMMIT_S_STEP: f64 = 1.15;
 const COMMIT_S_STEPS: i32 = 45;
@@ -290,25 +303,25 @@ fn cost(costs: &[f64; TERMS], terms: &[f64; TERMS]) -> f64 {
     terms.iter().zip(costs).map(|(amount, cost)| amount * cost).sum()
 }
 
-/// The costs with the least sum of squared relative errors, and the time of a commit that goes with them.
-fn costs(points: &[&Point], cores: f64) -> Option<(f64, [f64; TERMS])> {
+/// Returns the commit duration and the costs that minimize the sum of squared relative errors.
+fn fit_costs(points: &[&Point], cores: f64) -> Option<(f64, [f64; TERMS])> {
     let targets: Vec<f64> = points.iter().map(|point| point.broker.cpu_s).collect();
     let tried = (0..COMMIT_S_STEPS).map(|step| COMMIT_S_MIN * COMMIT_S_STEP.powi(step));
     let found = tried.filter_map(|commit_s| {
-        let (rows, costs) = fitted(points, &targets, (commit_s, cores))?;
+        let (rows, costs) = fit_relative(points, &targets, (commit_s, cores))?;
         let error = |(row, target): (&[f64; TERMS], &f64)| (cost(&costs, row) / target - 1.0).powi(2);
         Some((rows.iter().zip(&targets).map(error).sum::<f64>(), commit_s, costs))
     });
-    // The first of equals, so that chance in the last digit chooses nothing.
-    let best = found.reduce(|best, next| if next.0 < best.0 - SAME_SQUARES { next } else { best })?;
+    // Prefer the first of equal candidates, so that rounding noise does not affect the choice.
+    let best = found.reduce(|best, next| if next.0 < best.0 - ERROR_EPSILON { next } else { best })?;
     Some((best.1, best.2))
 }
 
-/// Sums of squared relative errors that are the same.
-const SAME_SQUARES: f64 = 1e-9;
+/// Sums of squared relative errors that differ by less than this count as equal.
+const ERROR_EPSILON: f64 = 1e-9;
 
-/// Rows of terms, and the costs that explain the targets by them: relative errors count.
-fn fitted(
+/// Returns the term rows of the points, and the costs that fit `targets` with the smallest relative error.
+fn fit_relative(
     points: &[&Point],
     targets: &[f64],
     (commit_s, cores): (f64, f64),
@@ -320,20 +333,21 @@ fn fitted(
     Some((rows, costs))
 }
 
-/// What everybody else on the host took, as costs of the broker's work.
-fn others(points: &[&Point], model: &Model, cores: f64) -> Option<[f64; TERMS]> {
-    let took = |point: &&Point| Some(point.host_cpu_s? - point.broker.cpu_s).filter(|seconds| *seconds > 0.0);
-    let known: Vec<&Point> = points.iter().copied().filter(|point| took(point).is_some()).collect();
-    let targets: Vec<f64> = known.iter().filter_map(took).collect();
-    Some(fitted(&known, &targets, (model.commit_s, cores))?.1)
+/// Fits the CPU use of all other processes on the host as costs per unit of the broker's work.
+fn fit_other_costs(points: &[&Point], model: &Model, cores: f64) -> Option<[f64; TERMS]> {
+    let other_cpu_s =
+        |point: &&Point| Some(point.host_cpu_s? - point.broker.cpu_s).filter(|seconds| *seconds > 0.0);
+    let known: Vec<&Point> = points.iter().copied().filter(|point| other_cpu_s(point).is_some()).collect();
+    let targets: Vec<f64> = known.iter().filter_map(other_cpu_s).collect();
+    Some(fit_relative(&known, &targets, (model.commit_s, cores))?.1)
 }
 
 fn bytes_per_s(point: &Point) -> f64 {
     (point.written.bytes + point.read.bytes) / point.seconds
 }
 
-/// The median of each series' flat-out points.
-fn flat_out(points: &[&Point]) -> BTreeMap<String, f64> {
+/// Returns the median throughput of each series' unthrottled points.
+fn max_throughput(points: &[&Point]) -> BTreeMap<String, f64> {
     let mut rates: BTreeMap<String, Vec<f64>> = BTreeMap::new();
     for point in points.iter().filter(|point| point.saturated) {
         rates.entry(point.series.clone()).or_default().push(bytes_per_s(point));
@@ -341,8 +355,8 @@ fn flat_out(points: &[&Point]) -> BTreeMap<String, f64> {
     rates.into_iter().filter_map(|(series, rates)| Some((series, median(&rates)?))).collect()
 }
 
-/// The greatest factor with which nothing is over its limit.
-fn most(is_over: impl Fn(f64) -> bool) -> f64 {
+/// Finds the largest factor for which `is_over` is false, by bisection on a logarithmic scale.
+fn max_factor(is_over: impl Fn(f64) -> bool) -> f64 {
     let (mut low, mut high) = (1e-6_f64, 1e6_f64);
     for _ in 0..60 {
         let middle = (low * high).sqrt();
@@ -355,7 +369,7 @@ fn most(is_over: impl Fn(f64) -> bool) -> f64 {
     low
 }
 
-/// The most that a point wrote to the disk, in bytes a second.
+/// Returns the highest disk write rate of any point, in bytes per second.
 fn written_max(points: &[&Point]) -> f64 {
     let rates = points.iter().filter_map(|point| Some(point.broker.written_bytes? / point.seconds));
     rates.fold(0.0, f64::max)
@@ -368,12 +382,12 @@ fn written_per_byte(points: &[&Point]) -> Option<f64> {
     median(&shares)
 }
 
-/// A constant, thousand partitions, GB a second.
+/// Returns the terms of the memory model: a constant, thousands of partitions, and GB per second.
 fn memory_terms(partitions: f64, bytes_per_s: f64) -> [f64; 3] {
     [1.0, partitions / 1e3, bytes_per_s / 1e9]
 }
 
-fn memory(points: &[&Point]) -> Option<[f64; 3]> {
+fn fit_memory(points: &[&Point]) -> Option<[f64; 3]> {
     let mut rows = Vec::new();
     for point in points {
         let Some(resident) = point.broker.resident_bytes_max.filter(|resident| *resident > 0.0) else {
@@ -388,17 +402,17 @@ fn memory(points: &[&Point]) -> Option<[f64; 3]> {
 mod tests {
     use super::*;
     use crate::plan::profile::{Profile, Role};
-    use crate::plan::samples::{Truth, truth};
+    use crate::plan::samples::{GroundTruth, truth};
 
-    const GROUND: Ground = Ground { cores: 2.0, host_cores: 2.0, append_bytes_per_s: 1e12 };
+    const HOST: HostCapacity = HostCapacity { cores: 2.0, host_cores: 2.0, append_bytes_per_s: 1e12 };
 
-    fn model(truth: &Truth) -> (Model, Profile) {
+    fn model(truth: &GroundTruth) -> (Model, Profile) {
         let profile = truth.profile();
-        (Model::of(&profile.points(Role::Calibration), GROUND).unwrap(), profile)
+        (Model::fit(&profile.points(Role::Calibration), HOST).unwrap(), profile)
     }
 
     #[test]
-    fn costs_that_made_a_profile_are_found_in_it() {
+    fn recovers_the_costs_of_a_synthetic_profile() {
         let truth = truth();
         let (model, _) = model(&truth);
         for ((found, cost), name) in model.costs.iter().zip(truth.costs).zip(TERM_NAMES) {
@@ -411,10 +425,10 @@ mod tests {
     }
 
     #[test]
-    fn costs_are_near_the_truth_when_every_measurement_is_off_by_some_percent() {
-        let truth = Truth { noise: 0.05, ..truth() };
+    fn fit_tolerates_measurement_noise() {
+        let truth = GroundTruth { noise: 0.05, ..truth() };
         let (model, profile) = model(&truth);
-        let clean = Truth { noise: 0.0, ..truth.clone() }.profile();
+        let clean = GroundTruth { noise: 0.0, ..truth.clone() }.profile();
         for (point, clean) in profile.points.iter().zip(&clean.points) {
             let error = model.cpu_s(&point.work(2.0)) / clean.broker.cpu_s - 1.0;
             assert!(error.abs() < 0.06, "{}: {error}", point.name);
@@ -422,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn saturation_of_work_that_was_not_measured_is_predicted() {
+    fn predicts_saturation_of_unmeasured_workload() {
         let truth = truth();
         let (model, _) = model(&truth);
         let point = truth.saturated("3k", 3000.0, 65_536.0, 12.0, 1.0);
@@ -430,43 +444,43 @@ mod tests {
         assert!((ratio - 1.0).abs() < 0.01, "{ratio}");
         let mut half = point.work(2.0);
         half.seconds *= 2.0;
-        assert!(model.saturation(&half) > 1.9, "half the rate has twice the room");
+        assert!(model.saturation(&half) > 1.9, "half the rate must have twice the headroom");
     }
 
     #[test]
-    fn one_partition_keeps_one_core_busy_and_says_so_much_of_the_others() {
+    fn single_partition_point_calibrates_one_core() {
         let truth = truth();
         let mut profile = truth.profile();
         profile.points.retain(|point| !point.saturated);
         profile.points.push(truth.saturated("one", 1024.0, 131_072.0, 1.0, 0.0));
-        let model = Model::of(&profile.points(Role::Calibration), GROUND).unwrap();
+        let model = Model::fit(&profile.points(Role::Calibration), HOST).unwrap();
         assert!((model.usable - truth.usable).abs() < 1e-3, "{}", model.usable);
-        assert!(model.busy.is_none(), "the other core was idle for want of partitions");
+        assert!(model.busy.is_none(), "the second core had no partition, so host utilization is unknown");
         let six = truth.saturated("six", 1024.0, 131_072.0, 6.0, 0.0);
         assert!((model.saturation(&six.work(2.0)) - 1.0).abs() < 0.01);
     }
 
     #[test]
-    fn a_flat_out_point_that_left_the_host_idle_is_not_saturated() {
+    fn unthrottled_point_on_idle_host_is_not_saturated() {
         let truth = truth();
         let mut profile = truth.profile();
-        let mut held_up = truth.saturated("held up", 1024.0, 131_072.0, 6.0, 0.0);
-        for traffic in [&mut held_up.written, &mut held_up.read] {
-            *traffic = traffic.times(0.2);
+        let mut stalled = truth.saturated("held up", 1024.0, 131_072.0, 6.0, 0.0);
+        for traffic in [&mut stalled.written, &mut stalled.read] {
+            *traffic = traffic.scaled(0.2);
         }
-        held_up.host_cpu_s = Some(6.0);
-        held_up.broker.cpu_s *= 0.3;
-        held_up.broker.written_bytes = Some(held_up.written.bytes * 2.0);
-        profile.points.push(held_up.clone());
-        let model = Model::of(&profile.points(Role::Calibration), GROUND).unwrap();
-        assert!(held_up.saturated && !model.is_saturated(&held_up, 2.0));
+        stalled.host_cpu_s = Some(6.0);
+        stalled.broker.cpu_s *= 0.3;
+        stalled.broker.written_bytes = Some(stalled.written.bytes * 2.0);
+        profile.points.push(stalled.clone());
+        let model = Model::fit(&profile.points(Role::Calibration), HOST).unwrap();
+        assert!(stalled.saturated && !model.is_saturated(&stalled, 2.0));
         assert!((model.busy.unwrap() - 0.95).abs() < 1e-6);
-        held_up.broker.written_bytes = Some(model.written_max * held_up.seconds);
-        assert!(model.is_saturated(&held_up, 2.0), "its disk had no more to give");
+        stalled.broker.written_bytes = Some(model.written_max * stalled.seconds);
+        assert!(model.is_saturated(&stalled, 2.0), "the disk was at its limit");
     }
 
     #[test]
-    fn memory_grows_with_partitions_as_it_did() {
+    fn memory_prediction_scales_with_partitions() {
         let truth = truth();
         let (model, _) = model(&truth);
         let memory = model.memory_bytes(2000.0, 0.0).unwrap();
@@ -477,11 +491,11 @@ mod tests {
     }
 
     #[test]
-    fn too_few_points_or_none_that_is_saturated_make_no_model() {
+    fn fit_requires_enough_points_and_a_saturated_one() {
         let profile = truth().profile();
         let points = profile.points(Role::Calibration);
-        assert!(Model::of(&points[..3], GROUND).unwrap_err().contains("too few"));
+        assert!(Model::fit(&points[..3], HOST).unwrap_err().contains("too few"));
         let open: Vec<&Point> = points.into_iter().filter(|point| !point.saturated).collect();
-        assert!(Model::of(&open, GROUND).unwrap_err().contains("saturated"));
+        assert!(Model::fit(&open, HOST).unwrap_err().contains("saturated"));
     }
 }

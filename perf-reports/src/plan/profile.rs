@@ -1,4 +1,4 @@
-//! The profile of a host and a broker, as `PROFILE_FORMAT.md` says it (format 1).
+//! The measured profile of a host and broker, as specified in `PROFILE_FORMAT.md` (format 1).
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ pub(crate) struct ProfiledBroker {
     pub(crate) cores: f64,
 }
 
-/// What the host can do without the broker.
+/// The host's raw disk and network limits, measured without the broker.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Limits {
     #[serde(default)]
@@ -53,7 +53,7 @@ pub(crate) enum Role {
     HeldOut,
 }
 
-/// One run.
+/// One measurement run.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Point {
     pub(crate) name: String,
@@ -67,16 +67,16 @@ pub(crate) struct Point {
     pub(crate) partitions: f64,
     pub(crate) written: Traffic,
     pub(crate) read: Traffic,
-    pub(crate) broker: Used,
+    pub(crate) broker: BrokerUsage,
     #[serde(default)]
     pub(crate) host_cpu_s: Option<f64>,
     #[serde(default)]
     pub(crate) latency_ms: Option<Percentiles>,
 }
 
-/// What the broker's process used.
+/// The resources that the broker process used.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Used {
+pub(crate) struct BrokerUsage {
     pub(crate) cpu_s: f64,
     #[serde(default)]
     pub(crate) resident_bytes_max: Option<f64>,
@@ -94,13 +94,13 @@ pub(crate) struct Percentiles {
 impl Profile {
     pub(crate) fn read(path: &Path) -> Result<Self, ReportError> {
         let profile: Self = PROFILE.read(path)?;
-        profile
-            .check()
-            .map_err(|why| ReportError::asked(format!("{} cannot be used: {why}", path.display())))?;
+        profile.check().map_err(|reason| {
+            ReportError::invalid_input(format!("{} cannot be used: {reason}", path.display()))
+        })?;
         Ok(profile)
     }
 
-    /// What a model can rely on.
+    /// Validates the invariants that the model relies on.
     fn check(&self) -> Result<(), String> {
         let limits = &self.limits;
         for (name, value) in [
@@ -109,31 +109,34 @@ impl Profile {
             ("limits.read_bytes_per_s", limits.read_bytes_per_s),
             ("limits.network_bytes_per_s", limits.network_bytes_per_s),
         ] {
-            above_zero(name, value)?;
+            check_positive(name, value)?;
         }
         for point in &self.points {
-            let name = |member: &str| format!("{member} of point \"{}\"", point.name);
-            above_zero(&name("seconds"), point.seconds)?;
-            above_zero(&name("broker.cpu_s"), point.broker.cpu_s)?;
-            above_zero(&name("record_bytes"), point.record_bytes)?;
-            above_zero(&name("partitions"), point.partitions)?;
-            above_zero(&name("bytes, written and read,"), point.written.bytes + point.read.bytes)?;
+            let name = |field: &str| format!("{field} of point \"{}\"", point.name);
+            check_positive(&name("seconds"), point.seconds)?;
+            check_positive(&name("broker.cpu_s"), point.broker.cpu_s)?;
+            check_positive(&name("record_bytes"), point.record_bytes)?;
+            check_positive(&name("partitions"), point.partitions)?;
+            check_positive(
+                &name("the sum of bytes written and read"),
+                point.written.bytes + point.read.bytes,
+            )?;
             for traffic in [&point.written, &point.read] {
                 let counts = [traffic.records, traffic.batches, traffic.requests];
-                let sound = if traffic.bytes > 0.0 {
+                let is_valid = if traffic.bytes > 0.0 {
                     counts.iter().all(|count| *count > 0.0)
                 } else {
                     traffic.bytes == 0.0 && counts.iter().all(|count| *count >= 0.0)
                 };
-                if !sound {
+                if !is_valid {
                     return Err(format!(
-                        "point \"{}\" has bytes without records, or less than none",
+                        "point \"{}\" has bytes without records, or a negative count",
                         point.name
                     ));
                 }
             }
             if let Some(latency) = point.latency_ms {
-                above_zero(&name("latency_ms.p99"), latency.p99)?;
+                check_positive(&name("latency_ms.p99"), latency.p99)?;
                 if latency.p999 < latency.p99 {
                     return Err(format!("point \"{}\" has p99.9 below p99", point.name));
                 }
@@ -142,38 +145,42 @@ impl Profile {
         Ok(())
     }
 
-    /// Points of one role.
+    /// Returns the points with the given role.
     pub(crate) fn points(&self, role: Role) -> Vec<&Point> {
         self.points.iter().filter(|point| point.role == role).collect()
     }
 }
 
 impl Point {
-    /// What a broker of so many cores did in it.
+    /// Returns the work done in this run by a broker with `cores` cores.
     pub(crate) fn work(&self, cores: f64) -> Work {
         let Self { written, read, seconds, partitions, .. } = *self;
         Work { written, read, seconds, partitions, cores }
     }
 
-    /// Points that differ in nothing but when they were made have the same.
+    /// Returns the case name, which repeated measurements of the same workload share.
     pub(crate) fn case(&self) -> &str {
         self.case.as_deref().unwrap_or(&self.name)
     }
 
-    /// Bytes of a batch as it was written, or read where nothing was written.
+    /// Returns the average size of the written batches, or of the read batches if nothing was written.
     pub(crate) fn batch_bytes(&self) -> f64 {
-        let of = if self.written.bytes > 0.0 { self.written } else { self.read };
-        of.bytes / of.batches
+        let traffic = if self.written.bytes > 0.0 { self.written } else { self.read };
+        traffic.bytes / traffic.batches
     }
 
-    /// Bytes read for each byte written; nothing where nothing was written.
+    /// Returns the bytes read per byte written, or `None` if nothing was written.
     pub(crate) fn fan_out(&self) -> Option<f64> {
         (self.written.bytes > 0.0).then(|| self.read.bytes / self.written.bytes)
     }
 }
 
-fn above_zero(name: &str, value: f64) -> Result<(), String> {
-    if value.is_finite() && value > 0.0 { Ok(()) } else { Err(format!("{name} is {value}")) }
+fn check_positive(name: &str, value: f64) -> Result<(), String> {
+    if value.is_finite() && value > 0.0 {
+        Ok(())
+    } else {
+        Err(format!("{name} must be positive, but is {value}"))
+    }
 }
 
 #[cfg(test)]
@@ -184,28 +191,27 @@ mod tests {
     use crate::plan::samples::truth;
 
     fn read(value: &Value) -> Result<Profile, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("profile.json");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("profile.json");
         std::fs::write(&path, value.to_string()).unwrap();
         Profile::read(&path).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_profile_is_read() {
+    fn reads_a_valid_profile() {
         let profile = read(&truth().json()).unwrap();
         assert!(profile.points.len() > 10);
         assert_eq!(profile.limits.network, Network::Loopback);
     }
 
     #[test]
-    fn points_that_no_model_can_use_are_named() {
-        for (member, value) in [("seconds", json!(0)), ("record_bytes", json!(-1)), ("partitions", json!(0))]
-        {
+    fn invalid_points_are_reported_by_name() {
+        for (field, value) in [("seconds", json!(0)), ("record_bytes", json!(-1)), ("partitions", json!(0))] {
             let mut bad = truth().json();
-            bad["points"][3][member] = value;
+            bad["points"][3][field] = value;
             let name = bad["points"][3]["name"].as_str().unwrap().to_owned();
-            let said = read(&bad).unwrap_err();
-            assert!(said.contains(member) && said.contains(&name), "{said}");
+            let message = read(&bad).unwrap_err();
+            assert!(message.contains(field) && message.contains(&name), "{message}");
         }
         let mut bad = truth().json();
         bad["points"][0]["written"]["requests"] = json!(0);
@@ -213,8 +219,8 @@ mod tests {
     }
 
     #[test]
-    fn a_run_file_is_no_profile() {
-        let said = read(&json!({"format": 1, "parts": []})).unwrap_err();
-        assert!(said.contains("no `kind` of \"profile\""), "{said}");
+    fn run_file_is_rejected_as_profile() {
+        let message = read(&json!({"format": 1, "parts": []})).unwrap_err();
+        assert!(message.contains("no `kind` of \"profile\""), "{message}");
     }
 }

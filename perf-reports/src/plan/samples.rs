@@ -1,20 +1,20 @@
-//! Profiles whose truth is known: made from costs that a test chooses, with as much noise as it asks for.
+//! Synthetic profiles for tests, generated from known costs with configurable noise.
 
 use serde_json::{Value, json};
 
 use super::model::{TERMS, Traffic};
-use super::profile::{Percentiles, Point, Profile, Role, Used};
-use super::question::Question;
+use super::profile::{BrokerUsage, Percentiles, Point, Profile, Role};
+use super::requirements::Requirements;
 
-/// What a made profile comes from.
+/// The ground truth from which a synthetic profile is generated.
 #[derive(Clone, Debug)]
-pub(crate) struct Truth {
+pub(crate) struct GroundTruth {
     pub(crate) costs: [f64; TERMS],
-    /// How long a commit takes.
+    /// The duration of a commit in seconds.
     pub(crate) commit_s: f64,
-    /// Share of a core that the broker gets at saturation.
+    /// The fraction of each core that the broker gets at saturation.
     pub(crate) usable: f64,
-    /// Every measurement is off by up to this share, either way.
+    /// The maximum relative error, in either direction, of each measurement.
     pub(crate) noise: f64,
     pub(crate) base_memory: f64,
     pub(crate) partition_memory: f64,
@@ -23,7 +23,7 @@ pub(crate) struct Truth {
 const CORES: f64 = 2.0;
 const SECONDS: f64 = 10.0;
 
-/// Record bytes, batch bytes, partitions, fan-out.
+/// The record size, batch size, partition count and fan-out of each series.
 const SERIES: [(f64, f64, f64, f64); 9] = [
     (1024.0, 131_072.0, 6.0, 0.0),
     (1024.0, 131_072.0, 100.0, 1.0),
@@ -38,11 +38,11 @@ const SERIES: [(f64, f64, f64, f64); 9] = [
 
 const LOADS: [f64; 7] = [0.05, 0.1, 0.3, 0.5, 0.6, 0.7, 0.8];
 
-/// Costs as those of a broker could be.
-pub(crate) fn truth() -> Truth {
-    Truth {
+/// Returns a ground truth with realistic costs and no noise.
+pub(crate) fn truth() -> GroundTruth {
+    GroundTruth {
         costs: [0.4, 0.15, 2.0, 8.0, 0.2, 5.0, 0.01, 0.02, 40.0],
-        // One of those that a fit tries.
+        // This is one of the durations that the fit tries.
         commit_s: 1e-5 * 1.15_f64.powi(23),
         usable: 0.5,
         noise: 0.0,
@@ -51,9 +51,9 @@ pub(crate) fn truth() -> Truth {
     }
 }
 
-/// 100 MB/s that one node of the made profile carries.
-pub(crate) fn question() -> Question {
-    Question {
+/// Returns requirements of 100 MB/s, which one node of the synthetic profile can handle.
+pub(crate) fn sample_requirements() -> Requirements {
+    Requirements {
         ingress_bytes_per_s: 100e6,
         fan_out: 1.0,
         cold_share: 0.0,
@@ -76,7 +76,7 @@ pub(crate) fn question() -> Question {
     }
 }
 
-impl Truth {
+impl GroundTruth {
     pub(crate) fn saturated(
         &self,
         name: &str,
@@ -88,14 +88,14 @@ impl Truth {
         self.point(name, (record, batch, partitions, fan_out), 1.0)
     }
 
-    /// A run at this share of saturation; at 1 it is flat out and has no latency.
+    /// Generates a point at the given fraction of saturation. A load of 1 is unthrottled and has no latency.
     fn point(&self, series: &str, size: (f64, f64, f64, f64), load: f64) -> Point {
         let (record_bytes, batch_bytes, partitions, fan_out) = size;
         let name = format!("{series} at {load}");
         let [gb, records, batches, requests, read_gb, fetches, second, partition_second, commit] = self.costs;
         let batches_per_request = if partitions >= 100.0 { 4.0 } else { 1.0 };
         let fetch_bytes = 65_536.0;
-        // Of one byte of ingress.
+        // The CPU cost per byte of ingress.
         let per_byte = gb / 1e9
             + records / 1e6 / record_bytes
             + batches / 1e6 / batch_bytes
@@ -103,20 +103,21 @@ impl Truth {
             + fan_out * (read_gb / 1e9 + fetches / 1e6 / fetch_bytes);
         let idle = second + partition_second * partitions / 1e3;
         let cores = CORES.min(partitions);
-        let room = self.usable * cores;
-        let off = |what: &str| 1.0 + self.noise * chance(&format!("{name} {what}"));
+        let capacity = self.usable * cores;
+        let noise_factor = |label: &str| 1.0 + self.noise * hash_noise(&format!("{name} {label}"));
         let busy = |rate: f64| {
-            let each = rate / batch_bytes / batches_per_request / cores;
-            let commits = cores / (self.commit_s + (-each * self.commit_s).exp() / each);
+            let requests_per_core = rate / batch_bytes / batches_per_request / cores;
+            let commits =
+                cores / (self.commit_s + (-requests_per_core * self.commit_s).exp() / requests_per_core);
             rate * per_byte + idle + commits * commit / 1e6
         };
         let (mut saturation, mut high) = (1.0, 1e12);
         for _ in 0..100 {
             let middle = f64::midpoint(saturation, high);
-            if busy(middle) > room { high = middle } else { saturation = middle }
+            if busy(middle) > capacity { high = middle } else { saturation = middle }
         }
-        let rate = saturation * load * if load >= 1.0 { off("rate") } else { 1.0 };
-        let utilisation = load;
+        let rate = saturation * load * if load >= 1.0 { noise_factor("rate") } else { 1.0 };
+        let utilization = load;
         let bytes = rate * SECONDS;
         let written = Traffic {
             bytes,
@@ -131,8 +132,8 @@ impl Truth {
             batches: fetched / batch_bytes,
             requests: fetched / fetch_bytes,
         };
-        let base = (1.0 + record_bytes / 10_240.0) * off("latency");
-        let p99 = base * (1.0 + 4.0 * utilisation * utilisation / (1.0 - utilisation).max(0.01));
+        let base = (1.0 + record_bytes / 10_240.0) * noise_factor("latency");
+        let p99 = base * (1.0 + 4.0 * utilization * utilization / (1.0 - utilization).max(0.01));
         Point {
             series: series.to_owned(),
             case: None,
@@ -143,8 +144,8 @@ impl Truth {
             partitions,
             written,
             read,
-            broker: Used {
-                cpu_s: busy(rate) * SECONDS * off("cpu"),
+            broker: BrokerUsage {
+                cpu_s: busy(rate) * SECONDS * noise_factor("cpu"),
                 resident_bytes_max: Some(self.base_memory + self.partition_memory * partitions),
                 written_bytes: Some(bytes * 2.0),
             },
@@ -154,7 +155,7 @@ impl Truth {
         }
     }
 
-    /// A consumer that reads what lies there.
+    /// Generates a point for a consumer that reads existing data, with no producer.
     fn reading(&self, name: &str, bytes: f64, fetch_bytes: f64) -> Point {
         let mut point = self.point(name, (1024.0, 131_072.0, 6.0, 0.0), 0.5);
         name.clone_into(&mut point.name);
@@ -166,9 +167,10 @@ impl Truth {
             requests: bytes / fetch_bytes,
         };
         let idle = self.costs[6] + self.costs[7] * point.partitions / 1e3;
-        let off = 1.0 + self.noise * chance(name);
+        let noise_factor = 1.0 + self.noise * hash_noise(name);
         point.broker.cpu_s =
-            (self.costs[4] * bytes / 1e9 + self.costs[5] * point.read.requests / 1e6 + idle * SECONDS) * off;
+            (self.costs[4] * bytes / 1e9 + self.costs[5] * point.read.requests / 1e6 + idle * SECONDS)
+                * noise_factor;
         point.broker.written_bytes = Some(0.0);
         point.latency_ms = None;
         point
@@ -187,9 +189,9 @@ impl Truth {
             point.role = Role::HeldOut;
             points.push(point);
         };
-        for place in [0, 3, 6] {
+        for index in [0, 3, 6] {
             for load in [0.4, 0.65] {
-                held_out(self.point(&series(&SERIES[place]), SERIES[place], load));
+                held_out(self.point(&series(&SERIES[index]), SERIES[index], load));
             }
         }
         held_out(self.saturated("held 4k", 4096.0, 65_536.0, 6.0, 0.0));
@@ -233,9 +235,9 @@ impl Truth {
     }
 }
 
-/// From −1 to 1, the same for the same words.
-fn chance(words: &str) -> f64 {
-    let mut state = words.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |state, byte| {
+/// Hashes a label to a deterministic value between −1 and 1.
+fn hash_noise(label: &str) -> f64 {
+    let mut state = label.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |state, byte| {
         (state ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     state ^= state >> 29;

@@ -1,4 +1,4 @@
-//! How many nodes it takes: the least number on which nothing is over its limit, with the spare ones gone.
+//! Finds the minimum number of nodes on which no resource exceeds its limit while the spare nodes are down.
 
 use std::ops::RangeInclusive;
 
@@ -6,20 +6,21 @@ use super::curve::Shape;
 use super::model::{Model, Traffic, Work};
 use super::profile::{Limits, Percentiles};
 
-/// The nodes that a cluster of Corelane can have.
+/// The maximum number of nodes in a Corelane cluster.
 pub(crate) const NODES_MAX: u32 = 64;
 
-/// A disk is full at this share of its size: retention deletes whole segments, and late.
+/// The usable fraction of a disk. The margin is needed because retention deletes whole segments, and with a
+/// delay.
 pub(crate) const DISK_FILL_MAX: f64 = 0.85;
 
-/// What the whole cluster has to do, every second.
+/// The load on the whole cluster. Rates are per second.
 #[derive(Clone, Debug)]
 pub(crate) struct Demand {
-    /// Bytes of batches from producers.
+    /// Bytes of batches received from producers.
     pub(crate) ingress: f64,
-    /// Times that each byte is read.
+    /// The number of times each byte is consumed.
     pub(crate) fan_out: f64,
-    /// Share of what is read that is no longer in memory.
+    /// The fraction of reads that are served from disk rather than memory.
     pub(crate) cold_share: f64,
     pub(crate) record_bytes: f64,
     pub(crate) batch_bytes: f64,
@@ -29,33 +30,35 @@ pub(crate) struct Demand {
     pub(crate) replication: f64,
     pub(crate) retention_s: f64,
     pub(crate) p99_ms: f64,
-    /// Round trip between nodes.
+    /// The round-trip time between nodes.
     pub(crate) round_trip_ms: f64,
 }
 
 impl Demand {
-    /// Partitions with their copies.
-    fn copies(&self) -> f64 {
+    /// Returns the total number of partition replicas.
+    fn replicas(&self) -> f64 {
         self.partitions * self.replication
     }
 
-    /// What is left of it on so many nodes: none has two replicas of one partition.
-    fn on(&self, nodes: f64) -> Self {
+    /// Returns the demand with its replication factor capped at `nodes`, because a node holds at most one
+    /// replica of a partition.
+    fn capped_to(&self, nodes: f64) -> Self {
         Self { replication: self.replication.min(nodes), ..self.clone() }
     }
 
-    /// What the busiest of `nodes` has of all copies: no copy is on two of them.
-    fn share(&self, nodes: f64) -> f64 {
-        (self.copies() / nodes).ceil() / self.copies()
+    /// Returns the fraction of all replicas that the busiest of `nodes` holds. A replica cannot be split
+    /// between nodes.
+    fn busiest_share(&self, nodes: f64) -> f64 {
+        (self.replicas() / nodes).ceil() / self.replicas()
     }
 
-    /// What the busiest of `nodes` does in a second.
+    /// Returns one second of work for the busiest of `nodes`.
     fn work(&self, nodes: f64, cores: f64) -> Work {
-        let copies = self.replication - 1.0;
-        let share = self.share(nodes);
+        let followers = self.replication - 1.0;
+        let share = self.busiest_share(nodes);
         let written = self.ingress * self.replication * share;
         let batches = written / self.batch_bytes;
-        let read = self.ingress * (self.fan_out + copies) * share;
+        let read = self.ingress * (self.fan_out + followers) * share;
         let (fetched_batches, fetches) = (read / self.batch_bytes, read / self.fetch_bytes);
         Work {
             written: Traffic {
@@ -71,7 +74,7 @@ impl Demand {
                 requests: fetches,
             },
             seconds: 1.0,
-            partitions: self.copies() * share,
+            partitions: self.replicas() * share,
             cores,
         }
     }
@@ -86,26 +89,26 @@ impl Demand {
     }
 }
 
-/// What one node has, and how much of it may be used.
+/// The resources of one node and their allowed utilization.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) cores: f64,
-    /// Share of a core that is the broker's at saturation.
+    /// The fraction of each core that the broker can use at saturation.
     pub(crate) usable: f64,
     pub(crate) network_bytes_per_s: f64,
     pub(crate) disk_bytes: f64,
-    /// Of one disk; if not given, no more than the profile's did.
+    /// The throughput of one disk. If `None`, the profiled disk's throughput is used.
     pub(crate) disk_bytes_per_s: Option<f64>,
     pub(crate) disks_max: f64,
-    /// Share of saturation that is planned with.
+    /// The maximum planned utilization, as a fraction of saturation.
     pub(crate) load_max: f64,
 }
 
-/// What can be too little.
+/// A resource that can limit a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
     Cpu,
-    /// Too few partitions to keep the cores busy that the load needs.
+    /// There are too few partitions to use all the cores that the load needs.
     Partitions,
     Latency,
     Network,
@@ -114,7 +117,7 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    pub(crate) fn words(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Cpu => "CPU",
             Self::Partitions => "the number of partitions",
@@ -126,25 +129,25 @@ impl Resource {
     }
 }
 
-/// One node of several, under its share of the demand.
+/// The load on one node from its share of the demand.
 #[derive(Clone, Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct NodeLoad {
     pub(crate) cpu_cores: f64,
-    /// Of saturation.
-    pub(crate) utilisation: f64,
+    /// The load as a fraction of saturation.
+    pub(crate) utilization: f64,
     pub(crate) partitions: f64,
     pub(crate) network_in: f64,
     pub(crate) network_out: f64,
     pub(crate) disk_written: f64,
     pub(crate) disk_read: f64,
     pub(crate) disk_space: f64,
-    /// Disks that it needs, and what asks for the most of them.
+    /// The number of disks needed. `disk_bottleneck` says which resource determines it.
     pub(crate) disks: f64,
-    disks_for: Resource,
+    disk_bottleneck: Resource,
     pub(crate) p99_ms: Option<f64>,
 }
 
-/// What all figures come from.
+/// The inputs for sizing with one machine type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizing<'a> {
     pub(crate) model: &'a Model,
@@ -153,14 +156,14 @@ pub(crate) struct Sizing<'a> {
 }
 
 impl Sizing<'_> {
-    /// The busiest of `nodes` that share what is `asked`.
-    pub(crate) fn load(&self, asked: &Demand, nodes: f64) -> Loaded {
-        let demand = &asked.on(nodes);
+    /// Computes the load on the busiest of `nodes` that share the `requested` demand.
+    pub(crate) fn load(&self, requested: &Demand, nodes: f64) -> NodeLoad {
+        let demand = &requested.capped_to(nodes);
         let work = demand.work(nodes, self.node.cores);
         let cpu_cores = self.model.cpu_s(&work);
-        let utilisation = 1.0 / self.model.saturation_within(&work, self.node.usable);
-        let copies = demand.replication - 1.0;
-        let ingress = demand.ingress * demand.share(nodes);
+        let utilization = 1.0 / self.model.saturation_within(&work, self.node.usable);
+        let followers = demand.replication - 1.0;
+        let ingress = demand.ingress * demand.busiest_share(nodes);
         let disk_written = ingress * demand.replication * self.model.written_per_byte.unwrap_or(1.0);
         let disk_read = ingress * demand.fan_out * demand.cold_share;
         let disk_space = ingress * demand.replication * demand.retention_s;
@@ -168,99 +171,109 @@ impl Sizing<'_> {
             + disk_read / self.node.disk_bytes_per_s.unwrap_or(self.limits.read_bytes_per_s))
             / self.node.load_max;
         let by_space = disk_space / (self.node.disk_bytes * DISK_FILL_MAX);
-        let latency = self.model.latency(&demand.shape(&work), utilisation);
-        Loaded {
+        let latency = self.model.latency(&demand.shape(&work), utilization);
+        NodeLoad {
             cpu_cores,
-            utilisation,
+            utilization,
             partitions: work.partitions,
-            network_in: ingress * (1.0 + copies),
-            network_out: ingress * (demand.fan_out + copies),
+            network_in: ingress * (1.0 + followers),
+            network_out: ingress * (demand.fan_out + followers),
             disk_written,
             disk_read,
             disk_space,
             disks: by_bandwidth.max(by_space).ceil().max(1.0),
-            disks_for: if by_space > by_bandwidth { Resource::DiskSpace } else { Resource::DiskBandwidth },
-            p99_ms: latency.map(|latency| slowest_of(latency, asked)),
+            disk_bottleneck: if by_space > by_bandwidth {
+                Resource::DiskSpace
+            } else {
+                Resource::DiskBandwidth
+            },
+            p99_ms: latency.map(|latency| replicated_p99(latency, requested)),
         }
     }
 
-    /// p99 in milliseconds over percent of saturation, as far as it was measured, on so many nodes.
+    /// Returns the p99 latency in milliseconds for each percent of saturation in the measured range, for a
+    /// cluster of `nodes`.
     pub(crate) fn curve(&self, demand: &Demand, nodes: f64) -> Vec<(f64, f64)> {
-        let shape = demand.shape(&demand.on(nodes).work(nodes, self.node.cores));
-        let Some((least, _)) = self.model.measured_loads(&shape) else { return Vec::new() };
-        let loads = (1..=100).map(f64::from).filter(|load| *load >= least * 100.0);
+        let shape = demand.shape(&demand.capped_to(nodes).work(nodes, self.node.cores));
+        let Some((min_load, _)) = self.model.measured_loads(&shape) else { return Vec::new() };
+        let loads = (1..=100).map(f64::from).filter(|load| *load >= min_load * 100.0);
         loads
-            .filter_map(|load| Some((load, slowest_of(self.model.latency(&shape, load / 100.0)?, demand))))
+            .filter_map(|load| {
+                Some((load, replicated_p99(self.model.latency(&shape, load / 100.0)?, demand)))
+            })
             .collect()
     }
 
-    /// The first thing that a node has too little of; nothing if it has enough of all.
-    pub(crate) fn short_of(&self, demand: &Demand, loaded: &Loaded, disks: f64) -> Option<Resource> {
-        let network = loaded.network_in.max(loaded.network_out);
-        if loaded.utilisation > self.node.load_max {
-            let few = loaded.partitions < self.node.cores;
-            Some(if few { Resource::Partitions } else { Resource::Cpu })
-        } else if loaded.p99_ms.is_none_or(|p99| p99 > demand.p99_ms) {
+    /// Returns the first resource that exceeds its limit, or `None` if all suffice.
+    pub(crate) fn bottleneck(&self, demand: &Demand, node_load: &NodeLoad, disks: f64) -> Option<Resource> {
+        let network = node_load.network_in.max(node_load.network_out);
+        if node_load.utilization > self.node.load_max {
+            let has_idle_cores = node_load.partitions < self.node.cores;
+            Some(if has_idle_cores { Resource::Partitions } else { Resource::Cpu })
+        } else if node_load.p99_ms.is_none_or(|p99| p99 > demand.p99_ms) {
             Some(Resource::Latency)
         } else if network > self.node.network_bytes_per_s * self.node.load_max {
             Some(Resource::Network)
-        } else if loaded.disks > disks {
-            Some(loaded.disks_for)
+        } else if node_load.disks > disks {
+            Some(node_load.disk_bottleneck)
         } else {
             None
         }
     }
 
-    /// The least number of nodes, of those `allowed`, that is enough; else what is short whatever their number.
-    pub(crate) fn nodes(&self, demand: &Demand, allowed: RangeInclusive<u32>) -> Result<u32, Resource> {
-        let mut short = Resource::Cpu;
-        // More nodes than copies have nothing to do.
-        let most = (demand.copies() as u32).max(*allowed.start()).min(*allowed.end());
-        for nodes in *allowed.start()..=most {
-            let loaded = self.load(demand, f64::from(nodes));
-            match self.short_of(demand, &loaded, self.node.disks_max) {
+    /// Returns the smallest sufficient node count within `allowed`, or else the resource that is the
+    /// bottleneck.
+    pub(crate) fn min_nodes(&self, demand: &Demand, allowed: RangeInclusive<u32>) -> Result<u32, Resource> {
+        let mut bottleneck = Resource::Cpu;
+        // Nodes beyond the number of replicas would be idle.
+        let max_useful = (demand.replicas() as u32).max(*allowed.start()).min(*allowed.end());
+        for nodes in *allowed.start()..=max_useful {
+            let node_load = self.load(demand, f64::from(nodes));
+            match self.bottleneck(demand, &node_load, self.node.disks_max) {
                 None => return Ok(nodes),
-                Some(resource) => short = resource,
+                Some(resource) => bottleneck = resource,
             }
         }
-        let too_late = self.least_p99(demand).is_none_or(|least| least > demand.p99_ms);
-        Err(match short {
-            Resource::Latency if too_late => short,
-            _ if most < *allowed.end() => Resource::Partitions,
-            _ => short,
+        let is_too_slow = self.min_p99(demand).is_none_or(|min_p99| min_p99 > demand.p99_ms);
+        Err(match bottleneck {
+            Resource::Latency if is_too_slow => bottleneck,
+            _ if max_useful < *allowed.end() => Resource::Partitions,
+            _ => bottleneck,
         })
     }
 
-    /// By which factor the ingress may grow on so many nodes and disks, and what ends it. In steps of one percent.
+    /// Returns the factor by which the ingress can grow on the given nodes and disks, in steps of 1%, and the
+    /// resource that limits it.
     pub(crate) fn headroom(&self, demand: &Demand, nodes: f64, disks: f64) -> (f64, Resource) {
         let mut factor = 1.0;
         loop {
             let next = factor * 1.01;
             let grown = Demand { ingress: demand.ingress * next, ..demand.clone() };
-            let loaded = self.load(&grown, nodes);
-            match self.short_of(&grown, &loaded, disks) {
+            let node_load = self.load(&grown, nodes);
+            match self.bottleneck(&grown, &node_load, disks) {
                 Some(resource) => return (factor, resource),
-                // Nothing grows for ever.
+                // Bound the search.
                 None if next > 1e6 => return (factor, Resource::Cpu),
                 None => factor = next,
             }
         }
     }
 
-    /// The lowest p99 of any number of nodes.
-    pub(crate) fn least_p99(&self, demand: &Demand) -> Option<f64> {
+    /// Returns the lowest p99 achievable with any number of nodes.
+    pub(crate) fn min_p99(&self, demand: &Demand) -> Option<f64> {
         (1..=NODES_MAX).filter_map(|nodes| self.load(demand, f64::from(nodes)).p99_ms).min_by(f64::total_cmp)
     }
 }
 
-/// The 99th percentile of the slowest copy: of R that are independent each has to be in time with 0.99^(1/R).
-fn slowest_of(latency: Percentiles, demand: &Demand) -> f64 {
+/// Estimates the p99 latency of the slowest replica. With R independent replicas, each must be on time with
+/// probability 0.99^(1/R).
+fn replicated_p99(latency: Percentiles, demand: &Demand) -> f64 {
     if demand.replication <= 1.0 {
         return latency.p99;
     }
-    let each = 0.99_f64.powf(1.0 / demand.replication);
-    // Between two nines, where the 99th percentile is, and three.
-    let nines = -(1.0 - each).log10();
+    let per_replica = 0.99_f64.powf(1.0 / demand.replication);
+    // Interpolate between p99 (two nines) and p99.9 (three nines).
+    let nines = -(1.0 - per_replica).log10();
     let (low, high) = (latency.p99.ln(), latency.p999.ln());
     (low + (high - low) * (nines - 2.0)).exp() + demand.round_trip_ms
 }
@@ -269,7 +282,7 @@ fn slowest_of(latency: Percentiles, demand: &Demand) -> f64 {
 mod tests {
     use super::*;
     use crate::plan::profile::Profile;
-    use crate::plan::samples::{Truth, truth};
+    use crate::plan::samples::{GroundTruth, truth};
     use crate::plan::validate;
 
     fn demand() -> Demand {
@@ -301,31 +314,32 @@ mod tests {
         }
     }
 
-    fn sizing<T>(node: &Node, answer: impl FnOnce(Sizing<'_>, &Truth) -> T) -> T {
+    fn sizing<T>(node: &Node, test: impl FnOnce(Sizing<'_>, &GroundTruth) -> T) -> T {
         let truth = truth();
         let profile: Profile = truth.profile();
-        let (model, _) = validate::model(&profile).unwrap();
-        answer(Sizing { model: &model, limits: &profile.limits, node }, &truth)
+        let (model, _) = validate::fit_and_validate(&profile).unwrap();
+        test(Sizing { model: &model, limits: &profile.limits, node }, &truth)
     }
 
     #[test]
-    fn nodes_are_those_that_the_true_costs_ask_for() {
+    fn node_count_matches_hand_calculation() {
         sizing(&node(), |sizing, truth| {
             let demand = Demand { ingress: 5e9, ..demand() };
-            let nodes = sizing.nodes(&demand, 1..=NODES_MAX).unwrap();
-            // By hand from the costs that made the profile: 1 / 0.7 times the load fits into what a node has.
+            let nodes = sizing.min_nodes(&demand, 1..=NODES_MAX).unwrap();
+            // Calculate the expected count from the true costs: the load divided by 0.7 must fit on a node.
             let cost = &truth.costs;
             let millions = |bytes: f64| 5.0 * 1e3 / bytes;
-            let all = 5.0 * (cost[0] + cost[4])
+            let total_cpu = 5.0 * (cost[0] + cost[4])
                 + millions(1024.0) * cost[1]
                 + millions(131_072.0) * (cost[2] + cost[3] + cost[5]);
             let is_enough = |nodes: f64| {
                 let partitions = (600.0 / nodes).ceil();
-                let more = partitions / 600.0 / 0.7;
-                let each = 5e9 / 131_072.0 * more / 2.0;
-                let commits = 2.0 / (truth.commit_s + (-each * truth.commit_s).exp() / each);
+                let share = partitions / 600.0 / 0.7;
+                let requests_per_core = 5e9 / 131_072.0 * share / 2.0;
+                let commits =
+                    2.0 / (truth.commit_s + (-requests_per_core * truth.commit_s).exp() / requests_per_core);
                 let idle = cost[6] + partitions / 1e3 * cost[7];
-                all * more + commits / 1e6 * cost[8] + idle <= 2.0 * 0.5
+                total_cpu * share + commits / 1e6 * cost[8] + idle <= 2.0 * 0.5
             };
             let expected = (1..1000).find(|nodes| is_enough(f64::from(*nodes))).unwrap();
             assert_eq!(nodes, expected);
@@ -334,69 +348,80 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_is_on_one_node_so_few_do_not_spread() {
+    fn few_partitions_limit_scale_out() {
         let three = Demand { partitions: 3.0, ..demand() };
-        assert!((three.share(2.0) - 2.0 / 3.0).abs() < 1e-12, "one of two nodes has two of three");
-        assert!((three.share(50.0) - 1.0 / 3.0).abs() < 1e-12, "the fourth node has nothing to do");
-        // A week of a third of it is 20 TB on one node, and it can have 8 disks of 1 TB.
-        let kept = Demand { retention_s: 7.0 * 86_400.0, ..three };
+        assert!(
+            (three.busiest_share(2.0) - 2.0 / 3.0).abs() < 1e-12,
+            "one of two nodes holds two of three partitions"
+        );
+        assert!((three.busiest_share(50.0) - 1.0 / 3.0).abs() < 1e-12, "nodes beyond the third are idle");
+        // A third of the load for a week is 20 TB on one node, which can have only eight 1 TB disks.
+        let retained = Demand { retention_s: 7.0 * 86_400.0, ..three };
         sizing(&node(), |sizing, _| {
-            assert_eq!(sizing.nodes(&kept, 1..=NODES_MAX), Err(Resource::Partitions));
-            assert!(sizing.nodes(&Demand { partitions: 60.0, ..kept.clone() }, 1..=NODES_MAX).is_ok());
+            assert_eq!(sizing.min_nodes(&retained, 1..=NODES_MAX), Err(Resource::Partitions));
+            assert!(
+                sizing.min_nodes(&Demand { partitions: 60.0, ..retained.clone() }, 1..=NODES_MAX).is_ok()
+            );
         });
     }
 
     #[test]
-    fn copies_cost_cpu_network_and_disk() {
+    fn replication_costs_cpu_network_and_disk() {
         sizing(&node(), |sizing, _| {
             let one = sizing.load(&demand(), 3.0);
             let three = sizing.load(&Demand { replication: 3.0, ..demand() }, 3.0);
             assert!(three.cpu_cores > 2.5 * one.cpu_cores);
             assert!((three.network_in / one.network_in - 3.0).abs() < 1e-9);
-            assert!((three.network_out / one.network_out - 3.0).abs() < 1e-9, "readers and two followers");
+            assert!((three.network_out / one.network_out - 3.0).abs() < 1e-9, "consumers plus two followers");
             assert!((three.disk_written / one.disk_written - 3.0).abs() < 1e-9);
-            assert!((one.disk_written / (100e6 / 3.0) - 2.0).abs() < 1e-9, "as the profile wrote");
+            assert!(
+                (one.disk_written / (100e6 / 3.0) - 2.0).abs() < 1e-9,
+                "the profile's write amplification is 2"
+            );
         });
     }
 
     #[test]
-    fn what_is_short_is_named() {
-        let with = |node: Node, demand: Demand| {
+    fn identifies_each_bottleneck() {
+        let bottleneck = |node: Node, demand: Demand| {
             sizing(&node, |sizing, _| {
-                let loaded = sizing.load(&demand, 1.0);
-                sizing.short_of(&demand, &loaded, 1.0)
+                let node_load = sizing.load(&demand, 1.0);
+                sizing.bottleneck(&demand, &node_load, 1.0)
             })
         };
-        assert_eq!(with(node(), demand()), None);
-        assert_eq!(with(node(), Demand { ingress: 50e9, ..demand() }), Some(Resource::Cpu));
+        assert_eq!(bottleneck(node(), demand()), None);
+        assert_eq!(bottleneck(node(), Demand { ingress: 50e9, ..demand() }), Some(Resource::Cpu));
         let one_partition = Demand { ingress: 50e9, partitions: 1.0, ..demand() };
-        assert_eq!(with(node(), one_partition), Some(Resource::Partitions));
-        assert_eq!(with(node(), Demand { p99_ms: 0.001, ..demand() }), Some(Resource::Latency));
-        assert_eq!(with(Node { network_bytes_per_s: 1e8, ..node() }, demand()), Some(Resource::Network));
-        let kept = Demand { retention_s: 86_400.0 * 7.0, ..demand() };
-        assert_eq!(with(node(), kept), Some(Resource::DiskSpace));
+        assert_eq!(bottleneck(node(), one_partition), Some(Resource::Partitions));
+        assert_eq!(bottleneck(node(), Demand { p99_ms: 0.001, ..demand() }), Some(Resource::Latency));
+        assert_eq!(
+            bottleneck(Node { network_bytes_per_s: 1e8, ..node() }, demand()),
+            Some(Resource::Network)
+        );
+        let retained = Demand { retention_s: 86_400.0 * 7.0, ..demand() };
+        assert_eq!(bottleneck(node(), retained), Some(Resource::DiskSpace));
     }
 
     #[test]
-    fn headroom_ends_where_the_bottleneck_says() {
+    fn headroom_ends_at_the_bottleneck() {
         sizing(&node(), |sizing, _| {
             let demand = demand();
-            let nodes = f64::from(sizing.nodes(&demand, 1..=NODES_MAX).unwrap());
+            let nodes = f64::from(sizing.min_nodes(&demand, 1..=NODES_MAX).unwrap());
             let (factor, resource) = sizing.headroom(&demand, nodes, 8.0);
             assert_eq!(resource, Resource::Cpu);
             let at = |factor: f64| {
                 sizing.load(&Demand { ingress: demand.ingress * factor, ..demand.clone() }, nodes)
             };
-            assert!(at(factor).utilisation <= 0.7 && at(factor * 1.011).utilisation > 0.7);
+            assert!(at(factor).utilization <= 0.7 && at(factor * 1.011).utilization > 0.7);
         });
     }
 
     #[test]
-    fn of_several_copies_the_slowest_counts() {
+    fn slowest_replica_determines_p99() {
         let latency = Percentiles { p99: 1.0, p999: 10.0 };
-        let at = |replication: f64| slowest_of(latency, &Demand { replication, ..demand() });
+        let at = |replication: f64| replicated_p99(latency, &Demand { replication, ..demand() });
         assert!((at(1.0) - 1.0).abs() < 1e-12);
-        // 0.99^(1/2) is 2.30 nines: 10^0.30 and the round trip.
+        // 0.99^(1/2) is 2.30 nines, which gives 10^0.30 ms plus the round trip.
         assert!((at(2.0) - 2.498).abs() < 0.01, "{}", at(2.0));
         assert!(at(3.0) > at(2.0));
     }

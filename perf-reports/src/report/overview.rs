@@ -1,27 +1,29 @@
-//! One picture of a report: some figures of all sides, as dots on logarithmic scales, where a bar's length would mean nothing.
+//! A report's overview chart: selected metrics of all sides, drawn as dots on logarithmic scales, where bar
+//! lengths would be meaningless.
 //!
-//! It stands on a ground of its own, light or dark as the reader's system prefers, so that it can be read on any page.
+//! The chart has its own background, light or dark according to the system theme, so that it is legible on
+//! any page.
 
 use serde::Deserialize;
 
-use super::{Report, middle};
+use super::{Report, arithmetic_median};
 use crate::chart::escape;
-use crate::number::{short, tick};
+use crate::number::{significant, tick};
 
 const STYLE: &str = include_str!("overview.css");
 
-const NAMES: f64 = 182.0;
-const PANEL: f64 = 254.0;
-/// Of a panel; the rest is for the figure behind the last dot.
-const SCALE: f64 = 178.0;
-const STEP: f64 = 24.0;
+const NAMES_WIDTH: f64 = 182.0;
+const PANEL_WIDTH: f64 = 254.0;
+/// The width of a panel's axis. The rest of the panel holds the value label of the rightmost dot.
+const AXIS_WIDTH: f64 = 178.0;
+const ROW_HEIGHT: f64 = 24.0;
 const TOP: f64 = 92.0;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Overview {
     title: String,
     panels: Vec<Panel>,
-    /// What each group of sides is; there are colours for three.
+    /// The label of each group of sides. There are colors for three groups.
     legend: Vec<String>,
 }
 
@@ -35,8 +37,8 @@ struct Panel {
 
 impl Overview {
     pub(super) fn svg(&self, report: &Report) -> String {
-        let bottom = TOP + STEP * report.sides.len() as f64;
-        let width = NAMES + PANEL * self.panels.len() as f64 + 10.0;
+        let bottom = TOP + ROW_HEIGHT * report.sides.len() as f64;
+        let width = NAMES_WIDTH + PANEL_WIDTH * self.panels.len() as f64 + 10.0;
         let height = bottom + 30.0 + 18.0 * self.legend.len() as f64;
         let mut parts = vec![
             format!(
@@ -49,16 +51,21 @@ impl Overview {
         ];
         for (index, side) in report.sides.iter().enumerate() {
             let class = if index == 0 { "text head" } else { "text" };
-            parts.push(text((NAMES - 10.0, TOP + STEP * index as f64 + 15.0), &side.name, class, "end"));
+            parts.push(text(
+                (NAMES_WIDTH - 10.0, TOP + ROW_HEIGHT * index as f64 + 15.0),
+                &side.name,
+                class,
+                "end",
+            ));
         }
         for (index, panel) in self.panels.iter().enumerate() {
-            panel.draw(report, NAMES + PANEL * index as f64, &mut parts);
+            panel.draw(report, NAMES_WIDTH + PANEL_WIDTH * index as f64, &mut parts);
         }
-        for (group, words) in self.legend.iter().enumerate() {
+        for (group, label) in self.legend.iter().enumerate() {
             let y = bottom + 36.0 + 18.0 * group as f64;
             parts.extend([
-                dot((NAMES + 6.0, y - 4.0), group),
-                text((NAMES + 18.0, y), words, "soft", "start"),
+                dot((NAMES_WIDTH + 6.0, y - 4.0), group),
+                text((NAMES_WIDTH + 18.0, y), label, "soft", "start"),
             ]);
         }
         parts.join("\n") + "\n</svg>\n"
@@ -69,30 +76,31 @@ impl Panel {
     fn draw(&self, report: &Report, left: f64, parts: &mut Vec<String>) {
         parts.push(text((left, TOP - 34.0), &self.title, "text head", "start"));
         parts.push(text((left, TOP - 16.0), &self.unit, "soft", "start"));
-        let median =
-            |side: &str| middle(report.values(&self.row, side, &self.figure)).filter(|value| *value > 0.0);
+        let median = |side: &str| {
+            arithmetic_median(report.values(&self.row, side, &self.figure)).filter(|value| *value > 0.0)
+        };
         let powers = || report.sides.iter().filter_map(|side| median(&side.name)).map(f64::log10);
-        let (Some(least), Some(most)) = (powers().reduce(f64::min), powers().reduce(f64::max)) else {
+        let (Some(min), Some(max)) = (powers().reduce(f64::min), powers().reduce(f64::max)) else {
             parts.push(text((left, TOP + 16.0), "not measured", "soft", "start"));
             return;
         };
-        let (low, high) = ((least - 0.3).floor(), most.ceil());
-        let place = |power: f64| left + SCALE * (power - low) / (high - low);
-        let bottom = TOP + STEP * report.sides.len() as f64;
+        let (low, high) = ((min - 0.3).floor(), max.ceil());
+        let x_position = |power: f64| left + AXIS_WIDTH * (power - low) / (high - low);
+        let bottom = TOP + ROW_HEIGHT * report.sides.len() as f64;
         for power in low as i32..=high as i32 {
-            let x = place(f64::from(power));
+            let x = x_position(f64::from(power));
             parts.push(format!("<path d=\"M{x:.1} {}V{bottom}\" class=\"line\"/>", TOP - 6.0));
             parts.push(text((x, bottom + 16.0), &tick(10_f64.powi(power)), "soft", "middle"));
         }
         for (index, side) in report.sides.iter().enumerate() {
-            let y = TOP + STEP * index as f64 + 11.0;
-            parts.push(format!("<path d=\"M{left} {y}h{SCALE}\" class=\"line\"/>"));
+            let y = TOP + ROW_HEIGHT * index as f64 + 11.0;
+            parts.push(format!("<path d=\"M{left} {y}h{AXIS_WIDTH}\" class=\"line\"/>"));
             match median(&side.name) {
                 Some(value) => {
-                    let x = place(value.log10());
+                    let x = x_position(value.log10());
                     parts.extend([
                         dot((x, y), side.group),
-                        text((x + 10.0, y + 4.0), &short(value), "text", "start"),
+                        text((x + 10.0, y + 4.0), &significant(value), "text", "start"),
                     ]);
                 }
                 None => parts.push(text((left + 4.0, y + 4.0), "not given", "soft", "start")),
@@ -101,10 +109,10 @@ impl Panel {
     }
 }
 
-fn text((x, y): (f64, f64), words: &str, class: &str, anchor: &str) -> String {
+fn text((x, y): (f64, f64), label: &str, class: &str, anchor: &str) -> String {
     format!(
         "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\" text-anchor=\"{anchor}\">{}</text>",
-        escape(words)
+        escape(label)
     )
 }
 

@@ -1,4 +1,4 @@
-//! A plain loop over one ring, without tasks, wakers or ownership: what the reactor is measured against.
+//! The baseline for the benchmarks: a raw `io_uring` event loop without tasks, wakers or buffer ownership.
 #![allow(dead_code)]
 
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
-/// The same flags as the reactor's ring.
+/// Creates a ring with the same setup flags as the reactor's.
 pub(crate) fn ring(entries: u32) -> IoUring {
     IoUring::builder()
         .setup_single_issuer()
@@ -18,8 +18,8 @@ pub(crate) fn ring(entries: u32) -> IoUring {
         .unwrap()
 }
 
-/// Page-aligned memory that is never freed.
-pub(crate) fn memory(bytes: usize) -> *mut u8 {
+/// Allocates zeroed, page-aligned memory that is never freed.
+pub(crate) fn alloc_aligned(bytes: usize) -> *mut u8 {
     let layout = std::alloc::Layout::from_size_align(bytes, 4096).unwrap();
     unsafe { std::alloc::alloc_zeroed(layout) }
 }
@@ -29,18 +29,19 @@ const BUFFER_BYTES: usize = 16 << 10;
 
 struct Connection {
     descriptor: i32,
-    part: usize,
+    partial_bytes: usize,
 }
 
-/// Answers requests of fixed length: multishot accept and receive, provided buffers, sends whose success is not reported.
+/// A server that responds to fixed-length requests. It uses multishot accept and receive, provided buffers,
+/// and sends that post no completion on success.
 pub(crate) struct EchoServer {
     ring: IoUring,
     entries: *mut types::BufRingEntry,
     buffers: *mut u8,
     tail: u16,
     connections: Vec<Option<Connection>>,
-    answer: Vec<u8>,
-    message: usize,
+    response: Vec<u8>,
+    message_bytes: usize,
     listener: TcpListener,
 }
 
@@ -48,22 +49,22 @@ const ACCEPT: u64 = u64::MAX;
 const SENT: u64 = 1 << 32;
 
 impl EchoServer {
-    pub(crate) fn new(listener: TcpListener, message: usize) -> Self {
+    pub(crate) fn new(listener: TcpListener, message_bytes: usize) -> Self {
         let ring = ring(256);
-        let entries = memory(8192).cast();
+        let entries = alloc_aligned(8192).cast();
         unsafe { ring.submitter().register_buf_ring_with_flags(entries as u64, BUFFERS, 0, 0) }.unwrap();
         let mut server = Self {
             ring,
             entries,
-            buffers: memory(BUFFER_BYTES * BUFFERS as usize),
+            buffers: alloc_aligned(BUFFER_BYTES * BUFFERS as usize),
             tail: 0,
             connections: Vec::new(),
-            answer: vec![1; BUFFER_BYTES + message],
-            message,
+            response: vec![1; BUFFER_BYTES + message_bytes],
+            message_bytes,
             listener,
         };
         for bid in 0..BUFFERS {
-            server.give(bid);
+            server.provide_buffer(bid);
         }
         server.publish();
         let accept =
@@ -72,7 +73,7 @@ impl EchoServer {
         server
     }
 
-    fn give(&mut self, bid: u16) {
+    fn provide_buffer(&mut self, bid: u16) {
         let entry = unsafe { &mut *self.entries.add((self.tail & (BUFFERS - 1)) as usize) };
         entry.set_addr(unsafe { self.buffers.add(bid as usize * BUFFER_BYTES) } as u64);
         entry.set_len(BUFFER_BYTES as u32);
@@ -107,7 +108,7 @@ impl EchoServer {
             self.connections.push(None);
             self.connections.len() - 1
         });
-        self.connections[index] = Some(Connection { descriptor, part: 0 });
+        self.connections[index] = Some(Connection { descriptor, partial_bytes: 0 });
         self.receive(index);
     }
 
@@ -121,7 +122,7 @@ impl EchoServer {
         }
         let index = user_data as usize;
         if let Some(bid) = cqueue::buffer_select(entry.flags()) {
-            self.give(bid);
+            self.provide_buffer(bid);
         }
         if result == -libc::ENOBUFS {
             self.publish();
@@ -133,14 +134,14 @@ impl EchoServer {
             }
             return;
         }
-        let message = self.message;
+        let message_bytes = self.message_bytes;
         let connection = self.connections[index].as_mut().unwrap();
-        connection.part += result as usize;
-        let whole = connection.part / message * message;
-        connection.part -= whole;
+        connection.partial_bytes += result as usize;
+        let complete_bytes = connection.partial_bytes / message_bytes * message_bytes;
+        connection.partial_bytes -= complete_bytes;
         let target = types::Fd(connection.descriptor);
-        if whole > 0 {
-            let send = opcode::Send::new(target, self.answer.as_ptr(), whole as u32)
+        if complete_bytes > 0 {
+            let send = opcode::Send::new(target, self.response.as_ptr(), complete_bytes as u32)
                 .flags(libc::MSG_WAITALL)
                 .build()
                 .flags(squeue::Flags::SKIP_SUCCESS)
@@ -152,7 +153,7 @@ impl EchoServer {
         }
     }
 
-    /// Serves for ever.
+    /// Runs the event loop forever.
     pub(crate) fn serve(mut self) {
         let mut completions = Vec::with_capacity(512);
         loop {

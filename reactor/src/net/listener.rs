@@ -1,5 +1,7 @@
-//! Accepting connections. One multishot accept fills a queue; when it is full, accepting pauses, and connections wait in the
-//! kernel. At most a backlog of connections is accepted beyond the queue's bound.
+//! The TCP listener.
+//!
+//! A multishot accept fills a queue. When the queue is full, accepting pauses and connections wait in the
+//! kernel's backlog. The queue can exceed its limit by at most one backlog.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,12 +11,13 @@ use super::TcpStream;
 use crate::executor;
 use crate::ring::net::{AcceptQueue, Socket};
 
-/// How to listen.
+/// Socket options for a [`TcpListener`].
 #[derive(Clone, Copy, Debug)]
 pub struct ListenOptions {
-    /// Lets several reactors listen on one port; the kernel spreads connections over them.
+    /// Sets `SO_REUSEPORT`, so that several reactors can listen on one port and the kernel balances
+    /// connections between them.
     pub reuse_port: bool,
-    /// Connections that wait in the kernel for being accepted. The kernel's `net.core.somaxconn` bounds it.
+    /// The length of the kernel's accept backlog, capped by `net.core.somaxconn`.
     pub backlog: u32,
 }
 
@@ -24,13 +27,16 @@ impl Default for ListenOptions {
     }
 }
 
-/// Accepts connections.
+/// A TCP socket that listens for connections.
 pub struct TcpListener {
     queue: Rc<AcceptQueue>,
 }
 
 impl TcpListener {
-    /// Listens on an address; port 0 lets the kernel choose. Sets `SO_REUSEADDR`. All of IPv6 (`[::]`) is all of IPv4 too.
+    /// Binds to `address` with `SO_REUSEADDR` and starts listening.
+    ///
+    /// Port 0 lets the kernel choose a port. The IPv6 wildcard address (`[::]`) also accepts IPv4
+    /// connections.
     pub fn bind(address: SocketAddr, options: &ListenOptions) -> io::Result<Self> {
         let socket = Socket::open(&address)?;
         socket.set_option(libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
@@ -45,25 +51,25 @@ impl TcpListener {
         Ok(Self { queue: Rc::new(AcceptQueue::new(socket)) })
     }
 
-    /// The address listened on, with the port that the kernel chose.
+    /// Returns the bound address, including the port that the kernel chose.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.queue.listener().local_address()
     }
 
-    /// The next connection and its peer's address. Dropping the future loses no connection.
+    /// Returns the next connection and the peer's address. Dropping the future loses no connection.
     ///
     /// # Errors
-    /// Too few descriptors or too little memory: wait a moment, then accept again. `NotConnected` after
-    /// [`close`](Self::close).
+    /// Fails if the process is out of file descriptors or memory, in which case the caller should back off
+    /// and retry. Returns `NotConnected` after [`close`](Self::close).
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         loop {
             if self.queue.is_closed() {
-                return Err(io::Error::new(io::ErrorKind::NotConnected, "the listener was closed"));
+                return Err(io::Error::new(io::ErrorKind::NotConnected, "listener is closed"));
             }
             match self.queue.take() {
                 Some(Ok(socket)) => {
                     let stream = TcpStream::new(Rc::new(socket));
-                    // A peer that has reset the connection meanwhile has no address: it is gone.
+                    // A connection that the peer has already reset has no address. Skip it.
                     if let Ok(peer) = stream.peer_addr() {
                         return Ok((stream, peer));
                     }
@@ -80,7 +86,7 @@ impl TcpListener {
         }
     }
 
-    /// Stops listening at once. Connections not yet taken are reset, as the kernel resets those of its backlog.
+    /// Stops listening immediately. Queued connections are reset, like those in the kernel's backlog.
     pub fn close(&self) {
         let _ = self.queue.listener().shut_down(libc::SHUT_RDWR);
         if let Some(operation) = self.queue.close() {

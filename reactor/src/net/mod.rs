@@ -1,4 +1,4 @@
-//! TCP: listeners and streams.
+//! TCP listeners and streams.
 
 mod listener;
 mod recv_buf;
@@ -6,4 +6,4 @@ mod stream;
 
 pub use listener::{ListenOptions, TcpListener};
 pub use recv_buf::RecvBuf;
-pub use stream::{LooseStream, Shutdown, TcpStream};
+pub use stream::{DetachedStream, Shutdown, TcpStream};

@@ -1,4 +1,4 @@
-//! Received bytes in a buffer of the reactor's pool.
+//! A view of received bytes in one of the reactor's provided buffers.
 
 use std::ops::Deref;
 use std::rc::Rc;
@@ -6,16 +6,16 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::executor;
-use crate::ring::ops::{Completion, Keep};
+use crate::ring::ops::{Completion, OpResources};
 use crate::ring::recv_buffers::RecvBuffers;
 
-/// Received bytes. The buffer behind them returns to the reactor's pool when this is dropped.
+/// Bytes received from a socket. Dropping this returns the buffer to the reactor's pool.
 pub struct RecvBuf {
     bytes: Received,
 }
 
 enum Received {
-    Nothing,
+    Empty,
     Pooled { pool: Rc<RecvBuffers>, bid: u16, count: usize },
     Copied(Bytes),
 }
@@ -23,13 +23,13 @@ enum Received {
 impl RecvBuf {
     pub(super) fn from_completion(completion: Completion) -> Self {
         let count = completion.result as usize;
-        let bytes = match (completion.keep, io_uring::cqueue::buffer_select(completion.flags)) {
-            (Keep::Received(bytes), _) => Received::Copied(bytes),
+        let bytes = match (completion.resources, io_uring::cqueue::buffer_select(completion.flags)) {
+            (OpResources::Received(bytes), _) => Received::Copied(bytes),
             (_, Some(bid)) => {
                 let pool = executor::with(|reactor| reactor.driver().recv_buffers().clone());
                 Received::Pooled { pool, bid, count }
             }
-            _ => Received::Nothing,
+            _ => Received::Empty,
         };
         Self { bytes }
     }
@@ -40,7 +40,7 @@ impl Deref for RecvBuf {
 
     fn deref(&self) -> &[u8] {
         match &self.bytes {
-            Received::Nothing => &[],
+            Received::Empty => &[],
             Received::Pooled { pool, bid, count } => pool.slice(*bid, *count),
             Received::Copied(bytes) => bytes,
         }
@@ -50,7 +50,7 @@ impl Deref for RecvBuf {
 impl Drop for RecvBuf {
     fn drop(&mut self) {
         if let Received::Pooled { pool, bid, .. } = &self.bytes {
-            pool.give_back(*bid);
+            pool.recycle(*bid);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Connections.
+//! TCP streams.
 //!
-//! A stream may be used by one receiver and one sender at a time, which may be different tasks (share it in an `Rc`).
-//! Dropping it shuts the connection down in both directions, so the peer sees its end even while the kernel still works
-//! on an operation.
+//! A stream supports one receiver and one sender at a time, which may be different tasks that share it
+//! through an `Rc`. Dropping it shuts down both directions, so the peer sees the close even while an
+//! operation is still in flight.
 
 use std::cell::Cell;
 use std::io;
@@ -15,115 +15,118 @@ use super::RecvBuf;
 use crate::executor;
 use crate::file::SharedFile;
 use crate::pool_buffer::{PoolBuffer, ReceiveBuffer};
-use crate::process::LeftFor;
-use crate::ring::net::{LooseSocket, SendParts, Socket};
-use crate::ring::ops::{Completion, Keep, Op, OpId};
+use crate::process::DescriptorTier;
+use crate::ring::net::{DetachedSocket, SendParts, Socket};
+use crate::ring::ops::{Completion, Op, OpId, OpResources};
 use crate::ring::send_file;
-use crate::sys::outcome;
+use crate::sys::completion_result;
 
 /// A TCP connection.
 pub struct TcpStream {
     socket: Rc<Socket>,
-    /// A receive that the kernel has and for which nobody waits at the moment.
-    receiving: Cell<Option<OpId>>,
-    receiver_waits: Cell<bool>,
-    /// The last receive emptied the socket.
-    emptied: Cell<bool>,
-    /// A send ended in the middle: what follows would not be understood.
+    /// An in-flight receive whose future was dropped.
+    parked_receive: Cell<Option<OpId>>,
+    has_receiver: Cell<bool>,
+    /// Whether the last receive drained the socket.
+    drained: Cell<bool>,
+    /// Set while a send is in progress. It stays set if the send is interrupted, because further data would
+    /// corrupt the stream.
     send_broken: Cell<bool>,
-    /// The connection goes on elsewhere.
-    is_given: Cell<bool>,
+    /// Whether the connection was detached for use by another reactor.
+    is_detached: Cell<bool>,
 }
 
-/// A connection on its way to another reactor of this process. Dropping it closes it.
+/// A connection in transit to another reactor of this process. Dropping it closes the connection.
 #[derive(Debug)]
-pub struct LooseStream(LooseSocket);
+pub struct DetachedStream(DetachedSocket);
 
 impl TcpStream {
     pub(super) fn new(socket: Rc<Socket>) -> Self {
         Self {
             socket,
-            receiving: Cell::new(None),
-            receiver_waits: Cell::new(false),
-            emptied: Cell::new(false),
+            parked_receive: Cell::new(None),
+            has_receiver: Cell::new(false),
+            drained: Cell::new(false),
             send_broken: Cell::new(false),
-            is_given: Cell::new(false),
+            is_detached: Cell::new(false),
         }
     }
 
-    /// Connects to an address.
+    /// Opens a connection to `address`.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let socket = Rc::new(Socket::open(&address)?);
         let operation = executor::with(|reactor| reactor.driver().connect(&socket, address));
-        outcome(operation.await.result)?;
+        completion_result(operation.await.result)?;
         Ok(Self::new(socket))
     }
 
-    /// Gives the connection up, for another reactor to go on with it. What is not received yet is received there; this stream must not be used
-    /// any more.
+    /// Detaches the connection so that another reactor can take it over, including any unread data. This
+    /// stream must not be used afterward.
     ///
     /// # Errors
-    /// `ResourceBusy` while a receive or a send is under way; the system's when there is no descriptor.
-    pub fn give_away(&self) -> io::Result<LooseStream> {
-        if self.receiving.get().is_some()
-            || self.receiver_waits.get()
+    /// Returns `ResourceBusy` while a receive or send is in progress, or an OS error if no file descriptor is
+    /// available.
+    pub fn detach(&self) -> io::Result<DetachedStream> {
+        if self.parked_receive.get().is_some()
+            || self.has_receiver.get()
             || self.send_broken.get()
-            || self.is_given.get()
+            || self.is_detached.get()
         {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
-        let loose = self.socket.give_away()?;
-        self.is_given.set(true);
-        Ok(LooseStream(loose))
+        let detached = self.socket.detach()?;
+        self.is_detached.set(true);
+        Ok(DetachedStream(detached))
     }
 
-    /// Goes on with it on this reactor.
-    pub fn take_over(loose: LooseStream) -> Self {
-        Self::new(Rc::new(Socket::take_over(loose.0)))
+    /// Attaches a detached connection to the current reactor.
+    pub fn from_detached(detached: DetachedStream) -> Self {
+        Self::new(Rc::new(Socket::from_detached(detached.0)))
     }
 
-    /// Receives some bytes into a buffer that is taken from the reactor's pool when they have come, and returned to it
-    /// when the result is dropped; keep it no longer than it takes to look at it. Empty: the peer sends no more.
+    /// Receives data into a pooled buffer. An empty result means end of stream.
     ///
-    /// Dropping the future loses no bytes.
+    /// The buffer is taken from the reactor's pool when data arrives and returned when the result is dropped,
+    /// so drop it promptly. Dropping the future loses no data.
     ///
     /// # Errors
-    /// `ResourceBusy` if another task receives from this stream now; else the socket's.
+    /// Returns `ResourceBusy` if another task is receiving from this stream, or any socket error.
     pub async fn recv(&self) -> io::Result<RecvBuf> {
-        let _waiting = ReceiverWaits::new(&self.receiver_waits)?;
-        let mut turn = None;
+        let _waiting = ReceiverGuard::new(&self.has_receiver)?;
+        let mut buffer_permit = None;
         loop {
-            let operation = match self.receiving.take() {
+            let operation = match self.parked_receive.take() {
                 Some(id) => Op::resume(id),
-                None => executor::with(|reactor| reactor.driver().receive(&self.socket, self.emptied.get())),
+                None => executor::with(|reactor| reactor.driver().receive(&self.socket, self.drained.get())),
             };
-            let mut waiting = Parking { stream: self, operation };
+            let mut waiting = ParkOnDrop { stream: self, operation };
             let completion =
                 std::future::poll_fn(|context| std::pin::Pin::new(&mut waiting.operation).poll(context))
                     .await;
             match completion.result {
                 result if result >= 0 => {
-                    self.socket.has_moved(result as usize);
-                    self.emptied.set(result > 0 && !io_uring::cqueue::sock_nonempty(completion.flags));
+                    self.socket.record_transfer(result as usize);
+                    self.drained.set(result > 0 && !io_uring::cqueue::sock_nonempty(completion.flags));
                     return Ok(RecvBuf::from_completion(completion));
                 }
                 error if error == -libc::ENOBUFS => {
                     let buffers = executor::with(|reactor| reactor.driver().recv_buffers().clone());
-                    drop(turn.replace(buffers.wait().await));
+                    drop(buffer_permit.replace(buffers.wait().await));
                 }
-                error if error == -libc::EAGAIN || error == -libc::EINTR => self.emptied.set(true),
+                error if error == -libc::EAGAIN || error == -libc::EINTR => self.drained.set(true),
                 error => return Err(io::Error::from_raw_os_error(-error)),
             }
         }
     }
 
-    /// Receives behind the bytes that `buffer` holds, into its spare capacity, until at least `at_least` bytes have come or
-    /// the peer sends no more. Returns how many came and the buffer.
+    /// Appends received data to `buffer` until at least `at_least` bytes have arrived or the stream ends.
+    /// Returns the number of bytes received and the buffer.
     ///
-    /// Dropping the future loses bytes: the connection is of no use then.
+    /// This is not cancel safe: dropping the future loses data and makes the connection unusable.
     ///
     /// # Errors
-    /// `InvalidInput` if the spare capacity is smaller than `at_least` or none; `ResourceBusy` as for [`recv`](Self::recv).
+    /// Returns `InvalidInput` if the spare capacity is zero or less than `at_least`, and `ResourceBusy` like
+    /// [`recv`](Self::recv).
     pub async fn recv_into<B: ReceiveBuffer>(&self, buffer: B, at_least: usize) -> (io::Result<usize>, B) {
         let (result, buffer) = self.receive_into(buffer.into_pool_buffer(), at_least).await;
         (result, B::from_pool_buffer(buffer))
@@ -133,18 +136,19 @@ impl TcpStream {
         let spare = buffer.capacity() - buffer.len();
         if spare == 0 || spare < at_least {
             return (
-                Err(io::Error::new(io::ErrorKind::InvalidInput, "the buffer has too little room")),
+                Err(io::Error::new(io::ErrorKind::InvalidInput, "insufficient buffer capacity")),
                 buffer,
             );
         }
         let mut buffer = buffer;
         let mut count = 0;
-        if let Some(id) = self.receiving.take() {
-            // An earlier `recv` was dropped while the kernel had it. What it receives comes first.
-            self.receiving.set(Some(id));
+        if let Some(id) = self.parked_receive.take() {
+            // An earlier `recv` was dropped while in flight. Its data comes first.
+            self.parked_receive.set(Some(id));
             match self.recv().await {
                 Ok(received) => {
-                    // If it does not fit the rest would be lost: the caller's buffer grows instead.
+                    // Grow the caller's buffer if the data does not fit, because the rest would be lost
+                    // otherwise.
                     let fits = received.len() <= buffer.capacity() - buffer.len();
                     buffer.reserve(received.len());
                     count = received.len();
@@ -156,21 +160,23 @@ impl TcpStream {
                 Err(error) => return (Err(error), buffer),
             }
         }
-        let _waiting = match ReceiverWaits::new(&self.receiver_waits) {
+        let _waiting = match ReceiverGuard::new(&self.has_receiver) {
             Ok(waiting) => waiting,
             Err(error) => return (Err(error), buffer),
         };
         loop {
             let operation = executor::with(|reactor| reactor.driver().receive_into(&self.socket, buffer));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::ReceiveInto(_, back) = keep else { panic!("a receive gives its buffer back") };
-            buffer = back;
-            match outcome(result) {
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::ReceiveInto(_, returned) = resources else {
+                panic!("receive completion must return its buffer")
+            };
+            buffer = returned;
+            match completion_result(result) {
                 Ok(0) => return (Ok(count), buffer),
                 Ok(received) => {
-                    // SAFETY: the kernel has written this many bytes behind the buffer's length.
-                    unsafe { buffer.filled(received) };
-                    self.socket.has_moved(received);
+                    // SAFETY: The kernel has initialized `received` bytes of the spare capacity.
+                    unsafe { buffer.advance_filled(received) };
+                    self.socket.record_transfer(received);
                     count += received;
                     if count >= at_least {
                         return (Ok(count), buffer);
@@ -182,14 +188,14 @@ impl TcpStream {
         }
     }
 
-    /// Sends all parts, in order.
+    /// Sends all of `parts` in order.
     ///
-    /// If the future is dropped before its end, some of it may be sent; later sends are refused.
+    /// If the future is dropped early, the data may be partially sent and later sends fail.
     ///
     /// # Errors
-    /// `BrokenPipe` after a send that did not end; else the socket's.
+    /// Returns `BrokenPipe` if an earlier send did not complete, or any socket error.
     pub async fn send(&self, mut parts: Vec<Bytes>) -> io::Result<()> {
-        let mut sending = Sending::new(self)?;
+        let mut sending = SendGuard::new(self)?;
         if parts.len() == 1
             && let Some(data) = parts.pop()
         {
@@ -204,10 +210,12 @@ impl TcpStream {
     async fn send_one(&self, mut data: Bytes) -> io::Result<()> {
         while !data.is_empty() {
             let operation = executor::with(|reactor| reactor.driver().send(&self.socket, data));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::Send(_, back) = keep else { panic!("a send gives its data back") };
-            data = back;
-            bytes::Buf::advance(&mut data, self.sent(result).await?);
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::Send(_, returned) = resources else {
+                panic!("send completion must return its data")
+            };
+            data = returned;
+            bytes::Buf::advance(&mut data, self.finish_send(result).await?);
         }
         Ok(())
     }
@@ -216,168 +224,180 @@ impl TcpStream {
         let mut parts = Box::new(SendParts::new(parts));
         while !parts.parts.is_empty() {
             let operation = executor::with(|reactor| reactor.driver().send_parts(&self.socket, parts));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::SendParts(_, back) = keep else { panic!("a send gives its parts back") };
-            parts = back;
-            parts.parts.advance(self.sent(result).await?);
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::SendParts(_, returned) = resources else {
+                panic!("send completion must return its parts")
+            };
+            parts = returned;
+            parts.parts.advance(self.finish_send(result).await?);
         }
         Ok(())
     }
 
-    /// Sends of `parts`, in order, what the socket takes now. How many bytes that were, none when it is full, and what is left.
+    /// Sends as much of `parts` as the socket accepts without waiting. Returns the number of bytes sent (0 if
+    /// the socket is full) and the unsent parts.
     ///
-    /// If the future is dropped before its end, some of it may be sent; later sends are refused.
+    /// If the future is dropped early, the data may be partially sent and later sends fail.
     ///
     /// # Errors
-    /// As for [`send`](Self::send).
+    /// Fails like [`send`](Self::send).
     pub async fn send_now(&self, mut parts: Vec<Bytes>) -> (io::Result<usize>, Vec<Bytes>) {
-        let mut sending = match Sending::new(self) {
+        let mut sending = match SendGuard::new(self) {
             Ok(sending) => sending,
             Err(error) => return (Err(error), parts),
         };
-        let (taken, left) = if parts.len() == 1
+        let (sent, unsent) = if parts.len() == 1
             && let Some(data) = parts.pop()
         {
             let operation = executor::with(|reactor| reactor.driver().send_now(&self.socket, data));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::Send(_, mut data) = keep else { panic!("a send gives its data back") };
-            let taken = taken(result);
-            bytes::Buf::advance(&mut data, *taken.as_ref().unwrap_or(&0));
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::Send(_, mut data) = resources else {
+                panic!("send completion must return its data")
+            };
+            let sent = nonblocking_send_result(result);
+            bytes::Buf::advance(&mut data, *sent.as_ref().unwrap_or(&0));
             parts.push(data);
             parts.retain(|part| !part.is_empty());
-            (taken, parts)
+            (sent, parts)
         } else {
             let parts = Box::new(SendParts::new(parts));
             let operation = executor::with(|reactor| reactor.driver().send_parts_now(&self.socket, parts));
-            let Completion { result, keep, .. } = operation.await;
-            let Keep::SendParts(_, mut parts) = keep else { panic!("a send gives its parts back") };
-            let taken = taken(result);
-            parts.parts.advance(*taken.as_ref().unwrap_or(&0));
-            (taken, parts.parts.into_list())
+            let Completion { result, resources, .. } = operation.await;
+            let OpResources::SendParts(_, mut parts) = resources else {
+                panic!("send completion must return its parts")
+            };
+            let sent = nonblocking_send_result(result);
+            parts.parts.advance(*sent.as_ref().unwrap_or(&0));
+            (sent, parts.parts.into_list())
         };
-        if let Ok(taken) = &taken {
-            self.socket.has_moved(*taken);
+        if let Ok(sent) = &sent {
+            self.socket.record_transfer(*sent);
             sending.done();
         }
-        (taken, left)
+        (sent, unsent)
     }
 
-    /// Waits until the socket takes bytes. Dropping the future loses nothing.
+    /// Waits until the socket is writable. This is cancel safe.
     ///
     /// # Errors
-    /// The socket's.
+    /// Returns any socket error.
     pub async fn writable(&self) -> io::Result<()> {
         let writable = executor::with(|reactor| reactor.driver().writable(&self.socket));
-        outcome(writable.await.result).map(drop)
+        completion_result(writable.await.result).map(drop)
     }
 
-    /// Waits until there is something to receive, or nothing will come any more. Dropping the future loses nothing.
+    /// Waits until data is available or the stream has ended. This is cancel safe.
     ///
     /// # Errors
-    /// The socket's.
+    /// Returns any socket error.
     pub async fn readable(&self) -> io::Result<()> {
-        if let Some(id) = self.receiving.take() {
-            // The kernel gives what comes to a receive that was dropped, and the next one goes on with that.
-            self.receiving.set(Some(id));
+        if let Some(id) = self.parked_receive.take() {
+            // New data goes to the parked receive, so a poll would not see it. The next `recv` resumes that
+            // receive.
+            self.parked_receive.set(Some(id));
             return Ok(());
         }
         let readable = executor::with(|reactor| reactor.driver().readable(&self.socket));
-        outcome(readable.await.result).map(drop)
+        completion_result(readable.await.result).map(drop)
     }
 
-    /// Waits until the peer sends no more, also while what it sent before is not received yet, or until the connection is
-    /// broken. Dropping the future loses nothing.
-    pub async fn peer_left(&self) {
-        let left = executor::with(|reactor| reactor.driver().peer_left(&self.socket));
-        let _ = left.await;
+    /// Waits until the peer closes its sending side or the connection fails, even if unread data remains.
+    /// This is cancel safe.
+    pub async fn peer_closed(&self) {
+        let operation = executor::with(|reactor| reactor.driver().peer_closed(&self.socket));
+        let _ = operation.await;
     }
 
-    /// Bytes that were received and sent so far: it changes while the connection is in use.
-    pub fn moved_bytes(&self) -> u64 {
-        self.socket.moved_bytes()
+    /// Returns the total bytes received and sent, which callers use to detect activity.
+    pub fn transferred_bytes(&self) -> u64 {
+        self.socket.transferred_bytes()
     }
 
-    /// Bytes that were sent and may yet reach the peer. It costs up to two calls of the kernel.
+    /// Returns the bytes that were sent but not yet acknowledged by the peer. Costs up to two system calls.
     pub fn unacknowledged_bytes(&self) -> u64 {
         self.socket.unacknowledged_bytes()
     }
 
-    /// The bytes a send took. If it took none because the socket was full, waits until it is not.
-    async fn sent(&self, result: i32) -> io::Result<usize> {
-        match outcome(result) {
+    /// Returns the number of bytes that a send transferred. If the socket was full, waits until it is
+    /// writable and returns 0.
+    async fn finish_send(&self, result: i32) -> io::Result<usize> {
+        match completion_result(result) {
             Ok(0) => Err(io::ErrorKind::WriteZero.into()),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(0),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.writable().await.map(|()| 0),
-            other => other.inspect(|taken| self.socket.has_moved(*taken)),
+            other => other.inspect(|count| self.socket.record_transfer(*count)),
         }
     }
 
-    /// As [`send_file`](Self::send_file), of what the socket takes now; 0 when it is full.
+    /// Like [`send_file`](Self::send_file), but sends only what the socket accepts without waiting. Returns
+    /// the number of bytes sent, or 0 if the socket is full.
     ///
     /// # Errors
-    /// As there.
+    /// Fails like [`send_file`](Self::send_file).
     pub async fn send_file_now(&self, file: &SharedFile, position: u64, length: u64) -> io::Result<u64> {
         file.tag().check(crate::faults::FileOp::Read)?;
-        let mut sending = Sending::new(self)?;
+        let mut sending = SendGuard::new(self)?;
         let sent = send_file::send_now(&self.socket, file.open_file(), position, length).await?;
         sending.done();
         Ok(sent)
     }
 
-    /// Sends `length` bytes of a file from `position`, without copying them through this process.
+    /// Sends `length` bytes of `file` from `position` without copying them through user space.
     ///
-    /// If the future is dropped before its end, some of it may be sent; later sends are refused.
+    /// If the future is dropped early, the data may be partially sent and later sends fail.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file ends earlier: what was announced to the peer cannot be kept, close the connection.
+    /// Returns `UnexpectedEof` if the file is too short. The caller must then close the connection, because
+    /// the peer expects the full length.
     pub async fn send_file(&self, file: &SharedFile, position: u64, length: u64) -> io::Result<()> {
         file.tag().check(crate::faults::FileOp::Read)?;
-        let mut sending = Sending::new(self)?;
+        let mut sending = SendGuard::new(self)?;
         send_file::send(&self.socket, file.open_file(), position, length).await?;
         sending.done();
         Ok(())
     }
 
-    /// Whether it has one of the last descriptors of the process, which files need.
-    pub fn takes_of_the_last(&self) -> bool {
-        LeftFor::of(self.socket.raw()) >= LeftFor::Files
+    /// Returns `true` if the socket uses one of the descriptors that are reserved for files.
+    pub fn uses_reserved_descriptor(&self) -> bool {
+        DescriptorTier::of(self.socket.raw()) >= DescriptorTier::FilesOnly
     }
 
-    /// Sends small packets at once (`TCP_NODELAY`).
+    /// Sets `TCP_NODELAY`, which disables Nagle's algorithm.
     pub fn set_nodelay(&self, on: bool) -> io::Result<()> {
         self.socket.set_option(libc::IPPROTO_TCP, libc::TCP_NODELAY, on.into())
     }
 
-    /// Size of the kernel's send buffer in bytes; the kernel doubles it and bounds it.
+    /// Sets `SO_SNDBUF`. The kernel doubles the value and caps it.
     pub fn set_send_buffer(&self, bytes: usize) -> io::Result<()> {
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
         self.socket.set_option(libc::SOL_SOCKET, libc::SO_SNDBUF, bytes)
     }
 
-    /// Size of the kernel's receive buffer in bytes; the kernel doubles it and bounds it.
+    /// Sets `SO_RCVBUF`. The kernel doubles the value and caps it.
     pub fn set_recv_buffer(&self, bytes: usize) -> io::Result<()> {
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
         self.socket.set_option(libc::SOL_SOCKET, libc::SO_RCVBUF, bytes)
     }
 
-    /// The other end's address.
+    /// Returns the remote address.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.socket.peer_address()
     }
 
-    /// This end's address.
+    /// Returns the local address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_address()
     }
 
-    /// Ends the connection so that the peer gets `ECONNRESET`, and not the end of the stream. What it has not read may be lost.
+    /// Aborts the connection, so that the peer gets `ECONNRESET` instead of end of stream. Data that it has
+    /// not read may be lost.
     pub fn reset(&self) -> io::Result<()> {
-        if self.is_given.get() { Ok(()) } else { self.socket.reset() }
+        if self.is_detached.get() { Ok(()) } else { self.socket.reset() }
     }
 
-    /// Ends one or both directions now. Waiting receives and sends end.
+    /// Shuts down one or both directions immediately. Pending receives and sends complete.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
-        if self.is_given.get() {
+        if self.is_detached.get() {
             return Ok(());
         }
         self.socket.shut_down(match how {
@@ -388,71 +408,71 @@ impl TcpStream {
     }
 }
 
-/// Which directions of a connection to end.
+/// The directions of a connection to shut down.
 pub use std::net::Shutdown;
 
 impl Drop for TcpStream {
     fn drop(&mut self) {
         let _ = self.shutdown(Shutdown::Both);
-        if let Some(id) = self.receiving.take()
+        if let Some(id) = self.parked_receive.take()
             && executor::try_with(|reactor| reactor.is_some())
         {
-            drop(Op::resume(id)); // which cancels it
+            drop(Op::resume(id)); // dropping the operation cancels it
         }
     }
 }
 
-/// The bytes that a send took which does not wait.
-fn taken(result: i32) -> io::Result<usize> {
-    match outcome(result) {
+/// Converts the result of a non-blocking send to a byte count, which is 0 if the socket was full.
+fn nonblocking_send_result(result: i32) -> io::Result<usize> {
+    match completion_result(result) {
         Ok(0) => Err(io::ErrorKind::WriteZero.into()),
         Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(0),
         other => other,
     }
 }
 
-/// Marks that a task receives.
-struct ReceiverWaits<'a>(&'a Cell<bool>);
+/// Marks a stream as having an active receiver for the lifetime of the guard.
+struct ReceiverGuard<'a>(&'a Cell<bool>);
 
-impl<'a> ReceiverWaits<'a> {
-    fn new(waits: &'a Cell<bool>) -> io::Result<Self> {
-        if waits.replace(true) {
+impl<'a> ReceiverGuard<'a> {
+    fn new(has_receiver: &'a Cell<bool>) -> io::Result<Self> {
+        if has_receiver.replace(true) {
             return Err(io::Error::new(
                 io::ErrorKind::ResourceBusy,
-                "another task receives from this stream",
+                "another task is receiving from this stream",
             ));
         }
-        Ok(Self(waits))
+        Ok(Self(has_receiver))
     }
 }
 
-impl Drop for ReceiverWaits<'_> {
+impl Drop for ReceiverGuard<'_> {
     fn drop(&mut self) {
         self.0.set(false);
     }
 }
 
-/// A receive that goes back to its stream when its future is dropped.
-struct Parking<'a> {
+/// Parks an in-flight receive on its stream if the future is dropped.
+struct ParkOnDrop<'a> {
     stream: &'a TcpStream,
     operation: Op,
 }
 
-impl Drop for Parking<'_> {
+impl Drop for ParkOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.operation.park() {
-            self.stream.receiving.set(Some(id));
+            self.stream.parked_receive.set(Some(id));
         }
     }
 }
 
-/// A send under way: the stream is broken unless it comes to its end.
-struct Sending<'a>(&'a TcpStream);
+/// Marks a send in progress. The stream stays broken unless `done` is called.
+struct SendGuard<'a>(&'a TcpStream);
 
-impl<'a> Sending<'a> {
+impl<'a> SendGuard<'a> {
     fn new(stream: &'a TcpStream) -> io::Result<Self> {
         if stream.send_broken.replace(true) {
-            return Err(io::Error::new(io::ErrorKind::BrokenPipe, "an earlier send did not end"));
+            return Err(io::Error::new(io::ErrorKind::BrokenPipe, "an earlier send did not complete"));
         }
         Ok(Self(stream))
     }

@@ -1,5 +1,7 @@
-//! Notifications between reactors: ring messages, gathered during a turn and sent once per target, and the eventfd by
-//! which threads without a ring wake this one. The protocol is in [`wake`](crate::wake).
+//! Cross-reactor notifications.
+//!
+//! Other reactors are woken by ring messages, which are collected during a loop iteration and sent once per
+//! target. Threads without a ring use an eventfd. The [`wake`](crate::wake) module describes the protocol.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -8,29 +10,31 @@ use io_uring::{opcode, squeue, types};
 
 use super::{Driver, EVENT, MESSAGE, MESSAGE_FAILED};
 use crate::limits::REACTORS_MAX;
-use crate::wake::Shared;
+use crate::wake::WakeState;
 
-/// The notifications of one reactor.
+/// The notification state of one reactor.
 pub(crate) struct Mesh {
-    own: &'static Shared,
-    /// Reactors that got work from us in this turn, each once.
-    targets: RefCell<Vec<&'static Shared>>,
+    own: &'static WakeState,
+    /// The distinct reactors whose tasks this reactor has woken in the current iteration.
+    targets: RefCell<Vec<&'static WakeState>>,
     is_target: RefCell<Box<[bool; REACTORS_MAX]>>,
     sent: Cell<u64>,
-    /// Ring messages that others claimed to send us, and those that came. Before the ring is closed they must be equal,
-    /// or a late message would go to whoever has the descriptor's number then.
+    /// The number of ring messages that other reactors have claimed to send to this one.
+    ///
+    /// `arrived` must catch up before the ring is closed. Otherwise a late message could go to whichever ring
+    /// reuses the descriptor number.
     expected: Cell<u64>,
     arrived: Cell<u64>,
-    /// Messages to earlier reactors of this id that could not be delivered.
+    /// The number of undeliverable messages to earlier reactors with this ID.
     undelivered_before: u64,
-    /// Where the kernel writes the eventfd's count while the read is armed.
+    /// The destination of the pending eventfd read.
     event_count: Box<Cell<u64>>,
     event_armed: Cell<bool>,
     closing: Cell<bool>,
 }
 
 impl Mesh {
-    pub(super) fn new(own: &'static Shared) -> Self {
+    pub(super) fn new(own: &'static WakeState) -> Self {
         Self {
             own,
             targets: RefCell::new(Vec::new()),
@@ -61,7 +65,7 @@ impl Mesh {
         self.event_armed.get()
     }
 
-    /// From here on other reactors are told by eventfd at once: there may be no further turn that submits.
+    /// Switches to immediate eventfd notifications, because there may be no further ring submission.
     pub(super) fn begin_shut_down(&self) {
         self.closing.set(true);
         for target in self.targets.take() {
@@ -69,7 +73,7 @@ impl Mesh {
         }
     }
 
-    /// Nothing of the notifications needs the ring any more.
+    /// Returns `true` if no notification depends on the ring anymore.
     pub(super) fn is_quiet(&self) -> bool {
         let undelivered = self.own.undelivered() - self.undelivered_before;
         !self.event_armed.get() && self.expected.get() == self.arrived.get() + undelivered
@@ -77,21 +81,21 @@ impl Mesh {
 }
 
 impl Driver {
-    /// Notes that a reactor has new work.
-    pub(crate) fn notify_later(&self, target: &'static Shared) {
+    /// Records that `target` has new work and may need a notification.
+    pub(crate) fn notify_later(&self, target: &'static WakeState) {
         if self.mesh.closing.get() {
             target.notify_by_event();
             return;
         }
         let mut is_target = self.mesh.is_target.borrow_mut();
-        let mark = &mut is_target[target.id() as usize];
-        if !*mark {
-            *mark = true;
+        let is_recorded = &mut is_target[target.id() as usize];
+        if !*is_recorded {
+            *is_recorded = true;
             self.mesh.targets.borrow_mut().push(target);
         }
     }
 
-    /// Sends a ring message to each noted reactor that sleeps.
+    /// Sends a ring message to each recorded target that is asleep.
     pub(crate) fn send_notifications(&self) {
         if self.mesh.targets.borrow().is_empty() {
             return;
@@ -108,20 +112,21 @@ impl Driver {
                 .build()
                 .flags(squeue::Flags::SKIP_SUCCESS)
                 .user_data(MESSAGE_FAILED | u64::from(target.id()));
-            // SAFETY: no pointers; the target keeps its ring open until the message we claimed has come.
+            // SAFETY: The entry has no pointers, and the target keeps its ring open until the claimed message
+            // arrives.
             if unsafe { self.push(&[entry]) }.is_err() {
                 target.message_failed();
             }
         }
-        *self.mesh.targets.borrow_mut() = targets; // keeps its memory
+        *self.mesh.targets.borrow_mut() = targets; // reuse the allocation
     }
 
-    /// Somebody claimed to send us a ring message.
+    /// Records that another reactor has claimed to send this one a ring message.
     pub(crate) fn expect_notification(&self) {
         self.mesh.expected.set(self.mesh.expected.get() + 1);
     }
 
-    /// Keeps a read of the eventfd pending.
+    /// Arms the read on the eventfd.
     pub(super) fn arm_event(&self) -> io::Result<()> {
         if self.mesh.closing.get() {
             return Ok(());
@@ -129,17 +134,17 @@ impl Driver {
         let event = types::Fd(self.mesh.own.event_descriptor());
         let entry =
             opcode::Read::new(event, self.mesh.event_count.as_ptr().cast(), 8).build().user_data(EVENT);
-        // SAFETY: the box lives as long as the driver, which is not dropped while the read is armed; the descriptor is
-        // never closed.
+        // SAFETY: The box lives as long as the driver, which is not dropped while the read is armed. The
+        // descriptor is never closed.
         unsafe { self.push(&[entry]) }?;
         self.mesh.event_armed.set(true);
         Ok(())
     }
 }
 
-/// The kernel could not deliver a ring message (its target's memory is short): use the other way.
+/// Falls back to the eventfd after the kernel failed to deliver a ring message for lack of memory.
 pub(super) fn message_failed(target: u16) {
-    if let Some(target) = Shared::of(target) {
+    if let Some(target) = WakeState::get(target) {
         target.message_failed();
     }
 }

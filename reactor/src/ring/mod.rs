@@ -1,15 +1,17 @@
-//! The `io_uring` backend: one ring of one thread, and what is done through it.
+//! The `io_uring` backend, with one ring per thread.
 //!
-//! Set up with `SINGLE_ISSUER | DEFER_TASKRUN | COOP_TASKRUN | TASKRUN_FLAG`: completions are made only inside our own
-//! `io_uring_enter`, so one enter a turn submits, waits and collects. The ring must be built on the thread that uses it.
+//! The ring is set up with `SINGLE_ISSUER | DEFER_TASKRUN | COOP_TASKRUN | TASKRUN_FLAG`. Completions are
+//! posted only during our own `io_uring_enter`, so one call per loop iteration submits, waits and reaps. The
+//! ring must be created on the thread that uses it.
 //!
-//! **Ownership.** Whatever the kernel reads, writes or looks up during an operation (buffers, paths, addresses, pipes,
-//! descriptors) lies in the operation's slot of [`ops`], and leaves it only when the last completion is in. Dropping the
-//! future of an operation asks the kernel to cancel it where that makes sense, and never frees anything early. A
-//! descriptor is closed when its last owner is gone, an operation being one.
+//! **Ownership.** Everything that the kernel accesses during an operation (buffers, paths, addresses, pipes,
+//! descriptors) is stored in the operation's slot in [`ops`] until the final completion. Dropping an
+//! operation's future requests cancellation where that is appropriate, and never frees anything early. An
+//! operation also keeps its descriptor open.
 //!
-//! **Queues.** A full submission queue is submitted; linked pairs go in together or not at all. The kernel never drops
-//! completions (`NODROP`): it keeps what does not fit and hands it over at the next enter, which the flags ask for.
+//! **Queues.** A full submission queue is submitted immediately, and linked pairs are pushed atomically. The
+//! kernel never drops completions (`NODROP`). It buffers any overflow and sets a flag, and the next enter
+//! delivers it.
 
 pub(crate) mod file;
 pub(crate) mod fixed;
@@ -34,65 +36,66 @@ use std::time::Duration;
 use bytes::Bytes;
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
-use crate::late_writes::{self, Guard};
-use crate::limits::{DRAIN_TIME_MAX, FOLDERS_LOCKED_MAX};
+use crate::late_writes::{self, LateWriteGuard};
+use crate::limits::{LOCKED_DIRS_MAX, SHUTDOWN_DRAIN_TIMEOUT};
 use crate::stats::Stats;
 use crate::time;
-use crate::wake::Shared;
+use crate::wake::WakeState;
 use fixed::FixedBuffers;
 use mesh::Mesh;
-use ops::{Keep, Op, OpId, Ops};
+use ops::{Op, OpId, OpResources, Ops};
 use pipe::PipePool;
 use recv_buffers::RecvBuffers;
 
-/// How the ring is made.
+/// The options for creating a ring.
 #[derive(Clone, Debug)]
 pub(crate) struct DriverOptions {
     pub(crate) ring_entries: u32,
 }
 
-/// Whether a turn sleeps in the kernel.
+/// How long a ring entry may sleep in the kernel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wait {
-    /// Submit and collect what is there.
+    /// Submits and reaps without sleeping.
     No,
-    /// Until something completes, or this time has passed.
+    /// Sleeps until an operation completes or the duration elapses.
     For(Duration),
-    /// Until something completes.
+    /// Sleeps until an operation completes.
     Forever,
 }
 
-/// `user_data` of completions that belong to no operation have the top bit set.
+/// The `user_data` bit that marks completions that belong to no operation.
 const SPECIAL: u64 = 1 << 63;
 const IGNORED: u64 = SPECIAL;
 const MESSAGE: u64 = SPECIAL | 1;
 const EVENT: u64 = SPECIAL | 2;
-/// Plus the target's id: a ring message could not be delivered.
+/// Marks an undeliverable ring message. The low bits hold the target reactor's ID.
 const MESSAGE_FAILED: u64 = SPECIAL | 1 << 32;
 
-/// The ring of one reactor.
+/// The `io_uring` driver of one reactor.
 pub(crate) struct Driver {
     ring: RefCell<IoUring>,
     ops: RefCell<Ops>,
-    /// Completions taken from the ring and not yet handled.
+    /// Completions that have been reaped but not yet handled.
     completions: RefCell<Vec<cqueue::Entry>>,
-    /// Entries ever pushed, and where among them the second halves of linked pairs not yet submitted lie.
+    /// The total number of entries pushed. `pairs` holds the positions, in that count, of the second halves
+    /// of unsubmitted linked pairs.
     pushed: Cell<u64>,
     pairs: RefCell<VecDeque<(u64, OpId)>>,
     mesh: Mesh,
     recv_buffers: Rc<RecvBuffers>,
     pub(crate) pipes: PipePool,
     fixed: FixedBuffers,
-    /// What the ring has in its table of registered files, in the same order. Dropped after the ring.
-    guards: RefCell<Vec<Arc<Guard>>>,
+    /// The guards in the ring's registered file table, in table order. They are dropped after the ring.
+    guards: RefCell<Vec<Arc<LateWriteGuard>>>,
     enters: Cell<u64>,
     queue_full: Cell<u64>,
     overflows: Cell<u64>,
 }
 
 impl Driver {
-    /// Builds the ring on the calling thread.
-    pub(crate) fn new(shared: &'static Shared, options: &DriverOptions) -> io::Result<Self> {
+    /// Creates the ring on the calling thread.
+    pub(crate) fn new(shared: &'static WakeState, options: &DriverOptions) -> io::Result<Self> {
         let (ring, recv_buffers) = setup::build(options.ring_entries)?;
         shared.set_ring_descriptor(ring.as_raw_fd());
         let driver = Self {
@@ -111,20 +114,21 @@ impl Driver {
             overflows: Cell::new(0),
         };
         driver.arm_event()?;
-        for guard in late_writes::all() {
-            driver.keep(&guard)?;
+        for guard in late_writes::active_guards() {
+            driver.register_guard(&guard)?;
         }
         Ok(driver)
     }
 
-    /// Lets a folder be kept from the next process for as long as an operation of this ring runs.
-    pub(crate) fn keep(&self, guard: &Arc<Guard>) -> io::Result<()> {
+    /// Registers `guard`, so that its directory stays locked for as long as this ring has operations in
+    /// flight.
+    pub(crate) fn register_guard(&self, guard: &Arc<LateWriteGuard>) -> io::Result<()> {
         let (ring, mut guards) = (self.ring.borrow(), self.guards.borrow_mut());
-        if guards.iter().any(|kept| Arc::ptr_eq(kept, guard)) {
+        if guards.iter().any(|registered| Arc::ptr_eq(registered, guard)) {
             return Ok(());
         }
         if guards.is_empty() {
-            ring.submitter().register_files_sparse(FOLDERS_LOCKED_MAX)?;
+            ring.submitter().register_files_sparse(LOCKED_DIRS_MAX)?;
         }
         ring.submitter().register_files_update(guards.len() as u32, &[guard.descriptor()])?;
         guards.push(Arc::clone(guard));
@@ -135,7 +139,7 @@ impl Driver {
         &self.ops
     }
 
-    /// The ring itself, where only it will do: the two kinds of driver say it alike.
+    /// Returns the `io_uring` driver. This mirrors the method of the simulator-enabled driver.
     #[cfg(not(feature = "simulator"))]
     pub(crate) fn ring(&self) -> &Self {
         self
@@ -145,30 +149,33 @@ impl Driver {
         &self.recv_buffers
     }
 
-    /// Starts an operation. It is submitted at the end of the turn.
+    /// Queues an operation, which is submitted at the end of the loop iteration.
     ///
     /// # Safety
-    /// Every pointer and descriptor in `entry` must stay valid as long as `keep` lives.
-    pub(crate) unsafe fn start(&self, entry: squeue::Entry, keep: Keep) -> Op {
-        let id = self.ops.borrow_mut().insert(keep);
+    /// Every pointer and descriptor in `entry` must stay valid for as long as `resources` lives.
+    pub(crate) unsafe fn start(&self, entry: squeue::Entry, resources: OpResources) -> Op {
+        let id = self.ops.borrow_mut().insert(resources);
         let entry = entry.user_data(id.user_data());
-        // SAFETY: by this function's contract; the slot keeps `keep` until the completion.
+        // SAFETY: The caller's guarantee applies, because the slot holds `resources` until the completion.
         if let Err(error) = unsafe { self.push(&[entry]) } {
             self.ops.borrow_mut().fail(id, &error);
         }
         Op::new(id)
     }
 
-    /// Starts two operations, the second to run when the first has done all its `bytes`, in one submission. The kernel says one
-    /// thing of both: how the second ended, or that the first failed (and then nothing of the second).
+    /// Queues two linked operations for a single submission. The second runs only if the first transfers all
+    /// `bytes`.
+    ///
+    /// The kernel posts one completion for the pair: that of the first operation if it fails, and that of the
+    /// second otherwise.
     ///
     /// # Safety
-    /// As for [`Driver::start`].
+    /// The same requirements as for [`Driver::start`] apply.
     pub(crate) unsafe fn start_pair(
         &self,
-        first: (squeue::Entry, Keep),
+        first: (squeue::Entry, OpResources),
         bytes: i32,
-        second: (squeue::Entry, Keep),
+        second: (squeue::Entry, OpResources),
     ) -> (Op, Op) {
         let (first_id, second_id) = {
             let mut ops = self.ops.borrow_mut();
@@ -179,9 +186,9 @@ impl Driver {
         let flags = squeue::Flags::IO_LINK | squeue::Flags::SKIP_SUCCESS;
         let pair =
             [first.0.flags(flags).user_data(first_id.user_data()), second.0.user_data(second_id.user_data())];
-        // Noted before the push, so that a submission in the middle of it would not go unseen.
+        // Record the pair before pushing it, so that a submission during the push is detected.
         self.pairs.borrow_mut().push_back((self.pushed.get() + 1, second_id));
-        // SAFETY: by this function's contract; the slots keep both until their completions.
+        // SAFETY: The caller's guarantee applies, because the slots hold the resources until the completions.
         if let Err(error) = unsafe { self.push(&pair) } {
             self.pairs.borrow_mut().pop_back();
             let mut ops = self.ops.borrow_mut();
@@ -191,14 +198,15 @@ impl Driver {
         (Op::new(first_id), Op::new(second_id))
     }
 
-    /// Asks the kernel to give up on an operation. It still completes.
+    /// Requests cancellation of an operation. The operation still posts a completion.
     pub(crate) fn cancel(&self, id: OpId) {
         let entry = opcode::AsyncCancel::new(id.user_data()).build().user_data(IGNORED);
-        // SAFETY: the entry has no pointers. If it cannot be pushed the operation ends by itself or at shutdown.
+        // SAFETY: The entry has no pointers. If the push fails, the operation completes by itself or at
+        // shutdown.
         let _ = unsafe { self.push(&[entry]) };
     }
 
-    /// Puts entries into the submission queue, next to each other. Submits first if there is too little room.
+    /// Pushes adjacent entries onto the submission queue, submitting first if they do not fit.
     ///
     /// # Safety
     /// The entries' pointers and descriptors must stay valid until their completions.
@@ -207,7 +215,7 @@ impl Driver {
         loop {
             {
                 let mut queue = ring.submission();
-                // SAFETY: by this function's contract.
+                // SAFETY: The caller guarantees that the entries stay valid.
                 if unsafe { queue.push_multiple(entries) }.is_ok() {
                     self.pushed.set(self.pushed.get() + entries.len() as u64);
                     return Ok(());
@@ -215,12 +223,12 @@ impl Driver {
             }
             self.queue_full.set(self.queue_full.get() + 1);
             self.enter(&mut ring, Wait::No)?;
-            self.take_completions(&mut ring);
+            self.reap_completions(&mut ring);
         }
     }
 
-    /// Submits, waits if asked to, collects, and handles what has completed.
-    pub(crate) fn turn(&self, wait: Wait) -> io::Result<()> {
+    /// Submits queued operations, sleeps as `wait` specifies, and handles completions.
+    pub(crate) fn submit_and_reap(&self, wait: Wait) -> io::Result<()> {
         {
             let mut ring = self.ring.borrow_mut();
             let backlog = !self.completions.borrow().is_empty();
@@ -235,13 +243,13 @@ impl Driver {
             if queued || pending || !matches!(wait, Wait::No) {
                 self.enter(&mut ring, wait)?;
             }
-            self.take_completions(&mut ring);
+            self.reap_completions(&mut ring);
         }
         self.handle_completions();
         Ok(())
     }
 
-    /// True if completions wait in the ring, or the kernel has work for us that makes some.
+    /// Returns `true` if completions are ready or the kernel has deferred work that will post some.
     pub(crate) fn has_completions(&self) -> bool {
         let mut ring = self.ring.borrow_mut();
         let pending = ring.submission().taskrun();
@@ -252,20 +260,23 @@ impl Driver {
         self.enters.set(self.enters.get() + 1);
         let queued = ring.submission().len() as u32;
         let result = setup::enter(ring, queued, wait);
-        let left = ring.submission().len() as u64;
-        self.check_pairs(self.pushed.get() - left);
+        let unsubmitted = ring.submission().len() as u64;
+        self.check_pairs(self.pushed.get() - unsubmitted);
         match result {
             Ok(()) => Ok(()),
             Err(error) => match error.raw_os_error() {
-                // The time is up; a signal came; the kernel is short of memory or has completions to hand over first.
+                // These are transient: a timeout, a signal, memory pressure, or completions that must be
+                // reaped first.
                 Some(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY) => Ok(()),
                 _ => Err(error),
             },
         }
     }
 
-    /// A link does not survive the end of a submission. If the kernel took only the first half of a pair (it was out of
-    /// memory), the second half will run by itself, and what it says must not be believed.
+    /// Detects linked pairs that were split across submissions.
+    ///
+    /// If the kernel consumed only the first half of a pair because it was out of memory, the link is lost.
+    /// The second half then runs independently, and its result must not be trusted.
     fn check_pairs(&self, submitted: u64) {
         let mut pairs = self.pairs.borrow_mut();
         while let Some(&(second, id)) = pairs.front() {
@@ -273,13 +284,13 @@ impl Driver {
                 return;
             }
             if second == submitted {
-                self.ops.borrow_mut().distrust(id);
+                self.ops.borrow_mut().mark_link_broken(id);
             }
             pairs.pop_front();
         }
     }
 
-    fn take_completions(&self, ring: &mut IoUring) {
+    fn reap_completions(&self, ring: &mut IoUring) {
         self.completions.borrow_mut().extend(ring.completion());
     }
 
@@ -293,15 +304,15 @@ impl Driver {
                 self.complete_special(user_data, entry.result());
             }
         }
-        let mut place = self.completions.borrow_mut();
-        if place.is_empty() {
-            *place = completions; // keeps its memory
+        let mut slot = self.completions.borrow_mut();
+        if slot.is_empty() {
+            *slot = completions; // reuse the allocation
         }
     }
 
     fn complete(&self, id: OpId, result: i32, flags: u32) {
-        let silent = self.ops.borrow_mut().silent(id, result);
-        if let Some((partner, result)) = silent {
+        let implied = self.ops.borrow_mut().implied_completion(id, result);
+        if let Some((partner, result)) = implied {
             self.complete_one(partner, result, 0);
         }
         self.complete_one(id, result, flags);
@@ -309,15 +320,15 @@ impl Driver {
 
     fn complete_one(&self, id: OpId, result: i32, flags: u32) {
         if cqueue::buffer_select(flags).is_some() {
-            self.recv_buffers.take();
+            self.recv_buffers.record_filled();
         }
         let copy = |bid, count| Bytes::copy_from_slice(self.recv_buffers.slice(bid, count));
         let done = self.ops.borrow_mut().complete(id, result, flags, copy);
-        // Destructors and wakers run here, with nothing borrowed.
+        // Run destructors and wakers only now that nothing is borrowed.
         if let Some(bid) = done.unwanted_buffer {
-            self.recv_buffers.give_back(bid);
+            self.recv_buffers.recycle(bid);
         }
-        drop(done.keep);
+        drop(done.resources);
         if let Some(accepted) = done.accepted {
             if accepted.pause {
                 self.cancel(id);
@@ -343,11 +354,13 @@ impl Driver {
         }
     }
 
-    /// Ends all operations. Afterwards the kernel holds no memory of ours, or else the ring must never be dropped:
-    /// false.
+    /// Cancels or waits for all in-flight operations.
+    ///
+    /// Returns `true` if the kernel no longer references our memory. If it returns `false`, the driver must
+    /// be leaked.
     pub(crate) fn shut_down(&self) -> bool {
         self.mesh.begin_shut_down();
-        let end = time::now() + DRAIN_TIME_MAX;
+        let deadline = time::now() + SHUTDOWN_DRAIN_TIMEOUT;
         loop {
             let running = self.ops.borrow().cancellable();
             for id in running {
@@ -360,13 +373,15 @@ impl Driver {
             }
             let idle = self.ops.borrow().in_flight() == 0 && self.mesh.is_quiet();
             if idle {
-                // The kernel would keep the folders open until it has taken the ring apart, and no disk can be unmounted then.
+                // Otherwise the directories stay open until the kernel has torn the ring down, which would
+                // block an unmount.
                 if !self.guards.borrow().is_empty() {
                     let _ = self.ring.borrow().submitter().unregister_files();
                 }
                 return true;
             }
-            if time::now() >= end || self.turn(Wait::For(Duration::from_millis(20))).is_err() {
+            if time::now() >= deadline || self.submit_and_reap(Wait::For(Duration::from_millis(20))).is_err()
+            {
                 return false;
             }
         }
@@ -384,7 +399,7 @@ impl Driver {
     }
 }
 
-/// Flags and argument of one enter.
+/// Returns the `min_complete` and `flags` arguments for `io_uring_enter`.
 fn enter_flags(wait: Wait) -> (u32, u32) {
     match wait {
         Wait::No => (0, EnterFlags::GETEVENTS.bits()),

@@ -1,4 +1,4 @@
-//! Operations on sockets.
+//! `io_uring` operations and system calls on sockets.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
 
 use super::file::OpenFile;
-use super::ops::{Keep, Op, OpId};
+use super::ops::{Op, OpId, OpResources};
 use super::parts::Parts;
 use super::pipe::Pipe;
 use super::{Driver, recv_buffers};
@@ -21,46 +21,46 @@ use crate::pool_buffer::PoolBuffer;
 use crate::sync::Notify;
 use crate::sys;
 
-/// A socket; closed when its stream or listener and its last operation are gone.
+/// A socket, closed once its stream or listener is dropped and all operations have completed.
 pub(crate) struct Socket {
     descriptor: Option<OwnedFd>,
-    /// Bytes that were received and sent.
-    moved: Cell<u64>,
-    /// A simulated network has it.
+    /// The total bytes received and sent.
+    transferred: Cell<u64>,
+    /// The endpoint, if the socket is on a simulated network.
     #[cfg(feature = "simulator")]
     pub(crate) simulated: Option<crate::sim::net::Endpoint>,
 }
 
-/// A socket between two reactors.
+/// A socket in transit between two reactors.
 #[derive(Debug)]
-pub(crate) enum LooseSocket {
+pub(crate) enum DetachedSocket {
     System(OwnedFd),
     #[cfg(feature = "simulator")]
     Simulated(crate::sim::net::Endpoint),
 }
 
 impl Socket {
-    /// The same connection, which stays open when this is dropped.
-    pub(crate) fn give_away(&self) -> io::Result<LooseSocket> {
+    /// Duplicates the socket, so that the connection stays open when `self` is dropped.
+    pub(crate) fn detach(&self) -> io::Result<DetachedSocket> {
         #[cfg(feature = "simulator")]
         if let Some(endpoint) = &self.simulated {
-            return Ok(LooseSocket::Simulated(endpoint.give_away()));
+            return Ok(DetachedSocket::Simulated(endpoint.detach()));
         }
-        self.descriptor.as_ref().ok_or(io::ErrorKind::NotConnected)?.try_clone().map(LooseSocket::System)
+        self.descriptor.as_ref().ok_or(io::ErrorKind::NotConnected)?.try_clone().map(DetachedSocket::System)
     }
 
-    pub(crate) fn take_over(loose: LooseSocket) -> Self {
-        match loose {
-            LooseSocket::System(descriptor) => Self::new(descriptor),
+    pub(crate) fn from_detached(detached: DetachedSocket) -> Self {
+        match detached {
+            DetachedSocket::System(descriptor) => Self::new(descriptor),
             #[cfg(feature = "simulator")]
-            LooseSocket::Simulated(endpoint) => Self::simulated(endpoint.taken_over()),
+            DetachedSocket::Simulated(endpoint) => Self::simulated(endpoint.attach()),
         }
     }
 
     pub(crate) fn new(descriptor: OwnedFd) -> Self {
         Self {
             descriptor: Some(descriptor),
-            moved: Cell::new(0),
+            transferred: Cell::new(0),
             #[cfg(feature = "simulator")]
             simulated: None,
         }
@@ -68,10 +68,10 @@ impl Socket {
 
     #[cfg(feature = "simulator")]
     pub(crate) fn simulated(endpoint: crate::sim::net::Endpoint) -> Self {
-        Self { descriptor: None, moved: Cell::new(0), simulated: Some(endpoint) }
+        Self { descriptor: None, transferred: Cell::new(0), simulated: Some(endpoint) }
     }
 
-    /// An unconnected TCP socket of the address' family.
+    /// Creates an unconnected TCP socket for the family of `address`.
     pub(crate) fn open(address: &SocketAddr) -> io::Result<Self> {
         #[cfg(feature = "simulator")]
         if let Some(endpoint) = crate::sim::net::Endpoint::open() {
@@ -79,40 +79,42 @@ impl Socket {
         }
         let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
         let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-        // SAFETY: no pointers.
+        // SAFETY: No pointers are passed.
         let descriptor = sys::check(unsafe { libc::socket(family, kind, 0) }.into())?;
-        // SAFETY: just opened, owned by nobody else.
+        // SAFETY: The descriptor was just opened and has no other owner.
         Ok(Self::new(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) }))
     }
 
-    /// So many bytes more were received or sent.
-    pub(crate) fn has_moved(&self, bytes: usize) {
-        self.moved.set(self.moved.get().wrapping_add(bytes as u64));
+    /// Adds `bytes` to the total received and sent.
+    pub(crate) fn record_transfer(&self, bytes: usize) {
+        self.transferred.set(self.transferred.get().wrapping_add(bytes as u64));
     }
 
-    pub(crate) fn moved_bytes(&self) -> u64 {
-        self.moved.get()
+    pub(crate) fn transferred_bytes(&self) -> u64 {
+        self.transferred.get()
     }
 
-    /// Bytes that were sent and have not reached the peer; 0 when nobody knows.
+    /// Returns the bytes sent but not yet acknowledged by the peer, or 0 if that is unknown.
     pub(crate) fn unacknowledged_bytes(&self) -> u64 {
         let mut bytes: libc::c_int = 0;
-        // SAFETY: the request writes one int, for which the pointer is valid.
-        let answer = unsafe { libc::ioctl(self.raw(), libc::TIOCOUTQ, &raw mut bytes) };
-        // The kernel goes on counting what a reset has thrown away.
-        let is_under_way = answer == 0 && bytes > 0 && self.peer_address().is_ok();
-        if is_under_way { u64::from(bytes.unsigned_abs()) } else { 0 }
+        // SAFETY: The ioctl writes one int, for which the pointer is valid.
+        let result = unsafe { libc::ioctl(self.raw(), libc::TIOCOUTQ, &raw mut bytes) };
+        // The kernel keeps counting bytes that a reset has discarded.
+        let is_in_flight = result == 0 && bytes > 0 && self.peer_address().is_ok();
+        if is_in_flight { u64::from(bytes.unsigned_abs()) } else { 0 }
     }
 
-    /// Dissolves the connection, as connect(2) does with `AF_UNSPEC`: at once, whoever else holds the descriptor.
+    /// Aborts the connection by connecting to `AF_UNSPEC`. This takes effect immediately, even if the
+    /// descriptor has other holders.
     pub(crate) fn reset(&self) -> io::Result<()> {
         #[cfg(feature = "simulator")]
         if self.simulated.is_some() {
             return self.shut_down(libc::SHUT_RDWR);
         }
-        let nobody = SocketAddress::unset();
-        // SAFETY: pointer and length describe `nobody`, which outlives the call.
-        sys::check(unsafe { libc::connect(self.raw(), nobody.as_ptr(), nobody.length) }.into()).map(drop)
+        let unspecified = SocketAddress::unset();
+        // SAFETY: The pointer and length describe `unspecified`, which outlives the call.
+        sys::check(unsafe { libc::connect(self.raw(), unspecified.as_ptr(), unspecified.length) }.into())
+            .map(drop)
     }
 
     pub(crate) fn raw(&self) -> RawFd {
@@ -129,7 +131,7 @@ impl Socket {
             return Ok(());
         }
         let bytes = size_of::<i32>() as libc::socklen_t;
-        // SAFETY: `value` is valid for the length given.
+        // SAFETY: `value` is valid for the given length.
         let code = unsafe { libc::setsockopt(self.raw(), level, name, (&raw const value).cast(), bytes) };
         sys::check(code.into()).map(drop)
     }
@@ -140,20 +142,20 @@ impl Socket {
             return endpoint.listen(*address);
         }
         let address = SocketAddress::from(*address);
-        // SAFETY: pointer and length describe `address`, which outlives the call.
+        // SAFETY: The pointer and length describe `address`, which outlives the call.
         sys::check(unsafe { libc::bind(self.raw(), address.as_ptr(), address.length) }.into())?;
-        // SAFETY: no pointers.
+        // SAFETY: No pointers are passed.
         sys::check(unsafe { libc::listen(self.raw(), backlog) }.into()).map(drop)
     }
 
-    /// `how`: one of libc's `SHUT_*`.
+    /// Shuts the socket down. `how` is one of the `SHUT_*` constants.
     pub(crate) fn shut_down(&self, how: i32) -> io::Result<()> {
         #[cfg(feature = "simulator")]
         if let Some(endpoint) = &self.simulated {
             endpoint.shut_down(how);
             return Ok(());
         }
-        // SAFETY: no pointers.
+        // SAFETY: No pointers are passed.
         sys::check(unsafe { libc::shutdown(self.raw(), how) }.into()).map(drop)
     }
 
@@ -162,8 +164,8 @@ impl Socket {
         if let Some(endpoint) = &self.simulated {
             return endpoint.local_address();
         }
-        // SAFETY: the function is getsockname, as `ask_address` needs.
-        unsafe { self.ask_address(libc::getsockname) }
+        // SAFETY: `query_address` accepts `getsockname`.
+        unsafe { self.query_address(libc::getsockname) }
     }
 
     pub(crate) fn peer_address(&self) -> io::Result<SocketAddr> {
@@ -171,26 +173,28 @@ impl Socket {
         if let Some(endpoint) = &self.simulated {
             return endpoint.peer_address();
         }
-        // SAFETY: the function is getpeername, as `ask_address` needs.
-        unsafe { self.ask_address(libc::getpeername) }
+        // SAFETY: `query_address` accepts `getpeername`.
+        unsafe { self.query_address(libc::getpeername) }
     }
 
+    /// Returns the address that `query` reports.
+    ///
     /// # Safety
-    /// `ask` must be getsockname or getpeername.
-    unsafe fn ask_address(
+    /// `query` must be `getsockname` or `getpeername`.
+    unsafe fn query_address(
         &self,
-        ask: unsafe extern "C" fn(i32, *mut libc::sockaddr, *mut libc::socklen_t) -> i32,
+        query: unsafe extern "C" fn(i32, *mut libc::sockaddr, *mut libc::socklen_t) -> i32,
     ) -> io::Result<SocketAddr> {
         let mut address = SocketAddress::unset();
         let (storage, length) = ((&raw mut address.storage).cast(), &raw mut address.length);
-        // SAFETY: the storage is as long as `length` says, and both outlive the call.
-        let answer = unsafe { ask(self.raw(), storage, length) };
-        sys::check(answer.into())?;
+        // SAFETY: `length` is the size of the storage, and both outlive the call.
+        let result = unsafe { query(self.raw(), storage, length) };
+        sys::check(result.into())?;
         address.get()
     }
 }
 
-/// A socket address as the kernel has it.
+/// A socket address in the kernel's representation.
 pub(crate) struct SocketAddress {
     storage: libc::sockaddr_storage,
     length: libc::socklen_t,
@@ -198,7 +202,7 @@ pub(crate) struct SocketAddress {
 
 impl SocketAddress {
     fn unset() -> Self {
-        // SAFETY: all bytes zero is a valid sockaddr_storage.
+        // SAFETY: An all-zero `sockaddr_storage` is valid.
         let storage = unsafe { std::mem::zeroed::<libc::sockaddr_storage>() };
         Self { storage, length: size_of::<libc::sockaddr_storage>() as libc::socklen_t }
     }
@@ -210,13 +214,14 @@ impl SocketAddress {
     fn get(&self) -> io::Result<SocketAddr> {
         match i32::from(self.storage.ss_family) {
             libc::AF_INET => {
-                // SAFETY: the family says what the storage holds; it is large and aligned enough.
+                // SAFETY: The family identifies the stored type, and the storage is large and aligned enough
+                // for it.
                 let v4 = unsafe { &*(&raw const self.storage).cast::<libc::sockaddr_in>() };
                 let ip = Ipv4Addr::from(u32::from_be(v4.sin_addr.s_addr));
                 Ok(SocketAddrV4::new(ip, u16::from_be(v4.sin_port)).into())
             }
             libc::AF_INET6 => {
-                // SAFETY: as above.
+                // SAFETY: Same as for IPv4.
                 let v6 = unsafe { &*(&raw const self.storage).cast::<libc::sockaddr_in6>() };
                 let ip = Ipv6Addr::from(v6.sin6_addr.s6_addr);
                 let port = u16::from_be(v6.sin6_port);
@@ -232,19 +237,19 @@ impl From<SocketAddr> for SocketAddress {
         let mut this = Self::unset();
         match address {
             SocketAddr::V4(v4) => {
-                let place = (&raw mut this.storage).cast::<libc::sockaddr_in>();
+                let ptr = (&raw mut this.storage).cast::<libc::sockaddr_in>();
                 let value = libc::sockaddr_in {
                     sin_family: libc::AF_INET as libc::sa_family_t,
                     sin_port: v4.port().to_be(),
                     sin_addr: libc::in_addr { s_addr: u32::from(*v4.ip()).to_be() },
                     sin_zero: [0; 8],
                 };
-                // SAFETY: the storage is large and aligned enough for any address.
-                unsafe { place.write(value) };
+                // SAFETY: The storage is large and aligned enough for any address.
+                unsafe { ptr.write(value) };
                 this.length = size_of::<libc::sockaddr_in>() as libc::socklen_t;
             }
             SocketAddr::V6(v6) => {
-                let place = (&raw mut this.storage).cast::<libc::sockaddr_in6>();
+                let ptr = (&raw mut this.storage).cast::<libc::sockaddr_in6>();
                 let value = libc::sockaddr_in6 {
                     sin6_family: libc::AF_INET6 as libc::sa_family_t,
                     sin6_port: v6.port().to_be(),
@@ -252,8 +257,8 @@ impl From<SocketAddr> for SocketAddress {
                     sin6_addr: libc::in6_addr { s6_addr: v6.ip().octets() },
                     sin6_scope_id: v6.scope_id(),
                 };
-                // SAFETY: as above.
-                unsafe { place.write(value) };
+                // SAFETY: Same as for IPv4.
+                unsafe { ptr.write(value) };
                 this.length = size_of::<libc::sockaddr_in6>() as libc::socklen_t;
             }
         }
@@ -261,21 +266,21 @@ impl From<SocketAddr> for SocketAddress {
     }
 }
 
-/// Connections that the kernel has accepted and nobody has taken yet.
+/// Connections that the kernel has accepted but the application has not taken yet.
 pub(crate) struct AcceptQueue {
     listener: Socket,
     accepted: RefCell<VecDeque<io::Result<Socket>>>,
     pub(crate) arrived: Notify,
-    /// The multishot accept, while the kernel has it.
+    /// The multishot accept, while it is in flight.
     operation: Cell<Option<OpId>>,
     pausing: Cell<bool>,
     closed: Cell<bool>,
 }
 
-/// What is to be done when an accept has completed.
+/// The follow-up work for an accept completion.
 pub(crate) struct Accepted {
     pub(crate) queue: Rc<AcceptQueue>,
-    /// The queue is full: stop accepting.
+    /// Whether accepting must pause because the queue is full.
     pub(crate) pause: bool,
 }
 
@@ -295,12 +300,12 @@ impl AcceptQueue {
         &self.listener
     }
 
-    /// Says which operation accepts.
-    pub(crate) fn armed(&self, operation: Option<OpId>) {
+    /// Records the in-flight accept operation.
+    pub(crate) fn set_operation(&self, operation: Option<OpId>) {
         self.operation.set(operation);
     }
 
-    /// The oldest connection, or the error that ended accepting.
+    /// Takes the oldest connection, or the error that stopped accepting.
     pub(crate) fn take(&self) -> Option<io::Result<Socket>> {
         self.accepted.borrow_mut().pop_front()
     }
@@ -313,7 +318,7 @@ impl AcceptQueue {
         self.closed.get()
     }
 
-    /// Stops accepting for good. Returns the operation to cancel.
+    /// Stops accepting permanently. Returns the operation to cancel.
     pub(crate) fn close(&self) -> Option<OpId> {
         self.closed.set(true);
         for socket in self.accepted.take().into_iter().flatten() {
@@ -322,19 +327,20 @@ impl AcceptQueue {
         self.operation.get()
     }
 
-    /// Enters a connection of the simulated network.
+    /// Queues a connection from the simulated network.
     #[cfg(feature = "simulator")]
-    pub(crate) fn enter_simulated(&self, socket: Socket) {
+    pub(crate) fn push_simulated(&self, socket: Socket) {
         if !self.closed.get() {
             self.accepted.borrow_mut().push_back(Ok(socket));
         }
     }
 
-    /// Enters a completion of the multishot accept. True: it is to be cancelled, for the queue is full.
-    pub(crate) fn enter(&self, result: i32, more: bool) -> bool {
+    /// Handles a completion of the multishot accept. Returns `true` if the accept must be canceled because
+    /// the queue is full.
+    pub(crate) fn on_completion(&self, result: i32, more: bool) -> bool {
         let mut accepted = self.accepted.borrow_mut();
         if result >= 0 {
-            // SAFETY: the kernel has just made it for us, and nobody else knows it.
+            // SAFETY: The descriptor was just accepted and has no other owner.
             let socket = Socket::new(unsafe { OwnedFd::from_raw_fd(result) });
             if self.closed.get() {
                 let _ = socket.reset();
@@ -352,7 +358,7 @@ impl AcceptQueue {
     }
 }
 
-/// A vectored send: the parts, and the header that points to them.
+/// The buffers of a vectored send and the message header that points to them.
 pub(crate) struct SendParts {
     pub(crate) parts: Parts,
     header: libc::msghdr,
@@ -360,13 +366,13 @@ pub(crate) struct SendParts {
 
 impl SendParts {
     pub(crate) fn new(parts: Vec<Bytes>) -> Self {
-        // SAFETY: all bytes zero is a valid msghdr.
+        // SAFETY: An all-zero `msghdr` is valid.
         let header = unsafe { std::mem::zeroed() };
         Self { parts: Parts::new(parts), header }
     }
 
-    /// Points the header to the first parts, as many as one operation carries.
-    fn point(&mut self) {
+    /// Points the header at as many of the leading parts as fit in one operation.
+    fn prepare_header(&mut self) {
         let vectors = self.parts.vectors(SEND_PARTS_MAX);
         self.header.msg_iov = vectors.as_mut_ptr();
         self.header.msg_iovlen = vectors.len() as _;
@@ -377,21 +383,23 @@ impl Driver {
     pub(crate) fn connect(&self, socket: &Rc<Socket>, address: SocketAddr) -> Op {
         let address = Box::new(SocketAddress::from(address));
         let entry = opcode::Connect::new(socket.target(), address.as_ptr(), address.length).build();
-        // SAFETY: the address is in a box.
-        unsafe { self.start(entry, Keep::Connect(socket.clone(), address)) }
+        // SAFETY: The address is boxed, so it does not move.
+        unsafe { self.start(entry, OpResources::Connect(socket.clone(), address)) }
     }
 
-    /// Accepts until told to stop; connections arrive in the queue.
+    /// Starts a multishot accept that fills `queue` until it is canceled.
     pub(crate) fn accept(&self, queue: &Rc<AcceptQueue>) {
         let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         let entry = opcode::AcceptMulti::new(queue.listener.target()).flags(flags).build();
-        // SAFETY: no pointers; the slot keeps the listener open.
-        let mut operation = unsafe { self.start(entry, Keep::Accept(queue.clone())) };
-        queue.armed(operation.park());
+        // SAFETY: The entry has no pointers, and the slot keeps the listener open.
+        let mut operation = unsafe { self.start(entry, OpResources::Accept(queue.clone())) };
+        queue.set_operation(operation.park());
     }
 
-    /// Receives into a provided buffer, whose number comes in the completion's flags. `wait_first`: the socket is known to
-    /// be empty, do not try before it is readable.
+    /// Receives into a provided buffer, whose ID is in the completion flags.
+    ///
+    /// Set `wait_first` if the socket is known to be empty, so that the kernel polls before it tries to
+    /// receive.
     pub(crate) fn receive(&self, socket: &Rc<Socket>, wait_first: bool) -> Op {
         const POLL_FIRST: u16 = 1;
         let entry = opcode::Recv::new(socket.target(), std::ptr::null_mut(), 0)
@@ -399,17 +407,17 @@ impl Driver {
             .ioprio(if wait_first { POLL_FIRST } else { 0 })
             .build()
             .flags(squeue::Flags::BUFFER_SELECT);
-        // SAFETY: no pointers; the kernel takes a buffer of the group.
-        unsafe { self.start(entry, Keep::Receive(socket.clone())) }
+        // SAFETY: The entry has no pointers. The kernel selects a buffer from the group.
+        unsafe { self.start(entry, OpResources::Receive(socket.clone())) }
     }
 
-    /// Receives into the spare capacity of a buffer, which must have some.
+    /// Receives into the spare capacity of `buffer`, which must not be zero.
     pub(crate) fn receive_into(&self, socket: &Rc<Socket>, mut buffer: PoolBuffer) -> Op {
-        let room = buffer.spare();
-        let (place, count) = (room.as_mut_ptr().cast(), room.len().min(1 << 30) as u32);
-        let entry = opcode::Recv::new(socket.target(), place, count).build();
-        // SAFETY: the buffer's heap memory does not move when the handle moves into the slot.
-        unsafe { self.start(entry, Keep::ReceiveInto(socket.clone(), buffer)) }
+        let spare = buffer.spare();
+        let (ptr, count) = (spare.as_mut_ptr().cast(), spare.len().min(1 << 30) as u32);
+        let entry = opcode::Recv::new(socket.target(), ptr, count).build();
+        // SAFETY: Moving the buffer into the slot does not move its memory.
+        unsafe { self.start(entry, OpResources::ReceiveInto(socket.clone(), buffer)) }
     }
 
     pub(crate) fn send(&self, socket: &Rc<Socket>, data: Bytes) -> Op {
@@ -417,78 +425,79 @@ impl Driver {
         let entry = opcode::Send::new(socket.target(), data.as_ptr(), count)
             .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
             .build();
-        // SAFETY: the data's memory does not move when the handle moves into the slot.
-        unsafe { self.start(entry, Keep::Send(socket.clone(), data)) }
+        // SAFETY: Moving `data` into the slot does not move its memory.
+        unsafe { self.start(entry, OpResources::Send(socket.clone(), data)) }
     }
 
     pub(crate) fn send_parts(&self, socket: &Rc<Socket>, mut parts: Box<SendParts>) -> Op {
-        parts.point();
+        parts.prepare_header();
         let entry = opcode::SendMsg::new(socket.target(), &raw const parts.header)
             .flags((libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32)
             .build();
-        // SAFETY: header and vectors are on the heap and stay there; so does the memory of the parts.
-        unsafe { self.start(entry, Keep::SendParts(socket.clone(), parts)) }
+        // SAFETY: The header, the iovecs and the buffers are on the heap and do not move.
+        unsafe { self.start(entry, OpResources::SendParts(socket.clone(), parts)) }
     }
 
-    /// As [`send`](Self::send), of what the socket takes at once.
+    /// Like [`send`](Self::send), but sends only what the socket accepts without waiting.
     pub(crate) fn send_now(&self, socket: &Rc<Socket>, data: Bytes) -> Op {
         let count = data.len().min(1 << 30) as u32;
         let entry = opcode::Send::new(socket.target(), data.as_ptr(), count)
             .flags(libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT)
             .build();
-        // SAFETY: the data's memory does not move when the handle moves into the slot.
-        unsafe { self.start(entry, Keep::Send(socket.clone(), data)) }
+        // SAFETY: Moving `data` into the slot does not move its memory.
+        unsafe { self.start(entry, OpResources::Send(socket.clone(), data)) }
     }
 
-    /// As [`send_parts`](Self::send_parts), of what the socket takes at once.
+    /// Like [`send_parts`](Self::send_parts), but sends only what the socket accepts without waiting.
     pub(crate) fn send_parts_now(&self, socket: &Rc<Socket>, mut parts: Box<SendParts>) -> Op {
-        parts.point();
+        parts.prepare_header();
         let entry = opcode::SendMsg::new(socket.target(), &raw const parts.header)
             .flags((libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) as u32)
             .build();
-        // SAFETY: header and vectors are on the heap and stay there; so does the memory of the parts.
-        unsafe { self.start(entry, Keep::SendParts(socket.clone(), parts)) }
+        // SAFETY: The header, the iovecs and the buffers are on the heap and do not move.
+        unsafe { self.start(entry, OpResources::SendParts(socket.clone(), parts)) }
     }
 
-    /// Waits until the peer sends no more, whatever it has sent before, or the connection is broken.
-    pub(crate) fn peer_left(&self, socket: &Rc<Socket>) -> Op {
+    /// Waits until the peer closes its sending side or the connection fails, even if unread data remains.
+    pub(crate) fn peer_closed(&self, socket: &Rc<Socket>) -> Op {
         self.poll(socket, libc::POLLRDHUP)
     }
 
-    /// Waits until the socket takes bytes.
+    /// Waits until the socket is writable.
     pub(crate) fn writable(&self, socket: &Rc<Socket>) -> Op {
         self.poll(socket, libc::POLLOUT)
     }
 
-    /// Waits until the socket (or another descriptor held as one) has bytes.
+    /// Waits until the socket, or another descriptor wrapped as one, is readable.
     pub(crate) fn readable(&self, socket: &Rc<Socket>) -> Op {
         self.poll(socket, libc::POLLIN)
     }
 
     fn poll(&self, socket: &Rc<Socket>, events: i16) -> Op {
         let entry = opcode::PollAdd::new(socket.target(), events as u32).build();
-        // SAFETY: no pointers; the slot keeps the socket open.
-        unsafe { self.start(entry, Keep::Socket(socket.clone())) }
+        // SAFETY: The entry has no pointers, and the slot keeps the socket open.
+        unsafe { self.start(entry, OpResources::Socket(socket.clone())) }
     }
 
-    /// Moves bytes of a file into a pipe.
+    /// Splices bytes from a file into a pipe.
     pub(crate) fn fill(&self, file: &Arc<OpenFile>, position: u64, pipe: &Rc<Pipe>, count: usize) -> Op {
         let (from, to) = (types::Fd(file.raw()), types::Fd(pipe.write_end()));
         let entry = opcode::Splice::new(from, position as i64, to, -1, count as u32).build();
-        // SAFETY: no pointers; the slot keeps file and pipe open.
-        unsafe { self.start(entry, Keep::Fill(file.clone(), pipe.clone())) }
+        // SAFETY: The entry has no pointers, and the slot keeps the file and the pipe open.
+        unsafe { self.start(entry, OpResources::Fill(file.clone(), pipe.clone())) }
     }
 
-    /// Moves bytes of a pipe into a socket.
+    /// Splices bytes from a pipe into a socket.
     pub(crate) fn drain(&self, pipe: &Rc<Pipe>, socket: &Rc<Socket>, count: usize) -> Op {
         let from = types::Fd(pipe.read_end());
         let entry = opcode::Splice::new(from, -1, socket.target(), -1, count as u32).build();
-        // SAFETY: no pointers; the slot keeps both open.
-        unsafe { self.start(entry, Keep::Drain(socket.clone(), pipe.clone())) }
+        // SAFETY: The entry has no pointers, and the slot keeps the pipe and the socket open.
+        unsafe { self.start(entry, OpResources::Drain(socket.clone(), pipe.clone())) }
     }
 }
 
-/// `sendfile` on the calling thread; the socket does not block. Returns the bytes taken: 0 is the end of the file.
+/// Calls `sendfile` inline on a non-blocking socket. Returns the number of bytes sent, where 0 means end of
+/// file.
 pub(crate) fn send_resident(
     socket: &Socket,
     file: &OpenFile,
@@ -497,6 +506,6 @@ pub(crate) fn send_resident(
 ) -> io::Result<usize> {
     let mut offset = position as libc::off_t;
     // SAFETY: `offset` outlives the call.
-    let taken = unsafe { libc::sendfile(socket.raw(), file.raw(), &raw mut offset, count) };
-    sys::check(taken as i64).map(|taken| taken as usize)
+    let sent = unsafe { libc::sendfile(socket.raw(), file.raw(), &raw mut offset, count) };
+    sys::check(sent as i64).map(|sent| sent as usize)
 }

@@ -1,7 +1,8 @@
-//! Operations the kernel has: a slab of slots with generations.
+//! Tracks in-flight operations in a slab of generation-tagged slots.
 //!
-//! A slot owns everything its operation uses ([`Keep`]) from the push to the last completion. The future ([`Op`]) is only
-//! a number. When it is dropped early the slot becomes an orphan and is freed by its completion.
+//! A slot owns everything that its operation uses ([`OpResources`]) from the push until the final completion.
+//! The future ([`Op`]) holds only an ID. If it is dropped early, the slot is orphaned and freed by its
+//! completion.
 
 use std::io;
 use std::marker::PhantomData;
@@ -20,13 +21,13 @@ use super::parts::Parts;
 use super::path::PathArguments;
 use super::pipe::Pipe;
 use crate::executor;
-use crate::limits::DISK_STANDS_STILL_AFTER;
+use crate::limits::DISK_STALL_THRESHOLD;
 use crate::pool_buffer::PoolBuffer;
 use crate::time::{self, Instant};
 
-/// What an operation owns while the kernel works on it.
-#[allow(dead_code)] // most of it is owned only to be kept alive
-pub(crate) enum Keep {
+/// The resources that an operation owns while it is in flight.
+#[allow(dead_code)] // most fields exist only to keep their values alive
+pub(crate) enum OpResources {
     Nothing,
     Region(Arc<Region>),
     File(Arc<OpenFile>),
@@ -35,7 +36,7 @@ pub(crate) enum Keep {
     Write(Arc<OpenFile>, Bytes),
     WriteParts(Arc<OpenFile>, Parts),
     Path(Box<PathArguments>),
-    /// A path to be opened: if nobody waits for the descriptor any more it is closed.
+    /// A path being opened. If the future is dropped, the resulting descriptor is closed.
     Open(Box<PathArguments>),
     Socket(Rc<Socket>),
     Receive(Rc<Socket>),
@@ -44,16 +45,18 @@ pub(crate) enum Keep {
     SendParts(Rc<Socket>, Box<SendParts>),
     Connect(Rc<Socket>, Box<SocketAddress>),
     Accept(Rc<AcceptQueue>),
-    /// File to pipe.
+    /// A splice from a file to a pipe.
     Fill(Arc<OpenFile>, Rc<Pipe>),
-    /// Pipe to socket.
+    /// A splice from a pipe to a socket.
     Drain(Rc<Socket>, Rc<Pipe>),
-    /// A receive that completed while nobody waited; the provided buffer went back at once.
+    /// A copy of the data from a receive that completed while parked. The provided buffer has already been
+    /// returned.
     Received(Bytes),
 }
 
-impl Keep {
-    /// Whether the kernel is asked to give up when nobody waits any more. Writes and changes of names run to their end.
+impl OpResources {
+    /// Returns `true` if dropping the future cancels the operation. Writes and directory operations run to
+    /// completion.
     pub(crate) fn cancel_when_dropped(&self) -> bool {
         match self {
             Self::Read(..)
@@ -79,14 +82,14 @@ impl Keep {
     }
 }
 
-impl Keep {
-    /// Whether the disk has something to write or to sync.
-    fn is_for_disk(&self) -> bool {
+impl OpResources {
+    /// Returns `true` if the operation writes to or syncs the disk.
+    fn is_disk_write(&self) -> bool {
         matches!(self, Self::Write(..) | Self::WriteParts(..) | Self::File(_))
     }
 }
 
-/// A slot, and which of its successive tenants.
+/// Identifies an operation by its slot and the slot's generation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct OpId {
     slot: u32,
@@ -106,76 +109,78 @@ impl OpId {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Free,
-    /// The kernel has it and a future waits for it.
-    Attended,
-    /// The kernel has it; its owner (a stream) will wait for it again.
+    /// In flight, with a future waiting for it.
+    Awaited,
+    /// In flight without a future. The owning stream will resume it later.
     Parked,
-    /// The kernel has it; nobody wants the result.
+    /// In flight, but its result is no longer wanted.
     Orphan,
     Done,
 }
 
-/// The other operation of a pair. The kernel speaks of one of the two only: of the second, or of a first that has failed.
+/// The other operation of a linked pair. The kernel posts one completion per pair: for the first operation if
+/// it fails, otherwise for the second.
 #[derive(Clone, Copy, Debug)]
 enum Partner {
-    /// The first one has done so many bytes if the kernel speaks of the second.
+    /// The first operation and its length. A completion of the second implies that it transferred all those
+    /// bytes.
     First(OpId, i32),
-    /// The second one is not begun if the kernel speaks of the first.
+    /// The second operation. A completion of the first implies that it never started.
     Second(OpId),
 }
 
 struct Slot {
     generation: u32,
     state: State,
-    distrusted: bool,
+    link_broken: bool,
     partner: Option<Partner>,
     result: i32,
     flags: u32,
     waker: Option<Waker>,
-    keep: Keep,
+    resources: OpResources,
 }
 
-/// The operations of one ring.
+/// The operation table of one ring.
 #[derive(Default)]
 pub(crate) struct Ops {
     slots: Vec<Slot>,
     free: Vec<u32>,
     in_flight: usize,
     started: u64,
-    disk: Disk,
+    disk: DiskProgress,
 }
 
-/// How the disk gets on with what it has to write.
+/// Tracks the progress of disk writes to detect stalls.
 #[derive(Default)]
-struct Disk {
+struct DiskProgress {
     in_flight: usize,
-    /// When it last had nothing to do, or got on.
-    moved: Instant,
+    /// When the disk was last idle or last completed an operation.
+    last_progress: Instant,
 }
 
-impl Disk {
-    fn begins(&mut self, now: Instant) {
+impl DiskProgress {
+    fn on_start(&mut self, now: Instant) {
         if self.in_flight == 0 {
-            self.moved = now;
+            self.last_progress = now;
         }
         self.in_flight += 1;
     }
 
-    fn ends(&mut self, now: Instant) {
+    fn on_complete(&mut self, now: Instant) {
         self.in_flight -= 1;
-        self.moved = now;
+        self.last_progress = now;
     }
 
-    fn stands_still(&self, now: Instant) -> bool {
-        self.in_flight > 0 && now.since(self.moved) > DISK_STANDS_STILL_AFTER
+    fn is_stalled(&self, now: Instant) -> bool {
+        self.in_flight > 0 && now.since(self.last_progress) > DISK_STALL_THRESHOLD
     }
 }
 
-/// What is left to do, outside of any borrow, when a completion has been entered.
+/// The follow-up work for a completion, which must run while nothing is borrowed.
 #[derive(Default)]
-pub(crate) struct Done {
+pub(crate) struct CompletionActions {
     pub(crate) waker: Option<Waker>,
-    pub(crate) keep: Option<Keep>,
+    pub(crate) resources: Option<OpResources>,
     pub(crate) unwanted_buffer: Option<u16>,
     pub(crate) accepted: Option<Accepted>,
 }
@@ -189,33 +194,33 @@ impl Ops {
         self.started
     }
 
-    /// Whether the submission of a write may hold the thread. File systems note the time of a write in it, and wait for their
-    /// journal, which a disk that stands still does not take.
-    pub(crate) fn disk_stands_still(&self) -> bool {
-        self.disk.in_flight > 0 && self.disk.stands_still(time::now())
+    /// Returns `true` if submitting a write could block the thread. A write updates the file's modification
+    /// time and may wait for the journal, which a stalled disk cannot commit.
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.disk.in_flight > 0 && self.disk.is_stalled(time::now())
     }
 
-    pub(crate) fn insert(&mut self, keep: Keep) -> OpId {
-        if keep.is_for_disk() {
-            self.disk.begins(time::now());
+    pub(crate) fn insert(&mut self, resources: OpResources) -> OpId {
+        if resources.is_disk_write() {
+            self.disk.on_start(time::now());
         }
         self.in_flight += 1;
         self.started += 1;
         if let Some(slot) = self.free.pop() {
-            let place = &mut self.slots[slot as usize];
-            place.state = State::Attended;
-            place.keep = keep;
-            return OpId { slot, generation: place.generation };
+            let entry = &mut self.slots[slot as usize];
+            entry.state = State::Awaited;
+            entry.resources = resources;
+            return OpId { slot, generation: entry.generation };
         }
         self.slots.push(Slot {
             generation: 0,
-            state: State::Attended,
-            distrusted: false,
+            state: State::Awaited,
+            link_broken: false,
             partner: None,
             result: 0,
             flags: 0,
             waker: None,
-            keep,
+            resources,
         });
         OpId { slot: self.slots.len() as u32 - 1, generation: 0 }
     }
@@ -224,29 +229,29 @@ impl Ops {
         let slot = &mut self.slots[id.slot as usize];
         assert!(
             slot.generation == id.generation && slot.state != State::Free,
-            "operation {id:?} is not alive"
+            "operation {id:?} is not live"
         );
         slot
     }
 
-    fn release(&mut self, id: OpId) -> Keep {
+    fn release(&mut self, id: OpId) -> OpResources {
         let slot = self.get(id);
         slot.state = State::Free;
-        slot.distrusted = false;
+        slot.link_broken = false;
         slot.partner = None;
         slot.waker = None;
-        // The top bit of user_data is not ours to use.
+        // The top bit of `user_data` is reserved for completions without an operation.
         slot.generation = (slot.generation + 1) & 0x7FFF_FFFF;
-        let keep = std::mem::replace(&mut slot.keep, Keep::Nothing);
+        let resources = std::mem::replace(&mut slot.resources, OpResources::Nothing);
         self.free.push(id.slot);
-        keep
+        resources
     }
 
-    /// The operation could not be submitted: it is done, with this error.
+    /// Completes an operation that could not be submitted with `error`.
     pub(crate) fn fail(&mut self, id: OpId, error: &io::Error) {
         self.in_flight -= 1;
-        if self.get(id).keep.is_for_disk() {
-            self.disk.ends(time::now());
+        if self.get(id).resources.is_disk_write() {
+            self.disk.on_complete(time::now());
         }
         let slot = self.get(id);
         slot.state = State::Done;
@@ -254,14 +259,14 @@ impl Ops {
         slot.flags = 0;
     }
 
-    /// Two operations, of which the kernel runs the second when the first has done all its bytes.
+    /// Links two operations. The kernel runs the second once the first has transferred all `bytes`.
     pub(crate) fn pair(&mut self, first: OpId, bytes: i32, second: OpId) {
         self.get(first).partner = Some(Partner::Second(second));
         self.get(second).partner = Some(Partner::First(first, bytes));
     }
 
-    /// A completion of one of a pair tells of the other: which, and what its result is.
-    pub(crate) fn silent(&mut self, id: OpId, result: i32) -> Option<(OpId, i32)> {
+    /// Returns the partner of a linked operation and the result that this completion implies for it, if any.
+    pub(crate) fn implied_completion(&mut self, id: OpId, result: i32) -> Option<(OpId, i32)> {
         match self.get(id).partner? {
             Partner::First(first, bytes) => {
                 self.get(first).partner = None;
@@ -274,98 +279,108 @@ impl Ops {
         }
     }
 
-    /// The second of a pair will run without the first: whatever its completion says, it will be reported as cancelled. The first
-    /// has a completion only if it fails; else its slot stays taken, and its memory untouched, for good.
-    pub(crate) fn distrust(&mut self, id: OpId) {
+    /// Marks the second operation of a pair as split from the first, so that it is reported as canceled even
+    /// if it succeeds.
+    ///
+    /// The first operation posts a completion only if it fails. Otherwise its slot and memory are leaked.
+    pub(crate) fn mark_link_broken(&mut self, id: OpId) {
         let slot = self.get(id);
-        slot.distrusted = true;
+        slot.link_broken = true;
         if let Some(Partner::First(first, _)) = slot.partner.take() {
             self.get(first).partner = None;
         }
     }
 
-    /// Enters a completion.
+    /// Records a completion and returns the follow-up work.
     pub(crate) fn complete(
         &mut self,
         id: OpId,
         result: i32,
         flags: u32,
         copy_buffer: impl FnOnce(u16, usize) -> Bytes,
-    ) -> Done {
+    ) -> CompletionActions {
         let more = cqueue::more(flags);
         if !more {
             self.in_flight -= 1;
         }
-        if self.get(id).keep.is_for_disk() {
-            self.disk.ends(time::now());
+        if self.get(id).resources.is_disk_write() {
+            self.disk.on_complete(time::now());
         }
         let slot = self.get(id);
-        if let Keep::Accept(queue) = &slot.keep {
+        if let OpResources::Accept(queue) = &slot.resources {
             let queue = queue.clone();
-            let pause = queue.enter(result, more);
-            let keep = (!more).then(|| self.release(id));
-            return Done { keep, accepted: Some(Accepted { queue, pause }), ..Done::default() };
+            let pause = queue.on_completion(result, more);
+            let resources = (!more).then(|| self.release(id));
+            return CompletionActions {
+                resources,
+                accepted: Some(Accepted { queue, pause }),
+                ..CompletionActions::default()
+            };
         }
-        assert!(!more, "only accepting has several completions");
-        slot.result = if slot.distrusted && result >= 0 { -libc::ECANCELED } else { result };
+        assert!(!more, "only accept is a multishot operation");
+        slot.result = if slot.link_broken && result >= 0 { -libc::ECANCELED } else { result };
         slot.flags = flags;
         let buffer = cqueue::buffer_select(flags);
         match slot.state {
             State::Orphan => {
-                if let (Keep::Open(_), true) = (&slot.keep, result >= 0) {
+                if let (OpResources::Open(_), true) = (&slot.resources, result >= 0) {
                     super::path::close(result);
                 }
-                Done { keep: Some(self.release(id)), unwanted_buffer: buffer, ..Done::default() }
+                CompletionActions {
+                    resources: Some(self.release(id)),
+                    unwanted_buffer: buffer,
+                    ..CompletionActions::default()
+                }
             }
             State::Parked => {
-                let mut keep = None;
+                let mut resources = None;
                 if let Some(bid) = buffer {
                     let received = copy_buffer(bid, result as usize);
-                    keep = Some(std::mem::replace(&mut slot.keep, Keep::Received(received)));
+                    resources = Some(std::mem::replace(&mut slot.resources, OpResources::Received(received)));
                     slot.flags = 0;
                 }
                 slot.state = State::Done;
-                Done { keep, unwanted_buffer: buffer, ..Done::default() }
+                CompletionActions { resources, unwanted_buffer: buffer, ..CompletionActions::default() }
             }
-            State::Attended => {
+            State::Awaited => {
                 slot.state = State::Done;
-                Done { waker: slot.waker.take(), ..Done::default() }
+                CompletionActions { waker: slot.waker.take(), ..CompletionActions::default() }
             }
             State::Free | State::Done => unreachable!("operation {id:?} completed twice"),
         }
     }
 
-    /// What a running operation owns; `None` if it has ended.
+    /// Returns the resources of an in-flight operation, or `None` if it has completed.
     #[cfg(feature = "simulator")]
-    pub(crate) fn keep_of(&mut self, id: OpId) -> Option<&mut Keep> {
+    pub(crate) fn resources_of(&mut self, id: OpId) -> Option<&mut OpResources> {
         let slot = self.slots.get_mut(id.slot as usize)?;
-        let running = matches!(slot.state, State::Attended | State::Parked | State::Orphan);
-        (slot.generation == id.generation && running).then_some(&mut slot.keep)
+        let running = matches!(slot.state, State::Awaited | State::Parked | State::Orphan);
+        (slot.generation == id.generation && running).then_some(&mut slot.resources)
     }
 
-    /// Running operations that should be asked to end when the reactor ends.
+    /// Returns the in-flight operations to cancel at shutdown.
     pub(crate) fn cancellable(&self) -> Vec<OpId> {
-        let running = |slot: &Slot| matches!(slot.state, State::Attended | State::Parked | State::Orphan);
+        let running = |slot: &Slot| matches!(slot.state, State::Awaited | State::Parked | State::Orphan);
         self.slots
             .iter()
             .enumerate()
-            .filter(|(_, slot)| running(slot) && slot.keep.cancel_when_dropped())
+            .filter(|(_, slot)| running(slot) && slot.resources.cancel_when_dropped())
             .map(|(index, slot)| OpId { slot: index as u32, generation: slot.generation })
             .collect()
     }
 }
 
-/// The result of an operation: a count or a negative errno, the completion's flags, and what the operation owned.
+/// A completed operation: its result (a count or a negative errno), the completion flags, and its resources.
 pub(crate) struct Completion {
     pub(crate) result: i32,
     pub(crate) flags: u32,
-    pub(crate) keep: Keep,
+    pub(crate) resources: OpResources,
 }
 
-/// Waits for an operation.
+/// A future that resolves when an operation completes.
 pub(crate) struct Op {
     id: Option<OpId>,
-    /// The number means something only on the thread of its ring.
+    /// The ID is meaningful only on the thread that owns the ring.
     not_send: PhantomData<Rc<()>>,
 }
 
@@ -374,7 +389,7 @@ impl Op {
         Self { id: Some(id), not_send: PhantomData }
     }
 
-    /// Leaves the operation running without a future, to be waited for again with [`Op::new`].
+    /// Detaches the operation from this future and leaves it running. [`Op::resume`] waits for it again.
     pub(crate) fn park(&mut self) -> Option<OpId> {
         let id = self.id.take()?;
         executor::try_with(|reactor| {
@@ -383,16 +398,16 @@ impl Op {
             let slot = ops.get(id);
             slot.waker = None;
             match (slot.state, cqueue::buffer_select(slot.flags)) {
-                (State::Attended, _) => slot.state = State::Parked,
-                // Nobody may come back for it soon: it must not keep a buffer of the pool until then.
+                (State::Awaited, _) => slot.state = State::Parked,
+                // It may not be resumed soon, so copy the data and return the pooled buffer now.
                 (State::Done, Some(bid)) => {
                     let buffers = reactor.driver().recv_buffers();
                     slot.flags = 0;
                     let received = Bytes::copy_from_slice(buffers.slice(bid, slot.result as usize));
-                    let socket = std::mem::replace(&mut slot.keep, Keep::Received(received));
+                    let socket = std::mem::replace(&mut slot.resources, OpResources::Received(received));
                     drop(ops);
                     drop(socket);
-                    buffers.give_back(bid);
+                    buffers.recycle(bid);
                 }
                 _ => {}
             }
@@ -400,13 +415,13 @@ impl Op {
         })
     }
 
-    /// Waits again for a parked operation.
+    /// Returns a future for a parked operation.
     pub(crate) fn resume(id: OpId) -> Self {
         executor::with(|reactor| {
             let mut ops = reactor.driver().ops().borrow_mut();
             let slot = ops.get(id);
             if slot.state == State::Parked {
-                slot.state = State::Attended;
+                slot.state = State::Awaited;
             }
         });
         Self::new(id)
@@ -417,13 +432,13 @@ impl Future for Op {
     type Output = Completion;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Completion> {
-        let Some(id) = self.id else { panic!("an operation was polled after its end") };
+        let Some(id) = self.id else { panic!("operation polled after completion") };
         let completion = executor::with(|reactor| {
             let mut ops = reactor.driver().ops().borrow_mut();
             let slot = ops.get(id);
             if slot.state == State::Done {
                 let (result, flags) = (slot.result, slot.flags);
-                return Some(Completion { result, flags, keep: ops.release(id) });
+                return Some(Completion { result, flags, resources: ops.release(id) });
             }
             if !slot.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
                 slot.waker = Some(context.waker().clone());
@@ -444,26 +459,26 @@ impl Drop for Op {
     fn drop(&mut self) {
         let Some(id) = self.id else { return };
         executor::try_with(|reactor| {
-            // After the reactor's end the slots are gone, or leaked with the ring.
+            // After the reactor has exited, the slots are freed or leaked with the ring.
             let Some(driver) = reactor.map(executor::Reactor::driver) else { return };
             let mut ops = driver.ops().borrow_mut();
             let slot = ops.get(id);
             if slot.state == State::Done {
                 let buffer = cqueue::buffer_select(slot.flags);
-                if let (Keep::Open(_), true) = (&slot.keep, slot.result >= 0) {
+                if let (OpResources::Open(_), true) = (&slot.resources, slot.result >= 0) {
                     super::path::close(slot.result);
                 }
-                let keep = ops.release(id);
+                let resources = ops.release(id);
                 drop(ops);
-                drop(keep);
+                drop(resources);
                 if let Some(bid) = buffer {
-                    driver.recv_buffers().give_back(bid);
+                    driver.recv_buffers().recycle(bid);
                 }
                 return;
             }
             slot.state = State::Orphan;
             slot.waker = None;
-            let cancel = slot.keep.cancel_when_dropped();
+            let cancel = slot.resources.cancel_when_dropped();
             drop(ops);
             if cancel {
                 driver.cancel(id);
@@ -477,17 +492,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_stands_still_when_nothing_it_has_ends_for_a_while() {
-        let (mut disk, start) = (Disk::default(), time::now());
-        let at = |times: u32| start + DISK_STANDS_STILL_AFTER * times;
-        assert!(!disk.stands_still(at(9)), "nothing to do");
-        disk.begins(at(10));
-        disk.begins(at(11));
-        assert!(!disk.stands_still(at(11)) && disk.stands_still(at(12)));
-        disk.ends(at(13));
-        assert!(!disk.stands_still(at(14)), "it got on");
-        assert!(disk.stands_still(at(15)));
-        disk.ends(at(16));
-        assert!(!disk.stands_still(at(20)), "nothing left");
+    fn disk_is_stalled_when_no_write_completes() {
+        let (mut disk, start) = (DiskProgress::default(), time::now());
+        let at = |times: u32| start + DISK_STALL_THRESHOLD * times;
+        assert!(!disk.is_stalled(at(9)), "an idle disk is not stalled");
+        disk.on_start(at(10));
+        disk.on_start(at(11));
+        assert!(!disk.is_stalled(at(11)) && disk.is_stalled(at(12)));
+        disk.on_complete(at(13));
+        assert!(!disk.is_stalled(at(14)), "a completion counts as progress");
+        assert!(disk.is_stalled(at(15)));
+        disk.on_complete(at(16));
+        assert!(!disk.is_stalled(at(20)), "no operation is in flight");
     }
 }

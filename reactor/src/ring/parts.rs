@@ -1,8 +1,8 @@
-//! Bytes in several places that one operation sends or writes.
+//! Buffer lists for vectored sends and writes.
 
 use bytes::{Buf, Bytes};
 
-/// The parts, and what tells the kernel where they are.
+/// The buffers of a vectored operation and the iovecs that describe them.
 pub(crate) struct Parts {
     list: Vec<Bytes>,
     vectors: Vec<libc::iovec>,
@@ -14,7 +14,7 @@ impl Parts {
         Self { list, vectors: Vec::new() }
     }
 
-    /// True if nothing is left.
+    /// Returns `true` if no bytes remain.
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -24,35 +24,36 @@ impl Parts {
         &self.list
     }
 
-    /// What is left.
+    /// Returns the remaining buffers.
     pub(crate) fn into_list(self) -> Vec<Bytes> {
         self.list
     }
 
-    /// Where the first parts are, at most so many. True as long as they are not changed, wherever `self` moves.
-    pub(crate) fn vectors(&mut self, most: usize) -> &mut [libc::iovec] {
+    /// Returns iovecs for the first `limit` parts. They stay valid until the parts change, even if `self`
+    /// moves.
+    pub(crate) fn vectors(&mut self, limit: usize) -> &mut [libc::iovec] {
         self.vectors.clear();
-        let first = self.list.iter().take(most);
+        let first = self.list.iter().take(limit);
         let vector =
             |part: &Bytes| libc::iovec { iov_base: part.as_ptr().cast_mut().cast(), iov_len: part.len() };
         self.vectors.extend(first.map(vector));
         &mut self.vectors
     }
 
-    /// Drops the first `count` bytes.
+    /// Discards the first `count` bytes.
     pub(crate) fn advance(&mut self, count: usize) {
-        let mut left = count;
-        let whole = self.list.iter().take_while(|part| {
-            let taken = part.len() <= left;
-            if taken {
-                left -= part.len();
+        let mut remaining = count;
+        let consumed = self.list.iter().take_while(|part| {
+            let is_consumed = part.len() <= remaining;
+            if is_consumed {
+                remaining -= part.len();
             }
-            taken
+            is_consumed
         });
-        let whole = whole.count();
-        self.list.drain(..whole);
+        let consumed = consumed.count();
+        self.list.drain(..consumed);
         if let Some(first) = self.list.first_mut() {
-            first.advance(left);
+            first.advance(remaining);
         }
     }
 }

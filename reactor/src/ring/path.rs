@@ -1,4 +1,4 @@
-//! Operations on names: open, make, rename, remove, ask.
+//! `io_uring` operations on paths: open, mkdir, rename, unlink and statx.
 
 use std::ffi::CString;
 use std::io;
@@ -10,124 +10,130 @@ use std::sync::Arc;
 use io_uring::{opcode, types};
 
 use super::Driver;
-use super::ops::{Keep, Op};
-use crate::fs::{FILE_MODE, FOLDER_MODE};
-use crate::held::{self, Disks, Folder};
+use super::ops::{Op, OpResources};
+use crate::fs::{DIR_MODE, FILE_MODE};
+use crate::pinned_dir::{self, MountPolicy, OpenDir};
 
-/// Paths (and the place for what is asked about one, and how one is opened) that the kernel looks at during an operation.
+/// The memory that the kernel accesses during a path operation: the paths, the `openat2` options and the
+/// `statx` result.
 pub(crate) struct PathArguments {
-    path: Name,
+    path: AtPath,
     how: types::OpenHow,
-    second: Option<Name>,
+    second: Option<AtPath>,
     pub(crate) status: libc::statx,
 }
 
-/// A path, from a folder that is held or from the working directory.
-pub(crate) struct Name {
-    folder: Option<Arc<Folder>>,
+/// A path relative to a pinned directory or to the working directory.
+pub(crate) struct AtPath {
+    dir: Option<Arc<OpenDir>>,
     path: CString,
 }
 
-impl Name {
+impl AtPath {
     pub(crate) fn new(path: &Path) -> io::Result<Self> {
-        Ok(match held::find(path) {
-            Some((folder, within)) => Self { path: c_string(within)?, folder: Some(folder) },
-            None => Self { path: c_string(path)?, folder: None },
+        Ok(match pinned_dir::find(path) {
+            Some((dir, relative)) => Self { path: c_string(relative)?, dir: Some(dir) },
+            None => Self { path: c_string(path)?, dir: None },
         })
     }
 
-    /// As the kernel is told it. Holds while this lives.
-    pub(crate) fn place(&self) -> (i32, *const libc::c_char) {
-        let folder = self.folder.as_ref().map_or(libc::AT_FDCWD, |folder| folder.descriptor());
-        (folder, self.path.as_ptr())
+    /// Returns the directory descriptor and path for an `*at` system call. Both are valid for as long as
+    /// `self` lives.
+    pub(crate) fn as_raw(&self) -> (i32, *const libc::c_char) {
+        let dir = self.dir.as_ref().map_or(libc::AT_FDCWD, |dir| dir.descriptor());
+        (dir, self.path.as_ptr())
     }
 
-    /// The same for the ring.
-    fn entry(&self) -> (types::Fd, *const libc::c_char) {
-        let (folder, path) = self.place();
-        (types::Fd(folder), path)
+    /// Like [`as_raw`](Self::as_raw), but with the descriptor type of `io_uring`.
+    fn as_ring_args(&self) -> (types::Fd, *const libc::c_char) {
+        let (dir, path) = self.as_raw();
+        (types::Fd(dir), path)
     }
 
-    /// Whether a file that is opened with these flags must lie on the folder's own disk.
-    pub(crate) fn stays(&self, flags: i32) -> bool {
-        flags & libc::O_CREAT != 0 && self.folder.as_ref().is_some_and(|folder| folder.disks() == Disks::One)
+    /// Returns `true` if opening with `flags` may create a file that must be on the pinned directory's own
+    /// device.
+    pub(crate) fn requires_same_device(&self, flags: i32) -> bool {
+        flags & libc::O_CREAT != 0
+            && self.dir.as_ref().is_some_and(|dir| dir.mount_policy() == MountPolicy::SameDevice)
     }
 }
 
 impl PathArguments {
     pub(crate) fn new(path: &Path) -> io::Result<Box<Self>> {
-        // SAFETY: all bytes zero is a valid statx.
+        // SAFETY: An all-zero `statx` is valid.
         let status = unsafe { std::mem::zeroed() };
-        Ok(Box::new(Self { path: Name::new(path)?, how: types::OpenHow::new(), second: None, status }))
+        Ok(Box::new(Self { path: AtPath::new(path)?, how: types::OpenHow::new(), second: None, status }))
     }
 }
 
-/// A path as system calls want it.
+/// Converts a path to a NUL-terminated string.
 pub(crate) fn c_string(path: &Path) -> io::Result<CString> {
     CString::new(path.as_os_str().as_bytes())
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a path contains a zero byte"))
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "path contains a NUL byte"))
 }
 
 impl Driver {
     pub(crate) fn open(&self, path: &Path, flags: i32) -> io::Result<Op> {
         let mut arguments = PathArguments::new(path)?;
         let flags = flags | libc::O_CLOEXEC;
-        let stays = arguments.path.stays(flags);
-        if stays {
+        let same_device = arguments.path.requires_same_device(flags);
+        if same_device {
             let how = types::OpenHow::new().flags(flags as u64).mode(u64::from(FILE_MODE));
             arguments.how = how.resolve(libc::RESOLVE_NO_XDEV);
         }
-        let (folder, name) = arguments.path.entry();
-        let entry = if stays {
-            opcode::OpenAt2::new(folder, name, &raw const arguments.how).build()
+        let (dir, name) = arguments.path.as_ring_args();
+        let entry = if same_device {
+            opcode::OpenAt2::new(dir, name, &raw const arguments.how).build()
         } else {
-            opcode::OpenAt::new(folder, name).flags(flags).mode(FILE_MODE).build()
+            opcode::OpenAt::new(dir, name).flags(flags).mode(FILE_MODE).build()
         };
-        // SAFETY: the heap memory of the path and of how it is opened stays where it is in the slot, and the folder stays open with it.
-        Ok(unsafe { self.start(entry, Keep::Open(arguments)) })
+        // SAFETY: The path and the open options are on the heap and do not move. The slot also keeps the
+        // directory open.
+        Ok(unsafe { self.start(entry, OpResources::Open(arguments)) })
     }
 
     pub(crate) fn make_dir(&self, path: &Path) -> io::Result<Op> {
         let arguments = PathArguments::new(path)?;
-        let (folder, name) = arguments.path.entry();
-        let entry = opcode::MkDirAt::new(folder, name).mode(FOLDER_MODE).build();
-        // SAFETY: as in `open`.
-        Ok(unsafe { self.start(entry, Keep::Path(arguments)) })
+        let (dir, name) = arguments.path.as_ring_args();
+        let entry = opcode::MkDirAt::new(dir, name).mode(DIR_MODE).build();
+        // SAFETY: Same as in `open`.
+        Ok(unsafe { self.start(entry, OpResources::Path(arguments)) })
     }
 
-    /// `flags`: 0 for a file, `AT_REMOVEDIR` for an empty directory.
+    /// Removes a file if `flags` is 0, or an empty directory if it is `AT_REMOVEDIR`.
     pub(crate) fn unlink(&self, path: &Path, flags: i32) -> io::Result<Op> {
         let arguments = PathArguments::new(path)?;
-        let (folder, name) = arguments.path.entry();
-        let entry = opcode::UnlinkAt::new(folder, name).flags(flags).build();
-        // SAFETY: as in `open`.
-        Ok(unsafe { self.start(entry, Keep::Path(arguments)) })
+        let (dir, name) = arguments.path.as_ring_args();
+        let entry = opcode::UnlinkAt::new(dir, name).flags(flags).build();
+        // SAFETY: Same as in `open`.
+        Ok(unsafe { self.start(entry, OpResources::Path(arguments)) })
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<Op> {
         let mut arguments = PathArguments::new(from)?;
-        let (from, old) = arguments.path.entry();
-        let (to, new) = arguments.second.insert(Name::new(to)?).entry();
+        let (from, old) = arguments.path.as_ring_args();
+        let (to, new) = arguments.second.insert(AtPath::new(to)?).as_ring_args();
         let entry = opcode::RenameAt::new(from, old, to, new).build();
-        // SAFETY: as in `open`.
-        Ok(unsafe { self.start(entry, Keep::Path(arguments)) })
+        // SAFETY: Same as in `open`.
+        Ok(unsafe { self.start(entry, OpResources::Path(arguments)) })
     }
 
-    /// Asks for everything statx knows, direct I/O alignment included. The answer is in the arguments that come back.
+    /// Starts a `statx` that includes the direct I/O alignment. The result is in the [`PathArguments`] of the
+    /// completion.
     pub(crate) fn status(&self, path: &Path) -> io::Result<Op> {
         let mut arguments = PathArguments::new(path)?;
-        let place = (&raw mut arguments.status).cast();
-        let (folder, name) = arguments.path.entry();
-        let entry = opcode::Statx::new(folder, name, place)
+        let statx_ptr = (&raw mut arguments.status).cast();
+        let (dir, name) = arguments.path.as_ring_args();
+        let entry = opcode::Statx::new(dir, name, statx_ptr)
             .mask(libc::STATX_BASIC_STATS | libc::STATX_BTIME | libc::STATX_DIOALIGN)
             .build();
-        // SAFETY: as in `open`; the status is in the box too.
-        Ok(unsafe { self.start(entry, Keep::Path(arguments)) })
+        // SAFETY: Same as in `open`. The `statx` buffer is in the same box.
+        Ok(unsafe { self.start(entry, OpResources::Path(arguments)) })
     }
 }
 
-/// Closes a descriptor that an open operation returned to nobody.
+/// Closes the descriptor of an open operation whose future was dropped.
 pub(crate) fn close(descriptor: i32) {
-    // SAFETY: the kernel opened it for an operation whose future is gone; nobody else knows it.
+    // SAFETY: The future that would have owned the descriptor is gone, so it has no other owner.
     drop(unsafe { OwnedFd::from_raw_fd(descriptor) });
 }

@@ -1,16 +1,18 @@
-//! Pipes through which file pages go to sockets. Pooled, for making one costs two descriptors and up to a megabyte of
-//! kernel memory; a pipe that may still hold bytes is never pooled.
+//! A pool of pipes for splicing file pages to sockets.
+//!
+//! Creating a pipe costs two descriptors and up to a megabyte of kernel memory. A pipe that may still contain
+//! data is never returned to the pool.
 
 use std::cell::RefCell;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 
-use crate::limits::{PIPE_BYTES, PIPES_KEPT_MAX, PIPES_MAX};
+use crate::limits::{IDLE_PIPES_MAX, PIPE_BYTES, PIPES_MAX};
 use crate::sync::Semaphore;
 use crate::sys;
 
-/// A pipe and its capacity.
+/// A pipe and its capacity in bytes.
 pub(crate) struct Pipe {
     read: OwnedFd,
     write: OwnedFd,
@@ -20,15 +22,16 @@ pub(crate) struct Pipe {
 impl Pipe {
     fn open() -> io::Result<Self> {
         let mut ends = [0; 2];
-        // SAFETY: `ends` is a place for two descriptors.
+        // SAFETY: `ends` is valid for writing two descriptors.
         sys::check(unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC | libc::O_NONBLOCK) }.into())?;
-        // SAFETY: just opened, owned by nobody else.
+        // SAFETY: The descriptor was just opened and has no other owner.
         let read = unsafe { OwnedFd::from_raw_fd(ends[0]) };
-        // SAFETY: as above.
+        // SAFETY: Same as for the read end.
         let write = unsafe { OwnedFd::from_raw_fd(ends[1]) };
-        // SAFETY: no pointers. Refused above the user's limit: then the pipe keeps its 64 KiB.
+        // SAFETY: No pointers are passed. If the size exceeds the user's limit, the pipe keeps its default of
+        // 64 KiB.
         unsafe { libc::fcntl(write.as_raw_fd(), libc::F_SETPIPE_SZ, PIPE_BYTES as libc::c_int) };
-        // SAFETY: no pointers.
+        // SAFETY: No pointers are passed.
         let capacity = sys::check(unsafe { libc::fcntl(write.as_raw_fd(), libc::F_GETPIPE_SZ) }.into())?;
         Ok(Self { read, write, capacity: capacity as usize })
     }
@@ -42,25 +45,25 @@ impl Pipe {
     }
 }
 
-/// Empty pipes of one reactor.
+/// The idle pipes of one reactor.
 pub(crate) struct PipePool {
     pipes: RefCell<Vec<Rc<Pipe>>>,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 impl Default for PipePool {
     fn default() -> Self {
-        Self { pipes: RefCell::default(), places: Semaphore::new(PIPES_MAX) }
+        Self { pipes: RefCell::default(), permits: Semaphore::new(PIPES_MAX) }
     }
 }
 
 impl PipePool {
-    /// A permit of these is to be held by whoever uses a pipe.
-    pub(crate) fn places(&self) -> Semaphore {
-        self.places.clone()
+    /// Returns the semaphore that limits the pipes in use. Hold one permit per pipe.
+    pub(crate) fn permits(&self) -> Semaphore {
+        self.permits.clone()
     }
 
-    /// An empty pipe.
+    /// Returns an empty pipe, creating one if the pool has none.
     pub(crate) fn take(&self) -> io::Result<Rc<Pipe>> {
         match self.pipes.borrow_mut().pop() {
             Some(pipe) => Ok(pipe),
@@ -68,10 +71,10 @@ impl PipePool {
         }
     }
 
-    /// Takes back a pipe of which the caller knows that it is empty and that no operation uses it.
-    pub(crate) fn give_back(&self, pipe: Rc<Pipe>) {
+    /// Returns a pipe to the pool. It must be empty and not used by any operation.
+    pub(crate) fn recycle(&self, pipe: Rc<Pipe>) {
         let mut pipes = self.pipes.borrow_mut();
-        if pipes.len() < PIPES_KEPT_MAX {
+        if pipes.len() < IDLE_PIPES_MAX {
             pipes.push(pipe);
         }
     }

@@ -1,4 +1,4 @@
-//! Making a ring, and entering the kernel.
+//! Ring setup and the `io_uring_enter` call.
 
 use std::io;
 
@@ -6,9 +6,9 @@ use io_uring::IoUring;
 
 use super::recv_buffers::RecvBuffers;
 use super::{Wait, enter_flags};
-use crate::limits::{KERNEL_WORKERS, MEMORY_WAIT, MEMORY_WAITS_MAX, RING_ENTRIES_MIN};
+use crate::limits::{KERNEL_WORKERS, RING_ENTRIES_MIN, RING_SETUP_RETRIES_MAX, RING_SETUP_RETRY_DELAY};
 
-/// `struct io_uring_getevents_arg` of the kernel's interface.
+/// The kernel's `struct io_uring_getevents_arg`.
 #[repr(C)]
 struct WaitArgument {
     signal_mask: u64,
@@ -17,33 +17,33 @@ struct WaitArgument {
     time: u64,
 }
 
-/// `struct __kernel_timespec`.
+/// The kernel's `struct __kernel_timespec`.
 #[repr(C)]
 struct KernelTime {
     seconds: i64,
     nanoseconds: i64,
 }
 
-/// Builds a ring with its receive buffers for the calling thread, and says in one sentence why if that is impossible.
+/// Creates a ring and its receive buffers for the calling thread. Errors include advice for the operator.
 ///
-/// The kernel counts a ring's memory against the user's limit of locked memory. If that is too low the ring gets smaller:
-/// it then submits more often, and works the same. If even the smallest does not fit, rings that were closed a moment ago
-/// (by a process that was killed, say) may still be counted, so it is tried again for a while.
+/// Ring memory counts against the user's locked memory limit. If the limit is too low, a smaller ring is
+/// used, which only means more frequent submissions. If even the smallest ring does not fit, setup is retried
+/// for a while, because recently closed rings (of a killed process, for example) may still be counted.
 pub(super) fn build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
-    let is_short = |error: &io::Error| error.raw_os_error() == Some(libc::ENOMEM);
-    let (mut size, mut waits) = (entries, 0);
+    let is_out_of_memory = |error: &io::Error| error.raw_os_error() == Some(libc::ENOMEM);
+    let (mut size, mut retries) = (entries, 0);
     let (ring, recv_buffers) = loop {
         match try_build(size) {
-            Err(error) if is_short(&error) && size > RING_ENTRIES_MIN => size /= 2,
-            Err(error) if is_short(&error) && waits < MEMORY_WAITS_MAX => {
-                std::thread::sleep(MEMORY_WAIT);
-                (size, waits) = (entries, waits + 1);
+            Err(error) if is_out_of_memory(&error) && size > RING_ENTRIES_MIN => size /= 2,
+            Err(error) if is_out_of_memory(&error) && retries < RING_SETUP_RETRIES_MAX => {
+                std::thread::sleep(RING_SETUP_RETRY_DELAY);
+                (size, retries) = (entries, retries + 1);
             }
-            other => break other.map_err(explain)?,
+            other => break other.map_err(with_advice)?,
         }
     };
     if !ring.params().is_feature_nodrop() || !ring.params().is_feature_ext_arg() {
-        return Err(explain(io::Error::from_raw_os_error(libc::EINVAL)));
+        return Err(with_advice(io::Error::from_raw_os_error(libc::EINVAL)));
     }
     let mut workers = KERNEL_WORKERS;
     ring.submitter().register_iowq_max_workers(&mut workers)?;
@@ -64,7 +64,7 @@ fn try_build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
     Ok((ring, recv_buffers))
 }
 
-fn explain(error: io::Error) -> io::Error {
+fn with_advice(error: io::Error) -> io::Error {
     let advice = match error.raw_os_error() {
         Some(libc::ENOSYS | libc::EPERM | libc::EACCES) => {
             "io_uring is forbidden here: allow io_uring_setup, io_uring_enter and io_uring_register in the container's \
@@ -77,13 +77,13 @@ fn explain(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{advice} ({error})"))
 }
 
-/// Submits `queued` entries and waits as told.
+/// Submits `queued` entries and sleeps as `wait` specifies.
 pub(super) fn enter(ring: &mut IoUring, queued: u32, wait: Wait) -> io::Result<()> {
-    let (at_least, flags) = enter_flags(wait);
+    let (min_complete, flags) = enter_flags(wait);
     let submitter = ring.submitter();
     let Wait::For(duration) = wait else {
-        // SAFETY: no argument is passed; queued entries are valid by the contract of `Driver::push`.
-        return unsafe { submitter.enter::<libc::sigset_t>(queued, at_least, flags, None) }.map(drop);
+        // SAFETY: No argument is passed, and the contract of `Driver::push` keeps the queued entries valid.
+        return unsafe { submitter.enter::<libc::sigset_t>(queued, min_complete, flags, None) }.map(drop);
     };
     let time = KernelTime {
         seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
@@ -95,6 +95,6 @@ pub(super) fn enter(ring: &mut IoUring, queued: u32, wait: Wait) -> io::Result<(
         min_wait_us: 0,
         time: (&raw const time).addr() as u64,
     };
-    // SAFETY: `argument` is what EXT_ARG asks for, and points to `time`; both outlive the call.
-    unsafe { submitter.enter(queued, at_least, flags, Some(&argument)) }.map(drop)
+    // SAFETY: `argument` has the layout that `EXT_ARG` expects and points to `time`. Both outlive the call.
+    unsafe { submitter.enter(queued, min_complete, flags, Some(&argument)) }.map(drop)
 }

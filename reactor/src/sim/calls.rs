@@ -1,23 +1,24 @@
-//! Calls that block ([`crate::blocking`]), on the simulated disk: each takes its time at once, and the power may fail before
-//! any of them. From then on the machine does nothing more: its calls fail and change nothing until the test, which is
-//! told, cuts the power for good.
+//! Implements the [blocking](crate::blocking) file API on the simulated disk.
+//!
+//! Each call advances virtual time immediately, and power may fail before any call. From then on, the
+//! machine's calls fail without effect until the test notices and cuts the power.
 
 use std::io;
 use std::path::Path;
 
 use super::disk::Handle;
-use super::{DiskOf, clock, current, current_disk, world::World};
+use super::{MachineDisk, clock, current, current_disk, world::World};
 use crate::OpenOptions;
-use crate::file::Allocated;
+use crate::file::AllocateMode;
 
-/// The disk under a call; `None` without a simulation.
-fn disk() -> Option<io::Result<DiskOf>> {
+/// Accounts for one call and returns the disk that it acts on, or `None` outside a simulation.
+fn disk() -> Option<io::Result<MachineDisk>> {
     let world = current()?;
     let disk = current_disk()?;
     let machine = &disk.0;
     match machine.calls_left.get() {
         Some(0) => return Some(Err(io::Error::from_raw_os_error(libc::EIO))),
-        Some(left) => machine.calls_left.set(Some(left - 1)),
+        Some(remaining) => machine.calls_left.set(Some(remaining - 1)),
         None => {}
     }
     clock::set(World::now_ns() + world.disk_random.range(1_000..50_000));
@@ -32,9 +33,9 @@ pub(crate) fn open(path: &Path, options: OpenOptions) -> Option<io::Result<Handl
     }))
 }
 
-fn with_handle<T>(handle: &Handle, f: impl FnOnce(&DiskOf, u32) -> io::Result<T>) -> io::Result<T> {
+fn with_handle<T>(handle: &Handle, f: impl FnOnce(&MachineDisk, u32) -> io::Result<T>) -> io::Result<T> {
     let disk = disk().unwrap_or_else(|| Err(io::ErrorKind::NotConnected.into()))?;
-    // A file of an earlier start of the machine is open no more.
+    // A file opened before the machine's last restart is no longer valid.
     if disk.0.boot.get() != handle.boot {
         return Err(io::Error::from_raw_os_error(libc::EBADF));
     }
@@ -49,13 +50,13 @@ pub(crate) fn set_length(handle: &Handle, length: u64) -> io::Result<()> {
     with_handle(handle, |disk, number| disk.borrow_mut().set_length(number, length))
 }
 
-pub(crate) fn keep_space(handle: &Handle, up_to: u64) -> io::Result<()> {
-    with_handle(handle, |disk, number| disk.borrow_mut().allocate(number, up_to, Allocated::Space))
+pub(crate) fn reserve_space(handle: &Handle, up_to: u64) -> io::Result<()> {
+    with_handle(handle, |disk, number| disk.borrow_mut().allocate(number, up_to, AllocateMode::KeepSize))
 }
 
 pub(crate) fn sync(handle: &Handle) -> io::Result<()> {
     with_handle(handle, |disk, number| {
-        let up_to = disk.borrow().now();
+        let up_to = disk.borrow().last_sequence();
         disk.borrow_mut().sync(number, up_to)
     })
 }
@@ -73,9 +74,9 @@ pub(crate) fn read(path: &Path) -> Option<io::Result<Vec<u8>>> {
 
 pub(crate) fn create_dir_all(path: &Path) -> Option<io::Result<()>> {
     Some(disk()?.and_then(|disk| {
-        let folders: Vec<&Path> = path.ancestors().filter(|path| path.file_name().is_some()).collect();
-        for folder in folders.into_iter().rev() {
-            match disk.borrow_mut().make_dir(folder) {
+        let dirs: Vec<&Path> = path.ancestors().filter(|path| path.file_name().is_some()).collect();
+        for dir in dirs.into_iter().rev() {
+            match disk.borrow_mut().make_dir(dir) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
@@ -92,7 +93,7 @@ pub(crate) fn remove_file(path: &Path) -> Option<io::Result<()>> {
     Some(disk()?.and_then(|disk| disk.borrow_mut().unlink(path, false)))
 }
 
-/// False without a simulation.
+/// Fills `bytes` from the seeded generator. Returns `false` outside a simulation.
 pub(crate) fn fill_random(bytes: &mut [u8]) -> bool {
     let Some(world) = current() else { return false };
     for byte in bytes {

@@ -1,4 +1,5 @@
-//! The operations of one simulated reactor: each becomes an event of the world, which completes it in virtual time.
+//! The driver of a simulated reactor. Each operation becomes an event that the world completes in virtual
+//! time.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,27 +13,27 @@ use bytes::{Bytes, BytesMut};
 use io_uring::types::FsyncFlags;
 
 use super::disk::Handle;
-use super::net::Wish;
+use super::net::Interest;
 use super::world::{Call, Event, Machine, World};
 use crate::buffer::{Memory, aligned};
 use crate::executor;
-use crate::file::Allocated;
+use crate::file::AllocateMode;
 use crate::limits::READ_BUFFER_BYTES;
 use crate::pool_buffer::PoolBuffer;
 use crate::ring::file::{FixedRange, OpenFile};
-use crate::ring::fixed::{Chunk, Region, Taken, Use};
+use crate::ring::fixed::{BufferKind, Chunk, ChunkRequest, Region};
 use crate::ring::net::{AcceptQueue, SendParts, Socket};
-use crate::ring::ops::{Keep, Op, OpId, Ops};
+use crate::ring::ops::{Op, OpId, OpResources, Ops};
 use crate::ring::parts::Parts;
 use crate::ring::path::PathArguments;
 use crate::stats::Stats;
-use crate::wake::Shared;
+use crate::wake::WakeState;
 
 /// The driver of a simulated reactor.
 pub(crate) struct Driver {
     pub(super) world: Rc<World>,
     pub(super) machine: Rc<Machine>,
-    /// Which reactor of the world this is.
+    /// The reactor's key in the world.
     pub(super) key: u32,
     ops: RefCell<Ops>,
 }
@@ -42,32 +43,33 @@ impl Driver {
         Self { world, machine, key, ops: RefCell::default() }
     }
 
-    fn begin(&self, keep: Keep) -> OpId {
-        self.ops.borrow_mut().insert(keep)
+    fn begin(&self, resources: OpResources) -> OpId {
+        self.ops.borrow_mut().insert(resources)
     }
 
-    /// Starts an operation that ends with an event of the disk.
-    fn on_disk(&self, keep: Keep, event: impl FnOnce(OpId) -> Event) -> Op {
-        let id = self.begin(keep);
-        self.world.after_disk_time(self.machine.disk_delay_ns.get(), event(id));
+    /// Starts an operation that completes after a simulated disk latency.
+    fn on_disk(&self, resources: OpResources, event: impl FnOnce(OpId) -> Event) -> Op {
+        let id = self.begin(resources);
+        self.world.schedule_after_disk_latency(self.machine.disk_delay_ns.get(), event(id));
         Op::new(id)
     }
 
-    fn call(&self, keep: Keep, call: Call) -> Op {
+    fn call(&self, resources: OpResources, call: Call) -> Op {
         let reactor = self.key;
-        self.on_disk(keep, |op| Event::Call { reactor, op, call })
+        self.on_disk(resources, |op| Event::Call { reactor, op, call })
     }
 
-    /// An operation has ended.
+    /// Completes an operation and wakes its task.
     pub(super) fn complete(&self, id: OpId, result: i32) {
         let done = self.ops.borrow_mut().complete(id, result, 0, |_, _| Bytes::new());
-        drop(done.keep);
+        drop(done.resources);
         if let Some(waker) = done.waker {
             waker.wake();
         }
     }
 
-    /// The handle that an open operation of the current reactor returned, if that is a simulated one.
+    /// Returns the file handle for the result of an open operation, or `None` if the current reactor is not
+    /// simulated.
     pub(crate) fn handle_of_result(result: i32) -> Option<Handle> {
         executor::try_with(|reactor| {
             let driver = reactor?.driver().simulated()?;
@@ -80,9 +82,9 @@ impl Driver {
         &self.ops
     }
 
-    /// Nothing to do: the world looks at every reactor's queue.
+    /// Does nothing, because the world checks every reactor's wake queue on each step.
     #[allow(clippy::unused_self)]
-    pub(crate) fn notify_later(&self, _target: &'static Shared) {}
+    pub(crate) fn notify_later(&self, _target: &'static WakeState) {}
 
     pub(crate) fn fill_stats(&self, stats: &mut Stats) {
         let ops = self.ops.borrow();
@@ -91,28 +93,28 @@ impl Driver {
     }
 
     pub(crate) fn cancel(&self, id: OpId) {
-        self.world.soon(Event::Cancel { reactor: self.key, op: id });
+        self.world.schedule_soon(Event::Cancel { reactor: self.key, op: id });
     }
 
     #[allow(clippy::unused_self)]
-    pub(crate) fn take(&self, of: Use) -> Taken {
-        match of {
-            Use::Writing => Taken::None,
-            Use::Reading => Taken::Memory(Memory::Plain(aligned(READ_BUFFER_BYTES))),
+    pub(crate) fn take(&self, kind: BufferKind) -> ChunkRequest {
+        match kind {
+            BufferKind::Writing => ChunkRequest::Exhausted,
+            BufferKind::Reading => ChunkRequest::Ready(Memory::Plain(aligned(READ_BUFFER_BYTES))),
         }
     }
 
     #[allow(clippy::unused_self)]
-    pub(crate) fn touched(&self, _of: Use, _chunks: u32) {}
+    pub(crate) fn mark_prefaulted(&self, _kind: BufferKind, _chunks: u32) {}
 
-    #[allow(clippy::unused_self)] // as on the ring
-    pub(crate) fn touch(&self, _region: &Arc<Region>, _chunks: Range<u32>) -> Option<Op> {
+    #[allow(clippy::unused_self)] // same signature as the io_uring driver
+    pub(crate) fn prefault(&self, _region: &Arc<Region>, _chunks: Range<u32>) -> Option<Op> {
         None
     }
 
     pub(crate) fn read(&self, file: &Arc<OpenFile>, buffer: BytesMut, count: usize, position: u64) -> Op {
-        let (reactor, handle) = (self.key, number(file));
-        self.on_disk(Keep::Read(file.clone(), buffer), |op| Event::Read {
+        let (reactor, handle) = (self.key, handle_number(file));
+        self.on_disk(OpResources::Read(file.clone(), buffer), |op| Event::Read {
             reactor,
             op,
             handle,
@@ -123,158 +125,170 @@ impl Driver {
 
     #[allow(clippy::unused_self)]
     pub(crate) fn read_fixed(&self, _file: &Arc<OpenFile>, _chunk: Chunk, _range: FixedRange) -> Op {
-        panic!("a simulated reactor has no registered memory")
+        panic!("a simulated reactor has no registered buffers")
     }
 
     pub(crate) fn write(&self, file: &Arc<OpenFile>, data: Bytes, position: u64, flags: i32) -> Op {
-        let (reactor, handle) = (self.key, number(file));
-        let syncs_itself = flags & libc::RWF_DSYNC != 0;
-        self.on_disk(Keep::Write(file.clone(), data), |op| Event::Write {
+        let (reactor, handle) = (self.key, handle_number(file));
+        let is_dsync = flags & libc::RWF_DSYNC != 0;
+        self.on_disk(OpResources::Write(file.clone(), data), |op| Event::Write {
             reactor,
             op,
             handle,
             position,
-            syncs_itself,
+            is_dsync,
             then_sync: None,
         })
     }
 
     pub(crate) fn write_parts(&self, file: &Arc<OpenFile>, parts: Parts, position: u64) -> Op {
-        let (reactor, handle) = (self.key, number(file));
-        self.on_disk(Keep::WriteParts(file.clone(), parts), |op| Event::Write {
+        let (reactor, handle) = (self.key, handle_number(file));
+        self.on_disk(OpResources::WriteParts(file.clone(), parts), |op| Event::Write {
             reactor,
             op,
             handle,
             position,
-            syncs_itself: false,
+            is_dsync: false,
             then_sync: None,
         })
     }
 
     pub(crate) fn write_then_sync(&self, file: &Arc<OpenFile>, data: Bytes, position: u64) -> (Op, Op) {
-        if self.world.planted(super::Planted::SplitPair) {
+        if self.world.is_injected(super::InjectedBug::UnlinkedWriteAndSync) {
             return (self.write(file, data, position, 0), self.sync(file, FsyncFlags::DATASYNC));
         }
-        let (reactor, handle) = (self.key, number(file));
-        let sync = self.begin(Keep::File(file.clone()));
-        let write = self.on_disk(Keep::Write(file.clone(), data), |op| Event::Write {
+        let (reactor, handle) = (self.key, handle_number(file));
+        let sync = self.begin(OpResources::File(file.clone()));
+        let write = self.on_disk(OpResources::Write(file.clone(), data), |op| Event::Write {
             reactor,
             op,
             handle,
             position,
-            syncs_itself: false,
+            is_dsync: false,
             then_sync: Some(sync),
         });
         (write, Op::new(sync))
     }
 
     pub(crate) fn sync(&self, file: &Arc<OpenFile>, _flags: FsyncFlags) -> Op {
-        let (reactor, handle) = (self.key, number(file));
-        let up_to = self.machine.disk.borrow().now();
-        self.on_disk(Keep::File(file.clone()), |op| Event::Sync { reactor, op, handle, up_to })
+        let (reactor, handle) = (self.key, handle_number(file));
+        let up_to = self.machine.disk.borrow().last_sequence();
+        self.on_disk(OpResources::File(file.clone()), |op| Event::Sync { reactor, op, handle, up_to })
     }
 
-    /// Only here: the ring has none.
+    /// Starts a file system sync. The `io_uring` driver has no equivalent.
     pub(crate) fn sync_file_system(&self, file: &Arc<OpenFile>) -> Op {
-        let (reactor, handle) = (self.key, number(file));
-        let up_to = self.machine.disk.borrow().now();
-        self.on_disk(Keep::File(file.clone()), |op| Event::SyncFileSystem { reactor, op, handle, up_to })
+        let (reactor, handle) = (self.key, handle_number(file));
+        let up_to = self.machine.disk.borrow().last_sequence();
+        self.on_disk(OpResources::File(file.clone()), |op| Event::SyncFileSystem {
+            reactor,
+            op,
+            handle,
+            up_to,
+        })
     }
 
-    pub(crate) fn allocate(&self, file: &Arc<OpenFile>, position: u64, length: u64, what: Allocated) -> Op {
-        let handle = number(file);
-        self.call(Keep::File(file.clone()), Call::Allocate { handle, end: position + length, what })
+    pub(crate) fn allocate(
+        &self,
+        file: &Arc<OpenFile>,
+        position: u64,
+        length: u64,
+        mode: AllocateMode,
+    ) -> Op {
+        let handle = handle_number(file);
+        self.call(OpResources::File(file.clone()), Call::Allocate { handle, end: position + length, mode })
     }
 
     pub(crate) fn open(&self, path: &Path, flags: i32) -> io::Result<Op> {
-        Ok(self.call(Keep::Nothing, Call::Open { path: checked(path)?, flags }))
+        Ok(self.call(OpResources::Nothing, Call::Open { path: validate_path(path)?, flags }))
     }
 
     pub(crate) fn make_dir(&self, path: &Path) -> io::Result<Op> {
-        Ok(self.call(Keep::Nothing, Call::MakeDir(checked(path)?)))
+        Ok(self.call(OpResources::Nothing, Call::MakeDir(validate_path(path)?)))
     }
 
     pub(crate) fn unlink(&self, path: &Path, flags: i32) -> io::Result<Op> {
         let is_dir = flags & libc::AT_REMOVEDIR != 0;
-        Ok(self.call(Keep::Nothing, Call::Unlink { path: checked(path)?, is_dir }))
+        Ok(self.call(OpResources::Nothing, Call::Unlink { path: validate_path(path)?, is_dir }))
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<Op> {
-        Ok(self.call(Keep::Nothing, Call::Rename { from: checked(from)?, to: checked(to)? }))
+        Ok(self
+            .call(OpResources::Nothing, Call::Rename { from: validate_path(from)?, to: validate_path(to)? }))
     }
 
     pub(crate) fn status(&self, path: &Path) -> io::Result<Op> {
-        Ok(self.call(Keep::Path(PathArguments::new(path)?), Call::Status(path.to_path_buf())))
+        Ok(self.call(OpResources::Path(PathArguments::new(path)?), Call::Status(path.to_path_buf())))
     }
 
     pub(crate) fn connect(&self, socket: &Rc<Socket>, address: SocketAddr) -> Op {
-        let op = self.begin(Keep::Socket(socket.clone()));
+        let op = self.begin(OpResources::Socket(socket.clone()));
         self.world.connect((self.key, self.machine.id), op, endpoint(socket), address);
         Op::new(op)
     }
 
     pub(crate) fn accept(&self, queue: &Rc<AcceptQueue>) {
-        let op = self.begin(Keep::Accept(queue.clone()));
-        queue.armed(Op::new(op).park());
+        let op = self.begin(OpResources::Accept(queue.clone()));
+        queue.set_operation(Op::new(op).park());
         self.world.accept(self.key, op, endpoint(queue.listener()), queue);
     }
 
     pub(crate) fn receive(&self, socket: &Rc<Socket>, _wait_first: bool) -> Op {
-        let op = self.begin(Keep::Receive(socket.clone()));
+        let op = self.begin(OpResources::Receive(socket.clone()));
         self.world.receive(self.key, op, endpoint(socket));
         Op::new(op)
     }
 
     pub(crate) fn receive_into(&self, socket: &Rc<Socket>, buffer: PoolBuffer) -> Op {
-        let op = self.begin(Keep::ReceiveInto(socket.clone(), buffer));
+        let op = self.begin(OpResources::ReceiveInto(socket.clone(), buffer));
         self.world.receive(self.key, op, endpoint(socket));
         Op::new(op)
     }
 
     pub(crate) fn send(&self, socket: &Rc<Socket>, data: Bytes) -> Op {
-        let op = self.begin(Keep::Send(socket.clone(), data));
+        let op = self.begin(OpResources::Send(socket.clone(), data));
         self.world.send(self.key, op, endpoint(socket));
         Op::new(op)
     }
 
     pub(crate) fn send_parts(&self, socket: &Rc<Socket>, parts: Box<SendParts>) -> Op {
-        let op = self.begin(Keep::SendParts(socket.clone(), parts));
+        let op = self.begin(OpResources::SendParts(socket.clone(), parts));
         self.world.send(self.key, op, endpoint(socket));
         Op::new(op)
     }
 
     pub(crate) fn send_now(&self, socket: &Rc<Socket>, data: Bytes) -> Op {
-        let op = self.begin(Keep::Send(socket.clone(), data));
+        let op = self.begin(OpResources::Send(socket.clone(), data));
         self.world.send_now(self.key, op, endpoint(socket));
         Op::new(op)
     }
 
     pub(crate) fn send_parts_now(&self, socket: &Rc<Socket>, parts: Box<SendParts>) -> Op {
-        let op = self.begin(Keep::SendParts(socket.clone(), parts));
+        let op = self.begin(OpResources::SendParts(socket.clone(), parts));
         self.world.send_now(self.key, op, endpoint(socket));
         Op::new(op)
     }
 
     pub(crate) fn writable(&self, socket: &Rc<Socket>) -> Op {
-        let op = self.begin(Keep::Socket(socket.clone()));
-        self.world.wait_for(op, endpoint(socket), Wish::Room);
+        let op = self.begin(OpResources::Socket(socket.clone()));
+        self.world.wait_for(op, endpoint(socket), Interest::Writable);
         Op::new(op)
     }
 
     pub(crate) fn readable(&self, socket: &Rc<Socket>) -> Op {
-        let op = self.begin(Keep::Socket(socket.clone()));
-        self.world.wait_for(op, endpoint(socket), Wish::Bytes);
+        let op = self.begin(OpResources::Socket(socket.clone()));
+        self.world.wait_for(op, endpoint(socket), Interest::Readable);
         Op::new(op)
     }
 
-    pub(crate) fn peer_left(&self, socket: &Rc<Socket>) -> Op {
-        let op = self.begin(Keep::Socket(socket.clone()));
-        self.world.wait_for(op, endpoint(socket), Wish::End);
+    pub(crate) fn peer_closed(&self, socket: &Rc<Socket>) -> Op {
+        let op = self.begin(OpResources::Socket(socket.clone()));
+        self.world.wait_for(op, endpoint(socket), Interest::PeerClosed);
         Op::new(op)
     }
 }
 
-fn number(file: &OpenFile) -> u32 {
+fn handle_number(file: &OpenFile) -> u32 {
     file.simulated.as_ref().map_or(0, |handle| handle.number)
 }
 
@@ -282,7 +296,7 @@ fn endpoint(socket: &Socket) -> u64 {
     socket.simulated.as_ref().map_or(0, |endpoint| endpoint.id)
 }
 
-fn checked(path: &Path) -> io::Result<PathBuf> {
+fn validate_path(path: &Path) -> io::Result<PathBuf> {
     PathArguments::new(path)?;
     Ok(path.to_path_buf())
 }

@@ -1,4 +1,4 @@
-//! The driver of a reactor that may run on the ring or in the simulator.
+//! A driver that dispatches to either `io_uring` or the simulator at run time.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use io_uring::types::FsyncFlags;
 
-use crate::file::Allocated;
+use crate::file::AllocateMode;
 use crate::pool_buffer::PoolBuffer;
 use crate::ring::file::{FixedRange, OpenFile};
-use crate::ring::fixed::{Chunk, Region, Taken, Use};
+use crate::ring::fixed::{BufferKind, Chunk, ChunkRequest, Region};
 use crate::ring::net::{AcceptQueue, SendParts, Socket};
 use crate::ring::ops::{Op, OpId, Ops};
 use crate::ring::parts::Parts;
@@ -23,9 +23,9 @@ use crate::ring::recv_buffers::RecvBuffers;
 use crate::ring::{self, DriverOptions, Wait};
 use crate::sim;
 use crate::stats::Stats;
-use crate::wake::Shared;
+use crate::wake::WakeState;
 
-/// One of the two.
+/// The driver of a real or simulated reactor.
 pub(crate) enum Driver {
     Ring(Box<ring::Driver>),
     Sim(sim::Driver),
@@ -46,19 +46,19 @@ macro_rules! both {
 
 both! {
     fn ops(&self) -> &RefCell<Ops>;
-    fn notify_later(&self, target: &'static Shared);
+    fn notify_later(&self, target: &'static WakeState);
     fn fill_stats(&self, stats: &mut Stats);
     fn cancel(&self, id: OpId);
-    fn take(&self, of: Use) -> Taken;
-    fn touched(&self, of: Use, chunks: u32);
-    fn touch(&self, region: &Arc<Region>, chunks: Range<u32>) -> Option<Op>;
+    fn take(&self, kind: BufferKind) -> ChunkRequest;
+    fn mark_prefaulted(&self, kind: BufferKind, chunks: u32);
+    fn prefault(&self, region: &Arc<Region>, chunks: Range<u32>) -> Option<Op>;
     fn read(&self, file: &Arc<OpenFile>, buffer: BytesMut, count: usize, position: u64) -> Op;
     fn read_fixed(&self, file: &Arc<OpenFile>, chunk: Chunk, range: FixedRange) -> Op;
     fn write(&self, file: &Arc<OpenFile>, data: Bytes, position: u64, flags: i32) -> Op;
     fn write_parts(&self, file: &Arc<OpenFile>, parts: Parts, position: u64) -> Op;
     fn write_then_sync(&self, file: &Arc<OpenFile>, data: Bytes, position: u64) -> (Op, Op);
     fn sync(&self, file: &Arc<OpenFile>, flags: FsyncFlags) -> Op;
-    fn allocate(&self, file: &Arc<OpenFile>, position: u64, length: u64, what: Allocated) -> Op;
+    fn allocate(&self, file: &Arc<OpenFile>, position: u64, length: u64, mode: AllocateMode) -> Op;
     fn open(&self, path: &Path, flags: i32) -> io::Result<Op>;
     fn make_dir(&self, path: &Path) -> io::Result<Op>;
     fn unlink(&self, path: &Path, flags: i32) -> io::Result<Op>;
@@ -74,15 +74,15 @@ both! {
     fn send_parts_now(&self, socket: &Rc<Socket>, parts: Box<SendParts>) -> Op;
     fn writable(&self, socket: &Rc<Socket>) -> Op;
     fn readable(&self, socket: &Rc<Socket>) -> Op;
-    fn peer_left(&self, socket: &Rc<Socket>) -> Op;
+    fn peer_closed(&self, socket: &Rc<Socket>) -> Op;
 }
 
 impl Driver {
-    pub(crate) fn new(shared: &'static Shared, options: &DriverOptions) -> io::Result<Self> {
+    pub(crate) fn new(shared: &'static WakeState, options: &DriverOptions) -> io::Result<Self> {
         Ok(Self::Ring(Box::new(ring::Driver::new(shared, options)?)))
     }
 
-    /// The ring, where only it will do: a simulated reactor has no business there.
+    /// Returns the `io_uring` driver. Panics on a simulated reactor.
     pub(crate) fn ring(&self) -> &ring::Driver {
         match self {
             Self::Ring(driver) => driver,
@@ -90,7 +90,7 @@ impl Driver {
         }
     }
 
-    /// The simulator, if the reactor is a simulated one.
+    /// Returns the simulator's driver, or `None` on a real reactor.
     pub(crate) fn simulated(&self) -> Option<&sim::Driver> {
         match self {
             Self::Ring(_) => None,
@@ -106,8 +106,8 @@ impl Driver {
         self.ring().close(descriptor);
     }
 
-    pub(crate) fn turn(&self, wait: Wait) -> io::Result<()> {
-        self.ring().turn(wait)
+    pub(crate) fn submit_and_reap(&self, wait: Wait) -> io::Result<()> {
+        self.ring().submit_and_reap(wait)
     }
 
     pub(crate) fn has_completions(&self) -> bool {

@@ -1,11 +1,15 @@
-//! What lies between machines that have addresses: a link for each direction, which may be silent, slow or thin.
+//! Network links between machines that have addresses. Each direction can be partitioned, delayed or
+//! throttled independently.
 //!
-//! Programs see TCP, not packets. What meets a silent link, or a machine without power, is not lost: it is sent again until the link is
-//! mended, and then arrives in order, after a pause as that of a retransmission. So a cut makes connections hang, it does not break them.
-//! That the other end has taken bytes goes back over the other direction: when only that is cut, a sender gets one window through and
-//! no more, and no connection is made. A connect tries once a second and gives up after [`CONNECT_WAIT_MAX`]; a connection never does.
+//! Programs see TCP, not packets. Data sent over a partitioned link or to a powered-off machine is not lost.
+//! It arrives in order, after a retransmission delay, once the link heals. A partition therefore makes
+//! connections hang rather than fail.
 //!
-//! Machines without an address share one loopback, which has no links.
+//! Acknowledgments travel in the reverse direction. If only that direction is partitioned, a sender gets one
+//! window of data through and no new connection can be established. A connect retries once per second and
+//! times out after [`CONNECT_TIMEOUT`]; established connections never time out.
+//!
+//! Machines without an address share a single loopback interface, which has no links.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,30 +17,31 @@ use std::time::Duration;
 use super::net::NetEvent;
 use super::world::{Event, World};
 
-/// As Linux with six retries of a SYN.
-pub(super) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(127);
-/// Bytes that arrive at a time over a thin link: a packet of Ethernet.
+/// Matches Linux with six SYN retries.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
+/// The bytes delivered at a time over a throttled link: the TCP payload of one Ethernet frame.
 const PACKET_BYTES: usize = 1448;
-/// Within so many microseconds after a link is mended, what it held is sent again.
-const SENT_AGAIN_US: std::ops::Range<u64> = 1_000..200_000;
+/// The delay in microseconds between a link healing and the retransmission of its queued data.
+const RETRANSMIT_DELAY_US: std::ops::Range<u64> = 1_000..200_000;
 
-/// One direction between two machines.
+/// The state of one direction between two machines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Link {
-    /// Tens of microseconds, at times milliseconds.
+    /// Normal operation. The latency is tens of microseconds, and occasionally milliseconds.
     #[default]
-    Open,
-    /// Nothing gets through, and nobody is told.
-    Silent,
-    /// Everything takes so much longer.
+    Healthy,
+    /// Nothing is delivered, and neither side gets an error.
+    Partitioned,
+    /// Adds the given latency to every packet.
     Slow(Duration),
-    /// All connections together get so many bytes a second through; not 0.
-    Thin(u64),
-    /// A connection stands still from when it sends more than so many bytes at once, as behind a black hole of the path MTU (RFC 2923).
-    Narrow(usize),
+    /// Limits all connections together to the given bytes per second, which must not be 0.
+    Throttled(u64),
+    /// Stalls a connection once it sends more than the given bytes at a time, like a path MTU black hole (RFC
+    /// 2923).
+    MtuBlackHole(usize),
 }
 
-/// From one machine to another, or to itself.
+/// A directed pair of machines, which may be the same machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Route {
     pub(super) from: u32,
@@ -44,33 +49,34 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    pub(super) fn back(self) -> Route {
+    pub(super) fn reversed(self) -> Route {
         Route { from: self.to, to: self.from }
     }
 }
 
-/// Something on its way.
+/// A network event in transit.
 pub(super) struct Packet {
-    /// The socket behind whose earlier packets it stays, if any.
-    pub(super) behind: Option<u64>,
+    /// The socket whose earlier packets this one must not overtake, if any.
+    pub(super) ordered_after: Option<u64>,
     pub(super) event: NetEvent,
 }
 
 #[derive(Default)]
-struct Line {
+struct LinkState {
     link: Link,
-    /// What has not left its machine yet, in order: the link is thin, or was silent.
+    /// Packets queued at the sender because the link is throttled or was partitioned.
     waiting: VecDeque<Packet>,
-    /// When the next of these leaves. `None`: there is none, or the link is silent.
+    /// When the next queued packet is sent. `None` if the queue is empty or the link is partitioned.
     next_ns: Option<u64>,
-    /// When the last packet of each socket arrives, as long as it has not. A socket may be closed before.
+    /// The arrival time of each socket's last packet still in transit. The socket itself may already be
+    /// closed.
     last_arrival_ns: BTreeMap<u64, u64>,
-    /// What a narrow link has not let through, by socket.
+    /// The packets blocked by an MTU black hole, by socket.
     stuck: BTreeMap<u64, Vec<Packet>>,
 }
 
-impl Line {
-    /// Whether it was another.
+impl LinkState {
+    /// Changes the link and requeues blocked packets. Returns `false` if the link is unchanged.
     fn change(&mut self, link: Link) -> bool {
         if std::mem::replace(&mut self.link, link) == link {
             return false;
@@ -82,118 +88,127 @@ impl Line {
     }
 }
 
-/// All directions that were ever used.
+/// The state of every route that has been used.
 #[derive(Default)]
-pub(crate) struct Links(BTreeMap<Route, Line>);
+pub(crate) struct Links(BTreeMap<Route, LinkState>);
 
 impl World {
-    /// Whether there is a link on a route.
+    /// Returns `true` if `route` connects two different machines that both have addresses.
     pub(super) fn is_linked(&self, route: Route) -> bool {
         let has_address = |machine| self.machine(machine).address.get().is_some();
         route.from != route.to && has_address(route.from) && has_address(route.to)
     }
 
-    /// Whether nothing gets through now, for the link's sake or for want of power at one end.
-    pub(super) fn is_silent(&self, route: Route) -> bool {
-        let is_cut = self.links.borrow().0.get(&route).is_some_and(|line| line.link == Link::Silent);
-        is_cut || self.machine(route.from).is_off.get() || self.machine(route.to).is_off.get()
+    /// Returns `true` if the link is partitioned or either machine is powered off.
+    pub(super) fn is_unreachable(&self, route: Route) -> bool {
+        let is_partitioned =
+            self.links.borrow().0.get(&route).is_some_and(|state| state.link == Link::Partitioned);
+        is_partitioned || self.machine(route.from).is_off.get() || self.machine(route.to).is_off.get()
     }
 
-    /// Sends something on its way.
+    /// Sends a packet along `route`.
     pub(super) fn transmit(&self, route: Route, packet: Packet) {
         if !self.is_linked(route) {
-            let at_ns = self.in_order(packet.behind, World::now_ns() + self.delay());
-            return self.at(at_ns, Event::Net(packet.event));
+            let at_ns = self.ordered_arrival_ns(packet.ordered_after, World::now_ns() + self.delay());
+            return self.schedule_at(at_ns, Event::Net(packet.event));
         }
         let is_idle = {
             let links = &mut self.links.borrow_mut().0;
-            let line = links.entry(route).or_default();
-            line.waiting.push_back(packet);
-            line.next_ns.is_none()
+            let state = links.entry(route).or_default();
+            state.waiting.push_back(packet);
+            state.next_ns.is_none()
         };
         if is_idle {
             self.send_waiting(route);
         }
     }
 
-    /// The time has come that a line was waiting for, unless it was given another since.
-    pub(super) fn line_is_due(&self, route: Route, at_ns: u64) {
+    /// Handles a link's send timer, unless the timer was rescheduled since.
+    pub(super) fn on_link_timer(&self, route: Route, at_ns: u64) {
         if self.links.borrow().0[&route].next_ns == Some(at_ns) {
             self.send_waiting(route);
         }
     }
 
-    /// Sends all that waits, or over a thin link one packet of it.
+    /// Sends all queued packets, or a single one on a throttled link.
     fn send_waiting(&self, route: Route) {
-        let is_silent = self.is_silent(route);
+        let is_unreachable = self.is_unreachable(route);
         let links = &mut self.links.borrow_mut().0;
-        let (line, now_ns) = (links.entry(route).or_default(), World::now_ns());
-        line.next_ns = None;
-        line.last_arrival_ns.retain(|_, at_ns| *at_ns >= now_ns);
-        while !is_silent && line.next_ns.is_none() {
-            let Some(mut packet) = line.waiting.pop_front() else { return };
-            if let (Link::Narrow(most), Some(socket)) = (line.link, packet.behind)
-                && (line.stuck.contains_key(&socket)
-                    || matches!(&packet.event, NetEvent::Arrive { bytes, .. } if bytes.len() > most))
+        let (state, now_ns) = (links.entry(route).or_default(), World::now_ns());
+        state.next_ns = None;
+        state.last_arrival_ns.retain(|_, at_ns| *at_ns >= now_ns);
+        while !is_unreachable && state.next_ns.is_none() {
+            let Some(mut packet) = state.waiting.pop_front() else { return };
+            if let (Link::MtuBlackHole(mtu), Some(socket)) = (state.link, packet.ordered_after)
+                && (state.stuck.contains_key(&socket)
+                    || matches!(&packet.event, NetEvent::Arrive { bytes, .. } if bytes.len() > mtu))
             {
-                line.stuck.entry(socket).or_default().push(packet);
+                state.stuck.entry(socket).or_default().push(packet);
                 continue;
             }
             let mut at_ns = now_ns;
-            match (line.link, &mut packet.event) {
-                (Link::Slow(more), _) => at_ns += more.as_nanos() as u64,
-                (Link::Thin(a_second), NetEvent::Arrive { from, to, bytes, .. }) => {
+            match (state.link, &mut packet.event) {
+                (Link::Slow(latency), _) => at_ns += latency.as_nanos() as u64,
+                (Link::Throttled(bytes_per_second), NetEvent::Arrive { from, to, bytes, .. }) => {
                     if bytes.len() > PACKET_BYTES {
                         let bytes = bytes.split_off(PACKET_BYTES);
                         let event = NetEvent::Arrive { route, from: *from, to: *to, bytes };
-                        line.waiting.push_front(Packet { behind: packet.behind, event });
+                        state.waiting.push_front(Packet { ordered_after: packet.ordered_after, event });
                     }
-                    at_ns += bytes.len() as u64 * 1_000_000_000 / a_second;
-                    self.go_on_at(route, line, at_ns);
+                    at_ns += bytes.len() as u64 * 1_000_000_000 / bytes_per_second;
+                    self.schedule_send(route, state, at_ns);
                 }
                 _ => {}
             }
             at_ns += self.delay();
-            if let Some(socket) = packet.behind {
-                let last_ns = line.last_arrival_ns.entry(socket).or_default();
+            if let Some(socket) = packet.ordered_after {
+                let last_ns = state.last_arrival_ns.entry(socket).or_default();
                 at_ns = at_ns.max(*last_ns + 1);
                 *last_ns = at_ns;
             }
-            self.at(at_ns, Event::Net(packet.event));
+            self.schedule_at(at_ns, Event::Net(packet.event));
         }
     }
 
-    fn go_on_at(&self, route: Route, line: &mut Line, at_ns: u64) {
-        line.next_ns = Some(at_ns);
-        self.at(at_ns, Event::Net(NetEvent::LineDue { route, at_ns }));
+    fn schedule_send(&self, route: Route, state: &mut LinkState, at_ns: u64) {
+        state.next_ns = Some(at_ns);
+        self.schedule_at(at_ns, Event::Net(NetEvent::LinkTimer { route, at_ns }));
     }
 
-    /// Changes one direction. What has left its machine arrives as it would have.
+    /// Changes one direction. Packets already in transit are unaffected.
     pub(super) fn set_link(&self, route: Route, link: Link) {
-        assert!(self.is_linked(route), "links are between two machines that have addresses");
-        assert!(link != Link::Thin(0), "a link that takes nothing is silent");
+        assert!(self.is_linked(route), "a link requires two machines with addresses");
+        assert!(
+            link != Link::Throttled(0),
+            "a throttled link needs a non-zero rate; use Link::Partitioned instead"
+        );
         self.trace.note("link", u64::from(route.from), u64::from(route.to));
         let has_changed = self.links.borrow_mut().0.entry(route).or_default().change(link);
         if has_changed {
-            self.send_again(|changed| changed == route);
+            self.retransmit(|changed| changed == route);
         }
     }
 
-    /// What waits on some routes is sent again soon.
-    pub(super) fn send_again(&self, on: impl Fn(Route) -> bool) {
+    /// Schedules a retransmission of the queued packets on the routes that `filter` accepts.
+    pub(super) fn retransmit(&self, filter: impl Fn(Route) -> bool) {
         let links = &mut self.links.borrow_mut().0;
-        for (route, line) in links.iter_mut().filter(|(route, line)| on(**route) && !line.waiting.is_empty())
+        for (route, state) in
+            links.iter_mut().filter(|(route, state)| filter(**route) && !state.waiting.is_empty())
         {
-            self.go_on_at(*route, line, World::now_ns() + self.net_random.range(SENT_AGAIN_US) * 1_000);
+            self.schedule_send(
+                *route,
+                state,
+                World::now_ns() + self.net_random.range(RETRANSMIT_DELAY_US) * 1_000,
+            );
         }
     }
 
-    /// A machine has lost its power, and with it all that had not left it.
-    pub(super) fn forget_waiting(&self, machine: u32) {
+    /// Discards the packets still queued on a machine that has lost power.
+    pub(super) fn discard_queued(&self, machine: u32) {
         let links = &mut self.links.borrow_mut().0;
-        links.iter_mut().filter(|(route, _)| route.from == machine).for_each(|(_, line)| {
-            line.waiting.clear();
-            line.stuck.clear();
+        links.iter_mut().filter(|(route, _)| route.from == machine).for_each(|(_, state)| {
+            state.waiting.clear();
+            state.stuck.clear();
         });
     }
 }

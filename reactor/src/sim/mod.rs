@@ -1,19 +1,22 @@
-//! The simulator: the same reactors in virtual time, on simulated disks and a simulated network, all on one thread and
-//! from one seed.
+//! The deterministic simulator. It runs reactors in virtual time, on simulated disks and a simulated network,
+//! on one thread and from one seed.
 //!
-//! A [`Simulation`] has machines, each with a disk; reactors are started on machines and run the same code as on a ring. The
-//! test drives it from outside: it steps, looks, cuts the power, starts again. Time stands still while a task runs, but
-//! for what its poll is said to cost, and leaps to the next event when there is nothing to do.
+//! A [`Simulation`] has machines, each with a disk. Reactors started on a machine run the same code as on
+//! `io_uring`. The test drives the simulation from outside: it steps, inspects state, cuts power and restarts
+//! machines. Virtual time advances by a random cost for each poll, and jumps to the next event when nothing
+//! is runnable.
 //!
-//! **One seed, one trace.** The schedule, the disk and the network draw from streams of their own. Everything that happens
-//! goes into a hash ([`Simulation::trace_hash`]); two runs of one seed must have the same. Code that runs in it must not ask
-//! the system for time, randomness or the order of a hash map.
+//! **Determinism.** Scheduling, disks and the network each draw from their own random stream. Every event
+//! goes into a hash ([`Simulation::trace_hash`]), which must be the same for two runs of one seed. Simulated
+//! code must therefore not depend on the system clock, system randomness or hash map iteration order.
 //!
-//! **Power cuts** ([`Simulation::power_cut`]) take what no sync has made durable, wholly, partly or not at all; writes under way
-//! tear by sectors. **Kills** ([`Simulation::kill`]) end the process and leave what the system has.
+//! **Crashes.** A [power cut](Simulation::power_cut) loses all, some or none of the unsynced data, and tears
+//! in-flight writes at sector boundaries. A [kill](Simulation::kill) ends the process but preserves what the
+//! OS has cached.
 //!
-//! **Several nodes.** Machines that are given [addresses](Simulation::set_address) have [`Link`]s between them, and can be
-//! [paused](Simulation::pause), get [a wall clock of their own](Simulation::set_wall_clock), and [another disk](Simulation::put_disk).
+//! **Multiple nodes.** Machines with [addresses](Simulation::set_address) are connected by [`Link`]s. They
+//! can be [paused](Simulation::pause), given [their own wall clock](Simulation::set_wall_clock), or given
+//! [another disk](Simulation::put_disk).
 
 pub(crate) mod calls;
 pub(crate) mod clock;
@@ -37,13 +40,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
-pub use disk::{DiskStats, Fault, On};
+pub use disk::{DiskStats, Fault, FaultOp};
 pub(crate) use driver::Driver;
 pub use links::Link;
-pub use machines::LooseDisk;
+pub use machines::DetachedDisk;
 pub use random::Random;
 
-pub use crate::planted::Planted;
+pub use crate::injected_bugs::InjectedBug;
 
 use crate::executor::{self, Reactor};
 use crate::knob::Knob;
@@ -51,19 +54,19 @@ use crate::ring::file::OpenFile;
 use crate::ring::net::Socket;
 use crate::task::Priority;
 use crate::time::{self, Instant};
-use world::{Event, Machine, Node, Stop, World};
+use world::{Event, Machine, RunningReactor, StopReason, World};
 
-/// What a simulation is made from.
+/// The parameters of a simulation.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Of everything.
+    /// The seed from which all randomness is derived.
     pub seed: u64,
-    /// Virtual time that one poll of a task takes at most, in nanoseconds.
+    /// The maximum virtual time that one poll of a task takes, in nanoseconds.
     pub poll_ns_max: u64,
 }
 
 impl Options {
-    /// The usual ones.
+    /// Returns the default options for `seed`.
     pub fn new(seed: u64) -> Self {
         Self { seed, poll_ns_max: 8_000 }
     }
@@ -77,18 +80,19 @@ pub(crate) fn current() -> Option<Rc<World>> {
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
 
-/// Milliseconds since 1970 by a clock that is right, whatever the machines' are.
-pub fn right_wall_clock_ms() -> i64 {
-    clock::right_ms(World::now_ns())
+/// Returns the true time in milliseconds since the Unix epoch, ignoring any clock skew.
+pub fn true_wall_clock_ms() -> i64 {
+    clock::true_time_ms(World::now_ns())
 }
 
-/// The same by the clock of the current reactor's machine.
+/// Returns the wall clock of the current reactor's machine, in milliseconds since the Unix epoch.
 pub(crate) fn wall_clock_ms(now_ns: u64) -> i64 {
-    let own = executor::try_with(|reactor| Some(reactor?.driver().simulated()?.machine.wall_clock.get()));
-    own.unwrap_or_default().read_ms(now_ns)
+    let machine_clock =
+        executor::try_with(|reactor| Some(reactor?.driver().simulated()?.machine.wall_clock.get()));
+    machine_clock.unwrap_or_default().read_ms(now_ns)
 }
 
-/// True if a simulation runs on this thread.
+/// Returns `true` if a simulation is running on this thread.
 pub(crate) fn is_running() -> bool {
     clock::now_ns().is_some()
 }
@@ -97,18 +101,19 @@ pub(crate) fn machine(id: u32) -> Option<Rc<Machine>> {
     current()?.machines.borrow().get(id as usize).cloned()
 }
 
-/// The disk under the current reactor, if that is a simulated one; of the first machine, outside of reactors.
-pub(crate) fn current_disk() -> Option<DiskOf> {
+/// Returns the disk of the current simulated reactor, or that of the first machine when called outside a
+/// reactor.
+pub(crate) fn current_disk() -> Option<MachineDisk> {
     let world = current()?;
-    let own = executor::try_with(|reactor| Some(reactor?.driver().simulated()?.machine.clone()));
-    let machine = own.or_else(|| world.machines.borrow().first().cloned())?;
-    Some(DiskOf(machine))
+    let current_machine = executor::try_with(|reactor| Some(reactor?.driver().simulated()?.machine.clone()));
+    let machine = current_machine.or_else(|| world.machines.borrow().first().cloned())?;
+    Some(MachineDisk(machine))
 }
 
-/// A machine, seen as its disk.
-pub(crate) struct DiskOf(Rc<Machine>);
+/// A machine handle that dereferences to the machine's disk.
+pub(crate) struct MachineDisk(Rc<Machine>);
 
-impl std::ops::Deref for DiskOf {
+impl std::ops::Deref for MachineDisk {
     type Target = RefCell<disk::Disk>;
 
     fn deref(&self) -> &Self::Target {
@@ -116,24 +121,25 @@ impl std::ops::Deref for DiskOf {
     }
 }
 
-/// Lets the process that the current reactor belongs to end before anything else happens; false outside a simulation.
-pub(crate) fn end_process() -> bool {
+/// Terminates the current reactor's process before the next simulation step. Returns `false` outside a
+/// simulation.
+pub(crate) fn exit_process() -> bool {
     let machine = executor::try_with(|reactor| Some(reactor?.driver().simulated()?.machine.clone()));
     machine.is_some_and(|machine| {
-        machine.ended_itself.set(true);
+        machine.self_terminated.set(true);
         true
     })
 }
 
-/// A poll of a task takes virtual time.
-pub(crate) fn spend() {
+/// Advances virtual time by the cost of one poll.
+pub(crate) fn charge_poll() {
     if let Some(world) = current() {
         let cost = 100 + world.schedule.below(world.options.poll_ns_max.max(1));
         clock::set(World::now_ns() + cost);
     }
 }
 
-/// Sends a piece of a range of a simulated file, or as much of it as the socket takes now.
+/// Sends the next chunk of a simulated file range, or as much of it as the socket accepts without waiting.
 pub(crate) async fn send_file(
     socket: &Rc<Socket>,
     file: &Arc<OpenFile>,
@@ -149,29 +155,31 @@ pub(crate) async fn send_file(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let send = executor::with(|reactor| reactor.driver().send_now(socket, bytes));
-    match crate::sys::outcome(send.await.result) {
+    match crate::sys::completion_result(send.await.result) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
         sent => sent,
     }
 }
 
-/// Starts a reactor beside the current one, on its machine, within the next steps; it never starts if the machine stops
-/// before. Ends when the future that `main` makes returns.
+/// Starts another reactor on the current machine within the next few steps, unless the machine stops first.
+/// The reactor exits when the future returned by `main` completes.
 ///
 /// # Panics
-/// Outside a simulated reactor.
+/// Panics if called outside a simulated reactor.
 pub fn spawn<F, Fut>(main: F)
 where
     F: FnOnce() -> Fut + 'static,
     Fut: Future<Output = ()> + 'static,
 {
     let machine = executor::with(|reactor| reactor.driver().simulated().map(|driver| driver.machine.clone()));
-    let (Some(world), Some(machine)) = (current(), machine) else { panic!("not on a simulated reactor") };
+    let (Some(world), Some(machine)) = (current(), machine) else {
+        panic!("must be called from a simulated reactor")
+    };
     let boot = machine.boot.get();
-    world.soon(Event::Start { machine: machine.id, boot, main: Box::new(|| Box::pin(main())) });
+    world.schedule_soon(Event::Start { machine: machine.id, boot, main: Box::new(|| Box::pin(main())) });
 }
 
-/// Which reactor of a simulation.
+/// Identifies a reactor in a simulation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReactorId(u32);
 
@@ -179,30 +187,30 @@ fn start<Fut>(world: &Rc<World>, machine: u32, main: impl FnOnce() -> Fut) -> u3
 where
     Fut: Future<Output = ()> + 'static,
 {
-    let key = world.take_key();
+    let key = world.allocate_key();
     let host = world.machines.borrow()[machine as usize].clone();
     let driver = Driver::new(world.clone(), host, key);
     let seed = world.schedule.next();
     let reactor = Reactor::simulated(driver, seed);
     let main = executor::enter(&reactor, || crate::task::spawn(Priority::Latency, "main", main()));
-    world.nodes.borrow_mut().insert(key, Node { reactor, machine, main });
+    world.reactors.borrow_mut().insert(key, RunningReactor { reactor, machine, main });
     key
 }
 
-/// Which machine of a simulation.
+/// Identifies a machine in a simulation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct MachineId(u32);
 
-/// A simulation on the calling thread; one at a time.
+/// A simulation on the calling thread. Only one can run on a thread at a time.
 pub struct Simulation {
     world: Rc<World>,
 }
 
 impl Simulation {
-    /// An empty world.
+    /// Creates a simulation without any machines.
     ///
     /// # Panics
-    /// If one runs on this thread.
+    /// Panics if a simulation is already running on this thread.
     pub fn new(options: Options) -> Self {
         clock::start();
         let world = Rc::new(World::new(options));
@@ -210,7 +218,8 @@ impl Simulation {
         Self { world }
     }
 
-    /// Adds a machine with an empty disk of `capacity` bytes. `fua`: what its disk says of forced unit access.
+    /// Adds a machine with an empty disk of `capacity` bytes. `fua` is whether the disk reports support for
+    /// forced unit access, or `None` for unknown.
     pub fn machine(&self, capacity: u64, fua: Option<bool>) -> MachineId {
         let mut machines = self.world.machines.borrow_mut();
         let id = machines.len() as u32;
@@ -218,44 +227,46 @@ impl Simulation {
         MachineId(id)
     }
 
-    /// What direct writes to a machine's disk must be multiples of, 512 bytes at first.
+    /// Sets the alignment that direct writes to a machine's disk require. The default is 512 bytes.
     pub fn set_sector(&self, machine: MachineId, bytes: u64) {
         self.world.machine(machine.0).disk.borrow_mut().sector = bytes;
     }
 
-    /// Starts a reactor on a machine; it ends when the future that `main` makes returns.
+    /// Starts a reactor on a machine. The reactor exits when the future returned by `main` completes.
     pub fn start<F, Fut>(&self, machine: MachineId, main: F) -> ReactorId
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = ()> + 'static,
     {
         let host = self.world.machine(machine.0);
-        host.ended_itself.set(false);
+        host.self_terminated.set(false);
         if host.is_off.replace(false) {
-            self.world.send_again(|route| route.from == machine.0 || route.to == machine.0);
+            self.world.retransmit(|route| route.from == machine.0 || route.to == machine.0);
             self.world.probe(machine.0);
         }
         ReactorId(start(&self.world, machine.0, main))
     }
 
-    /// True when a reactor has ended, by itself or with its machine.
-    pub fn has_ended(&self, reactor: ReactorId) -> bool {
-        self.world.nodes.borrow().get(&reactor.0).is_none_or(|node| node.main.is_finished())
+    /// Returns `true` if the reactor has exited or its machine has stopped.
+    pub fn has_exited(&self, reactor: ReactorId) -> bool {
+        self.world.reactors.borrow().get(&reactor.0).is_none_or(|node| node.main.is_finished())
     }
 
-    /// True when the process on a machine has ended itself ([`process::end`](crate::process::end)), until another is started there.
-    pub fn has_ended_itself(&self, machine: MachineId) -> bool {
-        self.world.machine(machine.0).ended_itself.get()
+    /// Returns `true` if the machine's process has called [`process::exit_fatal`](crate::process::exit_fatal)
+    /// and no new process has been started since.
+    pub fn has_self_terminated(&self, machine: MachineId) -> bool {
+        self.world.machine(machine.0).self_terminated.get()
     }
 
-    /// Does the next thing. False: nothing will ever happen again.
+    /// Runs one step. Returns `false` if no work or future events remain.
     pub fn step(&self) -> bool {
-        let goes_on = self.world.step();
+        let has_more = self.world.step();
         self.world.reap();
-        goes_on
+        has_more
     }
 
-    /// Steps until `done` says so (true), or the time is up or nothing happens any more (false).
+    /// Steps until `done` returns `true`, the deadline passes or no events remain. Returns the last result of
+    /// `done`.
     pub fn run_until(&self, deadline: Instant, mut done: impl FnMut() -> bool) -> bool {
         while !done() {
             if time::now() >= deadline || !self.step() {
@@ -265,30 +276,34 @@ impl Simulation {
         true
     }
 
-    /// Cuts the power of a machine: its reactors are gone, and so is what was not durable, or a part of it. One that has an address
-    /// is silent until something is started on it: its peers hear nothing.
+    /// Cuts a machine's power. Its reactors stop, and some or all unsynced data is lost.
+    ///
+    /// A machine with an address stays unreachable until a reactor is started on it. Its peers get no reset.
     pub fn power_cut(&self, machine: MachineId) {
-        self.world.stop_machine(machine.0, Stop::PowerCut);
+        self.world.stop_machine(machine.0, StopReason::PowerCut);
     }
 
-    /// Lets the power of a machine fail after so many more calls that block ([`crate::blocking`]): it does none from then on,
-    /// and the test, which asks [`power_has_failed`](Self::power_has_failed) after each step, cuts it for good.
+    /// Makes a machine's power fail after `calls` more [blocking](crate::blocking) calls.
+    ///
+    /// Later calls fail without effect. The test should check [`power_has_failed`](Self::power_has_failed)
+    /// after each step and then cut the power.
     pub fn fail_power_after_calls(&self, machine: MachineId, calls: u64) {
         self.world.machine(machine.0).calls_left.set(Some(calls));
     }
 
-    /// True when those calls are used up, until the machine is stopped.
+    /// Returns `true` from when the calls allowed by [`fail_power_after_calls`](Self::fail_power_after_calls)
+    /// are used up until the machine is stopped.
     pub fn power_has_failed(&self, machine: MachineId) -> bool {
         self.world.machine(machine.0).calls_left.get() == Some(0)
     }
 
-    /// Kills the process on a machine: its reactors are gone, what the system has of their writes stays.
+    /// Kills a machine's process. Its reactors stop, but writes that reached the OS are preserved.
     pub fn kill(&self, machine: MachineId) {
-        self.world.stop_machine(machine.0, Stop::Kill);
+        self.world.stop_machine(machine.0, StopReason::Kill);
     }
 
-    /// Breaks one connection, if there is any.
-    pub fn cut_a_connection(&self) {
+    /// Resets a random established connection, if there is one.
+    pub fn reset_random_connection(&self) {
         let all = self.world.net.borrow().established();
         if !all.is_empty() {
             let id = *self.world.net_random.pick(&all);
@@ -296,24 +311,24 @@ impl Simulation {
         }
     }
 
-    /// Plants a bug.
-    pub fn plant(&self, bug: Planted) {
-        self.world.plant(bug);
+    /// Injects `bug` for the rest of the run.
+    pub fn inject_bug(&self, bug: InjectedBug) {
+        self.world.inject_bug(bug);
     }
 
-    /// Sets all wall clocks wrong, by so many milliseconds from what is right.
-    pub fn set_wall_clock_wrong_by(&self, ms: i64) {
-        clock::set_wrong_by(ms);
+    /// Offsets all wall clocks from the true time by `ms` milliseconds.
+    pub fn set_wall_clock_skew(&self, ms: i64) {
+        clock::set_global_skew(ms);
     }
 
-    /// Sets a limit for the rest of the run, whatever the seed says.
+    /// Overrides a knob for the rest of the run, regardless of the seed.
     pub fn set_knob(&self, knob: &Knob, value: u64) {
         self.world.set_knob(knob, value);
     }
 
-    /// Makes all disks slower by a factor from now on.
+    /// Multiplies the latency of all disks by `factor` from now on.
     pub fn slow_disks(&self, factor: u64) {
-        self.world.slowness.set(factor.max(1));
+        self.world.disk_slowdown.set(factor.max(1));
     }
 
     fn disk<T>(&self, machine: MachineId, f: impl FnOnce(&mut disk::Disk) -> T) -> T {
@@ -322,78 +337,78 @@ impl Simulation {
         f(&mut disk)
     }
 
-    /// Adds a rule by which operations on a machine's disk fail.
+    /// Adds a fault rule to a machine's disk.
     pub fn fail(&self, machine: MachineId, fault: Fault) {
         self.disk(machine, |disk| disk.faults.add(fault));
     }
 
-    /// Removes all such rules.
+    /// Removes all fault rules from a machine's disk.
     pub fn heal(&self, machine: MachineId) {
         self.disk(machine, |disk| disk.faults.clear());
     }
 
-    /// Changes the size of a disk, in bytes.
+    /// Sets the capacity of a machine's disk in bytes.
     pub fn set_capacity(&self, machine: MachineId, capacity: u64) {
         self.disk(machine, |disk| disk.set_capacity(capacity));
     }
 
-    /// Bounds the files and folders that a disk may have: its inodes.
-    pub fn set_files_max(&self, machine: MachineId, most: u64) {
-        self.disk(machine, |disk| disk.files_max = most);
+    /// Limits the number of inodes (files and directories) on a machine's disk.
+    pub fn set_files_max(&self, machine: MachineId, limit: u64) {
+        self.disk(machine, |disk| disk.files_max = limit);
     }
 
-    /// From now on somebody else takes every free block of a disk the moment that it is free, or no more.
-    pub fn set_neighbour(&self, machine: MachineId, is_there: bool) {
-        self.disk(machine, |disk| disk.neighbour = is_there);
+    /// Enables or disables a simulated noisy neighbor that consumes every block as soon as it is freed.
+    pub fn set_noisy_neighbor(&self, machine: MachineId, enabled: bool) {
+        self.disk(machine, |disk| disk.noisy_neighbor = enabled);
     }
 
-    /// Whether blocks that a failed sync was the first to write stay lost on a disk, though later syncs of what is written there succeed:
-    /// what a file system may do that marks blocks without content.
+    /// Sets whether a block stays lost if its first sync failed, even though later syncs of it succeed. File
+    /// systems that track unwritten extents can behave this way.
     pub fn set_loses_new_blocks(&self, machine: MachineId, loses: bool) {
         self.disk(machine, |disk| disk.loses_new_blocks = loses);
     }
 
-    /// Bytes in use on a disk.
+    /// Returns the bytes in use on a machine's disk.
     pub fn used(&self, machine: MachineId) -> u64 {
         self.disk(machine, |disk| disk.used())
     }
 
-    /// Whether an open file with `part` in its path has bytes that a power cut may take.
+    /// Returns `true` if an open file whose path contains `part` has data that a power cut could lose.
     pub fn is_unsynced(&self, machine: MachineId, part: &str) -> bool {
         self.disk(machine, |disk| disk.is_unsynced(part))
     }
 
-    /// Counters of a disk.
+    /// Returns the counters of a machine's disk.
     pub fn disk_stats(&self, machine: MachineId) -> DiskStats {
         self.disk(machine, |disk| disk.stats)
     }
 
-    /// All files on a disk and their lengths, in order of their paths.
+    /// Returns the path and length of every file on a machine's disk, sorted by path.
     pub fn files(&self, machine: MachineId) -> Vec<(String, u64)> {
         self.disk(machine, |disk| disk.files())
     }
 
-    /// The paths of all folders on a disk.
-    pub fn folders(&self, machine: MachineId) -> Vec<String> {
-        self.disk(machine, |disk| disk.folders())
+    /// Returns the path of every directory on a machine's disk.
+    pub fn dirs(&self, machine: MachineId) -> Vec<String> {
+        self.disk(machine, |disk| disk.dirs())
     }
 
-    /// A hash of everything that has happened.
+    /// Returns a hash of all events so far.
     pub fn trace_hash(&self) -> u64 {
         self.world.trace.hash()
     }
 
-    /// How many things have happened.
+    /// Returns the number of events so far.
     pub fn events(&self) -> u64 {
         self.world.trace.count()
     }
 
-    /// Notes something of the test's own in the trace.
-    pub fn note(&self, what: &'static str, subject: u64, detail: u64) {
-        self.world.trace.note(what, subject, detail);
+    /// Records a test-defined event in the trace.
+    pub fn note(&self, label: &'static str, subject: u64, detail: u64) {
+        self.world.trace.note(label, subject, detail);
     }
 
-    /// The last events, to be printed.
+    /// Returns the most recent events, for printing.
     pub fn last_events(&self) -> impl fmt::Display + '_ {
         &self.world.trace
     }
@@ -401,7 +416,7 @@ impl Simulation {
 
 impl Drop for Simulation {
     fn drop(&mut self) {
-        self.world.end();
+        self.world.shut_down();
         CURRENT.set(None);
         clock::stop();
     }

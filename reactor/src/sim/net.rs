@@ -1,5 +1,7 @@
-//! A simulated network: connections whose bytes arrive late, in order within each, in any order across them; which can be cut.
-//! What may happen to them between machines is in [`links`](super::links).
+//! The simulated network.
+//!
+//! Data is delivered with random delays, in order within a connection and in any order across connections,
+//! and connections can be reset. See [`links`](super::links) for faults between machines.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -9,49 +11,49 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::links::{CONNECT_WAIT_MAX, Packet, Route};
+use super::links::{CONNECT_TIMEOUT, Packet, Route};
 use super::world::{self, Event, World};
 use crate::executor;
 use crate::limits::RECV_BUFFER_BYTES;
 use crate::ring::net::{AcceptQueue, Socket};
-use crate::ring::ops::{Keep, OpId};
+use crate::ring::ops::{OpId, OpResources};
 
-/// Bytes on their way or unread in one direction of a connection, at most.
+/// The maximum bytes in transit or unread in one direction of a connection.
 const WINDOW_BYTES: usize = 64 << 10;
-const CONNECT_AGAIN_NS: u64 = 1_000_000_000;
+const CONNECT_RETRY_NS: u64 = 1_000_000_000;
 const FIRST_PORT: u16 = 40_000;
 
-/// Something of the network that happens at its time.
+/// A scheduled network event.
 pub(crate) enum NetEvent {
-    /// The wish for a connection reaches another machine; its answer has to get back.
-    Call(Attempt),
-    /// A connection reaches the listener.
-    Connect(Attempt),
-    /// A connect that is given up at this time calls, if it has had no answer.
-    Try(Attempt, u64),
-    /// What waits for a link may go on.
-    LineDue { route: Route, at_ns: u64 },
-    /// Bytes reach a socket.
+    /// A connection request reaches the other machine, whose reply still has to travel back.
+    Syn(ConnectAttempt),
+    /// The handshake completes and the connection is offered to a listener.
+    Connect(ConnectAttempt),
+    /// A connect that has had no reply is retried. The second field is its deadline.
+    ConnectRetry(ConnectAttempt, u64),
+    /// A link can send its next queued packet.
+    LinkTimer { route: Route, at_ns: u64 },
+    /// Data reaches a socket.
     Arrive { route: Route, from: u64, to: u64, bytes: Bytes },
-    /// A sender hears that so many of its bytes were taken.
-    Taken { sender: u64, bytes: usize },
-    /// The peer sends no more.
+    /// A sender learns that the peer has consumed `bytes` of its data.
+    Ack { sender: u64, bytes: usize },
+    /// The peer's end of stream reaches a socket.
     ArriveEnd { to: u64 },
-    /// The connection breaks.
+    /// A reset reaches a socket.
     ArriveReset { to: u64 },
-    /// A receive looks for bytes.
+    /// A pending receive checks for data.
     Receive(u64),
-    /// A send looks for room.
+    /// A pending send checks for window space.
     Send(u64),
-    /// A wait that neither receives nor sends looks whether it is over.
-    Look(u64),
-    /// A listener looks for connections that came before it accepted.
+    /// Pending polls check whether the socket is ready.
+    Poll(u64),
+    /// A listener checks for connections that arrived before the accept.
     Accept(u64),
 }
 
-/// A connect under way.
+/// A connect in progress.
 #[derive(Clone, Copy)]
-pub(crate) struct Attempt {
+pub(crate) struct ConnectAttempt {
     reactor: u32,
     op: OpId,
     from: u64,
@@ -59,56 +61,56 @@ pub(crate) struct Attempt {
     route: Route,
 }
 
-/// What is waited for without receiving or sending.
+/// The readiness condition that a poll waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wish {
-    /// Room for more to be sent.
-    Room,
-    /// Bytes to receive, or their end.
-    Bytes,
-    /// That the peer sends no more.
-    End,
+pub(super) enum Interest {
+    /// The socket can accept more data.
+    Writable,
+    /// Data or end of stream is available.
+    Readable,
+    /// The peer has closed its sending side.
+    PeerClosed,
 }
 
 #[derive(Default)]
 struct Connection {
     reactor: u32,
-    /// From its machine to that of its peer, if it has one.
+    /// The route from this socket's machine to its peer's, once connected.
     route: Route,
-    /// A connect that may wait for long, and so may be given up.
+    /// A pending connect that may time out or be canceled.
     connecting: Option<OpId>,
     local: Option<SocketAddr>,
     remote: Option<SocketAddr>,
     peer: Option<u64>,
     inbox: VecDeque<Bytes>,
     inbox_bytes: usize,
-    /// Sent by us and not yet taken by the peer's program.
+    /// Bytes sent that the peer's application has not consumed yet.
     outstanding: usize,
-    ended: bool,
+    read_closed: bool,
     reset: bool,
-    sends_no_more: bool,
+    write_closed: bool,
     receiving: Option<OpId>,
     sending: Option<OpId>,
-    wishes: Vec<(OpId, Wish)>,
-    /// When the last thing that was sent arrives: later ones do not overtake it.
+    polls: Vec<(OpId, Interest)>,
+    /// The arrival time of the last packet sent. Later packets must not overtake it.
     last_arrival_ns: u64,
-    listening: Option<Listening>,
+    listening: Option<ListenerState>,
 }
 
 #[derive(Default)]
-struct Listening {
+struct ListenerState {
     queue: Option<(OpId, Rc<AcceptQueue>)>,
     backlog: VecDeque<u64>,
 }
 
 impl Connection {
-    /// Whether a send would wait.
+    /// Returns `true` if a send would block.
     fn is_full(&self) -> bool {
-        self.outstanding >= WINDOW_BYTES && !self.reset && !self.sends_no_more
+        self.outstanding >= WINDOW_BYTES && !self.reset && !self.write_closed
     }
 }
 
-/// All sockets.
+/// The table of all simulated sockets.
 #[derive(Default)]
 pub(crate) struct Net {
     sockets: BTreeMap<u64, Connection>,
@@ -117,19 +119,19 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    fn make(&mut self, reactor: u32, route: Route) -> u64 {
+    fn create_socket(&mut self, reactor: u32, route: Route) -> u64 {
         self.next += 1;
         self.sockets.insert(self.next, Connection { reactor, route, ..Connection::default() });
         self.next
     }
 
-    fn port(&mut self) -> u16 {
+    fn allocate_port(&mut self) -> u16 {
         self.ports = self.ports.wrapping_add(1) % 20_000;
         FIRST_PORT + self.ports
     }
 
-    /// Forgets a waiting operation. False: there is none.
-    pub(super) fn forget(&mut self, reactor: u32, op: OpId) -> bool {
+    /// Removes a pending operation. Returns `false` if it is not pending.
+    pub(super) fn remove_pending(&mut self, reactor: u32, op: OpId) -> bool {
         for socket in self.sockets.values_mut().filter(|socket| socket.reactor == reactor) {
             if socket.connecting.take_if(|connecting| *connecting == op).is_some() {
                 return true;
@@ -142,8 +144,8 @@ impl Net {
                 socket.sending = None;
                 return true;
             }
-            if let Some(place) = socket.wishes.iter().position(|(wishing, _)| *wishing == op) {
-                socket.wishes.remove(place);
+            if let Some(index) = socket.polls.iter().position(|(waiting_op, _)| *waiting_op == op) {
+                socket.polls.remove(index);
                 return true;
             }
             if let Some(listening) = &mut socket.listening
@@ -160,17 +162,17 @@ impl Net {
         self.sockets.get(&id).is_some_and(|socket| !socket.inbox.is_empty())
     }
 
-    /// One of the listeners at a port whose machine and address fit.
-    fn listener(&self, port: u16, fits: impl Fn(u32, IpAddr) -> bool, chance: u64) -> Option<u64> {
+    /// Picks a random listener on `port` whose machine and bound address `fits` accepts.
+    fn listener(&self, port: u16, fits: impl Fn(u32, IpAddr) -> bool, random_value: u64) -> Option<u64> {
         let listeners = self.sockets.iter().filter(|(_, socket)| {
             let is_at = |local: SocketAddr| local.port() == port && fits(socket.route.from, local.ip());
             socket.listening.is_some() && socket.local.is_some_and(is_at)
         });
         let all: Vec<u64> = listeners.map(|(id, _)| *id).collect();
-        (!all.is_empty()).then(|| all[(chance % all.len() as u64) as usize])
+        (!all.is_empty()).then(|| all[(random_value % all.len() as u64) as usize])
     }
 
-    /// How many connections there are, each counted at both its ends.
+    /// Returns the IDs of all connected sockets, which includes both ends of each connection.
     pub(super) fn established(&self) -> Vec<u64> {
         self.sockets.iter().filter(|(_, socket)| socket.peer.is_some()).map(|(id, _)| *id).collect()
     }
@@ -187,71 +189,86 @@ impl World {
         us * 1_000 + random.below(1_000)
     }
 
-    /// Sends something to the other end of a connection, behind what was sent before.
-    fn to_peer(&self, from: u64, make: impl FnOnce(Route, u64) -> NetEvent) {
+    /// Sends an event to the peer of socket `from`, ordered after everything sent before.
+    fn send_to_peer(&self, from: u64, make: impl FnOnce(Route, u64) -> NetEvent) {
         let found =
             self.net.borrow().sockets.get(&from).and_then(|socket| Some((socket.route, socket.peer?)));
         match found {
             Some((route, peer)) => {
-                self.transmit(route, Packet { behind: Some(from), event: make(route, peer) });
+                self.transmit(route, Packet { ordered_after: Some(from), event: make(route, peer) });
             }
-            // Drawn all the same: seeds that are kept stay what they were.
+            // Draw a delay anyway, so that saved seeds keep reproducing the same runs.
             None => drop(self.delay()),
         }
     }
 
-    /// When something arrives that would at `at_ns`, and overtakes nothing that a socket has sent.
-    pub(super) fn in_order(&self, behind: Option<u64>, at_ns: u64) -> u64 {
+    /// Returns the earliest arrival time, at or after `at_ns`, that does not overtake the socket's earlier
+    /// packets.
+    pub(super) fn ordered_arrival_ns(&self, ordered_after: Option<u64>, at_ns: u64) -> u64 {
         let net = &mut self.net.borrow_mut();
-        let Some(socket) = behind.and_then(|id| net.sockets.get_mut(&id)) else { return at_ns };
+        let Some(socket) = ordered_after.and_then(|id| net.sockets.get_mut(&id)) else { return at_ns };
         socket.last_arrival_ns = at_ns.max(socket.last_arrival_ns + 1);
         socket.last_arrival_ns
     }
 
     pub(super) fn connect(&self, (reactor, machine): (u32, u32), op: OpId, from: u64, to: SocketAddr) {
-        let attempt = Attempt { reactor, op, from, to, route: Route { from: machine, to: machine } };
+        let attempt = ConnectAttempt { reactor, op, from, to, route: Route { from: machine, to: machine } };
         if self.machine(machine).address.get().is_none() {
-            return self.transmit(attempt.route, Packet { behind: None, event: NetEvent::Connect(attempt) });
+            return self
+                .transmit(attempt.route, Packet { ordered_after: None, event: NetEvent::Connect(attempt) });
         }
         if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&from) {
             socket.connecting = Some(op);
         }
-        self.try_connect(attempt, World::now_ns() + CONNECT_WAIT_MAX.as_nanos() as u64);
+        self.try_connect(attempt, World::now_ns() + CONNECT_TIMEOUT.as_nanos() as u64);
     }
 
-    /// Unlike bytes, a call and its answer are lost where it is silent.
-    fn try_connect(&self, attempt: Attempt, until_ns: u64) {
-        let Attempt { reactor, op, from, to, route } = attempt;
+    /// Sends a connection request and schedules its retry. Unlike data, the request and its reply are lost on
+    /// an unreachable route.
+    fn try_connect(&self, attempt: ConnectAttempt, deadline_ns: u64) {
+        let ConnectAttempt { reactor, op, from, to, route } = attempt;
         if self.net.borrow().sockets.get(&from).is_none_or(|socket| socket.connecting != Some(op)) {
             return;
         }
-        if World::now_ns() >= until_ns {
+        if World::now_ns() >= deadline_ns {
             self.end_attempt(attempt);
             return self.finish(reactor, op, -libc::ETIMEDOUT);
         }
-        self.at(World::now_ns() + CONNECT_AGAIN_NS, Event::Net(NetEvent::Try(attempt, until_ns)));
+        self.schedule_at(
+            World::now_ns() + CONNECT_RETRY_NS,
+            Event::Net(NetEvent::ConnectRetry(attempt, deadline_ns)),
+        );
         let owner = if to.ip().is_loopback() { Some(route.from) } else { self.owner_of(to.ip()) };
-        if let Some(route) = owner.map(|to| Route { to, ..route }).filter(|route| !self.is_silent(*route)) {
+        if let Some(route) =
+            owner.map(|to| Route { to, ..route }).filter(|route| !self.is_unreachable(*route))
+        {
             self.transmit(
                 route,
-                Packet { behind: None, event: NetEvent::Call(Attempt { route, ..attempt }) },
+                Packet { ordered_after: None, event: NetEvent::Syn(ConnectAttempt { route, ..attempt }) },
             );
         }
     }
 
-    /// A machine has power again. Whoever waits to hear that it has taken his bytes asks again, and is reset.
+    /// Makes senders with unacknowledged data probe a machine whose power has returned, so that they get a
+    /// reset.
     pub(super) fn probe(&self, machine: u32) {
-        let waits =
+        let is_waiting =
             |socket: &Connection| socket.route.to == machine && socket.outstanding > 0 && !socket.reset;
-        let senders: Vec<u64> =
-            self.net.borrow().sockets.iter().filter(|(_, socket)| waits(socket)).map(|(id, _)| *id).collect();
+        let senders: Vec<u64> = self
+            .net
+            .borrow()
+            .sockets
+            .iter()
+            .filter(|(_, socket)| is_waiting(socket))
+            .map(|(id, _)| *id)
+            .collect();
         for from in senders {
-            self.to_peer(from, |route, to| NetEvent::Arrive { route, from, to, bytes: Bytes::new() });
+            self.send_to_peer(from, |route, to| NetEvent::Arrive { route, from, to, bytes: Bytes::new() });
         }
     }
 
-    /// Whether a connect of a machine with an address was still waiting; now it is not.
-    fn end_attempt(&self, attempt: Attempt) -> bool {
+    /// Clears the pending connect of a machine with an address. Returns `true` if it was still pending.
+    fn end_attempt(&self, attempt: ConnectAttempt) -> bool {
         let net = &mut self.net.borrow_mut();
         let socket = net.sockets.get_mut(&attempt.from);
         socket.is_some_and(|socket| socket.connecting.take_if(|op| *op == attempt.op).is_some())
@@ -264,54 +281,55 @@ impl World {
         }
         drop(net);
         let _ = reactor;
-        self.soon(Event::Net(NetEvent::Accept(listener)));
+        self.schedule_soon(Event::Net(NetEvent::Accept(listener)));
     }
 
     pub(super) fn receive(&self, _reactor: u32, op: OpId, socket: u64) {
         if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&socket) {
             socket.receiving = Some(op);
         }
-        self.soon(Event::Net(NetEvent::Receive(socket)));
+        self.schedule_soon(Event::Net(NetEvent::Receive(socket)));
     }
 
     pub(super) fn send(&self, _reactor: u32, op: OpId, socket: u64) {
         if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&socket) {
             socket.sending = Some(op);
         }
-        self.soon(Event::Net(NetEvent::Send(socket)));
+        self.schedule_soon(Event::Net(NetEvent::Send(socket)));
     }
 
-    /// As [`send`](Self::send), unless there is no room now.
+    /// Like [`send`](Self::send), but fails with `EAGAIN` if the window is full.
     pub(super) fn send_now(&self, reactor: u32, op: OpId, socket: u64) {
         let full = self.net.borrow().sockets.get(&socket).is_some_and(Connection::is_full);
         if full {
-            self.soon(Event::Finish { reactor, op, result: -libc::EAGAIN });
+            self.schedule_soon(Event::Finish { reactor, op, result: -libc::EAGAIN });
         } else {
             self.send(reactor, op, socket);
         }
     }
 
-    pub(super) fn wait_for(&self, op: OpId, socket: u64, wish: Wish) {
+    pub(super) fn wait_for(&self, op: OpId, socket: u64, interest: Interest) {
         if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&socket) {
-            socket.wishes.push((op, wish));
+            socket.polls.push((op, interest));
         }
-        self.soon(Event::Net(NetEvent::Look(socket)));
+        self.schedule_soon(Event::Net(NetEvent::Poll(socket)));
     }
 
-    /// Ends the waits for what has come true.
-    fn fulfil(&self, id: u64) {
+    /// Completes the polls of socket `id` whose condition now holds.
+    fn complete_ready_polls(&self, id: u64) {
         let mut net = self.net.borrow_mut();
         let Some(socket) = net.sockets.get_mut(&id) else { return };
-        let (key, room, end) = (socket.reactor, !socket.is_full(), socket.ended || socket.reset);
-        let bytes = end || !socket.inbox.is_empty();
-        let fulfilled = |wish: Wish| match wish {
-            Wish::Room => room,
-            Wish::Bytes => bytes,
-            Wish::End => end,
+        let (key, writable, closed) = (socket.reactor, !socket.is_full(), socket.read_closed || socket.reset);
+        let readable = closed || !socket.inbox.is_empty();
+        let is_ready = |interest: Interest| match interest {
+            Interest::Writable => writable,
+            Interest::Readable => readable,
+            Interest::PeerClosed => closed,
         };
-        let all = std::mem::take(&mut socket.wishes);
-        let (done, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, wish)| fulfilled(*wish));
-        socket.wishes = left;
+        let all = std::mem::take(&mut socket.polls);
+        let (done, pending): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|(_, interest)| is_ready(*interest));
+        socket.polls = pending;
         drop(net);
         for (op, _) in done {
             self.finish(key, op, 0);
@@ -320,39 +338,39 @@ impl World {
 
     pub(super) fn net_event(&self, event: NetEvent) {
         match event {
-            NetEvent::Call(attempt) if self.is_silent(attempt.route.back()) => {}
-            NetEvent::Call(attempt) => {
+            NetEvent::Syn(attempt) if self.is_unreachable(attempt.route.reversed()) => {}
+            NetEvent::Syn(attempt) => {
                 self.transmit(
-                    attempt.route.back(),
-                    Packet { behind: None, event: NetEvent::Connect(attempt) },
+                    attempt.route.reversed(),
+                    Packet { ordered_after: None, event: NetEvent::Connect(attempt) },
                 );
             }
             NetEvent::Connect(attempt) => self.connected(attempt),
-            NetEvent::Try(attempt, until_ns) => self.try_connect(attempt, until_ns),
-            NetEvent::LineDue { route, at_ns } => self.line_is_due(route, at_ns),
-            NetEvent::Taken { sender, bytes } => self.taken(sender, bytes),
+            NetEvent::ConnectRetry(attempt, deadline_ns) => self.try_connect(attempt, deadline_ns),
+            NetEvent::LinkTimer { route, at_ns } => self.on_link_timer(route, at_ns),
+            NetEvent::Ack { sender, bytes } => self.on_ack(sender, bytes),
             NetEvent::Arrive { route, from, to, bytes } => {
                 self.trace.note("arrive", to, bytes.len() as u64);
-                let is_there = self.net.borrow_mut().sockets.get_mut(&to).is_some_and(|socket| {
+                let delivered = self.net.borrow_mut().sockets.get_mut(&to).is_some_and(|socket| {
                     socket.inbox_bytes += bytes.len();
                     socket.inbox.push_back(bytes);
                     true
                 });
-                if !is_there {
-                    // Nobody is there to take it, and the sender is told.
+                if !delivered {
+                    // The socket is gone, so reset the sender.
                     self.transmit(
-                        route.back(),
-                        Packet { behind: None, event: NetEvent::ArriveReset { to: from } },
+                        route.reversed(),
+                        Packet { ordered_after: None, event: NetEvent::ArriveReset { to: from } },
                     );
                 }
-                self.fulfil(to);
+                self.complete_ready_polls(to);
                 self.try_receive(to);
             }
             NetEvent::ArriveEnd { to } => {
                 if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&to) {
-                    socket.ended = true;
+                    socket.read_closed = true;
                 }
-                self.fulfil(to);
+                self.complete_ready_polls(to);
                 self.try_receive(to);
             }
             NetEvent::ArriveReset { to } => {
@@ -361,36 +379,36 @@ impl World {
                     socket.reset = true;
                     socket.inbox.clear();
                 }
-                self.fulfil(to);
+                self.complete_ready_polls(to);
                 self.try_receive(to);
                 self.try_send(to);
             }
             NetEvent::Receive(socket) => {
-                self.fulfil(socket);
+                self.complete_ready_polls(socket);
                 self.try_receive(socket);
             }
             NetEvent::Send(socket) => {
-                self.fulfil(socket);
+                self.complete_ready_polls(socket);
                 self.try_send(socket);
             }
-            NetEvent::Look(socket) => self.fulfil(socket),
-            NetEvent::Accept(listener) => self.hand_over(listener),
+            NetEvent::Poll(socket) => self.complete_ready_polls(socket),
+            NetEvent::Accept(listener) => self.drain_backlog(listener),
         }
     }
 
-    fn connected(&self, attempt: Attempt) {
-        let Attempt { reactor, op, from, to, route } = attempt;
-        let own = self.machine(route.from).address.get();
-        if own.is_some() && (self.is_silent(route) || !self.end_attempt(attempt)) {
+    fn connected(&self, attempt: ConnectAttempt) {
+        let ConnectAttempt { reactor, op, from, to, route } = attempt;
+        let local_ip = self.machine(route.from).address.get();
+        if local_ip.is_some() && (self.is_unreachable(route) || !self.end_attempt(attempt)) {
             return;
         }
-        let fits = |machine: u32, bound: IpAddr| match own {
+        let fits = |machine: u32, bound: IpAddr| match local_ip {
             Some(_) => machine == route.to && (bound.is_unspecified() || bound == to.ip()),
             None => self.machine(machine).address.get().is_none(),
         };
-        let chance = self.net_random.next();
+        let random_value = self.net_random.next();
         let mut net = self.net.borrow_mut();
-        let listener = net.listener(to.port(), fits, chance);
+        let listener = net.listener(to.port(), fits, random_value);
         let Some(listener) = listener.filter(|_| net.sockets.contains_key(&from)) else {
             drop(net);
             self.finish(reactor, op, -libc::ECONNREFUSED);
@@ -398,9 +416,9 @@ impl World {
         };
         let owner = net.sockets[&listener].reactor;
         let route = Route { to: net.sockets[&listener].route.from, ..route };
-        let own = own.filter(|_| !to.ip().is_loopback()).unwrap_or(Ipv4Addr::LOCALHOST.into());
-        let address = SocketAddr::new(own, net.port());
-        let accepted = net.make(owner, route.back());
+        let local_ip = local_ip.filter(|_| !to.ip().is_loopback()).unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let address = SocketAddr::new(local_ip, net.allocate_port());
+        let accepted = net.create_socket(owner, route.reversed());
         if let Some(socket) = net.sockets.get_mut(&accepted) {
             (socket.local, socket.remote, socket.peer) = (Some(to), Some(address), Some(from));
         }
@@ -414,11 +432,11 @@ impl World {
         drop(net);
         self.trace.note("connect", from, accepted);
         self.finish(reactor, op, 0);
-        self.hand_over(listener);
+        self.drain_backlog(listener);
     }
 
-    /// Gives a listener the connections that wait for it.
-    fn hand_over(&self, listener: u64) {
+    /// Moves the backlog of a listener into its accept queue.
+    fn drain_backlog(&self, listener: u64) {
         let mut net = self.net.borrow_mut();
         let Some(socket) = net.sockets.get_mut(&listener) else { return };
         let owner = socket.reactor;
@@ -426,11 +444,11 @@ impl World {
         let Some((_, queue)) = listening.queue.clone() else { return };
         let waiting = std::mem::take(&mut listening.backlog);
         drop(net);
-        let reactor = self.nodes.borrow().get(&owner).map(|node| node.reactor.clone());
+        let reactor = self.reactors.borrow().get(&owner).map(|node| node.reactor.clone());
         let Some(reactor) = reactor else { return };
         executor::enter(&reactor, || {
             for id in waiting {
-                queue.enter_simulated(Socket::simulated(Endpoint { id, is_given: Cell::new(false) }));
+                queue.push_simulated(Socket::simulated(Endpoint { id, is_detached: Cell::new(false) }));
                 queue.arrived.notify_one_waiting();
             }
         });
@@ -441,9 +459,9 @@ impl World {
         let Some(socket) = net.sockets.get_mut(&id) else { return };
         let Some(op) = socket.receiving else { return };
         let key = socket.reactor;
-        let reactor = self.nodes.borrow().get(&key).map(|node| node.reactor.clone());
+        let reactor = self.reactors.borrow().get(&key).map(|node| node.reactor.clone());
         let Some(reactor) = reactor else { return };
-        if socket.reset || (socket.inbox.is_empty() && socket.ended) {
+        if socket.reset || (socket.inbox.is_empty() && socket.read_closed) {
             socket.receiving = None;
             let result = if socket.reset { -libc::ECONNRESET } else { 0 };
             drop(net);
@@ -452,28 +470,28 @@ impl World {
         }
         let Some(mut bytes) = socket.inbox.pop_front() else { return };
         socket.receiving = None;
-        let room = {
+        let capacity = {
             let mut ops = reactor.driver().ops().borrow_mut();
-            match ops.keep_of(op) {
-                Some(Keep::ReceiveInto(_, buffer)) => buffer.spare().len(),
+            match ops.resources_of(op) {
+                Some(OpResources::ReceiveInto(_, buffer)) => buffer.spare().len(),
                 _ => RECV_BUFFER_BYTES,
             }
         };
-        if bytes.len() > room {
-            socket.inbox.push_front(bytes.split_off(room));
+        if bytes.len() > capacity {
+            socket.inbox.push_front(bytes.split_off(capacity));
         }
         socket.inbox_bytes -= bytes.len();
         let (peer, route) = (socket.peer, socket.route);
         drop(net);
         let count = bytes.len() as i32;
-        if let Some(keep) = reactor.driver().ops().borrow_mut().keep_of(op) {
-            match keep {
-                Keep::ReceiveInto(_, buffer) => {
-                    for (place, byte) in buffer.spare().iter_mut().zip(&bytes) {
-                        place.write(*byte);
+        if let Some(resources) = reactor.driver().ops().borrow_mut().resources_of(op) {
+            match resources {
+                OpResources::ReceiveInto(_, buffer) => {
+                    for (slot, byte) in buffer.spare().iter_mut().zip(&bytes) {
+                        slot.write(*byte);
                     }
                 }
-                keep => *keep = Keep::Received(bytes),
+                resources => *resources = OpResources::Received(bytes),
             }
         }
         world::finish(&reactor, op, count);
@@ -481,19 +499,19 @@ impl World {
         if self.is_linked(route) {
             self.transmit(
                 route,
-                Packet { behind: None, event: NetEvent::Taken { sender, bytes: count as usize } },
+                Packet { ordered_after: None, event: NetEvent::Ack { sender, bytes: count as usize } },
             );
         } else {
-            self.taken(sender, count as usize);
+            self.on_ack(sender, count as usize);
         }
     }
 
-    /// A sender has room for so many more bytes.
-    fn taken(&self, sender: u64, bytes: usize) {
+    /// Opens the sender's window by `bytes`.
+    fn on_ack(&self, sender: u64, bytes: usize) {
         if let Some(socket) = self.net.borrow_mut().sockets.get_mut(&sender) {
             socket.outstanding = socket.outstanding.saturating_sub(bytes);
         }
-        self.soon(Event::Net(NetEvent::Send(sender)));
+        self.schedule_soon(Event::Net(NetEvent::Send(sender)));
     }
 
     fn try_send(&self, id: u64) {
@@ -501,24 +519,24 @@ impl World {
         let Some(socket) = net.sockets.get_mut(&id) else { return };
         let Some(op) = socket.sending else { return };
         let key = socket.reactor;
-        if socket.reset || socket.sends_no_more {
+        if socket.reset || socket.write_closed {
             socket.sending = None;
             let result = if socket.reset { -libc::ECONNRESET } else { -libc::EPIPE };
             drop(net);
             self.finish(key, op, result);
             return;
         }
-        let room = WINDOW_BYTES.saturating_sub(socket.outstanding);
-        if room == 0 {
+        let window = WINDOW_BYTES.saturating_sub(socket.outstanding);
+        if window == 0 {
             return;
         }
-        let reactor = self.nodes.borrow().get(&key).map(|node| node.reactor.clone());
+        let reactor = self.reactors.borrow().get(&key).map(|node| node.reactor.clone());
         let Some(reactor) = reactor else { return };
         let bytes = {
             let mut ops = reactor.driver().ops().borrow_mut();
-            match ops.keep_of(op) {
-                Some(Keep::Send(_, data)) => data.slice(..data.len().min(room)),
-                Some(Keep::SendParts(_, parts)) => first_bytes(parts.parts.list(), room),
+            match ops.resources_of(op) {
+                Some(OpResources::Send(_, data)) => data.slice(..data.len().min(window)),
+                Some(OpResources::SendParts(_, parts)) => first_bytes(parts.parts.list(), window),
                 _ => Bytes::new(),
             }
         };
@@ -526,31 +544,31 @@ impl World {
         socket.outstanding += bytes.len();
         drop(net);
         let count = bytes.len() as i32;
-        self.to_peer(id, |route, to| NetEvent::Arrive { route, from: id, to, bytes });
+        self.send_to_peer(id, |route, to| NetEvent::Arrive { route, from: id, to, bytes });
         world::finish(&reactor, op, count);
     }
 
-    /// Breaks a connection, at both ends.
+    /// Resets both ends of a connection.
     pub(super) fn reset(&self, id: u64) {
-        self.to_peer(id, |_, to| NetEvent::ArriveReset { to });
-        self.soon(Event::Net(NetEvent::ArriveReset { to: id }));
+        self.send_to_peer(id, |_, to| NetEvent::ArriveReset { to });
+        self.schedule_soon(Event::Net(NetEvent::ArriveReset { to: id }));
     }
 
-    /// The sockets of some reactors are gone; their peers will see it.
+    /// Closes the sockets of the given reactors and resets their peers.
     pub(super) fn drop_connections(&self, reactors: &[u32]) {
-        let gone: Vec<u64> = {
+        let closed_ids: Vec<u64> = {
             let net = self.net.borrow();
-            let gone = net.sockets.iter().filter(|(_, socket)| reactors.contains(&socket.reactor));
-            gone.map(|(id, _)| *id).collect()
+            let closed_ids = net.sockets.iter().filter(|(_, socket)| reactors.contains(&socket.reactor));
+            closed_ids.map(|(id, _)| *id).collect()
         };
-        for id in gone {
-            self.to_peer(id, |_, to| NetEvent::ArriveReset { to });
+        for id in closed_ids {
+            self.send_to_peer(id, |_, to| NetEvent::ArriveReset { to });
             let removed = self.net.borrow_mut().sockets.remove(&id);
             drop(removed);
         }
     }
 
-    fn shut_down(&self, id: u64, how: i32) {
+    fn shut_down_socket(&self, id: u64, how: i32) {
         let mut net = self.net.borrow_mut();
         let Some(socket) = net.sockets.get_mut(&id) else { return };
         if let Some(listening) = socket.listening.take() {
@@ -558,41 +576,41 @@ impl World {
             drop(listening);
             return;
         }
-        if how != libc::SHUT_RD && !socket.sends_no_more {
-            socket.sends_no_more = true;
+        if how != libc::SHUT_RD && !socket.write_closed {
+            socket.write_closed = true;
             drop(net);
-            self.to_peer(id, |_, to| NetEvent::ArriveEnd { to });
+            self.send_to_peer(id, |_, to| NetEvent::ArriveEnd { to });
             net = self.net.borrow_mut();
         }
         if how != libc::SHUT_WR
             && let Some(socket) = net.sockets.get_mut(&id)
         {
-            socket.ended = true;
+            socket.read_closed = true;
         }
         drop(net);
-        self.soon(Event::Net(NetEvent::Receive(id)));
+        self.schedule_soon(Event::Net(NetEvent::Receive(id)));
     }
 }
 
-fn first_bytes(parts: &[Bytes], most: usize) -> Bytes {
-    let mut taken = Vec::new();
+fn first_bytes(parts: &[Bytes], limit: usize) -> Bytes {
+    let mut prefix = Vec::new();
     for part in parts {
-        let room = most - taken.len();
-        taken.extend_from_slice(&part[..part.len().min(room)]);
+        let remaining = limit - prefix.len();
+        prefix.extend_from_slice(&part[..part.len().min(remaining)]);
     }
-    taken.into()
+    prefix.into()
 }
 
-/// One end of a simulated connection, or a listener. Closes itself.
+/// A simulated listener or one end of a simulated connection. It closes on drop.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     pub(super) id: u64,
-    /// Another one stands for it now.
-    is_given: Cell<bool>,
+    /// Whether ownership of the socket has moved to another `Endpoint`.
+    is_detached: Cell<bool>,
 }
 
 impl Endpoint {
-    /// A new socket of the current reactor, if that is a simulated one.
+    /// Opens a socket, or returns `None` if the current reactor is not simulated.
     pub(crate) fn open() -> Option<Self> {
         executor::try_with(|reactor| {
             let driver = reactor?.driver().simulated()?;
@@ -600,18 +618,18 @@ impl Endpoint {
                 .world
                 .net
                 .borrow_mut()
-                .make(driver.key, Route { from: driver.machine.id, to: driver.machine.id });
-            Some(Self { id, is_given: Cell::new(false) })
+                .create_socket(driver.key, Route { from: driver.machine.id, to: driver.machine.id });
+            Some(Self { id, is_detached: Cell::new(false) })
         })
     }
 
-    pub(crate) fn give_away(&self) -> Self {
-        self.is_given.set(true);
-        Self { id: self.id, is_given: Cell::new(false) }
+    pub(crate) fn detach(&self) -> Self {
+        self.is_detached.set(true);
+        Self { id: self.id, is_detached: Cell::new(false) }
     }
 
-    /// From now on it is of the current reactor.
-    pub(crate) fn taken_over(self) -> Self {
+    /// Assigns the socket to the current reactor.
+    pub(crate) fn attach(self) -> Self {
         let reactor = executor::try_with(|reactor| Some(reactor?.driver().simulated()?.key));
         let _ = self
             .with(|net, id| net.sockets.get_mut(&id).zip(reactor).map(|(socket, key)| socket.reactor = key));
@@ -625,18 +643,18 @@ impl Endpoint {
     }
 
     pub(crate) fn listen(&self, address: SocketAddr) -> io::Result<()> {
-        let own = executor::try_with(|reactor| reactor?.driver().simulated()?.machine.address.get());
-        if own.is_some_and(|own| own != address.ip())
+        let machine_ip = executor::try_with(|reactor| reactor?.driver().simulated()?.machine.address.get());
+        if machine_ip.is_some_and(|ip| ip != address.ip())
             && !address.ip().is_loopback()
             && !address.ip().is_unspecified()
         {
             return Err(io::Error::from_raw_os_error(libc::EADDRNOTAVAIL));
         }
         self.with(|net, id| {
-            let port = if address.port() == 0 { net.port() } else { address.port() };
+            let port = if address.port() == 0 { net.allocate_port() } else { address.port() };
             let socket = net.sockets.get_mut(&id)?;
             socket.local = Some(SocketAddr::new(address.ip(), port));
-            socket.listening = Some(Listening::default());
+            socket.listening = Some(ListenerState::default());
             Some(())
         })
     }
@@ -651,19 +669,19 @@ impl Endpoint {
 
     pub(crate) fn shut_down(&self, how: i32) {
         if let Some(world) = super::current() {
-            world.shut_down(self.id, how);
+            world.shut_down_socket(self.id, how);
         }
     }
 }
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        let Some(world) = super::current().filter(|_| !self.is_given.get()) else { return };
-        world.shut_down(self.id, libc::SHUT_RDWR);
+        let Some(world) = super::current().filter(|_| !self.is_detached.get()) else { return };
+        world.shut_down_socket(self.id, libc::SHUT_RDWR);
         let unread = world.net.try_borrow().is_ok_and(|net| net.has_unread(self.id));
         if unread {
-            // Closing a socket without having read everything breaks the connection.
-            world.to_peer(self.id, |_, to| NetEvent::ArriveReset { to });
+            // As in TCP, closing a socket with unread data resets the connection.
+            world.send_to_peer(self.id, |_, to| NetEvent::ArriveReset { to });
         }
         let removed = world.net.try_borrow_mut().ok().and_then(|mut net| net.sockets.remove(&self.id));
         drop(removed);

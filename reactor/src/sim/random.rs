@@ -1,15 +1,15 @@
-//! Seeded random streams. Each concern has its own, so that one more draw in one of them leaves the others as they were.
+//! Seeded random streams. Each subsystem has its own, so an extra draw in one does not affect the others.
 
 use std::cell::Cell;
 
-/// One stream: splitmix64, which any seed starts well and which passes the usual test batteries.
+/// A `SplitMix64` random stream. It works well with any seed and passes the common statistical test suites.
 #[derive(Debug)]
 pub struct Random {
     state: Cell<u64>,
 }
 
 impl Random {
-    /// The stream of a name under a seed.
+    /// Creates the stream that `name` identifies under `seed`.
     pub fn new(seed: u64, name: &str) -> Self {
         let mut state = seed ^ 0x9E37_79B9_7F4A_7C15;
         for byte in name.bytes() {
@@ -20,8 +20,8 @@ impl Random {
         stream
     }
 
-    /// The next 64 bits.
-    #[allow(clippy::should_implement_trait)] // an endless stream behind a shared reference is no iterator
+    /// Returns the next 64 random bits.
+    #[allow(clippy::should_implement_trait)] // takes `&self` and never ends, unlike `Iterator::next`
     pub fn next(&self) -> u64 {
         let state = self.state.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
         self.state.set(state);
@@ -31,24 +31,24 @@ impl Random {
         mixed ^ mixed >> 31
     }
 
-    /// A number below `end`, which must not be 0.
+    /// Returns a number in `0..end`. `end` must not be 0.
     pub fn below(&self, end: u64) -> u64 {
-        assert!(end > 0, "there is no number below 0");
+        assert!(end > 0, "range must not be empty");
         ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
     }
 
-    /// A number of a range, whose end is not in it.
+    /// Returns a number in the half-open `range`.
     pub fn range(&self, range: std::ops::Range<u64>) -> u64 {
         range.start + self.below(range.end - range.start)
     }
 
-    /// True once in `n` times.
+    /// Returns `true` with probability `1/n`.
     pub fn one_in(&self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// One of some.
-    pub fn pick<'a, T>(&self, all: &'a [T]) -> &'a T {
-        &all[self.below(all.len() as u64) as usize]
+    /// Returns a random element of `items`, which must not be empty.
+    pub fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 }

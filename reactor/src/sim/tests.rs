@@ -1,3 +1,5 @@
+//! Tests of the simulator's virtual time, determinism, crashes and disk faults.
+
 use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
@@ -7,12 +9,12 @@ use bytes::Bytes;
 use super::*;
 use crate::{File, OpenOptions, SyncMethod, TcpListener, TcpStream, fs, now, sleep};
 
-fn soon() -> Instant {
+fn deadline() -> Instant {
     now() + Duration::from_secs(60)
 }
 
 #[test]
-fn virtual_time_leaps_and_tasks_run() {
+fn virtual_time_skips_ahead_to_timers() {
     let simulation = Simulation::new(Options::new(1));
     let machine = simulation.machine(1 << 30, None);
     let slept = Rc::new(Cell::new(0));
@@ -24,13 +26,13 @@ fn virtual_time_leaps_and_tasks_run() {
             done.set(done.get() + 1);
         }
     });
-    assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+    assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
     assert_eq!(slept.get(), 100);
     assert!(start.elapsed() >= Duration::from_secs(10));
 }
 
-/// A server that echoes, a client that sends, and a file written meanwhile. Returns the trace's hash.
-fn busy_run(seed: u64) -> u64 {
+/// Runs an echo server and a client that also writes a file. Returns the trace hash.
+fn run_echo_workload(seed: u64) -> u64 {
     let simulation = Simulation::new(Options::new(seed));
     let (server, client) = (simulation.machine(1 << 30, None), simulation.machine(1 << 30, None));
     simulation.start(server, || async {
@@ -60,46 +62,50 @@ fn busy_run(seed: u64) -> u64 {
         for round in 0..50u8 {
             let sent = Bytes::from(vec![round; 5_000]);
             stream.send(vec![sent.clone()]).await.unwrap();
-            let (count, back) = stream.recv_into(BytesMut::with_capacity(5_000), 5_000).await;
+            let (count, echoed) = stream.recv_into(BytesMut::with_capacity(5_000), 5_000).await;
             assert_eq!(count.unwrap(), 5_000);
-            assert_eq!(back, sent);
-            file.write_at(back.freeze(), u64::from(round) * 5_000).await.unwrap();
+            assert_eq!(echoed, sent);
+            file.write_at(echoed.freeze(), u64::from(round) * 5_000).await.unwrap();
         }
         file.sync_data().await.unwrap();
     });
-    assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)), "{}", simulation.last_events());
+    assert!(
+        simulation.run_until(deadline(), || simulation.has_exited(reactor)),
+        "{}",
+        simulation.last_events()
+    );
     simulation.trace_hash()
 }
 
 #[test]
-fn one_seed_gives_one_trace_and_another_gives_another() {
-    assert_eq!(busy_run(7), busy_run(7));
-    assert_ne!(busy_run(7), busy_run(8));
+fn trace_is_determined_by_seed() {
+    assert_eq!(run_echo_workload(7), run_echo_workload(7));
+    assert_ne!(run_echo_workload(7), run_echo_workload(8));
 }
 
-async fn commit(path: &str, byte: u8, how: SyncMethod) -> io::Result<()> {
+async fn commit(path: &str, byte: u8, method: SyncMethod) -> io::Result<()> {
     let options = OpenOptions::new().read(true).write(true).create(true).direct(true);
     let file = File::open(Path::new(path), &options).await?;
     let mut block = crate::aligned(4096);
     block.resize(4096, byte);
-    file.write_and_sync(block.freeze(), 0, how).await?;
+    file.write_and_sync(block.freeze(), 0, method).await?;
     fs::sync_dir(Path::new("/")).await
 }
 
 #[test]
-fn what_is_synced_survives_every_power_cut_and_the_rest_at_times_does_not() {
+fn synced_data_survives_power_cut_and_unsynced_may_not() {
     let mut lost = 0;
     for seed in 0..60 {
         let simulation = Simulation::new(Options::new(seed));
         let machine = simulation.machine(1 << 30, None);
-        let how = if seed % 2 == 0 { SyncMethod::LinkedFdatasync } else { SyncMethod::WriteDsync };
+        let method = if seed % 2 == 0 { SyncMethod::LinkedFdatasync } else { SyncMethod::WriteDsync };
         let reactor = simulation.start(machine, move || async move {
-            commit("/kept", 1, how).await.unwrap();
+            commit("/kept", 1, method).await.unwrap();
             let options = OpenOptions::new().write(true).create(true);
             let unsynced = File::open(Path::new("/lost"), &options).await.unwrap();
             unsynced.write_at(Bytes::from(vec![2; 4096]), 0).await.unwrap();
         });
-        assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+        assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
         simulation.power_cut(machine);
         let files = simulation.files(machine);
         assert!(files.contains(&("/kept".to_owned(), 4096)), "{files:?}");
@@ -109,13 +115,13 @@ fn what_is_synced_survives_every_power_cut_and_the_rest_at_times_does_not() {
             let (count, bytes) = file.read_at(BytesMut::with_capacity(8192), 8192, 0).await;
             assert_eq!((count.unwrap(), &bytes[..]), (4096, &[1; 4096][..]));
         });
-        assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+        assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
     }
     assert!(lost > 10, "{lost}");
 }
 
 #[test]
-fn a_power_cut_resets_connections_and_frees_the_machine() {
+fn power_cut_resets_connections() {
     let simulation = Simulation::new(Options::new(3));
     let (server, client) = (simulation.machine(1 << 30, None), simulation.machine(1 << 30, None));
     simulation.start(server, || async {
@@ -134,12 +140,12 @@ fn a_power_cut_resets_connections_and_frees_the_machine() {
     });
     simulation.run_until(now() + Duration::from_millis(200), || false);
     simulation.power_cut(server);
-    assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+    assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
     assert!(failed.get());
 }
 
 #[test]
-fn a_process_that_ends_itself_does_nothing_more() {
+fn fatal_exit_stops_all_reactors_of_process() {
     let simulation = Simulation::new(Options::new(7));
     let (machine, other) = (simulation.machine(1 << 30, None), simulation.machine(1 << 30, None));
     let steps = Rc::new(Cell::new(0));
@@ -153,23 +159,25 @@ fn a_process_that_ends_itself_does_nothing_more() {
     let bystander = simulation.start(other, std::future::pending::<()>);
     simulation.start(machine, || async {
         sleep(Duration::from_millis(20)).await;
-        crate::process::end().await;
+        crate::process::exit_fatal().await;
     });
-    assert!(simulation.run_until(soon(), || simulation.has_ended_itself(machine)));
+    assert!(simulation.run_until(deadline(), || simulation.has_self_terminated(machine)));
     let before = steps.get();
     simulation.run_until(now() + Duration::from_millis(20), || false);
     assert_eq!((before > 10, steps.get()), (true, before));
-    assert!(!simulation.has_ended(bystander) && !simulation.has_ended_itself(other));
+    assert!(!simulation.has_exited(bystander) && !simulation.has_self_terminated(other));
     simulation.start(machine, std::future::pending::<()>);
-    assert!(!simulation.has_ended_itself(machine), "another process");
+    assert!(!simulation.has_self_terminated(machine), "a new process has started");
 }
 
 #[test]
-fn a_full_disk_and_a_planned_fault_give_their_errors() {
+fn full_disk_and_fault_rule_return_errors() {
     let simulation = Simulation::new(Options::new(4));
     let machine = simulation.machine(64 << 10, None);
-    simulation
-        .fail(machine, Fault { on: On::Sync, path: "/bad".into(), errno: libc::EIO, after: 1, times: 1 });
+    simulation.fail(
+        machine,
+        Fault { on: FaultOp::Sync, path: "/bad".into(), errno: libc::EIO, after: 1, times: 1 },
+    );
     let reactor = simulation.start(machine, || async {
         let file = File::open(Path::new("/big"), &OpenOptions::new().write(true).create(true)).await.unwrap();
         let error = file.write_at(Bytes::from(vec![1; 128 << 10]), 0).await.unwrap_err();
@@ -179,12 +187,13 @@ fn a_full_disk_and_a_planned_fault_give_their_errors() {
             assert_eq!(synced.is_ok(), expected, "{synced:?}");
         }
     });
-    assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+    assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
     assert_eq!(simulation.disk_stats(machine).failed, 1);
 }
 
-/// Writes some files and syncs none of them; then their file system, and perhaps one file.
-async fn write_together(flush: bool) -> io::Result<()> {
+/// Writes several files and syncs only their file system. With `flush`, also syncs one file to flush the
+/// device cache.
+async fn write_and_sync_file_system(flush: bool) -> io::Result<()> {
     let root = File::open(Path::new("/"), &OpenOptions::new().read(true)).await?;
     let options = OpenOptions::new().write(true).create(true).direct(true);
     let mut last = None;
@@ -204,29 +213,30 @@ async fn write_together(flush: bool) -> io::Result<()> {
 }
 
 #[test]
-fn a_synced_file_system_survives_every_power_cut_when_the_device_was_flushed() {
+fn file_system_sync_is_durable_only_after_device_flush() {
     let mut lost = 0;
     for seed in 0..60 {
         let flush = seed % 2 == 0;
         let simulation = Simulation::new(Options::new(seed));
         let machine = simulation.machine(1 << 30, None);
-        let reactor = simulation.start(machine, move || async move { write_together(flush).await.unwrap() });
-        assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
-        assert_eq!(simulation.disk_stats(machine).syncs_of_all, 1);
+        let reactor = simulation
+            .start(machine, move || async move { write_and_sync_file_system(flush).await.unwrap() });
+        assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
+        assert_eq!(simulation.disk_stats(machine).file_system_syncs, 1);
         simulation.power_cut(machine);
-        let whole = simulation.files(machine).iter().filter(|(_, length)| *length == 4096).count();
-        assert!(whole == 5 || !flush, "seed {seed}: {whole}");
-        lost += 5 - whole;
+        let intact = simulation.files(machine).iter().filter(|(_, length)| *length == 4096).count();
+        assert!(intact == 5 || !flush, "seed {seed}: {intact}");
+        lost += 5 - intact;
     }
     assert!(lost > 20, "{lost}");
 }
 
 #[test]
-fn a_failed_sync_of_everything_is_told_to_each_that_was_open_and_to_who_asks_for_the_file() {
+fn writeback_error_is_reported_once_per_open_handle() {
     let simulation = Simulation::new(Options::new(1));
     let machine = simulation.machine(1 << 30, None);
     let path = "/file".to_owned();
-    simulation.fail(machine, Fault { on: On::Sync, path, errno: libc::EIO, after: 0, times: 1 });
+    simulation.fail(machine, Fault { on: FaultOp::Sync, path, errno: libc::EIO, after: 0, times: 1 });
     let reactor = simulation.start(machine, || async {
         let open = async |path: &str, write| {
             let options = OpenOptions::new().read(true).write(write).create(write);
@@ -242,11 +252,11 @@ fn a_failed_sync_of_everything_is_told_to_each_that_was_open_and_to_who_asks_for
         assert!(open("/file", true).await.sync_data().await.is_err());
         open("/file", true).await.sync_data().await.unwrap();
     });
-    assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+    assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
 }
 
 #[test]
-fn a_flush_covers_a_sync_of_everything_only_when_it_began_after_it() {
+fn flush_covers_only_earlier_file_system_syncs() {
     let mut lost = 0;
     for seed in 0..40 {
         let simulation = Simulation::new(Options::new(seed));
@@ -254,12 +264,12 @@ fn a_flush_covers_a_sync_of_everything_only_when_it_began_after_it() {
         let reactor = simulation.start(machine, || async {
             commit("/other", 1, SyncMethod::LinkedFdatasync).await.unwrap();
             let other = File::open(Path::new("/other"), &OpenOptions::new().write(true)).await.unwrap();
-            let together = crate::spawn(Priority::Latency, "together", write_together(false));
-            while !together.is_finished() {
+            let writer = crate::spawn(Priority::Latency, "together", write_and_sync_file_system(false));
+            while !writer.is_finished() {
                 other.sync_data().await.unwrap();
             }
         });
-        assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+        assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
         simulation.power_cut(machine);
         lost += simulation.files(machine).iter().filter(|(_, length)| *length != 4096).count();
     }
@@ -267,15 +277,16 @@ fn a_flush_covers_a_sync_of_everything_only_when_it_began_after_it() {
 }
 
 #[test]
-fn one_file_that_fails_fails_the_sync_of_its_file_system() {
+fn one_failing_file_fails_file_system_sync() {
     let simulation = Simulation::new(Options::new(5));
     let machine = simulation.machine(1 << 30, None);
-    simulation.fail(machine, Fault { on: On::Sync, path: "/3".into(), errno: libc::EIO, after: 0, times: 1 });
+    simulation
+        .fail(machine, Fault { on: FaultOp::Sync, path: "/3".into(), errno: libc::EIO, after: 0, times: 1 });
     let reactor = simulation.start(machine, || async {
-        let error = write_together(true).await.unwrap_err();
+        let error = write_and_sync_file_system(true).await.unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
-        write_together(true).await.unwrap();
+        write_and_sync_file_system(true).await.unwrap();
     });
-    assert!(simulation.run_until(soon(), || simulation.has_ended(reactor)));
+    assert!(simulation.run_until(deadline(), || simulation.has_exited(reactor)));
     assert_eq!(simulation.disk_stats(machine).failed, 1);
 }

@@ -1,6 +1,7 @@
-//! Waiting between tasks of one reactor. Nothing here is `Send`; across reactors use any runtime-agnostic channel.
+//! Synchronization primitives for tasks on the same reactor.
 //!
-//! All of it is fair (first come, first served), and a waiter that is dropped after it was chosen passes its turn on.
+//! None of these types is `Send`; use a runtime-agnostic channel between reactors. All of them serve waiters
+//! in FIFO order, and a waiter that is dropped after being notified passes the notification on.
 
 mod notify;
 mod oneshot;

@@ -1,4 +1,4 @@
-//! Telling waiting tasks that something has happened.
+//! A notification primitive for tasks on one reactor.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use super::waiters::{WaiterId, Waiters};
 
-/// A condition that tasks wait for.
+/// Wakes tasks that are waiting for an event.
 #[derive(Default)]
 pub struct Notify {
     state: RefCell<State>,
@@ -14,31 +14,32 @@ pub struct Notify {
 
 #[derive(Default)]
 struct State {
-    /// True: chosen by `notify_one`, so that its turn outlives it.
+    /// The value of a waiter is `true` if `notify_one` picked it. That notification must be preserved if the
+    /// waiter is dropped.
     waiters: Waiters<bool>,
     permit: bool,
 }
 
 impl Notify {
-    /// Nobody waits, nothing has happened.
+    /// Creates a `Notify` with no waiters and no stored permit.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Waits to be chosen by [`notify_all`](Self::notify_all) or [`notify_one`](Self::notify_one).
+    /// Waits for [`notify_all`](Self::notify_all) or [`notify_one`](Self::notify_one).
     ///
-    /// The wait begins when the future is first polled. A condition checked right before `notified().await` cannot change
-    /// in between, for no other task runs there.
+    /// The wait starts on the first poll. A condition checked right before `notified().await` cannot change
+    /// in between, because no other task can run there.
     pub fn notified(&self) -> Notified<'_> {
         Notified { notify: self, waiter: None }
     }
 
-    /// Wakes all who wait now.
+    /// Wakes all current waiters.
     pub fn notify_all(&self) {
         let mut wakers = Vec::new();
         {
             let mut state = self.state.borrow_mut();
-            while let Some(waker) = state.waiters.choose_first() {
+            while let Some(waker) = state.waiters.notify_first() {
                 wakers.push(waker);
             }
         }
@@ -47,36 +48,37 @@ impl Notify {
         }
     }
 
-    /// Wakes the one who has waited longest; if nobody waits, the next to wait does not have to.
+    /// Wakes the oldest waiter. If there is none, stores a permit so that the next wait completes
+    /// immediately.
     pub fn notify_one(&self) {
         let waker = {
             let mut state = self.state.borrow_mut();
-            match state.waiters.first_wish() {
-                Some(lasting) => *lasting = true,
+            match state.waiters.first_value() {
+                Some(keeps_permit) => *keeps_permit = true,
                 None => state.permit = true,
             }
-            state.waiters.choose_first()
+            state.waiters.notify_first()
         };
         if let Some(waker) = waker {
             waker.wake();
         }
     }
 
-    /// Wakes the one who has waited longest, if anybody waits.
+    /// Wakes the oldest waiter without storing a permit. Returns `true` if there was a waiter.
     pub fn notify_one_waiting(&self) -> bool {
-        let (waker, waited) = {
+        let (waker, had_waiter) = {
             let mut state = self.state.borrow_mut();
-            let waited = !state.waiters.is_empty();
-            (state.waiters.choose_first(), waited)
+            let had_waiter = !state.waiters.is_empty();
+            (state.waiters.notify_first(), had_waiter)
         };
         if let Some(waker) = waker {
             waker.wake();
         }
-        waited
+        had_waiter
     }
 }
 
-/// Future of [`Notify::notified`].
+/// The future returned by [`Notify::notified`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Notified<'a> {
     notify: &'a Notify,
@@ -96,7 +98,7 @@ impl Future for Notified<'_> {
                 self.waiter = Some(id);
                 return Poll::Pending;
             }
-            Some(id) if state.waiters.is_chosen(id) => {
+            Some(id) if state.waiters.is_notified(id) => {
                 state.waiters.remove(id);
                 drop(state);
                 self.waiter = None;
@@ -113,8 +115,8 @@ impl Future for Notified<'_> {
 impl Drop for Notified<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.waiter {
-            let (chosen, lasting) = self.notify.state.borrow_mut().waiters.remove(id);
-            match (chosen, lasting) {
+            let (notified, keeps_permit) = self.notify.state.borrow_mut().waiters.remove(id);
+            match (notified, keeps_permit) {
                 (true, true) => self.notify.notify_one(),
                 (true, false) => _ = self.notify.notify_one_waiting(),
                 (false, _) => {}

@@ -1,4 +1,4 @@
-//! One value, sent once from one task to another.
+//! A channel for sending a single value between tasks on one reactor.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -8,50 +8,50 @@ use std::task::{Context, Poll, Waker};
 struct Channel<T> {
     value: Option<T>,
     waker: Option<Waker>,
-    sender_gone: bool,
-    receiver_gone: bool,
+    sender_dropped: bool,
+    receiver_dropped: bool,
 }
 
-/// The other side is gone.
+/// The error returned when the sender is dropped without sending a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Closed;
 
 impl std::fmt::Display for Closed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the other side is gone")
+        f.write_str("channel closed")
     }
 }
 
 impl std::error::Error for Closed {}
 
-/// The sending side.
+/// The sending half of a [`oneshot`] channel.
 pub struct Sender<T>(Rc<RefCell<Channel<T>>>);
 
-/// The receiving side: a future of the value.
+/// The receiving half of a [`oneshot`] channel. Await it to get the value.
 #[must_use = "futures do nothing unless awaited"]
 pub struct Receiver<T>(Rc<RefCell<Channel<T>>>);
 
-/// A pair for one value.
+/// Creates a channel for a single value.
 pub fn oneshot<T>() -> (Sender<T>, Receiver<T>) {
-    let channel = Channel { value: None, waker: None, sender_gone: false, receiver_gone: false };
+    let channel = Channel { value: None, waker: None, sender_dropped: false, receiver_dropped: false };
     let channel = Rc::new(RefCell::new(channel));
     (Sender(channel.clone()), Receiver(channel))
 }
 
 impl<T> Sender<T> {
-    /// Sends the value. If the receiver is gone it comes back.
+    /// Sends `value`, or returns it as the error if the receiver was dropped.
     pub fn send(self, value: T) -> Result<(), T> {
         let mut channel = self.0.borrow_mut();
-        if channel.receiver_gone {
+        if channel.receiver_dropped {
             return Err(value);
         }
         channel.value = Some(value);
         Ok(())
     }
 
-    /// True if nobody waits for the value any more.
+    /// Returns `true` if the receiver was dropped.
     pub fn is_closed(&self) -> bool {
-        self.0.borrow().receiver_gone
+        self.0.borrow().receiver_dropped
     }
 }
 
@@ -59,7 +59,7 @@ impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let waker = {
             let mut channel = self.0.borrow_mut();
-            channel.sender_gone = true;
+            channel.sender_dropped = true;
             channel.waker.take()
         };
         if let Some(waker) = waker {
@@ -76,7 +76,7 @@ impl<T> Future for Receiver<T> {
         if let Some(value) = channel.value.take() {
             return Poll::Ready(Ok(value));
         }
-        if channel.sender_gone {
+        if channel.sender_dropped {
             return Poll::Ready(Err(Closed));
         }
         channel.waker = Some(context.waker().clone());
@@ -88,7 +88,7 @@ impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let value = {
             let mut channel = self.0.borrow_mut();
-            channel.receiver_gone = true;
+            channel.receiver_dropped = true;
             channel.waker = None;
             channel.value.take()
         };

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::Notify;
 
-/// A queue of at most `capacity` items. Cloning gives another handle of the same queue.
+/// A bounded FIFO queue. Clones share the same queue.
 pub struct Queue<T> {
     state: Rc<State<T>>,
 }
@@ -15,17 +15,17 @@ struct State<T> {
     items: RefCell<VecDeque<T>>,
     capacity: usize,
     closed: Cell<bool>,
-    filled: Notify,
-    emptied: Notify,
+    not_empty: Notify,
+    not_full: Notify,
 }
 
-/// The queue was closed.
+/// The error returned when pushing to a closed queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueClosed;
 
 impl std::fmt::Display for QueueClosed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the queue was closed")
+        f.write_str("queue is closed")
     }
 }
 
@@ -38,18 +38,18 @@ impl<T> Clone for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// An empty queue.
+    /// Creates an empty queue that holds at most `capacity` items.
     ///
     /// # Panics
-    /// If the capacity is zero.
+    /// Panics if `capacity` is zero.
     pub fn new(capacity: usize) -> Self {
-        assert!(capacity > 0, "a queue holds at least one item");
+        assert!(capacity > 0, "queue capacity must be positive");
         let state = State {
             items: RefCell::default(),
             capacity,
             closed: Cell::new(false),
-            filled: Notify::new(),
-            emptied: Notify::new(),
+            not_empty: Notify::new(),
+            not_full: Notify::new(),
         };
         Self { state: Rc::new(state) }
     }
@@ -61,13 +61,13 @@ impl<T> Queue<T> {
             match self.try_push(item) {
                 Ok(()) => return Ok(()),
                 Err(_) if self.state.closed.get() => return Err(QueueClosed),
-                Err(back) => item = back,
+                Err(returned) => item = returned,
             }
-            self.state.emptied.notified().await;
+            self.state.not_full.notified().await;
         }
     }
 
-    /// Adds an item, or gives it back if the queue is full or closed.
+    /// Adds an item, or returns it as the error if the queue is full or closed.
     pub fn try_push(&self, item: T) -> Result<(), T> {
         let mut items = self.state.items.borrow_mut();
         if self.state.closed.get() || items.len() >= self.state.capacity {
@@ -75,11 +75,12 @@ impl<T> Queue<T> {
         }
         items.push_back(item);
         drop(items);
-        self.state.filled.notify_one_waiting();
+        self.state.not_empty.notify_one_waiting();
         Ok(())
     }
 
-    /// Takes the oldest item, waiting while there is none. `None`: closed and empty.
+    /// Removes the oldest item, waiting while the queue is empty. Returns `None` once the queue is closed and
+    /// empty.
     pub async fn pop(&self) -> Option<T> {
         loop {
             if let Some(item) = self.try_pop() {
@@ -88,30 +89,30 @@ impl<T> Queue<T> {
             if self.state.closed.get() {
                 return None;
             }
-            self.state.filled.notified().await;
+            self.state.not_empty.notified().await;
         }
     }
 
-    /// Takes the oldest item, if there is one.
+    /// Removes the oldest item, if there is one.
     pub fn try_pop(&self) -> Option<T> {
         let item = self.state.items.borrow_mut().pop_front()?;
-        self.state.emptied.notify_one_waiting();
+        self.state.not_full.notify_one_waiting();
         Some(item)
     }
 
-    /// Ends the queue: nothing can be added, what is in it can be taken.
+    /// Closes the queue. Pushes fail from now on, but the remaining items can still be popped.
     pub fn close(&self) {
         self.state.closed.set(true);
-        self.state.filled.notify_all();
-        self.state.emptied.notify_all();
+        self.state.not_empty.notify_all();
+        self.state.not_full.notify_all();
     }
 
-    /// Items in the queue.
+    /// Returns the number of queued items.
     pub fn len(&self) -> usize {
         self.state.items.borrow().len()
     }
 
-    /// True if there is no item.
+    /// Returns `true` if the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

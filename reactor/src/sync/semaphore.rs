@@ -1,4 +1,4 @@
-//! Permits of which there are only so many, such as bytes of memory.
+//! A fair counting semaphore for limiting resources such as bytes of memory.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use super::waiters::{WaiterId, Waiters};
 
-/// A budget shared by tasks. Cloning gives another handle of the same budget.
+/// A counting semaphore that serves waiters in FIFO order. Clones share the same permits.
 #[derive(Clone)]
 pub struct Semaphore {
     state: Rc<State>,
@@ -19,15 +19,15 @@ struct State {
 }
 
 impl State {
-    /// Gives freed permits to those who wait, in order. One who wishes for much is not overtaken by those behind him.
+    /// Grants free permits to waiters in order. A large request is not overtaken by smaller ones behind it.
     fn grant(&self) {
         loop {
             let waker = {
                 let mut waiters = self.waiters.borrow_mut();
-                match waiters.first_wish() {
+                match waiters.first_value() {
                     Some(&mut count) if count <= self.free.get() => {
                         self.free.set(self.free.get() - count);
-                        waiters.choose_first()
+                        waiters.notify_first()
                     }
                     _ => return,
                 }
@@ -40,23 +40,24 @@ impl State {
 }
 
 impl Semaphore {
-    /// A budget of `permits`.
+    /// Creates a semaphore with `permits` permits.
     pub fn new(permits: u64) -> Self {
         Self { state: Rc::new(State { free: Cell::new(permits), waiters: RefCell::default() }) }
     }
 
-    /// Permits nobody has.
+    /// Returns the number of free permits.
     pub fn available(&self) -> u64 {
         self.state.free.get()
     }
 
-    /// Takes `count` permits when they are free and everybody who asked earlier has been served. Asking for more than the
-    /// budget never completes.
+    /// Acquires `count` permits once they are free and all earlier waiters have been served. A request for
+    /// more than the total never completes.
     pub fn acquire(&self, count: u64) -> Acquire {
         Acquire { state: self.state.clone(), count, waiter: None }
     }
 
-    /// Takes `count` permits now or not at all.
+    /// Acquires `count` permits without waiting. Returns `None` if too few are free or other tasks are
+    /// waiting.
     pub fn try_acquire(&self, count: u64) -> Option<Permit> {
         if !self.state.waiters.borrow().is_empty() || self.state.free.get() < count {
             return None;
@@ -66,7 +67,7 @@ impl Semaphore {
     }
 }
 
-/// Future of [`Semaphore::acquire`].
+/// The future returned by [`Semaphore::acquire`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Acquire {
     state: Rc<State>,
@@ -88,7 +89,7 @@ impl Future for Acquire {
                 this.waiter = Some(waiters.push(this.count, context.waker().clone()));
                 return Poll::Pending;
             }
-            Some(id) if waiters.is_chosen(id) => {
+            Some(id) if waiters.is_notified(id) => {
                 waiters.remove(id);
                 this.waiter = None;
             }
@@ -104,34 +105,34 @@ impl Future for Acquire {
 impl Drop for Acquire {
     fn drop(&mut self) {
         if let Some(id) = self.waiter {
-            let (chosen, _) = self.state.waiters.borrow_mut().remove(id);
-            if chosen {
+            let (granted, _) = self.state.waiters.borrow_mut().remove(id);
+            if granted {
                 self.state.free.set(self.state.free.get() + self.count);
             }
-            // Also when not chosen: this one may have stood in the way of smaller wishes.
+            // Grant in either case, because this waiter may have blocked smaller requests behind it.
             self.state.grant();
         }
     }
 }
 
-/// Permits taken; given back when dropped.
-#[must_use = "dropping a permit gives it back"]
+/// Permits acquired from a [`Semaphore`], released on drop.
+#[must_use = "dropping a permit releases it"]
 pub struct Permit {
     state: Rc<State>,
     count: u64,
 }
 
 impl Permit {
-    /// How many permits this holds.
+    /// Returns the number of permits held.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Gives back all but `keep` permits.
+    /// Releases all but `keep` permits.
     pub fn reduce_to(&mut self, keep: u64) {
-        let back = self.count.saturating_sub(keep);
-        self.count -= back;
-        self.state.free.set(self.state.free.get() + back);
+        let released = self.count.saturating_sub(keep);
+        self.count -= released;
+        self.state.free.set(self.state.free.get() + released);
         self.state.grant();
     }
 }

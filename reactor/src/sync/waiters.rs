@@ -1,23 +1,23 @@
-//! A queue of waiting tasks, from the middle of which one can leave in constant time.
+//! A FIFO queue of waiting tasks with constant-time removal from any position.
 
 use std::task::Waker;
 
 const NONE: u32 = u32::MAX;
 
-/// One waiter's place in a queue.
+/// A handle to a waiter in a [`Waiters`] queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct WaiterId(u32);
 
 struct Node<T> {
     previous: u32,
     next: u32,
-    /// Chosen: out of the queue, its future has not yet seen it.
-    chosen: bool,
+    /// Whether the waiter has been dequeued, but its future has not observed that yet.
+    notified: bool,
     waker: Option<Waker>,
-    wish: T,
+    value: T,
 }
 
-/// Waiters in order of arrival, each with what it wishes for.
+/// Waiting tasks in arrival order, each with a value such as the number of permits requested.
 pub(crate) struct Waiters<T> {
     nodes: Vec<Option<Node<T>>>,
     free: Vec<u32>,
@@ -43,9 +43,9 @@ impl<T> Waiters<T> {
         }
     }
 
-    /// Joins at the end.
-    pub(crate) fn push(&mut self, wish: T, waker: Waker) -> WaiterId {
-        let node = Node { previous: self.last, next: NONE, chosen: false, waker: Some(waker), wish };
+    /// Adds a waiter at the back of the queue.
+    pub(crate) fn push(&mut self, value: T, waker: Waker) -> WaiterId {
+        let node = Node { previous: self.last, next: NONE, notified: false, waker: Some(waker), value };
         let index = if let Some(index) = self.free.pop() {
             self.nodes[index as usize] = Some(node);
             index
@@ -61,23 +61,24 @@ impl<T> Waiters<T> {
         WaiterId(index)
     }
 
-    /// What the first in the queue wishes for.
-    pub(crate) fn first_wish(&mut self) -> Option<&mut T> {
+    /// Returns the value of the first waiter.
+    pub(crate) fn first_value(&mut self) -> Option<&mut T> {
         match self.first {
             NONE => None,
-            first => Some(&mut self.node(first).wish),
+            first => Some(&mut self.node(first).value),
         }
     }
 
-    /// Takes the first out of the queue and marks it chosen. Its waker is to be woken by the caller, outside any borrow.
-    pub(crate) fn choose_first(&mut self) -> Option<Waker> {
+    /// Dequeues the first waiter and marks it as notified. The caller must wake the returned waker while
+    /// nothing is borrowed.
+    pub(crate) fn notify_first(&mut self) -> Option<Waker> {
         if self.first == NONE {
             return None;
         }
         let index = self.first;
         self.unlink(index);
         let node = self.node(index);
-        node.chosen = true;
+        node.notified = true;
         node.waker.take()
     }
 
@@ -96,25 +97,25 @@ impl<T> Waiters<T> {
         }
     }
 
-    /// True when the waiter was chosen.
-    pub(crate) fn is_chosen(&mut self, id: WaiterId) -> bool {
-        self.node(id.0).chosen
+    /// Returns `true` if the waiter has been notified.
+    pub(crate) fn is_notified(&mut self, id: WaiterId) -> bool {
+        self.node(id.0).notified
     }
 
     pub(crate) fn set_waker(&mut self, id: WaiterId, waker: &Waker) {
-        let place = &mut self.node(id.0).waker;
-        if !place.as_ref().is_some_and(|old| old.will_wake(waker)) {
-            *place = Some(waker.clone());
+        let stored = &mut self.node(id.0).waker;
+        if !stored.as_ref().is_some_and(|old| old.will_wake(waker)) {
+            *stored = Some(waker.clone());
         }
     }
 
-    /// Leaves, chosen or not. Whether it had been chosen, and what it wished for.
+    /// Removes a waiter. Returns whether it had been notified, and its value.
     pub(crate) fn remove(&mut self, id: WaiterId) -> (bool, T) {
-        if !self.node(id.0).chosen {
+        if !self.node(id.0).notified {
             self.unlink(id.0);
         }
-        let Some(node) = self.nodes[id.0 as usize].take() else { unreachable!("looked at above") };
+        let Some(node) = self.nodes[id.0 as usize].take() else { unreachable!("node was checked above") };
         self.free.push(id.0);
-        (node.chosen, node.wish)
+        (node.notified, node.value)
     }
 }

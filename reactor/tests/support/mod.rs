@@ -1,9 +1,9 @@
-//! What the tests share.
-#![allow(dead_code, clippy::unwrap_used)] // each test file uses a part, and tests may panic
+//! Helpers shared by the reactor's integration tests.
+#![allow(dead_code, clippy::unwrap_used)] // each test file uses only some helpers, and tests may panic
 
 use reactor::{Builder, ListenOptions, TcpListener, TcpStream};
 
-/// Runs a future on a reactor of its own and passes panics on.
+/// Runs a future on a new reactor and propagates panics.
 pub(crate) fn on_reactor<F, Fut, T>(main: F) -> T
 where
     F: FnOnce() -> Fut,
@@ -13,17 +13,17 @@ where
     Builder::new("test").run(main).unwrap()
 }
 
-/// A listener on a free port.
+/// Returns a listener on a free loopback port.
 pub(crate) fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0".parse().unwrap(), &ListenOptions::default()).unwrap()
 }
 
-/// Two ends of a connection.
+/// Returns the client and server ends of a new loopback connection.
 pub(crate) async fn pair() -> (TcpStream, TcpStream) {
     let listener = listen();
-    let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let (far, _) = listener.accept().await.unwrap();
-    (near, far)
+    let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (server, _) = listener.accept().await.unwrap();
+    (client, server)
 }
 
 /// Polls a future once.
@@ -32,8 +32,8 @@ pub(crate) async fn poll_once<F: Future + Unpin>(future: &mut F) -> std::task::P
         .await
 }
 
-/// Waits until no operation is with the kernel but those that were there before.
-pub(crate) async fn operations_settle_at(count: usize) {
+/// Waits until exactly `count` operations are in flight.
+pub(crate) async fn wait_for_in_flight(count: usize) {
     for _ in 0..5000 {
         if reactor::stats().operations_in_flight == count {
             return;
@@ -43,7 +43,7 @@ pub(crate) async fn operations_settle_at(count: usize) {
     panic!("{} operations still in flight, {count} expected", reactor::stats().operations_in_flight);
 }
 
-/// Bytes in which every position can be told from its neighbours.
+/// Returns test data in which every byte differs from its neighbors.
 pub(crate) fn pattern(length: usize) -> Vec<u8> {
     (0..length as u32).map(|i| (i.wrapping_mul(31) + (i >> 8) * 17 + (i >> 16)) as u8).collect()
 }

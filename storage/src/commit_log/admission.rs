@@ -1,160 +1,168 @@
-//! Who may stage now: room in the ring, and bytes that writeback has not handled within their budget.
+//! Admission control for appends: an append is staged only if it fits in the ring and in the dirty budget.
 //!
-//! **Heavy appends keep out of the way of light ones.** Commits become durable in their order, so whatever is staged is waited for
-//! by all that is staged later. Heavy appends are therefore staged only when no more than two commits wait with them, and wait in
-//! a queue of their own until then; light ones wait for nothing but room, of which the heavy leave them some.
+//! **Heavy appends must not delay light ones.** Commits become durable in order, so everything staged delays
+//! whatever is staged after it. Heavy appends therefore wait in their own queue until the backlog is at most
+//! two commits. Light appends wait only for capacity, part of which is reserved for them.
 //!
-//! **Neither queue starves the other.** Each may keep the bytes that wait for writeback so high that the first of the other never fits.
-//! So when as many bytes have passed him as he brings, he is let in above the budget, and light ones go on at half the pace of writeback
-//! until that is made good.
+//! **Neither queue starves the other.** One queue could keep the dirty bytes so high that the head of the
+//! other never fits. Once the head of a queue has been overtaken by as many bytes as it wants to append, it
+//! is admitted above the budget. Light appends then proceed at half the rate of writeback until the excess is
+//! gone.
 //!
-//! **Who must not wait when he stages waits before.** Appends that stand in one line for many clients would all wait with a heavy one. So
-//! its room is waited for among the heavy before it is made, and kept for it ([`Promise`]).
+//! **Capacity can be reserved in advance.** If appends of many clients share one queue upstream, a waiting
+//! heavy append would block all of them. Such an append first waits in the heavy queue for an
+//! [`AppendReservation`], and is built afterwards.
 //!
-//! In each queue clients take turns, by the bytes that they append ([`FairLine`](crate::fair_line::FairLine)): the connections of one
-//! that brings more than the disk takes wait for one another. Whoever is next is waited for, however large his append is. A part of the
-//! ring is kept back for carried blocks, because without them nothing would ever be freed.
+//! Each queue is shared fairly between clients by appended bytes (see
+//! [`FairQueue`](reactor::resource::FairQueue)), so a client that sends more than the disk can take only
+//! delays its own connections. The head of a queue is never skipped, however large its append is. Part of the
+//! ring is reserved for carried blocks, without which no ring file could be reclaimed.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use reactor::resource::ClientKey;
+use reactor::resource::{HoldClass, QueueTicket};
 use reactor::sync::Notify;
 
 use super::format::{ENTRY_BYTES, HEADER_BYTES};
 use super::{CommitLimits, CommitLog, Inner};
 use crate::error::{StageError, StorageError};
-use crate::fair_line::{Keeps, Place};
 use crate::limits::{
-    BATCH_BYTES_MAX, BESIDE_LARGE_ONE_IN, BLOCK, COMMIT_EAGER_BYTES, HEAVY_AHEAD_BYTES,
-    KEPT_FOR_LIGHT_ONE_IN, RING_RESERVE_ONE_IN, SECTOR,
+    BATCH_BYTES_MAX, BLOCK, COMMIT_EAGER_BYTES, HEAVY_BACKLOG_BYTES, LIGHT_RESERVE_DIVISOR,
+    OVERSIZE_HEADROOM_DIVISOR, RING_RESERVE_DIVISOR, SECTOR,
 };
 use crate::log_state::LogCell;
 use crate::options::Purpose;
-use crate::shares::Origin;
-use crate::shares::Weight;
+use crate::types::Weight;
 
-/// Bytes that a piece of an append takes in a commit of its own, beside its own and the last block's.
-pub(super) const AROUND_PIECE: usize = HEADER_BYTES + ENTRY_BYTES + SECTOR;
+/// Overhead of an append fragment in a commit of its own, excluding the padding of the last block.
+pub(super) const FRAGMENT_OVERHEAD_BYTES: usize = HEADER_BYTES + ENTRY_BYTES + SECTOR;
 
 impl Weight {
-    const ALL: [Weight; 3] = [Weight::Light, Weight::Heavy, Weight::Promised];
+    const ALL: [Weight; 3] = [Weight::Light, Weight::Heavy, Weight::Reserved];
 }
 
-/// Room for an append that is yet to be made, which heavy ones leave until this is dropped. With [`Weight::Promised`] that append waits
-/// for none of them, and not for writeback.
-#[must_use = "the room is kept only while this is"]
-pub struct Promise {
+/// Commit log capacity reserved for a future append. Heavy appends cannot use it until this is dropped.
+///
+/// An append with [`Weight::Reserved`] waits neither for heavy appends nor for writeback.
+#[must_use = "dropping the reservation releases the capacity"]
+pub struct AppendReservation {
     inner: Rc<Inner>,
     bytes: u64,
 }
 
-impl Drop for Promise {
+impl Drop for AppendReservation {
     fn drop(&mut self) {
-        self.inner.promised.set(self.inner.promised.get() - self.bytes);
+        self.inner.reserved.set(self.inner.reserved.get() - self.bytes);
         self.inner.admit_next();
     }
 }
 
-/// The room in the ring that heavy appends had when this was made, of which they get a part at a time until it is dropped.
-#[must_use = "the room is rationed only while this is"]
-pub(crate) struct Ration {
+/// Releases ring space to heavy appends in installments. It covers the space that was available to them at
+/// its creation, and dropping it lifts the limit.
+#[must_use = "dropping the throttle lifts the limit"]
+pub(crate) struct RingThrottle {
     inner: Rc<Inner>,
     bytes: u64,
 }
 
-impl Ration {
-    /// They may have taken so many of its parts by now.
-    pub(crate) fn give(&self, given: u64, parts: u64) {
-        assert!(given <= parts);
-        self.inner.withheld.set(self.bytes - self.bytes / parts * given);
+impl RingThrottle {
+    /// Lets heavy appends use `released` out of `parts` equal parts of the space.
+    pub(crate) fn release(&self, released: u64, parts: u64) {
+        assert!(released <= parts);
+        self.inner.withheld.set(self.bytes - self.bytes / parts * released);
         self.inner.admit_next();
     }
 }
 
-impl Drop for Ration {
+impl Drop for RingThrottle {
     fn drop(&mut self) {
         self.inner.withheld.set(0);
         self.inner.admit_next();
     }
 }
 
-/// What an append has to wait for.
+/// The reason why an append cannot be admitted yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Lack {
+pub(super) enum WaitReason {
     #[default]
     Nothing,
-    /// Until less is staged before it.
-    Turn,
-    /// Until writeback has handled more.
+    /// Other appends must go first.
+    Backlog,
+    /// Writeback must reduce the dirty bytes.
     Writeback,
-    /// So many free bytes of the ring.
-    Ring(u64),
+    /// The ring must have this many free bytes.
+    RingSpace(u64),
 }
 
 impl CommitLimits {
-    /// Largest append.
+    /// Returns the maximum size of an append, in bytes.
     pub(crate) fn append_max(&self) -> usize {
         let (total, commit) = (self.ring_bytes_max, self.commit_bytes_max as u64);
-        let around = BLOCK + AROUND_PIECE as u64;
-        // Beside it there are the reserve, the file being filled, which is not freed before it is full, and an open commit.
-        let room = total - total / RING_RESERVE_ONE_IN;
-        let room = room.saturating_sub(self.file_bytes_max + commit + 2 * around);
-        let whole = room / (commit + around) * self.piece_bytes_max() as u64;
-        whole.min(total / 5 * 2).min(BATCH_BYTES_MAX as u64) as usize
+        let overhead = BLOCK + FRAGMENT_OVERHEAD_BYTES as u64;
+        // Leave space for the reserve, for the current file (which is not reclaimed until it is full) and for
+        // an open commit.
+        let available = total - total / RING_RESERVE_DIVISOR;
+        let available = available.saturating_sub(self.file_bytes_max + commit + 2 * overhead);
+        let payload = available / (commit + overhead) * self.fragment_bytes_max() as u64;
+        payload.min(total / 5 * 2).min(BATCH_BYTES_MAX as u64) as usize
     }
 }
 
 impl CommitLog {
-    /// Whether an append of `bytes` to a log may be staged now: there is room, and nobody waits for it who came earlier.
-    pub(crate) fn enter(
+    /// Admits an append of `bytes` without waiting. Fails with [`StageError::Full`] if there is no capacity
+    /// or other appends are queued ahead.
+    pub(crate) fn try_admit(
         &self,
         cell: &LogCell,
         bytes: usize,
         purpose: Purpose,
-        (origin, weight): (Origin, Weight),
+        (client, weight): (ClientKey, Weight),
     ) -> Result<(), StageError> {
         let granted = self.inner.granted.replace(false);
-        let is_behind = !granted && !self.inner.queues[weight as usize].borrow().is_empty();
-        if is_behind || self.is_staging(cell) {
+        let must_queue = !granted && !self.inner.queues[weight as usize].borrow().is_empty();
+        if must_queue || self.is_staging_large(cell) {
             return Err(StageError::Full);
         }
         self.check(bytes, purpose, weight)?;
-        self.inner.has_passed(bytes, weight);
-        self.inner.note_taken(origin, bytes, weight);
+        self.inner.record_admitted(bytes, weight);
+        self.inner.charge_light_reserve(client, bytes, weight);
         Ok(())
     }
 
-    /// Waits as a heavy append of `bytes` does, and keeps the room for it.
-    pub(crate) async fn promise(
+    /// Waits for admission like a heavy append of `bytes`, and reserves the capacity.
+    pub(crate) async fn reserve(
         &self,
         bytes: usize,
         purpose: Purpose,
-        origin: Origin,
-    ) -> Result<Promise, StageError> {
-        self.admit(bytes, purpose, (origin, Weight::Heavy), None).await?;
+        client: ClientKey,
+    ) -> Result<AppendReservation, StageError> {
+        self.admit(bytes, purpose, (client, Weight::Heavy), None).await?;
         self.inner.granted.set(false);
-        self.inner.has_passed(bytes, Weight::Heavy);
-        self.inner.promised.set(self.inner.promised.get() + bytes as u64);
-        Ok(Promise { inner: Rc::clone(&self.inner), bytes: bytes as u64 })
+        self.inner.record_admitted(bytes, Weight::Heavy);
+        self.inner.reserved.set(self.inner.reserved.get() + bytes as u64);
+        Ok(AppendReservation { inner: Rc::clone(&self.inner), bytes: bytes as u64 })
     }
 
-    /// For a time in which nothing of the ring is freed. Holds the store's maintenance turn: there is one at a time.
-    pub(crate) fn ration(&self) -> Ration {
+    /// Throttles heavy appends for a period in which no ring file is reclaimed. The caller must hold the
+    /// maintenance lock, so there is at most one throttle.
+    pub(crate) fn throttle_heavy(&self) -> RingThrottle {
         assert_eq!(self.inner.withheld.get(), 0);
         let total = self.inner.state.borrow().ring.total();
-        let kept = total / RING_RESERVE_ONE_IN + total / KEPT_FOR_LIGHT_ONE_IN;
-        let bytes = self.unclaimed().saturating_sub(kept + self.inner.limits.commit_bytes_max as u64);
-        Ration { inner: Rc::clone(&self.inner), bytes }
+        let reserve = total / RING_RESERVE_DIVISOR + total / LIGHT_RESERVE_DIVISOR;
+        let bytes = self.unclaimed().saturating_sub(reserve + self.inner.limits.commit_bytes_max as u64);
+        RingThrottle { inner: Rc::clone(&self.inner), bytes }
     }
 
-    /// Whether an append of `bytes` can be staged now; why not, if not.
+    /// Checks whether an append of `bytes` can be staged now, and records the reason if it has to wait.
     fn check(&self, bytes: usize, purpose: Purpose, weight: Weight) -> Result<(), StageError> {
-        let lack = self.lack(bytes, purpose, weight)?;
-        self.inner.lacks[weight as usize].set(lack);
-        if lack == Lack::Nothing { Ok(()) } else { Err(StageError::Full) }
+        let reason = self.wait_reason(bytes, purpose, weight)?;
+        self.inner.wait_reasons[weight as usize].set(reason);
+        if reason == WaitReason::Nothing { Ok(()) } else { Err(StageError::Full) }
     }
 
-    fn lack(&self, bytes: usize, purpose: Purpose, weight: Weight) -> Result<Lack, StageError> {
+    fn wait_reason(&self, bytes: usize, purpose: Purpose, weight: Weight) -> Result<WaitReason, StageError> {
         let inner = &self.inner;
         let max = self.append_max();
         if bytes > max {
@@ -164,137 +172,146 @@ impl CommitLog {
         if state.poisoned.is_some() {
             return Err(StageError::Poisoned);
         }
-        if inner.refusing.get() {
+        if inner.closing.get() {
             return Err(StageError::Gone);
         }
-        if inner.no_space.get() && !(purpose == Purpose::Coordination && inner.reserve_left.get()) {
+        if inner.no_space.get() && !(purpose == Purpose::Coordination && inner.reserve_available.get()) {
             return Err(StageError::NoSpace);
         }
-        if inner.held.get() {
-            return Ok(Lack::Ring(u64::MAX));
+        if inner.paused.get() {
+            return Ok(WaitReason::RingSpace(u64::MAX));
         }
         let claimed = state.claimed_bytes(&inner.limits);
         let needed = inner.limits.ring_bytes(bytes) + claimed + inner.limits.commit_bytes_max;
         let (total, budget) = (state.ring.total(), inner.limits.dirty_bytes);
-        let kept = |all: u64| if weight == Weight::Heavy { all / KEPT_FOR_LIGHT_ONE_IN } else { 0 };
-        let needed = total / RING_RESERVE_ONE_IN + needed as u64;
-        // What is larger than what is kept may need all there is: the ring but for the file being filled.
-        let beside = kept(total) + inner.limits.left_over_bytes(bytes);
-        let has_room = needed - claimed as u64 + beside + inner.limits.file_bytes_max <= total;
-        let needed = if bytes as u64 <= kept(total) || has_room { needed + beside } else { needed };
+        let light_reserve =
+            |capacity: u64| if weight == Weight::Heavy { capacity / LIGHT_RESERVE_DIVISOR } else { 0 };
+        let needed = total / RING_RESERVE_DIVISOR + needed as u64;
+        // An append larger than the light reserve may need the entire ring, except for the current file.
+        let headroom = light_reserve(total) + inner.limits.wasted_bytes(bytes);
+        let headroom_fits = needed - claimed as u64 + headroom + inner.limits.file_bytes_max <= total;
+        let needed =
+            if bytes as u64 <= light_reserve(total) || headroom_fits { needed + headroom } else { needed };
         if state.ring.free() < needed {
-            // A file that is begun again has its first block taken.
-            let in_vain = inner.in_vain.get() || needed - claimed as u64 > total - BLOCK;
-            let refused = inner.stuck.get() && in_vain;
-            return if refused { Err(StageError::NoSpace) } else { Ok(Lack::Ring(needed)) };
+            // A reused file starts with one block taken by an empty commit.
+            let cannot_reclaim = inner.reclaim_failed.get() || needed - claimed as u64 > total - BLOCK;
+            let rejected = inner.growth_blocked.get() && cannot_reclaim;
+            return if rejected { Err(StageError::NoSpace) } else { Ok(WaitReason::RingSpace(needed)) };
         }
-        let most = match weight {
-            Weight::Light => budget.max(inner.dirty_beside_large.get()),
-            Weight::Heavy => budget - kept(budget),
-            Weight::Promised => u64::MAX,
+        let dirty_limit = match weight {
+            Weight::Light => budget.max(inner.raised_dirty_limit.get()),
+            Weight::Heavy => budget - light_reserve(budget),
+            Weight::Reserved => u64::MAX,
         };
-        let is_too_much = |dirty: u64| {
-            let is_his_turn = inner.passed[weight as usize].get() >= bytes as u64 && dirty <= budget;
-            // A batch near the budget or above it gets in when not much else is there.
-            dirty + bytes as u64 > most && dirty > budget / 4 && !is_his_turn
+        let exceeds_budget = |dirty: u64| {
+            let is_starved = inner.overtaken_bytes[weight as usize].get() >= bytes as u64 && dirty <= budget;
+            // A batch near or above the whole budget is admitted when there is little other dirty data.
+            dirty + bytes as u64 > dirty_limit && dirty > budget / 4 && !is_starved
         };
-        if is_too_much(inner.dirty.get()) {
-            return Ok(Lack::Writeback);
+        if exceeds_budget(inner.dirty.get()) {
+            return Ok(WaitReason::Writeback);
         }
-        let (promised, withheld) =
-            if weight == Weight::Heavy { (inner.promised.get(), inner.withheld.get()) } else { (0, 0) };
-        if state.ring.free() < needed + promised + withheld || is_too_much(inner.dirty.get() + promised) {
-            return Ok(Lack::Turn);
+        let (reserved, withheld) =
+            if weight == Weight::Heavy { (inner.reserved.get(), inner.withheld.get()) } else { (0, 0) };
+        if state.ring.free() < needed + reserved + withheld || exceeds_budget(inner.dirty.get() + reserved) {
+            return Ok(WaitReason::Backlog);
         }
-        let is_passed =
-            weight == Weight::Heavy && !inner.queues[Weight::Promised as usize].borrow().is_empty();
+        let reserved_waiting =
+            weight == Weight::Heavy && !inner.queues[Weight::Reserved as usize].borrow().is_empty();
         if inner.limits.is_large(bytes, weight)
-            && (state.has_large() || inner.wanted_whole.get() > 0 || is_passed)
+            && (state.has_large() || inner.large_waiters.get() > 0 || reserved_waiting)
         {
-            return Ok(Lack::Turn);
+            return Ok(WaitReason::Backlog);
         }
         let staged = state.staged_bytes();
-        let ahead = staged >= COMMIT_EAGER_BYTES.count() && staged + bytes > HEAVY_AHEAD_BYTES.count();
-        Ok(if weight == Weight::Heavy && ahead { Lack::Turn } else { Lack::Nothing })
+        let has_backlog =
+            staged >= COMMIT_EAGER_BYTES.count() && staged + bytes > HEAVY_BACKLOG_BYTES.count();
+        Ok(if weight == Weight::Heavy && has_backlog { WaitReason::Backlog } else { WaitReason::Nothing })
     }
 
-    /// Largest append that the fully grown ring takes, and readers of segments do.
+    /// Returns the maximum size of an append that both the fully grown ring and segment readers support.
     pub(crate) fn append_max(&self) -> usize {
         self.inner.limits.append_max()
     }
 
-    /// Waits until an append of `bytes` can be staged, and it is the turn of its client among those of its weight. Stage in the same
-    /// poll.
+    /// Waits in the queue for its weight until an append of `bytes` can be staged. The caller must stage it
+    /// in the same poll.
     pub(crate) async fn admit(
         &self,
         bytes: usize,
         purpose: Purpose,
-        of: (Origin, Weight),
+        sender: (ClientKey, Weight),
         log: Option<&LogCell>,
     ) -> Result<(), StageError> {
         loop {
-            let wanted = match log {
-                // Outside of the queue: nobody else has to wait for it. In that of heavy ones it may come behind a large one, which must
-                // not wait for it.
-                Some(log) if !self.inner.limits.is_large(bytes, of.1) => {
-                    self.want_whole(log).await.filter(|_| of.1 == Weight::Light)
+            let guard = match log {
+                // Wait for this log's large append outside the queue, so as not to block other logs. A heavy
+                // append drops the guard, because it may queue behind a large append that the guard would
+                // block.
+                Some(log) if !self.inner.limits.is_large(bytes, sender.1) => {
+                    self.wait_large_append_guarded(log).await.filter(|_| sender.1 == Weight::Light)
                 }
                 _ => None,
             };
-            let decided = self.admit_in_turn(bytes, purpose, of, log).await;
-            drop(wanted);
-            if let Some(decided) = decided {
-                return decided;
+            let result = self.admit_queued(bytes, purpose, sender, log).await;
+            drop(guard);
+            if let Some(result) = result {
+                return result;
             }
         }
     }
 
-    /// The same in the queue; `None` when a large append of the log has begun meanwhile.
-    async fn admit_in_turn(
+    /// The queueing step of [`Self::admit`]. Returns `None` if a large append to `log` has started in the
+    /// meantime.
+    async fn admit_queued(
         &self,
         bytes: usize,
         purpose: Purpose,
-        (origin, weight): (Origin, Weight),
+        (client, weight): (ClientKey, Weight),
         log: Option<&LogCell>,
     ) -> Option<Result<(), StageError>> {
         let queue = &self.inner.queues[weight as usize];
         if queue.borrow().is_empty() {
             match self.check(bytes, purpose, weight) {
                 Err(StageError::Full) => {}
-                decided => {
-                    self.inner.granted.set(decided.is_ok());
-                    return Some(decided);
+                result => {
+                    self.inner.granted.set(result.is_ok());
+                    return Some(result);
                 }
             }
         }
-        // Who keeps others waiting already may bring thousands of batches, and must not stand behind all of his client with each.
-        // Nor behind the large ones of others who do. Else those of one client go in the order in which they came.
-        let (keeps, work) =
-            if reactor::standing().is_awaited { (Keeps(1), bytes as u64) } else { (Keeps(0), 0) };
-        // Whose turn it is keeps those behind him waiting until he has staged.
-        let _awaited = reactor::awaited();
+        // A task that others are waiting on may bring thousands of batches. It must not queue behind its
+        // client's other appends for each one, nor behind the large appends of similar tasks. Otherwise, a
+        // client's appends are admitted in FIFO order.
+        let (hold, work) = if reactor::scheduling_context().is_boosted {
+            (HoldClass(1), bytes as u64)
+        } else {
+            (HoldClass(0), 0)
+        };
+        // Once this task is at the head of the queue, it blocks the rest until it has staged its append.
+        let _awaited = reactor::boost_priority();
         let notify = Rc::new(Notify::new());
-        let place = queue.borrow_mut().add_keeping(origin, work, keeps, Rc::clone(&notify));
-        let _queued = Queued { inner: &self.inner, weight, place };
+        let ticket = queue.borrow_mut().push_holding(client, work, hold, Rc::clone(&notify));
+        let _queued = QueueGuard { inner: &self.inner, weight, ticket };
         let mut notified = false;
         loop {
-            let first = queue.borrow().first().is_some_and(|first| Rc::ptr_eq(first, &notify));
+            let first = queue.borrow().peek().is_some_and(|first| Rc::ptr_eq(first, &notify));
             if first {
                 match self.check(bytes, purpose, weight) {
                     Err(StageError::Full) => {
-                        // Maintenance hears once of each that it makes room for.
-                        if self.inner.lacks_room(weight) && !std::mem::replace(&mut notified, true) {
+                        // Wake the maintenance task once per blocked append.
+                        if self.inner.waits_for_capacity(weight) && !std::mem::replace(&mut notified, true) {
                             self.inner.pressure.notify_one();
                         }
                     }
-                    Ok(()) if log.is_some_and(|log| self.is_staging(log)) => return None,
-                    decided => {
-                        self.inner.granted.set(decided.is_ok());
+                    Ok(()) if log.is_some_and(|log| self.is_staging_large(log)) => return None,
+                    result => {
+                        self.inner.granted.set(result.is_ok());
                         let mut queue = queue.borrow_mut();
-                        if let Some((mut place, _)) = queue.take_next() {
-                            queue.count_work(&mut place, bytes as u64);
+                        if let Some((mut ticket, _)) = queue.pop() {
+                            queue.charge(&mut ticket, bytes as u64);
                         }
-                        return Some(decided);
+                        return Some(result);
                     }
                 }
             }
@@ -302,124 +319,125 @@ impl CommitLog {
         }
     }
 
-    /// Whether another entry of the log's own, which needs no admission, leaves half of the reserve to carried blocks: without room for
-    /// these nothing would ever be freed.
+    /// Returns whether an internal entry can be staged while leaving half of the ring reserve for carried
+    /// blocks. Without space for those, no ring file could be reclaimed.
     ///
     /// # Errors
-    /// The log takes nothing any more.
-    pub(crate) fn has_room_for_note(&self) -> Result<bool, StorageError> {
+    /// Fails if the commit log is poisoned or closing.
+    pub(crate) fn has_space_for_internal(&self) -> Result<bool, StorageError> {
         let state = self.inner.state.borrow();
         if let Some(cause) = &state.poisoned {
             return Err(StorageError::Poisoned(Arc::clone(cause)));
         }
-        if self.inner.refusing.get() {
+        if self.inner.closing.get() {
             return Err(StorageError::Gone);
         }
         let unclaimed = state.ring.free().saturating_sub(state.claimed_bytes(&self.inner.limits) as u64);
-        Ok(!self.inner.held.get() && unclaimed > state.ring.total() / RING_RESERVE_ONE_IN / 2)
+        Ok(!self.inner.paused.get() && unclaimed > state.ring.total() / RING_RESERVE_DIVISOR / 2)
     }
 
-    /// Appends wait for room, which maintenance makes.
-    pub(crate) fn wants_room(&self) -> bool {
-        Weight::ALL.into_iter().any(|weight| self.inner.lacks_room(weight))
+    /// Returns whether any append is waiting for capacity that maintenance can free.
+    pub(crate) fn needs_capacity(&self) -> bool {
+        Weight::ALL.into_iter().any(|weight| self.inner.waits_for_capacity(weight))
     }
 
-    /// An append waits for room in the ring, which only a checkpoint makes.
-    pub(crate) fn wants_checkpoint(&self) -> bool {
+    /// Returns whether any append is waiting for ring space, which only a checkpoint can free.
+    pub(crate) fn needs_checkpoint(&self) -> bool {
         let free = self.inner.state.borrow().ring.free();
-        let wants = |weight| match self.inner.lacks[weight as usize].get() {
-            Lack::Ring(needed) => self.inner.lacks_room(weight) && free < needed,
+        let is_blocked = |weight| match self.inner.wait_reasons[weight as usize].get() {
+            WaitReason::RingSpace(needed) => self.inner.waits_for_capacity(weight) && free < needed,
             _ => false,
         };
-        Weight::ALL.into_iter().any(wants)
+        Weight::ALL.into_iter().any(is_blocked)
     }
 
-    /// Appends that wait to be admitted.
+    /// Returns the number of appends waiting for admission.
     pub(crate) fn waiting(&self) -> usize {
         self.inner.queues.iter().map(|queue| queue.borrow().len()).sum()
     }
 
-    /// Writeback has gone through this many bytes.
-    pub(crate) fn handled(&self, bytes: u64) {
-        let (dirty, beside) = (&self.inner.dirty, &self.inner.dirty_beside_large);
+    /// Returns `bytes` to the dirty budget after they were written back or deleted.
+    pub(crate) fn release_dirty(&self, bytes: u64) {
+        let (dirty, raised_limit) = (&self.inner.dirty, &self.inner.raised_dirty_limit);
         assert!(bytes <= dirty.get());
         dirty.set(dirty.get() - bytes);
-        let most = dirty.get() + self.inner.limits.dirty_bytes / BESIDE_LARGE_ONE_IN;
-        beside.set(beside.get().saturating_sub(bytes.div_ceil(2)).min(most));
+        let ceiling = dirty.get() + self.inner.limits.dirty_bytes / OVERSIZE_HEADROOM_DIVISOR;
+        raised_limit.set(raised_limit.get().saturating_sub(bytes.div_ceil(2)).min(ceiling));
         self.inner.admit_next();
     }
 
-    /// So many bytes were written back without a sync.
-    pub(crate) fn note_unsynced(&self, bytes: u64) {
+    /// Records that `bytes` were written back without a sync.
+    pub(crate) fn add_unsynced(&self, bytes: u64) {
         self.inner.unsynced.set(self.inner.unsynced.get() + bytes);
     }
 
-    /// All that was written back is durable.
+    /// Records that everything written back so far has been synced.
     pub(crate) fn set_synced(&self) {
         self.inner.unsynced.set(0);
-        // Buffers that stayed for it are given up.
+        // Let the committer evict the buffers that were waiting for the sync.
         self.inner.wake.notify_one();
     }
 
-    /// Bytes that wait in memory for a sync.
+    /// Returns the bytes that were written back but stay in memory until they are synced.
     pub(crate) fn unsynced(&self) -> u64 {
         self.inner.unsynced.get()
     }
 
-    /// Bytes that were recovered and are to be handled.
-    pub(crate) fn recovered_dirty(&self, bytes: u64) {
+    /// Charges recovered bytes that still need writeback to the dirty budget.
+    pub(crate) fn add_recovered_dirty(&self, bytes: u64) {
         self.inner.dirty.set(self.inner.dirty.get() + bytes);
     }
 
-    /// Appended bytes that writeback has not gone through.
+    /// Returns the appended bytes that writeback has not processed yet.
     pub(crate) fn dirty(&self) -> u64 {
         self.inner.dirty.get()
     }
 }
 
-/// A place in the queue for admission, left when dropped.
-struct Queued<'a> {
+/// Removes an entry from its admission queue when dropped.
+struct QueueGuard<'a> {
     inner: &'a Inner,
     weight: Weight,
-    place: Place,
+    ticket: QueueTicket,
 }
 
-impl Drop for Queued<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
-        self.inner.queues[self.weight as usize].borrow_mut().remove(self.place);
+        self.inner.queues[self.weight as usize].borrow_mut().remove(self.ticket);
         self.inner.admit_next();
     }
 }
 
 impl Inner {
-    /// Lets the first in each queue look again.
+    /// Wakes the head of each admission queue so that it checks again.
     pub(super) fn admit_next(&self) {
         for queue in &self.queues {
-            let first = queue.borrow().first().cloned();
+            let first = queue.borrow().peek().cloned();
             if let Some(first) = first {
                 first.notify_one();
             }
         }
     }
 
-    /// So many bytes have been let in, perhaps before the first of the other queue.
-    fn has_passed(&self, bytes: usize, weight: Weight) {
+    /// Records that `bytes` were admitted, possibly overtaking the head of the other queue.
+    fn record_admitted(&self, bytes: usize, weight: Weight) {
         let other = match weight {
             Weight::Light => Weight::Heavy,
             Weight::Heavy => Weight::Light,
-            // When they were promised.
-            Weight::Promised => return,
+            // These bytes were counted when they were reserved.
+            Weight::Reserved => return,
         };
-        self.passed[weight as usize].set(0);
-        if self.lacks_room(other) {
-            let passed = &self.passed[other as usize];
-            passed.set(passed.get() + bytes as u64);
+        self.overtaken_bytes[weight as usize].set(0);
+        if self.waits_for_capacity(other) {
+            let overtaken = &self.overtaken_bytes[other as usize];
+            overtaken.set(overtaken.get() + bytes as u64);
         }
     }
 
-    /// Whether somebody of this weight waits, and for room.
-    fn lacks_room(&self, weight: Weight) -> bool {
-        let lack = self.lacks[weight as usize].get();
-        !self.queues[weight as usize].borrow().is_empty() && matches!(lack, Lack::Writeback | Lack::Ring(_))
+    /// Returns whether an append of this weight is waiting for ring space or for writeback.
+    fn waits_for_capacity(&self, weight: Weight) -> bool {
+        let reason = self.wait_reasons[weight as usize].get();
+        !self.queues[weight as usize].borrow().is_empty()
+            && matches!(reason, WaitReason::Writeback | WaitReason::RingSpace(_))
     }
 }

@@ -1,68 +1,73 @@
-//! The CRC-32C of a commit's body, made without going through batches a second time whose own CRC is known.
+//! Computes the CRC-32C of a commit's body without rereading batches whose CRC is already known.
 //!
-//! A batch's CRC covers all of it but the first 21 bytes, and whoever stages a batch has checked or made that CRC. So of
-//! a long whole batch only what lies before the covered part is read, and the rest is taken in by its CRC and length:
-//! `crc(A ‖ B) = crc(A) · x^(8·|B|) mod P ⊕ crc(B)`, a few multiplications whatever the length. The value is the same as if
-//! all bytes were read; the format knows nothing of it.
+//! A batch's CRC covers all but its first 21 bytes, and the caller that stages the batch has verified or
+//! computed it. For a large unfragmented batch, only those 21 bytes are read. The rest is folded in from its
+//! CRC and length, as `crc(A ‖ B) = crc(A) · x^(8·|B|) mod P ⊕ crc(B)`, which takes a few multiplications for
+//! any length. The result equals the CRC of all bytes, so the on-disk format is unaffected.
 //!
-//! **Contract.** What lies before a batch in the buffer, and its first 21 bytes, are final when it is taken in. What
-//! was not taken in (short batches, pieces of a cut one, carried bytes, entries without a payload, padding) is read when
-//! the next batch is, or at the end. Debug builds, and with them all tests and the simulator, compare with the CRC of
-//! the whole body when a commit is sealed; release builds do so now and then, and stop rather than write a wrong one.
+//! When a batch is folded in, its first 21 bytes and everything before it in the buffer must be final. All
+//! other bytes (small batches, fragments, carried blocks, entries without payload, padding) are read with the
+//! next batch or at the end. Debug builds, which include all tests and the simulator, verify the result
+//! against a full CRC whenever a commit is sealed. Release builds verify a sample, and panic rather than
+//! write a wrong CRC.
 //!
-//! **When memory rots** between the check of a long batch and its commit, the commit's CRC does not match what is
-//! written. Recovery then takes the commit for damaged (for torn, if it is the newest and no header calls it durable)
-//! instead of blessing it. The same goes for a batch that was never checked, and the damage is the whole commit's and
-//! the chain's behind it: hence the contract of [`Append`](crate::Append).
+//! If memory is corrupted between the validation of a large batch and its commit, the commit's CRC does not
+//! match the written bytes. Recovery then treats the commit as corrupt (or as torn, if it is the latest and
+//! no header advertises it as durable) instead of accepting bad data. An unverified batch with a wrong CRC
+//! has the same effect, and invalidates its whole commit and all later ones. This is why
+//! [`Append`](crate::Append) requires a verified CRC.
 
 use std::ops::Range;
 
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM};
 
 use super::format::HEADER_BYTES;
-use crate::crc::combined;
-use crate::limits::KNOWN_CRC_FROM_BYTES;
+use crate::crc::combine;
+use crate::limits::CRC_COMBINE_BYTES_MIN;
 
-/// The CRC of the entries of the commit being filled, as far as they were taken in.
+/// The running CRC of the open commit's entries.
 #[derive(Debug)]
 pub(super) struct BodyCrc {
-    /// The CRC of the bytes of the buffer from the commit's header to here.
-    to: usize,
+    /// The buffer position up to which `crc` covers the bytes after the commit header.
+    position: usize,
     crc: u32,
 }
 
 impl BodyCrc {
-    /// Of a commit without entries.
+    /// Returns the state for a commit without entries.
     pub(super) fn new() -> Self {
-        Self { to: HEADER_BYTES, crc: 0 }
+        Self { position: HEADER_BYTES, crc: 0 }
     }
 
-    /// Takes in a whole batch at `range` of the commit's buffer by the CRC in `header`, if that is worth it, and what
-    /// lies before it. Offset and epoch may differ from those in `header`, and are final.
-    pub(super) fn take_batch(&mut self, buffer: &[u8], range: Range<usize>, header: &BatchHeader) {
-        // A header of other bytes, which no caller should give, is not believed: a wrong CRC here loses a whole commit.
-        let is_of_these = |batch| {
-            BatchHeader::parse(batch).is_ok_and(|own| own.size == batch.len() && own.crc == header.crc)
+    /// Folds in the bytes up to and including the batch at `range`, using the CRC in `header`. Does nothing
+    /// for a small batch. The batch's base offset and leader epoch may differ from those in `header`, but
+    /// must be final.
+    pub(super) fn add_batch(&mut self, buffer: &[u8], range: Range<usize>, header: &BatchHeader) {
+        // Guard against a header that belongs to another batch, since a wrong CRC here would lose the whole
+        // commit.
+        let matches_header = |batch| {
+            BatchHeader::parse(batch)
+                .is_ok_and(|original| original.size == batch.len() && original.crc == header.crc)
         };
-        if range.len() < KNOWN_CRC_FROM_BYTES || !is_of_these(&buffer[range.clone()]) {
+        if range.len() < CRC_COMBINE_BYTES_MIN || !matches_header(&buffer[range.clone()]) {
             return;
         }
         let covered = range.start + CRC_COVERS_FROM;
-        let before = crc32c::crc32c_append(self.crc, &buffer[self.to..covered]);
-        self.crc = combined(before, header.crc, range.end - covered);
-        self.to = range.end;
+        let before = crc32c::crc32c_append(self.crc, &buffer[self.position..covered]);
+        self.crc = combine(before, header.crc, range.end - covered);
+        self.position = range.end;
     }
 
-    /// The CRC of all entries in the buffer, of which the last ends where it does.
+    /// Returns the CRC of all entries in `buffer`, which must end with the last entry.
     pub(super) fn finish(self, buffer: &[u8]) -> u32 {
-        crc32c::crc32c_append(self.crc, &buffer[self.to..])
+        crc32c::crc32c_append(self.crc, &buffer[self.position..])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crc::crc_with;
+    use crate::crc::crc_with_header;
     use crate::limits::COMMIT_BYTES_MAX;
     use crate::seeded::{Random, SEEDS};
     use std::time::Instant;
@@ -70,15 +75,15 @@ mod tests {
         HEADER_LEN, MAGIC, TimestampType, set_base_offset, set_crc, set_leader_epoch, set_timestamps,
     };
 
-    fn random_bytes(random: &mut Random, length: usize) -> Vec<u8> {
-        let mut bytes: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| random.next().to_le_bytes()).collect();
+    fn random_bytes(rng: &mut Random, length: usize) -> Vec<u8> {
+        let mut bytes: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| rng.next().to_le_bytes()).collect();
         bytes.truncate(length);
         bytes
     }
 
-    /// A batch as far as its length and CRC go, and its header.
-    fn batch(random: &mut Random, length: usize) -> (Vec<u8>, BatchHeader) {
-        let mut bytes = random_bytes(random, length);
+    /// Returns a random batch, valid only in its length, magic and CRC, and its header.
+    fn batch(rng: &mut Random, length: usize) -> (Vec<u8>, BatchHeader) {
+        let mut bytes = random_bytes(rng, length);
         bytes[8..12].copy_from_slice(&(length as i32 - 12).to_be_bytes());
         bytes[16] = MAGIC as u8;
         set_crc(&mut bytes);
@@ -86,43 +91,37 @@ mod tests {
         (bytes, header)
     }
 
-    fn random_length(random: &mut Random) -> usize {
-        let most = if random.one_in(20) { 300_000 } else { 4 * KNOWN_CRC_FROM_BYTES as u64 };
-        HEADER_LEN + random.below(most) as usize
+    fn random_length(rng: &mut Random) -> usize {
+        let max = if rng.one_in(20) { 300_000 } else { 4 * CRC_COMBINE_BYTES_MIN as u64 };
+        HEADER_LEN + rng.below(max) as usize
     }
 
-    /// Appends a batch, sets its offset and epoch, takes it in.
-    fn put(
-        body: &mut BodyCrc,
-        buffer: &mut Vec<u8>,
-        batch: &[u8],
-        header: &BatchHeader,
-        random: &mut Random,
-    ) {
+    /// Appends a batch, sets its offset and epoch, and folds it into `body`.
+    fn put(body: &mut BodyCrc, buffer: &mut Vec<u8>, batch: &[u8], header: &BatchHeader, rng: &mut Random) {
         let start = buffer.len();
         buffer.extend_from_slice(batch);
-        set_base_offset(&mut buffer[start..], random.next() as i64);
-        set_leader_epoch(&mut buffer[start..], random.next() as i32);
-        body.take_batch(buffer, start..buffer.len(), header);
+        set_base_offset(&mut buffer[start..], rng.next() as i64);
+        set_leader_epoch(&mut buffer[start..], rng.next() as i32);
+        body.add_batch(buffer, start..buffer.len(), header);
     }
 
     #[test]
-    fn the_crc_of_a_body_is_that_of_all_its_bytes() {
+    fn combined_crc_equals_full_crc() {
         let mut known = 0;
         for seed in SEEDS {
-            let mut random = Random::new(seed);
+            let mut rng = Random::new(seed);
             let mut buffer = vec![0xAA; HEADER_BYTES];
             let mut body = BodyCrc::new();
-            for _ in 0..random.below(30) {
-                let between = random.below(200) as usize;
-                buffer.extend(random_bytes(&mut random, between));
-                let length = random_length(&mut random);
-                let (batch, header) = batch(&mut random, length);
-                if random.one_in(4) {
+            for _ in 0..rng.below(30) {
+                let between = rng.below(200) as usize;
+                buffer.extend(random_bytes(&mut rng, between));
+                let length = random_length(&mut rng);
+                let (batch, header) = batch(&mut rng, length);
+                if rng.one_in(4) {
                     buffer.extend(batch);
                 } else {
-                    put(&mut body, &mut buffer, &batch, &header, &mut random);
-                    known += u64::from(body.to == buffer.len());
+                    put(&mut body, &mut buffer, &batch, &header, &mut rng);
+                    known += u64::from(body.position == buffer.len());
                 }
             }
             assert_eq!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]), "seed {seed}");
@@ -131,61 +130,61 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_with_another_clock_has_the_checksum_of_its_new_bytes() {
-        let mut random = Random::new(7);
+    fn log_append_time_header_gets_correct_crc() {
+        let mut rng = Random::new(7);
         for _ in 0..200 {
-            let length = random_length(&mut random);
-            let (mut batch, own) = batch(&mut random, length);
-            let max_timestamp = random.next() as i64;
-            let attributes = own.attributes.with_timestamp_type(TimestampType::LogAppendTime);
-            let stamped = BatchHeader { attributes, max_timestamp, ..own };
-            let stamped = BatchHeader { crc: crc_with(&stamped, &own), ..stamped };
+            let length = random_length(&mut rng);
+            let (mut batch, original) = batch(&mut rng, length);
+            let max_timestamp = rng.next() as i64;
+            let attributes = original.attributes.with_timestamp_type(TimestampType::LogAppendTime);
+            let stamped = BatchHeader { attributes, max_timestamp, ..original };
+            let stamped = BatchHeader { crc: crc_with_header(&stamped, &original), ..stamped };
             set_timestamps(&mut batch, TimestampType::LogAppendTime, max_timestamp);
             assert_eq!(BatchHeader::parse(&batch).unwrap(), stamped);
         }
     }
 
     #[test]
-    fn a_batch_of_any_length_is_taken_in() {
-        let mut random = Random::new(1);
+    fn crc_is_correct_for_any_batch_length() {
+        let mut rng = Random::new(1);
         let longest = COMMIT_BYTES_MAX - HEADER_BYTES - super::super::format::ENTRY_BYTES;
         let around = |length: usize| length - 40..length + 40;
-        let lengths = around(KNOWN_CRC_FROM_BYTES)
+        let lengths = around(CRC_COMBINE_BYTES_MIN)
             .chain((13..20).flat_map(|power| around(1 << power)))
-            .chain((KNOWN_CRC_FROM_BYTES..longest).step_by(10_007))
+            .chain((CRC_COMBINE_BYTES_MIN..longest).step_by(10_007))
             .chain([longest]);
         for length in lengths {
-            let (batch, header) = batch(&mut random, length);
+            let (batch, header) = batch(&mut rng, length);
             let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES + 56]);
-            put(&mut body, &mut buffer, &batch, &header, &mut random);
-            assert_eq!(body.to == buffer.len(), length >= KNOWN_CRC_FROM_BYTES, "length {length}");
+            put(&mut body, &mut buffer, &batch, &header, &mut rng);
+            assert_eq!(body.position == buffer.len(), length >= CRC_COMBINE_BYTES_MIN, "length {length}");
             assert_eq!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]), "length {length}");
         }
     }
 
     #[test]
-    fn a_header_of_other_bytes_is_not_believed() {
-        let mut random = Random::new(4);
-        let (batch, mut header) = batch(&mut random, 3 * KNOWN_CRC_FROM_BYTES);
+    fn mismatched_header_is_ignored() {
+        let mut rng = Random::new(4);
+        let (batch, mut header) = batch(&mut rng, 3 * CRC_COMBINE_BYTES_MIN);
         header.crc ^= 1;
         let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES]);
-        put(&mut body, &mut buffer, &batch, &header, &mut random);
+        put(&mut body, &mut buffer, &batch, &header, &mut rng);
         assert_eq!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]));
     }
 
     #[test]
-    fn a_bit_that_flips_after_a_batch_was_checked_is_not_blessed() {
-        let mut random = Random::new(5);
-        let (mut batch, header) = batch(&mut random, 3 * KNOWN_CRC_FROM_BYTES);
+    fn bit_flip_after_validation_causes_crc_mismatch() {
+        let mut rng = Random::new(5);
+        let (mut batch, header) = batch(&mut rng, 3 * CRC_COMBINE_BYTES_MIN);
         header.verify_crc(&batch).unwrap();
-        let at = CRC_COVERS_FROM + random.below((batch.len() - CRC_COVERS_FROM) as u64) as usize;
-        batch[at] ^= 1 << random.below(8);
+        let at = CRC_COVERS_FROM + rng.below((batch.len() - CRC_COVERS_FROM) as u64) as usize;
+        batch[at] ^= 1 << rng.below(8);
         let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES]);
-        put(&mut body, &mut buffer, &batch, &header, &mut random);
+        put(&mut body, &mut buffer, &batch, &header, &mut rng);
         assert_ne!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]));
     }
 
-    /// The least nanoseconds a call of 9 runs.
+    /// Returns the nanoseconds per call in the fastest of 9 runs.
     fn nanoseconds(calls: u32, mut call: impl FnMut()) -> f64 {
         let run = |_| {
             let started = Instant::now();
@@ -195,25 +194,25 @@ mod tests {
         (0..9).map(run).fold(f64::MAX, f64::min)
     }
 
-    /// `cargo test --release -p storage --lib known_crcs_save -- --ignored --nocapture`
+    /// Run with `cargo test --release -p storage --lib bench_crc_combine -- --ignored --nocapture`.
     #[test]
-    #[ignore = "prints figures, of release builds"]
-    fn prints_what_known_crcs_save() {
+    #[ignore = "benchmark; run it in a release build"]
+    fn bench_crc_combine() {
         use std::hint::black_box;
-        let mut random = Random::new(6);
-        let lengths: Vec<usize> = (0..1024).map(|_| random.below(COMMIT_BYTES_MAX as u64) as usize).collect();
+        let mut rng = Random::new(6);
+        let lengths: Vec<usize> = (0..1024).map(|_| rng.below(COMMIT_BYTES_MAX as u64) as usize).collect();
         let (mut crc, mut at) = (0, 0);
         let mut next = || {
             at = (at + 1) % lengths.len();
             lengths[at]
         };
-        let ours = nanoseconds(200_000, || crc = combined(crc, 1, next()));
+        let ours = nanoseconds(200_000, || crc = combine(crc, 1, next()));
         let theirs = nanoseconds(1_000, || crc = crc32c::crc32c_combine(crc, 1, next()));
-        println!("one combine: {ours:.0} ns, the crate's {theirs:.0} ns ({:#x})", black_box(crc));
+        println!("combine: {ours:.0} ns, crc32c crate: {theirs:.0} ns ({:#x})", black_box(crc));
         for length in [512, 1 << 10, 2 << 10, 4 << 10, 8 << 10, 16 << 10, 64 << 10, 128 << 10] {
-            // Whole commits of such batches, of at most the bytes given: the CPU's nearest cache has the small ones.
+            // Fill commits of two sizes with such batches. The small commit fits in the L1 cache.
             for commit_bytes in [16 << 10, COMMIT_BYTES_MAX] {
-                let (batch, header) = batch(&mut random, length);
+                let (batch, header) = batch(&mut rng, length);
                 let (mut buffer, mut ranges) = (vec![0; HEADER_BYTES], Vec::new());
                 while ranges.is_empty() || buffer.len() + 56 + length <= commit_bytes {
                     buffer.extend_from_slice(&[1; 56]);
@@ -221,20 +220,21 @@ mod tests {
                     buffer.extend_from_slice(&batch);
                 }
                 let calls = (32 << 20) / buffer.len() as u32;
-                let each = ranges.len() as f64;
+                let batches = ranges.len() as f64;
                 let read = nanoseconds(calls, || {
                     black_box(BodyCrc::new().finish(black_box(&buffer)));
                 });
                 let known = nanoseconds(calls, || {
                     let mut body = BodyCrc::new();
                     for range in &ranges {
-                        body.take_batch(black_box(&buffer), range.clone(), &header);
+                        body.add_batch(black_box(&buffer), range.clone(), &header);
                     }
                     black_box(body.finish(&buffer));
                 });
-                let (read, known) = (read / each, known / each);
+                let (read, known) = (read / batches, known / batches);
                 println!(
-                    "{length:>6} B, {each:>4} a commit: read {read:>5.0} ns each, known {known:>5.0} ns"
+                    "{length:>6} B, {batches:>4} per commit: full CRC {read:>5.0} ns/batch, combined \
+                     {known:>5.0} ns/batch"
                 );
             }
         }

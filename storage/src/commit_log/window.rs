@@ -1,48 +1,50 @@
-//! How many bytes of commits are on their way to the device at a time.
+//! An adaptive limit on the bytes of commits in flight.
 //!
-//! Some devices take long for each commit and many at once: there commits must overlap. Others take one after the other, and
-//! whatever is on its way only keeps the next one waiting, which may have a small record that somebody waits for. Which it is
-//! shows in how much longer large commits take than the quickest of late.
+//! Some devices have high latency but high parallelism, so commits must overlap. Others process writes
+//! serially, so extra commits in flight only delay the next one, which may hold a small, latency-sensitive
+//! record. The window adapts by comparing the latency of large commits with the lowest recent latency.
 
 use std::time::Duration;
 
 use reactor::Instant;
 
 use crate::limits::{
-    COMMIT_EAGER_BYTES, COMMIT_LATENCY_KEPT, COMMIT_QUEUED_MAX, COMMITS_BYTES_MAX, COMMITS_BYTES_MIN,
+    COMMIT_EAGER_BYTES, COMMIT_LATENCY_PERIOD, COMMIT_QUEUE_DELAY_MAX, COMMIT_WINDOW_BYTES_MAX,
+    COMMIT_WINDOW_BYTES_MIN,
 };
 
-pub(super) struct Window {
+pub(super) struct CommitWindow {
     bytes: usize,
-    /// The quickest commit of this period and of the one before.
-    least: [Duration; 2],
-    period: Instant,
+    /// The lowest commit latency in the current and the previous period.
+    min_latency: [Duration; 2],
+    period_start: Instant,
 }
 
-impl Window {
+impl CommitWindow {
     pub(super) fn new(now: Instant) -> Self {
-        Self { bytes: COMMITS_BYTES_MIN, least: [Duration::MAX; 2], period: now }
+        Self { bytes: COMMIT_WINDOW_BYTES_MIN, min_latency: [Duration::MAX; 2], period_start: now }
     }
 
-    /// Whether so many bytes may be on their way together. Where nobody light waits they are in nobody's way.
-    pub(super) fn takes(&self, bytes: usize, light_waits: bool) -> bool {
-        bytes <= if light_waits { self.bytes } else { COMMITS_BYTES_MAX }
+    /// Returns whether `bytes` may be in flight at once. Without light appends to protect, the maximum window
+    /// applies.
+    pub(super) fn allows(&self, bytes: usize, light_active: bool) -> bool {
+        bytes <= if light_active { self.bytes } else { COMMIT_WINDOW_BYTES_MAX }
     }
 
-    /// Learns from a commit that is durable.
-    pub(super) fn learn(&mut self, bytes: usize, latency: Duration, now: Instant) {
-        if now.since(self.period) >= COMMIT_LATENCY_KEPT {
-            self.least = [Duration::MAX, self.least[0]];
-            self.period = now;
+    /// Adjusts the window for the latency of a completed commit.
+    pub(super) fn record_commit(&mut self, bytes: usize, latency: Duration, now: Instant) {
+        if now.since(self.period_start) >= COMMIT_LATENCY_PERIOD {
+            self.min_latency = [Duration::MAX, self.min_latency[0]];
+            self.period_start = now;
         }
-        self.least[0] = self.least[0].min(latency);
+        self.min_latency[0] = self.min_latency[0].min(latency);
         if bytes < COMMIT_EAGER_BYTES.count() {
             return;
         }
-        let queued = latency.saturating_sub(self.least[0].min(self.least[1]));
+        let queued = latency.saturating_sub(self.min_latency[0].min(self.min_latency[1]));
         let step = self.bytes / 8;
-        let wanted = if queued > COMMIT_QUEUED_MAX { self.bytes - step } else { self.bytes + step };
-        self.bytes = wanted.clamp(COMMITS_BYTES_MIN, COMMITS_BYTES_MAX);
+        let target = if queued > COMMIT_QUEUE_DELAY_MAX { self.bytes - step } else { self.bytes + step };
+        self.bytes = target.clamp(COMMIT_WINDOW_BYTES_MIN, COMMIT_WINDOW_BYTES_MAX);
     }
 }
 
@@ -50,23 +52,24 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// The window after a second of large commits, each of which takes `fixed` and a time for each byte that is on its way.
-    fn after(fixed: Duration, bytes_a_ms: usize) -> usize {
+    /// Returns the window after one second of large commits, each of which takes `fixed` plus a time
+    /// proportional to the bytes in flight.
+    fn settled_window(fixed: Duration, bytes_per_ms: usize) -> usize {
         let mut now = Instant::from_ns(0);
-        let mut window = Window::new(now);
-        window.learn(4096, fixed, now);
+        let mut window = CommitWindow::new(now);
+        window.record_commit(4096, fixed, now);
         while now < Instant::from_ns(1_000_000_000) {
-            let latency = fixed + Duration::from_micros((window.bytes * 1000 / bytes_a_ms) as u64);
+            let latency = fixed + Duration::from_micros((window.bytes * 1000 / bytes_per_ms) as u64);
             now = now + latency;
-            window.learn(1 << 20, latency, now);
+            window.record_commit(1 << 20, latency, now);
         }
         window.bytes
     }
 
     #[test]
-    fn commits_overlap_where_that_costs_no_time() {
-        assert_eq!(after(Duration::from_millis(10), 3 << 20), COMMITS_BYTES_MAX);
-        assert_eq!(after(Duration::from_micros(100), 3 << 20), COMMITS_BYTES_MAX);
-        assert_eq!(after(Duration::from_millis(1), 200 << 10), COMMITS_BYTES_MIN);
+    fn window_grows_only_while_latency_stays_low() {
+        assert_eq!(settled_window(Duration::from_millis(10), 3 << 20), COMMIT_WINDOW_BYTES_MAX);
+        assert_eq!(settled_window(Duration::from_micros(100), 3 << 20), COMMIT_WINDOW_BYTES_MAX);
+        assert_eq!(settled_window(Duration::from_millis(1), 200 << 10), COMMIT_WINDOW_BYTES_MIN);
     }
 }

@@ -1,205 +1,220 @@
-//! One pass over one log.
+//! One compaction pass over one log.
 
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::kafka::record_batch::BatchHeader;
 
-use super::due;
-use super::filter::{Filter, Rules, Verdict};
+use super::eligibility;
+use super::filter::{Filter, FilterParams, Verdict};
 use super::key_map::KeyMap;
-use super::output::Output;
-use super::source::{Old, Source};
-use super::work::Work;
-use crate::checkpointer::record_changes;
+use super::output::SegmentWriter;
+use super::source::{BatchCursor, InputSegment};
+use super::throttle::Throttle;
+use crate::checkpointer::checkpoint_changes;
 use crate::error::StorageError;
 use crate::limits::{
-    CHUNKS_FORGOTTEN_A_TURN, COMPACTION_JOINS_MAX, COMPACTION_SPAN_OF_RETENTION_ONE_IN, HELD_OF_FREE_ONE_IN,
-    HORIZON_AHEAD_MS_MAX, REPLACED_KEPT,
+    CHUNKS_DROPPED_PER_STEP, COMPACTION_GROUP_SEGMENTS_MAX, COMPACTION_SPAN_DIVISOR, DELETE_RETENTION_MS_MAX,
+    REPLACED_SEGMENT_TTL, UNLINKED_SPACE_DIVISOR,
 };
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCore};
-use crate::shard_state::cleaner::Replaced;
-use crate::shard_state::cold_segments::{Way, segment_path};
+use crate::shard_state::cleaner::ReplacedSegment;
+use crate::shard_state::cold_segments::{ReadMode, segment_path};
 use crate::shard_state::handle::Log;
 use crate::types::{Generation, LeaderEpoch, Offset, SegmentId, Timestamp};
-use crate::writeback::turns::turn;
+use crate::writeback::scheduling::lock_maintenance;
 
-const GROWS: &str = "a batch would grow beyond what consumers take: its producer has compressed with a much larger window than usual";
+const BATCH_TOO_LARGE: &str = "the rewritten batch would be too large for consumers; its producer used an unusually large \
+ compression window";
 
-/// Segments side by side that become one.
-struct Group {
-    /// What it will be called.
+/// Adjacent segments that are merged into one.
+struct SegmentGroup {
+    /// The id of the merged segment.
     id: SegmentId,
-    old: Vec<Old>,
+    inputs: Vec<InputSegment>,
     bytes: u64,
     first_timestamp: Timestamp,
 }
 
-/// A pass whose segments the next checkpoint names. However it ends, they are in the log then, or doomed.
+/// A planned compaction pass, whose output segments the next checkpoint lists. When the pass is dropped, each
+/// output is either part of the log or pending deletion.
 pub(super) struct Pass {
-    work: Work,
-    groups: Vec<Group>,
-    /// The last one that got a file.
-    begun: std::cell::Cell<Option<SegmentId>>,
+    throttle: Throttle,
+    groups: Vec<SegmentGroup>,
+    /// The most recent output segment for which a file was created.
+    current_output: std::cell::Cell<Option<SegmentId>>,
 }
 
 impl Pass {
-    /// None when the log is not due, or nothing that makes it so is finished.
+    /// Plans a pass. Returns `None` if the log is not eligible, or if none of the segments that make it
+    /// eligible is finalized.
     pub(super) fn plan(log: &Log) -> Option<Pass> {
         let mut core = log.cell.core.borrow_mut();
-        let due = due::of(&core, &log.store.ages)?;
-        let count = due.segments.min(core.first_unfinished());
+        let due = eligibility::evaluate(&core, &log.store.age_clock)?;
+        let count = due.segments.min(core.first_unfinalized());
         let end = core.segments[count].id.offset();
         if count == 0 || end < core.cleaned_up_to() || (count < due.segments && end == core.cleaned_up_to()) {
             return None;
         }
-        let generation = core.generation_of_pass()?;
-        let groups = groups(&core, count, generation);
-        let being_made = &mut core.cleaning_mut().being_made;
-        assert!(being_made.is_empty(), "one pass at a time");
-        being_made.extend(groups.iter().map(|group| group.id));
+        let generation = core.next_compaction_generation()?;
+        let groups = group_segments(&core, count, generation);
+        let pending_outputs = &mut core.cleaner_mut().pending_outputs;
+        assert!(pending_outputs.is_empty(), "only one compaction pass may run per log");
+        pending_outputs.extend(groups.iter().map(|group| group.id));
         core.changed = true;
         drop(core);
-        log.store.list(&log.cell);
-        log.store.recorded.note_change();
-        Some(Pass { work: Work::new(log), groups, begun: std::cell::Cell::new(None) })
+        log.store.mark_dirty(&log.cell);
+        log.store.checkpoint_progress.require_checkpoint();
+        Some(Pass { throttle: Throttle::new(log), groups, current_output: std::cell::Cell::new(None) })
     }
 
     pub(super) fn log(&self) -> &Log {
-        &self.work.log
+        &self.throttle.log
     }
 
-    /// When that checkpoint is durable.
+    /// Runs the pass. A checkpoint written after [`Self::plan`] must be durable first.
     ///
     /// # Errors
-    /// [`StorageError::Gone`] when the log has changed so that it cannot go on. What was replaced by then stays so.
+    /// [`StorageError::Gone`] if the log changed in a way that invalidates the pass. Segments that were
+    /// already replaced stay replaced.
     pub(super) async fn run(self) -> Result<(), StorageError> {
         let start = self.log().start_offset();
         let result = self.clean().await;
-        // Files that were taken from under it have not failed.
-        let is_in_vain = self.work.go_on().is_err() || self.log().start_offset() != start;
-        result.map_err(|error| if is_in_vain && !error.is_no_space() { StorageError::Gone } else { error })
+        // An I/O error on files that were deleted during the pass is not a failure.
+        let is_aborted = self.throttle.check_valid().is_err() || self.log().start_offset() != start;
+        result.map_err(|error| if is_aborted && !error.is_no_space() { StorageError::Gone } else { error })
     }
 
-    /// Retention goes on beside a pass, and so does whoever deletes records.
-    fn is_deleted(&self, old: &Old) -> bool {
+    /// Returns whether retention or `DeleteRecords`, which both run concurrently with the pass, has deleted
+    /// the segment.
+    fn is_deleted(&self, old: &InputSegment) -> bool {
         old.next_offset <= self.log().start_offset()
     }
 
     async fn clean(&self) -> Result<(), StorageError> {
-        let mut filter = self.learn().await?;
+        let mut filter = self.build_filter().await?;
         let end = Offset(filter.range().end);
-        let left_out = usize::from(planted(Planted::SegmentLeftOut) && self.groups.len() > 1);
-        for group in self.groups.iter().skip(left_out).take_while(|group| group.id.offset() < end) {
-            if group.old.iter().all(|old| self.is_deleted(old)) {
+        let skipped = usize::from(is_injected(InjectedBug::CompactionSkipsSegment) && self.groups.len() > 1);
+        for group in self.groups.iter().skip(skipped).take_while(|group| group.id.offset() < end) {
+            if group.inputs.iter().all(|old| self.is_deleted(old)) {
                 continue;
             }
-            if group.old.len() > 1 || self.changes(group.old[0], &mut filter).await? {
+            if group.inputs.len() > 1 || self.needs_rewrite(group.inputs[0], &mut filter).await? {
                 let (new, removed) = self.write(group, &mut filter).await?;
                 self.swap(group, new).await?;
                 self.log().store.counters.compaction_removed_records.add(removed);
             }
         }
-        self.work.go_on()?;
+        self.throttle.check_valid()?;
         let mut core = self.log().cell.core.borrow_mut();
-        let cleaning = core.cleaning_mut();
-        assert!(cleaning.up_to <= end);
-        (cleaning.up_to, cleaning.horizon, cleaning.put_off) = (end, filter.horizon, None);
+        let cleaner = core.cleaner_mut();
+        assert!(cleaner.cleaned_up_to <= end);
+        (cleaner.cleaned_up_to, cleaner.delete_horizon, cleaner.backoff) = (end, filter.horizon, None);
         Ok(())
     }
 
-    /// Notes the keys of what no pass has had, as many as there is memory for.
-    async fn learn(&self) -> Result<Filter, StorageError> {
-        self.work.go_on()?;
-        let (log, all) = (self.log(), self.groups.iter().flat_map(|group| &group.old));
-        let rules = rules(&log.cell.core.borrow(), log);
-        let end = all.clone().next_back().map_or(0, |last| last.next_offset.0);
+    /// Builds the key map for as much of the dirty range as fits in memory.
+    async fn build_filter(&self) -> Result<Filter, StorageError> {
+        self.throttle.check_valid()?;
+        let (log, inputs) = (self.log(), self.groups.iter().flat_map(|group| &group.inputs));
+        let rules = filter_params(&log.cell.core.borrow(), log);
+        let end = inputs.clone().next_back().map_or(0, |last| last.next_offset.0);
         let from = rules.cleaned_up_to.max(rules.log_start).min(end);
         let bytes = log.store.cleaner.config.get().ok_or(StorageError::Gone)?.buffer_bytes;
         let mut filter = Filter::new(log, KeyMap::new(from..end, bytes).await, rules);
-        for old in all.filter(|old| old.next_offset.0 > from && !self.is_deleted(old)) {
+        for old in inputs.filter(|old| old.next_offset.0 > from && !self.is_deleted(old)) {
             if old.id.base.0 >= filter.range().end {
                 break;
             }
-            let mut source = Source::open(&self.work, *old, Offset(from)).await?;
+            let mut source = BatchCursor::open(&self.throttle, *old, Offset(from)).await?;
             while let Some(header) =
                 source.next().await?.filter(|header| header.base_offset < filter.range().end)
             {
-                let is_aborted = source.is_aborted(&header) && !planted(Planted::AbortedKeyCounts);
+                let is_aborted = source.is_aborted(&header) && !is_injected(InjectedBug::AbortedKeyCounts);
                 if header.next_offset() > from && !header.attributes.is_control() && !is_aborted {
-                    filter.learn(&header, source.batch()).await.map_err(|error| source.damaged(&error))?;
+                    filter
+                        .add_keys(&header, source.batch())
+                        .await
+                        .map_err(|error| source.corruption(&error))?;
                 }
             }
         }
         Ok(filter)
     }
 
-    /// Whether anything of a segment changes. Mostly its first batches tell; one of keys that come once is never written again.
-    async fn changes(&self, old: Old, filter: &mut Filter) -> Result<bool, StorageError> {
-        let mut source = Source::open(&self.work, old, filter.log_start()).await?;
+    /// Returns whether compaction would change the segment. The first few batches usually decide this. A
+    /// segment with only unique keys is never rewritten.
+    async fn needs_rewrite(&self, old: InputSegment, filter: &mut Filter) -> Result<bool, StorageError> {
+        let mut source = BatchCursor::open(&self.throttle, old, filter.log_start()).await?;
         if source.has_skipped_records() {
             return Ok(true);
         }
         while let Some(header) = source.next().await?.filter(|header| header.base_offset < filter.range().end)
         {
-            match filter.judge(&header, &source).await.map_err(|error| source.damaged(&error))? {
-                Verdict::Stays if plain(&header) == header => {}
-                Verdict::Goes if header.is_hole() => {}
-                Verdict::Stays | Verdict::Goes | Verdict::Changes { .. } => return Ok(true),
+            match filter.classify(&header, &source).await.map_err(|error| source.corruption(&error))? {
+                Verdict::Retain if retained_header(&header) == header => {}
+                Verdict::Discard if header.is_empty_batch() => {}
+                Verdict::Retain | Verdict::Discard | Verdict::Rewrite { .. } => return Ok(true),
             }
         }
         Ok(false)
     }
 
-    /// The new segment, durable but for its name, and how many records it lacks.
-    async fn write(&self, group: &Group, filter: &mut Filter) -> Result<(Segment, u64), StorageError> {
-        self.work.go_on()?;
-        self.begun.set(Some(group.id));
-        let mut output = Output::create(&self.work, group.id, group.bytes).await?;
+    /// Writes and syncs the merged segment, but not its directory. Also returns the number of records
+    /// removed.
+    async fn write(&self, group: &SegmentGroup, filter: &mut Filter) -> Result<(Segment, u64), StorageError> {
+        self.throttle.check_valid()?;
+        self.current_output.set(Some(group.id));
+        let mut output = SegmentWriter::create(&self.throttle, group.id, group.bytes).await?;
         let mut removed = 0;
-        for old in &group.old {
+        for old in &group.inputs {
             if self.is_deleted(old) {
-                output.leave_out(old.next_offset.0, LeaderEpoch::NONE.0).await?;
+                output.skip_to(old.next_offset.0, LeaderEpoch::NONE.0).await?;
                 continue;
             }
-            let mut source = Source::open(&self.work, *old, filter.log_start()).await?;
+            let mut source = BatchCursor::open(&self.throttle, *old, filter.log_start()).await?;
             let mut is_first = true;
             while let Some(header) = source.next().await? {
                 let (batch, epoch) = (source.batch(), header.partition_leader_epoch);
                 if std::mem::take(&mut is_first) && header.base_offset > old.id.base.0 {
-                    // What lies before is below the log start.
-                    output.leave_out(header.base_offset, epoch).await?;
+                    // The skipped offsets are below the log start offset.
+                    output.skip_to(header.base_offset, epoch).await?;
                 }
-                let staying =
-                    match filter.judge(&header, &source).await.map_err(|error| source.damaged(&error))? {
-                        Verdict::Stays => {
-                            output.push(&plain(&header), batch).await.map(|()| header.record_count)?
-                        }
-                        Verdict::Goes => output.leave_out(header.next_offset(), epoch).await.map(|()| 0)?,
-                        Verdict::Changes { horizon } => {
-                            let new = filter.rewrite(&header, batch, horizon).await;
-                            let new = new.map_err(|error| source.damaged(&error))?;
-                            let (header, batch) = new.ok_or_else(|| source.refused(GROWS))?;
-                            output.push(&plain(&header), &batch).await.map(|()| header.record_count)?
-                        }
-                    };
-                removed += u64::try_from(header.record_count - staying).unwrap_or(0);
+                let retained = match filter
+                    .classify(&header, &source)
+                    .await
+                    .map_err(|error| source.corruption(&error))?
+                {
+                    Verdict::Retain => {
+                        output.push(&retained_header(&header), batch).await.map(|()| header.record_count)?
+                    }
+                    Verdict::Discard => output.skip_to(header.next_offset(), epoch).await.map(|()| 0)?,
+                    Verdict::Rewrite { horizon } => {
+                        let new = filter.rewrite(&header, batch, horizon).await;
+                        let new = new.map_err(|error| source.corruption(&error))?;
+                        let (header, batch) = new.ok_or_else(|| source.uncleanable(BATCH_TOO_LARGE))?;
+                        output.push(&retained_header(&header), &batch).await.map(|()| header.record_count)?
+                    }
+                };
+                removed += u64::try_from(header.record_count - retained).unwrap_or(0);
             }
         }
         Ok((output.finish().await?, removed))
     }
 
-    /// An answer for a slow consumer is read when it is sent. Without this one of many partitions might never get a whole one.
-    async fn keep_open(&self, group: &Group) {
+    /// Keeps the replaced files open for a while if consumers are active. A response to a slow consumer reads
+    /// its files as it is sent, so a consumer of many partitions might otherwise never receive a complete
+    /// response.
+    async fn keep_open(&self, group: &SegmentGroup) {
         let log = self.log();
-        let read_at = log.cell.core.borrow().cleaning.as_ref().and_then(|cleaning| cleaning.read_at);
-        if read_at.is_none_or(|at| at.elapsed() >= REPLACED_KEPT) {
+        let read_at = log.cell.core.borrow().cleaner.as_ref().and_then(|cleaning| cleaning.last_read_at);
+        if read_at.is_none_or(|at| at.elapsed() >= REPLACED_SEGMENT_TTL) {
             return;
         }
-        for old in group.old.iter().filter(|old| !self.is_deleted(old)) {
-            match log.store.cold.file(log, old.id, Way::Send).await.map(|file| file.share()) {
-                Ok(file) if !file.is_one_of_few() => {
-                    let until = reactor::now() + REPLACED_KEPT;
-                    log.store.cleaner.keep_replaced(Replaced {
+        for old in group.inputs.iter().filter(|old| !self.is_deleted(old)) {
+            match log.store.cold.file(log, old.id, ReadMode::Sequential).await.map(|file| file.share()) {
+                Ok(file) if !file.uses_scarce_descriptor() => {
+                    let until = reactor::now() + REPLACED_SEGMENT_TTL;
+                    log.store.cleaner.keep_replaced(ReplacedSegment {
                         log: log.id(),
                         segment: old.id,
                         file,
@@ -207,58 +222,59 @@ impl Pass {
                         until,
                     });
                 }
-                // Such a consumer connects anew.
+                // File descriptors are scarce. An affected consumer will reconnect.
                 _ => return,
             }
         }
     }
 
-    /// Lets the new segment take the place of the old ones, of those that are left.
-    async fn swap(&self, group: &Group, mut new: Segment) -> Result<(), StorageError> {
+    /// Replaces the group's remaining input segments with the new segment.
+    async fn swap(&self, group: &SegmentGroup, mut new: Segment) -> Result<(), StorageError> {
         let (inner, cell) = (&self.log().store, &self.log().cell);
-        let behind = SegmentId::new(new.next_offset.0, 0);
-        // Unless the log was cut, what memory has of these is a copy.
-        while self.work.go_on().is_ok()
-            && cell.core.borrow_mut().tail.forget_some_below(behind, CHUNKS_FORGOTTEN_A_TURN)
+        let next_segment = SegmentId::new(new.next_offset.0, 0);
+        // Unless the log was truncated, the tail cache holds only copies of these segments.
+        while self.throttle.check_valid().is_ok()
+            && cell.core.borrow_mut().tail.drop_some_below(next_segment, CHUNKS_DROPPED_PER_STEP)
         {
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
         let held = group.bytes + inner.cleaner.replaced_bytes();
-        let is_short = !inner.has_space_for(&self.log().folder(), HELD_OF_FREE_ONE_IN * held);
-        if is_short {
+        let is_low_on_space = !inner.has_space_for(&self.log().dir(), UNLINKED_SPACE_DIVISOR * held);
+        if is_low_on_space {
             inner.cleaner.close_replaced(|_| true);
         } else {
             self.keep_open(group).await;
         }
-        // A checkpoint syncs names first: one that is under way would say more than it has synced.
-        let turn = turn(inner).await?;
-        self.work.go_on()?;
-        let dir = self.log().folder();
+        // A checkpoint syncs directories first, so one in progress would record a segment whose directory
+        // entry it has not synced.
+        let lock = lock_maintenance(inner).await?;
+        self.throttle.check_valid()?;
+        let dir = self.log().dir();
         {
             let mut core = cell.core.borrow_mut();
-            if core.cutting.is_some() {
+            if core.truncation.is_some() {
                 return Err(StorageError::Gone);
             }
             if new.next_offset <= core.start {
-                core.cleaning_mut().being_made.retain(|id| *id != new.id);
-                core.doomed.push(new.id);
+                core.cleaner_mut().pending_outputs.retain(|id| *id != new.id);
+                core.pending_deletion.push(new.id);
                 drop(core);
-                inner.note_doomed(cell);
+                inner.schedule_deletion(cell);
                 return Ok(());
             }
-            date(&mut new, group.old.iter().filter_map(|old| core.segment(old.id)));
-            core.swap(new);
+            inherit_timestamps(&mut new, group.inputs.iter().filter_map(|old| core.segment(old.id)));
+            core.replace_segments(new);
         }
         inner.unsynced_dirs.borrow_mut().insert(dir.clone().into());
-        inner.recorded.note_change();
-        inner.note_doomed(cell);
-        if planted(Planted::UnlinkBeforeCheckpoint) {
-            let _ = reactor::fs::remove_file(&segment_path(&dir, group.old[0].id, "log")).await;
+        inner.checkpoint_progress.require_checkpoint();
+        inner.schedule_deletion(cell);
+        if is_injected(InjectedBug::UnlinkBeforeCheckpoint) {
+            let _ = reactor::fs::remove_file(&segment_path(&dir, group.inputs[0].id, "log")).await;
         }
-        drop(turn);
-        // Else the old files go within seconds, with those of other passes.
-        if is_short {
-            record_changes(inner).await.map_err(|_| StorageError::Gone)?;
+        drop(lock);
+        // With enough space, the old files are unlinked within seconds, together with those of other passes.
+        if is_low_on_space {
+            checkpoint_changes(inner).await.map_err(|_| StorageError::Gone)?;
         }
         Ok(())
     }
@@ -268,55 +284,57 @@ impl Drop for Pass {
     fn drop(&mut self) {
         let (inner, cell) = (&self.log().store, &self.log().cell);
         let mut core = cell.core.borrow_mut();
-        let left = std::mem::take(&mut core.cleaning_mut().being_made);
-        core.doomed.extend(self.begun.get().filter(|begun| left.contains(begun)));
+        let unfinished = std::mem::take(&mut core.cleaner_mut().pending_outputs);
+        core.pending_deletion.extend(self.current_output.get().filter(|id| unfinished.contains(id)));
         core.changed = true;
-        let is_there = core.health != Health::Gone;
+        let is_live = core.health != Health::Gone;
         drop(core);
-        if is_there {
-            inner.list(cell);
-            inner.note_doomed(cell);
+        if is_live {
+            inner.mark_dirty(cell);
+            inner.schedule_deletion(cell);
         }
     }
 }
 
-/// The header of a batch that stays: if it is of a transaction, that has committed.
-fn plain(own: &BatchHeader) -> BatchHeader {
-    if !own.attributes.is_transactional() || own.attributes.is_control() {
-        return *own;
+/// Returns the header for a retained batch, with the transactional flag cleared. Only committed transactional
+/// batches are retained.
+fn retained_header(original: &BatchHeader) -> BatchHeader {
+    if !original.attributes.is_transactional() || original.attributes.is_control() {
+        return *original;
     }
-    let header = BatchHeader { attributes: own.attributes.without_transaction(), ..*own };
-    BatchHeader { crc: crate::crc::crc_with(&header, own), ..header }
+    let header = BatchHeader { attributes: original.attributes.without_transaction(), ..*original };
+    BatchHeader { crc: crate::crc::crc_with_header(&header, original), ..header }
 }
 
-/// So many of the first segments, as many together as one may hold.
-fn groups(core: &LogCore, count: usize, generation: Generation) -> Vec<Group> {
+/// Groups the first `count` segments so that each group fits in one segment.
+fn group_segments(core: &LogCore, count: usize, generation: Generation) -> Vec<SegmentGroup> {
     let config = &core.config;
-    // A segment goes when its newest record is old: one that is joined again and again would never.
+    // Retention goes by a segment's newest record, so a segment that is merged again and again would never
+    // expire.
     let span_ms =
-        config.retention_ms.map(|kept| config.segment_ms.max(kept / COMPACTION_SPAN_OF_RETENTION_ONE_IN));
-    let mut groups: Vec<Group> = Vec::new();
+        config.retention_ms.map(|retention_ms| config.segment_ms.max(retention_ms / COMPACTION_SPAN_DIVISOR));
+    let mut groups: Vec<SegmentGroup> = Vec::new();
     for segment in core.segments.range(..count) {
-        let old = Old::of(segment);
-        let has_room = |group: &&mut Group| {
+        let old = InputSegment::from_segment(segment);
+        let fits = |group: &&mut SegmentGroup| {
             let is_near = |span_ms| {
                 segment
-                    .newest()
+                    .retention_timestamp()
                     .is_some_and(|newest| newest.saturating_ms_since(group.first_timestamp) <= span_ms)
             };
             group.bytes + old.bytes <= config.segment_bytes
-                && group.old.len() < COMPACTION_JOINS_MAX.count()
+                && group.inputs.len() < COMPACTION_GROUP_SEGMENTS_MAX.count()
                 && Offset(old.next_offset.0 - 1).relative_to(group.id.base).is_some()
                 && span_ms.is_none_or(is_near)
         };
-        if let Some(group) = groups.last_mut().filter(has_room) {
-            group.old.push(old);
+        if let Some(group) = groups.last_mut().filter(fits) {
+            group.inputs.push(old);
             group.bytes += old.bytes;
         } else {
             let id = SegmentId { generation, ..old.id };
-            groups.push(Group {
+            groups.push(SegmentGroup {
                 id,
-                old: vec![old],
+                inputs: vec![old],
                 bytes: old.bytes,
                 first_timestamp: segment.first_timestamp,
             });
@@ -325,27 +343,29 @@ fn groups(core: &LogCore, count: usize, generation: Generation) -> Vec<Group> {
     groups
 }
 
-fn rules(core: &LogCore, log: &Log) -> Rules {
-    let kept_ms = core.config.compaction.map(|config| config.delete_retention_ms);
-    let kept_ms = kept_ms.filter(|kept_ms| *kept_ms < HORIZON_AHEAD_MS_MAX);
-    Rules {
+fn filter_params(core: &LogCore, log: &Log) -> FilterParams {
+    let delete_retention_ms = core.config.compaction.map(|config| config.delete_retention_ms);
+    let delete_retention_ms =
+        delete_retention_ms.filter(|delete_retention_ms| *delete_retention_ms < DELETE_RETENTION_MS_MAX);
+    FilterParams {
         log_start: core.start.0,
         cleaned_up_to: core.cleaned_up_to().0,
-        last: core.committed().0 - 1,
-        cleaned_everywhere: core.cleaned_everywhere().0,
+        last_offset: core.committed().0 - 1,
+        cleaned_on_all_replicas: core.cleaned_on_all_replicas().0,
         is_replicated: core.high_watermark.is_some(),
-        now: log.store.ages.now(),
-        kept_ms,
+        now: log.store.age_clock.now(),
+        delete_retention_ms,
     }
 }
 
-/// A segment is as old as the newest record that the old ones ever had, also when that has gone: so retention goes on as it would have.
-fn date<'a>(new: &mut Segment, old: impl Iterator<Item = &'a Segment> + Clone) {
-    new.largest = old.clone().filter_map(|old| old.largest).max();
+/// Gives the merged segment the timestamps of its inputs, including those of removed records, so that
+/// compaction does not affect retention.
+fn inherit_timestamps<'a>(new: &mut Segment, old: impl Iterator<Item = &'a Segment> + Clone) {
+    new.max_timestamp = old.clone().filter_map(|old| old.max_timestamp).max();
     new.first_timestamp = old.clone().map(|old| old.first_timestamp).min().unwrap_or(Timestamp::NONE);
-    new.opened = old.clone().next().map_or(Timestamp::NONE, |first| first.opened);
-    // What nobody knows is asked of the new file.
-    if old.clone().all(|old| old.newest().is_some()) {
-        new.touched = old.map(|old| old.touched).max().unwrap_or(Timestamp::NONE);
+    new.opened_at = old.clone().next().map_or(Timestamp::NONE, |first| first.opened_at);
+    // If any input's age is unknown, the new file's modification time is used later.
+    if old.clone().all(|old| old.retention_timestamp().is_some()) {
+        new.modified_at = old.map(|old| old.modified_at).max().unwrap_or(Timestamp::NONE);
     }
 }

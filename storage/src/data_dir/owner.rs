@@ -1,8 +1,9 @@
-//! Whose the folder of commit logs is, where that is not the data folder (`commit.log.dir`).
+//! Records which data directory owns a separate commit log directory (`commit.log.dir`).
 //!
-//! It is locked like the data folder, and has a file `owner` that names the data folder: by the identity in that folder's file
-//! `id`, which a copy of the folder has too, and by which file on which disk that is, which no copy has. `owner` also says which
-//! file it is itself: one that is not was copied with the folder it is in, and nobody else uses that.
+//! The commit log directory is locked like the data directory, and has an `owner` file that identifies the
+//! data directory in two ways: by the content of its `id` file, which a copy shares, and by that file's inode
+//! and creation time (`id_file`), which a copy does not. `owner` also records its own inode and creation time
+//! (`own`). If they do not match, the commit log directory is itself a copy, which no other broker uses.
 //!
 //! ```text
 //! owner: commit logs of the data folder /var/lib/corelane
@@ -11,124 +12,139 @@
 //!        own 12 1700000000000000001
 //! ```
 //!
-//! Folders of versions before have no such file; they get it. But not before a store has gone on with the commit logs that are in
-//! such a folder: somebody else's would be refused to him then.
+//! Directories from older versions have no `owner` file. It is added only after a store has successfully
+//! recovered from their commit logs, so that a misconfigured broker cannot lock out the real owner.
 
 use std::path::{Path, PathBuf};
 
-use reactor::fs::{self, Identity};
+use reactor::fs::{self, FileIdentity};
 
-use super::gone::shard_number;
-use crate::data_dir::{LOCK, read_text, replace};
+use super::shard_removal::shard_number;
+use crate::data_dir::{LOCK_FILE, read_text, replace_file};
 use crate::error::StorageError;
 
-const ID: &str = "id";
-const OWNER: &str = "owner";
-const TITLE: &str = "commit logs of the data folder ";
+const ID_FILE: &str = "id";
+const OWNER_FILE: &str = "owner";
+const FIRST_LINE_PREFIX: &str = "commit logs of the data folder ";
 
-/// What `owner` says.
+/// The content of the `owner` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Mark {
+struct OwnerRecord {
     data: PathBuf,
     id: String,
-    its: Identity,
-    own: Identity,
+    id_file: FileIdentity,
+    owner_file: FileIdentity,
 }
 
-/// Looks whether the commit logs of a data folder may be in `dir`, and notes durably that they are, unless there are some that may
-/// be somebody else's. Both are locked.
+/// Checks that `dir` may hold the commit logs of the data directory `data`, and durably records the
+/// ownership. Nothing is recorded if `dir` already has commit logs of unknown ownership. Both directories
+/// must be locked.
 ///
 /// # Errors
-/// [`StorageError::NotOurs`], which says whose it is.
+/// [`StorageError::ForeignDirectory`], naming the actual owner.
 pub(crate) async fn claim(data: &Path, dir: &Path) -> Result<(), StorageError> {
-    let (id, its) = match identity(data).await {
-        // A folder of a version before, on a disk that is full.
+    let (id, id_file) = match load_or_create_id(data).await {
+        // The directory is from an older version, and the disk is full.
         Err(error) if error.is_no_space() && read(dir).await?.is_none() => {
-            tracing::warn!(%error, "no space to note whose the commit logs are, the next start does");
+            tracing::warn!(%error, "no space to record the owner of the commit log directory; will retry at the next start");
             return Ok(());
         }
-        known => known?,
+        result => result?,
     };
-    match marked(data, dir, &id, Some(its)).await? {
-        Marked::AsIs => return Ok(()),
-        Marked::Moved => {
-            tracing::info!(folder = %dir.display(), "the commit logs go on in a folder that was moved or copied");
+    match ownership(data, dir, &id, Some(id_file)).await? {
+        Ownership::Unchanged => return Ok(()),
+        Ownership::Moved => {
+            tracing::info!(folder = %dir.display(), "commit log directory was moved or copied; updating its owner");
         }
-        Marked::Not if has_commit_logs(dir)? => return Ok(()),
-        Marked::Not => {}
+        Ownership::Unclaimed if has_commit_logs(dir)? => return Ok(()),
+        Ownership::Unclaimed => {}
     }
-    note(data, dir, &id, its).await
+    write_if_space(data, dir, &id, id_file).await
 }
 
-/// A store has gone on with its commit log in `dir`: notes durably whose it is, if nobody has.
-pub(crate) async fn keep(data: &Path, dir: &Path) -> Result<(), StorageError> {
+/// Durably records the ownership of `dir` if it has no owner yet. Call this after a store has recovered from
+/// its commit log there.
+pub(crate) async fn confirm(data: &Path, dir: &Path) -> Result<(), StorageError> {
     if read(dir).await?.is_some() {
         return Ok(());
     }
-    match identity(data).await {
+    match load_or_create_id(data).await {
         Err(error) if error.is_no_space() => Ok(()),
-        known => {
-            let (id, its) = known?;
-            note(data, dir, &id, its).await
+        result => {
+            let (id, id_file) = result?;
+            write_if_space(data, dir, &id, id_file).await
         }
     }
 }
 
-async fn note(data: &Path, dir: &Path, id: &str, its: Identity) -> Result<(), StorageError> {
-    match write(data, dir, id, its).await {
+async fn write_if_space(
+    data: &Path,
+    dir: &Path,
+    id: &str,
+    id_file: FileIdentity,
+) -> Result<(), StorageError> {
+    match write(data, dir, id, id_file).await {
         Err(error) if error.is_no_space() => {
-            tracing::warn!(%error, "no space to note whose the commit logs are, the next start does");
+            tracing::warn!(%error, "no space to record the owner of the commit log directory; will retry at the next start");
             Ok(())
         }
         written => written,
     }
 }
 
-/// Refuses a folder that has the commit logs of another data folder. Changes nothing.
-pub(crate) async fn refuse_anothers(data: &Path, dir: &Path) -> Result<(), StorageError> {
-    let path = data.join(ID);
+/// Fails if `dir` holds the commit logs of another data directory. Changes nothing.
+pub(crate) async fn check_owner(data: &Path, dir: &Path) -> Result<(), StorageError> {
+    let path = data.join(ID_FILE);
     let id = read_text(&path).await?.unwrap_or_default();
-    marked(data, dir, id.trim(), identity_of(&path).await?).await.map(drop)
+    ownership(data, dir, id.trim(), identity_of(&path).await?).await.map(drop)
 }
 
-/// Whether a folder says that it has the commit logs of a data folder.
-enum Marked {
-    /// And neither was moved since.
-    AsIs,
+/// How a directory's `owner` file relates to a data directory.
+enum Ownership {
+    /// The data directory is the owner, and neither directory has moved.
+    Unchanged,
     Moved,
-    Not,
+    Unclaimed,
 }
 
-/// Refuses the mark of another data folder than that with this identity.
-async fn marked(data: &Path, dir: &Path, id: &str, its: Option<Identity>) -> Result<Marked, StorageError> {
-    let Some((mark, here)) = read(dir).await? else { return Ok(Marked::Not) };
-    if mark.id != id {
-        let what = format!(
-            "it has the commit logs of the data folder {}; take another folder, or empty this one if that data folder is no \
-             more",
-            mark.data.display()
+/// Compares the `owner` file of `dir` with the given identity. Fails if it names another data directory.
+async fn ownership(
+    data: &Path,
+    dir: &Path,
+    id: &str,
+    id_file: Option<FileIdentity>,
+) -> Result<Ownership, StorageError> {
+    let Some((owner, actual)) = read(dir).await? else { return Ok(Ownership::Unclaimed) };
+    if owner.id != id {
+        let reason = format!(
+            "it holds the commit logs of data directory {}; choose another directory, or empty this \
+             one if that data directory no longer exists",
+            owner.data.display()
         );
-        return Err(StorageError::not_ours(dir, what));
+        return Err(StorageError::foreign_dir(dir, reason));
     }
-    let is_its = Some(mark.its) == its;
-    if is_its && mark.own == here {
-        return Ok(Marked::AsIs);
+    let is_same_id_file = Some(owner.id_file) == id_file;
+    if is_same_id_file && owner.owner_file == actual {
+        return Ok(Ownership::Unchanged);
     }
-    if !is_its && mark.own == here && identity_of(&mark.data.join(ID)).await? == Some(mark.its) {
-        let what = format!(
-            "it has the commit logs of the data folder {}, of which {} is a copy: copy this folder too, and start the copy with \
-             that as commit.log.dir",
-            mark.data.display(),
+    if !is_same_id_file
+        && owner.owner_file == actual
+        && identity_of(&owner.data.join(ID_FILE)).await? == Some(owner.id_file)
+    {
+        let reason = format!(
+            "it holds the commit logs of data directory {}, of which {} is a copy; copy this \
+             directory too, and set commit.log.dir of the copy to it",
+            owner.data.display(),
             data.display()
         );
-        return Err(StorageError::not_ours(dir, what));
+        return Err(StorageError::foreign_dir(dir, reason));
     }
-    Ok(Marked::Moved)
+    Ok(Ownership::Moved)
 }
 
-/// Whether there are commit logs in a folder, whoever's.
+/// Returns whether `dir` contains commit logs of any broker.
 fn has_commit_logs(dir: &Path) -> Result<bool, StorageError> {
-    let read = |dir: &Path| fs::read_dir(dir).map_err(StorageError::io("read folder", dir));
+    let read = |dir: &Path| fs::read_dir(dir).map_err(StorageError::io("read directory", dir));
     for shard in read(dir)?.iter().filter(|entry| entry.is_dir) {
         if shard.name.to_str().and_then(shard_number).is_some() && !read(&dir.join(&shard.name))?.is_empty() {
             return Ok(true);
@@ -137,102 +153,110 @@ fn has_commit_logs(dir: &Path) -> Result<bool, StorageError> {
     Ok(false)
 }
 
-/// Refuses a data folder in which somebody has commit logs.
-pub(crate) async fn refuse_commit_logs(data: &Path) -> Result<(), StorageError> {
-    let Some((mark, _)) = read(data).await? else { return Ok(()) };
-    let what =
-        format!("it has the commit logs of the data folder {}; take another folder", mark.data.display());
-    Err(StorageError::not_ours(data, what))
+/// Fails if the data directory `data` is in use as a commit log directory.
+pub(crate) async fn check_not_commit_log_dir(data: &Path) -> Result<(), StorageError> {
+    let Some((owner, _)) = read(data).await? else { return Ok(()) };
+    let reason = format!(
+        "it holds the commit logs of data directory {}; choose another directory",
+        owner.data.display()
+    );
+    Err(StorageError::foreign_dir(data, reason))
 }
 
-/// Refuses a folder in a folder that another running broker has, or around such a one. `own` is none of another.
-pub(crate) fn refuse_nested(dir: &Path, own: Option<&Path>) -> Result<(), StorageError> {
-    let canonical = |dir: &Path| fs::canonical(dir).map_err(StorageError::io("look at", dir));
-    let (place, own) = (canonical(dir)?, own.map(canonical).transpose()?);
+/// Fails if another running broker has locked an ancestor or a direct child of `dir`. `own` is this broker's
+/// other directory, which is exempt.
+pub(crate) fn check_not_nested(dir: &Path, own: Option<&Path>) -> Result<(), StorageError> {
+    let canonical = |dir: &Path| fs::canonical(dir).map_err(StorageError::io("stat", dir));
+    let (resolved, own) = (canonical(dir)?, own.map(canonical).transpose()?);
     let holder = |other: &Path| {
         let foreign = own.as_deref() != Some(other);
-        foreign.then(|| fs::lock_holder(other, LOCK)).flatten()
+        foreign.then(|| fs::lock_holder(other, LOCK_FILE)).flatten()
     };
-    for above in place.ancestors().skip(1) {
-        if let Some(holder) = holder(above) {
-            let what = format!(
-                "it is in {}, which another broker has ({holder}); take one beside it",
-                above.display()
+    for ancestor in resolved.ancestors().skip(1) {
+        if let Some(holder) = holder(ancestor) {
+            let reason = format!(
+                "it is inside {}, which another broker uses ({holder}); choose a directory outside it",
+                ancestor.display()
             );
-            return Err(StorageError::not_ours(dir, what));
+            return Err(StorageError::foreign_dir(dir, reason));
         }
     }
-    let entries = fs::read_dir(&place).map_err(StorageError::io("read folder", dir))?;
+    let entries = fs::read_dir(&resolved).map_err(StorageError::io("read directory", dir))?;
     for entry in entries.iter().filter(|entry| entry.is_dir) {
-        let inside = place.join(&entry.name);
+        let inside = resolved.join(&entry.name);
         if let Some(holder) = holder(&inside) {
-            let what =
-                format!("{} in it is another broker's ({holder}); take one beside it", inside.display());
-            return Err(StorageError::not_ours(dir, what));
+            let reason = format!(
+                "its subdirectory {} is used by another broker ({holder}); choose a directory that \
+                 does not contain it",
+                inside.display()
+            );
+            return Err(StorageError::foreign_dir(dir, reason));
         }
     }
     Ok(())
 }
 
-/// The identity of a data folder, which is made if there is none, and that of the file that has it.
-async fn identity(data: &Path) -> Result<(String, Identity), StorageError> {
-    let path = data.join(ID);
+/// Returns the id of a data directory, creating it if necessary, and the identity of the `id` file.
+async fn load_or_create_id(data: &Path) -> Result<(String, FileIdentity), StorageError> {
+    let path = data.join(ID_FILE);
     if read_text(&path).await?.is_none_or(|id| id.trim().is_empty()) {
         let id = format!("{:016x}{:016x}\n", reactor::random_u64(), reactor::random_u64());
-        replace(data, ID, |_| id).await?;
+        replace_file(data, ID_FILE, |_| id).await?;
     }
     let id = read_text(&path).await?.unwrap_or_default().trim().to_owned();
     let file = identity_of(&path).await?;
-    let missing = || StorageError::corrupt(&path, "the file just written is not there");
+    let missing = || StorageError::corrupt(&path, "the file is missing right after it was written");
     Ok((id, file.ok_or_else(missing)?))
 }
 
-async fn identity_of(path: &Path) -> Result<Option<Identity>, StorageError> {
+async fn identity_of(path: &Path) -> Result<Option<FileIdentity>, StorageError> {
     match fs::metadata(path).await {
-        Ok(known) => Ok(Some(known.identity)),
+        Ok(metadata) => Ok(Some(metadata.identity)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        // Of a folder that is no more: a disk that is gone, or one that only another user sees.
+        // The directory is inaccessible, for example because its disk is gone or it belongs to another user.
         Err(error) => {
-            tracing::debug!(%error, path = %path.display(), "not looked at");
+            tracing::debug!(%error, path = %path.display(), "failed to stat file");
             Ok(None)
         }
     }
 }
 
-/// The mark in a folder, and which file it is.
-async fn read(dir: &Path) -> Result<Option<(Mark, Identity)>, StorageError> {
-    let path = dir.join(OWNER);
+/// Reads the `owner` file of `dir`, and returns it with the file's actual identity.
+async fn read(dir: &Path) -> Result<Option<(OwnerRecord, FileIdentity)>, StorageError> {
+    let path = dir.join(OWNER_FILE);
     let Some(text) = read_text(&path).await? else { return Ok(None) };
-    let mark =
-        parse(&text).ok_or_else(|| StorageError::corrupt(&path, "it does not say whose the folder is"))?;
-    let here = identity_of(&path).await?;
-    Ok(here.map(|here| (mark, here)))
+    let owner = parse(&text).ok_or_else(|| StorageError::corrupt(&path, "invalid owner file"))?;
+    let actual = identity_of(&path).await?;
+    Ok(actual.map(|actual| (owner, actual)))
 }
 
-async fn write(data: &Path, dir: &Path, id: &str, its: Identity) -> Result<(), StorageError> {
-    let data = fs::canonical(data).map_err(StorageError::io("look at", data))?;
-    replace(dir, OWNER, |own| format(&Mark { data, id: id.to_owned(), its, own })).await
+async fn write(data: &Path, dir: &Path, id: &str, id_file: FileIdentity) -> Result<(), StorageError> {
+    let data = fs::canonical(data).map_err(StorageError::io("stat", data))?;
+    replace_file(dir, OWNER_FILE, |own| {
+        format(&OwnerRecord { data, id: id.to_owned(), id_file, owner_file: own })
+    })
+    .await
 }
 
-fn format(mark: &Mark) -> String {
-    let Mark { data, id, its, own } = mark;
+fn format(owner: &OwnerRecord) -> String {
+    let OwnerRecord { data, id, id_file, owner_file: own } = owner;
     let data = data.display().to_string().replace('\n', " ");
-    let files =
-        [("its", its), ("own", own)].map(|(name, file)| format!("{name} {} {}\n", file.inode, file.made_ns));
-    format!("{TITLE}{data}\nid {id}\n{}", files.concat())
+    let files = [("its", id_file), ("own", own)]
+        .map(|(name, file)| format!("{name} {} {}\n", file.inode, file.created_ns));
+    format!("{FIRST_LINE_PREFIX}{data}\nid {id}\n{}", files.concat())
 }
 
-fn parse(text: &str) -> Option<Mark> {
+fn parse(text: &str) -> Option<OwnerRecord> {
     let after = |start: &str| text.lines().find_map(|line| line.strip_prefix(start));
     let file = |name: &str| {
-        let (inode, made) = after(name)?.split_once(' ')?;
-        Some(Identity { inode: inode.parse().ok()?, made_ns: made.trim().parse().ok()? })
+        let (inode, created) = after(name)?.split_once(' ')?;
+        Some(FileIdentity { inode: inode.parse().ok()?, created_ns: created.trim().parse().ok()? })
     };
-    Some(Mark {
-        data: PathBuf::from(after(TITLE)?),
+    Some(OwnerRecord {
+        data: PathBuf::from(after(FIRST_LINE_PREFIX)?),
         id: after("id ")?.trim().to_owned(),
-        its: file("its ")?,
-        own: file("own ")?,
+        id_file: file("its ")?,
+        owner_file: file("own ")?,
     })
 }
 
@@ -241,11 +265,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_read_as_it_was_written() {
-        let its = Identity { inode: 7, made_ns: 1 << 60 };
-        let own = Identity { inode: 8, made_ns: 0 };
-        let mark = Mark { data: PathBuf::from("/a b/c"), id: "00ff".to_owned(), its, own };
-        assert_eq!(parse(&format(&mark)), Some(mark));
+    fn owner_record_round_trips() {
+        let id_file = FileIdentity { inode: 7, created_ns: 1 << 60 };
+        let own = FileIdentity { inode: 8, created_ns: 0 };
+        let owner =
+            OwnerRecord { data: PathBuf::from("/a b/c"), id: "00ff".to_owned(), id_file, owner_file: own };
+        assert_eq!(parse(&format(&owner)), Some(owner));
         assert_eq!(parse("id 7\n"), None);
     }
 }

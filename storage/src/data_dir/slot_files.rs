@@ -1,15 +1,15 @@
-//! The two files of a shard's checkpoints, as the data folder has them.
+//! Paths and modification times of a shard's two checkpoint files.
 
 use std::path::{Path, PathBuf};
 
 use crate::types::Timestamp;
 
-/// The file of a slot.
+/// Returns the path of a checkpoint slot.
 pub(crate) fn slot_path(dir: &Path, slot: usize) -> PathBuf {
     dir.join(format!("checkpoint-{slot}"))
 }
 
-/// When a shard has last written a checkpoint, by the wall clock of then; `None` for a new one.
+/// Returns when a shard last wrote a checkpoint, by the wall clock at that time, or `None` for a new shard.
 pub(crate) async fn last_written(dir: &Path) -> Option<Timestamp> {
     let mut last = None;
     for slot in 0..2 {

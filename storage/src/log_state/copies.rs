@@ -1,37 +1,38 @@
-//! Bytes of logs that lie in memory of their own, because the commit buffer that they came in was given up before they were in a file.
+//! Accounts for log data that was copied out of a commit buffer because the buffer was evicted before the
+//! data was synced to a segment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-/// Counts the copies that a shard's logs hold: they share a budget with its commit buffers.
+/// Counts the bytes of all copies held by a shard's logs. They share a memory budget with the commit buffers.
 #[derive(Clone, Default)]
-pub(crate) struct Copies(Arc<AtomicU64>);
+pub(crate) struct CopyTracker(Arc<AtomicU64>);
 
-struct Copy {
+struct TrackedCopy {
     bytes: Box<[u8]>,
-    all: Copies,
+    tracker: CopyTracker,
 }
 
-impl AsRef<[u8]> for Copy {
+impl AsRef<[u8]> for TrackedCopy {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Copy {
+impl Drop for TrackedCopy {
     fn drop(&mut self) {
-        self.all.0.fetch_sub(self.bytes.len() as u64, Ordering::Relaxed);
+        self.tracker.0.fetch_sub(self.bytes.len() as u64, Ordering::Relaxed);
     }
 }
 
-impl Copies {
-    /// Counted until the last who has it drops it.
-    pub(crate) fn keep(&self, bytes: impl Into<Box<[u8]>>) -> Bytes {
+impl CopyTracker {
+    /// Takes ownership of `bytes`, and counts them until the last slice is dropped.
+    pub(crate) fn track(&self, bytes: impl Into<Box<[u8]>>) -> Bytes {
         let bytes = bytes.into();
         self.0.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        Bytes::from_owner(Copy { bytes, all: self.clone() })
+        Bytes::from_owner(TrackedCopy { bytes, tracker: self.clone() })
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -44,9 +45,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_counts_until_the_last_slice_of_it_is_gone() {
-        let copies = Copies::default();
-        let (one, other) = (copies.keep([1; 100]), copies.keep([2; 50]));
+    fn copy_is_counted_until_last_slice_is_dropped() {
+        let copies = CopyTracker::default();
+        let (one, other) = (copies.track([1; 100]), copies.track([2; 50]));
         let slice = one.slice(10..20);
         drop((one, other));
         assert_eq!((copies.bytes(), &slice[..]), (100, &[1; 10][..]));

@@ -1,10 +1,12 @@
-//! How much memory the indexes of a shard's unfinished segments may take.
+//! The memory budget for the indexes of a shard's unfinalized segments.
 //!
-//! Entries lie as close as each log wants them ([`LogConfig::index_interval_bytes`](crate::LogConfig)) as long as all fit. When they
-//! get short the shard has an interval of its own, which doubles: who has closer entries gives up those between
-//! ([`LogCore::thin_indexes`](crate::log_state::LogCore::thin_indexes)), and new ones keep the distance. So a read that begins anywhere
-//! goes through about as much in every log, and how much that is follows from the bytes in unfinished segments, not from the number
-//! of logs: whoever wants to make others' reads slow must write a lot.
+//! While all indexes fit, each log uses its own [`LogConfig::index_interval_bytes`](crate::LogConfig). When
+//! memory runs low, a shard-wide minimum interval applies, and doubles as needed. Denser indexes are thinned
+//! ([`LogCore::thin_indexes`](crate::log_state::LogCore::thin_indexes)), and new entries keep that distance.
+//!
+//! A read therefore scans about the same amount in every log. That amount depends on the total size of
+//! unfinalized segments rather than on the number of logs, so a client has to write a lot to slow down the
+//! reads of others.
 
 use std::cell::Cell;
 use std::fmt;
@@ -12,17 +14,17 @@ use std::fmt;
 use reactor::sync::Notify;
 
 use crate::limits::{
-    OPEN_INDEX_AMPLE_ONE_IN, OPEN_INDEX_BYTES_MAX, OPEN_INDEX_SHORT_ONE_IN, SHARD_INTERVAL_BYTES_MAX,
-    SHARD_INTERVAL_BYTES_MIN, SINGLE_BATCHES_FINER,
+    DENSE_INDEX_DIVISOR, OPEN_INDEX_BYTES_MAX, OPEN_INDEX_LOW_DIVISOR, OPEN_INDEX_RESET_DIVISOR,
+    SHARD_INTERVAL_BYTES_MAX, SHARD_INTERVAL_BYTES_MIN,
 };
 
-/// See the module. Shared by the logs of a shard.
+/// Tracks index memory and the shard-wide index interval. Shared by the logs of a shard.
 pub(crate) struct IndexBudget {
     limit_bytes: usize,
     used_bytes: Cell<usize>,
-    /// Of the whole shard; 0 while everything fits.
+    /// The shard-wide minimum interval, or 0 while all indexes fit.
     interval_bytes: Cell<u32>,
-    short: Notify,
+    low_memory: Notify,
 }
 
 impl Default for IndexBudget {
@@ -39,7 +41,12 @@ impl fmt::Debug for IndexBudget {
 
 impl IndexBudget {
     pub(crate) fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, used_bytes: Cell::new(0), interval_bytes: Cell::new(0), short: Notify::new() }
+        Self {
+            limit_bytes,
+            used_bytes: Cell::new(0),
+            interval_bytes: Cell::new(0),
+            low_memory: Notify::new(),
+        }
     }
 
     pub(crate) fn limit_bytes(&self) -> usize {
@@ -50,35 +57,38 @@ impl IndexBudget {
         self.used_bytes.get()
     }
 
-    /// The interval of a log that wants this one. 0 wants each batch, so that it is found behind damage too; such logs are small, and
-    /// give up entries much later.
-    pub(crate) fn interval_bytes(&self, wanted: u32) -> u32 {
-        let of_all = self.interval_bytes.get();
-        if wanted == 0 { of_all / SINGLE_BATCHES_FINER } else { wanted.max(of_all) }
+    /// Returns the effective interval for a log configured with `configured`.
+    ///
+    /// An interval of 0 indexes every batch, so that batches can be found even after a corrupt range. Such
+    /// logs are small and are thinned much later.
+    pub(crate) fn interval_bytes(&self, configured: u32) -> u32 {
+        let shard_wide = self.interval_bytes.get();
+        if configured == 0 { shard_wide / DENSE_INDEX_DIVISOR } else { configured.max(shard_wide) }
     }
 
-    /// Whether so many bytes more may be used.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+    /// Returns whether another `bytes` fit in the budget.
+    pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
         self.used_bytes.get() + bytes <= self.limit_bytes
     }
 
-    /// An index took `before` bytes and takes `after`.
+    /// Records that an index changed in size from `before` to `after` bytes.
     pub(crate) fn resize(&self, before: usize, after: usize) {
         self.used_bytes.set(self.used_bytes.get() + after - before);
-        if after > before && self.is_short() {
-            self.short.notify_one();
+        if after > before && self.is_low() {
+            self.low_memory.notify_one();
         }
-        if self.used_bytes.get() <= self.limit_bytes / OPEN_INDEX_AMPLE_ONE_IN {
+        if self.used_bytes.get() <= self.limit_bytes / OPEN_INDEX_RESET_DIVISOR {
             self.interval_bytes.set(0);
         }
     }
 
-    /// Whether entries are to be given up.
-    pub(crate) fn is_short(&self) -> bool {
-        self.used_bytes.get() > self.limit_bytes - self.limit_bytes / OPEN_INDEX_SHORT_ONE_IN
+    /// Returns whether memory is low enough that indexes should be thinned.
+    pub(crate) fn is_low(&self) -> bool {
+        self.used_bytes.get() > self.limit_bytes - self.limit_bytes / OPEN_INDEX_LOW_DIVISOR
     }
 
-    /// Doubles the shard's interval, by which all indexes are to be thinned now; false when there is none that is longer.
+    /// Doubles the shard-wide interval, after which all indexes should be thinned. Returns `false` if it is
+    /// already at its maximum.
     pub(crate) fn widen(&self) -> bool {
         let before = self.interval_bytes.get();
         let after = (2 * before).clamp(SHARD_INTERVAL_BYTES_MIN, SHARD_INTERVAL_BYTES_MAX);
@@ -86,12 +96,12 @@ impl IndexBudget {
         after > before
     }
 
-    /// Waits until entries are to be given up, or somebody calls [`Self::wake`].
-    pub(crate) async fn gets_short(&self) {
-        self.short.notified().await;
+    /// Waits until memory is low or [`Self::wake`] is called.
+    pub(crate) async fn wait_until_low(&self) {
+        self.low_memory.notified().await;
     }
 
     pub(crate) fn wake(&self) {
-        self.short.notify_one();
+        self.low_memory.notify_one();
     }
 }

@@ -1,65 +1,66 @@
-//! History of a partition's leadership: which epoch wrote from which offset on (KIP-101, KIP-279, KIP-320).
+//! A partition's leader epoch history, like Kafka's leader epoch cache (KIP-101, KIP-279, KIP-320).
 //!
-//! An entry (epoch, start offset) says that the records from that offset up to the start of the next entry were
-//! written under that epoch. Both columns ascend strictly. Followers and consumers compare their history with the
-//! leader's by asking where an epoch ended ([`LeaderEpochs::end_of`]) and so find the offset at which two logs part.
+//! An entry (epoch, start offset) states that the records from that offset to the start of the next entry
+//! were written under that epoch. Both values are strictly ascending. Followers and consumers find the point
+//! at which their log diverges from the leader's by asking where an epoch ended ([`LeaderEpochs::end_of`]).
 //!
-//! The history is part of the log: what truncates or trims the log truncates or trims it too, and the checkpoint
-//! carries its byte image (twelve bytes an entry, big endian: epoch, start offset). It stays small because epochs
-//! that wrote nothing vanish at the next assignment and retention trims the front; it is bounded all the same.
+//! The history is truncated together with the log, and is stored in the checkpoint as 12 big-endian bytes per
+//! entry: epoch, then start offset. It stays small because epochs without records are dropped at the next
+//! assignment and retention trims the front, but it also has a hard limit.
 
 use crate::corrupt::{Corrupt, split_array};
 use crate::types::{LeaderEpoch, Offset};
 
-/// Bytes of one entry in the image.
+/// The encoded size of one entry.
 pub(crate) const ENTRY_BYTES: usize = 12;
 
-/// Most entries kept; the oldest is merged into its successor beyond that, which only makes the answer for epochs
-/// that old less exact: their followers truncate further back than they had to.
+/// Maximum number of entries. Beyond it the oldest entry is dropped, which only makes lookups of such old
+/// epochs less precise: their followers truncate further than necessary.
 pub(crate) const EPOCHS_MAX: usize = 4096;
 
-/// What the structure is called in errors.
-const WHAT: &str = "leader epoch history";
+/// The name of this structure in errors.
+const STRUCTURE: &str = "leader epoch history";
 
-/// Start of one epoch.
+/// The start of one leader epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EpochStart {
-    /// The epoch.
+    /// The leader epoch.
     pub(crate) epoch: LeaderEpoch,
-    /// Offset of the first record that may have been written under it.
+    /// The first offset that may have been written under this epoch.
     pub(crate) start: Offset,
 }
 
-/// Where an epoch ended: the answer to `OffsetForLeaderEpoch`.
+/// The end of a leader epoch, as returned by `OffsetForLeaderEpoch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// The largest known epoch not above the one asked for; [`LeaderEpoch::NONE`] when the question has no answer.
+    /// The largest known epoch that is not above the requested one, or [`LeaderEpoch::NONE`] if unknown.
     pub epoch: LeaderEpoch,
-    /// One past the last offset of that epoch; [`Offset::NONE`] when the question has no answer.
+    /// The offset after the last record of that epoch, or [`Offset::NONE`] if unknown.
     pub end: Offset,
 }
 
 impl EpochEnd {
-    /// "Unknown", as the protocol says it: −1 and −1.
+    /// The protocol's value for an unknown epoch: -1 and -1.
     pub(crate) const UNKNOWN: EpochEnd = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset::NONE };
 }
 
-/// The epoch history of one partition. Empty until the first assignment, and then without allocation.
+/// The leader epoch history of one partition. It does not allocate while empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaderEpochs {
     entries: Vec<EpochStart>,
 }
 
 impl LeaderEpochs {
-    /// The history of a log that no leader has written yet.
+    /// Creates an empty history.
     pub(crate) const fn new() -> Self {
         Self { entries: Vec::new() }
     }
 
-    /// Begins `epoch` at `start`, the log's end; says whether the history changed.
+    /// Starts `epoch` at `start`, the log end offset. Returns whether the history changed.
     ///
-    /// The latest epoch again is no change, unless it starts lower than known. Entries at or above the epoch, or at
-    /// or above the start, contradict the new one and are dropped: an epoch that wrote nothing leaves no trace.
+    /// Repeating the latest epoch changes nothing unless `start` is lower. Existing entries with an equal or
+    /// higher epoch or start offset conflict with the new one and are removed, so an epoch without records
+    /// leaves no entry.
     pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
         assert!(epoch > LeaderEpoch::NONE && start >= Offset::ZERO);
         if self.latest().is_some_and(|latest| latest.epoch == epoch && start >= latest.start) {
@@ -72,24 +73,25 @@ impl LeaderEpochs {
             self.entries.remove(0);
         }
         if self.entries.is_empty() {
-            // Most partitions have one leader for life.
+            // Most partitions only ever have one leader epoch.
             self.entries.reserve_exact(1);
         }
         self.entries.push(EpochStart { epoch, start });
         true
     }
 
-    /// The newest epoch and its start.
+    /// Returns the latest epoch and its start offset.
     pub(crate) fn latest(&self) -> Option<EpochStart> {
         self.entries.last().copied()
     }
 
-    /// Where `epoch` ended in a log that ends at `log_end`, as Kafka answers it:
+    /// Returns where `epoch` ended in a log that ends at `log_end`, following Kafka's rules:
     ///
-    /// * the newest epoch ends at the log's end;
-    /// * an epoch between two known ones: the one below it, ended where the next known one starts;
-    /// * an epoch below all known ones: that epoch itself, ended where the log's first known one starts;
-    /// * an epoch above the newest, or none: [`EpochEnd::UNKNOWN`].
+    /// * The latest epoch ends at `log_end`.
+    /// * Any other epoch within the history resolves to the largest known epoch not above it, and ends where
+    ///   the next known epoch starts.
+    /// * An epoch below all known ones is returned as is, and ends where the first known epoch starts.
+    /// * An epoch above the latest, or [`LeaderEpoch::NONE`], yields [`EpochEnd::UNKNOWN`].
     pub(crate) fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> EpochEnd {
         if epoch <= LeaderEpoch::NONE {
             return EpochEnd::UNKNOWN;
@@ -105,20 +107,20 @@ impl LeaderEpochs {
         }
     }
 
-    /// The epoch under which `offset` was written, or will be when it is the log's end; `None` below the history.
+    /// Returns the epoch under which `offset` was or will be written, or `None` if it precedes the history.
     pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let above = self.entries.partition_point(|entry| entry.start <= offset);
         self.entries[..above].last().map(|entry| entry.epoch)
     }
 
-    /// The log was truncated to end at `log_end`: epochs that start there or later are forgotten.
+    /// Removes the epochs that start at or after `log_end`, after a truncation.
     pub(crate) fn truncate_end(&mut self, log_end: Offset) {
         let kept = self.entries.partition_point(|entry| entry.start < log_end);
         self.entries.truncate(kept);
     }
 
-    /// The log now starts at `log_start`: epochs that ended before are forgotten, and the one that holds the new
-    /// start begins there.
+    /// Removes the epochs that ended before `log_start`, and moves the start of the epoch that contains it up
+    /// to it.
     pub(crate) fn truncate_start(&mut self, log_start: Offset) {
         let above = self.entries.partition_point(|entry| entry.start <= log_start);
         if above == 0 {
@@ -128,12 +130,12 @@ impl LeaderEpochs {
         self.entries[0].start = log_start;
     }
 
-    /// The entries, ascending.
+    /// Returns the entries in ascending order.
     pub(crate) fn entries(&self) -> &[EpochStart] {
         &self.entries
     }
 
-    /// Appends the byte image to `out`: [`ENTRY_BYTES`] per entry.
+    /// Appends the encoded history to `out`, at [`ENTRY_BYTES`] per entry.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.entries.len() * ENTRY_BYTES);
         for entry in &self.entries {
@@ -142,12 +144,12 @@ impl LeaderEpochs {
         }
     }
 
-    /// The history whose image is `bytes`; fails when it is cut, too long, negative or does not ascend.
+    /// Decodes a history. Fails if it is truncated, too long, has negative values or is not ascending.
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, Corrupt> {
-        let corrupt = |entry, why| Corrupt { what: WHAT, entry, why };
+        let corrupt = |entry, reason| Corrupt { structure: STRUCTURE, entry, reason };
         let count = bytes.len() / ENTRY_BYTES;
         if !bytes.len().is_multiple_of(ENTRY_BYTES) {
-            return Err(corrupt(count, "the last entry is cut"));
+            return Err(corrupt(count, "the last entry is truncated"));
         }
         if count > EPOCHS_MAX {
             return Err(corrupt(EPOCHS_MAX, "too many entries"));
@@ -161,12 +163,12 @@ impl LeaderEpochs {
                 start: Offset(i64::from_be_bytes(start)),
             };
             if entry.epoch <= LeaderEpoch::NONE || entry.start < Offset::ZERO {
-                return Err(corrupt(entries.len(), "negative"));
+                return Err(corrupt(entries.len(), "negative epoch or offset"));
             }
             let ascends =
                 entries.last().is_none_or(|newest| newest.epoch < entry.epoch && newest.start < entry.start);
             if !ascends {
-                return Err(corrupt(entries.len(), "not above the entry before"));
+                return Err(corrupt(entries.len(), "entries are not ascending"));
             }
             entries.push(entry);
         }
@@ -197,12 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_epoch_ends_at_the_logs_end() {
+    fn latest_epoch_ends_at_log_end() {
         assert_eq!(end_of(&history(&[(2, 0), (5, 40)]), 5), (5, 100));
     }
 
     #[test]
-    fn an_epoch_in_between_is_answered_by_the_one_below_it() {
+    fn missing_epoch_resolves_to_next_lower() {
         let epochs = history(&[(2, 10), (5, 40), (9, 70)]);
         assert_eq!(end_of(&epochs, 2), (2, 40));
         assert_eq!(end_of(&epochs, 4), (2, 40));
@@ -211,12 +213,12 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_below_all_known_ones_ends_where_they_start() {
+    fn epoch_below_history_ends_at_first_start() {
         assert_eq!(end_of(&history(&[(2, 10), (5, 40)]), 1), (1, 10));
     }
 
     #[test]
-    fn an_epoch_above_the_newest_or_none_is_unknown() {
+    fn future_or_undefined_epoch_is_unknown() {
         let epochs = history(&[(2, 10)]);
         assert_eq!(end_of(&epochs, 3), (-1, -1));
         assert_eq!(end_of(&epochs, -1), (-1, -1));
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_epoch_again_changes_nothing() {
+    fn reassigning_latest_epoch_is_a_no_op() {
         let mut epochs = history(&[(2, 10)]);
         assert!(!epochs.assign(LeaderEpoch(2), Offset(10)));
         assert!(!epochs.assign(LeaderEpoch(2), Offset(50)));
@@ -232,19 +234,19 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_that_wrote_nothing_leaves_no_trace() {
+    fn epoch_without_records_is_dropped() {
         assert_eq!(pairs(&history(&[(1, 0), (2, 10), (3, 10)])), [(1, 0), (3, 10)]);
     }
 
     #[test]
-    fn an_older_epoch_or_a_lower_start_drops_what_contradicts_it() {
+    fn assign_removes_conflicting_entries() {
         assert_eq!(pairs(&history(&[(1, 0), (4, 10), (6, 20), (4, 30)])), [(1, 0), (4, 30)]);
         assert_eq!(pairs(&history(&[(1, 0), (4, 10), (6, 20), (7, 5)])), [(1, 0), (7, 5)]);
         assert_eq!(pairs(&history(&[(4, 10), (4, 5)])), [(4, 5)]);
     }
 
     #[test]
-    fn truncating_the_end_forgets_epochs_that_start_there() {
+    fn truncate_end_removes_later_epochs() {
         let mut epochs = history(&[(1, 0), (4, 10), (6, 20)]);
         epochs.truncate_end(Offset(20));
         assert_eq!(pairs(&epochs), [(1, 0), (4, 10)]);
@@ -253,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn trimming_the_start_moves_the_epoch_that_holds_it() {
+    fn truncate_start_advances_first_epoch() {
         let mut epochs = history(&[(1, 5), (4, 10), (6, 20)]);
         epochs.truncate_start(Offset(3));
         assert_eq!(pairs(&epochs), [(1, 5), (4, 10), (6, 20)]);
@@ -268,22 +270,22 @@ mod tests {
     #[test]
     fn every_offset_has_the_epoch_that_wrote_it() {
         for seed in SEEDS {
-            let mut random = Random::new(seed);
+            let mut rng = Random::new(seed);
             let mut epochs = LeaderEpochs::new();
-            // The epoch of each offset, by plain bookkeeping.
+            // A reference model: the epoch of each offset.
             let mut written: Vec<i32> = Vec::new();
             let mut epoch = 0;
-            for _ in 0..random.below(40) {
-                match random.below(5) {
+            for _ in 0..rng.below(40) {
+                match rng.below(5) {
                     0 => {
-                        let end = random.below(written.len() as u64 + 1) as usize;
+                        let end = rng.below(written.len() as u64 + 1) as usize;
                         written.truncate(end);
                         epochs.truncate_end(Offset(end as i64));
                     }
-                    _ => epoch += random.below(3) as i32,
+                    _ => epoch += rng.below(3) as i32,
                 }
                 epochs.assign(LeaderEpoch(epoch), Offset(written.len() as i64));
-                written.resize(written.len() + random.below(4) as usize, epoch);
+                written.resize(written.len() + rng.below(4) as usize, epoch);
             }
             for (offset, epoch) in written.iter().enumerate() {
                 let found = epochs.epoch_at(Offset(offset as i64));
@@ -305,14 +307,14 @@ mod tests {
             epochs.assign(LeaderEpoch(number), Offset(i64::from(number)));
         }
         assert_eq!(epochs.entries().len(), EPOCHS_MAX);
-        assert_eq!(end_of(&epochs, 3), (3, 10), "answered as below all known ones");
+        assert_eq!(end_of(&epochs, 3), (3, 10), "a dropped epoch must resolve as below the history");
         let too_long = vec![0; (EPOCHS_MAX + 1) * ENTRY_BYTES];
-        assert_eq!(LeaderEpochs::decode(&too_long).map_err(|e| e.why), Err("too many entries"));
+        assert_eq!(LeaderEpochs::decode(&too_long).map_err(|e| e.reason), Err("too many entries"));
     }
 
     #[test]
-    fn bytes_that_are_no_history_are_refused() {
-        let image = |entries: &[(i32, i64)]| {
+    fn decode_rejects_invalid_history() {
+        let encode = |entries: &[(i32, i64)]| {
             let mut bytes = Vec::new();
             for (epoch, start) in entries {
                 bytes.extend_from_slice(&epoch.to_be_bytes());
@@ -320,13 +322,13 @@ mod tests {
             }
             bytes
         };
-        let why =
-            |entries: &[(i32, i64)]| LeaderEpochs::decode(&image(entries)).map_err(|e| (e.entry, e.why));
-        assert!(why(&[]).is_ok());
-        assert_eq!(why(&[(-1, 0)]), Err((0, "negative")));
-        assert_eq!(why(&[(1, -5)]), Err((0, "negative")));
-        assert_eq!(why(&[(1, 0), (1, 5)]), Err((1, "not above the entry before")));
-        assert_eq!(why(&[(1, 5), (2, 5)]), Err((1, "not above the entry before")));
-        assert!(LeaderEpochs::decode(&image(&[(1, 5)])[..11]).is_err());
+        let reason =
+            |entries: &[(i32, i64)]| LeaderEpochs::decode(&encode(entries)).map_err(|e| (e.entry, e.reason));
+        assert!(reason(&[]).is_ok());
+        assert_eq!(reason(&[(-1, 0)]), Err((0, "negative epoch or offset")));
+        assert_eq!(reason(&[(1, -5)]), Err((0, "negative epoch or offset")));
+        assert_eq!(reason(&[(1, 0), (1, 5)]), Err((1, "entries are not ascending")));
+        assert_eq!(reason(&[(1, 5), (2, 5)]), Err((1, "entries are not ascending")));
+        assert!(LeaderEpochs::decode(&encode(&[(1, 5)])[..11]).is_err());
     }
 }

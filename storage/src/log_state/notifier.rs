@@ -1,8 +1,9 @@
-//! Telling of growth: once a commit for each log, however many of its batches that had, and in steps where very many watch.
+//! Notifies the watchers of logs that have grown: once per log and commit, and in steps if there are very
+//! many.
 //!
-//! Whoever waits for records watches the logs, and nothing keeps ten thousand clients from waiting for one of them. So some are told
-//! at once, which is everybody but in such a crowd, and a task tells the others, a few in a row: the next commit, and everybody
-//! else on the shard, does not wait for that. Logs take turns.
+//! Ten thousand fetches may be waiting on one log. The first step runs immediately, and normally covers all
+//! watchers. A separate task notifies the rest in further steps, round-robin across logs, so that the next
+//! commit and other work on the shard are not delayed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -10,42 +11,44 @@ use std::rc::Rc;
 
 use super::LogCell;
 use super::watch::Watcher;
-use crate::limits::{ENDED_LOOKED_FOR, WATCHERS_NOTIFIED_A_TURN};
+use crate::limits::{WATCHERS_PER_STEP, WATCHERS_PRUNED_PER_ADD};
 
-/// See the module.
+/// Delivers the growth notifications of a shard's logs.
 #[derive(Default)]
 pub(crate) struct Notifier {
-    /// Logs that have grown and have watchers who were not told of it.
+    /// The logs that have watchers still to be notified.
     logs: RefCell<VecDeque<Rc<LogCell>>>,
-    /// There is a task that tells them.
-    goes_on: Cell<bool>,
+    /// Whether the notifying task is running.
+    is_running: Cell<bool>,
 }
 
 impl Notifier {
-    /// These have grown, or are gone.
-    pub(crate) fn grew<'a>(self: &Rc<Self>, grown: impl Iterator<Item = &'a Rc<LogCell>>) {
-        self.logs.borrow_mut().extend(grown.filter(|cell| cell.with_watchers(Watchers::grew)).cloned());
-        if self.notify_some() && !self.goes_on.replace(true) {
+    /// Notifies the watchers of logs that have grown or were deleted.
+    pub(crate) fn notify_logs<'a>(self: &Rc<Self>, grown: impl Iterator<Item = &'a Rc<LogCell>>) {
+        self.logs
+            .borrow_mut()
+            .extend(grown.filter(|cell| cell.with_watchers(Watchers::mark_pending)).cloned());
+        if self.notify_step() && !self.is_running.replace(true) {
             let notifier = Rc::clone(self);
-            let others = async move {
-                while notifier.notify_some() {
+            let task = async move {
+                while notifier.notify_step() {
                     reactor::yield_now().await;
                 }
-                notifier.goes_on.set(false);
+                notifier.is_running.set(false);
             };
-            // For all logs, whoever it is that makes one grow now.
-            let share = reactor::Share::OWN;
-            reactor::spawn_for(share, reactor::Priority::Latency, "watchers", others).detach();
+            // The task serves all logs, so do not charge it to the client that happened to trigger it.
+            let group = reactor::SchedulingGroup::SYSTEM;
+            reactor::spawn_in_group(group, reactor::Priority::Latency, "watchers", task).detach();
         }
     }
 
-    /// Says whether there are more.
-    fn notify_some(&self) -> bool {
-        let mut left = WATCHERS_NOTIFIED_A_TURN;
-        while left > 0 {
+    /// Performs one step of notifications. Returns whether more are pending.
+    fn notify_step(&self) -> bool {
+        let mut remaining = WATCHERS_PER_STEP;
+        while remaining > 0 {
             let Some(cell) = self.logs.borrow_mut().pop_front() else { return false };
-            left = cell.with_watchers(|watchers| watchers.notify(left));
-            if cell.with_watchers(|watchers| watchers.untold > 0) {
+            remaining = cell.with_watchers(|watchers| watchers.notify(remaining));
+            if cell.with_watchers(|watchers| watchers.pending > 0) {
                 self.logs.borrow_mut().push_back(cell);
             }
         }
@@ -53,71 +56,73 @@ impl Notifier {
     }
 }
 
-/// Forgets the ended watches of one log, in steps.
-pub(crate) async fn forget_ended(cell: &LogCell) {
-    let mut left = cell.with_watchers(|watchers| watchers.count());
+/// Removes the dropped watches of one log, in steps.
+pub(crate) async fn prune_watchers(cell: &LogCell) {
+    let mut remaining = cell.with_watchers(|watchers| watchers.count());
     loop {
-        cell.with_watchers(|watchers| watchers.forget_ended(WATCHERS_NOTIFIED_A_TURN));
-        reactor::give_way().await;
-        left = left.saturating_sub(WATCHERS_NOTIFIED_A_TURN);
-        if left == 0 {
+        cell.with_watchers(|watchers| watchers.prune(WATCHERS_PER_STEP));
+        reactor::yield_if_needed().await;
+        remaining = remaining.saturating_sub(WATCHERS_PER_STEP);
+        if remaining == 0 {
             return;
         }
     }
 }
 
-/// Who watches a log.
+/// The watchers of one log.
 #[derive(Default)]
 pub(crate) struct Watchers {
-    all: VecDeque<Watcher>,
-    /// So many of them, the first ones, were not told that it has grown.
-    untold: usize,
+    queue: VecDeque<Watcher>,
+    /// The number of watchers at the front of the queue that are still to be notified.
+    pending: usize,
 }
 
 impl Watchers {
-    /// Those that have ended are forgotten when they are told, or here, two for each that comes: so they are never many more than the others.
+    /// Adds a watcher. Each call also checks two existing watchers for removal, as notification does, so
+    /// stale watchers never greatly outnumber live ones.
     pub(crate) fn add(&mut self, watcher: Watcher) {
-        if self.untold == 0 {
-            for _ in 0..ENDED_LOOKED_FOR {
-                let first = self.all.pop_front();
-                self.all.extend(first.filter(Watcher::is_wanted));
+        if self.pending == 0 {
+            for _ in 0..WATCHERS_PRUNED_PER_ADD {
+                let first = self.queue.pop_front();
+                self.queue.extend(first.filter(Watcher::is_live));
             }
         }
-        self.all.push_back(watcher);
+        self.queue.push_back(watcher);
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.all.len()
+        self.queue.len()
     }
 
-    /// Looks at so many, and forgets those of them that have ended. While some are yet to be told, that is done there.
-    pub(crate) fn forget_ended(&mut self, most: usize) {
-        if self.untold > 0 {
+    /// Checks up to `max` watchers and removes the stale ones. Does nothing while notifications are pending,
+    /// since those remove them too.
+    pub(crate) fn prune(&mut self, max: usize) {
+        if self.pending > 0 {
             return;
         }
-        for _ in 0..most.min(self.all.len()) {
-            let first = self.all.pop_front();
-            self.all.extend(first.filter(Watcher::is_wanted));
+        for _ in 0..max.min(self.queue.len()) {
+            let first = self.queue.pop_front();
+            self.queue.extend(first.filter(Watcher::is_live));
         }
-        if self.all.capacity() > 4 * self.all.len() {
-            self.all.shrink_to(2 * self.all.len());
+        if self.queue.capacity() > 4 * self.queue.len() {
+            self.queue.shrink_to(2 * self.queue.len());
         }
     }
 
-    /// All are to be told; answers whether none was to be told before.
-    fn grew(&mut self) -> bool {
-        std::mem::replace(&mut self.untold, self.all.len()) == 0 && self.untold > 0
+    /// Marks all watchers as pending. Returns whether the log has to be added to the notifier's queue.
+    fn mark_pending(&mut self) -> bool {
+        std::mem::replace(&mut self.pending, self.queue.len()) == 0 && self.pending > 0
     }
 
-    /// Tells so many at most; answers how many more it might have told.
-    fn notify(&mut self, most: usize) -> usize {
-        let notified = most.min(self.untold);
+    /// Notifies up to `max` pending watchers. Returns the unused part of `max`.
+    fn notify(&mut self, max: usize) -> usize {
+        let notified = max.min(self.pending);
         for _ in 0..notified {
-            let first = self.all.pop_front();
-            self.all.extend(first.filter(Watcher::notify));
+            let first = self.queue.pop_front();
+            self.queue.extend(first.filter(Watcher::notify));
         }
-        self.untold -= notified;
-        most - notified
+        self.pending -= notified;
+        max - notified
     }
 }
 
@@ -127,11 +132,19 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     use super::*;
-    use crate::fair_turns::tests::always_busy;
     use crate::log_state::LogCore;
-    use crate::log_state::tail::Place;
+    use crate::log_state::tail::LogPosition;
     use crate::log_state::watch::Watch;
     use crate::types::{LogId, Offset, SegmentId};
+
+    /// A task that always uses its whole time slice, and counts how often it is polled.
+    async fn always_busy(polls: Rc<Cell<usize>>) {
+        loop {
+            polls.set(polls.get() + 1);
+            while !reactor::should_yield() {}
+            reactor::yield_now().await;
+        }
+    }
 
     fn log(id: u64) -> Rc<LogCell> {
         let core = LogCore::new("log", Rc::default(), Rc::default(), Rc::default());
@@ -144,73 +157,73 @@ mod tests {
         watch
     }
 
-    fn was_told(watch: &Watch) -> bool {
+    fn was_notified(watch: &Watch) -> bool {
         pin!(watch.grown()).poll(&mut Context::from_waker(Waker::noop())) != Poll::Pending
     }
 
     #[test]
-    fn the_batches_of_a_commit_tell_nobody_before_all_are_flushed() {
+    fn watchers_are_notified_once_per_commit() {
         let log = log(1);
         let watch = watch(&log);
         for _ in 0..500 {
-            log.flush_to(Offset::ZERO, Place { segment: SegmentId::new(0, 0), position: 0 });
+            log.flush_to(Offset::ZERO, LogPosition { segment: SegmentId::new(0, 0), position: 0 });
         }
-        assert!(log.has_grown() && !log.has_grown() && !was_told(&watch));
-        Rc::<Notifier>::default().grew([&log].into_iter());
-        assert!(was_told(&watch) && !was_told(&watch));
+        assert!(log.take_grown() && !log.take_grown() && !was_notified(&watch));
+        Rc::<Notifier>::default().notify_logs([&log].into_iter());
+        assert!(was_notified(&watch) && !was_notified(&watch));
     }
 
     #[test]
-    fn a_crowd_of_watchers_is_told_in_steps_and_keeps_no_other_log_waiting() {
+    fn many_watchers_are_notified_in_steps_without_starving_other_logs() {
         let run = || async {
-            let (notifier, crowded, other) = (Rc::<Notifier>::default(), log(1), log(2));
-            let mut crowd: Vec<Watch> = (0..10 * WATCHERS_NOTIFIED_A_TURN).map(|_| watch(&crowded)).collect();
+            let (notifier, popular, other) = (Rc::<Notifier>::default(), log(1), log(2));
+            let mut watches: Vec<Watch> = (0..10 * WATCHERS_PER_STEP).map(|_| watch(&popular)).collect();
             let one = watch(&other);
-            notifier.grew([&crowded].into_iter());
-            assert_eq!(crowd.iter().filter(|watch| was_told(watch)).count(), WATCHERS_NOTIFIED_A_TURN);
-            notifier.grew([&other].into_iter());
-            assert!(!was_told(&one), "a step of the crowd is before it");
+            notifier.notify_logs([&popular].into_iter());
+            assert_eq!(watches.iter().filter(|watch| was_notified(watch)).count(), WATCHERS_PER_STEP);
+            notifier.notify_logs([&other].into_iter());
+            assert!(!was_notified(&one), "one step of the popular log comes first");
             reactor::yield_now().await;
             reactor::yield_now().await;
-            assert!(was_told(&one));
-            assert!(!was_told(&crowd[crowd.len() - 1]));
-            // Growing meanwhile begins nothing anew: the last ones are never passed over.
+            assert!(was_notified(&one));
+            assert!(!was_notified(&watches[watches.len() - 1]));
+            // Further growth does not restart from the front, so the last watchers are not starved.
             for _ in 0..10 {
-                notifier.grew([&crowded].into_iter());
+                notifier.notify_logs([&popular].into_iter());
             }
-            assert!(was_told(&crowd[crowd.len() - 1]));
-            crowd.truncate(1);
-            notifier.grew([&crowded].into_iter());
-            while notifier.goes_on.get() {
+            assert!(was_notified(&watches[watches.len() - 1]));
+            watches.truncate(1);
+            notifier.notify_logs([&popular].into_iter());
+            while notifier.is_running.get() {
                 reactor::yield_now().await;
             }
             assert_eq!(
-                crowded.with_watchers(|watchers| watchers.all.len()),
+                popular.with_watchers(|watchers| watchers.queue.len()),
                 1,
-                "those who left are forgotten"
+                "dropped watches must be removed"
             );
         };
         reactor::Builder::new("test").run(run).unwrap();
     }
 
     #[test]
-    fn nobody_waits_for_the_client_who_made_a_crowded_log_grow() {
+    fn notifications_are_not_delayed_by_the_producers_other_tasks() {
         const BUSY: usize = 100;
         let run = || async {
-            let (notifier, crowded) = (Rc::<Notifier>::default(), log(1));
-            let crowd: Vec<Watch> = (0..5 * WATCHERS_NOTIFIED_A_TURN).map(|_| watch(&crowded)).collect();
-            let (client, polls) = (reactor::Share::of_client(1, 1), Rc::new(Cell::new(0)));
+            let (notifier, popular) = (Rc::<Notifier>::default(), log(1));
+            let watches: Vec<Watch> = (0..5 * WATCHERS_PER_STEP).map(|_| watch(&popular)).collect();
+            let (client, polls) = (reactor::SchedulingGroup::for_client(1, 1), Rc::new(Cell::new(0)));
             let by_client = Rc::clone(&notifier);
-            let grows = async move { by_client.grew([&crowded].into_iter()) };
-            reactor::spawn_for(client, reactor::Priority::Latency, "grows", grows).await;
+            let grows = async move { by_client.notify_logs([&popular].into_iter()) };
+            reactor::spawn_in_group(client, reactor::Priority::Latency, "grows", grows).await;
             for _ in 0..BUSY {
                 let busy = always_busy(Rc::clone(&polls));
-                reactor::spawn_for(client, reactor::Priority::Latency, "busy", busy).detach();
+                reactor::spawn_in_group(client, reactor::Priority::Latency, "busy", busy).detach();
             }
-            while notifier.goes_on.get() {
+            while notifier.is_running.get() {
                 reactor::yield_now().await;
             }
-            assert!(was_told(&crowd[crowd.len() - 1]));
+            assert!(was_notified(&watches[watches.len() - 1]));
             polls.get()
         };
         let polls = reactor::Builder::new("test").run(run).unwrap();
@@ -218,24 +231,24 @@ mod tests {
     }
 
     #[test]
-    fn watches_that_have_ended_do_not_gather_at_a_log_that_does_not_grow() {
+    fn stale_watchers_do_not_accumulate_on_idle_log() {
         let log = log(1);
-        let lasting: Vec<Watch> = (0..10).map(|_| watch(&log)).collect();
+        let live: Vec<Watch> = (0..10).map(|_| watch(&log)).collect();
         for _ in 0..1000 {
             drop(watch(&log));
         }
-        assert!(log.with_watchers(|watchers| watchers.all.len()) <= 3 * lasting.len());
+        assert!(log.with_watchers(|watchers| watchers.queue.len()) <= 3 * live.len());
     }
 
     #[test]
-    fn when_a_crowd_has_gone_only_the_others_are_kept() {
+    fn prune_keeps_only_live_watchers() {
         let log = log(1);
         let mut all: Vec<Watch> = (0..1000).map(|_| watch(&log)).collect();
         all.truncate(10);
-        log.with_watchers(|watchers| watchers.forget_ended(1000));
+        log.with_watchers(|watchers| watchers.prune(1000));
         log.with_watchers(|watchers| {
             assert_eq!(watchers.count(), all.len());
-            assert!(watchers.all.capacity() < 100);
+            assert!(watchers.queue.capacity() < 100);
         });
     }
 }

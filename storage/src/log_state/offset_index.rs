@@ -1,54 +1,55 @@
-//! Sparse index of one segment: relative offset → position of its batch.
+//! The sparse offset index of one segment, which maps relative offsets to batch positions.
 //!
-//! A reader asks for the floor of its offset, gets a position at or before the batch that holds it, and walks batch
-//! headers from there: never more than about `index.interval.bytes` of them. An entry is (last offset of a batch,
-//! position of that batch's first byte), as Kafka writes it, made when more than the interval was appended since
-//! the entry before; so a small segment has no entry, and no entry means no allocation.
+//! A reader looks up the floor of its offset and scans batch headers from there, for about
+//! `index.interval.bytes` at most. As in Kafka, an entry holds the last offset of a batch and the position of
+//! its first byte, and is added once more than the interval has been appended since the previous entry. A
+//! small segment therefore has no entries and no allocation.
 //!
-//! The byte image is Kafka's `.index` file: eight bytes an entry, big endian, relative offset then position, both
-//! strictly ascending and at most `i32::MAX`. Nothing here does I/O. An index can always be rebuilt from its
-//! segment, so bad bytes are a [`Corrupt`] for the caller to answer by rebuilding, and never a panic.
+//! The encoding is that of Kafka's `.index` file: 8 big-endian bytes per entry, relative offset then
+//! position, both strictly ascending and at most `i32::MAX`. This module does no I/O. An index can always be
+//! rebuilt from its segment, so invalid bytes yield a [`Corrupt`] error and never a panic.
 //!
-//! Entries may be given up later ([`OffsetIndex::thin`]): each that stays says what it said.
+//! Entries may be dropped later to save memory ([`OffsetIndex::thin`]). The remaining entries stay valid.
 
 use crate::corrupt::{Corrupt, split_array};
 use crate::types::{Offset, Position, SegmentBase};
 
-/// Bytes of one entry in the file.
+/// The encoded size of one entry.
 pub(crate) const ENTRY_BYTES: usize = 8;
 
-/// An index that is full grows by one part in this many,
-pub(crate) const GROWS_BY_ONE_IN: usize = 8;
-/// and by so many entries at least.
-pub(crate) const GROWS_BY_MIN: usize = 4;
+/// The fraction of its length by which a full index grows.
+pub(crate) const GROWTH_DIVISOR: usize = 8;
+/// The minimum number of entries by which a full index grows.
+pub(crate) const GROWTH_ENTRIES_MIN: usize = 4;
 
-/// What the structure is called in errors.
-const WHAT: &str = "offset index";
+/// The name of this structure in errors.
+const STRUCTURE: &str = "offset index";
 
-/// One entry: the batch that ends at `relative_offset` starts at `position`.
+/// An index entry: the batch that ends at `relative_offset` starts at `position`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexEntry {
-    /// Last offset of the batch, counted from the segment's base.
+    /// The batch's last offset, relative to the segment's base offset.
     pub(crate) relative_offset: u32,
-    /// First byte of the batch in the segment's file.
+    /// The position of the batch in the segment file.
     pub(crate) position: u32,
 }
 
-/// A batch just appended to a segment, as both indexes see it.
+/// The location of a newly appended batch, as needed by both indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexedBatch {
-    /// Its last offset, counted from the segment's base.
+    /// The batch's last offset, relative to the segment's base offset.
     pub(crate) last_relative_offset: u32,
-    /// Its first byte in the segment's file.
+    /// The position of the batch in the segment file.
     pub(crate) position: u32,
-    /// Its length in bytes.
+    /// The size of the batch in bytes.
     pub(crate) len: u32,
 }
 
 impl IndexedBatch {
-    /// A batch that ends at `last_offset` and lies at `position`, seen from its segment.
+    /// Describes the batch that ends at `last_offset` and starts at `position`.
     ///
-    /// `None` when either does not fit a Kafka index entry (31 bits): the segment must be rolled first.
+    /// Returns `None` if either value exceeds the 31 bits of a Kafka index entry, in which case the segment
+    /// must be rolled first.
     pub(crate) fn new(base: SegmentBase, last_offset: Offset, position: Position, len: u32) -> Option<Self> {
         let last_relative_offset = last_offset.relative_to(base)?;
         let position = u32::try_from(position.0).ok().filter(|p| i32::try_from(*p).is_ok())?;
@@ -56,45 +57,46 @@ impl IndexedBatch {
     }
 }
 
-/// What the entries of a segment's index must lie within.
+/// The bounds that all entries of a segment's index must be within.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexBounds {
-    /// Bytes of the segment: every position is below.
+    /// The size of the segment. Every position is below it.
     pub(crate) segment_bytes: u64,
-    /// Offsets that the segment spans, from its base to its end: every relative offset is below.
+    /// The number of offsets that the segment spans. Every relative offset is below it.
     pub(crate) offset_span: u64,
 }
 
-/// The offset index of one segment, in memory.
+/// The in-memory offset index of one segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OffsetIndex {
     entries: Vec<IndexEntry>,
-    /// Bytes appended to the segment since the newest entry (the batch of that entry included).
+    /// Bytes appended to the segment since the start of the last indexed batch.
     bytes_since_entry: u32,
 }
 
-/// How many entries `segment.index.bytes` allows; a segment whose index holds as many is rolled.
+/// Returns the number of entries that `segment.index.bytes` allows. A segment is rolled when its index is
+/// full.
 pub(crate) fn capacity(segment_index_bytes: u32) -> usize {
     segment_index_bytes as usize / ENTRY_BYTES
 }
 
 impl OffsetIndex {
-    /// The index of an empty segment. Allocates nothing.
+    /// Creates an empty index without allocating.
     pub(crate) const fn new() -> Self {
         Self { entries: Vec::new(), bytes_since_entry: 0 }
     }
 
-    /// Counts a batch and indexes it when more than `interval_bytes` came since the newest entry; says whether it
-    /// did, which is also when the time index takes an entry.
+    /// Accounts for a batch, and indexes it if more than `interval_bytes` were appended since the last entry.
+    /// Returns whether it added an entry, in which case the time index should add one too.
     ///
-    /// Batches must come in the order of the segment: that is asserted against the newest entry.
+    /// Panics if batches are not passed in segment order.
     pub(crate) fn append(&mut self, batch: IndexedBatch, interval_bytes: u32) -> bool {
         if let Some(newest) = self.entries.last() {
             assert!(newest.relative_offset < batch.last_relative_offset && newest.position < batch.position);
         }
         let due = self.bytes_since_entry > interval_bytes;
         if due {
-            make_room(&mut self.entries);
+            reserve_entry(&mut self.entries);
             self.entries
                 .push(IndexEntry { relative_offset: batch.last_relative_offset, position: batch.position });
             self.bytes_since_entry = 0;
@@ -103,15 +105,14 @@ impl OffsetIndex {
         due
     }
 
-    /// Where to start looking for `relative_offset`: the position of the last indexed batch that ends at or below
-    /// it, or the segment's start. The batch that holds the offset is never before that position.
+    /// Returns the position from which to scan for `relative_offset`: that of the last indexed batch that
+    /// ends at or below it, or the start of the segment.
     pub(crate) fn floor(&self, relative_offset: u32) -> Position {
         let above = self.entries.partition_point(|entry| entry.relative_offset <= relative_offset);
         self.entries[..above].last().map_or(Position::ZERO, |entry| Position(u64::from(entry.position)))
     }
 
-    /// Forgets the batches that end at `relative_offset` or later: the segment now ends below it, at
-    /// `segment_bytes`.
+    /// Removes the entries at or above `relative_offset`, after the segment was truncated to `segment_bytes`.
     pub(crate) fn truncate(&mut self, relative_offset: u32, segment_bytes: u64) {
         let kept = self.entries.partition_point(|entry| {
             entry.relative_offset < relative_offset && u64::from(entry.position) < segment_bytes
@@ -124,7 +125,8 @@ impl OffsetIndex {
         }
     }
 
-    /// Gives up entries that are closer than `interval_bytes` to the one before, and their memory; says whether there were any.
+    /// Drops the entries that are less than `interval_bytes` after the previous one, and frees their memory.
+    /// Returns whether any were dropped.
     pub(crate) fn thin(&mut self, interval_bytes: u32) -> bool {
         let (before, newest) = (self.entries.len(), self.newest_position());
         let mut kept = 0;
@@ -138,45 +140,45 @@ impl OffsetIndex {
         self.entries.len() < before
     }
 
-    /// Gives back memory kept for growth; for a segment that is rolled.
+    /// Frees spare capacity. Called when the segment is rolled.
     pub(crate) fn shrink(&mut self) {
         self.entries.shrink_to_fit();
     }
 
-    /// Position of the newest entry, or the segment's start.
+    /// Returns the position of the last entry, or 0 if there is none.
     fn newest_position(&self) -> u32 {
         self.entries.last().map_or(0, |newest| newest.position)
     }
 
-    /// The entries, ascending.
+    /// Returns the entries in ascending order.
     pub(crate) fn entries(&self) -> &[IndexEntry] {
         &self.entries
     }
 
-    /// Number of entries.
+    /// Returns the number of entries.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap memory used.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<IndexEntry>()
     }
 
-    /// Appends the `.index` image to `out`: [`ENTRY_BYTES`] per entry.
+    /// Appends the index to `out` in `.index` format.
     #[cfg(test)]
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         encode(&self.entries, out);
     }
 
-    /// The index whose `.index` image is `bytes`, for a segment within `bounds`.
+    /// Decodes an index in `.index` format for a segment with the given `bounds`.
     ///
-    /// Fails when the length is no multiple of [`ENTRY_BYTES`], an entry does not ascend or lies outside.
-    /// Allocates what the entries at hand need.
+    /// Fails if the length is not a multiple of [`ENTRY_BYTES`], or an entry is out of order or out of
+    /// bounds. The allocation is proportional to the input.
     pub(crate) fn decode(mut bytes: &[u8], bounds: IndexBounds) -> Result<Self, Corrupt> {
-        let corrupt = |entry, why| Corrupt { what: WHAT, entry, why };
+        let corrupt = |entry, reason| Corrupt { structure: STRUCTURE, entry, reason };
         if !bytes.len().is_multiple_of(ENTRY_BYTES) {
-            return Err(corrupt(bytes.len() / ENTRY_BYTES, "the last entry is cut"));
+            return Err(corrupt(bytes.len() / ENTRY_BYTES, "the last entry is truncated"));
         }
         let mut entries: Vec<IndexEntry> = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
         while let Some((relative_offset, rest)) = split_array::<4>(bytes) {
@@ -186,18 +188,18 @@ impl OffsetIndex {
                 relative_offset: u32::from_be_bytes(relative_offset),
                 position: u32::from_be_bytes(position),
             };
-            let place = entries.len();
+            let index = entries.len();
             let outside = u64::from(entry.position) >= bounds.segment_bytes
                 || u64::from(entry.relative_offset) >= bounds.offset_span
                 || i32::try_from(entry.relative_offset.max(entry.position)).is_err();
             if outside {
-                return Err(corrupt(place, "outside of its segment"));
+                return Err(corrupt(index, "entry is outside the segment"));
             }
             let ascends = entries.last().is_none_or(|newest| {
                 newest.relative_offset < entry.relative_offset && newest.position < entry.position
             });
             if !ascends {
-                return Err(corrupt(place, "not above the entry before"));
+                return Err(corrupt(index, "entries are not ascending"));
             }
             entries.push(entry);
         }
@@ -207,7 +209,7 @@ impl OffsetIndex {
     }
 }
 
-/// Appends the image of some entries to `out`.
+/// Appends `entries` to `out` in `.index` format.
 pub(crate) fn encode(entries: &[IndexEntry], out: &mut Vec<u8>) {
     out.reserve(entries.len() * ENTRY_BYTES);
     for entry in entries {
@@ -216,11 +218,11 @@ pub(crate) fn encode(entries: &[IndexEntry], out: &mut Vec<u8>) {
     }
 }
 
-/// Makes room for an entry when there is none, and for some more: not for twice as many, for indexes are a large part of the memory
-/// of a shard with busy partitions.
-pub(crate) fn make_room<T>(entries: &mut Vec<T>) {
+/// Ensures capacity for one more entry. It grows by a fraction instead of doubling, because indexes account
+/// for much of a busy shard's memory.
+pub(crate) fn reserve_entry<T>(entries: &mut Vec<T>) {
     if entries.len() == entries.capacity() {
-        entries.reserve_exact((entries.len() / GROWS_BY_ONE_IN).max(GROWS_BY_MIN));
+        entries.reserve_exact((entries.len() / GROWTH_DIVISOR).max(GROWTH_ENTRIES_MIN));
     }
 }
 
@@ -231,17 +233,17 @@ mod tests {
 
     const INTERVAL: u32 = 4096;
 
-    /// A segment of random batches, with its index.
-    fn random_segment(random: &mut Random) -> (Vec<IndexedBatch>, OffsetIndex, IndexBounds) {
+    /// Returns the batches, index and bounds of a random segment.
+    fn random_segment(rng: &mut Random) -> (Vec<IndexedBatch>, OffsetIndex, IndexBounds) {
         let (mut batches, mut index) = (Vec::new(), OffsetIndex::new());
         let (mut offset, mut position) = (0u32, 0u32);
-        for _ in 0..random.below(300) {
-            let len = 61 + random.below(3000) as u32;
-            let last_relative_offset = offset + random.below(50) as u32;
+        for _ in 0..rng.below(300) {
+            let len = 61 + rng.below(3000) as u32;
+            let last_relative_offset = offset + rng.below(50) as u32;
             let batch = IndexedBatch { last_relative_offset, position, len };
             index.append(batch, INTERVAL);
             batches.push(batch);
-            offset = last_relative_offset + 1 + random.below(3) as u32;
+            offset = last_relative_offset + 1 + rng.below(3) as u32;
             position += len;
         }
         let bounds = IndexBounds { segment_bytes: u64::from(position), offset_span: u64::from(offset) };
@@ -249,14 +251,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_index_owns_no_memory() {
+    fn empty_index_does_not_allocate() {
         let index = OffsetIndex::new();
         assert_eq!(index.heap_bytes(), 0);
         assert_eq!(index.floor(17), Position::ZERO);
     }
 
     #[test]
-    fn an_entry_is_made_when_more_than_the_interval_was_appended() {
+    fn entry_is_added_after_interval_is_exceeded() {
         let mut index = OffsetIndex::new();
         let batch = |last, position| IndexedBatch { last_relative_offset: last, position, len: 4096 };
         assert!(!index.append(batch(0, 0), INTERVAL));
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_is_never_after_the_batch_that_holds_the_offset_and_close_to_it() {
+    fn floor_is_shortly_before_target_batch() {
         for seed in SEEDS {
             let (batches, index, _) = random_segment(&mut Random::new(seed));
             for batch in &batches {
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_thinned_index_leads_to_every_batch_and_new_entries_keep_the_distance() {
+    fn thinned_index_finds_every_batch_and_keeps_new_interval() {
         for seed in SEEDS {
             let (batches, mut index, _) = random_segment(&mut Random::new(seed));
             let (before, thinned) = (index.len(), 4 * INTERVAL);
@@ -297,25 +299,25 @@ mod tests {
             while !index.append(IndexedBatch { last_relative_offset: offset, position, len: 100 }, thinned) {
                 (offset, position) = (offset + 1, position + 100);
             }
-            let most = thinned + INTERVAL + 2 * 3061;
-            assert!((thinned..=most).contains(&(position - newest)), "seed {seed}");
+            let max_gap = thinned + INTERVAL + 2 * 3061;
+            assert!((thinned..=max_gap).contains(&(position - newest)), "seed {seed}");
         }
     }
 
     #[test]
-    fn an_index_survives_its_byte_image() {
+    fn index_round_trips() {
         for seed in SEEDS {
             let (_, index, bounds) = random_segment(&mut Random::new(seed));
             let mut bytes = Vec::new();
             index.encode(&mut bytes);
             assert_eq!(bytes.len(), index.len() * ENTRY_BYTES);
-            let back = OffsetIndex::decode(&bytes, bounds).expect("our own bytes");
-            assert_eq!(back, index, "seed {seed}");
+            let decoded = OffsetIndex::decode(&bytes, bounds).expect("encoded index must decode");
+            assert_eq!(decoded, index, "seed {seed}");
         }
     }
 
     #[test]
-    fn the_image_is_kafkas() {
+    fn encoding_matches_kafka() {
         let index = OffsetIndex {
             entries: vec![IndexEntry { relative_offset: 0x0102, position: 0x0304_0506 }],
             bytes_since_entry: 0,
@@ -326,14 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn truncating_forgets_what_ends_at_the_offset_or_later_and_appending_goes_on_as_if_never_written() {
+    fn truncated_index_equals_index_of_remaining_batches() {
         for seed in SEEDS {
-            let mut random = Random::new(seed);
-            let (batches, mut index, _) = random_segment(&mut random);
+            let mut rng = Random::new(seed);
+            let (batches, mut index, _) = random_segment(&mut rng);
             if batches.is_empty() {
                 continue;
             }
-            let kept = random.below(batches.len() as u64) as usize;
+            let kept = rng.below(batches.len() as u64) as usize;
             let cut = batches[kept];
             index.truncate(cut.last_relative_offset, u64::from(cut.position));
             let mut expected = OffsetIndex::new();
@@ -345,34 +347,37 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_do_not_ascend_or_lie_outside_are_refused() {
+    fn decode_rejects_unordered_or_out_of_bounds_entries() {
         let bounds = IndexBounds { segment_bytes: 1000, offset_span: 10 };
-        let image = |entries: &[(u32, u32)]| {
+        let encode = |entries: &[(u32, u32)]| {
             entries
                 .iter()
                 .flat_map(|(o, p)| [o.to_be_bytes(), p.to_be_bytes()])
                 .flatten()
                 .collect::<Vec<u8>>()
         };
-        let why = |entries: &[(u32, u32)]| {
-            OffsetIndex::decode(&image(entries), bounds).map_err(|e| (e.entry, e.why))
+        let reason = |entries: &[(u32, u32)]| {
+            OffsetIndex::decode(&encode(entries), bounds).map_err(|e| (e.entry, e.reason))
         };
-        assert!(why(&[(1, 100), (2, 200)]).is_ok());
-        assert_eq!(why(&[(1, 100), (1, 200)]), Err((1, "not above the entry before")));
-        assert_eq!(why(&[(1, 100), (2, 100)]), Err((1, "not above the entry before")));
-        assert_eq!(why(&[(1, 1000)]), Err((0, "outside of its segment")));
-        assert_eq!(why(&[(10, 100)]), Err((0, "outside of its segment")));
-        assert_eq!(why(&[(u32::MAX, u32::MAX)]), Err((0, "outside of its segment")));
-        let cut = OffsetIndex::decode(&image(&[(1, 100)])[..7], bounds);
-        assert_eq!(cut, Err(Corrupt { what: WHAT, entry: 0, why: "the last entry is cut" }));
+        assert!(reason(&[(1, 100), (2, 200)]).is_ok());
+        assert_eq!(reason(&[(1, 100), (1, 200)]), Err((1, "entries are not ascending")));
+        assert_eq!(reason(&[(1, 100), (2, 100)]), Err((1, "entries are not ascending")));
+        assert_eq!(reason(&[(1, 1000)]), Err((0, "entry is outside the segment")));
+        assert_eq!(reason(&[(10, 100)]), Err((0, "entry is outside the segment")));
+        assert_eq!(reason(&[(u32::MAX, u32::MAX)]), Err((0, "entry is outside the segment")));
+        let cut = OffsetIndex::decode(&encode(&[(1, 100)])[..7], bounds);
+        assert_eq!(
+            cut,
+            Err(Corrupt { structure: STRUCTURE, entry: 0, reason: "the last entry is truncated" })
+        );
     }
 
     #[test]
     fn random_bytes_never_panic() {
         for seed in SEEDS {
-            let mut random = Random::new(seed);
-            let bytes: Vec<u8> = (0..random.below(200)).map(|_| random.next() as u8).collect();
-            let bounds = IndexBounds { segment_bytes: random.next(), offset_span: random.next() };
+            let mut rng = Random::new(seed);
+            let bytes: Vec<u8> = (0..rng.below(200)).map(|_| rng.next() as u8).collect();
+            let bounds = IndexBounds { segment_bytes: rng.next(), offset_span: rng.next() };
             if let Ok(index) = OffsetIndex::decode(&bytes, bounds) {
                 assert_eq!(index.len(), bytes.len() / ENTRY_BYTES);
             }
@@ -380,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_31_bits_asks_for_another_segment() {
+    fn batch_beyond_31_bits_cannot_be_indexed() {
         let base = SegmentBase(10);
         assert!(IndexedBatch::new(base, Offset(9), Position(0), 61).is_none());
         assert!(IndexedBatch::new(base, Offset(10), Position(1 << 31), 61).is_none());

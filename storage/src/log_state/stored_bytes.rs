@@ -1,46 +1,47 @@
-//! Bytes of a log's segments, which count for its shard too: so that is known without a look at every log.
+//! Tracks the size of a log together with the total of its shard, so that the total is known without visiting
+//! every log.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// See the module. Those of a log that is no shard's count for nobody else.
+/// The size of a log's segments. Changes also update the shard's total while the log is attached to one.
 #[derive(Debug, Default)]
 pub(crate) struct StoredBytes {
-    own: u64,
-    of_all: Option<Rc<Cell<u64>>>,
+    bytes: u64,
+    shard_total: Option<Rc<Cell<u64>>>,
 }
 
 impl StoredBytes {
-    /// Of this log.
+    /// Returns the size of this log.
     pub(crate) fn get(&self) -> u64 {
-        self.own
+        self.bytes
     }
 
     pub(crate) fn add(&mut self, bytes: u64) {
-        self.own += bytes;
-        if let Some(all) = &self.of_all {
-            all.set(all.get() + bytes);
+        self.bytes += bytes;
+        if let Some(total) = &self.shard_total {
+            total.set(total.get() + bytes);
         }
     }
 
     pub(crate) fn remove(&mut self, bytes: u64) {
-        self.own -= bytes;
-        if let Some(all) = &self.of_all {
-            all.set(all.get() - bytes);
+        self.bytes -= bytes;
+        if let Some(total) = &self.shard_total {
+            total.set(total.get() - bytes);
         }
     }
 
-    /// The log is a shard's from now on.
-    pub(crate) fn join(&mut self, all: &Rc<Cell<u64>>) {
-        assert!(self.of_all.is_none());
-        all.set(all.get() + self.own);
-        self.of_all = Some(Rc::clone(all));
+    /// Starts counting this log in a shard's total.
+    pub(crate) fn attach(&mut self, total: &Rc<Cell<u64>>) {
+        assert!(self.shard_total.is_none());
+        total.set(total.get() + self.bytes);
+        self.shard_total = Some(Rc::clone(total));
     }
 
-    /// It is no longer.
-    pub(crate) fn leave(&mut self) {
-        if let Some(all) = self.of_all.take() {
-            all.set(all.get() - self.own);
+    /// Removes this log from its shard's total.
+    pub(crate) fn detach(&mut self) {
+        if let Some(total) = self.shard_total.take() {
+            total.set(total.get() - self.bytes);
         }
     }
 }

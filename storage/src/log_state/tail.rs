@@ -1,54 +1,57 @@
-//! Newest bytes of one log in memory: slices of the commit buffers they were written from.
+//! The tail cache of one log: its newest bytes, as slices of the commit buffers they were written from.
 //!
-//! Chunks lie in the order of the log. Most are whole batches; a batch longer than a commit is several, and what is
-//! left of a partial block after its batch was evicted, or brought back by recovery, is a chunk without batch
-//! boundaries ([`Edges::Raw`]). Chunks that the segment file holds safely are a cache and may go; the others are the
-//! only copy outside of the ring and stay, as exact copies when their commit buffer is given up, so that a quiet
-//! partition does not pin a large buffer.
+//! Chunks are in log order. Most are whole batches, but a batch larger than a commit has several. A partial
+//! block that outlived its batch's eviction, or was restored by recovery, is a chunk without batch boundaries
+//! ([`Edges::Raw`]).
+//!
+//! Chunks that are synced to the segment file are only a cache and may be dropped. The others are the only
+//! copy outside the commit log and must stay. They are copied when their commit buffer is evicted, so that an
+//! idle partition does not pin a large buffer.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::copies::Copies;
+use super::copies::CopyTracker;
 use crate::types::{Offset, SegmentId};
 
-/// A place in a log's bytes: segment, then position in it. Ordered as the log is.
+/// A byte position in a log: a segment and a position within it. Positions sort in log order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct LogPosition {
     pub(crate) segment: SegmentId,
     pub(crate) position: u64,
 }
 
-/// Which ends of a batch a chunk has.
+/// Which part of a batch a chunk holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Edges {
     Whole,
     First,
     Middle,
     Last,
-    /// Bytes of which the batch boundaries are not known.
+    /// Bytes whose batch boundaries are unknown.
     Raw,
 }
 
 impl Edges {
-    pub(crate) fn starts(self) -> bool {
+    pub(crate) fn starts_batch(self) -> bool {
         matches!(self, Self::Whole | Self::First)
     }
 
-    pub(crate) fn ends(self) -> bool {
+    pub(crate) fn ends_batch(self) -> bool {
         matches!(self, Self::Whole | Self::Last)
     }
 }
 
-/// Bytes of a log in memory.
+/// A contiguous range of a log's bytes in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Chunk {
-    pub(crate) at: Place,
+    pub(crate) at: LogPosition,
     pub(crate) bytes: Bytes,
-    /// Commit that holds these bytes.
+    /// The sequence of the commit that holds these bytes.
     pub(crate) sequence: u64,
-    /// Of the batch that this is, or is a piece of; meaningless when raw.
+    /// The base offset of the batch that the chunk belongs to. Like `next_offset`, it is meaningless for a
+    /// raw chunk.
     pub(crate) base_offset: Offset,
     pub(crate) next_offset: Offset,
     pub(crate) edges: Edges,
@@ -59,93 +62,95 @@ impl Chunk {
         self.at.position + self.bytes.len() as u64
     }
 
-    pub(crate) fn end_place(&self) -> Place {
-        Place { segment: self.at.segment, position: self.end() }
+    pub(crate) fn end_position(&self) -> LogPosition {
+        LogPosition { segment: self.at.segment, position: self.end() }
     }
 }
 
-/// The chunks of one log.
+/// The in-memory chunks of one log.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     chunks: VecDeque<Chunk>,
 }
 
 impl Tail {
-    /// Appends the newest bytes.
+    /// Appends a chunk.
     pub(crate) fn push(&mut self, chunk: Chunk) {
-        assert!(self.chunks.back().is_none_or(|newest| newest.end_place() <= chunk.at));
+        assert!(self.chunks.back().is_none_or(|newest| newest.end_position() <= chunk.at));
         self.chunks.push_back(chunk);
     }
 
-    /// Index of the first chunk that has bytes at or after `place`.
-    pub(crate) fn index_of(&self, place: Place) -> usize {
-        self.chunks.partition_point(|chunk| chunk.end_place() <= place)
+    /// Returns the index of the first chunk with bytes at or after `at`.
+    pub(crate) fn index_of(&self, at: LogPosition) -> usize {
+        self.chunks.partition_point(|chunk| chunk.end_position() <= at)
     }
 
-    /// The chunks from an index on.
-    pub(crate) fn from(&self, index: usize) -> impl Iterator<Item = &Chunk> {
+    /// Iterates over the chunks from `index` onwards.
+    pub(crate) fn iter_from(&self, index: usize) -> impl Iterator<Item = &Chunk> {
         self.chunks.range(index.min(self.chunks.len())..)
     }
 
-    /// Index of the chunk that starts the batch which holds `offset`, or the first batch after it; `None` when a
-    /// batch before the first in memory may hold it.
-    pub(crate) fn batch_of(&self, offset: Offset) -> Option<usize> {
-        // Raw chunks are in front only; their offsets are 0 and below any other.
+    /// Returns the index of the chunk that starts the batch containing `offset`, or the next batch after it.
+    /// Returns `None` if that batch may not be in memory.
+    pub(crate) fn find_batch(&self, offset: Offset) -> Option<usize> {
+        // Raw chunks occur only at the front, and their offsets are 0.
         let raw = self.raw_count();
-        let first = self.chunks.range(raw..).find(|chunk| chunk.edges.starts())?;
+        let first = self.chunks.range(raw..).find(|chunk| chunk.edges.starts_batch())?;
         if offset < first.base_offset {
             return None;
         }
         let index =
             self.chunks.partition_point(|chunk| chunk.edges == Edges::Raw || chunk.next_offset <= offset);
         let chunk = self.chunks.get(index)?;
-        chunk.edges.starts().then_some(index)
+        chunk.edges.starts_batch().then_some(index)
     }
 
-    /// Behind the newest batch that is here as a whole.
+    /// Returns the offset after the last batch that is fully in the cache.
     pub(crate) fn sealed_offset(&self) -> Option<Offset> {
         let last = self.chunks.back().filter(|last| last.edges != Edges::Raw)?;
-        Some(if last.edges.ends() { last.next_offset } else { last.base_offset })
+        Some(if last.edges.ends_batch() { last.next_offset } else { last.base_offset })
     }
 
-    /// Sequence of the oldest commit that holds bytes at or after `place`. A carried block is newer than what follows it.
-    pub(crate) fn needed(&self, place: Place) -> Option<u64> {
-        let (first, raw) = (self.index_of(place), self.raw_count());
+    /// Returns the sequence of the oldest commit that holds bytes at or after `at`. A carried block is in a
+    /// newer commit than the chunks after it.
+    pub(crate) fn oldest_sequence_from(&self, at: LogPosition) -> Option<u64> {
+        let (first, raw) = (self.index_of(at), self.raw_count());
         let raws = self.chunks.range(first.min(raw)..raw);
-        // Behind them sequences ascend.
+        // After the raw chunks, sequences are ascending.
         let next = self.chunks.get(first.max(raw));
         raws.chain(next).map(|chunk| chunk.sequence).min()
     }
 
-    /// Chunks without batch boundaries, which are in front.
+    /// Returns the number of raw chunks, which are all at the front.
     fn raw_count(&self) -> usize {
-        // Mostly there is none, among thousands that are in no cache.
+        // There are usually none, so avoid a binary search over thousands of cold chunks.
         if self.chunks.front().is_none_or(|chunk| chunk.edges != Edges::Raw) {
             return 0;
         }
         self.chunks.partition_point(|chunk| chunk.edges == Edges::Raw)
     }
 
-    /// Gives up what the commit buffers up to `sequence` hold: safe chunks go, the rest is copied out. Says how many bytes.
-    pub(crate) fn release(&mut self, sequence: u64, safe: Place, copies: &Copies) -> usize {
-        self.forget_given_up(sequence, safe);
+    /// Releases the slices of commit buffers up to `sequence`: drops synced chunks and copies the rest.
+    /// Returns the bytes copied.
+    pub(crate) fn release(&mut self, sequence: u64, synced_end: LogPosition, copies: &CopyTracker) -> usize {
+        self.drop_evicted(sequence, synced_end);
         let raw = self.raw_count();
         let raws = self.chunks.range_mut(..raw).filter(|chunk| chunk.sequence == sequence);
-        let mut copied: usize = raws.map(|chunk| copy_out(chunk, safe, copies)).sum();
+        let mut copied: usize = raws.map(|chunk| copy_out(chunk, synced_end, copies)).sum();
         let first =
             self.chunks.partition_point(|chunk| chunk.edges == Edges::Raw || chunk.sequence < sequence);
         let same = self.chunks.range_mut(first..).take_while(|chunk| chunk.sequence == sequence);
-        copied += same.map(|chunk| copy_out(chunk, safe, copies)).sum::<usize>();
+        copied += same.map(|chunk| copy_out(chunk, synced_end, copies)).sum::<usize>();
         self.shrink();
         copied
     }
 
-    /// Forgets what is safe of the commits up to `sequence`, whose buffers were given up.
-    pub(crate) fn forget_given_up(&mut self, sequence: u64, safe: Place) {
+    /// Drops the synced chunks of commits up to `sequence`, whose buffers were evicted.
+    pub(crate) fn drop_evicted(&mut self, sequence: u64, synced_end: LogPosition) {
         while let Some(chunk) = self.chunks.front() {
-            // A raw chunk is no use to readers, and its sequence may be above those behind it.
-            let given_up = chunk.sequence <= sequence || chunk.edges == Edges::Raw;
-            if !given_up || chunk.end_place() > safe {
+            // A raw chunk is useless to readers, and its sequence may be higher than those after it.
+            let is_evicted = chunk.sequence <= sequence || chunk.edges == Edges::Raw;
+            if !is_evicted || chunk.end_position() > synced_end {
                 break;
             }
             self.chunks.pop_front();
@@ -153,19 +158,26 @@ impl Tail {
         self.shrink();
     }
 
-    /// Replaces the bytes before `end` that are not safe by one exact copy that the commit `sequence` holds too.
-    pub(crate) fn carried(&mut self, safe: Place, end: u64, bytes: Bytes, sequence: u64) {
-        let index = self.index_of(safe);
-        let at = safe;
+    /// Replaces the unsynced bytes before `end` with `bytes`, an exact copy that was carried forward in the
+    /// commit `sequence`.
+    pub(crate) fn replace_with_carried(
+        &mut self,
+        synced_end: LogPosition,
+        end: u64,
+        bytes: Bytes,
+        sequence: u64,
+    ) {
+        let index = self.index_of(synced_end);
+        let at = synced_end;
         let mut rest: Vec<Chunk> = Vec::new();
         for mut chunk in self.chunks.drain(index..) {
             if chunk.at.segment != at.segment || chunk.at.position >= end {
                 rest.push(chunk);
             } else if chunk.end() > end {
-                // Its front is in the copy.
+                // The start of this chunk is covered by the copy.
                 chunk.bytes = chunk.bytes.slice((end - chunk.at.position) as usize..);
                 chunk.at.position = end;
-                chunk.edges = if chunk.edges.ends() { Edges::Last } else { Edges::Middle };
+                chunk.edges = if chunk.edges.ends_batch() { Edges::Last } else { Edges::Middle };
                 rest.push(chunk);
             }
         }
@@ -177,45 +189,45 @@ impl Tail {
             next_offset: Offset::ZERO,
             edges: Edges::Raw,
         });
-        // Raw chunks are in front only, so what was cached before goes.
+        // Raw chunks must be at the front, so drop everything before this one.
         let last = self.chunks.len() - 1;
         self.chunks.drain(..last);
         self.chunks.extend(rest);
     }
 
-    /// Forgets chunks that are safe.
-    pub(crate) fn forget_safe(&mut self, safe: Place) {
-        while self.chunks.front().is_some_and(|chunk| chunk.end_place() <= safe) {
+    /// Drops all synced chunks.
+    pub(crate) fn drop_synced(&mut self, synced_end: LogPosition) {
+        while self.chunks.front().is_some_and(|chunk| chunk.end_position() <= synced_end) {
             self.chunks.pop_front();
         }
         self.shrink();
     }
 
-    /// Forgets segments below `segment`.
-    pub(crate) fn forget_below(&mut self, segment: SegmentId) {
+    /// Drops the chunks of all segments below `segment`.
+    pub(crate) fn drop_below(&mut self, segment: SegmentId) {
         while self.chunks.front().is_some_and(|chunk| chunk.at.segment < segment) {
             self.chunks.pop_front();
         }
     }
 
-    /// The same of so many chunks at most; whether there may be more.
-    pub(crate) fn forget_some_below(&mut self, segment: SegmentId, most: usize) -> bool {
-        let count = self.chunks.partition_point(|chunk| chunk.at.segment < segment).min(most);
+    /// Like [`Self::drop_below`], but drops at most `max` chunks. Returns whether more may remain.
+    pub(crate) fn drop_some_below(&mut self, segment: SegmentId, max: usize) -> bool {
+        let count = self.chunks.partition_point(|chunk| chunk.at.segment < segment).min(max);
         self.chunks.drain(..count);
-        count == most
+        count == max
     }
 
-    /// Forgets bytes at or after `place`, which is the start of a batch.
-    pub(crate) fn truncate(&mut self, place: Place) {
+    /// Drops the bytes at or after `at`, which must be the start of a batch.
+    pub(crate) fn truncate(&mut self, at: LogPosition) {
         while let Some(chunk) = self.chunks.back_mut() {
-            if chunk.end_place() <= place {
+            if chunk.end_position() <= at {
                 break;
             }
-            if chunk.at >= place {
+            if chunk.at >= at {
                 self.chunks.pop_back();
                 continue;
             }
-            let kept = (place.position - chunk.at.position) as usize;
+            let kept = (at.position - chunk.at.position) as usize;
             chunk.bytes = chunk.bytes.slice(..kept);
             chunk.edges = Edges::Raw;
             break;
@@ -235,15 +247,15 @@ impl Tail {
     }
 }
 
-/// Turns a slice of a commit buffer into a copy of exactly what is not safe of it.
-fn copy_out(chunk: &mut Chunk, safe: Place, copies: &Copies) -> usize {
-    if chunk.at < safe && chunk.at.segment == safe.segment {
-        let cut = (safe.position - chunk.at.position) as usize;
-        chunk.bytes = copies.keep(&chunk.bytes[cut..]);
-        chunk.at = safe;
+/// Replaces a chunk's slice of a commit buffer with a copy of its unsynced bytes. Returns the bytes copied.
+fn copy_out(chunk: &mut Chunk, synced_end: LogPosition, copies: &CopyTracker) -> usize {
+    if chunk.at < synced_end && chunk.at.segment == synced_end.segment {
+        let skip = (synced_end.position - chunk.at.position) as usize;
+        chunk.bytes = copies.track(&chunk.bytes[skip..]);
+        chunk.at = synced_end;
         chunk.edges = Edges::Raw;
     } else {
-        chunk.bytes = copies.keep(&chunk.bytes[..]);
+        chunk.bytes = copies.track(&chunk.bytes[..]);
     }
     chunk.bytes.len()
 }
@@ -254,11 +266,11 @@ mod tests {
 
     const SEGMENT: SegmentId = SegmentId::new(0, 0);
 
-    fn at(position: u64) -> Place {
-        Place { segment: SEGMENT, position }
+    fn at(position: u64) -> LogPosition {
+        LogPosition { segment: SEGMENT, position }
     }
 
-    /// Batches of 100 bytes and one offset, batch n in commit n + 1.
+    /// Returns a tail of 100-byte batches with one offset each, where batch `n` is in commit `n + 1`.
     fn tail(batches: u64) -> Tail {
         let mut tail = Tail::default();
         for number in 0..batches {
@@ -274,47 +286,51 @@ mod tests {
         tail
     }
 
-    fn places(tail: &Tail) -> Vec<(u64, u64)> {
+    fn ranges(tail: &Tail) -> Vec<(u64, u64)> {
         tail.chunks.iter().map(|chunk| (chunk.at.position, chunk.end())).collect()
     }
 
     #[test]
-    fn a_batch_is_found_by_any_of_its_offsets_unless_an_older_one_may_hold_it() {
+    fn find_batch_returns_only_cached_batches() {
         let mut tail = tail(5);
-        assert_eq!(tail.batch_of(Offset(3)), Some(3));
-        tail.release(2, at(500), &Copies::default());
-        assert_eq!(tail.batch_of(Offset(1)), None);
-        assert_eq!(tail.batch_of(Offset(2)), Some(0));
-        assert_eq!(tail.batch_of(Offset(5)), None);
+        assert_eq!(tail.find_batch(Offset(3)), Some(3));
+        tail.release(2, at(500), &CopyTracker::default());
+        assert_eq!(tail.find_batch(Offset(1)), None);
+        assert_eq!(tail.find_batch(Offset(2)), Some(0));
+        assert_eq!(tail.find_batch(Offset(5)), None);
     }
 
     #[test]
-    fn releasing_drops_what_is_safe_and_keeps_the_rest_exactly() {
+    fn release_drops_synced_bytes_and_copies_the_rest() {
         let mut tail = tail(3);
-        tail.release(1, at(150), &Copies::default());
-        assert_eq!(places(&tail), [(100, 200), (200, 300)]);
-        tail.release(2, at(150), &Copies::default());
-        assert_eq!(places(&tail), [(150, 200), (200, 300)]);
+        tail.release(1, at(150), &CopyTracker::default());
+        assert_eq!(ranges(&tail), [(100, 200), (200, 300)]);
+        tail.release(2, at(150), &CopyTracker::default());
+        assert_eq!(ranges(&tail), [(150, 200), (200, 300)]);
         assert_eq!(tail.chunks[0].edges, Edges::Raw);
-        assert_eq!(tail.batch_of(Offset(2)), Some(1));
+        assert_eq!(tail.find_batch(Offset(2)), Some(1));
     }
 
     #[test]
-    fn a_carried_block_takes_the_place_of_the_batches_it_holds() {
+    fn carried_block_replaces_covered_chunks() {
         let mut tail = tail(4);
-        tail.carried(at(150), 300, Bytes::from(vec![9; 150]), 7);
-        assert_eq!(places(&tail), [(150, 300), (300, 400)]);
-        assert_eq!(tail.needed(at(150)), Some(4), "what follows is older than the copy");
-        assert_eq!(tail.needed(at(300)), Some(4));
-        tail.forget_safe(at(300));
-        assert_eq!(places(&tail), [(300, 400)]);
+        tail.replace_with_carried(at(150), 300, Bytes::from(vec![9; 150]), 7);
+        assert_eq!(ranges(&tail), [(150, 300), (300, 400)]);
+        assert_eq!(
+            tail.oldest_sequence_from(at(150)),
+            Some(4),
+            "the next chunk is in an older commit than the carried block"
+        );
+        assert_eq!(tail.oldest_sequence_from(at(300)), Some(4));
+        tail.drop_synced(at(300));
+        assert_eq!(ranges(&tail), [(300, 400)]);
     }
 
     #[test]
-    fn truncating_forgets_what_is_behind() {
+    fn truncate_drops_later_chunks() {
         let mut tail = tail(4);
         tail.truncate(at(200));
-        assert_eq!(places(&tail), [(0, 100), (100, 200)]);
+        assert_eq!(ranges(&tail), [(0, 100), (100, 200)]);
         tail.truncate(at(0));
         assert!(tail.chunks.is_empty());
     }

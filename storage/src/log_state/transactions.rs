@@ -1,86 +1,92 @@
-//! The transactions of one log (KIP-98): which are open, which were aborted, and so where `read_committed` ends. No I/O.
+//! Tracks the open and aborted transactions of one log (KIP-98), and from them the last stable offset. This
+//! module does no I/O.
 //!
-//! All follows from the batches, in their order, on leaders, on followers and in recovery alike; a checkpoint has it as of the log's end.
-//! A marker may be cut away until it is committed, so until then it is remembered what it has ended. Of aborted transactions the newest are
-//! here, and the others in [files](crate::segments::aborted_file).
+//! The state is derived from the batches in log order, in the same way on leaders, on followers and during
+//! recovery. A checkpoint stores it as of the log end offset. A marker can be truncated until it is below the
+//! high watermark, so its transaction is remembered until then. Recent aborted transactions are kept in
+//! memory, and older ones in [files](crate::segments::aborted_file).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
-use wire::kafka::marker::Outcome;
+use wire::kafka::marker::TransactionResult;
 use wire::kafka::record_batch::BatchHeader;
 
 use super::LogCore;
 use crate::producer_state::ProducerBatch;
 use crate::types::{Offset, ProducerEpoch, ProducerId};
 
-/// What a batch is to the transaction of its producer.
+/// The role of a batch in its producer's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum TransactionRole {
     Records,
-    Marker(Outcome),
+    Marker(TransactionResult),
 }
 
-/// One that has records in a log, and no marker yet.
+/// A transaction that has records in a log but no marker yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
-    /// Of its first record.
-    pub first: Offset,
-    /// Of its producer.
+    /// The offset of the transaction's first record.
+    pub first_offset: Offset,
+    /// The producer epoch of the transaction.
     pub epoch: ProducerEpoch,
 }
 
-/// One that has both. These are the fields of an entry of Kafka's `.txnindex`.
+/// A transaction that has both records and a marker in a log. The fields match an entry of Kafka's
+/// `.txnindex`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EndedTransaction {
-    /// Its producer's id.
-    pub producer: i64,
-    /// The offset of its first record.
-    pub first: i64,
-    /// That of its marker.
-    pub marker: i64,
-    /// Neither it nor any that ends later begins below.
-    pub stable: i64,
+pub struct CompletedTransaction {
+    /// The producer id.
+    pub producer_id: i64,
+    /// The offset of the transaction's first record.
+    pub first_offset: i64,
+    /// The offset of the transaction's marker.
+    pub marker_offset: i64,
+    /// The last stable offset before the marker: neither this transaction nor any that completes later starts
+    /// below it.
+    pub last_stable_offset: i64,
 }
 
-/// A file of aborted transactions.
+/// Describes a file of aborted transactions.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Filed {
-    /// Its name.
+pub(crate) struct AbortedFile {
+    /// The number in the file's name.
     pub(crate) number: u64,
     pub(crate) count: u32,
     pub(crate) crc: u32,
-    /// Where the earliest of them begins.
-    pub(crate) first: i64,
-    /// Those count whose markers are below.
-    pub(crate) below: i64,
+    /// The lowest first offset of the transactions in the file.
+    pub(crate) first_offset: i64,
+    /// Only the entries with a marker below this offset are valid.
+    pub(crate) end_offset: i64,
 }
 
-/// Of a log that has had a transaction.
+/// The transaction state of a log that has had at least one transaction.
 #[derive(Archive, Serialize, Deserialize, Debug, Default, PartialEq)]
 pub(crate) struct Transactions {
-    /// First offset and epoch, by producer.
+    /// The first offset and producer epoch of each open transaction, by producer id.
     open: BTreeMap<i64, (i64, i16)>,
-    firsts: BTreeSet<i64>,
-    /// With their epochs, by marker: at least those that are not committed.
-    ended: VecDeque<(EndedTransaction, i16)>,
-    /// By marker, behind those in files.
-    pub(crate) aborted: VecDeque<EndedTransaction>,
-    pub(crate) filed: Vec<Filed>,
+    first_offsets: BTreeSet<i64>,
+    /// Completed transactions and their epochs, in marker order. It includes at least those whose marker is
+    /// at or above the high watermark.
+    completed: VecDeque<(CompletedTransaction, i16)>,
+    /// The aborted transactions that are newer than those in `files`, in marker order.
+    pub(crate) aborted: VecDeque<CompletedTransaction>,
+    pub(crate) files: Vec<AbortedFile>,
     pub(crate) next_file: u64,
-    /// Files that go behind the next checkpoint.
-    pub(crate) doomed: Vec<u64>,
+    /// The numbers of the files to unlink after the next checkpoint.
+    pub(crate) pending_deletion: Vec<u64>,
 }
 
-impl Role {
-    /// `bytes` is the whole batch if that is a marker.
-    pub(crate) fn of(header: &BatchHeader, bytes: &Bytes) -> Option<Self> {
+impl TransactionRole {
+    /// Returns the role of a batch, or `None` if it is not transactional. For a marker, `bytes` must be the
+    /// whole batch.
+    pub(crate) fn from_batch(header: &BatchHeader, bytes: &Bytes) -> Option<Self> {
         if header.attributes.is_control() {
-            return Outcome::of(header, bytes).map(Self::Marker);
+            return TransactionResult::from_marker(header, bytes).map(Self::Marker);
         }
         header.attributes.is_transactional().then_some(Self::Records)
     }
@@ -88,9 +94,10 @@ impl Role {
 
 impl Transactions {
     pub(crate) fn open(&self, id: ProducerId) -> Option<OpenTransaction> {
-        self.open
-            .get(&id.0)
-            .map(|(first, epoch)| OpenTransaction { first: Offset(*first), epoch: ProducerEpoch(*epoch) })
+        self.open.get(&id.0).map(|(first, epoch)| OpenTransaction {
+            first_offset: Offset(*first),
+            epoch: ProducerEpoch(*epoch),
+        })
     }
 
     pub(crate) fn next_open(&self, after: Option<ProducerId>) -> Option<ProducerId> {
@@ -100,110 +107,118 @@ impl Transactions {
 
     fn begin(&mut self, producer: i64, (first, epoch): (i64, i16)) {
         self.open.entry(producer).or_insert_with(|| {
-            self.firsts.insert(first);
+            self.first_offsets.insert(first);
             (first, epoch)
         });
     }
 
-    fn end(&mut self, producer: i64, marker: i64, outcome: Outcome) {
+    fn complete(&mut self, producer: i64, marker: i64, outcome: TransactionResult) {
         let Some((first, epoch)) = self.open.remove(&producer) else { return };
-        let ended = EndedTransaction {
-            producer,
-            first,
-            marker,
-            stable: self.firsts.first().copied().unwrap_or(first),
+        let ended = CompletedTransaction {
+            producer_id: producer,
+            first_offset: first,
+            marker_offset: marker,
+            last_stable_offset: self.first_offsets.first().copied().unwrap_or(first),
         };
-        self.firsts.remove(&first);
-        self.ended.push_back((ended, epoch));
-        if outcome == Outcome::Abort {
+        self.first_offsets.remove(&first);
+        self.completed.push_back((ended, epoch));
+        if outcome == TransactionResult::Abort {
             self.aborted.push_back(ended);
         }
     }
 
     fn first_uncommitted(&self, committed: Offset) -> usize {
-        self.ended.partition_point(|(ended, _)| ended.marker < committed.0)
+        self.completed.partition_point(|(ended, _)| ended.marker_offset < committed.0)
     }
 
-    /// Exact at or above the high watermark. Below it those stay ended whose markers go.
+    /// Rolls back to offset `to`. The result is exact at or above the high watermark. Below it, transactions
+    /// whose marker is removed stay completed.
     pub(super) fn truncate(&mut self, to: Offset) {
         self.open.retain(|_, (first, _)| *first < to.0);
-        self.firsts.split_off(&to.0);
-        for (ended, epoch) in self.ended.split_off(self.first_uncommitted(to)) {
-            if ended.first < to.0 && !planted(Planted::CutMarkerEnds) {
-                self.begin(ended.producer, (ended.first, epoch));
+        self.first_offsets.split_off(&to.0);
+        for (ended, epoch) in self.completed.split_off(self.first_uncommitted(to)) {
+            if ended.first_offset < to.0 && !is_injected(InjectedBug::TruncatedMarkerEndsTransaction) {
+                self.begin(ended.producer_id, (ended.first_offset, epoch));
             }
         }
-        self.aborted.truncate(self.aborted.partition_point(|aborted| aborted.marker < to.0));
-        for filed in self.filed.iter_mut().rev().take_while(|filed| filed.below > to.0) {
-            filed.below = to.0;
+        self.aborted.truncate(self.aborted.partition_point(|aborted| aborted.marker_offset < to.0));
+        for file in self.files.iter_mut().rev().take_while(|file| file.end_offset > to.0) {
+            file.end_offset = to.0;
         }
     }
 
-    /// Forgets aborted ones that end below an offset; whether there were any.
-    pub(crate) fn forget_below(&mut self, offset: Offset) -> bool {
-        let entries = self.aborted.partition_point(|aborted| aborted.marker < offset.0);
-        let files = self.filed.partition_point(|filed| filed.below <= offset.0);
+    /// Drops the aborted transactions whose marker is below `offset`. Returns whether there were any.
+    pub(crate) fn drop_aborted_below(&mut self, offset: Offset) -> bool {
+        let entries = self.aborted.partition_point(|aborted| aborted.marker_offset < offset.0);
+        let files = self.files.partition_point(|file| file.end_offset <= offset.0);
         self.aborted.drain(..entries);
-        self.doomed.extend(self.filed.drain(..files).map(|filed| filed.number));
+        self.pending_deletion.extend(self.files.drain(..files).map(|file| file.number));
         entries + files > 0
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Ok(bytes) = rkyv::to_bytes::<Failure>(self) else {
-            unreachable!("numbers are written to memory")
+            unreachable!("serializing integers to memory cannot fail")
         };
         bytes.into_vec()
     }
 
-    /// `None` if these are not those of a log that ends at `end`.
+    /// Decodes the state. Returns `None` if it is invalid for a log that ends at `end`.
     pub(crate) fn decode(bytes: &[u8], end: Offset) -> Option<Self> {
         let mut aligned = AlignedVec::<16>::with_capacity(bytes.len());
         aligned.extend_from_slice(bytes);
-        let all: Self = rkyv::from_bytes::<_, Failure>(&aligned).ok()?;
-        let ended = || all.ended.iter().map(|(ended, _)| ended);
-        let is_sane = all.firsts == all.open.values().map(|(first, _)| *first).collect()
-            && all.firsts.iter().all(|first| (0..end.0).contains(first))
-            && ended()
-                .chain(&all.aborted)
-                .all(|one| [0, one.stable, one.first, one.marker, end.0].is_sorted())
-            && ended().is_sorted_by_key(|one| one.marker)
-            && all.aborted.iter().is_sorted_by_key(|one| one.marker)
-            && all.filed.is_sorted_by_key(|filed| filed.below);
-        is_sane.then_some(all)
+        let transactions: Self = rkyv::from_bytes::<_, Failure>(&aligned).ok()?;
+        let ended = || transactions.completed.iter().map(|(ended, _)| ended);
+        let is_valid = transactions.first_offsets
+            == transactions.open.values().map(|(first, _)| *first).collect()
+            && transactions.first_offsets.iter().all(|first| (0..end.0).contains(first))
+            && ended().chain(&transactions.aborted).all(|txn| {
+                [0, txn.last_stable_offset, txn.first_offset, txn.marker_offset, end.0].is_sorted()
+            })
+            && ended().is_sorted_by_key(|txn| txn.marker_offset)
+            && transactions.aborted.iter().is_sorted_by_key(|txn| txn.marker_offset)
+            && transactions.files.is_sorted_by_key(|file| file.end_offset);
+        is_valid.then_some(transactions)
     }
 }
 
 impl LogCore {
-    /// Notes a batch at the log's end.
-    pub(super) fn note_transactional(&mut self, batch: &ProducerBatch, role: Role) {
-        let all = self.transactions.get_or_insert_default();
+    /// Updates the transaction state for a batch at the log end offset.
+    pub(super) fn apply_transactional(&mut self, batch: &ProducerBatch, role: TransactionRole) {
+        let transactions = self.transactions.get_or_insert_default();
         match role {
-            Role::Records => all.begin(batch.id.0, (self.end.0, batch.epoch.0)),
-            Role::Marker(outcome) => all.end(batch.id.0, self.end.0, outcome),
+            TransactionRole::Records => transactions.begin(batch.id.0, (self.end.0, batch.epoch.0)),
+            TransactionRole::Marker(outcome) => transactions.complete(batch.id.0, self.end.0, outcome),
         }
     }
 
-    /// Forgets what markers have ended that no cut will take. Never in a replay: a log that is alone now may have had other replicas then.
-    pub(crate) fn forget_ended(&mut self) {
+    /// Drops the completed transactions whose marker can no longer be truncated. Must not be called during
+    /// replay, because a log with one replica now may have been replicated then.
+    pub(crate) fn prune_completed_transactions(&mut self) {
         let committed = self.committed();
-        if let Some(all) = &mut self.transactions {
-            all.ended.drain(..all.first_uncommitted(committed));
-            all.ended.shrink_to(4 * (all.ended.len() + 1));
+        if let Some(transactions) = &mut self.transactions {
+            transactions.completed.drain(..transactions.first_uncommitted(committed));
+            transactions.completed.shrink_to(4 * (transactions.completed.len() + 1));
         }
     }
 
-    /// Below it every transaction has a marker that is committed.
+    /// Returns the last stable offset. Every transaction that starts below it has a marker below the high
+    /// watermark.
     pub(crate) fn last_stable(&self) -> Offset {
         let committed = self.committed();
-        let Some(all) = &self.transactions else { return committed };
-        let ending =
-            all.ended.get(all.first_uncommitted(committed)).filter(|_| !planted(Planted::StableAtStaging));
-        let first = ending.map(|(ended, _)| &ended.stable).or(all.firsts.first());
+        let Some(transactions) = &self.transactions else { return committed };
+        let ending = transactions
+            .completed
+            .get(transactions.first_uncommitted(committed))
+            .filter(|_| !is_injected(InjectedBug::StableAtStaging));
+        let first = ending.map(|(ended, _)| &ended.last_stable_offset).or(transactions.first_offsets.first());
         first.map_or(committed, |first| Offset(*first).max(self.start).min(committed))
     }
 
-    /// Below it no record of an aborted transaction is left, and compaction may have taken markers: who was told of the transaction would
-    /// wait for its marker, and drop the producer's next.
+    /// Returns the offset below which aborted transactions must not be reported.
+    ///
+    /// No aborted record remains below it, and compaction may have removed the markers. A consumer told of
+    /// such a transaction would never see its marker, and would drop the producer's next transaction.
     pub(crate) fn aborted_from(&self) -> Offset {
         self.start.max(self.cleaned_up_to())
     }

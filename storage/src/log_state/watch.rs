@@ -1,50 +1,52 @@
-//! Waiting for many logs at once, at a cost that does not grow with their number.
+//! Lets a task wait on many logs at a cost that does not depend on their number.
 //!
-//! A [`Watch`] is told by each log that it was given to ([`Log::watch`](crate::Log::watch)), under the token that it was
-//! given with. It stays with the logs from one growth to the next: whoever waits looks only at the logs that have grown.
-//! Dropping it costs nothing either: a log forgets a watch that has ended when it next grows, or is watched by another.
+//! Each log that a [`Watch`] is registered with ([`Log::watch`](crate::Log::watch)) marks it with that log's
+//! token. The registration persists across notifications, so the waiter only has to visit the logs that have
+//! grown. Dropping a watch is also cheap: a log removes it lazily, when it next grows or gets another
+//! watcher.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use reactor::sync::Notify;
 
-/// One who waits for logs to grow.
+/// A waiter for growth on a set of logs.
 pub struct Watch(Rc<State>);
 
 struct State {
     marks: RefCell<Marks>,
     wake: Notify,
-    ended: Cell<bool>,
+    dropped: Cell<bool>,
 }
 
 #[derive(Default)]
 struct Marks {
-    /// Tokens of logs that have grown, each once.
+    /// The tokens of the logs that have grown, without duplicates.
     grown: Vec<u32>,
-    /// By token: whether it is in `grown`.
+    /// Whether each token is in `grown`.
     marked: Vec<bool>,
 }
 
-/// A watch as a log keeps it.
+/// The registration of a [`Watch`] with one log.
 pub(crate) struct Watcher {
     state: Rc<State>,
     token: u32,
 }
 
 impl Watch {
-    /// A watch of logs with the tokens 0 to `logs` - 1.
+    /// Creates a watch for the tokens `0..logs`.
     pub fn new(logs: usize) -> Watch {
         let marks = RefCell::new(Marks { grown: Vec::new(), marked: vec![false; logs] });
-        Watch(Rc::new(State { marks, wake: Notify::new(), ended: Cell::new(false) }))
+        Watch(Rc::new(State { marks, wake: Notify::new(), dropped: Cell::new(false) }))
     }
 
-    /// As if the log with this token had grown.
+    /// Marks a token as if its log had grown.
     pub fn mark(&self, token: u32) {
         self.0.mark(token);
     }
 
-    /// Waits until logs have grown, or have gone, since they were last given here, or since they are watched.
+    /// Waits until at least one log has grown or been deleted since the last call, or since it was
+    /// registered, and returns their tokens.
     pub async fn grown(&self) -> Vec<u32> {
         loop {
             {
@@ -68,7 +70,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.0.ended.set(true);
+        self.0.dropped.set(true);
         self.0.marks.take();
     }
 }
@@ -90,17 +92,17 @@ impl State {
 }
 
 impl Watcher {
-    /// Tells it of growth; false when nobody wants to know any more.
+    /// Marks the watch. Returns `false` if it has been dropped.
     pub(crate) fn notify(&self) -> bool {
-        let wanted = self.is_wanted();
-        if wanted {
+        let is_live = self.is_live();
+        if is_live {
             self.state.mark(self.token);
         }
-        wanted
+        is_live
     }
 
-    pub(crate) fn is_wanted(&self) -> bool {
-        !self.state.ended.get()
+    pub(crate) fn is_live(&self) -> bool {
+        !self.state.dropped.get()
     }
 }
 
@@ -111,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    fn now<T>(future: impl Future<Output = T>) -> Option<T> {
+    fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(value) => Some(value),
             Poll::Pending => None,
@@ -119,24 +121,24 @@ mod tests {
     }
 
     #[test]
-    fn what_has_grown_is_told_once_until_it_grows_again() {
+    fn each_token_is_reported_once_per_growth() {
         let watch = Watch::new(3);
-        assert_eq!(now(watch.grown()), None);
+        assert_eq!(poll_once(watch.grown()), None);
         let watchers: Vec<Watcher> = (0..3).map(|token| watch.watcher(token)).collect();
         assert!(watchers[2].notify() && watchers[0].notify() && watchers[2].notify());
-        assert_eq!(now(watch.grown()), Some(vec![2, 0]));
-        assert_eq!(now(watch.grown()), None);
+        assert_eq!(poll_once(watch.grown()), Some(vec![2, 0]));
+        assert_eq!(poll_once(watch.grown()), None);
         watchers[2].notify();
         watch.mark(1);
-        assert_eq!(now(watch.grown()), Some(vec![2, 1]));
+        assert_eq!(poll_once(watch.grown()), Some(vec![2, 1]));
     }
 
     #[test]
-    fn a_watch_that_has_ended_is_not_wanted_any_more() {
+    fn dropped_watch_is_not_live() {
         let watch = Watch::new(1);
         let watcher = watch.watcher(0);
         assert!(watcher.notify());
         drop(watch);
-        assert!(!watcher.is_wanted() && !watcher.notify());
+        assert!(!watcher.is_live() && !watcher.notify());
     }
 }

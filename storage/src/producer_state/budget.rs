@@ -1,50 +1,51 @@
-//! How much memory the partitions of a shard may take to remember idempotent producers.
+//! The memory budget for the producer state of a shard.
 //!
-//! A producer that is forgotten while it may send something again would have that stored twice. So the memory of one client is
-//! bounded by what it leaves to others ([`Shares`]): beyond that its idle producers are forgotten earlier ([`super::expiry`]), and
-//! those that are new are refused. Client ids cost nothing, so the last of it is only for addresses that hold little.
+//! Dropping a producer that may still retry would store its batch twice. Each client is therefore limited
+//! relative to the memory that it leaves free (see [`ClientUsage`]). Near that limit its idle producers
+//! expire early (see [`super::expiry`]), and at the limit its new producers are rejected. Because client ids
+//! are free, the last part of the memory is reserved for addresses with low usage.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use reactor::Instant;
+use reactor::resource::{ClientKey, ClientUsage};
 
-use super::table::{SLOT_BYTES, Table};
+use super::table::{ProducerTable, SLOT_BYTES};
 use crate::limits::{
-    PRODUCER_BYTES_KEPT_ONE_IN, PRODUCER_BYTES_LITTLE_ONE_IN, PRODUCER_BYTES_MAX, PRODUCER_BYTES_SHORT_ONE_IN,
+    PRODUCER_BYTES_MAX, PRODUCER_LOW_MEMORY_DIVISOR, PRODUCER_LOW_USAGE_DIVISOR, PRODUCER_RESERVE_DIVISOR,
 };
-use crate::shares::{Origin, Shares};
 
-/// Memory of the producers that one shard's partitions remember. Shared by them as `Rc`.
+/// The memory budget for producer state, shared by all partitions of a shard.
 pub struct ProducerBudget {
-    pub(super) shares: Shares,
-    refused: Unlogged,
-    forgotten_early: Unlogged,
-    is_short: Cell<bool>,
-    /// Producers of partitions that are gone, which take longer to forget than others should wait.
-    leaving: RefCell<Vec<Table>>,
+    pub(super) usage: ClientUsage,
+    rejected: LoggedCounter,
+    expired_early: LoggedCounter,
+    is_low: Cell<bool>,
+    /// The producer tables of deleted partitions. They are released in steps so as not to block the shard.
+    pending_release: RefCell<Vec<ProducerTable>>,
 }
 
-/// What the log says now and then.
+/// An event counter that is logged at a limited rate.
 #[derive(Default)]
-struct Unlogged {
-    all: Cell<u64>,
+struct LoggedCounter {
+    total: Cell<u64>,
     logged: Cell<u64>,
     logged_at: Cell<Option<Instant>>,
 }
 
-impl Unlogged {
+impl LoggedCounter {
     fn add(&self, count: u64) {
-        self.all.set(self.all.get() + count);
+        self.total.set(self.total.get() + count);
     }
 
-    /// How many came since this last gave some, which is as long ago as `every`.
-    fn take(&self, every: Duration) -> Option<u64> {
-        let new = self.all.get() - self.logged.get();
-        if new == 0 || self.logged_at.get().is_some_and(|at| at.elapsed() < every) {
+    /// Returns the events since the last report, if there are any and `interval` has passed.
+    fn take(&self, interval: Duration) -> Option<u64> {
+        let new = self.total.get() - self.logged.get();
+        if new == 0 || self.logged_at.get().is_some_and(|at| at.elapsed() < interval) {
             return None;
         }
-        self.logged.set(self.all.get());
+        self.logged.set(self.total.get());
         self.logged_at.set(Some(reactor::now()));
         Some(new)
     }
@@ -57,112 +58,117 @@ impl Default for ProducerBudget {
 }
 
 impl ProducerBudget {
-    /// Room for `limit_bytes` in the shard.
+    /// Creates a budget of `limit_bytes`.
     pub fn new(limit_bytes: usize) -> Self {
         Self {
-            shares: Shares::new(limit_bytes),
-            refused: Unlogged::default(),
-            forgotten_early: Unlogged::default(),
-            is_short: Cell::new(false),
-            leaving: RefCell::default(),
+            usage: ClientUsage::new(limit_bytes),
+            rejected: LoggedCounter::default(),
+            expired_early: LoggedCounter::default(),
+            is_low: Cell::new(false),
+            pending_release: RefCell::default(),
         }
     }
 
-    /// Bytes that may be used. What a recovery finds is taken in whatever this says.
+    /// Returns the limit in bytes. Recovered state is accepted even if it exceeds the limit.
     pub fn limit_bytes(&self) -> usize {
-        self.shares.limit()
+        self.usage.limit()
     }
 
-    /// Bytes that are, in all partitions of the shard.
+    /// Returns the bytes used by all partitions of the shard.
     pub fn used_bytes(&self) -> usize {
-        self.shares.used()
+        self.usage.used()
     }
 
-    /// Producers that were forgotten before they had been idle for `producer.id.expiration.ms`.
-    pub(crate) fn forgotten_early(&self) -> u64 {
-        self.forgotten_early.all.get()
+    /// Returns the number of producers that expired before `producer.id.expiration.ms`.
+    pub(crate) fn expired_early(&self) -> u64 {
+        self.expired_early.total.get()
     }
 
-    /// Whether a partition may remember another producer of this client.
-    pub(super) fn has_room(&self, origin: Origin) -> bool {
+    /// Returns whether this client may add another producer.
+    pub(super) fn has_capacity(&self, client: ClientKey) -> bool {
         let limit = self.limit_bytes();
-        let holds_little = origin == Origin::UNKNOWN
-            || self.shares.held_by_address(origin) <= limit / PRODUCER_BYTES_LITTLE_ONE_IN;
-        let is_open = holds_little || self.used_bytes() < limit - limit / PRODUCER_BYTES_KEPT_ONE_IN;
-        is_open && self.shares.allow(origin, SLOT_BYTES, limit)
+        let has_low_usage = client == ClientKey::UNKNOWN
+            || self.usage.held_by_address(client) <= limit / PRODUCER_LOW_USAGE_DIVISOR;
+        let is_open = has_low_usage || self.used_bytes() < limit - limit / PRODUCER_RESERVE_DIVISOR;
+        is_open && self.usage.allows(client, SLOT_BYTES, limit)
     }
 
-    /// Followers remember whom their leaders have taken, of no known client and whatever is left: one client of two leaders could fill them.
-    /// So for an address that holds little, these do not count.
-    pub(super) fn has_room_beside_followed(&self, origin: Origin) -> bool {
+    /// Like [`Self::has_capacity`], but ignores state without a known client if the address has low usage. On
+    /// success, it undoes the rejection that was just counted.
+    ///
+    /// Followers store every producer that their leaders accepted, with no known client and no limit. Without
+    /// this rule, one client of two leaders could fill the budget of a follower.
+    pub(super) fn has_capacity_excluding_replicated(&self, client: ClientKey) -> bool {
         let limit = self.limit_bytes();
-        let has_room = origin != Origin::UNKNOWN
-            && self.shares.held_by_address(origin) <= limit / PRODUCER_BYTES_LITTLE_ONE_IN
-            && self.shares.allow(origin, SLOT_BYTES, limit + self.shares.held_by_address(Origin::UNKNOWN));
-        self.refused.all.set(self.refused.all.get() - u64::from(has_room));
-        has_room
+        let has_capacity = client != ClientKey::UNKNOWN
+            && self.usage.held_by_address(client) <= limit / PRODUCER_LOW_USAGE_DIVISOR
+            && self.usage.allows(client, SLOT_BYTES, limit + self.usage.held_by_address(ClientKey::UNKNOWN));
+        self.rejected.total.set(self.rejected.total.get() - u64::from(has_capacity));
+        has_capacity
     }
 
-    /// A new producer is refused.
-    pub(super) fn refuse(&self) {
-        self.refused.add(1);
+    /// Counts the rejection of a new producer.
+    pub(super) fn count_rejection(&self) {
+        self.rejected.add(1);
     }
 
-    pub(super) fn note_forgotten_early(&self, count: u64) {
-        self.forgotten_early.add(count);
+    pub(super) fn count_expired_early(&self, count: u64) {
+        self.expired_early.add(count);
     }
 
-    /// So many producers more are remembered.
-    pub(super) fn remember(&self, origin: Origin, count: usize) {
-        self.shares.take(origin, count * SLOT_BYTES);
+    /// Charges `count` producers to a client.
+    pub(super) fn charge(&self, client: ClientKey, count: usize) {
+        self.usage.charge(client, count * SLOT_BYTES);
     }
 
-    /// One is forgotten.
-    pub(super) fn forget(&self, origin: Origin) {
-        self.shares.give_back(origin, SLOT_BYTES);
+    /// Releases the charge for one producer.
+    pub(super) fn release(&self, client: ClientKey) {
+        self.usage.release(client, SLOT_BYTES);
     }
 
-    /// What a partition takes beyond its producers was `before` and is `after`.
+    /// Updates the charge for a table's overhead from `before` to `after` bytes.
     pub(super) fn resize(&self, before: usize, after: usize) {
-        self.shares.take(Origin::UNKNOWN, after);
-        self.shares.give_back(Origin::UNKNOWN, before);
+        self.usage.charge(ClientKey::UNKNOWN, after);
+        self.usage.release(ClientKey::UNKNOWN, before);
     }
 
-    /// Forgets all producers of a partition, the last of very many by [`Self::forget_leaving`].
-    pub(super) fn forget_all(&self, producers: Table) {
-        self.leaving.borrow_mut().push(producers);
-        self.forget_leaving();
+    /// Releases all producers of a partition. For a large table, [`Self::release_step`] completes the work
+    /// later.
+    pub(super) fn release_all(&self, producers: ProducerTable) {
+        self.pending_release.borrow_mut().push(producers);
+        self.release_step();
     }
 
-    /// One step of forgetting those of partitions that are gone; whether there are more.
-    pub(crate) fn forget_leaving(&self) -> bool {
-        let Some(mut producers) = self.leaving.borrow_mut().pop() else { return false };
+    /// Performs one step of releasing the tables of deleted partitions. Returns whether more work remains.
+    pub(crate) fn release_step(&self) -> bool {
+        let Some(mut producers) = self.pending_release.borrow_mut().pop() else { return false };
         let before = producers.spare_bytes();
         let more = producers.retain_from(0, |_, producer| {
-            self.forget(producer.origin);
+            self.release(producer.client);
             false
         });
         self.resize(before, if more.is_some() { producers.spare_bytes() } else { 0 });
-        let mut leaving = self.leaving.borrow_mut();
-        leaving.extend(more.map(|_| producers));
-        !leaving.is_empty()
+        let mut pending = self.pending_release.borrow_mut();
+        pending.extend(more.map(|_| producers));
+        !pending.is_empty()
     }
 
-    /// Whether most of the memory is in use since the last call, and was not before.
-    pub(crate) fn has_become_short(&self) -> bool {
-        let left = self.limit_bytes().saturating_sub(self.used_bytes());
-        let is_short = left <= self.limit_bytes() / PRODUCER_BYTES_SHORT_ONE_IN;
-        !self.is_short.replace(is_short) && is_short
+    /// Returns whether memory has become low since the last call.
+    pub(crate) fn has_become_low(&self) -> bool {
+        let free = self.limit_bytes().saturating_sub(self.used_bytes());
+        let is_low = free <= self.limit_bytes() / PRODUCER_LOW_MEMORY_DIVISOR;
+        !self.is_low.replace(is_low) && is_low
     }
 
-    /// Batches of new producers that were refused since this last gave some, which is as long ago as `every`.
-    pub(crate) fn refused_to_log(&self, every: Duration) -> Option<u64> {
-        self.refused.take(every)
+    /// Returns the number of batches from new producers rejected since the last report, at most once per
+    /// `interval`.
+    pub(crate) fn take_rejection_report(&self, interval: Duration) -> Option<u64> {
+        self.rejected.take(interval)
     }
 
-    /// The same of producers that were forgotten early.
-    pub(crate) fn forgotten_early_to_log(&self, every: Duration) -> Option<u64> {
-        self.forgotten_early.take(every)
+    /// Returns the number of producers expired early since the last report, at most once per `interval`.
+    pub(crate) fn take_early_expiry_report(&self, interval: Duration) -> Option<u64> {
+        self.expired_early.take(interval)
     }
 }
 
@@ -171,13 +177,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn followed_producers_leave_room_for_who_holds_little() {
-        let (budget, client) = (ProducerBudget::new(1 << 20), Origin::new([2, 2, 2]));
-        budget.shares.take(Origin::UNKNOWN, budget.limit_bytes());
-        budget.refused.add(1);
-        assert!(!budget.has_room(client) && !budget.has_room_beside_followed(Origin::UNKNOWN));
-        assert!(budget.has_room_beside_followed(client));
-        budget.shares.take(client, budget.limit_bytes() / PRODUCER_BYTES_LITTLE_ONE_IN + 1);
-        assert!(!budget.has_room_beside_followed(client));
+    fn replicated_producers_do_not_block_low_usage_clients() {
+        let (budget, client) = (ProducerBudget::new(1 << 20), ClientKey::new([2, 2, 2]));
+        budget.usage.charge(ClientKey::UNKNOWN, budget.limit_bytes());
+        budget.rejected.add(1);
+        assert!(
+            !budget.has_capacity(client) && !budget.has_capacity_excluding_replicated(ClientKey::UNKNOWN)
+        );
+        assert!(budget.has_capacity_excluding_replicated(client));
+        budget.usage.charge(client, budget.limit_bytes() / PRODUCER_LOW_USAGE_DIVISOR + 1);
+        assert!(!budget.has_capacity_excluding_replicated(client));
     }
 }

@@ -1,29 +1,31 @@
-//! What a batch has in it, in four bytes, to tell a retry from another batch under the same numbers.
+//! A checksum of a batch's records, used to tell a retry from a different batch with the same sequences.
 
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN};
 
-use crate::crc::combined;
+use crate::crc::combine;
 
-/// The CRC-32C of a batch's records, compressed as their client sent them: the topic may have them compressed otherwise, and next
-/// time otherwise again. Of a batch that a start has found in the commit log that is not known.
+/// The CRC-32C of a batch's records, compressed as the client sent them.
 ///
-/// Without the header: a client may give its batch another time when it sends it again, and so does the broker where a topic has its
-/// clock. It is made of the batch's CRC, not of its bytes.
+/// The stored form cannot be used, because the topic may recompress batches and its codec may change. The
+/// value is therefore unknown for batches replayed from the commit log. The header is excluded, because a
+/// retry may have a different timestamp, set by the client or by `LogAppendTime`. The value is derived from
+/// the batch's CRC without reading the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Content(pub(super) u32);
+pub struct ContentCrc(pub(super) u32);
 
-impl Content {
-    /// Of a batch that an earlier version noted, or a start has replayed.
-    pub const UNKNOWN: Content = Content(0);
+impl ContentCrc {
+    /// The value for a batch that was replayed, or recorded by an older version.
+    pub const UNKNOWN: ContentCrc = ContentCrc(0);
 
-    /// That of the batch with this header; never [`Self::UNKNOWN`], for a client can choose its CRC.
-    pub fn of(header: &BatchHeader) -> Self {
+    /// Derives the value from a batch header. It never returns [`Self::UNKNOWN`], since a client can choose
+    /// its CRC.
+    pub fn from_header(header: &BatchHeader) -> Self {
         let before = crc32c::crc32c(&header.to_bytes()[CRC_COVERS_FROM..]);
-        Self(combined(before, header.crc, header.size - HEADER_LEN).max(1))
+        Self(combine(before, header.crc, header.size - HEADER_LEN).max(1))
     }
 
-    /// Whether the two are not known to differ.
-    pub fn may_be(self, other: Self) -> bool {
+    /// Returns whether the two values are equal or either is unknown.
+    pub fn may_match(self, other: Self) -> bool {
         self == other || self == Self::UNKNOWN || other == Self::UNKNOWN
     }
 }
@@ -37,35 +39,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_whose_crc_is_zero_are_told_from_others() {
-        let of = |change: u32| {
+    fn zero_crc_is_not_treated_as_unknown() {
+        let build = |change: u32| {
             let mut builder = BatchBuilder::new(Codec::None);
             builder.push(&NewRecord { value: Some(b"12345678"), ..NewRecord::default() });
             let mut bytes = builder.build().unwrap().to_vec();
             let at = bytes.len() - 4;
-            // The four bytes that bring the CRC of those before them to 0.
+            // These four bytes make the CRC of the records 0.
             let end = crc32c::crc32c(&bytes[HEADER_LEN..at]) ^ 0x9be0_9bab;
             bytes[at..].copy_from_slice(&(end ^ change).to_le_bytes());
             set_crc(&mut bytes);
-            (crc32c::crc32c(&bytes[HEADER_LEN..]), Content::of(&BatchHeader::parse(&bytes).unwrap()))
+            (
+                crc32c::crc32c(&bytes[HEADER_LEN..]),
+                ContentCrc::from_header(&BatchHeader::parse(&bytes).unwrap()),
+            )
         };
-        let ((crc, chosen), (_, other)) = (of(0), of(9));
+        let ((crc, chosen), (_, other)) = (build(0), build(9));
         assert_eq!(crc, 0);
-        assert!(!chosen.may_be(other) && !other.may_be(chosen));
+        assert!(!chosen.may_match(other) && !other.may_match(chosen));
     }
 
     #[test]
-    fn it_is_that_of_the_records_whatever_the_header_says() {
+    fn content_crc_is_independent_of_header() {
         for length in [0, 5, 3_000, 2 << 20] {
             let value = vec![7; length];
             let mut builder =
                 BatchBuilder::new(Codec::None).producer(Producer { id: 5, epoch: 0, base_sequence: 0 });
             builder.push(&NewRecord { timestamp: 9, value: Some(&value), ..NewRecord::default() });
             let mut bytes = builder.build().unwrap().to_vec();
-            let content = Content::of(&BatchHeader::parse(&bytes).unwrap());
+            let content = ContentCrc::from_header(&BatchHeader::parse(&bytes).unwrap());
             assert_eq!(content.0, crc32c::crc32c(&bytes[HEADER_LEN..]), "{length}");
             set_timestamps(&mut bytes, TimestampType::LogAppendTime, 77);
-            assert_eq!(Content::of(&BatchHeader::parse(&bytes).unwrap()), content);
+            assert_eq!(ContentCrc::from_header(&BatchHeader::parse(&bytes).unwrap()), content);
         }
     }
 }

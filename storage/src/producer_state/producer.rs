@@ -1,24 +1,26 @@
-//! One producer in one partition: its epoch and its last batches, in as few bytes as will do.
+//! The compact state of one producer in one partition: its epoch and its last batches.
 
-use super::{Content, DuplicateBatch, ProducerBatch, ProducerCheck};
-use crate::shares::Origin;
+use reactor::resource::ClientKey;
+
+use super::{ContentCrc, DuplicateBatch, ProducerBatch, ProducerCheck};
 use crate::types::{Offset, ProducerEpoch, Sequence, Timestamp};
 
-/// Batches remembered per producer: as many as a client may have in flight with idempotence on.
-pub const BATCHES_KEPT: usize = 5;
+/// The number of batches retained per producer, which is the maximum that an idempotent client may have in
+/// flight.
+pub const BATCHES_RETAINED: usize = 5;
 
-/// A batch that was written: enough to recognise it and to answer for it.
+/// The metadata of an appended batch, sufficient to recognize a retry and respond to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WrittenBatch {
     pub(super) last_offset: Offset,
     pub(super) timestamp: Timestamp,
     pub(super) last_sequence: Sequence,
     pub(super) last_offset_delta: i32,
-    pub(super) content: Content,
+    pub(super) content: ContentCrc,
 }
 
 impl WrittenBatch {
-    pub(super) fn of(batch: &ProducerBatch, base_offset: Offset) -> Self {
+    pub(super) fn new(batch: &ProducerBatch, base_offset: Offset) -> Self {
         Self {
             last_offset: Offset(base_offset.0 + i64::from(batch.last_offset_delta)),
             timestamp: batch.max_timestamp,
@@ -41,34 +43,36 @@ impl WrittenBatch {
     }
 }
 
-/// A batch before another of the same producer and epoch, by what tells it from that one. Its sequences are those right before.
+/// A batch, delta-encoded against the next batch of the same producer and epoch. Its sequences directly
+/// precede those of the next batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Earlier {
+pub(super) struct EarlierBatch {
     pub(super) last_offset_delta: i32,
-    /// Offsets of others in between. The largest value stands for more: such a batch is recognised, its offset is only near.
+    /// The number of offsets between this batch and the next. It saturates, in which case a retry is still
+    /// recognized but gets an approximate offset.
     pub(super) gap: u32,
-    /// By how many milliseconds the other one is newer; the smallest and the largest value stand for more.
-    pub(super) newer_ms: i32,
-    pub(super) content: Content,
+    /// The next batch's timestamp minus this one's, saturating in both directions.
+    pub(super) timestamp_delta_ms: i32,
+    pub(super) content: ContentCrc,
 }
 
-impl Earlier {
-    fn of(batch: &WrittenBatch, next: &WrittenBatch) -> Self {
+impl EarlierBatch {
+    fn encode(batch: &WrittenBatch, next: &WrittenBatch) -> Self {
         let gap = next.base_offset().0 - batch.last_offset.0 - 1;
         let newer = next.timestamp.0.saturating_sub(batch.timestamp.0);
         Self {
             last_offset_delta: batch.last_offset_delta,
             gap: u32::try_from(gap).unwrap_or(u32::MAX),
-            newer_ms: newer.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32,
+            timestamp_delta_ms: newer.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32,
             content: batch.content,
         }
     }
 
-    /// The whole batch, from the one that follows.
-    pub(super) fn before(&self, next: &WrittenBatch) -> WrittenBatch {
+    /// Reconstructs the full batch from the one that follows it.
+    pub(super) fn decode(&self, next: &WrittenBatch) -> WrittenBatch {
         WrittenBatch {
             last_offset: Offset(next.base_offset().0 - 1 - i64::from(self.gap)),
-            timestamp: Timestamp(next.timestamp.0.saturating_sub(i64::from(self.newer_ms))),
+            timestamp: Timestamp(next.timestamp.0.saturating_sub(i64::from(self.timestamp_delta_ms))),
             last_sequence: next.base_sequence().wrapping_sub(1),
             last_offset_delta: self.last_offset_delta,
             content: self.content,
@@ -76,43 +80,43 @@ impl Earlier {
     }
 }
 
-/// State of one producer.
+/// The state of one producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Producer {
-    /// Of those with a sequence, if this epoch has any.
+    /// The latest batch with a sequence in this epoch, or a batch without one if there is none.
     pub(super) newest: WrittenBatch,
-    /// When it last wrote, by the broker's clock.
-    pub(super) seen: Timestamp,
-    /// What came before in this epoch, newest first; the first `earlier_count` are real.
-    earlier: [Earlier; BATCHES_KEPT - 1],
+    /// The broker time of the producer's last write.
+    pub(super) last_seen: Timestamp,
+    /// The earlier batches of this epoch, newest first. Only the first `earlier_count` are valid.
+    earlier: [EarlierBatch; BATCHES_RETAINED - 1],
     earlier_count: u8,
     pub(super) epoch: ProducerEpoch,
-    /// Whose memory it takes: who wrote last with its id.
-    pub(super) origin: Origin,
+    /// The client charged for this state: the last one that wrote with the producer id.
+    pub(super) client: ClientKey,
 }
 
 impl Producer {
-    /// A producer of which one batch is known.
-    pub(super) fn new(epoch: ProducerEpoch, newest: WrittenBatch, seen: Timestamp) -> Self {
-        let origin = Origin::UNKNOWN;
-        Self { newest, seen, earlier: Default::default(), earlier_count: 0, epoch, origin }
+    /// Creates the state of a producer from its first known batch.
+    pub(super) fn new(epoch: ProducerEpoch, newest: WrittenBatch, last_seen: Timestamp) -> Self {
+        let client = ClientKey::UNKNOWN;
+        Self { newest, last_seen, earlier: Default::default(), earlier_count: 0, epoch, client }
     }
 
-    /// The batches before the newest, newest first.
-    pub(super) fn earlier(&self) -> &[Earlier] {
+    /// Returns the batches before the newest, newest first.
+    pub(super) fn earlier(&self) -> &[EarlierBatch] {
         &self.earlier[..usize::from(self.earlier_count)]
     }
 
-    /// Adds one that came before all that are known; there is room for it.
-    pub(super) fn push_earlier(&mut self, earlier: Earlier) {
+    /// Adds a batch that is older than all known ones. Panics if the history is full.
+    pub(super) fn push_earlier(&mut self, earlier: EarlierBatch) {
         self.earlier[usize::from(self.earlier_count)] = earlier;
         self.earlier_count += 1;
     }
 
-    /// The last batches, newest first.
+    /// Iterates over the retained batches, newest first.
     pub(super) fn batches(&self) -> impl Iterator<Item = WrittenBatch> {
         let earlier = self.earlier().iter().scan(self.newest, |next, earlier| {
-            *next = earlier.before(next);
+            *next = earlier.decode(next);
             Some(*next)
         });
         std::iter::once(self.newest).chain(earlier)
@@ -139,7 +143,7 @@ impl Producer {
                 last_offset: written.last_offset,
                 timestamp: written.timestamp,
                 content: written.content,
-                origin: self.origin,
+                client: self.client,
             });
         }
         Self::expect(self.newest.last_sequence.wrapping_add(1), batch)
@@ -153,29 +157,29 @@ impl Producer {
         }
     }
 
-    /// See [`super::ProducerState::record`]. What does not continue the batches before, as after a producer was forgotten in a
-    /// life that the replay does not know of, takes their place.
-    pub(super) fn record(&mut self, epoch: ProducerEpoch, batch: WrittenBatch, seen: Timestamp) {
+    /// See [`super::ProducerState::record`]. A batch that does not continue the retained ones replaces them.
+    /// This happens when replay crosses a point at which the producer had expired.
+    pub(super) fn record(&mut self, epoch: ProducerEpoch, batch: WrittenBatch, last_seen: Timestamp) {
         assert!(self.newest.last_offset < batch.base_offset());
         if epoch == self.epoch && !batch.has_sequence() {
-            self.seen = seen;
+            self.last_seen = last_seen;
             return;
         }
         if epoch == self.epoch && self.newest.last_sequence.is_followed_by(batch.base_sequence()) {
             self.earlier.rotate_right(1);
-            self.earlier[0] = Earlier::of(&self.newest, &batch);
+            self.earlier[0] = EarlierBatch::encode(&self.newest, &batch);
             self.earlier_count = (self.earlier_count + 1).min(self.earlier.len() as u8);
         } else {
             self.earlier_count = 0;
         }
-        (self.epoch, self.newest, self.seen) = (epoch, batch, seen);
+        (self.epoch, self.newest, self.last_seen) = (epoch, batch, last_seen);
     }
 
-    /// Forgets the batches at or above `log_end`; says whether any is left.
+    /// Removes the batches at or above `log_end`. Returns whether any batch remains.
     pub(super) fn truncate(&mut self, log_end: Offset) -> bool {
         while self.newest.last_offset >= log_end {
             let Some(earlier) = self.earlier().first() else { return false };
-            self.newest = earlier.before(&self.newest);
+            self.newest = earlier.decode(&self.newest);
             self.earlier.rotate_left(1);
             self.earlier_count -= 1;
         }

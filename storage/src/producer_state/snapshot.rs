@@ -1,69 +1,74 @@
-//! Producer state as bytes: an eight-byte prefix (magic, version), then numbers.
+//! The encoding of producer snapshots: an 8-byte prefix (magic and version), followed by varints.
 //!
 //! ```text
-//! at | producers | of each, by id: id less the one before | epoch | when it was last seen, less that of the one before
-//!                  | sequence of the last record | batches; both 0 where its only one has no sequence
-//!                  | of each batch, newest first: offsets between it and the one after, or `at` | offsets in it, less 1
-//!                    | timestamp of the one after, or when the producer was seen, less its own | content, four bytes
+//! snapshot offset | producer count | producers, in ascending id order
+//! producer: id delta | epoch | last seen time, as a delta to the previous producer
+//!           | last sequence | batch count (both 0 if its only batch has no sequence)
+//!           | batches, newest first
+//! batch:    offset gap to the next batch, or to the snapshot offset | last offset delta
+//!           | timestamp of the next batch, or the last seen time, minus its own
+//!           | content CRC (4 bytes)
 //! ```
-//! Each number is in the base-128 form of varints, those that may be negative zigzag-coded. Most producers take 25 to 60 bytes.
 //!
-//! A crowd is cut into parts, each of which is such a snapshot of some, with the number of bytes behind it (u32) after the prefix; ids
-//! ascend from part to part. So nobody holds the core, or some MB of memory, for all of them. The prefix of the first part is version
-//! 4, that of the others 5: programs that know no parts refuse both.
+//! Numbers are base-128 varints, zigzag-encoded if they can be negative. Most producers take 25 to 60 bytes.
 //!
-//! Version 2 had no content and version 1 was an archive of rkyv; both are still read. The version lies outside of the archive, because an archive can be
-//! read only by the types that wrote it.
+//! A large state is split into parts, so that encoding it neither blocks the core nor takes megabytes of
+//! memory. Each part is a snapshot of a range of ids, with its length (u32) after the prefix, and ids ascend
+//! across parts. The first part has version 4 and the others have version 5, so builds that do not support
+//! parts reject both.
+//!
+//! Version 2 has no content CRC, and version 1 is an rkyv archive. Both can still be read. The version is
+//! outside the archive because an archive can be read only with the types that wrote it.
 
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 
-use super::Content;
-use super::producer::{BATCHES_KEPT, Earlier, Producer, WrittenBatch};
-use super::table::{Chunk, Table};
+use super::ContentCrc;
+use super::producer::{BATCHES_RETAINED, EarlierBatch, Producer, WrittenBatch};
+use super::table::{Chunk, ProducerTable};
 use crate::corrupt::Corrupt;
 use crate::types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-/// What the structure is called in errors.
-const WHAT: &str = "producer state";
+/// The name of this structure in errors.
+const STRUCTURE: &str = "producer state";
 
-/// First bytes of every snapshot: what it is, and the version.
+/// The magic and version at the start of an unsplit snapshot.
 const PREFIX: [u8; 8] = *b"CLprod\x00\x03";
 const PREFIX_FIRST: [u8; 8] = *b"CLprod\x00\x04";
 const PREFIX_NEXT: [u8; 8] = *b"CLprod\x00\x05";
 const PREFIX_V2: [u8; 8] = *b"CLprod\x00\x02";
 const PREFIX_V1: [u8; 8] = *b"CLprod\x00\x01";
-/// Where the numbers of a part begin.
-const PARTS_FROM: usize = PREFIX.len() + size_of::<u32>();
+/// The size of a part's prefix and length field.
+const PART_HEADER_BYTES: usize = PREFIX.len() + size_of::<u32>();
 
-fn corrupt(entry: usize, why: &'static str) -> Corrupt {
-    Corrupt { what: WHAT, entry, why }
+fn corrupt(entry: usize, reason: &'static str) -> Corrupt {
+    Corrupt { structure: STRUCTURE, entry, reason }
 }
 
-/// Producers as they were at `at`, the end of their log, in parts of about `most` bytes, each made when it is asked for.
-pub(crate) struct Parts {
+/// Lazily encodes the producers as of the log end offset `at`, in parts of about `max_bytes`.
+pub(crate) struct SnapshotParts {
     chunks: std::vec::IntoIter<Chunk>,
     at: Offset,
-    most: usize,
+    max_bytes: usize,
     prefix: [u8; 8],
 }
 
-impl Parts {
-    pub(super) fn new(chunks: Vec<Chunk>, at: Offset, most: usize) -> Self {
-        Self { chunks: chunks.into_iter(), at, most, prefix: PREFIX_FIRST }
+impl SnapshotParts {
+    pub(super) fn new(chunks: Vec<Chunk>, at: Offset, max_bytes: usize) -> Self {
+        Self { chunks: chunks.into_iter(), at, max_bytes, prefix: PREFIX_FIRST }
     }
 }
 
-impl Iterator for Parts {
+impl Iterator for SnapshotParts {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        let (mut producers, mut count, mut before) = (Vec::new(), 0, Before::default());
-        while producers.len() < self.most
+        let (mut producers, mut count, mut previous) = (Vec::new(), 0, DeltaBase::default());
+        while producers.len() < self.max_bytes
             && let Some(chunk) = self.chunks.next()
         {
             for (id, producer) in chunk.iter() {
-                put_producer(&mut producers, *id, producer, self.at, &mut before);
+                put_producer(&mut producers, *id, producer, self.at, &mut previous);
             }
             count += chunk.len();
         }
@@ -71,8 +76,8 @@ impl Iterator for Parts {
             return None;
         }
         let mut numbers = Vec::new();
-        put(&mut numbers, self.at.0 as u64);
-        put(&mut numbers, count as u64);
+        put_varint(&mut numbers, self.at.0 as u64);
+        put_varint(&mut numbers, count as u64);
         if self.prefix == PREFIX_FIRST && self.chunks.as_slice().is_empty() {
             return Some([&PREFIX[..], &numbers, &producers].concat());
         }
@@ -82,55 +87,63 @@ impl Iterator for Parts {
     }
 }
 
-/// Whether this is a part of a snapshot that follows another one.
-pub(crate) fn goes_on(part: &[u8]) -> bool {
+/// Returns whether `part` continues a previous part of a snapshot.
+pub(crate) fn is_continuation(part: &[u8]) -> bool {
     part.starts_with(&PREFIX_NEXT)
 }
 
-/// The parts that lie one after another in `bytes`, one at least; what is none is the last of them, for [`decode`] to refuse.
+/// Splits concatenated snapshot parts, yielding at least one. Invalid trailing bytes are yielded as the last
+/// part, for [`decode`] to reject.
 pub(crate) fn parts(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut left = Some(bytes);
+    let mut remaining = Some(bytes);
     std::iter::from_fn(move || {
-        let bytes = left?;
-        let is_part = bytes.starts_with(&PREFIX_FIRST) || goes_on(bytes);
+        let bytes = remaining?;
+        let is_part = bytes.starts_with(&PREFIX_FIRST) || is_continuation(bytes);
         let length = bytes.get(PREFIX.len()..).and_then(<[u8]>::first_chunk).filter(|_| is_part);
-        let end = length.map_or(bytes.len(), |length| PARTS_FROM + u32::from_le_bytes(*length) as usize);
+        let end =
+            length.map_or(bytes.len(), |length| PART_HEADER_BYTES + u32::from_le_bytes(*length) as usize);
         let (part, rest) = bytes.split_at_checked(end).unwrap_or((bytes, &[]));
-        left = (!rest.is_empty()).then_some(rest);
+        remaining = (!rest.is_empty()).then_some(rest);
         Some(part)
     })
 }
 
-/// What the numbers of a producer are less those of.
+/// The values of the previous producer, against which the next one is delta-encoded.
 #[derive(Default)]
-struct Before {
+struct DeltaBase {
     id: i64,
-    seen: i64,
+    last_seen: i64,
 }
 
-fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &Producer, at: Offset, before: &mut Before) {
+fn put_producer(
+    out: &mut Vec<u8>,
+    id: ProducerId,
+    producer: &Producer,
+    at: Offset,
+    previous: &mut DeltaBase,
+) {
     let newest = &producer.newest;
     assert!(newest.last_offset < at);
-    put(out, (id.0 - before.id) as u64);
-    put(out, producer.epoch.0 as u64);
-    put_signed(out, producer.seen.0.wrapping_sub(before.seen));
-    put(out, newest.last_sequence.0.max(0) as u64);
-    put(out, producer.earlier().len() as u64 + u64::from(newest.has_sequence()));
-    put(out, (at.0 - 1 - newest.last_offset.0) as u64);
-    put(out, newest.last_offset_delta as u64);
-    put_signed(out, producer.seen.0.wrapping_sub(newest.timestamp.0));
+    put_varint(out, (id.0 - previous.id) as u64);
+    put_varint(out, producer.epoch.0 as u64);
+    put_signed(out, producer.last_seen.0.wrapping_sub(previous.last_seen));
+    put_varint(out, newest.last_sequence.0.max(0) as u64);
+    put_varint(out, producer.earlier().len() as u64 + u64::from(newest.has_sequence()));
+    put_varint(out, (at.0 - 1 - newest.last_offset.0) as u64);
+    put_varint(out, newest.last_offset_delta as u64);
+    put_signed(out, producer.last_seen.0.wrapping_sub(newest.timestamp.0));
     out.extend(newest.content.0.to_be_bytes());
     for earlier in producer.earlier() {
-        put(out, u64::from(earlier.gap));
-        put(out, earlier.last_offset_delta as u64);
-        put_signed(out, i64::from(earlier.newer_ms));
+        put_varint(out, u64::from(earlier.gap));
+        put_varint(out, earlier.last_offset_delta as u64);
+        put_signed(out, i64::from(earlier.timestamp_delta_ms));
         out.extend(earlier.content.0.to_be_bytes());
     }
-    *before = Before { id: id.0, seen: producer.seen.0 };
+    *previous = DeltaBase { id: id.0, last_seen: producer.last_seen.0 };
 }
 
-/// The producers of one part, or of a whole snapshot that is not cut. See [`super::ProducerState::restore`].
-pub(super) fn decode(bytes: &[u8], at: Offset) -> Result<Table, Corrupt> {
+/// Decodes one part, or an unsplit snapshot. See [`super::ProducerState::restore`].
+pub(super) fn decode(bytes: &[u8], at: Offset) -> Result<ProducerTable, Corrupt> {
     if let Some(archive) = bytes.strip_prefix(&PREFIX_V1) {
         return decode_v1(archive, at);
     }
@@ -139,51 +152,52 @@ pub(super) fn decode(bytes: &[u8], at: Offset) -> Result<Table, Corrupt> {
         PREFIX => (rest, true),
         PREFIX_V2 => (rest, false),
         PREFIX_FIRST | PREFIX_NEXT => {
-            (bytes.get(PARTS_FROM..).ok_or(corrupt(0, "a part that is cut"))?, true)
+            (bytes.get(PART_HEADER_BYTES..).ok_or(corrupt(0, "part is truncated"))?, true)
         }
         _ => return Err(corrupt(0, "unknown magic or version")),
     };
-    let mut numbers = Numbers { rest, has_contents };
+    let mut numbers = VarintReader { rest, has_contents };
     if numbers.take::<i64>() != Some(at.0) {
-        return Err(corrupt(0, "of another offset"));
+        return Err(corrupt(0, "snapshot was taken at another offset"));
     }
-    let count = numbers.take::<usize>().filter(|count| *count > 0).ok_or(corrupt(0, "no producers"))?;
-    let mut producers = Table::default();
-    let (mut id, mut seen) = (0_i64, 0_i64);
-    for place in 0..count {
-        let step: i64 = numbers.take().ok_or(corrupt(place, "no id"))?;
+    let count =
+        numbers.take::<usize>().filter(|count| *count > 0).ok_or(corrupt(0, "snapshot has no producers"))?;
+    let mut producers = ProducerTable::default();
+    let (mut id, mut last_seen) = (0_i64, 0_i64);
+    for index in 0..count {
+        let step: i64 = numbers.take().ok_or(corrupt(index, "missing producer id"))?;
         id = id
             .checked_add(step)
-            .filter(|_| step > 0 || place == 0)
-            .ok_or(corrupt(place, "ids do not ascend"))?;
-        let producer =
-            decode_producer(&mut numbers, at, &mut seen).ok_or(corrupt(place, "no such producer"))?;
+            .filter(|_| step > 0 || index == 0)
+            .ok_or(corrupt(index, "producer ids are not ascending"))?;
+        let producer = decode_producer(&mut numbers, at, &mut last_seen)
+            .ok_or(corrupt(index, "invalid producer entry"))?;
         producers.insert(ProducerId(id), producer);
     }
-    if numbers.rest.is_empty() { Ok(producers) } else { Err(corrupt(count, "bytes are left")) }
+    if numbers.rest.is_empty() { Ok(producers) } else { Err(corrupt(count, "trailing bytes")) }
 }
 
-/// `None` when the numbers do not fit together.
-fn decode_producer(numbers: &mut Numbers<'_>, at: Offset, seen: &mut i64) -> Option<Producer> {
+/// Decodes one producer. Returns `None` if its values are missing or inconsistent.
+fn decode_producer(numbers: &mut VarintReader<'_>, at: Offset, last_seen: &mut i64) -> Option<Producer> {
     let epoch: i16 = numbers.take()?;
-    *seen = seen.wrapping_add(numbers.signed()?);
+    *last_seen = last_seen.wrapping_add(numbers.signed()?);
     let last_sequence = Sequence(numbers.take()?);
-    let batches = numbers.take::<usize>().filter(|batches| *batches <= BATCHES_KEPT)?;
+    let batches = numbers.take::<usize>().filter(|batches| *batches <= BATCHES_RETAINED)?;
     let last_sequence = if batches == 0 { Sequence::NONE } else { last_sequence };
     let last_offset = (at.0 - 1).checked_sub(numbers.take()?).filter(|offset| *offset >= 0)?;
     let newest = WrittenBatch {
         last_offset: Offset(last_offset),
         last_offset_delta: numbers.take()?,
-        timestamp: Timestamp(seen.wrapping_sub(numbers.signed()?)),
+        timestamp: Timestamp(last_seen.wrapping_sub(numbers.signed()?)),
         last_sequence,
         content: numbers.content()?,
     };
-    let mut producer = Producer::new(ProducerEpoch(epoch), newest, Timestamp(*seen));
+    let mut producer = Producer::new(ProducerEpoch(epoch), newest, Timestamp(*last_seen));
     for _ in 1..batches {
-        producer.push_earlier(Earlier {
+        producer.push_earlier(EarlierBatch {
             gap: numbers.take()?,
             last_offset_delta: numbers.take()?,
-            newer_ms: numbers.signed()?.try_into().ok()?,
+            timestamp_delta_ms: numbers.signed()?.try_into().ok()?,
             content: numbers.content()?,
         });
     }
@@ -191,8 +205,8 @@ fn decode_producer(numbers: &mut Numbers<'_>, at: Offset, seen: &mut i64) -> Opt
     within.then_some(producer)
 }
 
-/// Appends a number.
-fn put(out: &mut Vec<u8>, mut number: u64) {
+/// Appends an unsigned varint.
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -201,18 +215,18 @@ fn put(out: &mut Vec<u8>, mut number: u64) {
 }
 
 fn put_signed(out: &mut Vec<u8>, number: i64) {
-    put(out, ((number << 1) ^ (number >> 63)) as u64);
+    put_varint(out, ((number << 1) ^ (number >> 63)) as u64);
 }
 
-/// Numbers that are read one after another.
-struct Numbers<'a> {
+/// A cursor over the varints of a snapshot.
+struct VarintReader<'a> {
     rest: &'a [u8],
-    /// Since version 3.
+    /// Whether batches have a content CRC, which was added in version 3.
     has_contents: bool,
 }
 
-impl Numbers<'_> {
-    /// `None` when there is none, or none that fits the type.
+impl VarintReader<'_> {
+    /// Reads an unsigned varint. Returns `None` if it is missing or does not fit in `T`.
     fn take<T: TryFrom<u64>>(&mut self) -> Option<T> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
@@ -235,19 +249,19 @@ impl Numbers<'_> {
         Some((number >> 1) as i64 ^ -((number & 1) as i64))
     }
 
-    fn content(&mut self) -> Option<Content> {
+    fn content(&mut self) -> Option<ContentCrc> {
         if !self.has_contents {
-            return Some(Content::UNKNOWN);
+            return Some(ContentCrc::UNKNOWN);
         }
         let (bytes, rest) = self.rest.split_first_chunk()?;
         self.rest = rest;
-        Some(Content(u32::from_be_bytes(*bytes)))
+        Some(ContentCrc(u32::from_be_bytes(*bytes)))
     }
 }
 
-/// The types of version 1.
+/// The rkyv types of version 1.
 pub(super) mod v1 {
-    #![allow(dead_code, reason = "only what is archived of them is read")]
+    #![allow(dead_code, reason = "only the archived forms of these types are read")]
 
     #[derive(rkyv::Archive)]
     #[cfg_attr(test, derive(rkyv::Serialize))]
@@ -277,33 +291,33 @@ pub(super) mod v1 {
     }
 }
 
-fn decode_v1(archive: &[u8], at: Offset) -> Result<Table, Corrupt> {
-    // An archive is read in place and must be aligned; the caller's slice need not be.
+fn decode_v1(archive: &[u8], at: Offset) -> Result<ProducerTable, Corrupt> {
+    // An archive is read in place and must be aligned, which the caller's slice may not be.
     let mut aligned = AlignedVec::<16>::with_capacity(archive.len());
     aligned.extend_from_slice(archive);
     let snapshot = rkyv::access::<v1::ArchivedSnapshot, Failure>(&aligned)
         .map_err(|_: Failure| corrupt(0, "not a valid archive"))?;
     if snapshot.at.to_native() != at.0 {
-        return Err(corrupt(0, "of another offset"));
+        return Err(corrupt(0, "snapshot was taken at another offset"));
     }
-    let (mut producers, mut id_before) = (Table::default(), ProducerId::NONE);
-    for (place, archived) in snapshot.producers.iter().enumerate() {
+    let (mut producers, mut id_before) = (ProducerTable::default(), ProducerId::NONE);
+    for (index, archived) in snapshot.producers.iter().enumerate() {
         let id = ProducerId(archived.id.to_native());
         if id <= id_before {
-            return Err(corrupt(place, "ids do not ascend"));
+            return Err(corrupt(index, "producer ids are not ascending"));
         }
         id_before = id;
-        if let Some(producer) = decode_producer_v1(archived, at).map_err(|why| corrupt(place, why))? {
+        if let Some(producer) = decode_producer_v1(archived, at).map_err(|reason| corrupt(index, reason))? {
             producers.insert(id, producer);
         }
     }
     Ok(producers)
 }
 
-/// `None`: it has written nothing.
+/// Decodes a version 1 producer. Returns `None` if it has no batches.
 fn decode_producer_v1(archived: &v1::ArchivedProducer, at: Offset) -> Result<Option<Producer>, &'static str> {
     let epoch = ProducerEpoch(archived.epoch.to_native());
-    let seen = Timestamp(archived.seen_ms.to_native());
+    let last_seen = Timestamp(archived.seen_ms.to_native());
     if epoch <= ProducerEpoch::NONE {
         return Err("negative epoch");
     }
@@ -314,18 +328,20 @@ fn decode_producer_v1(archived: &v1::ArchivedProducer, at: Offset) -> Result<Opt
             timestamp: Timestamp(archived.timestamp_ms.to_native()),
             last_sequence: Sequence(archived.last_sequence.to_native()),
             last_offset_delta: archived.last_offset_delta.to_native(),
-            content: Content::UNKNOWN,
+            content: ContentCrc::UNKNOWN,
         };
         if batch.last_sequence < Sequence::ZERO || batch.last_offset_delta < 0 {
             return Err("negative sequence");
         }
         if batch.last_offset >= at || batch.last_offset.0 < i64::from(batch.last_offset_delta) {
-            return Err("batch outside of the log");
+            return Err("batch is outside the log");
         }
         match &mut producer {
-            None => producer = Some(Producer::new(epoch, batch, seen)),
-            Some(known) if known.newest.last_offset < batch.base_offset() => known.record(epoch, batch, seen),
-            Some(_) => return Err("offsets do not ascend"),
+            None => producer = Some(Producer::new(epoch, batch, last_seen)),
+            Some(known) if known.newest.last_offset < batch.base_offset() => {
+                known.record(epoch, batch, last_seen)
+            }
+            Some(_) => return Err("offsets are not ascending"),
         }
     }
     Ok(producer)

@@ -1,67 +1,67 @@
-//! The producers of one partition, by id, in chunks.
+//! The producers of one partition, as a sorted map made of small copy-on-write chunks.
 //!
-//! A crowd grows chunk by chunk, without a moment in which all of it is copied. Ids are drawn by chance, so chunks are cut in two and
-//! half full now and then: each has little more room than it needs.
+//! The table grows one chunk at a time, so it is never copied as a whole. Producer ids are random, so chunks
+//! are regularly split in half; each chunk therefore keeps little spare capacity.
 //!
-//! Whoever writes all of them down takes the chunks as they are, and need not hurry: one that changes meanwhile is copied first. So
-//! a crowd may take its memory twice for as long as that lasts.
+//! A snapshot shares the chunks and can be encoded at leisure, because a shared chunk is copied before it is
+//! modified. The table may use up to twice its memory while a snapshot exists.
 
 use std::rc::Rc;
 
 use super::producer::Producer;
-use crate::limits::PRODUCERS_STEP;
+use crate::limits::PRODUCERS_PER_STEP;
 use crate::types::ProducerId;
 
-/// Producers of one chunk: what an insertion moves at most.
-const CHUNK: usize = 64;
+/// The maximum number of producers per chunk, which bounds the entries that an insertion moves.
+const CHUNK_LEN_MAX: usize = 64;
 
-/// One producer with its id.
+/// A producer and its id.
 type Slot = (ProducerId, Producer);
 
-/// Bytes of one producer, with nothing around it.
+/// The size of one producer entry, without overhead.
 pub(super) const SLOT_BYTES: usize = size_of::<Slot>();
 
-/// Some producers, ascending by id.
+/// A run of producers in ascending id order.
 pub(super) type Chunk = Rc<Vec<Slot>>;
 
-/// Bytes around the producers of a chunk: where they are, and how many share them.
-const CHUNK_AROUND_BYTES: usize = size_of::<Vec<Slot>>() + 2 * size_of::<usize>();
+/// The overhead of a chunk: its vector header and reference counts.
+const CHUNK_OVERHEAD_BYTES: usize = size_of::<Vec<Slot>>() + 2 * size_of::<usize>();
 
-/// See the module.
+/// A map from producer id to producer state that supports cheap snapshots.
 #[derive(Default)]
-pub(super) struct Table {
-    /// None is empty. Ids ascend within each, and from each to the next.
+pub(super) struct ProducerTable {
+    /// Non-empty chunks, with ids ascending within and across them.
     chunks: Vec<Chunk>,
     len: usize,
-    /// Room for producers in all chunks.
+    /// The total capacity of all chunks, in producers.
     slots: usize,
 }
 
-impl Table {
-    /// Number of producers.
+impl ProducerTable {
+    /// Returns the number of producers.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Bytes on the heap, its own included.
+    /// Returns the heap memory used, including the table itself.
     pub(super) fn heap_bytes(&self) -> usize {
-        let around = self.chunks.capacity() * size_of::<Chunk>() + self.chunks.len() * CHUNK_AROUND_BYTES;
-        size_of::<Self>() + around + self.slots * SLOT_BYTES
+        let overhead = self.chunks.capacity() * size_of::<Chunk>() + self.chunks.len() * CHUNK_OVERHEAD_BYTES;
+        size_of::<Self>() + overhead + self.slots * SLOT_BYTES
     }
 
-    /// Of these, bytes that no producer takes.
+    /// Returns the heap memory that is not occupied by producer entries.
     pub(super) fn spare_bytes(&self) -> usize {
         self.heap_bytes() - self.len * SLOT_BYTES
     }
 
-    /// The producers as they are now, whatever becomes of the table.
+    /// Returns a snapshot of the producers that later changes do not affect.
     pub(super) fn chunks(&self) -> Vec<Chunk> {
         self.chunks.clone()
     }
 
-    /// Takes in producers behind all that are there; false when they are not behind them.
+    /// Appends producers whose ids are all above the existing ones. Returns `false` if they are not.
     #[must_use]
-    pub(super) fn append(&mut self, others: Table) -> bool {
+    pub(super) fn append(&mut self, others: ProducerTable) -> bool {
         let (last, first) = (self.chunks.last().and_then(|chunk| chunk.last()), others.chunks.first());
         if let (Some((last, _)), Some(first)) = (last, first)
             && first[0].0 <= *last
@@ -78,74 +78,75 @@ impl Table {
         true
     }
 
-    /// The chunk that has the id or would take it, and its place there.
+    /// Returns the chunk that holds or would hold `id`, and the result of searching that chunk.
     fn find(&self, id: ProducerId) -> (usize, Result<usize, usize>) {
         let chunk = self.chunks.partition_point(|chunk| chunk[0].0 <= id).saturating_sub(1);
         let slots = self.chunks.get(chunk).map_or(&[][..], |chunk| chunk.as_slice());
         (chunk, slots.binary_search_by_key(&id, |(id, _)| *id))
     }
 
-    /// Those behind an id, be it there or not; without one, all.
-    pub(super) fn behind(&self, id: Option<ProducerId>) -> impl Iterator<Item = &Slot> {
+    /// Iterates over the producers with ids greater than `id`, or over all of them if it is `None`.
+    pub(super) fn iter_after(&self, id: Option<ProducerId>) -> impl Iterator<Item = &Slot> {
         let (chunk, skipped) = id.map_or((0, 0), |id| match self.find(id) {
-            (chunk, Ok(place)) => (chunk, place + 1),
-            (chunk, Err(place)) => (chunk, place),
+            (chunk, Ok(index)) => (chunk, index + 1),
+            (chunk, Err(index)) => (chunk, index),
         });
         self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter()).skip(skipped)
     }
 
     pub(super) fn get(&self, id: ProducerId) -> Option<&Producer> {
-        let (chunk, Ok(place)) = self.find(id) else { return None };
-        Some(&self.chunks[chunk][place].1)
+        let (chunk, Ok(index)) = self.find(id) else { return None };
+        Some(&self.chunks[chunk][index].1)
     }
 
     pub(super) fn get_mut(&mut self, id: ProducerId) -> Option<&mut Producer> {
-        let (chunk, Ok(place)) = self.find(id) else { return None };
-        Some(&mut own(&mut self.chunks[chunk])[place].1)
+        let (chunk, Ok(index)) = self.find(id) else { return None };
+        Some(&mut unshare(&mut self.chunks[chunk])[index].1)
     }
 
-    /// Takes a producer that is not there yet.
+    /// Inserts a producer. Panics if the id is already present.
     pub(super) fn insert(&mut self, id: ProducerId, producer: Producer) {
-        let (mut at, place) = self.find(id);
-        let Err(mut place) = place else { unreachable!("producer {id} is there already") };
+        let (mut at, index) = self.find(id);
+        let Err(mut index) = index else { unreachable!("producer {id} already exists") };
         if self.chunks.is_empty() {
             self.chunks.reserve_exact(1);
             self.chunks.push(Chunk::default());
-        } else if self.chunks[at].len() == CHUNK {
-            // Behind all of a full chunk another begins; within one it is cut in two.
-            let kept = if place == CHUNK { CHUNK } else { CHUNK / 2 };
-            let full = own(&mut self.chunks[at]);
+        } else if self.chunks[at].len() == CHUNK_LEN_MAX {
+            // Inserting after the end of a full chunk starts a new one. Inserting within it splits it in
+            // half.
+            let kept = if index == CHUNK_LEN_MAX { CHUNK_LEN_MAX } else { CHUNK_LEN_MAX / 2 };
+            let full = unshare(&mut self.chunks[at]);
             let rest = full.split_off(kept);
             let before = full.capacity();
             full.shrink_to_fit();
             self.slots = self.slots + rest.capacity() + full.capacity() - before;
             self.chunks.insert(at + 1, Rc::new(rest));
-            if place > kept || kept == CHUNK {
-                (at, place) = (at + 1, place - kept);
+            if index > kept || kept == CHUNK_LEN_MAX {
+                (at, index) = (at + 1, index - kept);
             }
         }
-        let chunk = own(&mut self.chunks[at]);
+        let chunk = unshare(&mut self.chunks[at]);
         if chunk.len() == chunk.capacity() {
             let before = chunk.capacity();
-            chunk.reserve_exact((before / 2 + 1).min(CHUNK - before));
+            chunk.reserve_exact((before / 2 + 1).min(CHUNK_LEN_MAX - before));
             self.slots += chunk.capacity() - before;
         }
-        chunk.insert(place, (id, producer));
+        chunk.insert(index, (id, producer));
         self.len += 1;
     }
 
-    /// Keeps those of some producers for which `keep` is true, and gives back the memory of the others: of [`PRODUCERS_STEP`] or so
-    /// from a chunk on. Where the next step begins, `None` after the last.
+    /// Performs one step of [`Self::retain`], over about [`PRODUCERS_PER_STEP`] producers starting at
+    /// `chunk`. Returns the chunk for the next step, or `None` when done.
     pub(super) fn retain_from(
         &mut self,
         chunk: usize,
         mut keep: impl FnMut(ProducerId, &mut Producer) -> bool,
     ) -> Option<usize> {
-        let end = (chunk + PRODUCERS_STEP / CHUNK).min(self.chunks.len());
+        let end = (chunk + PRODUCERS_PER_STEP / CHUNK_LEN_MAX).min(self.chunks.len());
         let first = chunk.min(end);
         let mut kept = first;
         for at in first..end {
-            let chunk = own(&mut self.chunks[at]);
+            let chunk = unshare(&mut self.chunks[at]);
             let (len, slots) = (chunk.len(), chunk.capacity());
             chunk.retain_mut(|(id, producer)| keep(*id, producer));
             if chunk.len() <= chunk.capacity() / 2 {
@@ -165,7 +166,7 @@ impl Table {
         (kept < self.chunks.len()).then_some(kept)
     }
 
-    /// The same with all of them.
+    /// Keeps the producers for which `keep` returns `true`, and frees the memory of the others.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(ProducerId, &mut Producer) -> bool) {
         let mut from = Some(0);
         while let Some(chunk) = from {
@@ -174,8 +175,8 @@ impl Table {
     }
 }
 
-/// A chunk that is to change. Who has taken it as it is keeps it so.
-fn own(chunk: &mut Chunk) -> &mut Vec<Slot> {
+/// Returns a chunk for modification, first copying it, with the same capacity, if a snapshot shares it.
+fn unshare(chunk: &mut Chunk) -> &mut Vec<Slot> {
     if Rc::strong_count(chunk) > 1 {
         let mut copy = Vec::with_capacity(chunk.capacity());
         copy.extend_from_slice(chunk);
@@ -188,7 +189,7 @@ fn own(chunk: &mut Chunk) -> &mut Vec<Slot> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::Content;
+    use super::super::ContentCrc;
     use super::super::producer::WrittenBatch;
     use super::*;
     use crate::seeded::{Random, SEEDS};
@@ -200,83 +201,83 @@ mod tests {
             timestamp: Timestamp(number),
             last_sequence: Sequence::ZERO,
             last_offset_delta: 0,
-            content: Content::UNKNOWN,
+            content: ContentCrc::UNKNOWN,
         };
         Producer::new(ProducerEpoch(0), batch, Timestamp(number))
     }
 
-    fn seen(chunks: &[Chunk]) -> Vec<(i64, i64)> {
+    fn contents(chunks: &[Chunk]) -> Vec<(i64, i64)> {
         let slots = chunks.iter().flat_map(|chunk| chunk.iter());
-        slots.map(|(id, producer)| (id.0, producer.seen.0)).collect()
+        slots.map(|(id, producer)| (id.0, producer.last_seen.0)).collect()
     }
 
     #[test]
-    fn who_has_taken_the_producers_keeps_them_as_they_were() {
+    fn snapshot_is_unaffected_by_later_changes() {
         for seed in SEEDS {
-            let mut random = Random::new(seed);
-            let mut table = Table::default();
+            let mut rng = Random::new(seed);
+            let mut table = ProducerTable::default();
             for step in 0..1000 {
                 table.insert(ProducerId(step * 2), producer(step));
             }
-            let (taken, before) = (table.chunks(), seen(&table.chunks()));
+            let (snapshot, before) = (table.chunks(), contents(&table.chunks()));
             for step in 0..500 {
-                let odd = ProducerId(random.below(1000) as i64 * 2 + 1);
+                let odd = ProducerId(rng.below(1000) as i64 * 2 + 1);
                 if table.get(odd).is_none() {
                     table.insert(odd, producer(-1));
                 }
-                if let Some(known) = table.get_mut(ProducerId(random.below(2000) as i64)) {
+                if let Some(known) = table.get_mut(ProducerId(rng.below(2000) as i64)) {
                     *known = producer(-2);
                 }
                 if step == 250 {
-                    table.retain(|_, producer| producer.seen.0 % 3 != 0);
+                    table.retain(|_, producer| producer.last_seen.0 % 3 != 0);
                 }
             }
-            assert_eq!(seen(&taken), before, "seed {seed}");
+            assert_eq!(contents(&snapshot), before, "seed {seed}");
             assert_eq!(table.slots, table.chunks.iter().map(|chunk| chunk.capacity()).sum::<usize>());
         }
     }
 
     #[test]
-    fn it_is_a_map_whatever_the_order_of_ids() {
+    fn table_behaves_like_a_map() {
         for seed in SEEDS {
-            let mut random = Random::new(seed);
-            let (mut table, mut map) = (Table::default(), BTreeMap::new());
-            let ascending = random.one_in(2);
-            for step in 0..random.below(2000) as i64 {
-                let id = if ascending { step } else { random.below(5000) as i64 };
+            let mut rng = Random::new(seed);
+            let (mut table, mut map) = (ProducerTable::default(), BTreeMap::new());
+            let ascending = rng.one_in(2);
+            for step in 0..rng.below(2000) as i64 {
+                let id = if ascending { step } else { rng.below(5000) as i64 };
                 if map.insert(id, step).is_none() {
                     table.insert(ProducerId(id), producer(step));
                 } else {
                     *table.get_mut(ProducerId(id)).unwrap() = producer(step);
                 }
-                if random.one_in(500) {
-                    let kept = random.below(4) as i64;
-                    table.retain(|_, producer| producer.seen.0 % 4 < kept);
+                if rng.one_in(500) {
+                    let kept = rng.below(4) as i64;
+                    table.retain(|_, producer| producer.last_seen.0 % 4 < kept);
                     map.retain(|_, step| *step % 4 < kept);
                 }
             }
-            let found = seen(&table.chunks());
+            let found = contents(&table.chunks());
             assert_eq!(found, map.iter().map(|(id, step)| (*id, *step)).collect::<Vec<_>>(), "seed {seed}");
             assert_eq!(table.len(), map.len());
-            let from = random.below(5000) as i64;
-            let behind = table.behind(Some(ProducerId(from))).map(|(id, _)| id.0);
-            assert!(behind.eq(map.range(from + 1..).map(|(id, _)| *id)), "seed {seed}");
+            let from = rng.below(5000) as i64;
+            let after = table.iter_after(Some(ProducerId(from))).map(|(id, _)| id.0);
+            assert!(after.eq(map.range(from + 1..).map(|(id, _)| *id)), "seed {seed}");
             assert_eq!(table.slots, table.chunks.iter().map(|chunk| chunk.capacity()).sum::<usize>());
             assert!(table.get(ProducerId(9999)).is_none());
         }
     }
 
     #[test]
-    fn a_crowd_takes_little_more_than_its_producers() {
-        let mut table = Table::default();
-        let mut random = Random::new(1);
+    fn large_table_has_low_overhead() {
+        let mut table = ProducerTable::default();
+        let mut rng = Random::new(1);
         for number in 0..100_000 {
-            table.insert(ProducerId((random.next() >> 1) as i64), producer(number));
+            table.insert(ProducerId((rng.next() >> 1) as i64), producer(number));
         }
         assert_eq!(SLOT_BYTES, 120);
         let bytes = table.heap_bytes();
         assert!(bytes < 100_000 * 150, "{bytes}");
-        table.retain(|_, producer| producer.seen.0 % 50 == 0);
+        table.retain(|_, producer| producer.last_seen.0 % 50 == 0);
         assert!(table.heap_bytes() < 2000 * 190, "{}", table.heap_bytes());
     }
 }

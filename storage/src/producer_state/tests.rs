@@ -1,7 +1,9 @@
+//! Tests for the producer state: sequence validation, expiry, memory limits and snapshots.
+
 use std::collections::HashMap;
 
 use super::*;
-use crate::limits::{PRODUCER_KEPT_MS_MIN, PRODUCERS_STEP};
+use crate::limits::{PRODUCER_RETENTION_MS_MIN, PRODUCERS_PER_STEP};
 use crate::seeded::{Random, SEEDS};
 
 const NOW: Timestamp = Timestamp(1_000_000);
@@ -11,7 +13,7 @@ fn state() -> ProducerState {
     ProducerState::new(Rc::new(ProducerBudget::default()))
 }
 
-/// A batch of producer 7 with the sequences `first..=last`.
+/// Returns a batch of producer 7 with the sequences `first..=last`.
 fn batch(epoch: i16, first: i32, last: i32) -> ProducerBatch {
     ProducerBatch {
         id: ProducerId(7),
@@ -19,16 +21,16 @@ fn batch(epoch: i16, first: i32, last: i32) -> ProducerBatch {
         base_sequence: Sequence(first),
         last_offset_delta: (i64::from(last) - i64::from(first)).rem_euclid(1 << 31) as i32,
         max_timestamp: Timestamp(i64::from(first) + 50),
-        origin: Origin::UNKNOWN,
-        content: Content::UNKNOWN,
+        client: ClientKey::UNKNOWN,
+        content: ContentCrc::UNKNOWN,
     }
 }
 
-fn of(id: i64, base_sequence: i32) -> ProducerBatch {
+fn batch_from(id: i64, base_sequence: i32) -> ProducerBatch {
     ProducerBatch { id: ProducerId(id), ..batch(0, base_sequence, base_sequence) }
 }
 
-/// Looks at all producers after an hour without a jump of the clock; says how many were forgotten.
+/// Runs a full expiry pass, as after an hour without a clock jump. Returns the number of producers expired.
 fn expire(state: &mut ProducerState, now: Timestamp, expiration_ms: u64) -> usize {
     let expiry = ProducerExpiry::new(&state.budget, now, HOUR_MS, expiration_ms);
     let before = state.len();
@@ -44,7 +46,7 @@ fn out_of_order(expected: i32) -> ProducerCheck {
 }
 
 #[test]
-fn a_partition_without_producers_owns_no_memory() {
+fn empty_state_does_not_allocate() {
     let mut state = state();
     assert_eq!(state.heap_bytes(), 0);
     assert_eq!(state.snapshot(Offset(5)), None);
@@ -56,23 +58,23 @@ fn a_partition_without_producers_owns_no_memory() {
 }
 
 #[test]
-fn a_producer_without_state_may_begin_at_any_sequence() {
+fn new_producer_may_start_at_any_sequence() {
     assert_eq!(state().check(&batch(0, 0, 9)), ProducerCheck::Ok);
     assert_eq!(state().check(&batch(3, 41, 50)), ProducerCheck::Ok);
 }
 
 #[test]
-fn a_batch_continues_right_after_the_one_before() {
+fn batch_must_follow_the_previous_sequence() {
     let mut state = state();
     state.record(&batch(0, 0, 9), Offset(100), NOW);
     assert_eq!(state.check(&batch(0, 10, 12)), ProducerCheck::Ok);
     assert_eq!(state.check(&batch(0, 11, 12)), out_of_order(10));
     assert_eq!(state.check(&batch(0, 5, 12)), out_of_order(10), "an overlap is not a duplicate");
-    assert_eq!(state.check(&batch(0, 0, 8)), out_of_order(10), "nor is a part");
+    assert_eq!(state.check(&batch(0, 0, 8)), out_of_order(10), "a prefix is not a duplicate");
 }
 
 #[test]
-fn the_last_five_batches_are_recognised_and_the_sixth_is_not() {
+fn only_last_five_batches_are_duplicates() {
     let mut state = state();
     for number in 0..6 {
         state.record(&batch(0, number * 10, number * 10 + 9), Offset(1000 + i64::from(number) * 10), NOW);
@@ -83,8 +85,8 @@ fn the_last_five_batches_are_recognised_and_the_sixth_is_not() {
             base_offset: Offset(1000 + i64::from(number) * 10),
             last_offset: Offset(1009 + i64::from(number) * 10),
             timestamp: Timestamp(i64::from(number) * 10 + 50),
-            content: Content::UNKNOWN,
-            origin: Origin::UNKNOWN,
+            content: ContentCrc::UNKNOWN,
+            client: ClientKey::UNKNOWN,
         };
         assert_eq!(
             state.check(&batch(0, number * 10, number * 10 + 9)),
@@ -95,76 +97,80 @@ fn the_last_five_batches_are_recognised_and_the_sixth_is_not() {
 }
 
 #[test]
-fn another_client_has_to_send_the_same_records_and_the_same_one_is_believed() {
+fn content_is_compared_only_for_a_different_client() {
     let header = |crc: u32| BatchHeader { crc, ..header() };
-    let [own, reconnected, other] = [[1, 1, 1], [2, 1, 1], [3, 2, 1]].map(Origin::new);
-    let of = |crc: u32, origin| ProducerBatch::of(&header(crc), origin).expect("valid").expect("idempotent");
+    let [own, reconnected, other] = [[1, 1, 1], [2, 1, 1], [3, 2, 1]].map(ClientKey::new);
+    let build = |crc: u32, client| {
+        ProducerBatch::from_header(&header(crc), client).expect("valid").expect("idempotent")
+    };
     let mut state = state();
     for crc in 0..5 {
         let header = BatchHeader { base_sequence: 5 + 3 * crc as i32, ..header(crc) };
-        let batch = ProducerBatch::of(&header, own).expect("valid").expect("idempotent");
+        let batch = ProducerBatch::from_header(&header, own).expect("valid").expect("idempotent");
         state.record(&batch.with_content(&header), Offset(100 + 3 * i64::from(crc)), NOW);
     }
     let bytes = state.snapshot(Offset(200)).expect("one producer");
-    let back = ProducerState::restore(&bytes, Offset(200), Rc::default()).expect("our own bytes");
-    let check = |state: &ProducerState, crc, origin| state.check_content(&of(crc, origin), &header(crc));
-    assert_eq!(check(&state, 9, other), ProducerCheck::OtherRecords);
-    for (state, crc, origin) in [
+    let restored = ProducerState::restore(&bytes, Offset(200), Rc::default()).expect("snapshot must restore");
+    let check = |state: &ProducerState, crc, client| state.check_content(&build(crc, client), &header(crc));
+    assert_eq!(check(&state, 9, other), ProducerCheck::ConflictingRecords);
+    for (state, crc, client) in [
         (&state, 0, other),
         (&state, 0, reconnected),
-        // As sarama makes it anew, with other times.
+        // sarama rebuilds a retried batch with new timestamps.
         (&state, 9, reconnected),
-        // After a start nobody knows whose it was.
-        (&back, 9, reconnected),
+        // After a restart, the original client is unknown.
+        (&restored, 9, reconnected),
     ] {
-        let answer = check(state, crc, origin);
-        assert!(matches!(answer, ProducerCheck::Duplicate(_)), "{crc} from {origin:?}: {answer:?}");
+        let response = check(state, crc, client);
+        assert!(matches!(response, ProducerCheck::Duplicate(_)), "{crc} from {client:?}: {response:?}");
     }
 }
 
 #[test]
-fn a_producer_is_of_the_client_that_wrote_last_with_its_id() {
-    let [before, after, other] = [[1, 1, 1], [2, 2, 2], [3, 3, 3]].map(Origin::new);
-    let of = |sequence: i32, crc: u32, origin| {
+fn producer_is_charged_to_its_latest_client() {
+    let [before, after, other] = [[1, 1, 1], [2, 2, 2], [3, 3, 3]].map(ClientKey::new);
+    let build = |sequence: i32, crc: u32, client| {
         let header = BatchHeader { base_sequence: sequence, crc, last_offset_delta: 0, ..header() };
-        let batch = ProducerBatch::of(&header, origin).expect("valid").expect("idempotent");
+        let batch = ProducerBatch::from_header(&header, client).expect("valid").expect("idempotent");
         (batch.with_content(&header), header)
     };
     let mut state = state();
-    state.record(&of(0, 1, before).0, Offset(0), NOW);
+    state.record(&build(0, 1, before).0, Offset(0), NOW);
     let bytes = state.snapshot(Offset(1)).expect("one producer");
-    let restarted = ProducerState::restore(&bytes, Offset(1), Rc::default()).expect("our own bytes");
+    let restarted = ProducerState::restore(&bytes, Offset(1), Rc::default()).expect("snapshot must restore");
     for mut state in [state, restarted] {
-        // Its address is another since, and it makes the second batch anew with other times.
-        state.record(&of(1, 2, after).0, Offset(1), NOW);
-        for (origin, is_believed) in [(after, true), (other, false)] {
-            let (batch, sent) = of(1, 3, origin);
-            let answer = state.check_content(&batch, &sent);
-            assert_eq!(matches!(answer, ProducerCheck::Duplicate(_)), is_believed, "{answer:?}");
+        // The client has a new address, and rebuilds its second batch with new timestamps.
+        state.record(&build(1, 2, after).0, Offset(1), NOW);
+        for (client, is_duplicate) in [(after, true), (other, false)] {
+            let (batch, sent) = build(1, 3, client);
+            let response = state.check_content(&batch, &sent);
+            assert_eq!(matches!(response, ProducerCheck::Duplicate(_)), is_duplicate, "{response:?}");
         }
         let budget = state.budget.clone();
-        assert_eq!(budget.shares.held_by_client(before), 0);
-        assert!(budget.shares.held_by_client(after) > 0);
+        assert_eq!(budget.usage.held_by_client(before), 0);
+        assert!(budget.usage.held_by_client(after) > 0);
         drop(state);
         assert_eq!(budget.used_bytes(), 0);
     }
 }
 
 #[test]
-fn snapshots_of_the_second_version_are_read_and_their_retries_believed() {
+fn version_2_snapshot_is_readable_and_matches_retries() {
     let mut state = state();
-    state.record(&ProducerBatch { content: Content(5), ..of(7, 0) }, Offset(0), NOW);
+    state.record(&ProducerBatch { content: ContentCrc(5), ..batch_from(7, 0) }, Offset(0), NOW);
     let mut bytes = state.snapshot(Offset(1)).expect("one producer");
     bytes.truncate(bytes.len() - 4);
     bytes[7] = 2;
-    let state = ProducerState::restore(&bytes, Offset(1), Rc::default()).expect("the second version");
-    let ProducerCheck::Duplicate(found) = state.check(&of(7, 0)) else { panic!("it is known") };
-    assert_eq!(found.content, Content::UNKNOWN);
-    assert!(found.content.may_be(Content(9)));
+    let state = ProducerState::restore(&bytes, Offset(1), Rc::default()).expect("version 2 must restore");
+    let ProducerCheck::Duplicate(found) = state.check(&batch_from(7, 0)) else {
+        panic!("expected a duplicate")
+    };
+    assert_eq!(found.content, ContentCrc::UNKNOWN);
+    assert!(found.content.may_match(ContentCrc(9)));
 }
 
 #[test]
-fn a_newer_epoch_begins_at_zero_and_fences_the_older() {
+fn new_epoch_starts_at_zero_and_fences_old_epoch() {
     let mut state = state();
     state.record(&batch(4, 0, 9), Offset(0), NOW);
     assert_eq!(state.check(&batch(5, 10, 10)), out_of_order(0));
@@ -172,12 +178,12 @@ fn a_newer_epoch_begins_at_zero_and_fences_the_older() {
     state.record(&batch(5, 0, 0), Offset(10), NOW);
     let fenced = ProducerCheck::InvalidProducerEpoch { current: ProducerEpoch(5) };
     assert_eq!(state.check(&batch(4, 10, 10)), fenced);
-    assert_eq!(state.check(&batch(4, 0, 9)), fenced, "also the retry of a batch that is in the log");
+    assert_eq!(state.check(&batch(4, 0, 9)), fenced, "a retry of a stored batch is fenced too");
     assert_eq!(state.check(&batch(5, 1, 1)), ProducerCheck::Ok);
 }
 
 #[test]
-fn sequences_wrap_from_the_largest_to_zero() {
+fn sequences_wrap_to_zero() {
     let mut state = state();
     state.record(&batch(0, i32::MAX - 1, i32::MAX), Offset(0), NOW);
     assert_eq!(state.check(&batch(0, 0, 3)), ProducerCheck::Ok);
@@ -193,148 +199,154 @@ fn sequences_wrap_from_the_largest_to_zero() {
 }
 
 #[test]
-fn producers_do_not_disturb_each_other() {
+fn producers_are_independent() {
     let mut state = state();
-    state.record(&of(1, 0), Offset(0), NOW);
-    state.record(&of(2, 0), Offset(1), NOW);
-    state.record(&of(2, 1), Offset(2), NOW);
-    assert_eq!(state.check(&of(1, 1)), ProducerCheck::Ok);
-    assert_eq!(state.check(&of(2, 2)), ProducerCheck::Ok);
-    assert_eq!(state.check(&of(2, 3)), out_of_order(2));
+    state.record(&batch_from(1, 0), Offset(0), NOW);
+    state.record(&batch_from(2, 0), Offset(1), NOW);
+    state.record(&batch_from(2, 1), Offset(2), NOW);
+    assert_eq!(state.check(&batch_from(1, 1)), ProducerCheck::Ok);
+    assert_eq!(state.check(&batch_from(2, 2)), ProducerCheck::Ok);
+    assert_eq!(state.check(&batch_from(2, 3)), out_of_order(2));
 }
 
 #[test]
-fn an_idle_producer_expires_by_the_brokers_clock() {
+fn idle_producer_expires_by_broker_time() {
     let mut state = state();
-    state.record(&of(1, 0), Offset(0), Timestamp(100));
-    state.record(&of(2, 0), Offset(1), Timestamp(150));
+    state.record(&batch_from(1, 0), Offset(0), Timestamp(100));
+    state.record(&batch_from(2, 0), Offset(1), Timestamp(150));
     assert_eq!(expire(&mut state, Timestamp(199), 100), 0);
     assert_eq!(expire(&mut state, Timestamp(200), 100), 1);
-    assert_eq!(state.check(&of(1, 500)), ProducerCheck::Ok, "forgotten");
-    assert_eq!(state.check(&of(2, 500)), out_of_order(1), "still known");
-    assert_eq!(expire(&mut state, Timestamp(0), 100), 0, "a clock that went back expires nobody");
+    assert_eq!(state.check(&batch_from(1, 500)), ProducerCheck::Ok, "expired");
+    assert_eq!(state.check(&batch_from(2, 500)), out_of_order(1), "still known");
+    assert_eq!(expire(&mut state, Timestamp(0), 100), 0, "a backward clock jump must not expire producers");
 }
 
-/// New producers of one client, one batch each, until one is refused; says how many were taken.
-fn crowd(state: &mut ProducerState, from: i64, origin: Origin, now: Timestamp) -> i64 {
-    let mut taken = 0;
+/// Adds new producers of one client, with one batch each, until one is rejected. Returns the number accepted.
+fn fill_budget(state: &mut ProducerState, from: i64, client: ClientKey, now: Timestamp) -> i64 {
+    let mut accepted = 0;
     loop {
-        let batch = ProducerBatch { origin, ..of(from + taken, 0) };
-        if state.check(&batch) == ProducerCheck::NoRoom {
-            return taken;
+        let batch = ProducerBatch { client, ..batch_from(from + accepted, 0) };
+        if state.check(&batch) == ProducerCheck::TooManyProducers {
+            return accepted;
         }
-        state.record(&batch, Offset(from + taken), now);
-        taken += 1;
+        state.record(&batch, Offset(from + accepted), now);
+        accepted += 1;
     }
 }
 
 #[test]
-fn of_a_client_with_many_producers_new_ones_are_refused_and_others_go_on() {
+fn client_at_limit_has_only_new_producers_rejected() {
     let budget = Rc::new(ProducerBudget::new(100_000));
-    let mut crowded = ProducerState::new(budget.clone());
-    let one = Origin::new([1, 1, 1]);
-    let taken = crowd(&mut crowded, 0, one, NOW);
-    assert!((360..430).contains(&taken), "about half of the memory: {taken}");
-    for id in 0..taken {
-        assert!(matches!(crowded.check(&of(id, 0)), ProducerCheck::Duplicate(_)));
-        assert_eq!(crowded.check(&of(id, 1)), ProducerCheck::Ok, "who is known goes on");
-        crowded.record(&of(id, 1), Offset(taken + id), NOW);
+    let mut full = ProducerState::new(budget.clone());
+    let greedy = ClientKey::new([1, 1, 1]);
+    let accepted = fill_budget(&mut full, 0, greedy, NOW);
+    assert!((360..430).contains(&accepted), "about half of the memory: {accepted}");
+    for id in 0..accepted {
+        assert!(matches!(full.check(&batch_from(id, 0)), ProducerCheck::Duplicate(_)));
+        assert_eq!(full.check(&batch_from(id, 1)), ProducerCheck::Ok, "known producers must be accepted");
+        full.record(&batch_from(id, 1), Offset(accepted + id), NOW);
     }
     let mut other = ProducerState::new(budget.clone());
-    let another = crowd(&mut other, 0, Origin::new([2, 2, 2]), NOW);
-    assert!((taken / 3..taken).contains(&another), "of another client many are taken: {another}");
-    assert_eq!(budget.used_bytes(), crowded.heap_bytes() + other.heap_bytes());
+    let another = fill_budget(&mut other, 0, ClientKey::new([2, 2, 2]), NOW);
+    assert!(
+        (accepted / 3..accepted).contains(&another),
+        "another client must still get many producers: {another}"
+    );
+    assert_eq!(budget.used_bytes(), full.heap_bytes() + other.heap_bytes());
     assert!(budget.used_bytes() <= budget.limit_bytes());
-    drop((crowded, other));
+    drop((full, other));
     assert_eq!(budget.used_bytes(), 0);
 }
 
 #[test]
-fn an_address_with_any_number_of_names_leaves_an_eighth_to_others() {
+fn one_address_leaves_the_reserve_to_others() {
     const LIMIT: usize = 1 << 20;
     let budget = Rc::new(ProducerBudget::new(LIMIT));
     let mut states: Vec<ProducerState> = (0..41).map(|_| ProducerState::new(Rc::clone(&budget))).collect();
     for (name, state) in (1..).zip(&mut states[..40]) {
-        crowd(state, 0, Origin::new([name, name, 1]), NOW);
+        fill_budget(state, 0, ClientKey::new([name, name, 1]), NOW);
     }
     assert!((LIMIT / 4 * 3..LIMIT / 10 * 9).contains(&budget.used_bytes()), "{}", budget.used_bytes());
-    let other = crowd(&mut states[40], 0, Origin::new([99, 99, 2]), NOW);
+    let other = fill_budget(&mut states[40], 0, ClientKey::new([99, 99, 2]), NOW);
     assert!(other > 100, "{other}");
 }
 
 #[test]
-fn who_has_no_room_takes_over_no_producers_of_others() {
+fn client_at_limit_cannot_take_over_producers() {
     const LIMIT: usize = 1 << 20;
     let budget = Rc::new(ProducerBudget::new(LIMIT));
     let mut state = ProducerState::new(Rc::clone(&budget));
-    let (maker, taker) = (Origin::new([1, 1, 1]), Origin::new([2, 2, 2]));
+    let (creator, adopter) = (ClientKey::new([1, 1, 1]), ClientKey::new([2, 2, 2]));
     for id in 0..20_000 {
-        let first = ProducerBatch { origin: maker, ..of(id, 0) };
+        let first = ProducerBatch { client: creator, ..batch_from(id, 0) };
         if state.check(&first) == ProducerCheck::Ok {
             state.record(&first, Offset(2 * id), NOW);
-            state.record(&ProducerBatch { origin: taker, ..of(id, 1) }, Offset(2 * id + 1), NOW);
+            state.record(&ProducerBatch { client: adopter, ..batch_from(id, 1) }, Offset(2 * id + 1), NOW);
         }
     }
-    let others = ProducerBatch { origin: Origin::new([3, 3, 3]), ..of(77_777, 0) };
+    let others = ProducerBatch { client: ClientKey::new([3, 3, 3]), ..batch_from(77_777, 0) };
     assert_eq!(state.check(&others), ProducerCheck::Ok, "{} bytes", budget.used_bytes());
 }
 
 #[test]
-fn idle_producers_of_a_client_with_many_go_early_and_none_that_may_send_again() {
+fn early_expiry_applies_only_to_heavy_client_after_minimum_time() {
     const DAY_MS: u64 = 24 * HOUR_MS;
     let mut state = ProducerState::new(Rc::new(ProducerBudget::new(1_000_000)));
-    let (many, few) = (Origin::new([1, 1, 1]), Origin::new([2, 2, 2]));
-    state.record(&ProducerBatch { origin: few, ..of(0, 0) }, Offset(0), NOW);
-    let taken = crowd(&mut state, 1, many, NOW);
+    let (many, few) = (ClientKey::new([1, 1, 1]), ClientKey::new([2, 2, 2]));
+    state.record(&ProducerBatch { client: few, ..batch_from(0, 0) }, Offset(0), NOW);
+    let accepted = fill_budget(&mut state, 1, many, NOW);
     let after = |ms: u64| Timestamp(NOW.0 + ms as i64);
-    assert_eq!(expire(&mut state, after(PRODUCER_KEPT_MS_MIN - 1), DAY_MS), 0);
+    assert_eq!(expire(&mut state, after(PRODUCER_RETENTION_MS_MIN - 1), DAY_MS), 0);
     let jumped = ProducerExpiry::new(&state.budget, after(HOUR_MS), 10, DAY_MS);
     assert!(state.expire(&jumped, 0).is_some());
-    assert_eq!(state.len() as i64, taken + 1, "a clock that jumped forgets nobody");
-    assert_eq!(expire(&mut state, after(HOUR_MS), DAY_MS) as i64, taken);
-    assert_eq!(state.budget.forgotten_early(), taken as u64);
-    assert!(matches!(state.check(&of(0, 0)), ProducerCheck::Duplicate(_)), "the other client's stays");
+    assert_eq!(state.len() as i64, accepted + 1, "a clock jump must not expire producers");
+    assert_eq!(expire(&mut state, after(HOUR_MS), DAY_MS) as i64, accepted);
+    assert_eq!(state.budget.expired_early(), accepted as u64);
+    assert!(
+        matches!(state.check(&batch_from(0, 0)), ProducerCheck::Duplicate(_)),
+        "the other client's producer must be retained"
+    );
     assert_eq!(expire(&mut state, after(DAY_MS), DAY_MS), 1);
-    assert_eq!(state.budget.forgotten_early(), taken as u64);
+    assert_eq!(state.budget.expired_early(), accepted as u64);
 }
 
 #[test]
-fn a_crowd_of_a_partition_that_is_gone_is_forgotten_in_steps() {
+fn producers_of_deleted_partition_are_released_in_steps() {
     let budget = Rc::new(ProducerBudget::default());
     let mut state = ProducerState::new(budget.clone());
     for id in 0..10_000 {
-        state.record(&of(id, 0), Offset(id), NOW);
+        state.record(&batch_from(id, 0), Offset(id), NOW);
     }
     drop(state);
     let mut steps = 1;
-    while budget.forget_leaving() {
+    while budget.release_step() {
         steps += 1;
     }
     assert_eq!(budget.used_bytes(), 0);
-    assert!(steps >= 10_000 / PRODUCERS_STEP, "{steps}");
+    assert!(steps >= 10_000 / PRODUCERS_PER_STEP, "{steps}");
 }
 
 #[test]
-fn a_start_with_less_memory_takes_in_all_who_were_known() {
+fn restore_ignores_a_smaller_budget() {
     let mut state = state();
     for id in 0..1000 {
-        state.record(&of(id, 0), Offset(id), NOW);
+        state.record(&batch_from(id, 0), Offset(id), NOW);
     }
     let bytes = state.snapshot(Offset(1000)).expect("producers");
     assert!(bytes.len() < 1000 * 25, "{}", bytes.len());
     let budget = Rc::new(ProducerBudget::new(5000));
-    let state = ProducerState::restore(&bytes, Offset(1000), budget.clone()).expect("our own bytes");
+    let state = ProducerState::restore(&bytes, Offset(1000), budget.clone()).expect("snapshot must restore");
     assert_eq!(state.len(), 1000);
-    assert!(matches!(state.check(&of(999, 0)), ProducerCheck::Duplicate(_)));
-    assert_eq!(state.check(&of(1000, 0)), ProducerCheck::NoRoom);
+    assert!(matches!(state.check(&batch_from(999, 0)), ProducerCheck::Duplicate(_)));
+    assert_eq!(state.check(&batch_from(1000, 0)), ProducerCheck::TooManyProducers);
     assert!(budget.used_bytes() > budget.limit_bytes());
 }
 
 #[test]
-fn sequences_that_do_not_follow_take_the_place_of_those_before() {
+fn discontinuous_sequence_replaces_history() {
     let mut state = state();
     state.record(&batch(0, 0, 9), Offset(0), NOW);
-    // As in a replay, after the producer had been forgotten.
+    // This happens during replay if the producer had expired.
     state.record(&batch(0, 50, 51), Offset(10), NOW);
     assert!(matches!(state.check(&batch(0, 50, 51)), ProducerCheck::Duplicate(_)));
     assert_eq!(state.check(&batch(0, 0, 9)), out_of_order(52));
@@ -343,7 +355,7 @@ fn sequences_that_do_not_follow_take_the_place_of_those_before() {
 }
 
 #[test]
-fn snapshots_of_the_first_version_are_read() {
+fn version_1_snapshot_is_readable() {
     let batch = |last_sequence, last_offset| snapshot::v1::Batch {
         last_sequence,
         last_offset_delta: 4,
@@ -362,7 +374,7 @@ fn snapshots_of_the_first_version_are_read() {
     let archive = snapshot::v1::Snapshot { at: 50, producers };
     let Ok(archive) = rkyv::to_bytes::<rkyv::rancor::Panic>(&archive);
     let bytes = [&b"CLprod\x00\x01"[..], &archive].concat();
-    let state = ProducerState::restore(&bytes, Offset(50), Rc::default()).expect("the first version");
+    let state = ProducerState::restore(&bytes, Offset(50), Rc::default()).expect("version 1 must restore");
     assert_eq!(state.len(), 2);
     for (first, base_offset) in [(0, 10), (5, 26)] {
         let found = state.check(&self::batch(3, first, first + 4));
@@ -390,84 +402,92 @@ fn header() -> BatchHeader {
 }
 
 #[test]
-fn a_header_says_who_wrote_and_whether_records_are_numbered() {
+fn producer_fields_are_parsed_and_validated() {
     let good = header();
-    let found = ProducerBatch::of(&good, Origin::UNKNOWN).expect("valid").expect("idempotent");
+    let found = ProducerBatch::from_header(&good, ClientKey::UNKNOWN).expect("valid").expect("idempotent");
     assert_eq!((found.base_sequence, found.last_sequence()), (Sequence(5), Sequence(7)));
     assert_eq!(
-        ProducerBatch::of(&BatchHeader { producer_id: -1, base_sequence: -1, ..good }, Origin::UNKNOWN),
+        ProducerBatch::from_header(
+            &BatchHeader { producer_id: -1, base_sequence: -1, ..good },
+            ClientKey::UNKNOWN
+        ),
         Ok(None)
     );
-    let unnumbered = ProducerBatch::of(&BatchHeader { base_sequence: -1, ..good }, Origin::UNKNOWN);
+    let unnumbered =
+        ProducerBatch::from_header(&BatchHeader { base_sequence: -1, ..good }, ClientKey::UNKNOWN);
     assert!(found.has_sequence() && !unnumbered.unwrap().unwrap().has_sequence());
     for bad in [
         BatchHeader { base_sequence: -2, ..good },
         BatchHeader { producer_epoch: -1, ..good },
         BatchHeader { last_offset_delta: -1, ..good },
     ] {
-        assert_eq!(ProducerBatch::of(&bad, Origin::UNKNOWN), Err(InvalidProducerBatch));
+        assert_eq!(ProducerBatch::from_header(&bad, ClientKey::UNKNOWN), Err(InvalidProducerBatch));
     }
 }
 
-/// A random life of a few producers; returns the state and the log's end, and hands each batch with its offset on.
-fn live(random: &mut Random, mut each: impl FnMut(&ProducerBatch, Offset)) -> (ProducerState, Offset) {
+/// Simulates random writes from a few producers, calling `on_batch` with each batch and its offset. Returns
+/// the state and the log end offset.
+fn random_history(
+    rng: &mut Random,
+    mut on_batch: impl FnMut(&ProducerBatch, Offset),
+) -> (ProducerState, Offset) {
     let mut state = state();
-    let mut log_end = random.below(100) as i64;
+    let mut log_end = rng.below(100) as i64;
     let mut epochs = [0i16; 4];
     let mut next = [0i32, 5, i32::MAX - 20, 0];
-    for turn in 0..random.below(120) {
-        let id = random.below(4) as usize;
-        if random.one_in(15) {
+    for step in 0..rng.below(120) {
+        let id = rng.below(4) as usize;
+        if rng.one_in(15) {
             epochs[id] += 1;
             next[id] = 0;
         }
-        let last_offset_delta = random.below(9) as i32;
+        let last_offset_delta = rng.below(9) as i32;
         let batch = ProducerBatch {
             id: ProducerId(id as i64),
             epoch: ProducerEpoch(epochs[id]),
             base_sequence: Sequence(next[id]),
             last_offset_delta,
-            max_timestamp: Timestamp(turn as i64),
-            origin: Origin::UNKNOWN,
-            content: Content(random.next() as u32),
+            max_timestamp: Timestamp(step as i64),
+            client: ClientKey::UNKNOWN,
+            content: ContentCrc(rng.next() as u32),
         };
         assert_eq!(state.check(&batch), ProducerCheck::Ok);
         state.record(&batch, Offset(log_end), NOW);
         assert!(
             matches!(state.check(&batch), ProducerCheck::Duplicate(found) if found.base_offset.0 == log_end)
         );
-        each(&batch, Offset(log_end));
+        on_batch(&batch, Offset(log_end));
         next[id] = batch.last_sequence().wrapping_add(1).0;
-        log_end += i64::from(last_offset_delta) + 1 + random.below(3) as i64;
+        log_end += i64::from(last_offset_delta) + 1 + rng.below(3) as i64;
     }
     (state, Offset(log_end))
 }
 
 #[test]
-fn a_snapshot_restores_the_same_state_at_the_same_offset_only() {
+fn snapshot_round_trips_only_at_its_offset() {
     for seed in SEEDS {
-        let (state, end) = live(&mut Random::new(seed), |_, _| ());
+        let (state, end) = random_history(&mut Random::new(seed), |_, _| ());
         let Some(bytes) = state.snapshot(end) else { continue };
         let budget = Rc::new(ProducerBudget::default());
-        let back = ProducerState::restore(&bytes, end, budget.clone()).expect("our own bytes");
-        assert_eq!(budget.used_bytes(), back.heap_bytes());
+        let restored = ProducerState::restore(&bytes, end, budget.clone()).expect("snapshot must restore");
+        assert_eq!(budget.used_bytes(), restored.heap_bytes());
         assert_eq!(
-            back.snapshot(end),
+            restored.snapshot(end),
             Some(bytes.clone()),
-            "seed {seed}: bytes are the same for the same state"
+            "seed {seed}: equal states must have equal snapshots"
         );
-        let elsewhere = ProducerState::restore(&bytes, Offset(end.0 + 1), budget).map_err(|e| e.why);
-        assert_eq!(elsewhere.err(), Some("of another offset"));
+        let elsewhere = ProducerState::restore(&bytes, Offset(end.0 + 1), budget).map_err(|e| e.reason);
+        assert_eq!(elsewhere.err(), Some("snapshot was taken at another offset"));
     }
 }
 
 #[test]
-fn a_truncated_log_goes_on_where_its_last_batch_ended() {
+fn producers_continue_after_truncation() {
     for seed in SEEDS {
-        let mut random = Random::new(seed);
+        let mut rng = Random::new(seed);
         let mut written = Vec::new();
-        let (mut state, end) = live(&mut random, |batch, offset| written.push((*batch, offset)));
-        let cut = Offset(random.below(end.0 as u64 + 1) as i64);
+        let (mut state, end) = random_history(&mut rng, |batch, offset| written.push((*batch, offset)));
+        let cut = Offset(rng.below(end.0 as u64 + 1) as i64);
         state.truncate(cut);
         let mut newest = HashMap::new();
         for (batch, offset) in &written {
@@ -483,49 +503,49 @@ fn a_truncated_log_goes_on_where_its_last_batch_ended() {
 }
 
 #[test]
-fn damaged_snapshots_are_refused_or_harmless_and_never_panic() {
+fn corrupt_snapshots_never_panic() {
     for seed in SEEDS {
-        let mut random = Random::new(seed);
-        let (state, end) = live(&mut random, |_, _| ());
+        let mut rng = Random::new(seed);
+        let (state, end) = random_history(&mut rng, |_, _| ());
         let Some(mut bytes) = state.snapshot(end) else { continue };
-        match random.below(3) {
-            0 => bytes.truncate(random.below(bytes.len() as u64) as usize),
+        match rng.below(3) {
+            0 => bytes.truncate(rng.below(bytes.len() as u64) as usize),
             1 => {
-                let place = random.below(bytes.len() as u64) as usize;
-                bytes[place] ^= 1 << random.below(8);
+                let index = rng.below(bytes.len() as u64) as usize;
+                bytes[index] ^= 1 << rng.below(8);
             }
             _ => {
                 for _ in 0..8 {
-                    let place = random.below(bytes.len() as u64) as usize;
-                    bytes[place] = random.next() as u8;
+                    let index = rng.below(bytes.len() as u64) as usize;
+                    bytes[index] = rng.next() as u8;
                 }
             }
         }
         if let Ok(mut survived) = ProducerState::restore(&bytes, end, Rc::new(ProducerBudget::default())) {
-            survived.record(&of(9, 0), end, NOW);
+            survived.record(&batch_from(9, 0), end, NOW);
             assert!(survived.snapshot(Offset(end.0 + 1)).is_some());
         }
     }
 }
 
 #[test]
-fn a_snapshot_of_an_unknown_version_is_refused() {
+fn unknown_snapshot_version_is_rejected() {
     let mut state = state();
     state.record(&batch(0, 0, 0), Offset(0), NOW);
     let mut bytes = state.snapshot(Offset(1)).expect("one producer");
     bytes[7] = 6;
-    let refused = ProducerState::restore(&bytes, Offset(1), Rc::new(ProducerBudget::default()));
-    assert_eq!(refused.err().map(|e| e.why), Some("unknown magic or version"));
+    let rejected = ProducerState::restore(&bytes, Offset(1), Rc::new(ProducerBudget::default()));
+    assert_eq!(rejected.err().map(|e| e.reason), Some("unknown magic or version"));
 }
 
 #[test]
-fn a_batch_without_sequence_is_judged_by_its_epoch_and_leaves_the_numbers_alone() {
+fn batch_without_sequence_checks_only_the_epoch() {
     let mut state = state();
     let marker = |epoch| ProducerBatch { base_sequence: Sequence::NONE, ..batch(epoch, 0, 0) };
     state.record(&batch(1, 0, 4), Offset(0), NOW);
     assert_eq!(state.check(&marker(0)), ProducerCheck::InvalidProducerEpoch { current: ProducerEpoch(1) });
     for offset in [5, 6] {
-        assert_eq!(state.check(&marker(1)), ProducerCheck::Ok, "it is never a retry");
+        assert_eq!(state.check(&marker(1)), ProducerCheck::Ok, "a marker is never a duplicate");
         state.record(&marker(1), Offset(offset), NOW);
     }
     assert_eq!(
@@ -544,49 +564,50 @@ fn a_batch_without_sequence_is_judged_by_its_epoch_and_leaves_the_numbers_alone(
 }
 
 #[test]
-fn the_brokers_own_producers_never_expire() {
-    let (mut state, own) = (state(), ProducerId::OWN);
-    for (offset, id) in (0..).zip([own.start - 1, own.start, own.end - 1, own.end]) {
-        state.record(&of(id, 0), Offset(offset), Timestamp(100));
+fn internal_producers_never_expire() {
+    let (mut state, internal) = (state(), ProducerId::INTERNAL);
+    for (offset, id) in (0..).zip([internal.start - 1, internal.start, internal.end - 1, internal.end]) {
+        state.record(&batch_from(id, 0), Offset(offset), Timestamp(100));
     }
     assert_eq!(expire(&mut state, Timestamp(i64::MAX / 2), 100), 2);
-    assert!(state.knows(ProducerId(own.start)) && state.knows(ProducerId(own.end - 1)));
+    assert!(state.contains(ProducerId(internal.start)) && state.contains(ProducerId(internal.end - 1)));
 }
 
 #[test]
-fn a_client_without_memory_goes_on_above_the_watermark_with_the_producers_that_it_has() {
-    let (mut state, origin) =
-        (ProducerState::new(Rc::new(ProducerBudget::new(100_000))), Origin::new([1, 1, 1]));
-    let end = crowd(&mut state, 0, origin, NOW) + 1_000_000;
-    let next = |sequence| ProducerBatch { origin, ..of(0, sequence) };
-    for sequence in 1..=BATCHES_KEPT as i32 {
-        assert!(state.has_room_above(&next(sequence), Purpose::Data));
-        state.record_above(&next(sequence), Offset(end + i64::from(sequence)), NOW);
+fn client_at_limit_keeps_five_uncommitted_batches() {
+    let (mut state, client) =
+        (ProducerState::new(Rc::new(ProducerBudget::new(100_000))), ClientKey::new([1, 1, 1]));
+    let end = fill_budget(&mut state, 0, client, NOW) + 1_000_000;
+    let next = |sequence| ProducerBatch { client, ..batch_from(0, sequence) };
+    for sequence in 1..=BATCHES_RETAINED as i32 {
+        assert!(state.can_add_uncommitted(&next(sequence), Purpose::Data));
+        state.record_uncommitted(&next(sequence), Offset(end + i64::from(sequence)), NOW);
     }
     assert!(
-        !state.has_room_above(&next(6), Purpose::Data)
-            && state.has_room_above(&next(6), Purpose::Coordination)
+        !state.can_add_uncommitted(&next(6), Purpose::Data)
+            && state.can_add_uncommitted(&next(6), Purpose::Coordination)
     );
 }
 
 #[test]
-fn a_producer_of_the_leader_is_dated_anew_unless_the_replica_has_its_last_batch() {
+fn merge_resets_last_seen_unless_replica_has_last_batch() {
     let (mut leader, mut replica, later) = (state(), state(), Timestamp(NOW.0 + HOUR_MS as i64));
-    for (offset, batch) in (0..).zip([of(1, 0), of(2, 0), of(2, 1), of(3, 0)]) {
+    for (offset, batch) in (0..).zip([batch_from(1, 0), batch_from(2, 0), batch_from(2, 1), batch_from(3, 0)])
+    {
         leader.record(&batch, Offset(offset), Timestamp(0));
         if offset < 2 {
             replica.record(&batch, Offset(offset), NOW);
         }
     }
     for part in leader.parts(Offset(4), 1 << 20) {
-        replica.adopt(&part, Offset(4), Offset(4), later).unwrap();
+        replica.merge(&part, Offset(4), Offset(4), later).unwrap();
     }
     assert_eq!(expire(&mut replica, later, HOUR_MS), 1);
-    assert_eq!([1, 2, 3].map(|id| replica.knows(ProducerId(id))), [false, true, true]);
+    assert_eq!([1, 2, 3].map(|id| replica.contains(ProducerId(id))), [false, true, true]);
 }
 
 #[test]
-fn a_replica_that_has_only_the_marker_of_an_epoch_takes_the_sequence_of_its_leader() {
+fn merge_takes_leader_sequence_if_replica_has_only_marker() {
     let (mut leader, mut replica) = (state(), state());
     let marker = ProducerBatch { base_sequence: Sequence::NONE, ..batch(1, 0, 0) };
     for (offset, batch) in (0..).zip([batch(0, 0, 0), batch(1, 0, 0), marker]) {
@@ -596,7 +617,7 @@ fn a_replica_that_has_only_the_marker_of_an_epoch_takes_the_sequence_of_its_lead
         }
     }
     for part in leader.parts(Offset(3), 1 << 20) {
-        replica.adopt(&part, Offset(3), Offset(3), NOW).unwrap();
+        replica.merge(&part, Offset(3), Offset(3), NOW).unwrap();
     }
     assert_eq!(replica.check(&batch(1, 1, 1)), ProducerCheck::Ok);
 }

@@ -1,29 +1,29 @@
-//! What a read gives: slices of memory and ranges of files, and where they lie in their log.
+//! The result of a read: slices of memory and ranges of files, and their position in the log.
 
 use bytes::Bytes;
 use reactor::{File, SharedFile};
 
-use crate::log_state::tail::Place;
+use crate::log_state::tail::LogPosition;
 use crate::types::SegmentId;
 
-/// A piece of a read.
+/// One contiguous part of the data returned by a read.
 #[derive(Clone, Debug)]
 pub enum ReadPart {
     /// Bytes in memory.
     Memory(Bytes),
-    /// Bytes of a segment file, which stays readable also when it is unlinked.
+    /// A range of a segment file. It stays readable even if the file is unlinked.
     File {
-        /// The file, opened through the page cache.
+        /// The file, opened for buffered I/O.
         file: SharedFile,
-        /// First byte.
+        /// The position of the first byte.
         position: u64,
-        /// Number of bytes; the file has them.
+        /// The length of the range, which is entirely within the file.
         len: usize,
     },
 }
 
 impl ReadPart {
-    /// Bytes of this piece.
+    /// Returns the size of this part in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
@@ -31,96 +31,97 @@ impl ReadPart {
         }
     }
 
-    /// Whether there are none.
+    /// Returns whether this part is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Where a read begins in its log: in a segment, at the beginning of a batch. What follows it there never changes.
+/// The position at which a read starts: the start of a batch in a segment. The bytes after it never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadPlace {
+pub struct ReadPosition {
     pub(super) segment: SegmentId,
     pub(super) position: u64,
-    /// Up to where what follows was found undamaged when it was read again.
-    pub(super) checked: u64,
+    /// The position up to which rereads have validated the data.
+    pub(super) validated_to: u64,
 }
 
-impl ReadPlace {
+impl ReadPosition {
     pub(super) fn new(segment: SegmentId, position: u64) -> Self {
-        Self { segment, position, checked: position }
+        Self { segment, position, validated_to: position }
     }
 
-    pub(crate) fn place(self) -> Place {
-        Place { segment: self.segment, position: self.position }
+    pub(crate) fn log_position(self) -> LogPosition {
+        LogPosition { segment: self.segment, position: self.position }
     }
 }
 
-/// What was read: bytes of one segment, one behind the other.
+/// The result of a read: contiguous bytes of one segment.
 #[derive(Clone, Debug, Default)]
-pub struct Read {
-    /// The bytes in order.
+pub struct LogRead {
+    /// The data, in order.
     pub parts: Vec<ReadPart>,
-    /// How many.
+    /// The total size of the data.
     pub bytes: usize,
-    /// How many of them are the first batch; 0 of what is read again, which may begin anywhere.
-    pub first_bytes: usize,
-    /// Where they begin; `None` when there are none.
-    pub at: Option<ReadPlace>,
-    /// There is more that might be read.
-    pub more: bool,
+    /// The size of the first batch. It is 0 for a reread, which may start anywhere.
+    pub first_batch_bytes: usize,
+    /// The position of the data, or `None` if there is no data.
+    pub at: Option<ReadPosition>,
+    /// Whether more data is available after this.
+    pub has_more: bool,
 }
 
-impl Read {
-    pub(super) fn of(parts: Vec<ReadPart>) -> Self {
+impl LogRead {
+    pub(super) fn from_parts(parts: Vec<ReadPart>) -> Self {
         let bytes = parts.iter().map(ReadPart::len).sum();
         Self { parts, bytes, ..Self::default() }
     }
 
-    /// Whether nothing was read.
+    /// Returns whether the read returned no data.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// Keeps the first `bytes` bytes; there are more.
-    pub(super) fn cut(&mut self, bytes: usize) {
-        let mut left = bytes;
+    /// Keeps only the first `bytes` bytes, and sets `has_more`.
+    pub(super) fn truncate(&mut self, bytes: usize) {
+        let mut remaining = bytes;
         for part in &mut self.parts {
             match part {
-                ReadPart::Memory(bytes) => bytes.truncate(left),
-                ReadPart::File { len, .. } => *len = left.min(*len),
+                ReadPart::Memory(bytes) => bytes.truncate(remaining),
+                ReadPart::File { len, .. } => *len = remaining.min(*len),
             }
-            left -= part.len();
+            remaining -= part.len();
         }
         self.parts.retain(|part| !part.is_empty());
         self.parts.shrink_to_fit();
-        (self.bytes, self.more) = (bytes, true);
+        (self.bytes, self.has_more) = (bytes, true);
     }
 
-    /// Gives up what lies in memory behind the last bytes of a file, but for the first batch, which has so many bytes: one who
-    /// waits must not hold buffers that others want.
-    pub(super) fn end_with_file(&mut self, first_bytes: usize) {
-        let end = self.bytes_to_file_end().map(|end| end.max(first_bytes));
+    /// Drops the in-memory parts after the last file part, but keeps at least the first batch. A read that is
+    /// about to wait must not pin buffers that others need.
+    pub(super) fn drop_trailing_memory(&mut self, first_batch_bytes: usize) {
+        let end = self.bytes_to_file_end().map(|end| end.max(first_batch_bytes));
         if let Some(end) = end.filter(|end| *end < self.bytes) {
-            self.cut(end);
+            self.truncate(end);
         }
     }
 
-    /// How many bytes there are up to the last of a file; `None` if there are none of a file.
+    /// Returns the size up to the end of the last file part, or `None` if there is no file part.
     pub(super) fn bytes_to_file_end(&self) -> Option<usize> {
         let last = self.parts.iter().rposition(|part| matches!(part, ReadPart::File { .. }))?;
         Some(self.parts[..=last].iter().map(ReadPart::len).sum())
     }
 
-    /// The bytes in one piece, read from the files where they lie there. For tools, tests and coordinators.
+    /// Copies the data into one buffer, reading from files as needed. Intended for tools, tests and
+    /// coordinators.
     pub async fn into_bytes(self) -> std::io::Result<Bytes> {
         let mut out = bytes::BytesMut::with_capacity(self.bytes);
         for part in self.parts {
             match part {
                 ReadPart::Memory(bytes) => out.extend_from_slice(&bytes),
                 ReadPart::File { file, position, len } => {
-                    let (read, back) = File::from_shared(file).read_at(out, len, position).await;
-                    out = back;
+                    let (read, buffer) = File::from_shared(file).read_at(out, len, position).await;
+                    out = buffer;
                     if read? < len {
                         return Err(std::io::ErrorKind::UnexpectedEof.into());
                     }

@@ -1,98 +1,101 @@
-//! From an offset to bytes: slices of memory for the newest batches, ranges of files for older ones.
+//! Reads a log from an offset, returning slices of memory for recent batches and file ranges for older ones.
 //!
-//! Nothing is copied: a part in memory is a slice of a commit buffer, a part in a file is for the network to send
-//! from the page cache. A read is of whole batches at its start and ends at a batch's end where that is known for
-//! free; a cut last batch is normal in Kafka's protocol. Parts lie wholly below the flushed offset.
+//! Nothing is copied: a memory part is a slice of a commit buffer, and a file part is sent from the page
+//! cache by the network layer. A read starts at a batch boundary and ends at one if that is known at no cost.
+//! A partial last batch is normal in the Kafka protocol. All parts are below the flushed offset.
 //!
-//! The bytes of a segment never change, they only leave the log. So a read goes on whatever happens meanwhile, and asks once, at its
-//! end, whether they are still there; when compaction has replaced them it begins again.
+//! The bytes of a segment never change; they can only be removed from the log. A read therefore proceeds
+//! regardless of concurrent changes, and checks once at the end that its bytes are still in the log. If
+//! compaction has replaced them, it starts over.
 
 use std::cell::Cell;
 use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 
 use reactor::File;
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::FairPermit;
 use wire::kafka::record_batch::BatchHeader;
 
-use super::parts::{Read, ReadPart, ReadPlace};
+use super::parts::{LogRead, ReadPart, ReadPosition};
 use crate::error::{ReadError, StorageError};
-use crate::fair_turns::FairTurn;
-use crate::limits::{CHECK_BYTES, CHECKED_A_TURN_BYTES, READ_PARTS_MAX, WALK_BYTES};
+use crate::limits::{COLD_READ_BYTES_PER_PERMIT, HEADER_SCAN_BYTES, READ_PARTS_MAX, VALIDATION_READ_BYTES};
 use crate::log_state::offset_index::{IndexEntry, OffsetIndex};
 use crate::log_state::segment::Segment;
-use crate::log_state::tail::Place;
+use crate::log_state::tail::LogPosition;
 use crate::log_state::{Health, LogCore};
-use crate::options::Direct;
+use crate::options::DirectIo;
 use crate::segments::cold_indexes;
 use crate::segments::first_read;
 use crate::segments::segment_reader::SegmentReader;
-use crate::shard_state::cold_segments::{ColdIndexes, Way};
-use crate::shard_state::handle::{Log, Sight};
+use crate::shard_state::cold_segments::{ColdIndexes, ReadMode};
+use crate::shard_state::handle::{Log, Visibility};
 use crate::types::{Offset, SegmentId};
 
-/// What a look at memory decided.
+/// The outcome of checking the in-memory state: either the result, or a segment to read.
 enum Plan {
-    Done(Read),
-    Segment(Wanted),
+    Done(LogRead),
+    Segment(SegmentRequest),
 }
 
-/// What is to be read of a segment.
+/// The parameters for reading from one segment.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct SegmentRequest {
     from: Offset,
     limit: Offset,
     max_bytes: usize,
-    /// The segment, and how far it is flushed.
-    end: Place,
-    /// Where to begin the search, if its indexes are in memory.
+    /// The segment, and the position up to which it is flushed.
+    end: LogPosition,
+    /// The position from which to scan, if the segment's indexes are in memory.
     floor: Option<u64>,
 }
 
-/// A batch found in a segment.
+/// The first batch of a read, located in its segment.
 #[derive(Clone, Copy)]
-struct Found {
+struct FoundBatch {
     segment_id: SegmentId,
     position: u64,
     size: u64,
     limit: Offset,
 }
 
-/// The turn to look at what was not looked at in this life: a few at a time, for it takes memory and the device, and what one has
-/// looked at the next need not. Whoever has looked at much waits for the next one, and clients take turns, so nobody waits for all
-/// that others want, on however many connections.
-struct Turn<'a> {
+/// A renewable permit to validate segment data that has not been validated since startup.
+///
+/// Only a few reads validate at a time, because that takes memory and disk bandwidth, and because the next
+/// reader can skip what was already validated. A read must reacquire the permit after a fixed number of
+/// bytes, so no client waits for all the reads of another, however many connections that one has.
+struct ColdReadPermit<'a> {
     log: &'a Log,
-    had: Option<FairTurn>,
-    /// Bytes that may yet be looked at.
-    left: usize,
+    held: Option<FairPermit>,
+    /// The bytes that may still be validated under the current permit.
+    remaining_bytes: usize,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> ColdReadPermit<'a> {
     fn new(log: &'a Log) -> Self {
-        Self { log, had: None, left: 0 }
+        Self { log, held: None, remaining_bytes: 0 }
     }
 
-    /// Whether it need not be waited for.
-    fn is_here(&mut self) -> bool {
-        if self.left == 0 {
-            self.had = None;
-            self.had = self.log.store.cold_reads.take_now(self.log.reader);
-            self.left = self.had.as_ref().map_or(0, |_| CHECKED_A_TURN_BYTES);
+    /// Renews the permit without waiting if it is used up. Returns whether a permit is held.
+    fn try_acquire(&mut self) -> bool {
+        if self.remaining_bytes == 0 {
+            self.held = None;
+            self.held = self.log.store.cold_reads.try_acquire(self.log.reader);
+            self.remaining_bytes = self.held.as_ref().map_or(0, |_| COLD_READ_BYTES_PER_PERMIT);
         }
-        self.had.is_some()
+        self.held.is_some()
     }
 
-    async fn take(&mut self) {
-        if !self.is_here() {
-            self.had = Some(self.log.store.cold_reads.take(self.log.reader).await);
-            self.left = CHECKED_A_TURN_BYTES;
+    async fn acquire(&mut self) {
+        if !self.try_acquire() {
+            self.held = Some(self.log.store.cold_reads.acquire(self.log.reader).await);
+            self.remaining_bytes = COLD_READ_BYTES_PER_PERMIT;
         }
     }
 
-    /// So many bytes were looked at.
-    fn used(&mut self, bytes: usize) {
-        self.left = self.left.saturating_sub(bytes);
+    /// Records that `bytes` were validated.
+    fn consume(&mut self, bytes: usize) {
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes);
     }
 }
 
@@ -102,27 +105,27 @@ pub(crate) async fn read(
     from: Offset,
     max_bytes: usize,
     up_to: Offset,
-) -> Result<Read, ReadError> {
-    if log.sight == Sight::Committed && log.cell.core.borrow().config.compaction.is_some() {
-        log.cell.core.borrow_mut().cleaning_mut().read_at = Some(reactor::now());
+) -> Result<LogRead, ReadError> {
+    if log.visibility == Visibility::Committed && log.cell.core.borrow().config.compaction.is_some() {
+        log.cell.core.borrow_mut().cleaner_mut().last_read_at = Some(reactor::now());
     }
     let mut at = from;
     loop {
-        let wanted = match plan(log, at, max_bytes, up_to)? {
+        let request = match plan(log, at, max_bytes, up_to)? {
             Plan::Done(read) => return Ok(read),
-            Plan::Segment(wanted) => wanted,
+            Plan::Segment(request) => request,
         };
         let swaps = log.cell.core.borrow().swaps();
-        let read = read_segment(log, wanted).await;
+        let read = read_segment(log, request).await;
         let core = log.cell.core.borrow();
         if from < core.start && core.health != Health::Gone {
             return Err(ReadError::OffsetOutOfRange { start: core.start, end: core.end });
         }
-        // If not, a failure says nothing of the disk.
-        if core.has_bytes(wanted.end) {
+        // If the bytes have left the log, a read error does not indicate a disk problem.
+        if core.contains_position(request.end) {
             match read? {
                 ControlFlow::Break(read) => return Ok(read),
-                ControlFlow::Continue(behind_hole) => at = behind_hole,
+                ControlFlow::Continue(next_offset) => at = next_offset,
             }
         } else if core.swaps() == swaps {
             return Err(ReadError::Gone);
@@ -130,58 +133,72 @@ pub(crate) async fn read(
     }
 }
 
-/// What was read, or where to go on behind a hole.
-async fn read_segment(log: &Log, wanted: Wanted) -> Result<ControlFlow<Read, Offset>, StorageError> {
-    let (segment_id, mut turn) = (wanted.end.segment, Turn::new(log));
-    let mut reader = SegmentReader::new(log, segment_id, wanted.end.position);
+/// Reads from one segment. Returns `Continue` with the next offset if the read starts at an empty batch that
+/// should be skipped.
+async fn read_segment(
+    log: &Log,
+    request: SegmentRequest,
+) -> Result<ControlFlow<LogRead, Offset>, StorageError> {
+    let (segment_id, mut permit) = (request.end.segment, ColdReadPermit::new(log));
+    let mut reader = SegmentReader::new(log, segment_id, request.end.position);
     let mut cold = None;
-    if wanted.floor.is_none() {
+    if request.floor.is_none() {
         if !log.store.cold.has_indexes(log, segment_id) {
-            turn.take().await;
+            permit.acquire().await;
         }
-        cold = Some(cold_indexes::indexes(log, segment_id).await?);
+        cold = Some(cold_indexes::load(log, segment_id).await?);
     }
-    let Some((position, header)) = find_or_repair(log, &mut reader, wanted, &mut cold).await? else {
-        return Ok(ControlFlow::Break(Read::default()));
+    let Some((position, header)) = find_or_repair(log, &mut reader, request, &mut cold).await? else {
+        return Ok(ControlFlow::Break(LogRead::default()));
     };
-    if header.next_offset() > wanted.limit.0 {
-        // Nothing of the batch is shown yet, if it is what it says.
-        turn.take().await;
-        return reader.check_anew(position, &header).await.map(|()| ControlFlow::Break(Read::default()));
+    if header.next_offset() > request.limit.0 {
+        // The batch is not visible yet. Verify its CRC, in case the header is corrupt.
+        permit.acquire().await;
+        return reader.revalidate(position, &header).await.map(|()| ControlFlow::Break(LogRead::default()));
     }
-    let is_passed_over = header.next_offset() < wanted.limit.0 && log.sight == Sight::Committed;
-    if header.is_hole() && is_passed_over && !planted(Planted::ReaderStandsAtHole) {
-        // Who believed a damaged one would pass over records.
-        reader.check_anew(position, &header).await?;
-        reactor::give_way().await;
+    let may_skip = header.next_offset() < request.limit.0 && log.visibility == Visibility::Committed;
+    if header.is_empty_batch() && may_skip && !is_injected(InjectedBug::ReaderStuckAtEmptyBatch) {
+        // Verify the CRC first, since a corrupt header could cause records to be skipped.
+        reader.revalidate(position, &header).await?;
+        reactor::yield_if_needed().await;
         return Ok(ControlFlow::Continue(Offset(header.next_offset())));
     }
-    let found = Found { segment_id, position, size: header.size as u64, limit: wanted.limit };
+    let found = FoundBatch { segment_id, position, size: header.size as u64, limit: request.limit };
     let offsets = cold.as_ref().map(|cold| &cold.offsets);
     let gather = |core: &LogCore, segment: &Segment, file: Option<&File>| {
-        gather(core, segment, found, wanted.max_bytes, offsets, file)
+        gather(core, segment, found, request.max_bytes, offsets, file)
     };
     let gathered = with_file_if_needed(log, segment_id, gather).await?;
-    let more_left = gathered.more;
-    let read = look_at(&mut turn, &mut reader, (position, &header), gathered).await?;
-    let at = Some(ReadPlace::new(segment_id, position));
-    Ok(ControlFlow::Break(Read { at, first_bytes: header.size, more: more_left || read.more, ..read }))
+    let has_more = gathered.has_more;
+    let read = validate(&mut permit, &mut reader, (position, &header), gathered).await?;
+    let at = Some(ReadPosition::new(segment_id, position));
+    Ok(ControlFlow::Break(LogRead {
+        at,
+        first_batch_bytes: header.size,
+        has_more: has_more || read.has_more,
+        ..read
+    }))
 }
 
-/// The batch that a read begins with. When it is not found by indexes from files it may be these that are wrong.
+/// Locates the first batch of a read. If the lookup fails using index files, they may be corrupt, so it
+/// rebuilds them and retries.
 async fn find_or_repair(
     log: &Log,
     reader: &mut SegmentReader<'_>,
-    Wanted { from, end, floor, .. }: Wanted,
+    SegmentRequest { from, end, floor, .. }: SegmentRequest,
     cold: &mut Option<Rc<ColdIndexes>>,
 ) -> Result<Option<(u64, BatchHeader)>, StorageError> {
-    let mut look = async |cold: Option<&ColdIndexes>| {
+    let mut lookup = async |cold: Option<&ColdIndexes>| {
         let relative = from.relative_to(end.segment.base).unwrap_or(0);
         let floor = floor.or(cold.map(|cold| cold.offsets.floor(relative).0)).unwrap_or(0);
         find(reader, from, floor, end.position, anchors(log, end.segment, floor, cold)).await
     };
-    let error = match look(cold.as_deref()).await {
-        Err(error) if cold.is_some() && !error.is_shortage() && log.cell.core.borrow().has_bytes(end) => {
+    let error = match lookup(cold.as_deref()).await {
+        Err(error)
+            if cold.is_some()
+                && !error.is_resource_exhausted()
+                && log.cell.core.borrow().contains_position(end) =>
+        {
             error
         }
         found => return found,
@@ -189,71 +206,78 @@ async fn find_or_repair(
     if !cold_indexes::repair(log, end.segment).await.is_ok_and(|repaired| repaired) {
         return Err(error);
     }
-    *cold = Some(cold_indexes::indexes(log, end.segment).await?);
-    look(cold.as_deref()).await
+    *cold = Some(cold_indexes::load(log, end.segment).await?);
+    lookup(cold.as_deref()).await
 }
 
-/// What `take` makes of a segment. It gets the file only if memory does not have everything, which needs no descriptor; and what memory
-/// has given up is in a file.
+/// Calls `collect` on a segment, first without its file and then, if memory does not hold all the data, with
+/// it. Reads served from memory thus need no file descriptor.
 async fn with_file_if_needed(
     log: &Log,
     segment_id: SegmentId,
-    take: impl Fn(&LogCore, &Segment, Option<&File>) -> Option<Read>,
-) -> Result<Read, StorageError> {
-    let take = |file: Option<&File>| {
+    collect: impl Fn(&LogCore, &Segment, Option<&File>) -> Option<LogRead>,
+) -> Result<LogRead, StorageError> {
+    let try_collect = |file: Option<&File>| {
         let core = log.cell.core.borrow();
         let segment = core.segment(segment_id).filter(|_| core.health != Health::Gone);
-        segment.map(|segment| take(&core, segment, file)).ok_or(StorageError::Gone)
+        segment.map(|segment| collect(&core, segment, file)).ok_or(StorageError::Gone)
     };
-    if let Some(read) = take(None)? {
+    if let Some(read) = try_collect(None)? {
         return Ok(read);
     }
-    let file = log.store.cold.file(log, segment_id, Way::Send).await?;
-    take(Some(&file))?.ok_or_else(|| {
-        StorageError::corrupt(log.folder(), format!("bytes of segment {segment_id} are nowhere"))
+    let file = log.store.cold.file(log, segment_id, ReadMode::Sequential).await?;
+    try_collect(Some(&file))?.ok_or_else(|| {
+        StorageError::corrupt(
+            log.dir(),
+            format!("data of segment {segment_id} is neither in memory nor in its file"),
+        )
     })
 }
 
-/// See [`Log::read_again`].
-pub(crate) async fn read_again(
+/// See [`Log::reread`].
+pub(crate) async fn reread(
     log: &Log,
-    at: ReadPlace,
+    at: ReadPosition,
     skipped: u64,
     max_bytes: usize,
-) -> Result<Read, ReadError> {
+) -> Result<LogRead, ReadError> {
     let range = at.position + skipped..at.position + skipped + max_bytes as u64;
-    let end = Place { segment: at.segment, position: range.end };
+    let end = LogPosition { segment: at.segment, position: range.end };
     let position = range.start;
     let read = read_range(log, at, range).await;
-    if log.cell.core.borrow().has_bytes(end) {
+    if log.cell.core.borrow().contains_position(end) {
         return Ok(read?);
     }
     let file = log.store.cleaner.replaced(log.id(), at.segment).ok_or(ReadError::Gone)?;
-    Ok(Read { at: Some(at), ..Read::of(vec![ReadPart::File { file, position, len: max_bytes }]) })
+    Ok(LogRead {
+        at: Some(at),
+        ..LogRead::from_parts(vec![ReadPart::File { file, position, len: max_bytes }])
+    })
 }
 
-async fn read_range(log: &Log, mut at: ReadPlace, range: Range<u64>) -> Result<Read, StorageError> {
+async fn read_range(log: &Log, mut at: ReadPosition, range: Range<u64>) -> Result<LogRead, StorageError> {
     let end = Cell::new(0);
-    let take = |core: &LogCore, segment: &Segment, file: Option<&File>| {
+    let collect = |core: &LogCore, segment: &Segment, file: Option<&File>| {
         end.set(core.flushed_bytes(segment));
-        parts(core, segment, (range.clone(), range.end), file).map(Read::of)
+        parts(core, segment, (range.clone(), range.end), file).map(LogRead::from_parts)
     };
-    let read = with_file_if_needed(log, at.segment, take).await?;
+    let read = with_file_if_needed(log, at.segment, collect).await?;
     if read.parts.iter().any(|part| matches!(part, ReadPart::File { .. })) {
-        let (mut reader, mut turn) = (SegmentReader::new(log, at.segment, end.get()), Turn::new(log));
-        while at.checked < range.end {
-            at.checked = if let Some(checked) = reader.checked_from(at.checked) {
+        let (mut reader, mut permit) =
+            (SegmentReader::new(log, at.segment, end.get()), ColdReadPermit::new(log));
+        while at.validated_to < range.end {
+            at.validated_to = if let Some(checked) = reader.validated_range(at.validated_to) {
                 checked.to
             } else {
-                turn.take().await;
-                let size = reader.checked(at.checked, None).await?.size;
-                turn.used(size);
-                at.checked + size as u64
+                permit.acquire().await;
+                let size = reader.validated_header(at.validated_to, None).await?.size;
+                permit.consume(size);
+                at.validated_to + size as u64
             };
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
     }
-    Ok(Read { at: Some(at), ..read })
+    Ok(LogRead { at: Some(at), ..read })
 }
 
 fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan, ReadError> {
@@ -267,9 +291,9 @@ fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan
     }
     let limit = up_to.min(core.flushed);
     if from >= limit {
-        return Ok(Plan::Done(Read::default()));
+        return Ok(Plan::Done(LogRead::default()));
     }
-    if let Some(index) = core.tail.batch_of(from) {
+    if let Some(index) = core.tail.find_batch(from) {
         return Ok(Plan::Done(from_memory(&core, index, max_bytes, limit)));
     }
     let segment = &core.segments[core.segment_index(from)];
@@ -278,32 +302,32 @@ fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan
     // A segment that is not finished has its indexes in memory; without any it is small or empty.
     let floor = if segment.id == core.active().id { floor.or(Some(0)) } else { floor };
     let end = core.flushed_bytes(segment);
-    Ok(Plan::Segment(Wanted {
+    Ok(Plan::Segment(SegmentRequest {
         from,
         limit,
         max_bytes,
-        end: Place { segment: segment.id, position: end },
+        end: LogPosition { segment: segment.id, position: end },
         floor,
     }))
 }
 
-/// Whole batches of one segment from memory.
-fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) -> Read {
+/// Reads whole batches of one segment from the tail cache.
+fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) -> LogRead {
     let mut parts = Vec::new();
-    let (mut bytes, mut whole, mut whole_bytes, mut first_bytes) = (0, 0, 0, 0);
+    let (mut bytes, mut whole, mut whole_bytes, mut first_batch_bytes) = (0, 0, 0, 0);
     let mut next_offset = limit;
-    let at = core.tail.from(index).next().map(|first| first.at);
-    for chunk in core.tail.from(index) {
-        let is_beside = at.is_some_and(|at| at.segment == chunk.at.segment);
+    let at = core.tail.iter_from(index).next().map(|first| first.at);
+    for chunk in core.tail.iter_from(index) {
+        let is_same_segment = at.is_some_and(|at| at.segment == chunk.at.segment);
         let is_enough = bytes + chunk.bytes.len() > max_bytes || parts.len() >= READ_PARTS_MAX.count();
-        if !is_beside || chunk.next_offset > limit || (whole > 0 && is_enough) {
+        if !is_same_segment || chunk.next_offset > limit || (whole > 0 && is_enough) {
             break;
         }
         bytes += chunk.bytes.len();
         parts.push(ReadPart::Memory(chunk.bytes.clone()));
-        if chunk.edges.ends() {
+        if chunk.edges.ends_batch() {
             if whole == 0 {
-                first_bytes = bytes;
+                first_batch_bytes = bytes;
             }
             (whole, whole_bytes, next_offset) = (parts.len(), bytes, chunk.next_offset);
             if bytes >= max_bytes {
@@ -312,11 +336,14 @@ fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) ->
         }
     }
     parts.truncate(whole);
-    let at = at.filter(|_| whole > 0).map(|Place { segment, position }| ReadPlace::new(segment, position));
-    Read { parts, bytes: whole_bytes, first_bytes, at, more: next_offset < limit }
+    let at = at
+        .filter(|_| whole > 0)
+        .map(|LogPosition { segment, position }| ReadPosition::new(segment, position));
+    LogRead { parts, bytes: whole_bytes, first_batch_bytes, at, has_more: next_offset < limit }
 }
 
-/// What the index says of the batch at `floor`: its last offset. Of the first batch, its first.
+/// The expected offset of the batch at the floor position: its last offset according to the index, or the
+/// base offset for the segment's first batch.
 #[derive(Clone, Copy)]
 enum Anchor {
     First(i64),
@@ -324,18 +351,21 @@ enum Anchor {
     Unknown,
 }
 
-/// What the index says of the batches around an offset.
+/// What the index knows about the batches around an offset.
 #[derive(Clone, Copy)]
 struct Anchors {
     floor: Anchor,
-    /// Position and last offset of the next one that the index names, if it is far.
+    /// The position and last offset of the next indexed batch, if it is far from the floor.
     next: Option<(u64, i64)>,
 }
 
 fn anchors(log: &Log, segment_id: SegmentId, floor: u64, cold: Option<&ColdIndexes>) -> Anchors {
     let core = log.cell.core.borrow();
-    let own = core.segment(segment_id).and_then(|segment| segment.indexes.as_ref()).map(|own| &own.offsets);
-    let entries = cold.map(|cold| &cold.offsets).or(own).map_or(&[][..], OffsetIndex::entries);
+    let in_memory = core
+        .segment(segment_id)
+        .and_then(|segment| segment.indexes.as_ref())
+        .map(|in_memory| &in_memory.offsets);
+    let entries = cold.map(|cold| &cold.offsets).or(in_memory).map_or(&[][..], OffsetIndex::entries);
     let last_offset = |entry: &IndexEntry| segment_id.base.0 + i64::from(entry.relative_offset);
     let above = entries.partition_point(|entry| u64::from(entry.position) <= floor);
     let at_floor = entries[..above].last().filter(|entry| u64::from(entry.position) == floor);
@@ -346,100 +376,104 @@ fn anchors(log: &Log, segment_id: SegmentId, floor: u64, cold: Option<&ColdIndex
             Some(entry) => Anchor::Last(last_offset(entry)),
             None => Anchor::Unknown,
         },
-        next: next.filter(|(position, _)| *position > floor + WALK_BYTES as u64),
+        next: next.filter(|(position, _)| *position > floor + HEADER_SCAN_BYTES as u64),
     }
 }
 
-/// What was gathered, with what was not looked at in this life looked at.
-async fn look_at(
-    turn: &mut Turn<'_>,
+/// Validates the parts of `gathered` that have not been validated since startup, truncating the read at
+/// corrupt data.
+async fn validate(
+    permit: &mut ColdReadPermit<'_>,
     reader: &mut SegmentReader<'_>,
     at: (u64, &BatchHeader),
-    gathered: Read,
-) -> Result<Read, StorageError> {
+    gathered: LogRead,
+) -> Result<LogRead, StorageError> {
     let mut read = gathered;
-    read_first(turn, reader, at, &mut read).await?;
-    if let Some(good) = check(turn, reader, at, &mut read).await? {
-        read.cut(good);
+    read_first(permit, reader, at, &mut read).await?;
+    if let Some(valid_bytes) = validate_file_parts(permit, reader, at, &mut read).await? {
+        read.truncate(valid_bytes);
     }
     Ok(read)
 }
 
-/// Reads what lies in the file and was not looked at in this life, see [`first_read`].
+/// Reads the leading file part into buffers if it has not been validated since startup. See [`first_read`].
 async fn read_first(
-    turn: &mut Turn<'_>,
+    permit: &mut ColdReadPermit<'_>,
     reader: &SegmentReader<'_>,
     (position, header): (u64, &BatchHeader),
-    read: &mut Read,
+    read: &mut LogRead,
 ) -> Result<(), StorageError> {
     let Some(ReadPart::File { file, len, .. }) = read.parts.first() else { return Ok(()) };
     let (file, end) = (file.clone(), position + *len as u64);
-    // What little follows what was looked at is looked at through the page cache: a range seldom ends with a batch, and who asks for
-    // the same again would wait for the device each time.
-    let is_known =
-        || reader.checked_from(position).is_some_and(|checked| checked.to + WALK_BYTES as u64 >= end);
-    if is_known() || turn.log.store.options.direct == Direct::Off {
+    // A short unvalidated remainder is validated through the page cache instead. A range rarely ends at a
+    // batch boundary, so repeating the same read would otherwise hit the device every time.
+    let is_validated = || {
+        reader.validated_range(position).is_some_and(|checked| checked.to + HEADER_SCAN_BYTES as u64 >= end)
+    };
+    if is_validated() || permit.log.store.options.direct == DirectIo::Off {
         return Ok(());
     }
-    if !turn.is_here() {
-        read.end_with_file(header.size);
-        turn.take().await;
-        if is_known() {
+    if !permit.try_acquire() {
+        read.drop_trailing_memory(header.size);
+        permit.acquire().await;
+        if is_validated() {
             return Ok(());
         }
     }
-    // If it cannot be opened so, reading it the other way tells why.
+    // If the file cannot be opened this way, the regular read reports the error.
     let Ok(to_read) = reader.file_for_first_read().await else { return Ok(()) };
-    // What is wrong behind the first batch is told by the other way, too, and where it begins.
+    // The regular read also reports corruption, and finds where it starts.
     let Ok(first) = first_read::read(reader, &to_read, position..end, header.base_offset).await else {
         return Ok(());
     };
-    turn.used((first.end - position) as usize);
+    permit.consume((first.end - position) as usize);
     if first.end == position {
         return Ok(());
     }
     let mut parts: Vec<ReadPart> = first.parts.into_iter().map(ReadPart::Memory).collect();
     let rest = read.parts.split_off(1);
-    if first.end < end && !(first.cut && rest.is_empty()) {
+    if first.end < end && !(first.has_partial_batch && rest.is_empty()) {
         parts.push(ReadPart::File { file, position: first.end, len: (end - first.end) as usize });
     }
     parts.extend(rest);
-    *read = Read { more: read.more, ..Read::of(parts) };
+    *read = LogRead { has_more: read.has_more, ..LogRead::from_parts(parts) };
     Ok(())
 }
 
-/// Looks at the batches of which a read has bytes from a file, those that were not looked at in this life: a client may
-/// not check them, and cannot check their offsets. What is read here is in the page cache when it is sent. Answers how many bytes
-/// lie before damage, if there is any behind the first batch: whoever asks for what follows hears of it.
-async fn check(
-    turn: &mut Turn<'_>,
+/// Validates the batches that a read takes from a file, unless they have been validated since startup.
+///
+/// Clients may not verify CRCs, and cannot verify offsets. Validation also loads the data into the page cache
+/// before it is sent. If a batch after the first is corrupt, this returns the number of valid bytes before
+/// it, and the error is reported to the read that starts there.
+async fn validate_file_parts(
+    permit: &mut ColdReadPermit<'_>,
     reader: &mut SegmentReader<'_>,
     (position, header): (u64, &BatchHeader),
-    read: &mut Read,
+    read: &mut LogRead,
 ) -> Result<Option<usize>, StorageError> {
     let Some(length) = read.bytes_to_file_end() else { return Ok(None) };
     let end = position + length as u64;
-    reader.read_ahead(length.min(CHECK_BYTES));
+    reader.set_read_size(length.min(VALIDATION_READ_BYTES));
     let begin = position;
     let (mut position, mut expected) = (position, Some(header.base_offset));
     while position < end {
-        if let Some(checked) = reader.checked_from(position) {
+        if let Some(checked) = reader.validated_range(position) {
             (position, expected) = (checked.to, Some(checked.next_offset));
             continue;
         }
-        if !turn.is_here() {
-            read.end_with_file(header.size);
-            reader.forget();
-            turn.take().await;
+        if !permit.try_acquire() {
+            read.drop_trailing_memory(header.size);
+            reader.release();
+            permit.acquire().await;
             continue;
         }
-        let header = match reader.checked(position, expected).await {
+        let header = match reader.validated_header(position, expected).await {
             Ok(header) => header,
             Err(StorageError::Gone) => return Err(StorageError::Gone),
             Err(_) if position > begin => return Ok(Some((position - begin) as usize)),
             Err(error) => return Err(error),
         };
-        turn.used(header.size);
+        permit.consume(header.size);
         (position, expected) = (position + header.size as u64, Some(header.next_offset()));
         if reactor::should_yield() {
             reactor::yield_now().await;
@@ -448,8 +482,10 @@ async fn check(
     Ok(None)
 }
 
-/// Walks from `floor` to the batch that holds `from`, or the first one after it. Where entries of the index lie far apart it looks at
-/// the next one first: a read ends there if it can ([`gather`]), and the one that follows it need not go through all that is between.
+/// Scans from `floor` to the batch that contains `from`.
+///
+/// If index entries are far apart, it tries the next indexed batch first. [`gather`] ends reads at indexed
+/// batches when it can, so a sequential reader avoids rescanning the gap.
 async fn find(
     reader: &mut SegmentReader<'_>,
     from: Offset,
@@ -458,7 +494,7 @@ async fn find(
     Anchors { floor: anchor, next }: Anchors,
 ) -> Result<Option<(u64, BatchHeader)>, StorageError> {
     if let Some((position, last_offset)) = next.filter(|(position, _)| *position < end)
-        && let Ok(header) = reader.following(position, None).await
+        && let Ok(header) = reader.next_header(position, None).await
         && header.last_offset() == last_offset
         && (header.base_offset..=last_offset).contains(&from.0)
     {
@@ -470,26 +506,32 @@ async fn find(
         Anchor::Last(_) | Anchor::Unknown => None,
     };
     while position < end {
-        let header = reader.following(position, expected).await?;
+        let header = reader.next_header(position, expected).await?;
         if let Anchor::Last(offset) = anchor
             && position == floor
             && header.last_offset() != offset
         {
-            return Err(reader.damaged(position, &format!("a batch does not end at offset {offset}")));
+            return Err(reader.corruption(
+                position,
+                &format!("batch does not end at offset {offset}, as the index claims"),
+            ));
         }
         if header.last_offset() >= from.0 {
-            // Logs are dense: a batch that begins above was looked for in the wrong place.
+            // Logs have no gaps, so a batch that starts later means that the scan started at the wrong
+            // position.
             if header.base_offset > from.0 {
-                return Err(reader.damaged(position, &format!("offset {from} is not where it should be")));
+                return Err(
+                    reader.corruption(position, &format!("offset {from} not found at its expected position"))
+                );
             }
-            // Its checksum is looked at with those of what is read behind it.
+            // The CRC is verified later, together with the rest of the read.
             return Ok(Some((position, header)));
         }
-        // Where it ends and the next one begins agree, or that one is refused: what else it holds is not asked for.
+        // A skipped batch needs no CRC check: only its last offset matters, and the next batch confirms it.
         expected = Some(header.next_offset());
         if position + header.size as u64 >= end {
-            // There is no next one.
-            reader.check_anew(position, &header).await?;
+            // There is no next batch to confirm it.
+            reader.revalidate(position, &header).await?;
         }
         position += header.size as u64;
         if reactor::should_yield() {
@@ -499,15 +541,15 @@ async fn find(
     Ok(None)
 }
 
-/// The parts from a found batch on, in its segment; none as for [`parts`].
+/// Collects the parts of a read, starting at `found`. Returns `None` in the same cases as [`parts`].
 fn gather(
     core: &LogCore,
     segment: &Segment,
-    found: Found,
+    found: FoundBatch,
     max_bytes: usize,
     cold: Option<&OffsetIndex>,
     file: Option<&File>,
-) -> Option<Read> {
+) -> Option<LogRead> {
     let offsets = segment.indexes.as_ref().map(|indexes| &indexes.offsets).or(cold);
     let first_end = found.position + found.size;
     let limit_end = if found.limit >= segment.next_offset || found.limit == core.flushed {
@@ -527,33 +569,34 @@ fn gather(
             end = boundary;
         }
     }
-    let read = Read::of(parts(core, segment, (found.position..end, first_end), file)?);
-    let more = found.position + (read.bytes as u64) < limit_end || segment.next_offset < found.limit;
-    Some(Read { more, ..read })
+    let read = LogRead::from_parts(parts(core, segment, (found.position..end, first_end), file)?);
+    let has_more = found.position + (read.bytes as u64) < limit_end || segment.next_offset < found.limit;
+    Some(LogRead { has_more, ..read })
 }
 
-/// A range of a segment, from memory as far as that has it. It may end at `enough` when it has very many parts. None when there are
-/// bytes that neither memory nor the file has.
+/// Returns a range of a segment, preferring memory to the file. It may stop after `min_end` if there are very
+/// many parts. Returns `None` if some bytes are neither in memory nor available from `file`.
 fn parts(
     core: &LogCore,
     segment: &Segment,
-    (range, enough): (Range<u64>, u64),
+    (range, min_end): (Range<u64>, u64),
     file: Option<&File>,
 ) -> Option<Vec<ReadPart>> {
-    let in_file = segment.written.max(segment.safe);
+    let in_file = segment.written.max(segment.synced);
     let mut parts = Vec::new();
     let Range { start: mut at, end } = range;
     while at < end {
-        if at >= enough && parts.len() >= READ_PARTS_MAX.count() {
+        if at >= min_end && parts.len() >= READ_PARTS_MAX.count() {
             break;
         }
-        let memory = core.memory_until(segment.id, at..end, enough);
+        let memory = core.cached_bytes_limited(segment.id, at..end, min_end);
         if !memory.is_empty() {
             at += memory.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
             parts.extend(memory.into_iter().map(ReadPart::Memory));
             continue;
         }
-        let next = core.tail.from(core.tail.index_of(Place { segment: segment.id, position: at })).next();
+        let next =
+            core.tail.iter_from(core.tail.index_of(LogPosition { segment: segment.id, position: at })).next();
         let next = next.filter(|chunk| chunk.at.segment == segment.id);
         let next = next.map_or(end, |chunk| chunk.at.position);
         let stop = end.min(in_file).min(next);

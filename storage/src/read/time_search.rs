@@ -1,51 +1,55 @@
-//! Offsets by time (`ListOffsets`): segment by its largest timestamp, batch by the time index, record by a walk.
+//! Finds offsets by timestamp, for `ListOffsets`.
 //!
-//! **Contract.** Only records count that are kept and visible: from the log start, also where that lies inside a batch, up to a
-//! bound of the caller's, which is not above the flushed offset. The first that fits is answered, whatever order the timestamps
-//! have. What a segment's figures say of time is of all that was *staged*, deleted records included: an upper bound, which is
-//! tried against the batches.
+//! A search selects a segment by its maximum timestamp, a batch by the time index, and a record by scanning
+//! the batch. It considers only visible records: from the log start offset, even if that is inside a batch,
+//! up to the caller's bound, which is capped at the flushed offset. It returns the first match, whatever the
+//! order of timestamps. A segment's maximum timestamp covers everything *staged*, including deleted records,
+//! so it is only an upper bound and is checked against the batches.
 //!
-//! A search may have to go through a batch that is much larger than it was on its way, or through a whole segment. Others have
-//! their turn in between, and beyond some bytes a shard goes on with one search at a time. Clients take turns, and of one client's
-//! searches those go first that had little so far ([`fair_turns`](crate::fair_turns)): nobody can say how much he will have to go
-//! through, but whoever wants little has done little when he is through. Who drops the future ends the search.
+//! A search may have to decompress a very large batch or scan a whole segment, so it yields regularly, and a
+//! shard runs only one long search at a time. Permits are shared fairly between clients (see
+//! [`fair_semaphore`](reactor::resource)). The cost of a search is unknown in advance, so among one
+//! client's searches, those that have run the least go first. Dropping the future cancels the search.
 //!
-//! A topic may take records without a look at them (`record.validation=header`). What cannot be read behind a right checksum is as it was
-//! sent, and no damage: then the header's word holds, a record of its largest timestamp.
+//! With `record.validation=header`, a topic accepts records without parsing them. Unparsable records with a
+//! valid CRC are therefore not corruption. The search then trusts the header, and reports a record with the
+//! batch's maximum timestamp.
 //!
-//! What a search has read and unpacked is in nobody's memory, and one request makes a hundred of them. So who waits for the turn has
-//! nothing: a batch that is given up is begun anew. Few searches begin at a time, and for a batch of megabytes one waits for the turn
-//! that checks of such batches have too: a shard unpacks one of them at a time, and searches in ordinary batches do not wait for it.
+//! The data that a search reads and decompresses is not charged to any memory pool, and one request can start
+//! a hundred searches. A search therefore holds no data while it waits, and restarts a batch that it had to
+//! abandon. Only a few searches start at a time. Batches of several megabytes need the permit that produce
+//! validation also uses, so a shard decompresses one of them at a time, and searches in ordinary batches do
+//! not wait for that.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::{FairPermit, FairSemaphore};
 use wire::kafka::record_batch::{BatchError, BatchHeader};
-use wire::kafka::record_walk::{Search, TimestampedOffset};
+use wire::kafka::record_walk::{TimestampSearch, TimestampedOffset};
 
 use crate::error::{ReadError, StorageError};
-use crate::fair_turns::{FairTurn, FairTurns};
 use crate::limits::{
-    TIME_SEARCH_ALONE_FROM_BYTES, TIME_SEARCH_BYTES_MAX, TIME_SEARCH_STEP_BYTES, TIME_SEARCH_TURN,
-    TIME_SEARCH_UNDISTURBED_BYTES, TIME_SEARCH_WIDE_FROM_BYTES,
+    LARGE_DECOMPRESSION_BYTES, TIME_SEARCH_BYTES_MAX, TIME_SEARCH_LONG_BYTES, TIME_SEARCH_PREEMPT_BYTES,
+    TIME_SEARCH_STEP_BYTES, TIME_SEARCH_TIME_SLICE,
 };
 use crate::log_state::segment::Segment;
-use crate::log_state::tail::Place;
+use crate::log_state::tail::LogPosition;
 use crate::log_state::{Health, LogCore};
 use crate::segments::cold_indexes;
 use crate::segments::segment_reader::SegmentReader;
 use crate::shard_state::handle::Log;
 use crate::types::{LeaderEpoch, Offset, SegmentId, Timestamp};
 
-/// A record found by time.
+/// A record found by a timestamp search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimestampedRecord {
-    /// Its timestamp.
+    /// The record's timestamp.
     pub timestamp: Timestamp,
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Leader epoch of its batch.
+    /// The leader epoch of the record's batch.
     pub epoch: LeaderEpoch,
 }
 
@@ -55,14 +59,14 @@ pub(crate) async fn first_at_or_after(
     timestamp: Timestamp,
     up_to: Offset,
 ) -> Result<Option<TimestampedRecord>, ReadError> {
-    let mut turn = Turn::begin(log).await;
-    let mut behind = Offset::ZERO;
-    while let Some(part) = next_candidate(log, behind, timestamp, up_to)? {
-        match first_in(log, &part, timestamp, &mut turn).await {
-            Ok(None) => behind = part.next_offset,
+    let mut permit = SearchPermit::begin(log).await;
+    let mut searched_to = Offset::ZERO;
+    while let Some(segment_range) = next_candidate(log, searched_to, timestamp, up_to)? {
+        match first_in(log, &segment_range, timestamp, &mut permit).await {
+            Ok(None) => searched_to = segment_range.next_offset,
             Ok(found) => return Ok(found),
-            // Retention took it meanwhile, or a cut; or compaction, and another has its place.
-            Err(_) if is_gone(log, &part) => {}
+            // The segment was deleted, truncated or replaced by compaction in the meantime, so select again.
+            Err(_) if is_gone(log, &segment_range) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -71,25 +75,26 @@ pub(crate) async fn first_at_or_after(
 
 /// See [`Log::max_timestamp`].
 pub(crate) async fn newest(log: &Log, up_to: Offset) -> Result<Option<TimestampedRecord>, ReadError> {
-    let mut turn = Turn::begin(log).await;
+    let mut permit = SearchPermit::begin(log).await;
     let mut newest: Option<TimestampedRecord> = None;
     let mut tried = Vec::new();
-    // Mostly one: the others' bounds are not above what it has.
-    while let Some(part) = most_promising(log, up_to, newest, &tried)? {
-        tried.push(part.segment_id);
-        match newest_in(log, &part, &mut turn).await {
+    // This usually runs once, because no other segment's bound exceeds the result.
+    while let Some(segment_range) = most_promising(log, up_to, newest, &tried)? {
+        tried.push(segment_range.segment_id);
+        match newest_in(log, &segment_range, &mut permit).await {
             Ok(found) => {
                 let better = found.filter(|found| is_better(newest, found.timestamp, found.offset));
                 newest = better.or(newest);
             }
-            Err(_) if is_gone(log, &part) => {}
+            Err(_) if is_gone(log, &segment_range) => {}
             Err(error) => return Err(error.into()),
         }
     }
     Ok(newest.or_else(|| first_without_timestamp(log, up_to)))
 }
 
-/// Where no record has a timestamp they all have the largest, as in Kafka.
+/// Returns the first record. If no record has a timestamp, all of them count as having the largest, as in
+/// Kafka.
 fn first_without_timestamp(log: &Log, up_to: Offset) -> Option<TimestampedRecord> {
     let core = log.cell.core.borrow();
     let any = core.start < up_to.min(core.flushed);
@@ -100,37 +105,46 @@ fn first_without_timestamp(log: &Log, up_to: Offset) -> Option<TimestampedRecord
     })
 }
 
-/// Whether a record is newer than the newest so far, or as new and before it.
+/// Returns whether a record is newer than `newest`, or equally new and at a lower offset.
 fn is_better(newest: Option<TimestampedRecord>, timestamp: Timestamp, offset: Offset) -> bool {
     newest.is_none_or(|newest| {
         newest.timestamp < timestamp || (newest.timestamp == timestamp && offset < newest.offset)
     })
 }
 
-fn is_gone(log: &Log, part: &Part) -> bool {
-    !log.cell.core.borrow().has_bytes(Place { segment: part.segment_id, position: part.end })
+fn is_gone(log: &Log, segment_range: &VisibleRange) -> bool {
+    !log.cell
+        .core
+        .borrow()
+        .contains_position(LogPosition { segment: segment_range.segment_id, position: segment_range.end })
 }
 
-/// What counts of one segment.
-struct Part {
+/// The visible part of one segment.
+struct VisibleRange {
     segment_id: SegmentId,
-    /// The offset behind it.
+    /// The offset after the segment.
     next_offset: Offset,
-    /// Where its visible bytes end.
+    /// The position at which the visible bytes end.
     end: u64,
-    /// Records from here on,
+    /// The first visible offset.
     start: Offset,
-    /// and below.
+    /// The offset at which visible records end.
     up_to: Offset,
 }
 
-impl Part {
-    /// `None` when nothing of the segment counts.
-    fn of(core: &LogCore, segment: &Segment, up_to: Offset) -> Option<Part> {
+impl VisibleRange {
+    /// Returns `None` if no part of the segment is visible.
+    fn new(core: &LogCore, segment: &Segment, up_to: Offset) -> Option<VisibleRange> {
         let up_to = up_to.min(core.flushed);
-        let counts = segment.bytes > 0 && segment.id.offset() < up_to && core.start < segment.next_offset;
+        let is_visible = segment.bytes > 0 && segment.id.offset() < up_to && core.start < segment.next_offset;
         let (segment_id, end) = (segment.id, core.flushed_bytes(segment));
-        counts.then_some(Part { segment_id, next_offset: segment.next_offset, end, start: core.start, up_to })
+        is_visible.then_some(VisibleRange {
+            segment_id,
+            next_offset: segment.next_offset,
+            end,
+            start: core.start,
+            up_to,
+        })
     }
 
     fn start_in_segment(&self) -> u32 {
@@ -138,175 +152,192 @@ impl Part {
     }
 }
 
-/// The first segment with offsets from `behind` on that may have a record at or after a time.
+/// Returns the first segment with offsets at or after `searched_to` that may have a record at or after
+/// `timestamp`.
 fn next_candidate(
     log: &Log,
-    behind: Offset,
+    searched_to: Offset,
     timestamp: Timestamp,
     up_to: Offset,
-) -> Result<Option<Part>, ReadError> {
+) -> Result<Option<VisibleRange>, ReadError> {
     let core = log.cell.core.borrow();
     if core.health == Health::Gone {
         return Err(ReadError::Gone);
     }
-    let from = core.segments.partition_point(|segment| segment.next_offset <= behind);
-    let young = |segment: &&Segment| segment.largest.is_some_and(|(largest, _)| largest >= timestamp);
-    Ok(core.segments.range(from..).filter(young).find_map(|segment| Part::of(&core, segment, up_to)))
+    let from = core.segments.partition_point(|segment| segment.next_offset <= searched_to);
+    let may_match =
+        |segment: &&Segment| segment.max_timestamp.is_some_and(|(largest, _)| largest >= timestamp);
+    Ok(core
+        .segments
+        .range(from..)
+        .filter(may_match)
+        .find_map(|segment| VisibleRange::new(&core, segment, up_to)))
 }
 
-/// The segment whose figures promise the newest record, if that is better than what was found; none that was tried.
+/// Returns the untried segment with the largest maximum timestamp, if it could improve on `newest`.
 fn most_promising(
     log: &Log,
     up_to: Offset,
     newest: Option<TimestampedRecord>,
     tried: &[SegmentId],
-) -> Result<Option<Part>, ReadError> {
+) -> Result<Option<VisibleRange>, ReadError> {
     let core = log.cell.core.borrow();
     if core.health == Health::Gone {
         return Err(ReadError::Gone);
     }
-    let mut best: Option<(Timestamp, Part)> = None;
+    let mut best: Option<(Timestamp, VisibleRange)> = None;
     for segment in &core.segments {
-        let Some((largest, _)) = segment.largest else { continue };
-        let promises = is_better(newest, largest, segment.id.offset().max(core.start))
+        let Some((largest, _)) = segment.max_timestamp else { continue };
+        let could_improve = is_better(newest, largest, segment.id.offset().max(core.start))
             && best.as_ref().is_none_or(|(best, _)| *best < largest)
             && !tried.contains(&segment.id);
-        if promises && let Some(part) = Part::of(&core, segment, up_to) {
-            best = Some((largest, part));
+        if could_improve && let Some(segment_range) = VisibleRange::new(&core, segment, up_to) {
+            best = Some((largest, segment_range));
         }
     }
-    Ok(best.map(|(_, part)| part))
+    Ok(best.map(|(_, segment_range)| segment_range))
 }
 
-/// Positions to begin at.
-struct Floors {
-    /// Everything before is earlier than the time, or deleted.
+/// The positions at which scans of a segment can start.
+struct ScanStarts {
+    /// Everything before this position is older than the target time, or deleted.
     by_time: u64,
     by_start: u64,
-    /// The batches from here on are not in the index yet, as far as they count.
+    /// The position from which the time index may not cover the visible batches.
     unindexed: u64,
-    /// The largest timestamp below the end, as the index has it: in the batch that ends at this offset.
+    /// The largest visible timestamp according to the index, and the last offset of its batch.
     largest: Option<(Timestamp, Offset)>,
 }
 
-/// Looks into the indexes of a segment, which are in memory until it is finished.
-async fn floors(log: &Log, part: &Part, timestamp: Timestamp) -> Result<Floors, StorageError> {
+/// Looks up the scan positions in a segment's indexes, loading them if the segment is finalized.
+async fn scan_starts(
+    log: &Log,
+    segment_range: &VisibleRange,
+    timestamp: Timestamp,
+) -> Result<ScanStarts, StorageError> {
     let before = Timestamp(timestamp.0.saturating_sub(1));
-    let start = part.start_in_segment();
-    let end = part.up_to.relative_to(part.segment_id.base).unwrap_or(u32::MAX);
-    let look = |offsets: &crate::log_state::offset_index::OffsetIndex,
-                times: &crate::log_state::time_index::TimeIndex| {
+    let start = segment_range.start_in_segment();
+    let end = segment_range.up_to.relative_to(segment_range.segment_id.base).unwrap_or(u32::MAX);
+    let lookup = |offsets: &crate::log_state::offset_index::OffsetIndex,
+                  times: &crate::log_state::time_index::TimeIndex| {
         let by_start = offsets.floor(start).0;
         let by_time = times.floor(before).map_or(0, |entry| offsets.floor(entry.relative_offset).0);
         let largest = times.largest_below(end);
-        let largest =
-            largest.and_then(|at| Some((at.timestamp, part.segment_id.base.absolute(at.relative_offset)?)));
+        let largest = largest
+            .and_then(|at| Some((at.timestamp, segment_range.segment_id.base.absolute(at.relative_offset)?)));
         let unindexed = offsets.floor(end.saturating_sub(1)).0;
-        Floors { by_time: by_time.max(by_start), by_start, unindexed, largest }
+        ScanStarts { by_time: by_time.max(by_start), by_start, unindexed, largest }
     };
     {
         let core = log.cell.core.borrow();
-        let segment = core.segment(part.segment_id).ok_or(StorageError::Gone)?;
+        let segment = core.segment(segment_range.segment_id).ok_or(StorageError::Gone)?;
         if let Some(indexes) = &segment.indexes {
-            return Ok(look(&indexes.offsets, &indexes.times));
+            return Ok(lookup(&indexes.offsets, &indexes.times));
         }
     }
-    let indexes = cold_indexes::indexes(log, part.segment_id).await?;
-    Ok(look(&indexes.offsets, &indexes.times))
+    let indexes = cold_indexes::load(log, segment_range.segment_id).await?;
+    Ok(lookup(&indexes.offsets, &indexes.times))
 }
 
 async fn first_in(
     log: &Log,
-    part: &Part,
+    segment_range: &VisibleRange,
     timestamp: Timestamp,
-    turn: &mut Turn<'_>,
+    permit: &mut SearchPermit<'_>,
 ) -> Result<Option<TimestampedRecord>, StorageError> {
-    let mut walk = Batches::new(log, part, floors(log, part, timestamp).await?.by_time);
-    while let Some((position, header)) = walk.next(turn).await? {
-        if header.max_timestamp < timestamp.0 || header.last_offset() < part.start.0 {
+    let mut batches =
+        Batches::new(log, segment_range, scan_starts(log, segment_range, timestamp).await?.by_time);
+    while let Some((position, header)) = batches.next(permit).await? {
+        if header.max_timestamp < timestamp.0 || header.last_offset() < segment_range.start.0 {
             continue;
         }
-        let from = if planted(Planted::TimeSearchSkipsBatch) { Offset::ZERO } else { part.start };
-        let wanted = Wanted { at_or_after: Some(timestamp), from };
-        let found = turn.search(&mut walk.reader, (position, &header), wanted).await?;
-        if let Some(found) = found.filter(|found| found.offset >= part.start.0) {
-            return Ok((found.offset < part.up_to.0).then(|| record(&header, found)));
+        let from =
+            if is_injected(InjectedBug::TimeSearchSkipsBatch) { Offset::ZERO } else { segment_range.start };
+        let query = RecordQuery { at_or_after: Some(timestamp), from };
+        let found = permit.search(&mut batches.reader, (position, &header), query).await?;
+        if let Some(found) = found.filter(|found| found.offset >= segment_range.start.0) {
+            return Ok((found.offset < segment_range.up_to.0).then(|| record(&header, found)));
         }
     }
     Ok(None)
 }
 
-/// The first record with the largest timestamp of what counts of a segment.
+/// Returns the first visible record of a segment that has the largest timestamp.
 async fn newest_in(
     log: &Log,
-    part: &Part,
-    turn: &mut Turn<'_>,
+    segment_range: &VisibleRange,
+    permit: &mut SearchPermit<'_>,
 ) -> Result<Option<TimestampedRecord>, StorageError> {
-    let floors = floors(log, part, Timestamp::NONE).await?;
-    let (mut newest, mut from) = (None, floors.by_start);
-    if let Some((timestamp, offset)) = floors.largest.filter(|(_, offset)| *offset >= part.start) {
-        let known = batch_with(log, part, offset, turn).await?;
-        let is_kept = |(_, header): &(u64, BatchHeader)| {
-            header.max_timestamp == timestamp.0 && header.base_offset >= part.start.0
+    let starts = scan_starts(log, segment_range, Timestamp::NONE).await?;
+    let (mut newest, mut from) = (None, starts.by_start);
+    if let Some((timestamp, offset)) = starts.largest.filter(|(_, offset)| *offset >= segment_range.start) {
+        let indexed = batch_containing(log, segment_range, offset, permit).await?;
+        let is_exact = |(_, header): &(u64, BatchHeader)| {
+            header.max_timestamp == timestamp.0 && header.base_offset >= segment_range.start.0
         };
-        if let Some(known) = known.filter(is_kept) {
-            (newest, from) = (Some(known), floors.unindexed);
+        if let Some(known) = indexed.filter(is_exact) {
+            (newest, from) = (Some(known), starts.unindexed);
         }
     }
-    if planted(Planted::NewestIsStaged) && is_newest_staged(log, part) {
+    if is_injected(InjectedBug::MaxTimestampIsStaged) && is_newest_staged(log, segment_range) {
         return Ok(None);
     }
-    // Of the batch that holds the log start, what is kept; of the others the headers say enough.
+    // The batch that contains the log start offset must be scanned. For the others, the header is enough.
     let mut at_start = None;
-    let mut walk = Batches::new(log, part, from);
-    while let Some((position, header)) = walk.next(turn).await? {
+    let mut batches = Batches::new(log, segment_range, from);
+    while let Some((position, header)) = batches.next(permit).await? {
         let so_far = newest.as_ref().map(|(_, newest): &(u64, BatchHeader)| newest.max_timestamp);
         let so_far = so_far.max(at_start.map(|found: TimestampedRecord| found.timestamp.0));
-        if header.last_offset() < part.start.0 || so_far.is_some_and(|so_far| header.max_timestamp <= so_far)
+        if header.last_offset() < segment_range.start.0
+            || so_far.is_some_and(|so_far| header.max_timestamp <= so_far)
         {
             continue;
         }
-        if header.base_offset >= part.start.0 {
+        if header.base_offset >= segment_range.start.0 {
             newest = Some((position, header));
         } else {
-            at_start = newest_of_batch(&mut walk.reader, part, position, &header, turn).await?;
+            at_start = newest_of_batch(&mut batches.reader, segment_range, position, &header, permit).await?;
         }
     }
     match newest {
-        Some((position, header)) => newest_of_batch(&mut walk.reader, part, position, &header, turn).await,
+        Some((position, header)) => {
+            newest_of_batch(&mut batches.reader, segment_range, position, &header, permit).await
+        }
         None => Ok(at_start),
     }
 }
 
-/// Whether the newest batch of a segment is not visible yet. For a planted bug.
-fn is_newest_staged(log: &Log, part: &Part) -> bool {
+/// Returns whether the batch with the segment's largest timestamp is not visible yet. Used by an injected
+/// bug.
+fn is_newest_staged(log: &Log, segment_range: &VisibleRange) -> bool {
     let core = log.cell.core.borrow();
-    let largest = core.segment(part.segment_id).and_then(|segment| segment.largest);
-    largest.is_some_and(|(_, offset)| offset >= part.up_to)
+    let largest = core.segment(segment_range.segment_id).and_then(|segment| segment.max_timestamp);
+    largest.is_some_and(|(_, offset)| offset >= segment_range.up_to)
 }
 
 async fn newest_of_batch(
     reader: &mut SegmentReader<'_>,
-    part: &Part,
+    segment_range: &VisibleRange,
     position: u64,
     header: &BatchHeader,
-    turn: &mut Turn<'_>,
+    permit: &mut SearchPermit<'_>,
 ) -> Result<Option<TimestampedRecord>, StorageError> {
-    let wanted = Wanted { at_or_after: None, from: part.start };
-    let found = turn.search(reader, (position, header), wanted).await?;
+    let query = RecordQuery { at_or_after: None, from: segment_range.start };
+    let found = permit.search(reader, (position, header), query).await?;
     Ok(found.map(|found| record(header, found)))
 }
 
-/// The batch that holds an offset.
-async fn batch_with(
+/// Returns the position and header of the batch that contains `offset`.
+async fn batch_containing(
     log: &Log,
-    part: &Part,
+    segment_range: &VisibleRange,
     offset: Offset,
-    turn: &mut Turn<'_>,
+    permit: &mut SearchPermit<'_>,
 ) -> Result<Option<(u64, BatchHeader)>, StorageError> {
-    let at = Part { start: offset, ..*part };
-    let mut walk = Batches::new(log, part, floors(log, &at, Timestamp::NONE).await?.by_start);
-    while let Some((position, header)) = walk.next(turn).await? {
+    let at = VisibleRange { start: offset, ..*segment_range };
+    let mut batches =
+        Batches::new(log, segment_range, scan_starts(log, &at, Timestamp::NONE).await?.by_start);
+    while let Some((position, header)) = batches.next(permit).await? {
         if header.last_offset() >= offset.0 {
             return Ok(Some((position, header)));
         }
@@ -314,7 +345,7 @@ async fn batch_with(
     Ok(None)
 }
 
-/// The batches of a segment that count, one after another.
+/// A cursor over the visible batches of a segment.
 struct Batches<'a> {
     reader: SegmentReader<'a>,
     position: u64,
@@ -324,97 +355,104 @@ struct Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    fn new(log: &'a Log, part: &Part, position: u64) -> Self {
-        let reader = SegmentReader::new(log, part.segment_id, part.end);
-        Self { reader, position, end: part.end, up_to: part.up_to, expected: None }
+    fn new(log: &'a Log, segment_range: &VisibleRange, position: u64) -> Self {
+        let reader = SegmentReader::new(log, segment_range.segment_id, segment_range.end);
+        Self { reader, position, end: segment_range.end, up_to: segment_range.up_to, expected: None }
     }
 
-    /// The next one and where it lies. What it says of itself was checked in this life, which may take reading all of it.
-    async fn next(&mut self, turn: &mut Turn<'_>) -> Result<Option<(u64, BatchHeader)>, StorageError> {
+    /// Returns the position and header of the next batch. The batch is validated if it has not been since
+    /// startup, which reads all of it.
+    async fn next(
+        &mut self,
+        permit: &mut SearchPermit<'_>,
+    ) -> Result<Option<(u64, BatchHeader)>, StorageError> {
         let position = self.position;
         if position >= self.end {
             return Ok(None);
         }
-        let size = self.reader.following(position, self.expected).await?.size;
-        turn.work(&mut self.reader, size).await;
-        let header = self.reader.checked(position, self.expected).await?;
+        let size = self.reader.next_header(position, self.expected).await?.size;
+        permit.before_batch(&mut self.reader, size).await;
+        let header = self.reader.validated_header(position, self.expected).await?;
         self.expected = Some(header.next_offset());
         self.position += header.size as u64;
         Ok((header.base_offset < self.up_to.0).then_some((position, header)))
     }
 }
 
-/// What is looked for in a batch.
+/// What to search for within a batch.
 #[derive(Clone, Copy)]
-struct Wanted {
-    /// The first record of this time or a later one; none wants the first with the largest time.
+struct RecordQuery {
+    /// Find the first record at or after this time. If `None`, find the first record with the largest
+    /// timestamp.
     at_or_after: Option<Timestamp>,
-    /// Records below do not count.
+    /// Records below this offset are ignored.
     from: Offset,
 }
 
-impl Wanted {
-    fn search<'b>(self, batch: &'b [u8], header: &BatchHeader) -> Result<Search<'b>, BatchError> {
+impl RecordQuery {
+    fn search<'b>(self, batch: &'b [u8], header: &BatchHeader) -> Result<TimestampSearch<'b>, BatchError> {
         let search = match self.at_or_after {
-            Some(timestamp) => Search::at_or_after(batch, header, timestamp.0, TIME_SEARCH_BYTES_MAX),
-            None => Search::largest(batch, header, TIME_SEARCH_BYTES_MAX),
+            Some(timestamp) => {
+                TimestampSearch::at_or_after(batch, header, timestamp.0, TIME_SEARCH_BYTES_MAX)
+            }
+            None => TimestampSearch::largest(batch, header, TIME_SEARCH_BYTES_MAX),
         };
         Ok(search?.from_offset(self.from.0))
     }
 
-    /// What the header says, of records that nobody can read.
-    fn unread(self, header: &BatchHeader) -> Option<TimestampedOffset> {
+    /// Derives the result from the header, for a batch whose records cannot be parsed.
+    fn result_from_header(self, header: &BatchHeader) -> Option<TimestampedOffset> {
         let offset = header.base_offset.max(self.from.0);
-        let counts = offset <= header.last_offset();
-        counts.then_some(TimestampedOffset { offset, timestamp: header.max_timestamp })
+        let is_visible = offset <= header.last_offset();
+        is_visible.then_some(TimestampedOffset { offset, timestamp: header.max_timestamp })
     }
 }
 
-/// Which turn a search needs.
+/// The kind of permit that a search currently needs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    /// One of a few: it has done little.
+    /// One of several permits for searches that have done little work.
     Short,
-    /// That of long searches.
+    /// The single permit for long searches.
     Long,
-    /// That for batches of megabytes, as long as it is at one.
-    Wide,
+    /// The decompression permit, held while the search is in a batch of several megabytes.
+    LargeBatch,
 }
 
-/// The work of one search, in steps.
-struct Turn<'a> {
+/// Tracks the work of one search, and holds the permit for its current stage.
+struct SearchPermit<'a> {
     log: &'a Log,
     stage: Stage,
-    /// Of that stage.
-    taken: Option<FairTurn>,
-    /// For how long it had turns before this one.
-    had: Duration,
+    /// The permit for `stage`, if it is held.
+    held: Option<FairPermit>,
+    /// The total time for which earlier permits were held.
+    held_before: Duration,
     done_bytes: usize,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> SearchPermit<'a> {
     async fn begin(log: &'a Log) -> Self {
-        let taken = Some(log.store.short_searches.take(log.reader).await);
-        Self { log, stage: Stage::Short, taken, had: Duration::ZERO, done_bytes: 0 }
+        let held = Some(log.store.short_searches.acquire(log.reader).await);
+        Self { log, stage: Stage::Short, held, held_before: Duration::ZERO, done_bytes: 0 }
     }
 
-    /// A batch of so many bytes is about to be gone through.
-    async fn work(&mut self, reader: &mut SegmentReader<'_>, bytes: usize) {
+    /// Accounts for a batch of `bytes` that is about to be read, and waits for a permit if necessary.
+    async fn before_batch(&mut self, reader: &mut SegmentReader<'_>, bytes: usize) {
         self.done_bytes = self.done_bytes.saturating_add(bytes);
         self.enter(self.stage_at(bytes));
-        if self.is_over() {
-            self.give_back();
+        if self.should_release() {
+            self.release();
         }
-        if !self.has_turn_now() {
+        if !self.try_acquire() {
             self.wait(reader).await;
         }
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
 
     fn stage_at(&self, batch_bytes: usize) -> Stage {
-        if batch_bytes >= TIME_SEARCH_WIDE_FROM_BYTES {
-            Stage::Wide
-        } else if self.done_bytes > TIME_SEARCH_ALONE_FROM_BYTES {
+        if batch_bytes >= LARGE_DECOMPRESSION_BYTES {
+            Stage::LargeBatch
+        } else if self.done_bytes > TIME_SEARCH_LONG_BYTES {
             Stage::Long
         } else {
             Stage::Short
@@ -423,79 +461,81 @@ impl<'a> Turn<'a> {
 
     fn enter(&mut self, stage: Stage) {
         if std::mem::replace(&mut self.stage, stage) != stage {
-            self.give_back();
+            self.release();
         }
     }
 
-    /// Looks through a batch.
+    /// Searches the records of one batch.
     async fn search(
         &mut self,
         reader: &mut SegmentReader<'_>,
         (position, header): (u64, &BatchHeader),
-        wanted: Wanted,
+        query: RecordQuery,
     ) -> Result<Option<TimestampedOffset>, StorageError> {
-        let mut undisturbed_bytes = TIME_SEARCH_UNDISTURBED_BYTES;
+        let mut preempt_after_bytes = TIME_SEARCH_PREEMPT_BYTES;
         self.enter(self.stage_at(header.size));
-        if !self.has_turn_now() {
+        if !self.try_acquire() {
             self.wait(reader).await;
         }
         loop {
             let batch = reader.batch(position, header).await?;
-            let Ok(mut search) = wanted.search(&batch, header) else { return Ok(wanted.unread(header)) };
+            let Ok(mut search) = query.search(&batch, header) else {
+                return Ok(query.result_from_header(header));
+            };
             let mut done_bytes = 0;
             loop {
-                match search.go_on(TIME_SEARCH_STEP_BYTES) {
+                match search.advance(TIME_SEARCH_STEP_BYTES) {
                     Ok(Some(found)) => return Ok(found),
                     Ok(None) => {}
-                    Err(_) => return Ok(wanted.unread(header)),
+                    Err(_) => return Ok(query.result_from_header(header)),
                 }
                 done_bytes += TIME_SEARCH_STEP_BYTES;
                 self.done_bytes = self.done_bytes.saturating_add(TIME_SEARCH_STEP_BYTES);
                 self.enter(self.stage.max(self.stage_at(done_bytes)));
-                let gives_up = done_bytes >= undisturbed_bytes && self.is_over();
-                if gives_up || !self.has_turn_now() {
+                let is_preempted = done_bytes >= preempt_after_bytes && self.should_release();
+                if is_preempted || !self.try_acquire() {
                     break;
                 }
-                reactor::give_way().await;
+                reactor::yield_if_needed().await;
             }
             drop(search);
             drop(batch);
-            // Who is disturbed again and again still comes to the end of a batch.
-            undisturbed_bytes = undisturbed_bytes.max(2 * done_bytes);
+            // Raise the threshold, so that a repeatedly preempted search still finishes the batch.
+            preempt_after_bytes = preempt_after_bytes.max(2 * done_bytes);
             self.wait(reader).await;
         }
     }
 
-    /// Whether it has had its turn, and others wait for theirs.
-    fn is_over(&self) -> bool {
-        self.taken.as_ref().is_some_and(|turn| turn.is_over(TIME_SEARCH_TURN))
+    /// Returns whether the time slice is used up and other searches are waiting.
+    fn should_release(&self) -> bool {
+        self.held.as_ref().is_some_and(|permit| permit.should_release(TIME_SEARCH_TIME_SLICE))
     }
 
-    fn give_back(&mut self) {
-        self.had += self.taken.take().map_or(Duration::ZERO, |turn| turn.lasts());
+    fn release(&mut self) {
+        self.held_before += self.held.take().map_or(Duration::ZERO, |permit| permit.held_for());
     }
 
-    fn turns(&self) -> &'a Rc<FairTurns> {
+    fn semaphore(&self) -> &'a Rc<FairSemaphore> {
         let store = &self.log.store;
         match self.stage {
             Stage::Short => &store.short_searches,
             Stage::Long => &store.long_searches,
-            Stage::Wide => &store.long_unpacking,
+            Stage::LargeBatch => &store.large_decompression,
         }
     }
 
-    fn has_turn_now(&mut self) -> bool {
-        if self.taken.is_none() {
-            self.taken = self.turns().take_now(self.log.reader);
+    fn try_acquire(&mut self) -> bool {
+        if self.held.is_none() {
+            self.held = self.semaphore().try_acquire(self.log.reader);
         }
-        self.taken.is_some()
+        self.held.is_some()
     }
 
-    /// Waits for the turn, and holds nothing meanwhile.
+    /// Waits for a permit, first dropping the reader's buffers and any permit held.
     async fn wait(&mut self, reader: &mut SegmentReader<'_>) {
-        reader.forget();
-        self.give_back();
-        self.taken = Some(self.turns().take_again(self.log.reader, self.had).await);
+        reader.release();
+        self.release();
+        self.held = Some(self.semaphore().reacquire(self.log.reader, self.held_before).await);
     }
 }
 

@@ -1,132 +1,145 @@
-//! What a log tells of its transactions.
+//! Transactional reads: the last stable offset, and the open and aborted transactions of a log.
 
 use std::ops::{ControlFlow, Range};
 
 use crate::error::{ReadError, StorageError};
-use crate::limits::ABORTED_A_FILE_MAX;
+use crate::limits::ABORTED_PER_FILE_MAX;
 use crate::log_state::Health;
-use crate::log_state::transactions::{EndedTransaction, OpenTransaction};
-use crate::read::parts::Read;
+use crate::log_state::transactions::{CompletedTransaction, OpenTransaction};
+use crate::read::parts::LogRead;
 use crate::segments::aborted_file;
 use crate::shard_state::handle::Log;
 use crate::types::{Offset, ProducerId};
 
-/// Bytes of a read for which one aborted transaction is told, and how many these are at least and at most.
-const BYTES_AN_ABORTED: usize = 1 << 10;
-const ABORTED_TOLD: (usize, usize) = (4, 1 << 10);
+/// A read returns about one aborted transaction per this many bytes, within [`ABORTED_PER_READ_BOUNDS`].
+const READ_BYTES_PER_ABORTED: usize = 1 << 10;
+const ABORTED_PER_READ_BOUNDS: (usize, usize) = (4, 1 << 10);
 
-/// The aborted transactions that have records from some offset on.
+/// The aborted transactions that have records in a range of offsets.
 #[derive(Debug, Default)]
-pub(crate) struct Aborted {
-    /// By marker.
-    pub(crate) all: Vec<EndedTransaction>,
-    /// None is missing that begins below.
+pub(crate) struct AbortedTransactions {
+    /// The transactions, in marker order.
+    pub(crate) transactions: Vec<CompletedTransaction>,
+    /// The list is complete for transactions that start below this offset.
     pub(crate) up_to: i64,
 }
 
 impl Log {
-    /// Below it no transaction is open, and the markers of all are committed. Between log start and high watermark.
+    /// Returns the last stable offset, which is between the log start offset and the high watermark. Every
+    /// transaction that starts below it has a marker below the high watermark.
     pub fn last_stable_offset(&self) -> Offset {
         self.cell.core.borrow().last_stable()
     }
 
-    /// That of a producer, as of the log's end.
+    /// Returns a producer's open transaction, as of the log end offset.
     pub fn open_transaction(&self, id: ProducerId) -> Option<OpenTransaction> {
         self.cell.core.borrow().transactions.as_ref()?.open(id)
     }
 
-    /// The next producer that has one, by id.
+    /// Returns the open transaction with the lowest producer id above `after`.
     pub fn next_open_transaction(&self, after: Option<ProducerId>) -> Option<(ProducerId, OpenTransaction)> {
         let id = self.cell.core.borrow().transactions.as_ref()?.next_open(after)?;
         Some((id, self.open_transaction(id)?))
     }
 
-    /// Whether it has ever had one. Then a [cut](Self::truncate) below the high watermark does not give its state as it was there.
+    /// Returns whether the log has ever had a transaction. If so, [truncating](Self::truncate) below the high
+    /// watermark does not restore the exact transaction state.
     pub fn has_had_transactions(&self) -> bool {
         self.cell.core.borrow().transactions.is_some()
     }
 
-    /// As [`Self::read`], below the last stable offset, with all aborted transactions of which it has records, and perhaps some later ones.
-    /// It is shorter where these are very many.
+    /// Like [`Self::read`], but stops at the last stable offset and also returns the aborted transactions
+    /// that overlap the data, and possibly some later ones. The read is shortened if there are very many.
     pub async fn read_committed(
         &self,
         from: Offset,
         max_bytes: usize,
-    ) -> Result<(Read, Vec<EndedTransaction>), ReadError> {
-        let count = (max_bytes / BYTES_AN_ABORTED).clamp(ABORTED_TOLD.0, ABORTED_TOLD.1);
+    ) -> Result<(LogRead, Vec<CompletedTransaction>), ReadError> {
+        let count =
+            (max_bytes / READ_BYTES_PER_ABORTED).clamp(ABORTED_PER_READ_BOUNDS.0, ABORTED_PER_READ_BOUNDS.1);
         let (cleaned, stable) = (|| self.cell.core.borrow().cleaned_up_to(), self.last_stable_offset());
         loop {
             let before = cleaned();
-            let Aborted { mut all, up_to } = self.aborted(from..stable, count).await?;
-            // kafkajs takes them for sorted so.
-            all.sort_unstable_by_key(|one| one.first);
-            let told = all.partition_point(|one| one.first <= from.0) + count;
-            let up_to = all.get(told).map_or(up_to, |next| next.first.min(up_to));
-            all.truncate(told);
+            let AbortedTransactions { mut transactions, up_to } = self.aborted(from..stable, count).await?;
+            // kafkajs expects them sorted by first offset.
+            transactions.sort_unstable_by_key(|txn| txn.first_offset);
+            let returned = transactions.partition_point(|txn| txn.first_offset <= from.0) + count;
+            let up_to = transactions.get(returned).map_or(up_to, |next| next.first_offset.min(up_to));
+            transactions.truncate(returned);
             let read = crate::read::reader::read(self, from, max_bytes, Offset(up_to)).await?;
-            // Else markers of some may be gone by now.
+            // Retry if compaction has advanced, since it may have removed some of the markers.
             if cleaned() == before {
-                return Ok((Read { more: read.more || up_to < stable.0, ..read }, all));
+                return Ok((LogRead { has_more: read.has_more || up_to < stable.0, ..read }, transactions));
             }
         }
     }
 
-    /// Those with records in a range below the last stable offset, or in its beginning: `count` of them, and those that were open beside the last.
-    pub(crate) async fn aborted(&self, range: Range<Offset>, count: usize) -> Result<Aborted, StorageError> {
-        let (mut found, mut at) = (Aborted { all: Vec::new(), up_to: range.end.0 }, range.start.0);
+    /// Returns the aborted transactions with records in `range`, which must be below the last stable offset.
+    /// After `count` transactions it shortens the range, but still includes those that overlap the last one.
+    pub(crate) async fn aborted(
+        &self,
+        range: Range<Offset>,
+        count: usize,
+    ) -> Result<AbortedTransactions, StorageError> {
+        let (mut found, mut at) =
+            (AbortedTransactions { transactions: Vec::new(), up_to: range.end.0 }, range.start.0);
         loop {
-            let filed = {
+            let file = {
                 let core = self.cell.core.borrow();
-                let Some(all) = &core.transactions else { return Ok(found) };
+                let Some(transactions) = &core.transactions else { return Ok(found) };
                 at = at.max(core.aborted_from().0);
-                let later = &all.filed[all.filed.partition_point(|filed| filed.below <= at)..];
-                let filed = later.iter().find(|filed| filed.first < found.up_to).copied();
-                if filed.is_none() {
-                    let later = all.aborted.range(all.aborted.partition_point(|one| one.marker < at)..);
-                    let is_last = later.len() <= ABORTED_A_FILE_MAX;
-                    if found.take(later.take(ABORTED_A_FILE_MAX), &mut at, count).is_break() || is_last {
+                let later =
+                    &transactions.files[transactions.files.partition_point(|file| file.end_offset <= at)..];
+                let file = later.iter().find(|file| file.first_offset < found.up_to).copied();
+                if file.is_none() {
+                    let later = transactions
+                        .aborted
+                        .range(transactions.aborted.partition_point(|txn| txn.marker_offset < at)..);
+                    let is_last = later.len() <= ABORTED_PER_FILE_MAX;
+                    if found.collect(later.take(ABORTED_PER_FILE_MAX), &mut at, count).is_break() || is_last {
                         return Ok(found);
                     }
                 }
-                filed
+                file
             };
-            if let Some(filed) = filed {
-                let read = aborted_file::read(&self.folder(), filed).await;
+            if let Some(file) = file {
+                let read = aborted_file::read(&self.dir(), file).await;
                 let core = self.cell.core.borrow();
                 if core.health == Health::Gone {
                     return Err(StorageError::Gone);
                 }
-                // Else a failure says nothing of the disk.
-                if core.transactions.as_ref().is_some_and(|all| all.filed.contains(&filed)) {
-                    if found.take(read?.iter(), &mut at, count).is_break() {
+                // If the file is no longer listed, a read error does not indicate a disk problem.
+                if core.transactions.as_ref().is_some_and(|transactions| transactions.files.contains(&file)) {
+                    if found.collect(read?.iter(), &mut at, count).is_break() {
                         return Ok(found);
                     }
-                    at = filed.below;
+                    at = file.end_offset;
                 }
             }
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
     }
 }
 
-impl Aborted {
-    /// Goes through the next by their markers, from `at` on; breaks when no later one can matter.
-    fn take<'a>(
+impl AbortedTransactions {
+    /// Collects from `next`, which is in marker order, starting at marker offset `at`. Breaks when no later
+    /// transaction can overlap the range.
+    fn collect<'a>(
         &mut self,
-        next: impl Iterator<Item = &'a EndedTransaction>,
+        next: impl Iterator<Item = &'a CompletedTransaction>,
         at: &mut i64,
         count: usize,
     ) -> ControlFlow<()> {
         let from = *at;
-        for one in next.skip_while(|one| one.marker < from) {
-            if one.stable >= self.up_to {
+        for txn in next.skip_while(|txn| txn.marker_offset < from) {
+            if txn.last_stable_offset >= self.up_to {
                 return ControlFlow::Break(());
             }
-            *at = one.marker + 1;
-            if one.first < self.up_to {
-                self.all.push(*one);
+            *at = txn.marker_offset + 1;
+            if txn.first_offset < self.up_to {
+                self.transactions.push(*txn);
             }
-            if self.all.len() == count {
+            if self.transactions.len() == count {
                 self.up_to = self.up_to.min(*at);
             }
         }

@@ -1,34 +1,35 @@
-//! The first commit of a life: it has no entries, and says whose the ring is.
+//! Writes the first commit of an incarnation: an empty commit that ties the ring to its checkpoint.
 //!
-//! It is durable before the checkpoint with which the life begins. So a checkpoint can tell its own ring from an empty one, from
-//! that of another folder, and from an older copy: in any of these there is no commit of its life or a later one. A life that ends
-//! between the two leaves a commit that belongs to the chain like any other.
+//! It is made durable before the incarnation's first checkpoint. That checkpoint can therefore tell its own
+//! ring from an empty one, one of another data directory, or an older copy, none of which has a commit of its
+//! incarnation or a later one. A crash between the two steps leaves an ordinary commit in the chain.
 
 use bytes::BytesMut;
 use reactor::SyncMethod;
 
-use crate::checkpoint::Summary;
+use crate::checkpoint::RingSummary;
 use crate::commit_log::format::{CommitHeader, HEADER_BYTES};
 use crate::commit_log::ring::Ring;
 use crate::error::StorageError;
-use crate::limits::{BLOCK, RING_RESERVE_ONE_IN};
+use crate::limits::{BLOCK, RING_RESERVE_DIVISOR};
 use crate::options::StoreOptions;
 use crate::recovery::scan::Chain;
 
-/// Writes the commit behind `chain`; false when the ring is so full that it must not: then the checkpoint says nothing of it.
+/// Appends the first commit to `chain`. Returns `false` if the ring is too full, in which case the checkpoint
+/// must not claim that the commit exists.
 pub(super) async fn write(
     options: &StoreOptions,
     ring: &mut Ring,
     chain: &mut Chain,
-    summary: &Summary,
+    summary: &RingSummary,
     checkpoint: u64,
 ) -> Result<bool, StorageError> {
-    if ring.free() <= ring.total() / RING_RESERVE_ONE_IN / 2 {
+    if ring.free() <= ring.total() / RING_RESERVE_DIVISOR / 2 {
         return Ok(false);
     }
     let sequence = chain.sequence + 1;
-    assert!(sequence == summary.incarnation_from);
-    let Some((file, position)) = ring.place(BLOCK, sequence) else { return Ok(false) };
+    assert!(sequence == summary.incarnation_start);
+    let Some((file, position)) = ring.allocate(BLOCK, sequence) else { return Ok(false) };
     let header = CommitHeader {
         ring_id: u128::from_le_bytes(summary.ring_id),
         incarnation: summary.incarnation,
@@ -37,7 +38,7 @@ pub(super) async fn write(
         entries: 0,
         previous_crc: chain.crc,
         body_crc: crc32c::crc32c(&[]),
-        // What was replayed was synced.
+        // All replayed commits have been synced.
         durable: chain.sequence,
         checkpoint,
     };
@@ -47,9 +48,10 @@ pub(super) async fn write(
     block.resize(BLOCK as usize, 0);
     let block = block.freeze();
     let mut written = file.write_and_sync(block.clone(), position, SyncMethod::LinkedFdatasync).await;
-    // A file without a commit of the chain was not synced yet, and may tell of a failure of an earlier life.
+    // A file with no commit of the chain has not been synced yet, so this may be a failure from an earlier
+    // process.
     if let Err(error) = &written {
-        tracing::warn!(%error, "the commit log is written and synced once more");
+        tracing::warn!(%error, "commit log sync failed during recovery; rewriting and retrying once");
         written = file.write_and_sync(block, position, SyncMethod::LinkedFdatasync).await;
     }
     written.map_err(StorageError::io("write the first commit in", options.ring_dir()))?;

@@ -1,4 +1,4 @@
-//! How commits are synced best here: measured on the ring itself.
+//! Selects the sync method for commits by measuring it on the ring.
 
 use std::time::Duration;
 
@@ -7,24 +7,26 @@ use reactor::{File, SyncMethod};
 use crate::commit_log::ring::Ring;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, PROBE_COMMITS};
-use crate::options::{StoreOptions, SyncChoice};
+use crate::options::{StoreOptions, SyncMode};
 use crate::shard_state::SyncProbe;
 
-/// Times a few commits of one block of zeros where no commit is, and chooses. `RWF_DSYNC` is tried only where the
-/// device says that it can make one write durable by itself; elsewhere it is many times slower beside a busy core.
+/// Times a few one-block writes to an unused block of the ring, and returns the fastest permitted method.
+///
+/// `RWF_DSYNC` is tried only if the device supports FUA. Without FUA, it is many times slower on a busy core.
 pub(crate) async fn probe(options: &StoreOptions, ring: &Ring) -> Result<SyncProbe, StorageError> {
     let dir = options.ring_dir();
     let fua = reactor::fs::device_has_fua(&dir).ok().flatten().unwrap_or(false);
     let methods: &[SyncMethod] = match options.sync {
-        SyncChoice::Dsync => &[SyncMethod::WriteDsync],
-        SyncChoice::Auto if fua => &[SyncMethod::LinkedFdatasync, SyncMethod::WriteDsync],
-        SyncChoice::Auto | SyncChoice::Fdatasync => &[SyncMethod::LinkedFdatasync],
+        SyncMode::Dsync => &[SyncMethod::WriteDsync],
+        SyncMode::Auto if fua => &[SyncMethod::LinkedFdatasync, SyncMethod::WriteDsync],
+        SyncMode::Auto | SyncMode::Fdatasync => &[SyncMethod::LinkedFdatasync],
     };
     let mut best = SyncProbe { method: methods[0], latency: Duration::ZERO };
     let Some((file, position)) = ring.unused_block() else { return Ok(best) };
     for (index, method) in methods.iter().enumerate() {
-        let latency =
-            median(&file, position, *method).await.map_err(StorageError::io("time a commit in", &dir))?;
+        let latency = median_latency(&file, position, *method)
+            .await
+            .map_err(StorageError::io("measure commit latency in", &dir))?;
         if index == 0 || latency < best.latency {
             best = SyncProbe { method: *method, latency };
         }
@@ -32,7 +34,7 @@ pub(crate) async fn probe(options: &StoreOptions, ring: &Ring) -> Result<SyncPro
     Ok(best)
 }
 
-async fn median(file: &File, position: u64, method: SyncMethod) -> std::io::Result<Duration> {
+async fn median_latency(file: &File, position: u64, method: SyncMethod) -> std::io::Result<Duration> {
     let mut zeros = reactor::aligned(BLOCK as usize);
     zeros.resize(BLOCK as usize, 0);
     let zeros = zeros.freeze();

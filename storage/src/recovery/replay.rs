@@ -1,71 +1,73 @@
-//! From a checkpoint and the entries behind it to logs. Pure: no I/O, no clock but the one given.
+//! Rebuilds logs from a checkpoint and the commit log entries after it. This module does no I/O and reads no
+//! clock.
 //!
-//! Every entry is looked at twice. For its *bytes*: all that no segment holds safely, from whichever entries are
-//! still in the ring, newer ones over older ones. For its *meaning* (offsets, indexes, producers, epochs, log start):
-//! only entries that the log's record does not have yet, by their [`Lsn`].
+//! Each entry is used in two ways. Its *payload* restores the bytes that are not synced to a segment; this
+//! uses every entry still in the ring, with newer ones overwriting older ones. Its *effect* on offsets,
+//! indexes, producers, epochs and the log start offset is applied only if its [`Lsn`] shows that the log's
+//! checkpoint record does not include it.
 
-mod lacking;
+mod unwritten;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use reactor::resource::ClientKey;
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::checkpoint::log_record::LogRecord;
 use crate::commit_log::format::{Entry, EntryKind};
 use crate::corrupt::Corrupt;
-use crate::data_dir::age_clock::Moment;
+use crate::data_dir::age_clock::ClockReading;
 use crate::log_state::index_budget::IndexBudget;
 use crate::log_state::segment::Segment;
-use crate::log_state::tail::{Chunk, Edges, Place};
-use crate::log_state::transactions::Role;
-use crate::log_state::{Arriving, LogCore, Salvage};
+use crate::log_state::tail::{Chunk, Edges, LogPosition};
+use crate::log_state::transactions::TransactionRole;
+use crate::log_state::{IncomingBatch, LogCore, Salvage};
 use crate::options::{Catalog, LogConfig};
 use crate::producer_state::{ProducerBatch, ProducerBudget};
-use crate::shares::Origin;
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentId, Timestamp};
 use crate::writeback::salvage::Piece;
 use crate::writeback::salvage::SALVAGED_SEQUENCE;
-pub(super) use lacking::{Lacking, Run};
+pub(super) use unwritten::{SegmentRun, UnwrittenData};
 
-/// Why replay cannot go on; the caller names the place.
+/// The reason why replay failed. The caller adds the path.
 #[derive(Debug)]
 pub(crate) enum ReplayError {
-    Damage(String),
-    Unknown { id: LogId, name: String },
+    Corrupt(String),
+    UnknownLog { id: LogId, name: String },
 }
 
-/// A log that is being put together.
-struct Partial {
+/// A log that is being rebuilt.
+struct RecoveringLog {
     core: LogCore,
-    /// Entries before it are in the record.
+    /// Entries before this LSN are already reflected in the checkpoint record.
     from: Lsn,
     chunks: VecDeque<Chunk>,
-    /// An append of which pieces are still to come, and how many of its bytes are there.
+    /// An incomplete fragmented append: its first entry, its header, and the bytes received so far.
     pending: Option<(Entry, BatchHeader, u32)>,
-    /// Appends before it are whole.
-    whole: Place,
-    /// Segments were given everything before it; the core is told in the end.
-    spilled: Place,
-    /// Its files are not written before the start.
-    keeps: bool,
-    /// Bytes that stayed in memory when commit buffers were last given up.
-    kept: u64,
+    /// All appends before this position are complete.
+    complete_to: LogPosition,
+    /// Everything before this position has been spilled to segments. It is applied to `core` at the end.
+    spilled: LogPosition,
+    /// Whether this log must not be spilled during recovery.
+    no_spill: bool,
+    /// The bytes that stayed in memory when commit buffers were last released.
+    retained_bytes: u64,
 }
 
-/// The state of replay.
+/// The state of a shard's replay.
 pub(crate) struct Replay<'a> {
     catalog: &'a Catalog,
     budget: Rc<ProducerBudget>,
     index_memory: Rc<IndexBudget>,
-    /// When all of it is taken in.
-    moment: Moment,
-    logs: BTreeMap<LogId, Partial>,
-    /// Logs that the catalog proves deleted.
+    /// The time assigned to all replayed batches.
+    reading: ClockReading,
+    logs: BTreeMap<LogId, RecoveringLog>,
+    /// The logs that the catalog shows to be deleted.
     pub(crate) deleted: BTreeSet<LogId>,
-    /// Of all logs.
-    kept: u64,
+    /// The sum of `retained_bytes` over all logs.
+    retained_bytes: u64,
 }
 
 impl<'a> Replay<'a> {
@@ -73,75 +75,81 @@ impl<'a> Replay<'a> {
         catalog: &'a Catalog,
         budget: Rc<ProducerBudget>,
         index_memory: Rc<IndexBudget>,
-        moment: Moment,
+        reading: ClockReading,
     ) -> Self {
         let (logs, deleted) = (BTreeMap::new(), BTreeSet::new());
-        Self { catalog, budget, index_memory, moment, logs, deleted, kept: 0 }
+        Self { catalog, budget, index_memory, reading, logs, deleted, retained_bytes: 0 }
     }
 
-    /// Takes in what the checkpoint says of a log, but for its producers.
-    pub(crate) fn record(&mut self, record: &LogRecord) -> Result<(), ReplayError> {
-        let id = LogId(record.id);
-        let Some(config) = self.config(id, Some(&record.name))? else { return Ok(()) };
-        let restored = record.restore(config, &self.budget, &self.index_memory);
-        let mut core = restored.map_err(|error| damaged(record, &error))?;
+    /// Restores a log from its checkpoint record, except for producers.
+    pub(crate) fn restore_log(&mut self, restore_log: &LogRecord) -> Result<(), ReplayError> {
+        let id = LogId(restore_log.id);
+        let Some(config) = self.config(id, Some(&restore_log.name))? else { return Ok(()) };
+        let restored = restore_log.restore(config, &self.budget, &self.index_memory);
+        let mut core = restored.map_err(|error| corrupt_record(restore_log, &error))?;
         core.thin_indexes();
-        self.logs.insert(id, Partial::new(core, record.lsn()));
+        self.logs.insert(id, RecoveringLog::new(core, restore_log.lsn()));
         self.thin_indexes();
         Ok(())
     }
 
-    /// Takes in one of the parts in which it says that.
-    pub(crate) fn producers(&mut self, record: &LogRecord, part: &[u8]) -> Result<(), ReplayError> {
+    /// Restores one part of a log's producer snapshot.
+    pub(crate) fn restore_producers(&mut self, record: &LogRecord, part: &[u8]) -> Result<(), ReplayError> {
         let Some(log) = self.logs.get_mut(&LogId(record.id)) else { return Ok(()) };
-        log.core.producers.take_in(part, log.core.end).map_err(|error| damaged(record, &error))
+        log.core.producers.restore_part(part, log.core.end).map_err(|error| corrupt_record(record, &error))
     }
 
-    /// Takes in what it says of those above the high watermark, after the parts.
-    pub(crate) fn above(&mut self, record: &LogRecord) -> Result<(), ReplayError> {
-        let Some((log, rare)) = self.logs.get_mut(&LogId(record.id)).zip(record.rare.as_ref()) else {
+    /// Restores a log's uncommitted batches. Must be called after [`Self::restore_producers`].
+    pub(crate) fn restore_uncommitted(&mut self, record: &LogRecord) -> Result<(), ReplayError> {
+        let Some((log, extras)) = self.logs.get_mut(&LogId(record.id)).zip(record.extras.as_ref()) else {
             return Ok(());
         };
-        log.core.producers.take_in_above(&rare.above, log.core.end).map_err(|error| damaged(record, &error))
+        log.core
+            .producers
+            .restore_uncommitted(&extras.uncommitted, log.core.end)
+            .map_err(|error| corrupt_record(record, &error))
     }
 
-    /// Keeps indexes within their memory: versions before gave them as much as they liked.
+    /// Thins the indexes to fit their budget. Older versions did not limit index memory.
     fn thin_indexes(&mut self) {
-        while self.index_memory.is_short() && self.index_memory.widen() {
+        while self.index_memory.is_low() && self.index_memory.widen() {
             for log in self.logs.values_mut() {
                 log.core.thin_indexes();
             }
         }
     }
 
-    /// Settings of a live log; `None` when it was deleted.
+    /// Returns the configuration of a live log, or `None` if it was deleted.
     fn config(&mut self, id: LogId, name: Option<&str>) -> Result<Option<LogConfig>, ReplayError> {
         if let Some(spec) = self.catalog.live.get(&id) {
             return Ok(Some(spec.config.clone()));
         }
         if id > self.catalog.issued_max {
-            return Err(ReplayError::Unknown { id, name: name.unwrap_or("not known").to_owned() });
+            return Err(ReplayError::UnknownLog { id, name: name.unwrap_or("unknown").to_owned() });
         }
         self.deleted.insert(id);
         Ok(None)
     }
 
-    /// Takes in bytes of a log that were salvaged from the ring, before any entry; false when the log is deleted. The
-    /// record speaks of them already. Without a record they are in the ring still.
-    pub(crate) fn salvaged(&mut self, id: LogId, pieces: Vec<Piece>) -> bool {
+    /// Restores the salvaged bytes of a log, before any entry is replayed. Returns `false` if the log was
+    /// deleted.
+    ///
+    /// The checkpoint record already accounts for these bytes. If the log has no record, they are still in
+    /// the ring.
+    pub(crate) fn restore_salvaged(&mut self, id: LogId, pieces: Vec<Piece>) -> bool {
         if let Some(log) = self.logs.get_mut(&id) {
             for piece in pieces {
-                log.fill(piece.at, &piece.bytes, SALVAGED_SEQUENCE);
+                log.fill_gaps(piece.at, &piece.bytes, SALVAGED_SEQUENCE);
             }
-            // Its files have failed once.
-            log.keeps = true;
+            // This log's files have failed before.
+            log.no_spill = true;
             log.core.salvage = Salvage::Restored;
             log.core.changed = true;
         }
         self.catalog.live.contains_key(&id)
     }
 
-    /// Takes in one entry; says whether a log has bytes of it.
+    /// Replays one entry. Returns whether a log now holds its payload.
     pub(crate) fn entry(&mut self, lsn: Lsn, entry: &Entry, payload: Bytes) -> Result<bool, ReplayError> {
         if !self.logs.contains_key(&entry.log) {
             if self.deleted.contains(&entry.log) {
@@ -151,59 +159,60 @@ impl<'a> Replay<'a> {
             let Some(spec) = self.catalog.live.get(&entry.log) else { return Ok(false) };
             let (budget, index_memory) = (Rc::clone(&self.budget), Rc::clone(&self.index_memory));
             let core = LogCore::new(&spec.name, Rc::new(config), budget, index_memory);
-            self.logs.insert(entry.log, Partial::new(core, Lsn::default()));
+            self.logs.insert(entry.log, RecoveringLog::new(core, Lsn::default()));
         }
         let Some(log) = self.logs.get_mut(&entry.log) else { return Ok(false) };
         log.overlay(lsn.sequence, entry, payload.clone());
         if lsn >= log.from {
-            log.apply(entry, &payload, self.moment).map_err(|why| {
+            log.apply(entry, &payload, self.reading).map_err(|reason| {
                 let at = format!("commit {}, entry {}, log {}", lsn.sequence, lsn.entry, entry.log);
-                ReplayError::Damage(format!("{at}: {why}"))
+                ReplayError::Corrupt(format!("{at}: {reason}"))
             })?;
             self.thin_indexes();
         }
         Ok(!payload.is_empty())
     }
 
-    /// The logs, each with exactly the bytes in memory that its segments do not hold.
+    /// Returns the recovered logs. Each holds in memory exactly the bytes that are not synced to its
+    /// segments.
     pub(crate) fn finish(self) -> Result<BTreeMap<LogId, LogCore>, ReplayError> {
-        let finish = |(id, log): (LogId, Partial)| {
-            let core = log.finish().map_err(|why| ReplayError::Damage(format!("log {id}: {why}")))?;
+        let finish = |(id, log): (LogId, RecoveringLog)| {
+            let core = log.finish().map_err(|reason| ReplayError::Corrupt(format!("log {id}: {reason}")))?;
             Ok((id, core))
         };
         self.logs.into_iter().map(finish).collect()
     }
 }
 
-fn damaged(record: &LogRecord, error: &Corrupt) -> ReplayError {
-    ReplayError::Damage(format!("the checkpoint's record of {}: {error}", record.name))
+fn corrupt_record(record: &LogRecord, error: &Corrupt) -> ReplayError {
+    ReplayError::Corrupt(format!("checkpoint record of {}: {error}", record.name))
 }
 
-impl Partial {
+impl RecoveringLog {
     fn new(core: LogCore, from: Lsn) -> Self {
-        let safe = core.unsafe_from();
+        let synced_end = core.unsynced_from();
         Self {
             core,
             from,
             chunks: VecDeque::new(),
             pending: None,
-            whole: safe,
-            spilled: safe,
-            keeps: false,
-            kept: 0,
+            complete_to: synced_end,
+            spilled: synced_end,
+            no_spill: false,
+            retained_bytes: 0,
         }
     }
 
-    /// Lays an entry's bytes over those of earlier entries.
+    /// Applies an entry's payload on top of those of earlier entries.
     fn overlay(&mut self, sequence: u64, entry: &Entry, payload: Bytes) {
-        let at = Place { segment: entry.segment, position: entry.position.0 };
+        let at = LogPosition { segment: entry.segment, position: entry.position.0 };
         match entry.kind {
             EntryKind::Append => {
-                self.cut(at);
-                if entry.completes() {
-                    self.whole = Place { position: at.position + payload.len() as u64, ..at };
+                self.truncate_chunks(at);
+                if entry.is_last_fragment() {
+                    self.complete_to = LogPosition { position: at.position + payload.len() as u64, ..at };
                 }
-                let edges = match (entry.fragment_at == 0, entry.completes()) {
+                let edges = match (entry.fragment_start == 0, entry.is_last_fragment()) {
                     (true, true) => Edges::Whole,
                     (true, false) => Edges::First,
                     (false, false) => Edges::Middle,
@@ -214,21 +223,23 @@ impl Partial {
                     bytes: payload,
                     sequence,
                     base_offset: entry.offset,
-                    // Known when the batch is applied; corrected in `finish`.
+                    // Filled in by `finish`.
                     next_offset: Offset::NONE,
                     edges,
                 });
             }
-            EntryKind::Carry => self.fill(at, &payload, sequence),
-            EntryKind::Truncate => self.cut(at),
-            EntryKind::Begin => self.cut(Place { segment: SegmentId::default(), position: 0 }),
-            EntryKind::LogStart | EntryKind::Mark => {}
+            EntryKind::Carry => self.fill_gaps(at, &payload, sequence),
+            EntryKind::Truncate => self.truncate_chunks(at),
+            EntryKind::TruncateFully => {
+                self.truncate_chunks(LogPosition { segment: SegmentId::default(), position: 0 })
+            }
+            EntryKind::LogStart | EntryKind::EpochMarker => {}
         }
     }
 
-    /// Forgets bytes at or after `at`.
-    fn cut(&mut self, at: Place) {
-        self.whole = self.whole.min(at);
+    /// Drops the bytes at or after `at`.
+    fn truncate_chunks(&mut self, at: LogPosition) {
+        self.complete_to = self.complete_to.min(at);
         self.spilled = self.spilled.min(at);
         while let Some(newest) = self.chunks.back_mut() {
             if newest.at >= at {
@@ -243,8 +254,8 @@ impl Partial {
         }
     }
 
-    /// A carried block: what of it is not in entries that are there.
-    fn fill(&mut self, at: Place, payload: &Bytes, sequence: u64) {
+    /// Inserts those bytes of a carried or salvaged block that no existing chunk covers.
+    fn fill_gaps(&mut self, at: LogPosition, payload: &Bytes, sequence: u64) {
         let end = at.position + payload.len() as u64;
         let mut gaps = Vec::new();
         let mut position = at.position;
@@ -263,7 +274,7 @@ impl Partial {
         }
         for gap in gaps {
             let range = (gap.start - at.position) as usize..(gap.end - at.position) as usize;
-            let at = Place { segment: at.segment, position: gap.start };
+            let at = LogPosition { segment: at.segment, position: gap.start };
             let chunk = Chunk {
                 at,
                 bytes: payload.slice(range),
@@ -272,32 +283,32 @@ impl Partial {
                 next_offset: Offset::ZERO,
                 edges: Edges::Raw,
             };
-            let place = self.chunks.partition_point(|chunk| chunk.at < at);
-            self.chunks.insert(place, chunk);
+            let index = self.chunks.partition_point(|chunk| chunk.at < at);
+            self.chunks.insert(index, chunk);
         }
     }
 
-    fn apply(&mut self, entry: &Entry, payload: &Bytes, moment: Moment) -> Result<(), &'static str> {
+    fn apply(&mut self, entry: &Entry, payload: &Bytes, reading: ClockReading) -> Result<(), &'static str> {
         match entry.kind {
-            EntryKind::Append => self.append(entry, payload, moment),
+            EntryKind::Append => self.append(entry, payload, reading),
             EntryKind::Carry => Ok(()),
             EntryKind::Truncate => self.truncate(entry),
-            EntryKind::Begin => {
+            EntryKind::TruncateFully => {
                 self.flush();
-                self.core.begin_at(entry.offset);
+                self.core.truncate_fully_and_start_at(entry.offset);
                 Ok(())
             }
-            EntryKind::Mark => {
-                let is_epoch = entry.epoch > LeaderEpoch::NONE && self.core.takes_epoch(entry.epoch);
+            EntryKind::EpochMarker => {
+                let is_epoch = entry.epoch > LeaderEpoch::NONE && self.core.accepts_epoch(entry.epoch);
                 if !is_epoch || entry.offset != self.core.end {
-                    return Err("a mark that does not follow the log");
+                    return Err("epoch start marker does not match the log's end offset or epoch");
                 }
-                self.core.mark(entry.epoch);
+                self.core.mark_epoch(entry.epoch);
                 Ok(())
             }
             EntryKind::LogStart => {
                 if entry.offset > self.core.end {
-                    return Err("a log start above the end");
+                    return Err("log start offset is above the log end offset");
                 }
                 if entry.segment > self.core.active().id {
                     self.roll_to(entry)?;
@@ -312,7 +323,7 @@ impl Partial {
     fn truncate(&mut self, entry: &Entry) -> Result<(), &'static str> {
         self.flush();
         let (core, to) = (&mut self.core, entry.offset);
-        let at = Place { segment: entry.segment, position: entry.position.0 };
+        let at = LogPosition { segment: entry.segment, position: entry.position.0 };
         let is_inside = |segment: &Segment| {
             let is_first = to == segment.id.offset();
             (segment.id.offset()..segment.next_offset).contains(&to)
@@ -320,7 +331,7 @@ impl Partial {
                 && is_first == (at.position == 0)
         };
         if to < core.start || (to != core.end && !core.segment(at.segment).is_some_and(is_inside)) {
-            return Err("a truncation outside of the log");
+            return Err("truncation point is outside the log");
         }
         core.truncate(to, at, None);
         Ok(())
@@ -332,62 +343,62 @@ impl Partial {
             && entry.position.0 == 0
             && core.active().bytes > 0;
         if !follows {
-            return Err("a segment that does not begin at the log's end");
+            return Err("new segment does not start at the log end offset");
         }
         core.roll();
         // The log start may have come to its end before.
-        core.doom_dead();
+        core.remove_segments_below_start();
         Ok(())
     }
 
     fn flush(&mut self) {
         self.core.flushed = self.core.end;
-        self.core.flushed_at = self.core.end_at();
+        self.core.flushed_position = self.core.end_position();
     }
 
-    fn append(&mut self, entry: &Entry, payload: &Bytes, moment: Moment) -> Result<(), &'static str> {
-        let (first, header, have) = if entry.fragment_at == 0 {
-            let header = BatchHeader::peek(payload).map_err(|_| "an append that is no record batch")?;
-            if header.size != entry.total as usize || header.base_offset != entry.offset.0 {
-                return Err("an append that does not fit its batch");
+    fn append(&mut self, entry: &Entry, payload: &Bytes, reading: ClockReading) -> Result<(), &'static str> {
+        let (first, header, received) = if entry.fragment_start == 0 {
+            let header = BatchHeader::peek(payload).map_err(|_| "append is not a valid record batch")?;
+            if header.size != entry.batch_bytes as usize || header.base_offset != entry.offset.0 {
+                return Err("append entry does not match its batch header");
             }
             (*entry, header, entry.length)
         } else {
-            let Some((first, header, have)) = self.pending.take() else {
-                return Err("a piece of an append without those before it");
+            let Some((first, header, received)) = self.pending.take() else {
+                return Err("append fragment is missing its preceding fragments");
             };
-            if have != entry.fragment_at || first.offset != entry.offset {
-                return Err("a piece of another append");
+            if received != entry.fragment_start || first.offset != entry.offset {
+                return Err("fragment belongs to another append");
             }
-            (first, header, have + entry.length)
+            (first, header, received + entry.length)
         };
-        if !entry.completes() {
-            self.pending = Some((first, header, have));
+        if !entry.is_last_fragment() {
+            self.pending = Some((first, header, received));
             return Ok(());
         }
         if first.segment > self.core.active().id {
             self.roll_to(&first)?;
         }
-        let place = Place { segment: first.segment, position: first.position.0 };
-        if place != self.core.end_at() || first.offset != self.core.end {
-            return Err("an append that is not at the log's end");
+        let position = LogPosition { segment: first.segment, position: first.position.0 };
+        if position != self.core.end_position() || first.offset != self.core.end {
+            return Err("append is not at the log end offset");
         }
-        let producer = ProducerBatch::of(&header, Origin::UNKNOWN).ok().flatten();
-        let arriving = Arriving {
-            may_age: false,
-            transactional: Role::of(&header, payload),
-            bytes: u64::from(first.total),
+        let producer = ProducerBatch::from_header(&header, ClientKey::UNKNOWN).ok().flatten();
+        let incoming = IncomingBatch {
+            allow_time_roll: false,
+            transactional: TransactionRole::from_batch(&header, payload),
+            bytes: u64::from(first.batch_bytes),
             last_offset_delta: header.last_offset_delta,
             max_timestamp: Timestamp(header.max_timestamp),
             epoch: first.epoch,
-            // Without its content: the topic may have compressed anew what the client sent.
+            // The content CRC stays unknown, because the topic may have recompressed what the client sent.
             producer,
         };
         if header.last_offset_delta < 0 {
-            return Err("a batch with a negative length");
+            return Err("batch has a negative last offset delta");
         }
-        let arrival = self.core.arrival(&arriving, moment).ok_or("offsets overflow")?;
-        self.core.apply(&arriving, arrival);
+        let segment_append = self.core.segment_append(&incoming, reading).ok_or("offsets overflow")?;
+        self.core.apply(&incoming, segment_append);
         self.flush();
         Ok(())
     }
@@ -395,70 +406,73 @@ impl Partial {
     fn finish(mut self) -> Result<LogCore, String> {
         self.flush();
         let mut core = self.core;
-        // As it was before, or would have been: no entry says that a segment was left without another append.
-        core.leave_dead();
-        // It may have had other replicas when its record was made.
+        // No entry records that a fully deleted active segment was rolled, so repeat that here.
+        core.roll_if_fully_deleted();
+        // The log may have been replicated when its record was captured.
         core.set_config(Rc::clone(&core.config));
-        core.note_safe(self.spilled);
-        let (end, safe) = (core.end_at(), core.unsafe_from());
-        // An append of which the last piece was not durable was never acknowledged.
+        core.mark_synced_to(self.spilled);
+        let (end, synced_end) = (core.end_position(), core.unsynced_from());
+        // An append whose last fragment did not become durable was never acknowledged.
         while self.chunks.back().is_some_and(|chunk| chunk.at >= end) {
             self.chunks.pop_back();
         }
-        let mut at = safe;
-        let mut unhandled = 0;
+        let mut at = synced_end;
+        let mut dirty_bytes = 0;
         let mut chunks: Vec<Chunk> = Vec::new();
         for mut chunk in self.chunks {
-            // Of a segment that is gone; or a piece of an append that never became whole, in an earlier life: these lie behind
-            // their segment's end.
+            // Skip chunks of deleted segments. Also skip fragments of an append that an earlier incarnation
+            // never completed, which lie beyond the end of their segment.
             let bytes = core.segment(chunk.at.segment).map_or(0, |segment| segment.bytes);
             if chunk.at.segment < at.segment || chunk.at.position >= bytes {
                 continue;
             }
             chunk.bytes.truncate((bytes - chunk.at.position) as usize);
             if chunk.at.segment == at.segment && chunk.at.position < at.position {
-                let cut = (at.position - chunk.at.position) as usize;
-                if cut >= chunk.bytes.len() {
+                let skip = (at.position - chunk.at.position) as usize;
+                if skip >= chunk.bytes.len() {
                     continue;
                 }
-                chunk.bytes = chunk.bytes.slice(cut..);
+                chunk.bytes = chunk.bytes.slice(skip..);
                 chunk.at = at;
                 chunk.edges = Edges::Raw;
             }
-            if chunk.at.segment > at.segment && behind_full(&core, at) == Some(chunk.at.segment) {
-                at = Place { segment: chunk.at.segment, position: 0 };
+            if chunk.at.segment > at.segment && next_segment_if_at_end(&core, at) == Some(chunk.at.segment) {
+                at = LogPosition { segment: chunk.at.segment, position: 0 };
             }
             if chunk.at != at {
-                return Err(format!("bytes from {} of segment {} on are missing", at.position, at.segment));
+                return Err(format!(
+                    "bytes from position {} of segment {} are missing",
+                    at.position, at.segment
+                ));
             }
             at.position = chunk.end();
-            unhandled += chunk.bytes.len() as u64;
+            dirty_bytes += chunk.bytes.len() as u64;
             chunks.push(chunk);
         }
-        // A cut leaves an empty segment.
-        if end.position == 0 && behind_full(&core, at) == Some(end.segment) {
+        // A truncation leaves an empty active segment.
+        if end.position == 0 && next_segment_if_at_end(&core, at) == Some(end.segment) {
             at = end;
         }
-        if at != end && !(safe == at && core.segments.iter().all(Segment::is_safe)) {
-            return Err(format!("bytes from {} of segment {} on are missing", at.position, at.segment));
+        if at != end && !(synced_end == at && core.segments.iter().all(Segment::is_synced)) {
+            return Err(format!("bytes from position {} of segment {} are missing", at.position, at.segment));
         }
         set_next_offsets(&mut chunks, core.end);
         for chunk in chunks {
             core.tail.push(chunk);
         }
-        core.unhandled = unhandled;
+        core.dirty_bytes = dirty_bytes;
         Ok(core)
     }
 }
 
-/// The segment that follows a place, if that is the end of its own.
-fn behind_full(core: &LogCore, at: Place) -> Option<SegmentId> {
+/// Returns the next segment if `at` is the end of its segment.
+fn next_segment_if_at_end(core: &LogCore, at: LogPosition) -> Option<SegmentId> {
     let index = core.segments.binary_search_by_key(&at.segment, |segment| segment.id).ok()?;
     let full = core.segments[index].bytes == at.position;
     core.segments.get(index + 1).filter(|_| full).map(|segment| segment.id)
 }
 
-/// A batch ends where the next one begins.
+/// Sets each chunk's `next_offset` to the base offset of the following batch.
 fn set_next_offsets(chunks: &mut [Chunk], end: Offset) {
     let (mut next, mut current) = (end, end);
     for chunk in chunks.iter_mut().rev() {
@@ -466,13 +480,13 @@ fn set_next_offsets(chunks: &mut [Chunk], end: Offset) {
             (chunk.base_offset, chunk.next_offset) = (Offset::ZERO, Offset::ZERO);
             continue;
         }
-        if chunk.edges.ends() {
+        if chunk.edges.ends_batch() {
             current = next;
         }
         chunk.next_offset = current;
         next = chunk.base_offset;
     }
-    // Raw bytes are in front only: a batch before them has lost its start.
+    // Raw chunks must be at the front, so every chunk before one becomes raw too.
     if let Some(last_raw) = chunks.iter().rposition(|chunk| chunk.edges == Edges::Raw) {
         for chunk in &mut chunks[..last_raw] {
             chunk.edges = Edges::Raw;
@@ -515,8 +529,8 @@ mod tests {
             segment: SegmentId::new(0, 0),
             position: Position(position + fragment.start as u64),
             offset: Offset(offset),
-            total: total as u32,
-            fragment_at: fragment.start as u32,
+            batch_bytes: total as u32,
+            fragment_start: fragment.start as u32,
             epoch: LeaderEpoch(0),
             length: fragment.len() as u32,
         }
@@ -527,12 +541,12 @@ mod tests {
     }
 
     pub(super) fn replay(catalog: &Catalog) -> Replay<'_> {
-        let moment = Moment { now: Timestamp(0), to_date: Timestamp(0) };
-        Replay::new(catalog, Rc::default(), Rc::default(), moment)
+        let reading = ClockReading { now: Timestamp(0), stamp: Timestamp(0) };
+        Replay::new(catalog, Rc::default(), Rc::default(), reading)
     }
 
     #[test]
-    fn an_append_without_its_last_piece_leaves_no_trace() {
+    fn append_without_last_fragment_is_discarded() {
         let catalog = catalog();
         let mut replay = replay(&catalog);
         let (first, second) = (batch(0, 50), batch(1, 500));
@@ -540,12 +554,12 @@ mod tests {
         let at = first.len() as u64;
         replay.entry(lsn(2), &append(at, 1, second.len(), 0..300), second.slice(..300)).unwrap();
         let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
-        assert_eq!((core.end, core.flushed, core.unhandled), (Offset(1), Offset(1), at));
-        assert_eq!(core.memory(SegmentId::new(0, 0), 0, u64::MAX), [first]);
+        assert_eq!((core.end, core.flushed, core.dirty_bytes), (Offset(1), Offset(1), at));
+        assert_eq!(core.cached_bytes(SegmentId::new(0, 0), 0, u64::MAX), [first]);
     }
 
     #[test]
-    fn pieces_make_a_batch_again() {
+    fn fragments_are_reassembled() {
         let catalog = catalog();
         let mut replay = replay(&catalog);
         let bytes = batch(0, 500);
@@ -555,16 +569,16 @@ mod tests {
         }
         let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
         assert_eq!(core.end, Offset(1));
-        assert_eq!(core.memory(SegmentId::new(0, 0), 0, u64::MAX).concat(), bytes);
-        assert_eq!(core.tail.batch_of(Offset(0)), Some(0));
+        assert_eq!(core.cached_bytes(SegmentId::new(0, 0), 0, u64::MAX).concat(), bytes);
+        assert_eq!(core.tail.find_batch(Offset(0)), Some(0));
     }
 
     #[test]
-    fn many_small_segments_take_no_longer_than_their_bytes() {
+    fn replay_is_linear_in_segment_count() {
         const SEGMENTS: i64 = 60_000;
         let catalog = catalog();
         let batches: Vec<Bytes> = (0..SEGMENTS).map(|offset| batch(offset, 10)).collect();
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         let mut replay = replay(&catalog);
         for (offset, bytes) in (0..).zip(&batches) {
             let entry = append(0, offset, bytes.len(), 0..bytes.len());
@@ -573,43 +587,43 @@ mod tests {
         }
         let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
         assert_eq!((core.segments.len() as i64, core.end), (SEGMENTS, Offset(SEGMENTS)));
-        // A loop over all of them for each takes half a minute.
-        assert!(begun.elapsed().as_secs() < 3, "{:?}", begun.elapsed());
+        // A quadratic replay takes half a minute.
+        assert!(started.elapsed().as_secs() < 3, "{:?}", started.elapsed());
     }
 
     #[test]
-    fn a_segment_that_was_left_for_its_records_were_deleted_is_doomed_again() {
+    fn fully_deleted_segment_is_removed_again_on_replay() {
         let catalog = catalog();
         let (first, second) = (batch(0, 50), batch(1, 50));
         let deleted = Entry { kind: EntryKind::LogStart, offset: Offset(1), ..append(0, 0, 0, 0..0) };
         let next = Entry { segment: SegmentId::new(1, 0), ..append(0, 1, second.len(), 0..second.len()) };
-        for others in [false, true] {
+        for has_later_append in [false, true] {
             let mut replay = replay(&catalog);
             replay.entry(lsn(1), &append(0, 0, first.len(), 0..first.len()), first.clone()).unwrap();
             replay.entry(lsn(2), &deleted, Bytes::new()).unwrap();
-            if others {
+            if has_later_append {
                 replay.entry(lsn(3), &next, second.clone()).unwrap();
             }
             let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
             assert_eq!((core.segments.len(), core.active().id), (1, SegmentId::new(1, 0)));
-            assert_eq!(core.doomed, [SegmentId::new(0, 0)]);
+            assert_eq!(core.pending_deletion, [SegmentId::new(0, 0)]);
         }
     }
 
     #[test]
-    fn an_append_that_leaves_a_gap_is_damage() {
+    fn append_with_gap_is_corrupt() {
         let catalog = catalog();
         let bytes = batch(3, 50);
         let error = replay(&catalog).entry(lsn(1), &append(0, 3, bytes.len(), 0..bytes.len()), bytes.clone());
-        assert!(matches!(error, Err(ReplayError::Damage(_))));
+        assert!(matches!(error, Err(ReplayError::Corrupt(_))));
         let error = replay(&catalog).entry(lsn(1), &append(0, 0, 99, 0..99), bytes.slice(..99));
-        assert!(matches!(error, Err(ReplayError::Damage(_))), "not its batch's length");
+        assert!(matches!(error, Err(ReplayError::Corrupt(_))), "the entry's length differs from its batch's");
     }
 
     #[test]
-    fn a_carried_block_fills_the_gaps_only() {
+    fn carried_block_fills_only_gaps() {
         let mut partial =
-            Partial::new(LogCore::new("t-0", Rc::default(), Rc::default(), Rc::default()), lsn(100));
+            RecoveringLog::new(LogCore::new("t-0", Rc::default(), Rc::default(), Rc::default()), lsn(100));
         let whole: Bytes = (0..100u8).collect::<Vec<u8>>().into();
         let carry = |range: std::ops::Range<usize>| Entry {
             kind: EntryKind::Carry,
@@ -636,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_logs_are_told_from_deleted_ones() {
+    fn unknown_logs_are_distinguished_from_deleted_logs() {
         let catalog = catalog();
         let bytes = batch(0, 50);
         let entry = |id| Entry { log: LogId(id), ..append(0, 0, bytes.len(), 0..bytes.len()) };
@@ -644,12 +658,12 @@ mod tests {
         assert!(!replay.entry(lsn(1), &entry(4), bytes.clone()).unwrap());
         assert!(replay.deleted.contains(&LogId(4)));
         let error = replay.entry(lsn(2), &entry(6), bytes.clone());
-        assert!(matches!(error, Err(ReplayError::Unknown { id: LogId(6), .. })));
+        assert!(matches!(error, Err(ReplayError::UnknownLog { id: LogId(6), .. })));
     }
 
     #[test]
-    fn a_replayed_batch_does_not_say_what_its_client_has_sent() {
-        use crate::producer_state::{Content, ProducerCheck};
+    fn retry_matches_replayed_batch_despite_recompression() {
+        use crate::producer_state::{ContentCrc, ProducerCheck};
         let producer = wire::kafka::batch_builder::Producer { id: 5, epoch: 0, base_sequence: 0 };
         let [sent, stored] = [Codec::Gzip, Codec::None].map(|codec| {
             let mut builder = BatchBuilder::new(codec).producer(producer);
@@ -660,8 +674,10 @@ mod tests {
         let mut replay = replay(&catalog);
         replay.entry(lsn(1), &append(0, 0, stored.len(), 0..stored.len()), stored).unwrap();
         let sent = BatchHeader::peek(&sent).unwrap();
-        let retry = ProducerBatch::of(&sent, Origin::UNKNOWN).unwrap().unwrap();
+        let retry = ProducerBatch::from_header(&sent, ClientKey::UNKNOWN).unwrap().unwrap();
         let found = replay.finish().unwrap()[&LogId(1)].producers.check(&retry);
-        assert!(matches!(found, ProducerCheck::Duplicate(first) if first.content.may_be(Content::of(&sent))));
+        assert!(
+            matches!(found, ProducerCheck::Duplicate(first) if first.content.may_match(ContentCrc::from_header(&sent)))
+        );
     }
 }

@@ -1,97 +1,101 @@
-//! Finding the commits of a ring: every block of every file is looked at, and the chain decides.
+//! Finds the commits of a ring by scanning every block of every file, then follows their chain.
 //!
-//! A commit counts when its ring id is ours, its checksums hold, it follows the one before (sequence, previous CRC,
-//! incarnation not falling), and it is not a leftover of an earlier life: one of a lower incarnation at or above the
-//! sequence from which the current one began. The end of the chain is the end of the log, unless some header, of
-//! whatever commit, names a higher sequence as durable: then acknowledged commits are gone, which is damage.
+//! A commit is valid if it has our ring id and correct checksums, follows the previous commit (by sequence
+//! and header CRC, with a non-decreasing incarnation), and is not stale. A stale commit has an earlier
+//! incarnation and a sequence at or above the start of the current one.
+//!
+//! The end of the chain is the end of the commit log, unless any header advertises a higher sequence as
+//! durable. In that case acknowledged commits are missing, which is corruption.
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use reactor::File;
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 
-use crate::checkpoint::Summary;
-use crate::commit_log::format::{CommitHeader, Entry, HEADER_BYTES, entries};
+use crate::checkpoint::RingSummary;
+use crate::commit_log::format::{CommitHeader, Entry, HEADER_BYTES, decode_entries};
 use crate::commit_log::ring::{self, RingFile, file_number};
 use crate::error::StorageError;
 use crate::limits::{BLOCK, RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILL_BYTES};
-use crate::options::Direct;
+use crate::options::DirectIo;
 
-/// Where there is a header that may be one of the chain. Small, for a large ring may have millions.
+/// The location of a header that may belong to the chain. It is kept small, because a large ring may have
+/// millions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     sequence: u64,
-    /// Position in the file, in blocks.
+    /// The position in the file, in blocks.
     block: u32,
-    /// Index of the file.
+    /// The index of the file.
     file: u16,
-    /// Of the whole commit.
+    /// The size of the commit, in blocks.
     blocks: u16,
 }
 
 const _: () = assert!(size_of::<Candidate>() == 16 && RING_FILES_MAX <= u16::MAX as usize);
 
 impl Candidate {
-    fn at(self) -> u64 {
+    fn position(self) -> u64 {
         u64::from(self.block) * BLOCK
     }
 }
 
-/// A commit that was read.
+/// A commit read from the ring.
 struct Commit {
     header: CommitHeader,
     crc: u32,
-    /// With its header and its padding.
+    /// The whole commit, including header and padding.
     bytes: Bytes,
-    place: Candidate,
+    candidate: Candidate,
 }
 
-/// A ring as found.
+/// The result of scanning a ring.
 pub(crate) struct Scan {
     pub(crate) files: Vec<RingFile>,
     dir: PathBuf,
-    /// By sequence.
+    /// Sorted by sequence.
     candidates: Vec<Candidate>,
-    /// Any header, of any ring, but that of the first commit of all, which says nothing of records.
+    /// Whether any header was found, of any ring, other than an empty commit with sequence 1.
     pub(crate) has_commits: bool,
-    /// The newest life of which there is a header of this ring; 0: none.
+    /// The highest incarnation among this ring's headers, or 0 if there are none.
     pub(crate) incarnation: u64,
-    /// Highest commit and highest checkpoint that headers of this ring call durable.
-    pub(crate) named_durable: u64,
-    pub(crate) named_checkpoint: u64,
-    /// Commits of the chain that no header calls durable. Few: a header names all that were durable when its commit began, and only so
-    /// many are in flight.
-    unnamed: Vec<Unnamed>,
+    /// The highest sequence that this ring's headers advertise as durable.
+    pub(crate) advertised_durable: u64,
+    /// The highest checkpoint that this ring's headers advertise as durable.
+    pub(crate) advertised_checkpoint: u64,
+    /// The commits of the chain that no header advertises as durable. There are few, because each header
+    /// covers all commits that were durable when it was sealed, and the number in flight is limited.
+    unconfirmed: Vec<UnconfirmedCommit>,
 }
 
-/// A commit that was believed and may not be on the disk.
-struct Unnamed {
-    place: Candidate,
-    /// Of its header, which has that of its body.
+/// A replayed commit that may not be on disk.
+struct UnconfirmedCommit {
+    candidate: Candidate,
+    /// The header CRC, which also covers the body CRC.
     crc: u32,
 }
 
-/// A commit of the chain.
-pub(crate) struct Found {
+/// A valid commit of the chain, with its entries.
+pub(crate) struct ChainCommit {
     pub(crate) sequence: u64,
     pub(crate) bytes: u64,
     pub(crate) entries: Vec<(Entry, Bytes)>,
 }
 
-/// Where the chain stands.
+/// A cursor in the chain of commits.
 #[derive(Clone)]
 pub(crate) struct Chain {
     pub(crate) sequence: u64,
     pub(crate) crc: u32,
     incarnation: u64,
     first: bool,
-    /// File number and position behind the newest commit.
+    /// The file number and position after the latest commit.
     pub(crate) end: Option<(u32, u64)>,
 }
 
 impl Chain {
-    /// Before the first commit that is needed.
+    /// Creates a cursor before the first commit that the checkpoint needs.
     pub(crate) fn new(reclaimed: u64) -> Self {
         Self { sequence: reclaimed, crc: 0, incarnation: 0, first: true, end: None }
     }
@@ -100,8 +104,8 @@ impl Chain {
 /// Opens the files of a ring and finds all commit headers.
 pub(crate) async fn scan(
     dir: &Path,
-    direct: Direct,
-    summary: Option<&Summary>,
+    direct: DirectIo,
+    summary: Option<&RingSummary>,
 ) -> Result<Scan, StorageError> {
     let mut scan = Scan {
         files: Vec::new(),
@@ -109,11 +113,11 @@ pub(crate) async fn scan(
         candidates: Vec::new(),
         has_commits: false,
         incarnation: 0,
-        named_durable: 0,
-        named_checkpoint: 0,
-        unnamed: Vec::new(),
+        advertised_durable: 0,
+        advertised_checkpoint: 0,
+        unconfirmed: Vec::new(),
     };
-    let names = reactor::fs::read_dir(dir).map_err(StorageError::io("read folder", dir))?;
+    let names = reactor::fs::read_dir(dir).map_err(StorageError::io("read directory", dir))?;
     for entry in names {
         let name = entry.name.to_string_lossy().into_owned();
         let Some(number) = file_number(&name) else { continue };
@@ -124,38 +128,38 @@ pub(crate) async fn scan(
         {
             return Err(StorageError::corrupt(
                 path,
-                format!("{} bytes is no length of a ring file", entry.len),
+                format!("{} bytes is not a valid size for a ring file", entry.len),
             ));
         }
         let file = ring::open_file(&path, direct).await?;
         let index = scan.files.len();
-        scan.look(&file, index, entry.len, summary).await.map_err(StorageError::io("read", &path))?;
-        scan.files.push(RingFile { number, file, bytes: entry.len, holds: None });
+        scan.scan_file(&file, index, entry.len, summary).await.map_err(StorageError::io("read", &path))?;
+        scan.files.push(RingFile { number, file, bytes: entry.len, live_sequences: None });
     }
     scan.candidates.sort_unstable();
     Ok(scan)
 }
 
 impl Scan {
-    async fn look(
+    async fn scan_file(
         &mut self,
         file: &File,
         index: usize,
         bytes: u64,
-        summary: Option<&Summary>,
+        summary: Option<&RingSummary>,
     ) -> std::io::Result<()> {
         let mut buffer = reactor::aligned(RING_FILL_BYTES);
         let mut position = 0;
         while position < bytes {
             let length = (bytes - position).min(RING_FILL_BYTES as u64) as usize;
             buffer.clear();
-            let (read, back) = file.read_at(buffer, length, position).await;
-            buffer = back;
+            let (read, returned) = file.read_at(buffer, length, position).await;
+            buffer = returned;
             read?;
             for (block, content) in buffer.chunks_exact(BLOCK as usize).enumerate() {
                 let Some((header, _)) = CommitHeader::decode(content) else { continue };
                 self.has_commits |= header.entries > 0 || header.sequence > 1;
-                self.take(&header, index, position / BLOCK + block as u64, summary);
+                self.add_header(&header, index, position / BLOCK + block as u64, summary);
             }
             position += length as u64;
             reactor::yield_now().await;
@@ -163,17 +167,17 @@ impl Scan {
         Ok(())
     }
 
-    fn take(&mut self, header: &CommitHeader, file: usize, block: u64, summary: Option<&Summary>) {
+    fn add_header(&mut self, header: &CommitHeader, file: usize, block: u64, summary: Option<&RingSummary>) {
         let Some(summary) = summary else { return };
         if header.ring_id != u128::from_le_bytes(summary.ring_id) {
             return;
         }
         self.incarnation = self.incarnation.max(header.incarnation);
-        self.named_durable = self.named_durable.max(header.durable);
-        self.named_checkpoint = self.named_checkpoint.max(header.checkpoint);
+        self.advertised_durable = self.advertised_durable.max(header.durable);
+        self.advertised_checkpoint = self.advertised_checkpoint.max(header.checkpoint);
         let stale = header.incarnation < summary.incarnation
-            && header.sequence >= summary.incarnation_from
-            && !planted(Planted::StaleSuffix);
+            && header.sequence >= summary.incarnation_start
+            && !is_injected(InjectedBug::StaleSuffix);
         if header.sequence > summary.reclaimed && !stale {
             let blocks = u16::try_from(u64::from(header.length).div_ceil(BLOCK));
             if let (Ok(blocks), Ok(block)) = (blocks, u32::try_from(block)) {
@@ -187,24 +191,24 @@ impl Scan {
         }
     }
 
-    /// The next commit of the chain, with its entries; `None` at its end.
-    pub(crate) async fn next(&mut self, chain: &mut Chain) -> Result<Option<Found>, StorageError> {
-        let Some((found, place)) = self.follow(chain).await? else { return Ok(None) };
-        let (file, sequence) = (&mut self.files[usize::from(place.file)], found.sequence);
-        file.holds = Some((file.holds.map_or(sequence, |(first, _)| first), sequence));
-        if sequence > self.named_durable {
-            self.unnamed.push(Unnamed { place, crc: chain.crc });
+    /// Advances `chain` and returns the next commit, or `None` at the end of the chain.
+    pub(crate) async fn next(&mut self, chain: &mut Chain) -> Result<Option<ChainCommit>, StorageError> {
+        let Some((found, candidate)) = self.follow(chain).await? else { return Ok(None) };
+        let (file, sequence) = (&mut self.files[usize::from(candidate.file)], found.sequence);
+        file.live_sequences = Some((file.live_sequences.map_or(sequence, |(first, _)| first), sequence));
+        if sequence > self.advertised_durable {
+            self.unconfirmed.push(UnconfirmedCommit { candidate, crc: chain.crc });
         }
         Ok(Some(found))
     }
 
-    /// Where the chain will end. All of its rest is read for that, and nothing kept.
-    pub(crate) async fn end_of(&self, mut chain: Chain) -> Result<Chain, StorageError> {
+    /// Returns the end of the chain. This reads all remaining commits without retaining them.
+    pub(crate) async fn find_end(&self, mut chain: Chain) -> Result<Chain, StorageError> {
         while self.follow(&mut chain).await?.is_some() {}
         Ok(chain)
     }
 
-    async fn follow(&self, chain: &mut Chain) -> Result<Option<(Found, Candidate)>, StorageError> {
+    async fn follow(&self, chain: &mut Chain) -> Result<Option<(ChainCommit, Candidate)>, StorageError> {
         let sequence = chain.sequence + 1;
         let from = self.candidates.partition_point(|candidate| candidate.sequence < sequence);
         let mut commits = Vec::new();
@@ -216,16 +220,16 @@ impl Scan {
             commits.extend(self.read(candidate).await?);
         }
         commits.sort_by_key(|commit| std::cmp::Reverse(commit.header.incarnation));
-        for Commit { header, crc, bytes, place } in commits {
+        for Commit { header, crc, bytes, candidate } in commits {
             let follows =
                 chain.first || (header.previous_crc == chain.crc && header.incarnation >= chain.incarnation);
-            let follows = follows || planted(Planted::StaleSuffix);
+            let follows = follows || is_injected(InjectedBug::StaleSuffix);
             if !follows {
                 continue;
             }
-            let Some(entries) = body(&header, &bytes) else { continue };
-            let (padded, at) = (bytes.len() as u64, place.at());
-            let file = &self.files[usize::from(place.file)];
+            let Some(entries) = decode_body(&header, &bytes) else { continue };
+            let (padded, at) = (bytes.len() as u64, candidate.position());
+            let file = &self.files[usize::from(candidate.file)];
             *chain = Chain {
                 sequence,
                 crc,
@@ -233,84 +237,91 @@ impl Scan {
                 first: false,
                 end: Some((file.number, at + padded)),
             };
-            return Ok(Some((Found { sequence, bytes: padded, entries }, place)));
+            return Ok(Some((ChainCommit { sequence, bytes: padded, entries }, candidate)));
         }
         Ok(None)
     }
 
-    /// Syncs the files with the chain, and before that writes the commits again that nobody knows to be durable. That they can be read
-    /// says nothing: their sync may have failed, and what a failed sync covered is not made durable by the next one. The same bytes
-    /// are as good torn as they were.
+    /// Rewrites the commits that are not known to be durable, then syncs the files that hold the chain.
     ///
-    /// One that is another by now was in the page cache only, which has dropped it. Nobody was told that it is durable, and nothing
-    /// has been written yet that relies on it: the next start goes on from what the disk has.
+    /// A readable commit is not necessarily durable: its sync may have failed, and a later sync does not
+    /// cover the same pages again. The rewrite is safe even if torn, because the bytes are identical.
     ///
-    /// The first sync may tell of a failure of an earlier life, of which nobody was told before that was killed. So one that fails
-    /// counts when it does so twice.
+    /// If such a commit has changed since it was replayed, it existed only in the page cache and was dropped,
+    /// and this fails. The commit was never acknowledged and nothing depends on it yet, so the next start
+    /// continues from what is on disk.
+    ///
+    /// The first sync may report a failure that a killed process never saw, so only a second failure is an
+    /// error.
     pub(crate) async fn make_durable(&self) -> Result<(), StorageError> {
-        self.write_unnamed().await?;
+        self.rewrite_unconfirmed().await?;
         if let Err(error) = self.sync().await {
-            tracing::warn!(%error, "the commit log is written and synced once more");
-            self.write_unnamed().await?;
+            tracing::warn!(%error, "commit log sync failed during recovery; rewriting and retrying once");
+            self.rewrite_unconfirmed().await?;
             self.sync().await?;
         }
         Ok(())
     }
 
-    async fn write_unnamed(&self) -> Result<(), StorageError> {
-        for Unnamed { place, crc } in &self.unnamed {
-            let file = &self.files[usize::from(place.file)];
+    async fn rewrite_unconfirmed(&self) -> Result<(), StorageError> {
+        for UnconfirmedCommit { candidate, crc } in &self.unconfirmed {
+            let file = &self.files[usize::from(candidate.file)];
             let path = ring::file_path(&self.dir, file.number);
-            let again = self.read(*place).await?;
-            let again =
-                again.filter(|again| again.crc == *crc && body(&again.header, &again.bytes).is_some());
-            let Some(Commit { bytes, .. }) = again else {
-                let what = format!(
-                    "commit {} could be read a moment ago and cannot now: a sync of it has failed. The next start goes on without it",
-                    place.sequence
+            let reread = self.read(*candidate).await?;
+            let reread = reread
+                .filter(|reread| reread.crc == *crc && decode_body(&reread.header, &reread.bytes).is_some());
+            let Some(Commit { bytes, .. }) = reread else {
+                let reason = format!(
+                    "commit {} is no longer readable because an earlier sync of it failed; the next \
+                     start will continue without it",
+                    candidate.sequence
                 );
-                return Err(StorageError::corrupt(path, what));
+                return Err(StorageError::corrupt(path, reason));
             };
-            file.file.write_at(bytes, place.at()).await.map_err(StorageError::io("write", &path))?;
+            file.file
+                .write_at(bytes, candidate.position())
+                .await
+                .map_err(StorageError::io("write", &path))?;
         }
         Ok(())
     }
 
-    /// Syncs each file, also behind one that fails: all have then told what they had to.
+    /// Syncs every file, even after a failure, so that all pending errors are consumed.
     async fn sync(&self) -> Result<(), StorageError> {
         let mut result = Ok(());
-        for file in self.files.iter().filter(|file| file.holds.is_some()) {
+        for file in self.files.iter().filter(|file| file.live_sequences.is_some()) {
             let path = ring::file_path(&self.dir, file.number);
             result = result.and(file.file.sync_data().await.map_err(StorageError::io("sync", path)));
         }
         result
     }
 
-    /// A commit as it is in the ring; `None` when it does not fit its file.
-    async fn read(&self, place: Candidate) -> Result<Option<Commit>, StorageError> {
-        let file = &self.files[usize::from(place.file)];
-        let padded = usize::from(place.blocks) * BLOCK as usize;
-        if place.at() + padded as u64 > file.bytes {
+    /// Reads a commit from the ring. Returns `None` if it does not fit in its file or its header is invalid.
+    async fn read(&self, candidate: Candidate) -> Result<Option<Commit>, StorageError> {
+        let file = &self.files[usize::from(candidate.file)];
+        let padded = usize::from(candidate.blocks) * BLOCK as usize;
+        if candidate.position() + padded as u64 > file.bytes {
             return Ok(None);
         }
-        let (read, bytes) = file.file.read_at(reactor::aligned(padded), padded, place.at()).await;
+        let (read, bytes) = file.file.read_at(reactor::aligned(padded), padded, candidate.position()).await;
         let path = ring::file_path(&self.dir, file.number);
         if read.map_err(StorageError::io("read", path))? < padded {
             return Ok(None);
         }
         let header = CommitHeader::decode(&bytes[..BLOCK as usize])
             .filter(|(header, _)| header.length as usize <= padded);
-        Ok(header.map(|(header, crc)| Commit { header, crc, bytes: bytes.freeze(), place }))
+        Ok(header.map(|(header, crc)| Commit { header, crc, bytes: bytes.freeze(), candidate }))
     }
 
-    /// A ring has its files without a gap, and at least one once there is a checkpoint.
-    pub(crate) fn check_files(&self, used: bool) -> Result<(), StorageError> {
-        if used && self.files.is_empty() {
-            return Err(no_commit_log(&self.dir));
+    /// Checks that the ring's file numbers have no gaps, and that there is at least one file if there is a
+    /// checkpoint.
+    pub(crate) fn check_files(&self, has_checkpoint: bool) -> Result<(), StorageError> {
+        if has_checkpoint && self.files.is_empty() {
+            return Err(missing_commit_log(&self.dir));
         }
         let mut numbers: Vec<u32> = self.files.iter().map(|file| file.number).collect();
         numbers.sort_unstable();
-        match numbers.iter().zip(0..).find(|(number, wanted)| *number != wanted) {
+        match numbers.iter().zip(0..).find(|(number, expected)| *number != expected) {
             Some((_, missing)) => {
                 Err(StorageError::corrupt(ring::file_path(&self.dir, missing), "the file is missing"))
             }
@@ -318,22 +329,23 @@ impl Scan {
         }
     }
 
-    /// The folder, for errors.
+    /// Returns the ring's directory, for use in errors.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 }
 
-/// There is a checkpoint, and no file of the ring that it belongs to.
-pub(crate) fn no_commit_log(dir: &Path) -> StorageError {
-    let what = "the commit log is missing, of which the checkpoint knows: is its disk mounted? Is commit.log.dir as it was? To change that, move the files shard-*/ring-*.log along";
-    StorageError::corrupt(dir, what)
+/// Returns the error for a checkpoint whose ring has no files.
+pub(crate) fn missing_commit_log(dir: &Path) -> StorageError {
+    let reason = "the checkpoint refers to a commit log that is missing; check that its disk is mounted and that \
+     commit.log.dir has not changed (to change it, move the files shard-*/ring-*.log as well)";
+    StorageError::corrupt(dir, reason)
 }
 
-/// The entries of a commit; `None` when it is not whole.
-fn body(header: &CommitHeader, commit: &Bytes) -> Option<Vec<(Entry, Bytes)>> {
+/// Verifies the body CRC and decodes the entries of a commit. Returns `None` if the body is torn or corrupt.
+fn decode_body(header: &CommitHeader, commit: &Bytes) -> Option<Vec<(Entry, Bytes)>> {
     let body = commit.slice(HEADER_BYTES..header.length as usize);
-    if crc32c::crc32c(&body) == header.body_crc { entries(body, header.entries) } else { None }
+    if crc32c::crc32c(&body) == header.body_crc { decode_entries(body, header.entries) } else { None }
 }
 
 #[cfg(test)]
@@ -345,29 +357,29 @@ mod tests {
     use crate::{Catalog, Store, StoreOptions};
 
     #[test]
-    fn a_commit_that_was_only_in_the_page_cache_and_has_gone_is_not_called_durable() {
+    fn make_durable_fails_if_cached_commit_was_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions {
-            direct: Direct::Off,
+            direct: DirectIo::Off,
             free_bytes_min: 0,
             ring_first_file_bytes: RING_FILE_BYTES_MIN,
             ..StoreOptions::new(dir.path(), 0)
         };
         let killed = options.clone();
-        let life = async move { drop(Store::open(killed, &Catalog::default()).await.unwrap()) };
-        reactor::Builder::new("test").run(|| life).unwrap();
+        let first_run = async move { drop(Store::open(killed, &Catalog::default()).await.unwrap()) };
+        reactor::Builder::new("test").run(|| first_run).unwrap();
         let start = async move {
             let summary = load(&options.shard_dir()).await.unwrap().unwrap().summary;
-            let mut scan = scan(&options.ring_dir(), Direct::Off, Some(&summary)).await.unwrap();
+            let mut scan = scan(&options.ring_dir(), DirectIo::Off, Some(&summary)).await.unwrap();
             let mut chain = Chain::new(summary.reclaimed);
             while scan.next(&mut chain).await.unwrap().is_some() {}
             scan.make_durable().await.unwrap();
-            let place = scan.unnamed.last().expect("no header names the newest").place;
-            let path = ring::file_path(&options.ring_dir(), scan.files[usize::from(place.file)].number);
+            let candidate = scan.unconfirmed.last().expect("the latest commit must be unconfirmed").candidate;
+            let path = ring::file_path(&options.ring_dir(), scan.files[usize::from(candidate.file)].number);
             let disk = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-            disk.write_all_at(&[0; BLOCK as usize], place.at()).unwrap();
-            let refused = scan.make_durable().await.unwrap_err();
-            assert!(refused.to_string().contains("a sync of it has failed"), "{refused}");
+            disk.write_all_at(&[0; BLOCK as usize], candidate.position()).unwrap();
+            let rejected = scan.make_durable().await.unwrap_err();
+            assert!(rejected.to_string().contains("an earlier sync of it failed"), "{rejected}");
         };
         reactor::Builder::new("test").run(|| start).unwrap();
     }

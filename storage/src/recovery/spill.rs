@@ -1,48 +1,48 @@
-//! What replay holds in memory is bounded, however large the ring: when that is more than the bytes which may wait for writeback and
-//! those that are kept for readers, segments get what they lack.
+//! Bounds the memory used by replay, however large the ring is, by spilling replayed data to segments
+//! whenever it exceeds the dirty budget plus the tail cache.
 //!
-//! Nothing changes its meaning by that: a checkpoint that says how far the files are is written when all is replayed. Until then a
-//! crash leaves in them what the ring has too, behind what the last checkpoint calls safe, and never other bytes before that.
+//! Spilling does not affect correctness. The checkpoint that records the new file positions is written only
+//! after replay. A crash before that leaves the files with data that the ring also has, beyond the synced
+//! position in the last checkpoint, and never changes bytes before that position. The order is: write the
+//! data, sync the files or their file system, release the memory, and write the recovery checkpoint.
 //!
-//! Crash order: data → sync of the files, or of their file system → memory gives them up → the checkpoint of the start.
-//!
-//! Best effort: a log whose file cannot be written stays in memory, and whoever writes it next meets what is wrong. So does every
-//! log when there is no space.
+//! Spilling is best effort. A log whose file cannot be written stays in memory, and the next writeback
+//! reports the error. If the disk is full, all logs stay in memory.
 
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use reactor::{File, OpenOptions, fs};
 
-use super::replay::{Lacking, Replay, Run};
+use super::replay::{Replay, SegmentRun, UnwrittenData};
 use crate::error::StorageError;
 use crate::limits::{BLOCK, SEGMENT_WRITE_BYTES};
 use crate::options::StoreOptions;
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::log_dir;
 use crate::types::LogId;
-use crate::writeback::{cut_unsynced, length_with};
+use crate::writeback::{checked_length, truncate_unsynced};
 
-/// What replay has taken from the ring since memory was last relieved.
+/// Tracks the commit buffers that replay has held since the last spill.
 pub(super) struct Spill<'a> {
     options: &'a StoreOptions,
-    /// The newest commit that is known to be durable. No file says anything of a later one: a power cut may take it yet, and then
-    /// nobody would know whose the file is.
+    /// The latest commit known to be durable. Data from later commits is not spilled, since a power failure
+    /// could still lose them and leave a file that no log accounts for.
     durable: u64,
-    held: u64,
-    /// Logs with bytes of it.
+    held_bytes: u64,
+    /// The logs that hold slices of those buffers.
     logs: Vec<LogId>,
-    /// The newest commit of which no buffer is held.
-    since: u64,
-    /// Open since before the first write, where it can be synced as a whole.
+    /// The latest commit whose buffer has been released.
+    released_sequence: u64,
+    /// A handle for syncing the whole file system, if that is supported. It is opened before the first write.
     file_system: Option<File>,
-    begun: bool,
-    /// Files are written no more: there is no space, or nobody knows which of them have failed.
-    gives_up: bool,
-    /// The most that was held at a time.
-    pub(super) held_max: u64,
-    /// How often segments have got something.
-    pub(super) relieved: u64,
+    is_opened: bool,
+    /// Whether spilling has stopped, because the disk is full or a sync failed for unknown files.
+    is_disabled: bool,
+    /// The peak memory held, in bytes.
+    pub(super) peak_bytes: u64,
+    /// The number of spills that wrote data.
+    pub(super) spills: u64,
 }
 
 impl<'a> Spill<'a> {
@@ -50,88 +50,93 @@ impl<'a> Spill<'a> {
         Self {
             options,
             durable,
-            held: 0,
+            held_bytes: 0,
             logs: Vec::new(),
-            since: 0,
+            released_sequence: 0,
             file_system: None,
-            begun: false,
-            gives_up: false,
-            held_max: 0,
-            relieved: 0,
+            is_opened: false,
+            is_disabled: false,
+            peak_bytes: 0,
+            spills: 0,
         }
     }
 
-    /// Notes that these logs hold a commit of so many bytes; true when that is too much.
-    pub(super) fn holds(&mut self, replay: &Replay<'_>, sequence: u64, bytes: u64, logs: &[LogId]) -> bool {
+    /// Records that `logs` hold a commit of `bytes`. Returns whether it is time to spill.
+    pub(super) fn add_commit(
+        &mut self,
+        replay: &Replay<'_>,
+        sequence: u64,
+        bytes: u64,
+        logs: &[LogId],
+    ) -> bool {
         if !logs.is_empty() {
-            // Aligned memory has a block more.
-            self.held += bytes + BLOCK;
+            // An aligned buffer takes one extra block.
+            self.held_bytes += bytes + BLOCK;
             self.logs.extend(logs);
         }
-        self.held_max = self.held_max.max(self.held + replay.kept_bytes());
-        self.held > self.options.dirty_bytes + self.options.tail_bytes && sequence <= self.durable
+        self.peak_bytes = self.peak_bytes.max(self.held_bytes + replay.retained_bytes());
+        self.held_bytes > self.options.dirty_bytes + self.options.tail_bytes && sequence <= self.durable
     }
 
-    /// Afterwards no buffer of this commit is held, or of those before. Segments lose what they have behind it: the caller knows that
-    /// the ring has all of that.
-    pub(super) async fn relieve(
-        &mut self,
-        replay: &mut Replay<'_>,
-        sequence: u64,
-    ) -> Result<(), StorageError> {
+    /// Spills, and releases the buffers of all commits up to `sequence`. Segment files lose any data beyond
+    /// that point, so the caller must have checked that the ring has all of it.
+    pub(super) async fn spill(&mut self, replay: &mut Replay<'_>, sequence: u64) -> Result<(), StorageError> {
         let mut logs = std::mem::take(&mut self.logs);
         logs.sort_unstable();
         logs.dedup();
-        if !self.gives_up {
+        if !self.is_disabled {
             self.write(replay, &logs).await?;
         }
         for log in logs {
-            replay.let_go(log, self.since);
-            reactor::give_way().await;
+            replay.release_buffers(log, self.released_sequence);
+            reactor::yield_if_needed().await;
         }
-        (self.held, self.since) = (0, sequence);
+        (self.held_bytes, self.released_sequence) = (0, sequence);
         Ok(())
     }
 
-    /// Writes what segments lack of these logs, of each a block at least: less stays in memory, as while the broker runs.
+    /// Writes the unwritten data of each log that has at least one block of it. Smaller amounts stay in
+    /// memory, as in normal operation.
     async fn write(&mut self, replay: &mut Replay<'_>, logs: &[LogId]) -> Result<(), StorageError> {
         let topics = self.options.topics_dir();
-        if !std::mem::replace(&mut self.begun, true) {
+        if !std::mem::replace(&mut self.is_opened, true) {
             self.file_system = crate::writeback::shared_sync::open(self.options).await?;
         }
-        // The reserve is for those who must go on.
-        let free = fs::free_space(&topics).map_err(StorageError::io("look at", &topics))?;
-        if free < self.options.free_bytes_min + self.held {
-            self.gives_up = true;
+        // Leave the disk space reserve for essential writes.
+        let free = fs::free_space(&topics).map_err(StorageError::io("stat", &topics))?;
+        if free < self.options.free_bytes_min + self.held_bytes {
+            self.is_disabled = true;
             return Ok(());
         }
         let mut due = Vec::new();
         for log in logs {
-            let lacking = replay.lacking(*log).filter(|lacking| lacking.bytes() >= BLOCK);
-            due.extend(lacking.map(|lacking| (*log, lacking)));
-            reactor::give_way().await;
+            let unwritten = replay.unwritten(*log).filter(|unwritten| unwritten.bytes() >= BLOCK);
+            due.extend(unwritten.map(|unwritten| (*log, unwritten)));
+            reactor::yield_if_needed().await;
         }
-        let files: usize = due.iter().map(|(_, lacking)| lacking.runs.len()).sum();
-        let shared_sync = self.file_system.as_ref().filter(|_| files >= self.options.shared_sync_from.max(1));
+        let files: usize = due.iter().map(|(_, unwritten)| unwritten.runs.len()).sum();
+        let shared_sync =
+            self.file_system.as_ref().filter(|_| files >= self.options.shared_sync_files_min.max(1));
         let (mut written, mut last) = (Vec::with_capacity(due.len()), None);
-        for (log, lacking) in due {
-            let dir = log_dir(self.options, log, &lacking.name);
-            let to = lacking.to;
-            match write_log(&dir, lacking, shared_sync.is_none()).await {
+        for (log, unwritten) in due {
+            let dir = log_dir(self.options, log, &unwritten.name);
+            let to = unwritten.to;
+            match write_log(&dir, unwritten, shared_sync.is_none()).await {
                 Ok(file) => {
                     last = file.or(last);
                     written.push((log, to));
                 }
                 Err(error) if error.is_no_space() => {
-                    self.gives_up = true;
+                    self.is_disabled = true;
                     break;
                 }
-                Err(_) => replay.keep(log),
+                Err(_) => replay.disable_spill(log),
             }
         }
         let synced = match (shared_sync, last) {
-            // As in `shared_sync`: the second flushes the device. Nobody says whose writes have failed.
-            (Some(all), Some(last)) => match fs::sync_file_system(all).await {
+            // As in `shared_sync`, the second sync flushes the device. An error does not say which file
+            // failed.
+            (Some(file_system), Some(last)) => match fs::sync_file_system(file_system).await {
                 Ok(()) => last.sync_data().await,
                 failed => failed,
             },
@@ -139,25 +144,26 @@ impl<'a> Spill<'a> {
             (_, None) => Ok(()),
         };
         if synced.is_err() {
-            self.gives_up = true;
+            self.is_disabled = true;
             return Ok(());
         }
-        self.relieved += u64::from(!written.is_empty());
+        self.spills += u64::from(!written.is_empty());
         for (log, to) in written {
-            replay.written(log, to);
+            replay.mark_spilled(log, to);
         }
         Ok(())
     }
 }
 
-/// Writes the bytes of one log, durably if nobody else sees to that; answers the last file.
-async fn write_log(dir: &Path, lacking: Lacking, sync: bool) -> Result<Option<File>, StorageError> {
-    // A folder with files that is not there is elsewhere, as when a disk is not mounted: another one would hide what it lacks.
-    if !lacking.has_files {
-        fs::create_dir_all(dir).await.map_err(StorageError::io("make folder", dir))?;
+/// Writes the data of one log, and syncs it if `sync` is set. Returns the last file written.
+async fn write_log(dir: &Path, unwritten: UnwrittenData, sync: bool) -> Result<Option<File>, StorageError> {
+    // If a log that had files has no directory, its disk may not be mounted. Creating the directory would
+    // hide that.
+    if !unwritten.has_files {
+        fs::create_dir_all(dir).await.map_err(StorageError::io("create directory", dir))?;
     }
-    let (mut last, named) = (None, lacking.runs.iter().any(|run| run.safe == 0));
-    for run in lacking.runs {
+    let (mut last, has_new_files) = (None, unwritten.runs.iter().any(|run| run.synced == 0));
+    for run in unwritten.runs {
         let path = segment_path(dir, run.segment, "log");
         let file = open(&path, &run).await?;
         write_run(&file, run).await.map_err(StorageError::io("write", &path))?;
@@ -166,32 +172,32 @@ async fn write_log(dir: &Path, lacking: Lacking, sync: bool) -> Result<Option<Fi
         }
         last = Some(file);
     }
-    if sync && named {
+    if sync && has_new_files {
         fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
     }
     Ok(last)
 }
 
-/// Opens a segment's file, which is made only if nothing was ever synced into it: one that is missing or cut has lost records, and
-/// must not look whole.
-async fn open(path: &Path, run: &Run) -> Result<File, StorageError> {
-    let options = OpenOptions::new().write(true).create(run.safe == 0);
+/// Opens a segment's file, creating it only if it never had synced data. A missing or truncated file has lost
+/// records, and must not be made to look intact.
+async fn open(path: &Path, run: &SegmentRun) -> Result<File, StorageError> {
+    let options = OpenOptions::new().write(true).create(run.synced == 0);
     let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
-    let length = length_with(&file, path, run.safe).await?;
-    cut_unsynced(&file, path, run.safe.max(run.from)..length).await?;
+    let length = checked_length(&file, path, run.synced).await?;
+    truncate_unsynced(&file, path, run.synced.max(run.from)..length).await?;
     Ok(file)
 }
 
-/// Small batches are gathered into larger writes.
-async fn write_run(file: &File, run: Run) -> std::io::Result<()> {
+/// Writes a run, coalescing small batches into larger writes.
+async fn write_run(file: &File, run: SegmentRun) -> std::io::Result<()> {
     let mut at = run.from;
     let mut gathered = BytesMut::new();
     for mut part in run.parts {
-        // What was synced before stays as it is.
-        let known = run.safe.saturating_sub(at + gathered.len() as u64).min(part.len() as u64);
-        if known > 0 {
-            at += known;
-            part = part.slice(known as usize..);
+        // Skip the bytes that are already synced.
+        let skip = run.synced.saturating_sub(at + gathered.len() as u64).min(part.len() as u64);
+        if skip > 0 {
+            at += skip;
+            part = part.slice(skip as usize..);
         }
         if gathered.len() + part.len() > SEGMENT_WRITE_BYTES && !gathered.is_empty() {
             at = write(file, gathered.split().freeze(), at).await?;
@@ -210,6 +216,6 @@ async fn write(file: &File, bytes: Bytes, at: u64) -> std::io::Result<u64> {
     if !bytes.is_empty() {
         file.write_at(bytes, at).await?;
     }
-    reactor::give_way().await;
+    reactor::yield_if_needed().await;
     Ok(end)
 }

@@ -1,10 +1,12 @@
-//! Files of aborted transactions, `aborted-<number>.txnindex`, so that neither memory nor checkpoints grow with them.
+//! Stores aborted transactions in files named `aborted-<number>.txnindex`, so that they do not accumulate in
+//! memory or in checkpoints.
 //!
-//! Each has entries of four numbers of 8 bytes, big-endian ([`EndedTransaction`]), and never changes. Length and checksum are in the
-//! checkpoint.
+//! A file is an immutable array of [`CompletedTransaction`] entries, each of four big-endian 8-byte integers.
+//! Its length and checksum are stored in the checkpoint.
 //!
-//! **Crash order**: the file and its name are synced → memory gives the entries up → a checkpoint says so. A file that none names is written
-//! anew. One is unlinked behind the checkpoint that has doomed it.
+//! For crash safety, the file and its directory are synced first, then the entries are dropped from memory,
+//! and then a checkpoint records the file. A file that no checkpoint lists is overwritten. A file is unlinked
+//! only after a checkpoint has recorded it as deleted.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,66 +15,82 @@ use bytes::{Buf, BytesMut};
 use reactor::{File, OpenOptions};
 
 use crate::error::StorageError;
-use crate::limits::{ABORTED_A_FILE_MAX, ABORTED_A_FILE_MIN};
-use crate::log_state::transactions::{EndedTransaction, Filed};
+use crate::limits::{ABORTED_PER_FILE_MAX, ABORTED_PER_FILE_MIN};
+use crate::log_state::transactions::{AbortedFile, CompletedTransaction};
 use crate::log_state::{Health, LogCell};
 use crate::shard_state::StoreInner;
 
 pub(crate) const ENTRY_BYTES: usize = 32;
 
-/// Before a checkpoint. What cannot be written, on a full disk or before the log has a folder, stays in memory and so in the checkpoint.
+/// Moves aborted transactions from memory to files, before a checkpoint. Entries that cannot be written,
+/// because the disk is full or the log has no directory yet, stay in memory and so go into the checkpoint.
 pub(crate) async fn write_due(inner: &StoreInner, cell: &LogCell) {
-    while let Some((number, entries)) = due(cell) {
+    while let Some((number, entries)) = next_file_content(cell) {
         let dir = inner.log_dir(cell.id, &cell.core.borrow().name);
-        let numbers = entries.iter().flat_map(|one| [one.producer, one.first, one.marker, one.stable]);
+        let numbers = entries
+            .iter()
+            .flat_map(|txn| [txn.producer_id, txn.first_offset, txn.marker_offset, txn.last_stable_offset]);
         let content: Vec<u8> = numbers.flat_map(i64::to_be_bytes).collect();
         let crc = crc32c::crc32c(&content);
         if write(&dir, number, content).await.is_err() {
-            // After a failed sync the same bytes might never come to the disk.
+            // Remove the file: after a failed sync, rewritten bytes might never reach the disk.
             let _ = reactor::fs::remove_file(&path(&dir, number)).await;
             return;
         }
         let core = &mut *cell.core.borrow_mut();
-        // Else the log was cut meanwhile.
-        let Some(all) =
-            core.transactions.as_mut().filter(|all| all.aborted.iter().take(entries.len()).eq(&entries))
+        // If the entries differ, the log was truncated in the meantime.
+        let Some(transactions) = core
+            .transactions
+            .as_mut()
+            .filter(|transactions| transactions.aborted.iter().take(entries.len()).eq(&entries))
         else {
             return;
         };
-        let (first, below) =
-            entries.iter().fold((i64::MAX, 0), |(first, _), one| (first.min(one.first), one.marker + 1));
-        all.filed.push(Filed { number, count: entries.len() as u32, crc, first, below });
-        all.next_file += 1;
-        all.aborted.drain(..entries.len());
-        if all.aborted.len() < all.aborted.capacity() / 4 {
-            all.aborted.shrink_to_fit();
+        let (first, below) = entries
+            .iter()
+            .fold((i64::MAX, 0), |(first, _), txn| (first.min(txn.first_offset), txn.marker_offset + 1));
+        transactions.files.push(AbortedFile {
+            number,
+            count: entries.len() as u32,
+            crc,
+            first_offset: first,
+            end_offset: below,
+        });
+        transactions.next_file += 1;
+        transactions.aborted.drain(..entries.len());
+        if transactions.aborted.len() < transactions.aborted.capacity() / 4 {
+            transactions.aborted.shrink_to_fit();
         }
         core.changed = true;
     }
 }
 
-/// Behind that checkpoint. What cannot be removed is tried again behind the next.
-pub(crate) async fn unlink_doomed(inner: &StoreInner, cell: &LogCell) {
-    let next = || cell.core.borrow().transactions.as_ref()?.doomed.last().copied();
+/// Unlinks the files pending deletion, after a checkpoint. Failures are retried after the next one.
+pub(crate) async fn unlink_deleted(inner: &StoreInner, cell: &LogCell) {
+    let next = || cell.core.borrow().transactions.as_ref()?.pending_deletion.last().copied();
     while let Some(number) = next() {
         let file = path(&inner.log_dir(cell.id, &cell.core.borrow().name), number);
         if reactor::fs::remove_file(&file).await.is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
             return;
         }
-        cell.core.borrow_mut().transactions.as_mut().and_then(|all| all.doomed.pop());
+        cell.core
+            .borrow_mut()
+            .transactions
+            .as_mut()
+            .and_then(|transactions| transactions.pending_deletion.pop());
     }
 }
 
-/// The entries of a file.
-pub(crate) async fn read(dir: &Path, filed: Filed) -> Result<Vec<EndedTransaction>, StorageError> {
+/// Reads and verifies the entries of a file.
+pub(crate) async fn read(dir: &Path, info: AbortedFile) -> Result<Vec<CompletedTransaction>, StorageError> {
     let (path, length) =
-        (path(dir, filed.number), (filed.count as usize).min(ABORTED_A_FILE_MAX) * ENTRY_BYTES);
+        (path(dir, info.number), (info.count as usize).min(ABORTED_PER_FILE_MAX) * ENTRY_BYTES);
     let lost = || {
         StorageError::corrupt(
             &path,
             format!(
-                "it is not known which transactions were aborted from offset {} to {}",
-                filed.first, filed.below
+                "the list of aborted transactions from offset {} to {} is missing or corrupt",
+                info.first_offset, info.end_offset
             ),
         )
     };
@@ -81,28 +99,34 @@ pub(crate) async fn read(dir: &Path, filed: Filed) -> Result<Vec<EndedTransactio
         opened => opened.map_err(StorageError::io("open", &path))?,
     };
     let (read, bytes) = file.read_at(BytesMut::with_capacity(length), length, 0).await;
-    if read.map_err(StorageError::io("read", &path))? != length || crc32c::crc32c(&bytes) != filed.crc {
+    if read.map_err(StorageError::io("read", &path))? != length || crc32c::crc32c(&bytes) != info.crc {
         return Err(lost());
     }
-    let entry = |mut one: &[u8]| EndedTransaction {
-        producer: one.get_i64(),
-        first: one.get_i64(),
-        marker: one.get_i64(),
-        stable: one.get_i64(),
+    let entry = |mut txn: &[u8]| CompletedTransaction {
+        producer_id: txn.get_i64(),
+        first_offset: txn.get_i64(),
+        marker_offset: txn.get_i64(),
+        last_stable_offset: txn.get_i64(),
     };
-    Ok(bytes.chunks_exact(ENTRY_BYTES).map(entry).take_while(|one| one.marker < filed.below).collect())
+    Ok(bytes
+        .chunks_exact(ENTRY_BYTES)
+        .map(entry)
+        .take_while(|txn| txn.marker_offset < info.end_offset)
+        .collect())
 }
 
-/// The name and the entries of the next file, if there are enough that no cut will take.
-fn due(cell: &LogCell) -> Option<(u64, Vec<EndedTransaction>)> {
+/// Returns the number and entries of the next file, if enough aborted transactions are below the high
+/// watermark.
+fn next_file_content(cell: &LogCell) -> Option<(u64, Vec<CompletedTransaction>)> {
     let core = &mut *cell.core.borrow_mut();
-    core.forget_ended();
+    core.prune_completed_transactions();
     let (from, committed) = (core.aborted_from(), core.committed());
-    let all = core.transactions.as_mut().filter(|_| core.health == Health::Serving)?;
-    core.changed |= all.forget_below(from);
-    let count = all.aborted.partition_point(|one| one.marker < committed.0).min(ABORTED_A_FILE_MAX);
-    (count >= ABORTED_A_FILE_MIN.count())
-        .then(|| (all.next_file, all.aborted.range(..count).copied().collect()))
+    let transactions = core.transactions.as_mut().filter(|_| core.health == Health::Serving)?;
+    core.changed |= transactions.drop_aborted_below(from);
+    let count =
+        transactions.aborted.partition_point(|txn| txn.marker_offset < committed.0).min(ABORTED_PER_FILE_MAX);
+    (count >= ABORTED_PER_FILE_MIN.count())
+        .then(|| (transactions.next_file, transactions.aborted.range(..count).copied().collect()))
 }
 
 async fn write(dir: &Path, number: u64, content: Vec<u8>) -> io::Result<()> {

@@ -1,4 +1,5 @@
-//! The indexes of a finished segment: read from their files once; if these are missing or damaged, made again from the segment.
+//! Loads the indexes of finalized segments, and rebuilds them from the segment if their files are missing or
+//! corrupt.
 
 use std::rc::Rc;
 
@@ -11,10 +12,10 @@ use crate::shard_state::cold_segments::{ColdIndexes, segment_path};
 use crate::shard_state::handle::Log;
 use crate::types::{Offset, Position, SegmentId, Timestamp};
 
-/// The indexes of a finished segment.
-pub(crate) async fn indexes(log: &Log, segment_id: SegmentId) -> Result<Rc<ColdIndexes>, StorageError> {
+/// Returns the indexes of a finalized segment, from the cache if possible.
+pub(crate) async fn load(log: &Log, segment_id: SegmentId) -> Result<Rc<ColdIndexes>, StorageError> {
     let key = (log.cell.id, segment_id);
-    if let Some(indexes) = log.store.cold.kept_indexes(key) {
+    if let Some(indexes) = log.store.cold.cached_indexes(key) {
         return Ok(indexes);
     }
     let (bytes, next_offset) = {
@@ -28,15 +29,15 @@ pub(crate) async fn indexes(log: &Log, segment_id: SegmentId) -> Result<Rc<ColdI
     };
     let dir = log.store.log_dir(key.0, &log.name());
     match index_file::read(&dir, segment_id, bounds).await {
-        Some(indexes) => Ok(log.store.cold.keep_indexes(key, indexes)),
+        Some(indexes) => Ok(log.store.cold.cache_indexes(key, indexes)),
         None => rebuild(log, segment_id).await,
     }
 }
 
-/// Makes the indexes of a finished segment again from its batches, because something about them or the segment is
-/// wrong; says whether that was new in this life. If it fails the segment is damaged.
+/// Rebuilds a finalized segment's indexes after a failed lookup. Returns `false` if they have already been
+/// rebuilt since startup. An error means that the segment itself is corrupt.
 pub(crate) async fn repair(log: &Log, segment_id: SegmentId) -> Result<bool, StorageError> {
-    if log.store.cold.note_rebuilt((log.cell.id, segment_id)) {
+    if log.store.cold.mark_rebuilt((log.cell.id, segment_id)) {
         return Ok(false);
     }
     rebuild(log, segment_id).await.map(|_| true)
@@ -44,10 +45,10 @@ pub(crate) async fn repair(log: &Log, segment_id: SegmentId) -> Result<bool, Sto
 
 async fn rebuild(log: &Log, segment_id: SegmentId) -> Result<Rc<ColdIndexes>, StorageError> {
     let key = (log.cell.id, segment_id);
-    log.store.cold.note_rebuilt(key);
+    log.store.cold.mark_rebuilt(key);
     let bytes = log.cell.core.borrow().segment(segment_id).ok_or(StorageError::Gone)?.bytes;
-    let indexes = make_indexes(log, segment_id, bytes).await?;
-    // If it was unlinked meanwhile, what is made now would stay.
+    let indexes = build_indexes(log, segment_id, bytes).await?;
+    // If the segment was deleted in the meantime, new index files would never be removed.
     if log.cell.core.borrow().segment(segment_id).is_none() {
         return Err(StorageError::Gone);
     }
@@ -62,19 +63,19 @@ async fn rebuild(log: &Log, segment_id: SegmentId) -> Result<Rc<ColdIndexes>, St
     tracing::warn!(
         file = %path.display(),
         written,
-        "indexes were missing or damaged and are made again from the segment"
+        "rebuilt missing or corrupt indexes from the segment"
     );
-    Ok(log.store.cold.keep_indexes(key, indexes))
+    Ok(log.store.cold.cache_indexes(key, indexes))
 }
 
-/// The indexes of a segment from its batches.
-async fn make_indexes(log: &Log, segment_id: SegmentId, bytes: u64) -> Result<ColdIndexes, StorageError> {
+/// Builds a segment's indexes by scanning its batch headers.
+async fn build_indexes(log: &Log, segment_id: SegmentId, bytes: u64) -> Result<ColdIndexes, StorageError> {
     let interval = log.config().index_interval_bytes;
     let mut reader = SegmentReader::new(log, segment_id, bytes);
     let (mut offsets, mut times) = (OffsetIndex::new(), TimeIndex::new());
     let (mut position, mut expected) = (0, segment_id.base.0);
     while position < bytes {
-        let header = reader.following(position, Some(expected)).await?;
+        let header = reader.next_header(position, Some(expected)).await?;
         expected = header.next_offset();
         let last = Offset(header.last_offset());
         if let Some(batch) = IndexedBatch::new(segment_id.base, last, Position(position), header.size as u32)

@@ -1,12 +1,13 @@
-//! The first read of old batches in this life: into buffers, checked where they lie, and sent from there.
+//! The first read of old batches since startup, which reads them into buffers, validates them in place and
+//! serves them from there (decision 0007).
 //!
-//! While commits are frequent ([`commit_rate`](crate::commit_rate)) it goes past the page cache: it costs no copy and no page
-//! of the cache, and the device is asked for little at a time, so that commits beside it do not wait. Otherwise it goes
-//! through the page cache, for which the kernel reads ahead, and the next reader finds it there. What is read a second time
-//! goes through the page cache anyway ([`reader`](crate::read::reader)).
+//! While commits are frequent (see [`commit_rate`](crate::commit_rate)), it uses direct I/O. That avoids a
+//! copy and page cache usage, and keeps device requests small so that commits are not delayed. Otherwise it
+//! uses the page cache, which provides readahead and serves the next reader. Later reads always use the page
+//! cache (see [`reader`](crate::read::reader)).
 //!
-//! Readers may be slow, and hold what was read for them: the reactor has only so many buffers for it
-//! ([`reactor::read_buffer`]). When none is left, the rest is read through the page cache, too. Decision 0007.
+//! Slow consumers can hold buffers for a long time, and the reactor has only a limited number
+//! ([`reactor::read_buffer`]). When none is left, the rest is read through the page cache.
 
 use std::ops::Range;
 
@@ -17,19 +18,20 @@ use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
 use super::segment_reader::SegmentReader;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, FIRST_READ_BUFFERS_MAX};
-use crate::shard_state::cold_segments::Checked;
+use crate::shard_state::cold_segments::ValidatedRange;
 
-/// What was read.
+/// The result of a first read.
 pub(crate) struct FirstRead {
-    /// Whole, checked batches in order.
+    /// Whole, validated batches, in order.
     pub(crate) parts: Vec<Bytes>,
-    /// Where they end in the segment.
+    /// The segment position at which the batches end.
     pub(crate) end: u64,
-    /// What follows in the range is the beginning of a batch that does not end in it.
-    pub(crate) cut: bool,
+    /// Whether the rest of the range is the start of a batch that extends beyond it.
+    pub(crate) has_partial_batch: bool,
 }
 
-/// Reads a range of a segment's file that begins with a batch, at `base_offset`, as far as there are buffers.
+/// Reads and validates a range of a segment file, as far as buffers are available. The range must start with
+/// the batch at `base_offset`.
 pub(crate) async fn read(
     reader: &SegmentReader<'_>,
     file: &File,
@@ -38,71 +40,75 @@ pub(crate) async fn read(
 ) -> Result<FirstRead, StorageError> {
     let mut rope = Rope { begin: range.start / BLOCK * BLOCK, length: 0, buffers: Vec::new() };
     let (mut position, mut expected) = (range.start, base_offset);
-    let cut = loop {
+    let has_partial_batch = loop {
         match rope.batch(reader, position, range.end)? {
-            Batch::Whole(header) => {
-                reader.vet(position, &header, Some(expected))?;
-                let checked = header.verify_crc_of(rope.pieces(position..position + header.size as u64));
-                checked.map_err(|error| reader.damaged(position, &error))?;
+            NextBatch::Whole(header) => {
+                reader.check_header(position, &header, Some(expected))?;
+                let checked = header.verify_crc_chunks(rope.pieces(position..position + header.size as u64));
+                checked.map_err(|error| reader.corruption(position, &error))?;
                 (position, expected) = (position + header.size as u64, header.next_offset());
-                reader.note_checked(Checked { from: range.start, to: position, next_offset: expected });
+                reader.mark_validated(ValidatedRange {
+                    from: range.start,
+                    to: position,
+                    next_offset: expected,
+                });
                 if reactor::should_yield() {
                     reactor::yield_now().await;
                 }
             }
-            Batch::Cut => break true,
-            Batch::More => {
+            NextBatch::Partial => break true,
+            NextBatch::NeedMore => {
                 if rope.buffers.len() == FIRST_READ_BUFFERS_MAX {
                     break false;
                 }
                 let Some(buffer) = reactor::read_buffer().await else { break false };
                 let from = rope.begin + rope.length as u64;
-                let left = (range.end - from).next_multiple_of(BLOCK);
-                let wanted = buffer.remaining().min(left as usize);
-                let (read, buffer) = file.read_fixed(buffer, wanted, from).await;
-                let read = read.map_err(|cause| reader.failed(cause))?;
-                if from + (read as u64) < range.end.min(from + wanted as u64) {
-                    return Err(reader.damaged(from + read as u64, &"the file ends"));
+                let remaining = (range.end - from).next_multiple_of(BLOCK);
+                let length = buffer.remaining().min(remaining as usize);
+                let (read, buffer) = file.read_fixed(buffer, length, from).await;
+                let read = read.map_err(|cause| reader.read_error(cause))?;
+                if from + (read as u64) < range.end.min(from + length as u64) {
+                    return Err(reader.corruption(from + read as u64, &"unexpected end of file"));
                 }
-                rope.length += wanted;
+                rope.length += length;
                 rope.buffers.push(buffer.freeze());
             }
-            Batch::End => break false,
+            NextBatch::End => break false,
         }
     };
-    Ok(FirstRead { parts: rope.shared(range.start..position), end: position, cut })
+    Ok(FirstRead { parts: rope.slices(range.start..position), end: position, has_partial_batch })
 }
 
-/// What there is at a position.
-enum Batch {
+/// What the buffers hold at a given position.
+enum NextBatch {
     Whole(BatchHeader),
-    /// More has to be read to know.
-    More,
-    /// It goes on beyond the range.
-    Cut,
-    /// Nothing.
+    /// More data must be read first.
+    NeedMore,
+    /// The batch extends beyond the range.
+    Partial,
+    /// The range has ended.
     End,
 }
 
-/// Buffers that hold consecutive bytes of a file.
+/// A sequence of buffers that hold consecutive bytes of a file.
 struct Rope {
-    /// Where they begin in the file.
+    /// The file position of the first buffer.
     begin: u64,
     length: usize,
     buffers: Vec<Bytes>,
 }
 
 impl Rope {
-    fn batch(&self, reader: &SegmentReader<'_>, position: u64, end: u64) -> Result<Batch, StorageError> {
+    fn batch(&self, reader: &SegmentReader<'_>, position: u64, end: u64) -> Result<NextBatch, StorageError> {
         if position == end {
-            return Ok(Batch::End);
+            return Ok(NextBatch::End);
         }
         if end - position < HEADER_LEN as u64 {
-            return Ok(Batch::Cut);
+            return Ok(NextBatch::Partial);
         }
-        let known = end.min(self.begin + self.length as u64);
-        if known < position + HEADER_LEN as u64 {
-            return Ok(Batch::More);
+        let buffered_end = end.min(self.begin + self.length as u64);
+        if buffered_end < position + HEADER_LEN as u64 {
+            return Ok(NextBatch::NeedMore);
         }
         let mut bytes = [0; HEADER_LEN];
         let mut at = 0;
@@ -110,16 +116,16 @@ impl Rope {
             bytes[at..at + piece.len()].copy_from_slice(piece);
             at += piece.len();
         }
-        let header = BatchHeader::peek(&bytes).map_err(|error| reader.damaged(position, &error))?;
+        let header = BatchHeader::peek(&bytes).map_err(|error| reader.corruption(position, &error))?;
         Ok(match position + header.size as u64 {
-            batch_end if batch_end > end => Batch::Cut,
-            batch_end if batch_end > known => Batch::More,
-            _ => Batch::Whole(header),
+            batch_end if batch_end > end => NextBatch::Partial,
+            batch_end if batch_end > buffered_end => NextBatch::NeedMore,
+            _ => NextBatch::Whole(header),
         })
     }
 
-    /// Which buffers have a range, and where in them.
-    fn places(&self, range: Range<u64>) -> impl Iterator<Item = (&Bytes, Range<usize>)> {
+    /// Returns the buffers that overlap a file range, each with the overlapping range within it.
+    fn overlapping(&self, range: Range<u64>) -> impl Iterator<Item = (&Bytes, Range<usize>)> {
         let (from, to) = ((range.start - self.begin) as usize, (range.end - self.begin) as usize);
         let mut begin = 0;
         self.buffers.iter().filter_map(move |buffer| {
@@ -131,10 +137,10 @@ impl Rope {
     }
 
     fn pieces(&self, range: Range<u64>) -> impl Iterator<Item = &[u8]> {
-        self.places(range).map(|(buffer, within)| &buffer[within])
+        self.overlapping(range).map(|(buffer, within)| &buffer[within])
     }
 
-    fn shared(&self, range: Range<u64>) -> Vec<Bytes> {
-        self.places(range).map(|(buffer, within)| buffer.slice(within)).collect()
+    fn slices(&self, range: Range<u64>) -> Vec<Bytes> {
+        self.overlapping(range).map(|(buffer, within)| buffer.slice(within)).collect()
     }
 }

@@ -1,10 +1,10 @@
-//! The two index files of a finished segment: Kafka's entries, and a trailer by which damage is seen.
+//! The two index files of a finalized segment, which hold Kafka's entries followed by a checksummed trailer.
 //!
 //! ```text
-//! entries, then the trailer: 12 bytes 0xff | magic "CLix" | length of the entries u32 | crc u32 (of the entries)
+//! entries | 12 bytes 0xff | magic "CLix" | length of the entries u32 | crc of the entries u32
 //! ```
 //!
-//! Whatever is wrong with a file, a missing trailer too, is answered by making both again from the segment.
+//! If either file is invalid in any way, including a missing trailer, both are rebuilt from the segment.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use reactor::{File, OpenOptions};
 
 use crate::error::StorageError;
-use crate::limits::INDEX_ENTRIES_A_STEP;
+use crate::limits::INDEX_ENTRIES_PER_STEP;
 use crate::log_state::offset_index::{self, IndexBounds, OffsetIndex};
 use crate::log_state::time_index::{self, TimeIndex};
 use crate::shard_state::cold_segments::{ColdIndexes, segment_path};
@@ -24,7 +24,7 @@ const TRAILER_BYTES: usize = 24;
 
 const EXTENSIONS: [&str; 2] = ["index", "timeindex"];
 
-/// Writes both files. They and their names are the caller's to make durable.
+/// Writes both index files. The caller must sync them and their directory.
 pub(crate) async fn write(
     dir: &Path,
     segment: SegmentId,
@@ -34,16 +34,16 @@ pub(crate) async fn write(
     let mut files = Vec::with_capacity(EXTENSIONS.len());
     let mut content = [offsets.len() * offset_index::ENTRY_BYTES, times.len() * time_index::ENTRY_BYTES]
         .map(|bytes| Vec::with_capacity(bytes + TRAILER_BYTES));
-    for entries in offsets.entries().chunks(INDEX_ENTRIES_A_STEP) {
+    for entries in offsets.entries().chunks(INDEX_ENTRIES_PER_STEP) {
         offset_index::encode(entries, &mut content[0]);
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
-    for entries in times.entries().chunks(INDEX_ENTRIES_A_STEP) {
+    for entries in times.entries().chunks(INDEX_ENTRIES_PER_STEP) {
         time_index::encode(entries, &mut content[1]);
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
     for (extension, mut content) in EXTENSIONS.into_iter().zip(content) {
-        seal(&mut content);
+        append_trailer(&mut content);
         let path = segment_path(dir, segment, extension);
         let options = OpenOptions::new().write(true).create(true).truncate(true);
         let file = File::open(&path, &options).await.map_err(StorageError::io("open", &path))?;
@@ -53,7 +53,7 @@ pub(crate) async fn write(
     Ok(files)
 }
 
-/// Removes both files, if they are there.
+/// Removes both index files, if they exist.
 pub(crate) async fn remove(dir: &Path, segment: SegmentId) -> Result<(), StorageError> {
     for path in EXTENSIONS.map(|extension| segment_path(dir, segment, extension)) {
         match reactor::fs::remove_file(&path).await {
@@ -66,7 +66,7 @@ pub(crate) async fn remove(dir: &Path, segment: SegmentId) -> Result<(), Storage
     Ok(())
 }
 
-/// Makes the content of both files durable.
+/// Syncs the content of both index files.
 pub(crate) async fn sync(dir: &Path, segment: SegmentId, files: Vec<File>) -> Result<(), StorageError> {
     for (extension, file) in EXTENSIONS.into_iter().zip(files) {
         let path = segment_path(dir, segment, extension);
@@ -75,7 +75,7 @@ pub(crate) async fn sync(dir: &Path, segment: SegmentId, files: Vec<File>) -> Re
     Ok(())
 }
 
-/// The indexes from their files; `None` when one is missing, damaged or not of this segment.
+/// Reads both index files. Returns `None` if either is missing, corrupt or outside `bounds`.
 pub(crate) async fn read(dir: &Path, segment: SegmentId, bounds: IndexBounds) -> Option<ColdIndexes> {
     let entries_max = bounds.segment_bytes as usize / wire::kafka::record_batch::HEADER_LEN + 1;
     let file = |extension| segment_path(dir, segment, extension);
@@ -86,7 +86,7 @@ pub(crate) async fn read(dir: &Path, segment: SegmentId, bounds: IndexBounds) ->
     Some(ColdIndexes { offsets, times })
 }
 
-/// A small file's content; `None` when it is missing or its entries are longer than `length_max`.
+/// Reads a whole index file. Returns `None` if it is unreadable or its entries exceed `length_max` bytes.
 async fn read_all(path: PathBuf, length_max: usize) -> Option<BytesMut> {
     let file = File::open(&path, &OpenOptions::new().read(true)).await.ok()?;
     let length = usize::try_from(file.size().await.ok()?).ok()?;
@@ -97,7 +97,7 @@ async fn read_all(path: PathBuf, length_max: usize) -> Option<BytesMut> {
     (read.ok()? == length).then_some(bytes)
 }
 
-fn seal(content: &mut Vec<u8>) {
+fn append_trailer(content: &mut Vec<u8>) {
     let (length, crc) = (content.len() as u32, crc32c::crc32c(content));
     content.extend_from_slice(&ONES);
     content.extend_from_slice(MAGIC);
@@ -105,11 +105,11 @@ fn seal(content: &mut Vec<u8>) {
     content.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The entries of a file; `None` when its trailer is not theirs.
+/// Returns the entries of a file, or `None` if its trailer does not match them.
 fn entries(content: &[u8]) -> Option<&[u8]> {
     let (entries, _) = content.split_last_chunk::<TRAILER_BYTES>()?;
     let mut sealed = entries.to_vec();
-    seal(&mut sealed);
+    append_trailer(&mut sealed);
     (sealed == content).then_some(entries)
 }
 
@@ -134,14 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_or_a_cut_is_seen_in_either_file() {
+    fn bit_flip_or_truncation_is_detected() {
         let (offsets, times) = sample();
         let mut bytes = [Vec::new(), Vec::new()];
         offsets.encode(&mut bytes[0]);
         times.encode(&mut bytes[1]);
         for (which, mut bytes) in bytes.into_iter().enumerate() {
             let plain = bytes.clone();
-            seal(&mut bytes);
+            append_trailer(&mut bytes);
             assert_eq!(entries(&bytes), Some(&plain[..]));
             for length in 0..bytes.len() {
                 assert_eq!(entries(&bytes[..length]), None, "file {which}, cut at {length}");

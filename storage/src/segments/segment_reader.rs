@@ -1,209 +1,218 @@
-//! Reading a segment's bytes and walking its batches, from memory where the tail has them, else from the file.
+//! Reads a segment's bytes and scans its batches, from the tail cache where possible and otherwise from the
+//! file.
 
 use bytes::{Bytes, BytesMut};
 use reactor::File;
-use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, CrcSteps, HEADER_LEN};
+use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN, IncrementalCrc};
 
 use crate::error::StorageError;
-use crate::limits::{BATCH_BYTES_MAX, CHECK_BYTES, WALK_BYTES};
-use crate::shard_state::cold_segments::{Checked, Way, segment_path};
+use crate::limits::{BATCH_BYTES_MAX, HEADER_SCAN_BYTES, VALIDATION_READ_BYTES};
+use crate::shard_state::cold_segments::{ReadMode, ValidatedRange, segment_path};
 use crate::shard_state::handle::Log;
 use crate::types::{Offset, SegmentId};
 
-/// Reads one segment up to an end that was looked up by the caller.
+/// A buffered reader for one segment, up to an end position chosen by the caller.
 pub(crate) struct SegmentReader<'a> {
     log: &'a Log,
     segment_id: SegmentId,
     end: u64,
     file: Option<File>,
-    /// What was read last, and where it begins.
+    /// The position and content of the most recent read.
     window: (u64, Bytes),
-    /// Bytes read at once.
-    ahead: usize,
+    /// The number of bytes to read at once.
+    read_size: usize,
 }
 
 impl<'a> SegmentReader<'a> {
     pub(crate) fn new(log: &'a Log, segment_id: SegmentId, end: u64) -> Self {
-        Self { log, segment_id, end, file: None, window: (0, Bytes::new()), ahead: WALK_BYTES }
+        Self { log, segment_id, end, file: None, window: (0, Bytes::new()), read_size: HEADER_SCAN_BYTES }
     }
 
-    /// Reads so many bytes at once from now on.
-    pub(crate) fn read_ahead(&mut self, bytes: usize) {
-        self.ahead = bytes.max(WALK_BYTES);
+    /// Sets the number of bytes to read at once.
+    pub(crate) fn set_read_size(&mut self, bytes: usize) {
+        self.read_size = bytes.max(HEADER_SCAN_BYTES);
     }
 
-    /// Gives up what was read last, and the descriptor: thousands may wait for a turn.
-    pub(crate) fn forget(&mut self) {
+    /// Drops the buffer and the file descriptor. Call this before waiting for a permit, since thousands of
+    /// readers may be waiting.
+    pub(crate) fn release(&mut self) {
         self.file = None;
         self.window = (0, Bytes::new());
     }
 
-    /// The header of the batch at `position`, which begins at `expected` if that is known, as logs are dense. What a
-    /// batch's checksum leaves out is checked so: its offset, and its epoch by the log's history.
-    pub(crate) async fn following(
+    /// Returns the header of the batch at `position`, after checking it with [`Self::check_header`].
+    pub(crate) async fn next_header(
         &mut self,
         position: u64,
         expected: Option<i64>,
     ) -> Result<BatchHeader, StorageError> {
         let header = self.header(position).await?;
-        self.vet(position, &header, expected)?;
+        self.check_header(position, &header, expected)?;
         Ok(header)
     }
 
-    /// See [`following`](Self::following).
-    pub(crate) fn vet(
+    /// Checks the fields that a batch's CRC does not cover: the base offset against `expected`, if known, and
+    /// the leader epoch against the log's history. Logs have no offset gaps.
+    pub(crate) fn check_header(
         &self,
         position: u64,
         header: &BatchHeader,
         expected: Option<i64>,
     ) -> Result<(), StorageError> {
         if let Some(expected) = expected.filter(|expected| *expected != header.base_offset) {
-            let what = format!("a batch begins at offset {}, not at {expected}", header.base_offset);
-            return Err(self.damaged(position, &what));
+            let reason = format!("batch starts at offset {}, expected {expected}", header.base_offset);
+            return Err(self.corruption(position, &reason));
         }
         let epoch = self.log.cell.core.borrow().epochs.epoch_at(Offset(header.base_offset));
         if let Some(epoch) = epoch.filter(|epoch| epoch.0 != header.partition_leader_epoch) {
-            let what = format!("a batch has epoch {}, not {epoch}", header.partition_leader_epoch);
-            return Err(self.damaged(position, &what));
+            let reason =
+                format!("batch has leader epoch {}, expected {epoch}", header.partition_leader_epoch);
+            return Err(self.corruption(position, &reason));
         }
         Ok(())
     }
 
-    /// As [`following`](Self::following), of a batch whose checksum was found right in this life too.
-    pub(crate) async fn checked(
+    /// Like [`Self::next_header`], but also verifies the batch's CRC unless that has been done since startup.
+    pub(crate) async fn validated_header(
         &mut self,
         position: u64,
         expected: Option<i64>,
     ) -> Result<BatchHeader, StorageError> {
-        let header = self.following(position, expected).await?;
+        let header = self.next_header(position, expected).await?;
         let (id, end) = (self.log.cell.id, position + header.size as u64);
         let cold = &self.log.store.cold;
         if self.is_in_file(position)
-            && cold.checked_from(id, self.segment_id, position).is_none_or(|checked| checked.to < end)
+            && cold.validated_range(id, self.segment_id, position).is_none_or(|checked| checked.to < end)
         {
-            self.check(position, &header).await?;
-            self.note_checked(Checked { from: position, to: end, next_offset: header.next_offset() });
+            self.verify_crc(position, &header).await?;
+            self.mark_validated(ValidatedRange {
+                from: position,
+                to: end,
+                next_offset: header.next_offset(),
+            });
         }
         Ok(header)
     }
 
-    /// For a header that is the reason to give nothing of its batch: no consumer could see that it has rotted since it was checked.
-    pub(crate) async fn check_anew(
+    /// Verifies a batch's CRC even if it was verified before. Use this when the header is the reason not to
+    /// return the batch, because no consumer could then notice that it has become corrupt.
+    pub(crate) async fn revalidate(
         &mut self,
         position: u64,
         header: &BatchHeader,
     ) -> Result<(), StorageError> {
-        if self.is_in_file(position) { self.check(position, header).await } else { Ok(()) }
+        if self.is_in_file(position) { self.verify_crc(position, header).await } else { Ok(()) }
     }
 
-    /// What lies in memory has never been on a disk that it came from.
+    /// Returns whether `position` has to be read from the file. Data in the tail cache needs no validation.
     fn is_in_file(&self, position: u64) -> bool {
         let core = self.log.cell.core.borrow();
-        core.memory(self.segment_id, position, position + 1).is_empty()
+        core.cached_bytes(self.segment_id, position, position + 1).is_empty()
     }
 
-    /// The header of the batch at `position`.
+    /// Returns the header of the batch at `position`.
     pub(crate) async fn header(&mut self, position: u64) -> Result<BatchHeader, StorageError> {
         let length = (self.end.saturating_sub(position)).min(HEADER_LEN as u64) as usize;
-        let bytes = self.bytes(position, length, self.ahead).await?;
-        let header = BatchHeader::peek(&bytes).map_err(|error| self.damaged(position, &error))?;
+        let bytes = self.bytes(position, length, self.read_size).await?;
+        let header = BatchHeader::peek(&bytes).map_err(|error| self.corruption(position, &error))?;
         if header.size as u64 > self.end - position {
-            return Err(self.damaged(position, &"a batch is longer than its segment"));
+            return Err(self.corruption(position, &"batch extends beyond the end of the segment"));
         }
         Ok(header)
     }
 
-    /// The batch at `position` whose header is `header`, and its checksum is right.
+    /// Returns the batch at `position`, whose header is `header`, after verifying its CRC.
     pub(crate) async fn batch(&mut self, position: u64, header: &BatchHeader) -> Result<Bytes, StorageError> {
         if header.size > BATCH_BYTES_MAX {
-            return Err(self.damaged(position, &"a batch is longer than any can be"));
+            return Err(self.corruption(position, &"batch exceeds the maximum batch size"));
         }
-        if header.size > CHECK_BYTES {
+        if header.size > VALIDATION_READ_BYTES {
             let mut whole = BytesMut::with_capacity(header.size);
-            self.go_through(position, header, |step| whole.extend_from_slice(step)).await?;
+            self.stream_batch(position, header, |step| whole.extend_from_slice(step)).await?;
             return Ok(whole.freeze());
         }
-        let bytes = self.bytes(position, header.size, self.ahead).await?;
-        header.verify_crc(&bytes).map_err(|error| self.damaged(position, &error))?;
+        let bytes = self.bytes(position, header.size, self.read_size).await?;
+        header.verify_crc(&bytes).map_err(|error| self.corruption(position, &error))?;
         Ok(bytes)
     }
 
-    /// Whether the checksum of the batch at `position` is right. Holds no more than a step of it.
-    async fn check(&mut self, position: u64, header: &BatchHeader) -> Result<(), StorageError> {
-        if header.size > CHECK_BYTES {
-            self.go_through(position, header, |_| {}).await
+    /// Verifies the CRC of the batch at `position`, holding only one step of it in memory.
+    async fn verify_crc(&mut self, position: u64, header: &BatchHeader) -> Result<(), StorageError> {
+        if header.size > VALIDATION_READ_BYTES {
+            self.stream_batch(position, header, |_| {}).await
         } else {
             self.batch(position, header).await.map(drop)
         }
     }
 
-    /// Gives `take` the bytes of a large batch in steps, between which others have their turn.
-    async fn go_through(
+    /// Passes a large batch to `visit` in steps, yielding in between, and verifies its CRC.
+    async fn stream_batch(
         &mut self,
         position: u64,
         header: &BatchHeader,
-        mut take: impl FnMut(&[u8]),
+        mut visit: impl FnMut(&[u8]),
     ) -> Result<(), StorageError> {
-        let (mut crc, mut at) = (CrcSteps::default(), 0);
+        let (mut crc, mut at) = (IncrementalCrc::default(), 0);
         while at < header.size {
-            let length = (header.size - at).min(CHECK_BYTES);
+            let length = (header.size - at).min(VALIDATION_READ_BYTES);
             let step = self.bytes(position + at as u64, length, length).await?;
-            crc.take(&step[CRC_COVERS_FROM.saturating_sub(at).min(length)..]);
-            take(&step);
+            crc.update(&step[CRC_COVERS_FROM.saturating_sub(at).min(length)..]);
+            visit(&step);
             at += length;
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
-        self.forget();
-        crc.finish(header).map_err(|error| self.damaged(position, &error))
+        self.release();
+        crc.finish(header).map_err(|error| self.corruption(position, &error))
     }
 
-    /// These batches were found right.
-    pub(crate) fn note_checked(&self, checked: Checked) {
-        self.log.store.cold.note_checked(self.log.cell.id, self.segment_id, checked);
+    /// Records that a range of batches has been validated.
+    pub(crate) fn mark_validated(&self, range: ValidatedRange) {
+        self.log.store.cold.mark_validated(self.log.cell.id, self.segment_id, range);
     }
 
-    /// The segment's file for a first read: past the page cache while commits are frequent.
+    /// Opens the segment's file for a first read, with direct I/O while commits are frequent.
     pub(crate) async fn file_for_first_read(&self) -> Result<File, StorageError> {
-        let frequent = self.log.store.options.commit_marks.are_frequent(reactor::now());
-        let way = if frequent { Way::Direct } else { Way::Send };
-        self.log.store.cold.file(self.log, self.segment_id, way).await
+        let frequent = self.log.store.options.commit_activity.is_frequent(reactor::now());
+        let mode = if frequent { ReadMode::Direct } else { ReadMode::Sequential };
+        self.log.store.cold.file(self.log, self.segment_id, mode).await
     }
 
-    /// Up to where the batches from `position` on were found right in this life.
-    pub(crate) fn checked_from(&self, position: u64) -> Option<Checked> {
-        self.log.store.cold.checked_from(self.log.cell.id, self.segment_id, position)
+    /// Returns the range that contains `position` and has been validated since startup, if any.
+    pub(crate) fn validated_range(&self, position: u64) -> Option<ValidatedRange> {
+        self.log.store.cold.validated_range(self.log.cell.id, self.segment_id, position)
     }
 
-    /// What is wrong with this segment, and where.
-    pub(crate) fn damaged(&self, position: u64, what: &dyn std::fmt::Display) -> StorageError {
+    /// Returns a corruption error for a position in this segment.
+    pub(crate) fn corruption(&self, position: u64, reason: &dyn std::fmt::Display) -> StorageError {
         let dir = self.log.store.log_dir(self.log.cell.id, &self.log.name());
         StorageError::corrupt(
             segment_path(&dir, self.segment_id, "log"),
-            format!("at position {position}: {what}"),
+            format!("at position {position}: {reason}"),
         )
     }
 
-    /// `length` bytes at `position`, reading up to `ahead` of them at once.
-    async fn bytes(&mut self, position: u64, length: usize, ahead: usize) -> Result<Bytes, StorageError> {
+    /// Returns `length` bytes at `position`, reading up to `read_size` bytes at once.
+    async fn bytes(&mut self, position: u64, length: usize, read_size: usize) -> Result<Bytes, StorageError> {
         let end = position + length as u64;
         let (start, window) = (self.window.0, &self.window.1);
         if position >= start && end <= start + window.len() as u64 {
             return Ok(window.slice((position - start) as usize..(end - start) as usize));
         }
-        let wanted = self.end.min(position + ahead.max(length) as u64);
+        let read_end = self.end.min(position + read_size.max(length) as u64);
         loop {
             let file_end = self.file_end()?;
-            let in_memory = join(self.log.cell.core.borrow().memory(self.segment_id, position, wanted));
+            let in_memory =
+                join(self.log.cell.core.borrow().cached_bytes(self.segment_id, position, read_end));
             let window = if in_memory.len() >= length {
                 in_memory
             } else {
-                let from_file = self.read_file(position, wanted.min(file_end)).await?;
+                let from_file = self.read_file(position, read_end.min(file_end)).await?;
                 if from_file.len() >= length {
                     from_file
                 } else {
-                    // The batch begins in the file and goes on in memory.
+                    // The range starts in the file and continues in memory.
                     let split = position + from_file.len() as u64;
-                    let parts = self.log.cell.core.borrow().memory(self.segment_id, split, wanted);
+                    let parts = self.log.cell.core.borrow().cached_bytes(self.segment_id, split, read_end);
                     join([vec![from_file], parts].concat())
                 }
             };
@@ -211,18 +220,18 @@ impl<'a> SegmentReader<'a> {
                 self.window = (position, window.clone());
                 return Ok(window.slice(..length));
             }
-            // While the file was read, writeback may have brought into it what memory then gave up.
+            // Retry if writeback has moved the data from memory to the file during the read.
             if self.file_end()? == file_end {
-                return Err(self.damaged(position, &"bytes are missing"));
+                return Err(self.corruption(position, &"bytes are missing"));
             }
         }
     }
 
-    /// How far the file has the segment's bytes.
+    /// Returns how many of the segment's bytes are in its file.
     fn file_end(&self) -> Result<u64, StorageError> {
         let core = self.log.cell.core.borrow();
         let segment = core.segment(self.segment_id).ok_or(StorageError::Gone)?;
-        Ok(segment.written.max(segment.safe))
+        Ok(segment.written.max(segment.synced))
     }
 
     async fn read_file(&mut self, position: u64, end: u64) -> Result<Bytes, StorageError> {
@@ -231,17 +240,17 @@ impl<'a> SegmentReader<'a> {
         }
         let file = match &self.file {
             Some(file) => file.clone(),
-            None => self.log.store.cold.file(self.log, self.segment_id, Way::Walk).await?,
+            None => self.log.store.cold.file(self.log, self.segment_id, ReadMode::HeaderScan).await?,
         };
         self.file = Some(file.clone());
         let length = (end - position) as usize;
         let (read, bytes) = file.read_at(BytesMut::with_capacity(length), length, position).await;
-        read.map_err(|cause| self.failed(cause))?;
+        read.map_err(|cause| self.read_error(cause))?;
         Ok(bytes.freeze())
     }
 
-    /// A read of the file that failed.
-    pub(crate) fn failed(&self, cause: std::io::Error) -> StorageError {
+    /// Wraps an I/O error from reading the segment's file.
+    pub(crate) fn read_error(&self, cause: std::io::Error) -> StorageError {
         let dir = self.log.store.log_dir(self.log.cell.id, &self.log.name());
         StorageError::io("read", segment_path(&dir, self.segment_id, "log"))(cause)
     }

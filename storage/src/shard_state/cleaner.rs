@@ -1,34 +1,36 @@
-//! Which logs of a shard are compacted, and what that may take.
+//! The log cleaner's state for one shard: its configuration, the compacted logs, and the replaced segments
+//! that are still open.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
 use reactor::{Instant, SharedFile};
 
-use crate::limits::REPLACED_KEPT_MAX;
+use crate::limits::REPLACED_SEGMENTS_MAX;
 use crate::options::{CleanerConfig, LogConfig};
 use crate::types::{LogId, SegmentId, Timestamp};
 
-/// See the module.
+/// The compaction state shared by a shard's logs and its cleaner task.
 #[derive(Default)]
 pub(crate) struct Cleaner {
-    /// Without one nothing is compacted.
+    /// The cleaner's configuration. `None` disables compaction.
     pub(crate) config: Cell<Option<CleanerConfig>>,
-    /// Some may be deleted, or compacted no more. A shard without any never looks.
+    /// The compacted logs. It may include logs that have since been deleted or reconfigured. The task stays
+    /// idle while it is empty.
     pub(crate) logs: RefCell<BTreeSet<LogId>>,
-    /// Tells its task of the first log, of other settings, and that the store is closed.
-    pub(crate) news: Notify,
-    /// See [`Store::trust_settings_until`](crate::Store::trust_settings_until).
-    pub(crate) trusted_until: Cell<Option<(Instant, Timestamp)>>,
-    /// Oldest first.
-    replaced: RefCell<VecDeque<Replaced>>,
+    /// Wakes the cleaner task for the first compacted log, a configuration change or shutdown.
+    pub(crate) wake: Notify,
+    /// See [`Store::set_config_lease`](crate::Store::set_config_lease).
+    pub(crate) config_lease: Cell<Option<(Instant, Timestamp)>>,
+    /// The replaced segments that are still open, oldest first.
+    replaced: RefCell<VecDeque<ReplacedSegment>>,
 }
 
-/// The file of a segment whose place another has taken, for answers that are on their way. Its batches were checked by the pass, and its name
-/// may be gone.
-pub(crate) struct Replaced {
+/// A segment replaced by compaction, kept open for in-flight fetch responses. The pass has validated its
+/// batches, and the file may already be unlinked.
+pub(crate) struct ReplacedSegment {
     pub(crate) log: LogId,
     pub(crate) segment: SegmentId,
     pub(crate) file: SharedFile,
@@ -37,42 +39,45 @@ pub(crate) struct Replaced {
 }
 
 impl Cleaner {
-    /// Whether retention and compaction may remove records now.
-    pub(crate) fn trusts_settings(&self) -> bool {
-        self.trusted_until.get().is_none_or(|(steady, wall)| {
-            reactor::now() < steady
-                && (reactor::wall_clock_ms() < wall.0 || planted(Planted::LeaseOutlivesJump))
+    /// Returns whether the configuration lease is valid, so that retention and compaction may remove records.
+    pub(crate) fn has_config_lease(&self) -> bool {
+        self.config_lease.get().is_none_or(|(monotonic, wall)| {
+            reactor::now() < monotonic
+                && (reactor::wall_clock_ms() < wall.0 || is_injected(InjectedBug::LeaseOutlivesJump))
         })
     }
 
-    pub(crate) fn keep_replaced(&self, new: Replaced) {
-        let mut all = self.replaced.borrow_mut();
-        if all.len() == REPLACED_KEPT_MAX {
-            all.pop_front();
+    pub(crate) fn keep_replaced(&self, new: ReplacedSegment) {
+        let mut replaced = self.replaced.borrow_mut();
+        if replaced.len() == REPLACED_SEGMENTS_MAX {
+            replaced.pop_front();
         }
-        all.push_back(new);
+        replaced.push_back(new);
     }
 
     pub(crate) fn replaced(&self, log: LogId, segment: SegmentId) -> Option<SharedFile> {
-        let all = self.replaced.borrow();
-        all.iter().find(|known| (known.log, known.segment) == (log, segment)).map(|known| known.file.clone())
+        let replaced = self.replaced.borrow();
+        replaced
+            .iter()
+            .find(|entry| (entry.log, entry.segment) == (log, segment))
+            .map(|entry| entry.file.clone())
     }
 
-    /// Of the disk, which they hold.
+    /// Returns the disk space held by replaced segments.
     pub(crate) fn replaced_bytes(&self) -> u64 {
-        self.replaced.borrow().iter().map(|known| known.bytes).sum()
+        self.replaced.borrow().iter().map(|entry| entry.bytes).sum()
     }
 
-    /// Their space is free then.
-    pub(crate) fn close_replaced(&self, goes: impl Fn(&Replaced) -> bool) {
-        self.replaced.borrow_mut().retain(|known| !goes(known));
+    /// Closes the replaced segments that match `should_close`, which frees their space.
+    pub(crate) fn close_replaced(&self, should_close: impl Fn(&ReplacedSegment) -> bool) {
+        self.replaced.borrow_mut().retain(|entry| !should_close(entry));
     }
 
-    /// A log has got these settings.
-    pub(crate) fn note(&self, id: LogId, config: &LogConfig) {
+    /// Registers a log with the cleaner if its new configuration enables compaction.
+    pub(crate) fn register(&self, id: LogId, config: &LogConfig) {
         let mut logs = self.logs.borrow_mut();
         if config.compaction.is_some() && logs.insert(id) && logs.len() == 1 {
-            self.news.notify_one();
+            self.wake.notify_one();
         }
     }
 }

@@ -1,21 +1,21 @@
-//! Descriptors and indexes of segments that somebody reads, the most recently used ones.
+//! An LRU cache of file descriptors, indexes and validated ranges for the segments being read.
 //!
-//! Readers use the page cache, so these descriptors are separate from those of writeback. A segment that is unlinked
-//! stays readable for who got its file before. The indexes of a finished segment are kept within a
-//! budget, of large ones not every entry.
+//! Readers use the page cache, so these descriptors are separate from those of writeback. An unlinked segment
+//! stays readable for anyone who already has its file. The indexes of finalized segments are cached within a
+//! budget, and large ones are thinned.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use reactor::{File, Instant, OpenOptions, Pace};
+use reactor::{File, Instant, OpenOptions, YieldBudget};
 
 use super::handle::Log;
 use crate::error::StorageError;
 use crate::limits::{
-    CHECKED_RANGES_MAX, COLD_INDEX_BYTES_EACH, COLD_INDEX_BYTES_MAX, COLD_SEGMENTS_MAX, LOGS_STEP,
-    SHARD_INTERVAL_BYTES_MIN, SHORTAGE_LOGGED_EVERY,
+    COLD_INDEX_BYTES_MAX, COLD_INDEX_BYTES_PER_SEGMENT, COLD_SEGMENTS_MAX, FD_WARNING_INTERVAL,
+    LOGS_PER_STEP, SHARD_INTERVAL_BYTES_MIN, VALIDATED_RANGES_MAX,
 };
 use crate::log_state::offset_index::OffsetIndex;
 use crate::log_state::time_index::TimeIndex;
@@ -23,42 +23,41 @@ use crate::types::{LogId, SegmentId};
 
 type Key = (LogId, SegmentId);
 
-/// Both indexes of a finished segment.
+/// The offset and time indexes of a finalized segment.
 pub(crate) struct ColdIndexes {
     pub(crate) offsets: OffsetIndex,
     pub(crate) times: TimeIndex,
 }
 
-/// How a segment's file is read.
+/// How a segment file is opened for reading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Way {
-    /// Through the page cache, sent by the kernel, which reads ahead.
-    Send,
-    /// Through the page cache, a header here and there: the kernel would read megabytes ahead for it, and commits wait
-    /// behind them.
-    Walk,
-    /// Past the page cache.
+pub(crate) enum ReadMode {
+    /// Buffered, with readahead, for data that the kernel sends to a socket.
+    Sequential,
+    /// Buffered, without readahead, for scanning headers. Readahead would load megabytes and delay commits.
+    HeaderScan,
+    /// Direct I/O.
     Direct,
 }
 
 #[derive(Default)]
 struct Entry {
-    /// By [`Way`].
+    /// The open files, indexed by [`ReadMode`].
     files: [Option<File>; 3],
     indexes: Option<Rc<ColdIndexes>>,
-    /// The indexes were made from the batches in this life.
+    /// Whether the indexes have been rebuilt from the segment since startup.
     rebuilt: bool,
-    /// Whole batches that were found undamaged, ascending and apart.
-    checked: Vec<Checked>,
-    used: u64,
+    /// The validated ranges, ascending and disjoint.
+    validated: Vec<ValidatedRange>,
+    last_used: u64,
 }
 
-/// A range of a segment.
+/// A byte range of a segment that holds whole, validated batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Checked {
+pub(crate) struct ValidatedRange {
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// The offset at which the batch that begins there must begin.
+    /// The expected base offset of the batch that starts at `to`.
     pub(crate) next_offset: i64,
 }
 
@@ -67,84 +66,85 @@ struct State {
     entries: BTreeMap<Key, Entry>,
     index_bytes: usize,
     clock: u64,
-    /// The clock when idle files were looked for.
-    looked: u64,
+    /// The value of `clock` at the last check for idle files.
+    last_idle_check: u64,
 }
 
-/// See the module.
+/// A shard's cache of per-segment read state.
 pub(crate) struct ColdSegments {
     state: RefCell<State>,
-    /// When it was said that descriptors are short.
-    logged: Cell<Option<Instant>>,
+    /// When a shortage of file descriptors was last logged.
+    last_warning: Cell<Option<Instant>>,
 }
 
-/// Path of one of a segment's files: `log`, `index`, `timeindex`.
+/// Returns the path of a segment's `log`, `index` or `timeindex` file.
 pub(crate) fn segment_path(dir: &Path, segment_id: SegmentId, extension: &str) -> PathBuf {
     dir.join(format!("{}.{extension}", segment_id.file_stem()))
 }
 
 impl ColdSegments {
     pub(crate) fn new() -> Self {
-        Self { state: RefCell::default(), logged: Cell::new(None) }
+        Self { state: RefCell::default(), last_warning: Cell::new(None) }
     }
 
-    /// The file of a segment, opened in one of the ways.
+    /// Returns a segment's file opened in the given mode, from the cache if possible.
     pub(crate) async fn file(
         &self,
         log: &Log,
         segment_id: SegmentId,
-        way: Way,
+        mode: ReadMode,
     ) -> Result<File, StorageError> {
         let key = (log.cell.id, segment_id);
-        let opened = self.state.borrow_mut().touch(key).and_then(|entry| entry.files[way as usize].clone());
+        let opened = self.state.borrow_mut().touch(key).and_then(|entry| entry.files[mode as usize].clone());
         if let Some(file) = opened {
             return Ok(file);
         }
         let path = segment_path(&log.store.log_dir(key.0, &log.name()), segment_id, "log");
-        let options = OpenOptions::new().read(true).direct(way == Way::Direct);
+        let options = OpenOptions::new().read(true).direct(mode == ReadMode::Direct);
         let file = File::open(&path, &options).await.map_err(StorageError::io("open", &path))?;
-        if file.takes_of_the_last() {
+        if file.uses_reserved_descriptor() {
             self.state.borrow_mut().close_files();
-            // Whoever reads a file has its descriptor for as long as that takes; commits and checkpoints need the last.
-            if file.takes_of_writes() {
+            // A reader may hold a descriptor for a long time, so leave the last ones for commits and
+            // checkpoints.
+            if file.uses_write_reserved_descriptor() {
                 self.log_shortage(&path);
-                return Err(StorageError::last_descriptors(path));
+                return Err(StorageError::out_of_descriptors(path));
             }
         }
-        if way == Way::Walk {
-            file.no_read_ahead();
+        if mode == ReadMode::HeaderScan {
+            file.disable_read_ahead();
         }
-        self.state.borrow_mut().entry(key).files[way as usize] = Some(file.clone());
+        self.state.borrow_mut().entry(key).files[mode as usize] = Some(file.clone());
         Ok(file)
     }
 
     fn log_shortage(&self, path: &Path) {
-        if self.logged.get().is_none_or(|logged| logged.elapsed() >= SHORTAGE_LOGGED_EVERY) {
-            self.logged.set(Some(reactor::now()));
-            tracing::warn!(file = %path.display(), "old records wait for descriptors");
+        if self.last_warning.get().is_none_or(|logged| logged.elapsed() >= FD_WARNING_INTERVAL) {
+            self.last_warning.set(Some(reactor::now()));
+            tracing::warn!(file = %path.display(), "too few file descriptors to read old segments");
         }
     }
 
-    /// Closes the files that nobody has asked for since the call before.
+    /// Closes the files that have not been used since the previous call.
     pub(crate) async fn close_idle(&self) {
         let (since, keys) = {
             let state = &mut *self.state.borrow_mut();
             let keys: Vec<Key> = state.entries.keys().copied().collect();
-            (std::mem::replace(&mut state.looked, state.clock), keys)
+            (std::mem::replace(&mut state.last_idle_check, state.clock), keys)
         };
-        // Each takes two calls of the system.
-        let mut pace = Pace::every(LOGS_STEP);
+        // Closing each file takes two system calls.
+        let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
         for key in keys {
             if let Some(idle) =
-                self.state.borrow_mut().entries.get_mut(&key).filter(|entry| entry.used <= since)
+                self.state.borrow_mut().entries.get_mut(&key).filter(|entry| entry.last_used <= since)
             {
                 idle.files = Default::default();
             }
-            pace.step().await;
+            yield_budget.step().await;
         }
     }
 
-    /// Whether its indexes are at hand.
+    /// Returns whether a segment's indexes are cached.
     pub(crate) fn has_indexes(&self, log: &Log, segment_id: SegmentId) -> bool {
         self.state
             .borrow()
@@ -153,18 +153,18 @@ impl ColdSegments {
             .is_some_and(|entry| entry.indexes.is_some())
     }
 
-    /// The indexes of a segment, if they are at hand.
-    pub(crate) fn kept_indexes(&self, key: Key) -> Option<Rc<ColdIndexes>> {
+    /// Returns a segment's indexes if they are cached.
+    pub(crate) fn cached_indexes(&self, key: Key) -> Option<Rc<ColdIndexes>> {
         self.state.borrow_mut().touch(key).and_then(|entry| entry.indexes.clone())
     }
 
-    /// Its indexes are made from its batches now; says whether they were before in this life.
-    pub(crate) fn note_rebuilt(&self, key: Key) -> bool {
+    /// Marks a segment's indexes as rebuilt. Returns whether they were already marked.
+    pub(crate) fn mark_rebuilt(&self, key: Key) -> bool {
         std::mem::replace(&mut self.state.borrow_mut().entry(key).rebuilt, true)
     }
 
-    pub(crate) fn keep_indexes(&self, key: Key, indexes: ColdIndexes) -> Rc<ColdIndexes> {
-        let indexes = Rc::new(indexes.within(COLD_INDEX_BYTES_EACH));
+    pub(crate) fn cache_indexes(&self, key: Key, indexes: ColdIndexes) -> Rc<ColdIndexes> {
+        let indexes = Rc::new(indexes.thin_to(COLD_INDEX_BYTES_PER_SEGMENT));
         let mut state = self.state.borrow_mut();
         state.index_bytes += indexes.heap_bytes();
         let entry = state.entry(key);
@@ -174,34 +174,39 @@ impl ColdSegments {
         indexes
     }
 
-    /// Bytes of all indexes that are kept.
+    /// Returns the memory used by cached indexes.
     pub(crate) fn index_bytes(&self) -> usize {
         self.state.borrow().index_bytes
     }
 
-    /// The range around `position` that was found undamaged, if there is something behind it there.
-    pub(crate) fn checked_from(&self, log: LogId, segment_id: SegmentId, position: u64) -> Option<Checked> {
+    /// Returns the validated range that contains `position`, if any.
+    pub(crate) fn validated_range(
+        &self,
+        log: LogId,
+        segment_id: SegmentId,
+        position: u64,
+    ) -> Option<ValidatedRange> {
         let state = self.state.borrow();
-        let checked = &state.entries.get(&(log, segment_id))?.checked;
-        let after = checked.partition_point(|range| range.from <= position);
-        checked[..after].last().filter(|range| range.to > position).copied()
+        let ranges = &state.entries.get(&(log, segment_id))?.validated;
+        let after = ranges.partition_point(|range| range.from <= position);
+        ranges[..after].last().filter(|range| range.to > position).copied()
     }
 
-    /// Notes that whole batches were found undamaged.
-    pub(crate) fn note_checked(&self, log: LogId, segment_id: SegmentId, checked: Checked) {
-        note(&mut self.state.borrow_mut().entry((log, segment_id)).checked, checked);
+    /// Records that a range of batches has been validated.
+    pub(crate) fn mark_validated(&self, log: LogId, segment_id: SegmentId, range: ValidatedRange) {
+        insert_range(&mut self.state.borrow_mut().entry((log, segment_id)).validated, range);
     }
 
-    /// A segment's file is going to be unlinked, or its content replaced.
-    pub(crate) fn forget(&self, log: LogId, segment_id: SegmentId) {
+    /// Evicts a segment whose file is about to be unlinked or has changed.
+    pub(crate) fn evict(&self, log: LogId, segment_id: SegmentId) {
         self.state.borrow_mut().remove((log, segment_id));
     }
 
-    /// A log is gone.
-    pub(crate) fn forget_log(&self, log: LogId) {
+    /// Evicts all segments of a log.
+    pub(crate) fn evict_log(&self, log: LogId) {
         let mut state = self.state.borrow_mut();
-        let of_log = (log, SegmentId::default())..=(log, SegmentId::new(i64::MAX, u32::MAX));
-        let keys: Vec<Key> = state.entries.range(of_log).map(|(key, _)| *key).collect();
+        let key_range = (log, SegmentId::default())..=(log, SegmentId::new(i64::MAX, u32::MAX));
+        let keys: Vec<Key> = state.entries.range(key_range).map(|(key, _)| *key).collect();
         for key in keys {
             state.remove(key);
         }
@@ -209,8 +214,8 @@ impl ColdSegments {
 }
 
 impl ColdIndexes {
-    /// Leaves out entries until the others take no more than so many bytes.
-    fn within(mut self, bytes_max: usize) -> Self {
+    /// Thins the indexes until they use at most `bytes_max` bytes.
+    fn thin_to(mut self, bytes_max: usize) -> Self {
         let mut interval_bytes = SHARD_INTERVAL_BYTES_MIN;
         while self.heap_bytes() > bytes_max {
             self.offsets.thin(interval_bytes);
@@ -230,27 +235,30 @@ impl State {
         self.clock += 1;
         let clock = self.clock;
         let entry = self.entries.get_mut(&key)?;
-        entry.used = clock;
+        entry.last_used = clock;
         Some(entry)
     }
 
     fn entry(&mut self, key: Key) -> &mut Entry {
         self.clock += 1;
         if self.entries.len() >= COLD_SEGMENTS_MAX && !self.entries.contains_key(&key) {
-            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.used).map(|(key, _)| *key);
+            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.last_used).map(|(key, _)| *key);
             if let Some(oldest) = oldest {
                 self.remove(oldest);
             }
         }
         let used = self.clock;
-        self.entries.entry(key).or_insert(Entry { used, ..Entry::default() })
+        self.entries.entry(key).or_insert(Entry { last_used: used, ..Entry::default() })
     }
 
     fn remove(&mut self, key: Key) {
         if let Some(entry) = self.entries.remove(&key) {
             self.index_bytes -= entry.indexes.map_or(0, |indexes| indexes.heap_bytes());
         }
-        assert!(self.index_bytes == 0 || !self.entries.is_empty(), "charges return to zero");
+        assert!(
+            self.index_bytes == 0 || !self.entries.is_empty(),
+            "an empty cache must have no index bytes charged"
+        );
     }
 
     fn close_files(&mut self) {
@@ -263,24 +271,24 @@ impl State {
         while self.index_bytes > COLD_INDEX_BYTES_MAX {
             let with_indexes =
                 self.entries.iter_mut().filter(|(key, entry)| **key != newest && entry.indexes.is_some());
-            let Some((_, oldest)) = with_indexes.min_by_key(|(_, entry)| entry.used) else { return };
-            let gone = oldest.indexes.take();
-            self.index_bytes -= gone.map_or(0, |indexes| indexes.heap_bytes());
+            let Some((_, oldest)) = with_indexes.min_by_key(|(_, entry)| entry.last_used) else { return };
+            let evicted = oldest.indexes.take();
+            self.index_bytes -= evicted.map_or(0, |indexes| indexes.heap_bytes());
         }
     }
 }
 
-/// Adds a range to ascending ranges that lie apart. There are few, for readers read on; the shortest is forgotten when
-/// there are many.
-fn note(ranges: &mut Vec<Checked>, new: Checked) {
+/// Merges a range into a sorted list of disjoint ranges. Sequential readers keep the list short; if it grows
+/// too long, the shortest range is dropped.
+fn insert_range(ranges: &mut Vec<ValidatedRange>, new: ValidatedRange) {
     let first = ranges.partition_point(|range| range.to < new.from);
     let after = ranges.partition_point(|range| range.from <= new.to);
     let joined = ranges[first..after].iter().fold(new, |joined, range| {
         let last = if range.to > joined.to { *range } else { joined };
-        Checked { from: joined.from.min(range.from), ..last }
+        ValidatedRange { from: joined.from.min(range.from), ..last }
     });
     ranges.splice(first..after, [joined]);
-    if ranges.len() > CHECKED_RANGES_MAX {
+    if ranges.len() > VALIDATED_RANGES_MAX {
         let shortest = ranges.iter().enumerate().min_by_key(|(_, range)| range.to - range.from);
         if let Some((index, _)) = shortest {
             ranges.remove(index);
@@ -294,24 +302,24 @@ mod tests {
     use crate::log_state::offset_index::IndexedBatch;
     use crate::types::Timestamp;
 
-    /// Offsets are as positions here.
-    fn range(from: u64, to: u64) -> Checked {
-        Checked { from, to, next_offset: to as i64 }
+    /// Returns a range in which offsets equal positions.
+    fn range(from: u64, to: u64) -> ValidatedRange {
+        ValidatedRange { from, to, next_offset: to as i64 }
     }
 
     #[test]
-    fn ranges_that_touch_are_one() {
+    fn adjacent_ranges_are_merged() {
         let mut ranges = Vec::new();
         for (from, to) in [(10, 20), (40, 50), (20, 30), (60, 70), (25, 45)] {
-            note(&mut ranges, range(from, to));
+            insert_range(&mut ranges, range(from, to));
         }
         assert_eq!(ranges, [range(10, 50), range(60, 70)]);
-        note(&mut ranges, range(0, 100));
+        insert_range(&mut ranges, range(0, 100));
         assert_eq!(ranges, [range(0, 100)]);
     }
 
     #[test]
-    fn of_a_large_segments_indexes_some_entries_are_kept() {
+    fn large_indexes_are_thinned_to_fit() {
         const BATCH: u32 = 5_000;
         let mut indexes = ColdIndexes { offsets: OffsetIndex::new(), times: TimeIndex::new() };
         for number in 0..(1 << 30) / BATCH {
@@ -322,18 +330,20 @@ mod tests {
             }
         }
         assert!(indexes.heap_bytes() > 4 << 20);
-        let kept = indexes.within(COLD_INDEX_BYTES_EACH);
-        assert!((COLD_INDEX_BYTES_EACH / 4..=COLD_INDEX_BYTES_EACH).contains(&kept.heap_bytes()));
-        let gaps = kept.offsets.entries().windows(2).map(|pair| pair[1].position - pair[0].position);
-        assert!(gaps.max().is_some_and(|most| most < 2 * (64 << 10)));
+        let thinned = indexes.thin_to(COLD_INDEX_BYTES_PER_SEGMENT);
+        assert!(
+            (COLD_INDEX_BYTES_PER_SEGMENT / 4..=COLD_INDEX_BYTES_PER_SEGMENT).contains(&thinned.heap_bytes())
+        );
+        let gaps = thinned.offsets.entries().windows(2).map(|pair| pair[1].position - pair[0].position);
+        assert!(gaps.max().is_some_and(|max_gap| max_gap < 2 * (64 << 10)));
     }
 
     #[test]
-    fn there_are_never_many_ranges() {
+    fn range_count_is_bounded() {
         let mut ranges = Vec::new();
         for number in 0..1000 {
-            note(&mut ranges, range(number * 10, number * 10 + 1 + number % 7));
+            insert_range(&mut ranges, range(number * 10, number * 10 + 1 + number % 7));
         }
-        assert_eq!(ranges.len(), CHECKED_RANGES_MAX);
+        assert_eq!(ranges.len(), VALIDATED_RANGES_MAX);
     }
 }

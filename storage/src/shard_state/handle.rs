@@ -1,95 +1,97 @@
-//! The handle of one log, and what everybody asks of it: its name and its offsets. What can be done with it is in `log.rs` and the files
-//! that this names.
+//! The [`Log`] handle and its basic accessors, such as the name and the offsets. The remaining operations are
+//! in `log.rs` and the modules that it refers to.
 
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use reactor::planted::{Planted, planted};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
 
 use crate::error::StorageError;
 use crate::log_state::{Health, LogCell};
 use crate::options::LogConfig;
 use crate::shard_state::StoreInner;
-use crate::shares::Origin;
 use crate::types::{LeaderEpoch, LogId, Offset};
 
-/// A partition's log. Cloning gives another handle of the same.
+/// A handle to a partition's log. Clones refer to the same log.
 #[derive(Clone)]
 pub struct Log {
     pub(crate) store: Rc<StoreInner>,
     pub(crate) cell: Rc<LogCell>,
-    /// Who reads by this handle.
-    pub(crate) reader: Origin,
-    pub(crate) sight: Sight,
+    /// The client on whose behalf this handle reads.
+    pub(crate) reader: ClientKey,
+    pub(crate) visibility: Visibility,
 }
 
-/// How far a handle reads.
+/// Whether a handle reads up to the high watermark or up to the flushed offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Sight {
+pub(crate) enum Visibility {
     Committed,
     Flushed,
 }
 
 impl Log {
-    /// The broker's own handle.
-    pub(crate) fn of(store: &Rc<StoreInner>, cell: Rc<LogCell>) -> Log {
-        Log { store: Rc::clone(store), cell, reader: Origin::UNKNOWN, sight: Sight::Committed }
+    /// Creates a handle for the broker's own use.
+    pub(crate) fn new(store: &Rc<StoreInner>, cell: Rc<LogCell>) -> Log {
+        Log { store: Rc::clone(store), cell, reader: ClientKey::UNKNOWN, visibility: Visibility::Committed }
     }
 
-    /// A handle by which a client reads: what takes long is done in its turns.
+    /// Returns a handle whose expensive reads are scheduled fairly as work of the client `reader`.
     #[must_use]
-    pub fn on_behalf_of(&self, reader: Origin) -> Log {
+    pub fn on_behalf_of(&self, reader: ClientKey) -> Log {
         Log { reader, ..self.clone() }
     }
 
-    /// A handle that reads above the high watermark too, all that is flushed, and passes over no hole: for whoever copies the log, or takes over its state.
+    /// Returns a handle that reads up to the flushed offset, regardless of the high watermark, and does not
+    /// skip empty batches. It is meant for replication and for loading state from the log.
     #[must_use]
     pub fn with_uncommitted(&self) -> Log {
-        Log { sight: Sight::Flushed, ..self.clone() }
+        Log { visibility: Visibility::Flushed, ..self.clone() }
     }
 
-    /// Which log.
+    /// Returns the log's id.
     pub fn id(&self) -> LogId {
         self.cell.id
     }
 
-    /// `<topic>-<partition>`.
+    /// Returns the partition name, `<topic>-<partition>`.
     pub fn name(&self) -> Rc<str> {
         Rc::clone(&self.cell.core.borrow().name)
     }
 
-    /// The folder of its segments, which is made with the first one.
-    pub fn folder(&self) -> PathBuf {
+    /// Returns the log's directory, which is created together with its first segment file.
+    pub fn dir(&self) -> PathBuf {
         self.store.log_dir(self.cell.id, &self.name())
     }
 
-    /// The settings.
+    /// Returns the log's configuration.
     pub fn config(&self) -> Rc<LogConfig> {
         Rc::clone(&self.cell.core.borrow().config)
     }
 
-    /// First offset that can be read.
+    /// Returns the log start offset, the first offset that can be read.
     pub fn start_offset(&self) -> Offset {
         self.cell.core.borrow().start
     }
 
-    /// Offset of the next batch to be staged.
+    /// Returns the log end offset, which the next staged batch will get.
     pub fn end_offset(&self) -> Offset {
         self.cell.core.borrow().end
     }
 
-    /// Everything below is on disk.
+    /// Returns the offset below which all records are durable.
     pub fn flushed_offset(&self) -> Offset {
         self.cell.core.borrow().flushed
     }
 
-    /// Everything below is committed and on disk here; readers see no more. After a start that of a replicated log may be lower.
+    /// Returns the offset below which records are both committed and durable on this node. Consumers read no
+    /// further. For a replicated log, it may be lower after a restart.
     pub fn high_watermark(&self) -> Offset {
         self.cell.core.borrow().committed()
     }
 
-    /// Waits until the flushed offset is above `offset`, which is below the log's end.
-    pub async fn flushed_above(&self, offset: Offset) -> Result<(), StorageError> {
+    /// Waits until the flushed offset exceeds `offset`, which must be below the log end offset.
+    pub async fn wait_flushed_above(&self, offset: Offset) -> Result<(), StorageError> {
         loop {
             {
                 let core = self.cell.core.borrow();
@@ -100,9 +102,9 @@ impl Log {
                     return Err(StorageError::OffsetOutOfRange { start: core.start, end: core.end });
                 }
             }
-            self.store.commit.whole(&self.cell).await;
-            self.store.commit.durable(self.store.commit.staged()).await?;
-            // What will never be staged is not waited for.
+            self.store.commit.wait_large_append(&self.cell).await;
+            self.store.commit.wait_durable(self.store.commit.staged_sequence()).await?;
+            // Do not wait for fragments that will never be staged.
             self.store.commit.check_alive()?;
             if self.cell.core.borrow().health == Health::Gone {
                 return Err(StorageError::Gone);
@@ -110,25 +112,28 @@ impl Log {
         }
     }
 
-    pub(crate) async fn not_being_cut(&self) {
-        while self.cell.core.borrow().cutting.is_some() {
-            self.store.cut_ended.notified().await;
+    pub(crate) async fn wait_truncation_done(&self) {
+        while self.cell.core.borrow().truncation.is_some() {
+            self.store.truncation_done.notified().await;
         }
     }
 
-    /// The lower of what a reader wants and what this handle shows, the flushed offset apart.
-    pub(crate) fn shown(&self, up_to: Offset) -> Offset {
-        let is_bounded = self.sight == Sight::Committed && !planted(Planted::WatermarkIgnored);
+    /// Caps `up_to` at the high watermark if this handle reads only committed records. It does not apply the
+    /// flushed offset.
+    pub(crate) fn visible_limit(&self, up_to: Offset) -> Offset {
+        let is_bounded =
+            self.visibility == Visibility::Committed && !is_injected(InjectedBug::WatermarkIgnored);
         self.cell.core.borrow().high_watermark.filter(|_| is_bounded).map_or(up_to, |bound| bound.min(up_to))
     }
 
-    /// As [`Self::check_alive`], but a log may be offline.
-    pub(crate) fn check_there(health: Health) -> Result<(), StorageError> {
+    /// Like [`Self::check_alive`], but accepts an offline log.
+    pub(crate) fn check_not_gone(health: Health) -> Result<(), StorageError> {
         if health == Health::Gone { Err(StorageError::Gone) } else { Ok(()) }
     }
 
-    /// Whether what was asked under the leadership of `epoch` may change the log. To be asked after the last wait.
-    pub(crate) fn check_serves(&self, epoch: LeaderEpoch) -> Result<(), StorageError> {
+    /// Checks that an operation under leader epoch `epoch` may modify the log. Call this after the last await
+    /// point.
+    pub(crate) fn check_writable(&self, epoch: LeaderEpoch) -> Result<(), StorageError> {
         let core = self.cell.core.borrow();
         if epoch < core.fence { Err(StorageError::Fenced) } else { self.check_alive(core.health) }
     }

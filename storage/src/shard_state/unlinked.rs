@@ -1,4 +1,5 @@
-//! Files of segments that have lost their name and still have their space: [`freeing`](crate::freeing) gives it back.
+//! Segment files that have been unlinked but still hold their space, until
+//! [`incremental_free`](crate::incremental_free) releases it.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -7,28 +8,28 @@ use std::path::{Path, PathBuf};
 use reactor::sync::Notify;
 use reactor::{File, Instant};
 
-/// See the module.
-pub(crate) struct Unlinked {
-    /// Whether there ever are any: the file system discards what is freed.
-    pub(crate) are_held: bool,
-    /// Oldest first, without the one that is being shortened.
-    pub(crate) files: RefCell<VecDeque<Held>>,
-    /// Tells its task of a file, and that the store is closed.
-    pub(crate) news: Notify,
+/// The queue of unlinked files that are freed in steps.
+pub(crate) struct UnlinkedFiles {
+    /// Whether files are freed in steps, which is the case if the file system is mounted with `discard`.
+    pub(crate) is_enabled: bool,
+    /// The pending files, oldest first, excluding the one being shortened.
+    pub(crate) files: RefCell<VecDeque<UnlinkedFile>>,
+    /// Wakes the freeing task for a new file or for shutdown.
+    pub(crate) wake: Notify,
 }
 
-/// One of them.
-pub(crate) struct Held {
+/// An unlinked file that is held open.
+pub(crate) struct UnlinkedFile {
     pub(crate) file: File,
-    /// Where it had its name.
+    /// The directory from which the file was unlinked.
     pub(crate) dir: PathBuf,
     pub(crate) bytes: u64,
     pub(crate) since: Instant,
 }
 
-impl Unlinked {
+impl UnlinkedFiles {
     pub(crate) fn new(topics_dir: &Path) -> Self {
-        let are_held = reactor::fs::discards(topics_dir);
-        Self { are_held, files: RefCell::default(), news: Notify::new() }
+        let is_enabled = reactor::fs::has_online_discard(topics_dir);
+        Self { is_enabled, files: RefCell::default(), wake: Notify::new() }
     }
 }

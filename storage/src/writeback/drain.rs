@@ -1,120 +1,123 @@
-//! Bringing logs so far that a checkpoint can free ring files: writing back, carrying forward.
+//! Drains logs so that a checkpoint can reclaim ring files, by writing data back or carrying it forward.
 //!
-//! A checkpoint frees the older half of the full ring files. What they hold is written back; a partial block is
-//! carried forward as a new entry, once. If it would be carried again with nothing added, its partition is quiet:
-//! the block is written padded instead and leaves memory. So carrying costs what is active, not what exists.
+//! A checkpoint reclaims the older half of the full ring files. The data in them is written back, except that
+//! a partial block is *carried forward* once: it is restaged as a new commit log entry. If it would be
+//! carried again with nothing added, the partition is idle, and the block is instead written with padding and
+//! dropped from memory. The cost of carrying is therefore proportional to the number of active partitions,
+//! not to the total.
 
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use reactor::{Pace, Task};
+use reactor::{Task, YieldBudget};
 
+use super::scheduling::CheckpointGoal;
+use super::scheduling::{dirty_logs, for_each};
 use super::shared_sync::SharedSync;
-use super::turns::Goal;
-use super::turns::{for_each, listed};
 use crate::commit_log::format::{ENTRY_BYTES, Entry, EntryKind};
 use crate::commit_log::ring;
 use crate::error::StorageError;
 use crate::limits::{
-    BLOCK, CARRIED_AGAIN_ONE_IN, COMMIT_BYTES_MAX, LARGE_LOG_ONE_IN, LOGS_A_ROUND, LOGS_STEP,
-    QUIET_WRITTEN_MAX, RELIEVE_TO_ONE_IN,
+    BLOCK, COMMIT_BYTES_MAX, IDLE_LOG_WRITES_MAX, LARGE_LOG_DIVISOR, LOGS_PER_ROUND, LOGS_PER_STEP,
+    RECARRY_DIVISOR, WRITEBACK_TARGET_DIVISOR,
 };
 use crate::log_state::tail::Chunk;
 use crate::log_state::{Health, LogCell, LogCore};
 use crate::shard_state::StoreInner;
 use crate::types::{LeaderEpoch, Offset, Position};
-use crate::writeback::{Extent, Sync, files_due, write_back};
+use crate::writeback::{SyncPolicy, WritebackExtent, pending_files, write_back};
 
-/// Brings one log so far that commits up to `freed` are not needed for it.
+/// Drains one log, so that it needs no commit up to `reclaim_to`.
 pub(crate) async fn drain_log(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
-    freed: u64,
-    goal: Goal,
-    again: &Again,
+    reclaim_to: u64,
+    goal: CheckpointGoal,
+    budget: &CarryBudget,
 ) -> Result<(), StorageError> {
-    if !is_due(cell, goal, again) {
+    if !should_write(cell, goal, budget) {
         return Ok(());
     }
-    write_back(inner, cell, goal.extent(), Sync::Yes).await?;
-    inner.commit.whole(cell).await;
-    match next(inner, cell, freed, again) {
-        Next::Done => {}
-        Next::WriteQuiet => {
-            write_back(inner, cell, Extent::Everything, Sync::Yes).await?;
-            forget_safe(cell);
+    write_back(inner, cell, goal.extent(), SyncPolicy::Immediate).await?;
+    inner.commit.wait_large_append(cell).await;
+    match carry_or_write(inner, cell, reclaim_to, budget) {
+        DrainStep::Done => {}
+        DrainStep::WriteIdle => {
+            write_back(inner, cell, WritebackExtent::Everything, SyncPolicy::Immediate).await?;
+            drop_synced(cell);
         }
-        Next::WriteAgain => {
-            write_back(inner, cell, goal.extent(), Sync::Yes).await?;
-            inner.commit.whole(cell).await;
-            carry(inner, cell, freed);
+        DrainStep::WriteAgain => {
+            write_back(inner, cell, goal.extent(), SyncPolicy::Immediate).await?;
+            inner.commit.wait_large_append(cell).await;
+            carry(inner, cell, reclaim_to);
         }
     }
     Ok(())
 }
 
-/// The same for many logs, step by step: what they wrote becomes durable together.
+/// Like [`drain_log`], for many logs in phases, so that each phase needs only one sync.
 pub(crate) async fn drain_with_shared_sync(
     inner: &Rc<StoreInner>,
     cells: &[Rc<LogCell>],
-    freed: u64,
-    goal: Goal,
-    again: &Again,
+    reclaim_to: u64,
+    goal: CheckpointGoal,
+    budget: &CarryBudget,
 ) -> Result<(), StorageError> {
-    let mut pace = Pace::every(LOGS_STEP);
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     let mut due = Vec::with_capacity(cells.len());
     for cell in cells {
-        pace.step().await;
-        if is_due(cell, goal, again) {
+        yield_budget.step().await;
+        if should_write(cell, goal, budget) {
             due.push(Rc::clone(cell));
         }
     }
     let (written, mut result) = write_all(inner, due, goal.extent()).await;
-    let (mut quiet, mut unfinished) = (Vec::new(), Vec::new());
+    let (mut idle, mut unfinished) = (Vec::new(), Vec::new());
     for cell in written {
-        pace.step().await;
-        inner.commit.whole(&cell).await;
-        match next(inner, &cell, freed, again) {
-            Next::Done => {}
-            Next::WriteQuiet => quiet.push(cell),
-            Next::WriteAgain => unfinished.push(cell),
+        yield_budget.step().await;
+        inner.commit.wait_large_append(&cell).await;
+        match carry_or_write(inner, &cell, reclaim_to, budget) {
+            DrainStep::Done => {}
+            DrainStep::WriteIdle => idle.push(cell),
+            DrainStep::WriteAgain => unfinished.push(cell),
         }
     }
-    let (quiet, written) = write_all(inner, quiet, Extent::Everything).await;
+    let (idle, written) = write_all(inner, idle, WritebackExtent::Everything).await;
     result = result.and(written);
-    for cell in quiet {
-        pace.step().await;
-        forget_safe(&cell);
+    for cell in idle {
+        yield_budget.step().await;
+        drop_synced(&cell);
     }
     let (unfinished, written) = write_all(inner, unfinished, goal.extent()).await;
     for cell in unfinished {
-        pace.step().await;
-        inner.commit.whole(&cell).await;
-        carry(inner, &cell, freed);
+        yield_budget.step().await;
+        inner.commit.wait_large_append(&cell).await;
+        carry(inner, &cell, reclaim_to);
     }
     result.and(written)
 }
 
-/// Writes logs back, durably. Answers those of which all is as it should be.
+/// Durably writes back the logs, and returns those that succeeded.
 ///
-/// The files of very many take seconds, and producers must not stand still for so long. So they are written in rounds; between these
-/// what has grown large is written too, and heavy appends get their room in the ring round by round, half of what there is in all.
+/// Writing the files of very many logs takes seconds, and producers must not stall for that long. The logs
+/// are therefore written in rounds. Logs that have grown large are written between rounds, and half of the
+/// ring space available to heavy appends is released to them round by round.
 async fn write_all(
     inner: &Rc<StoreInner>,
     cells: Vec<Rc<LogCell>>,
-    extent: Extent,
+    extent: WritebackExtent,
 ) -> (Vec<Rc<LogCell>>, Result<(), StorageError>) {
-    let mut rounds = rounds(cells, extent).await;
+    let mut rounds = split_into_rounds(cells, extent).await;
     let count = rounds.len() as u64;
     if count == 1 {
         return write_round(inner, rounds.remove(0), extent).await;
     }
-    let ration = inner.commit.ration();
+    let throttle = inner.commit.throttle_heavy();
     let (mut done, mut result) = (Vec::new(), Ok(()));
     for (round, cells) in (1..).zip(rounds) {
-        ration.give(round, 2 * count);
+        throttle.release(round, 2 * count);
         let (written, outcome) = write_round(inner, cells, extent).await;
         done.extend(written);
         result = result.and(outcome);
@@ -128,17 +131,18 @@ async fn write_all(
     (done, result)
 }
 
-/// The logs in parts, one at least, of which so many have something to write as one round takes.
-async fn rounds(cells: Vec<Rc<LogCell>>, extent: Extent) -> Vec<Vec<Rc<LogCell>>> {
-    if cells.len() <= LOGS_A_ROUND.count() {
+/// Splits the logs into one or more rounds, each with at most [`LOGS_PER_ROUND`] logs that have something to
+/// write.
+async fn split_into_rounds(cells: Vec<Rc<LogCell>>, extent: WritebackExtent) -> Vec<Vec<Rc<LogCell>>> {
+    if cells.len() <= LOGS_PER_ROUND.count() {
         return vec![cells];
     }
     let (mut rounds, mut round, mut due) = (Vec::new(), Vec::new(), 0);
-    let mut pace = Pace::every(LOGS_STEP);
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in cells {
-        pace.step().await;
-        let is_due = files_due(&cell.core.borrow(), extent, 1) > 0;
-        if is_due && due == LOGS_A_ROUND.count() {
+        yield_budget.step().await;
+        let is_due = pending_files(&cell.core.borrow(), extent, 1) > 0;
+        if is_due && due == LOGS_PER_ROUND.count() {
             rounds.push(std::mem::take(&mut round));
             due = 0;
         }
@@ -149,46 +153,47 @@ async fn rounds(cells: Vec<Rc<LogCell>>, extent: Extent) -> Vec<Vec<Rc<LogCell>>
     rounds
 }
 
-/// Writes back the logs that take a notable part of the dirty budget, if that gets short.
+/// Writes back the logs that use a significant part of the dirty budget, if that budget is running low.
 async fn write_large(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     let budget = inner.options.dirty_bytes;
-    if inner.commit.dirty() <= budget / RELIEVE_TO_ONE_IN {
+    if inner.commit.dirty() <= budget / WRITEBACK_TARGET_DIVISOR {
         return Ok(());
     }
-    let (mut large, mut pace) = (Vec::new(), Pace::every(LOGS_STEP));
-    for cell in listed(inner).await {
-        pace.step().await;
-        if cell.core.borrow().unhandled > budget / LARGE_LOG_ONE_IN {
+    let (mut large, mut yield_budget) = (Vec::new(), YieldBudget::every(LOGS_PER_STEP));
+    for cell in dirty_logs(inner).await {
+        yield_budget.step().await;
+        if cell.core.borrow().dirty_bytes > budget / LARGE_LOG_DIVISOR {
             large.push(cell);
         }
     }
-    let (written, result) = write_round(inner, large, Extent::Blocks).await;
+    let (written, result) = write_round(inner, large, WritebackExtent::Blocks).await;
     for cell in written {
-        pace.step().await;
-        forget_given_up(inner, &cell);
+        yield_budget.step().await;
+        drop_evicted(inner, &cell);
     }
     result
 }
 
-/// Writes logs back, durably, in one go: together if they are many. Answers as [`write_all`].
+/// Durably writes back one round of logs, with a shared sync if there are many files. Returns the logs that
+/// succeeded.
 async fn write_round(
     inner: &Rc<StoreInner>,
     cells: Vec<Rc<LogCell>>,
-    extent: Extent,
+    extent: WritebackExtent,
 ) -> (Vec<Rc<LogCell>>, Result<(), StorageError>) {
-    if !are_many(inner, &cells, extent).await {
-        return write_some(inner, cells, extent, None).await;
+    if !should_share_sync(inner, &cells, extent).await {
+        return write_concurrently(inner, cells, extent, None).await;
     }
     let shared_sync = Rc::new(SharedSync::default());
     let mut done = Vec::with_capacity(cells.len());
     let mut result = Ok(());
-    let mut ahead = Some(prepare(inner, &shared_sync, cells.into_iter(), extent));
-    while let Some(preparing) = ahead.take() {
-        let (some, rest) = preparing.await;
-        // While these are written, the files of the next are made.
-        let goes_on = rest.len() > 0 && inner.go_on().is_ok();
-        ahead = goes_on.then(|| prepare(inner, &shared_sync, rest, extent));
-        let (written, outcome) = write_some(inner, some, extent, Some(&shared_sync)).await;
+    let mut next_batch = Some(prepare(inner, &shared_sync, cells.into_iter(), extent));
+    while let Some(preparing) = next_batch.take() {
+        let (ready, rest) = preparing.await;
+        // Create the files for the next logs while these are written.
+        let has_more = rest.len() > 0 && inner.check_not_closing().is_ok();
+        next_batch = has_more.then(|| prepare(inner, &shared_sync, rest, extent));
+        let (written, outcome) = write_concurrently(inner, ready, extent, Some(&shared_sync)).await;
         done.extend(written);
         result = result.and(outcome);
     }
@@ -198,28 +203,31 @@ async fn write_round(
     }
 }
 
-/// Logs whose files were made, and those still to come.
+/// The logs whose files have been created, and the remaining logs.
 type Prepared = (Vec<Rc<LogCell>>, std::vec::IntoIter<Rc<LogCell>>);
 
-/// Makes the files that the next logs need.
+/// Spawns a task that creates the files for the next logs.
 fn prepare(
     inner: &Rc<StoreInner>,
     shared_sync: &Rc<SharedSync>,
     mut cells: std::vec::IntoIter<Rc<LogCell>>,
-    extent: Extent,
+    extent: WritebackExtent,
 ) -> Task<Prepared> {
     let (inner, shared_sync) = (Rc::clone(inner), Rc::clone(shared_sync));
     reactor::spawn(reactor::Priority::Background, "new-segments", async move {
-        let some = shared_sync.new.prepare(&inner, &mut cells, extent, Sync::With(&shared_sync)).await;
-        (some, cells)
+        let ready = shared_sync
+            .new_segments
+            .prepare(&inner, &mut cells, extent, SyncPolicy::Shared(&shared_sync))
+            .await;
+        (ready, cells)
     })
 }
 
-/// Writes logs back, a few at a time.
-async fn write_some(
+/// Writes back the logs, a few at a time.
+async fn write_concurrently(
     inner: &Rc<StoreInner>,
     cells: Vec<Rc<LogCell>>,
-    extent: Extent,
+    extent: WritebackExtent,
     shared_sync: Option<&Rc<SharedSync>>,
 ) -> (Vec<Rc<LogCell>>, Result<(), StorageError>) {
     let done = Rc::new(RefCell::new(Vec::with_capacity(cells.len())));
@@ -227,7 +235,7 @@ async fn write_some(
     let written = for_each(cells.into_iter(), move |cell| {
         let (inner, shared_sync, done) = shared.clone();
         async move {
-            let sync = shared_sync.as_deref().map_or(Sync::Yes, Sync::With);
+            let sync = shared_sync.as_deref().map_or(SyncPolicy::Immediate, SyncPolicy::Shared);
             write_back(&inner, &cell, extent, sync).await?;
             done.borrow_mut().push(cell);
             Ok(ControlFlow::Continue(()))
@@ -237,143 +245,155 @@ async fn write_some(
     (done.take(), written)
 }
 
-/// Whether logs have so many files to write that these are made durable together.
-pub(crate) async fn are_many(inner: &StoreInner, cells: &[Rc<LogCell>], extent: Extent) -> bool {
+/// Returns whether the logs have enough files to write for a shared sync.
+pub(crate) async fn should_share_sync(
+    inner: &StoreInner,
+    cells: &[Rc<LogCell>],
+    extent: WritebackExtent,
+) -> bool {
     if inner.file_system.is_none() {
         return false;
     }
-    let mut left = inner.options.shared_sync_from.max(1);
-    let mut pace = Pace::every(LOGS_STEP);
+    let mut remaining = inner.options.shared_sync_files_min.max(1);
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in cells {
-        pace.step().await;
-        left -= files_due(&cell.core.borrow(), extent, left);
-        if left == 0 {
+        yield_budget.step().await;
+        remaining -= pending_files(&cell.core.borrow(), extent, remaining);
+        if remaining == 0 {
             return true;
         }
     }
     false
 }
 
-/// Whether a checkpoint writes a log back: all but those that a stop leaves in the ring.
-fn is_due(cell: &LogCell, goal: Goal, again: &Again) -> bool {
-    let files = |most| files_due(&cell.core.borrow(), goal.extent(), most);
-    goal != Goal::Stop || again.may_write(files(again.written_left.get() + 1))
+/// Returns whether the checkpoint writes this log back. Only a shutdown skips logs, leaving them in the
+/// commit log.
+fn should_write(cell: &LogCell, goal: CheckpointGoal, budget: &CarryBudget) -> bool {
+    let files = |max| pending_files(&cell.core.borrow(), goal.extent(), max);
+    goal != CheckpointGoal::Shutdown || budget.may_write(files(budget.files_left.get() + 1))
 }
 
-/// What is still to be done for a log that was written back.
-enum Next {
+/// The remaining work for a log after writeback.
+enum DrainStep {
     Done,
-    /// All of it, for it is quiet.
-    WriteQuiet,
-    /// Once more, and then it is carried.
+    /// The log is idle, so write its partial block too.
+    WriteIdle,
+    /// Write the log back once more, then carry its partial block.
     WriteAgain,
 }
 
-/// Makes durable what was written back without a sync, and lets go of its memory.
+/// Syncs the data that was written back without a sync, and releases its memory.
 ///
 /// # Errors
-/// As [`write_back`].
+/// As for [`write_back`].
 pub(crate) async fn sync_written(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let mut pace = Pace::every(LOGS_STEP);
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     let mut due = Vec::new();
-    for cell in listed(inner).await {
-        pace.step().await;
-        if cell.core.borrow().waits_for_sync() {
+    for cell in dirty_logs(inner).await {
+        yield_budget.step().await;
+        if cell.core.borrow().has_unsynced_writes() {
             due.push(cell);
         }
     }
-    let (written, result) = write_all(inner, due, Extent::Blocks).await;
-    // Of those that failed it would be tried again and again, before others are written back.
+    let (written, result) = write_all(inner, due, WritebackExtent::Blocks).await;
+    // Reset even if some logs failed. Otherwise, retrying them would starve the writeback of other logs.
     inner.commit.set_synced();
     for cell in written {
-        pace.step().await;
-        forget_given_up(inner, &cell);
+        yield_budget.step().await;
+        drop_evicted(inner, &cell);
     }
     result
 }
 
-/// Makes the files of segments that have ended, so that no checkpoint has to make very many.
+/// Writes out rolled segments, so that no single checkpoint has to create very many files.
 ///
 /// # Errors
-/// As [`write_back`].
-pub(crate) async fn write_ended(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let mut pace = Pace::every(LOGS_STEP);
+/// As for [`write_back`].
+pub(crate) async fn write_rolled(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     let mut due = Vec::new();
-    for cell in listed(inner).await {
-        pace.step().await;
+    for cell in dirty_logs(inner).await {
+        yield_budget.step().await;
         let core = cell.core.borrow();
-        if core.first_unfinished() + 1 < core.segments.len() {
+        if core.first_unfinalized() + 1 < core.segments.len() {
             due.push(Rc::clone(&cell));
         }
     }
-    let (written, result) = write_all(inner, due, Extent::Blocks).await;
+    let (written, result) = write_all(inner, due, WritebackExtent::Blocks).await;
     for cell in written {
-        pace.step().await;
-        forget_given_up(inner, &cell);
+        yield_budget.step().await;
+        drop_evicted(inner, &cell);
     }
     result
 }
 
-/// Copies of what files hold now.
-fn forget_given_up(inner: &StoreInner, cell: &LogCell) {
+/// Drops the copies of evicted data that the log's files now hold.
+fn drop_evicted(inner: &StoreInner, cell: &LogCell) {
     let mut core = cell.core.borrow_mut();
-    let safe = core.unsafe_from();
-    core.tail.forget_given_up(inner.commit.given_up(), safe);
+    let synced_end = core.unsynced_from();
+    core.tail.drop_evicted(inner.commit.evicted_sequence(), synced_end);
 }
 
-/// Carries what is left of a log that was written back, unless that is to be written.
-fn next(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, freed: u64, again: &Again) -> Next {
-    forget_given_up(inner, cell);
-    // What was carried a moment ago is staged, and waits for a slow disk: it needs its room all the same.
-    let enough = (4 * COMMIT_BYTES_MAX as u64).min(inner.commit.with_ring(ring::Ring::total) / 8);
-    let tight = inner.commit.unclaimed() < enough;
-    let quiet = {
+/// Carries the partial block of a log after writeback, or returns that more has to be written instead.
+fn carry_or_write(
+    inner: &Rc<StoreInner>,
+    cell: &Rc<LogCell>,
+    reclaim_to: u64,
+    budget: &CarryBudget,
+) -> DrainStep {
+    drop_evicted(inner, cell);
+    // Blocks that were just carried may still be waiting for a slow disk, but already count against the ring.
+    let headroom = (4 * COMMIT_BYTES_MAX as u64).min(inner.commit.with_ring(ring::Ring::total) / 8);
+    let is_ring_low = inner.commit.unclaimed() < headroom;
+    let idle = {
         let core = cell.core.borrow();
-        let needed = core.tail.needed(core.unsafe_from());
-        if core.health != Health::Serving || needed.is_none_or(|needed| needed > freed) {
-            return Next::Done;
+        let needed = core.tail.oldest_sequence_from(core.unsynced_from());
+        if core.health != Health::Serving || needed.is_none_or(|needed| needed > reclaim_to) {
+            return DrainStep::Done;
         }
-        tight || (core.carried && !again.may_carry(needed_bytes(&core)))
+        is_ring_low || (core.carried && !budget.may_carry(carry_bytes(&core)))
     };
-    if quiet {
-        return Next::WriteQuiet;
+    if idle {
+        return DrainStep::WriteIdle;
     }
-    match carry(inner, cell, freed) {
-        Carried::Done => Next::Done,
-        // The next time it is a partial block: only one append can lie on both sides of `freed`.
-        Carried::TooMuch => Next::WriteAgain,
+    match carry(inner, cell, reclaim_to) {
+        CarryOutcome::Done => DrainStep::Done,
+        // After that, only a partial block remains, since only one append can span `reclaim_to`.
+        CarryOutcome::TooLarge => DrainStep::WriteAgain,
     }
 }
 
-/// A quiet log's block leaves memory.
-fn forget_safe(cell: &LogCell) {
+/// Drops an idle log's synced data from memory.
+fn drop_synced(cell: &LogCell) {
     let mut core = cell.core.borrow_mut();
-    let safe = core.unsafe_from();
-    core.tail.forget_safe(safe);
+    let synced_end = core.unsynced_from();
+    core.tail.drop_synced(synced_end);
 }
 
-/// What one checkpoint may carry forward once more. When very many logs fall quiet together, writing the block of each, in
-/// a file and a folder of its own, would take so long that the ring fills up meanwhile; carrying them all for ever would
-/// take the ring. So some are written at each checkpoint, and the rest is carried again, within a part of the ring.
-pub(crate) struct Again {
-    written_left: Cell<usize>,
+/// Limits how one checkpoint handles the partial blocks of idle logs.
+///
+/// When very many logs go idle together, writing each block to its own file and directory would take so long
+/// that the ring would fill up. Carrying all of them forever would fill it too. Each checkpoint therefore
+/// writes a limited number, and carries the rest again within a fraction of the ring.
+pub(crate) struct CarryBudget {
+    files_left: Cell<usize>,
     bytes_left: Cell<u64>,
 }
 
-impl Again {
-    pub(crate) fn new(inner: &StoreInner) -> Again {
-        let bytes = inner.commit.with_ring(ring::Ring::total) / CARRIED_AGAIN_ONE_IN;
-        Again { written_left: Cell::new(QUIET_WRITTEN_MAX.count()), bytes_left: Cell::new(bytes) }
+impl CarryBudget {
+    pub(crate) fn new(inner: &StoreInner) -> CarryBudget {
+        let bytes = inner.commit.with_ring(ring::Ring::total) / RECARRY_DIVISOR;
+        CarryBudget { files_left: Cell::new(IDLE_LOG_WRITES_MAX.count()), bytes_left: Cell::new(bytes) }
     }
 
-    /// Whether so many more files may be written.
+    /// Takes `files` from the write budget. Returns `false` if they do not fit.
     fn may_write(&self, files: usize) -> bool {
-        let left = self.written_left.get().checked_sub(files);
-        self.written_left.set(left.unwrap_or(self.written_left.get()));
+        let left = self.files_left.get().checked_sub(files);
+        self.files_left.set(left.unwrap_or(self.files_left.get()));
         left.is_some()
     }
 
-    /// Whether the block of a log that was carried already is carried again; else it is written.
+    /// Returns whether an already carried block should be carried again instead of being written.
     fn may_carry(&self, bytes: u64) -> bool {
         if self.may_write(1) {
             return false;
@@ -388,39 +408,40 @@ impl Again {
     }
 }
 
-/// Bytes of a carried block in the ring, about.
-fn needed_bytes(core: &LogCore) -> u64 {
-    let from = core.unsafe_from();
-    ENTRY_BYTES as u64 + core.end_at().position.saturating_sub(from.position).min(BLOCK)
+/// Returns the approximate ring space needed to carry a log's partial block.
+fn carry_bytes(core: &LogCore) -> u64 {
+    let from = core.unsynced_from();
+    ENTRY_BYTES as u64 + core.end_position().position.saturating_sub(from.position).min(BLOCK)
 }
 
-/// Whether there is no more than a partial block to carry.
+/// The result of trying to carry a partial block.
 #[derive(PartialEq, Eq)]
-enum Carried {
+enum CarryOutcome {
     Done,
-    /// An append became whole on disk while blocks were written: it has further ones.
-    TooMuch,
+    /// An append became durable during writeback, so there is more than a partial block left.
+    TooLarge,
 }
 
-/// Stages the partial block of a log again, as far as commits up to `freed` hold it.
-fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, freed: u64) -> Carried {
+/// Restages the part of a log's partial block that is held by commits up to `reclaim_to`.
+fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, reclaim_to: u64) -> CarryOutcome {
     let mut core = cell.core.borrow_mut();
-    // Behind a cut, bytes that it takes would come back. They keep their ring files until the next checkpoint.
-    if core.cutting.is_some() {
-        return Carried::Done;
+    // Carrying after a staged truncation would resurrect the truncated bytes. They keep their ring files
+    // until the next checkpoint.
+    if core.truncation.is_some() {
+        return CarryOutcome::Done;
     }
-    let from = core.unsafe_from();
+    let from = core.unsynced_from();
     let first = core.tail.index_of(from);
-    // Pieces of an append that is not yet complete on disk keep their ring files until it is.
+    // The fragments of an append keep their ring files until the whole append is durable.
     let flushed = core.segment(from.segment).map_or(0, |segment| core.flushed_bytes(segment));
-    // Carried blocks are newer than what follows them, so sequences do not ascend.
-    let whole = |chunk: &&Chunk| chunk.at.segment == from.segment && chunk.end() <= flushed;
-    let old = core.tail.from(first).take_while(whole).filter(|chunk| chunk.sequence <= freed);
-    let Some(end) = old.last().map(Chunk::end) else { return Carried::Done };
+    // Sequences are not ascending, because a carried block is newer than the chunks after it.
+    let is_flushed = |chunk: &&Chunk| chunk.at.segment == from.segment && chunk.end() <= flushed;
+    let old = core.tail.iter_from(first).take_while(is_flushed).filter(|chunk| chunk.sequence <= reclaim_to);
+    let Some(end) = old.last().map(Chunk::end) else { return CarryOutcome::Done };
     if end - from.position >= BLOCK {
-        return Carried::TooMuch;
+        return CarryOutcome::TooLarge;
     }
-    let bytes = Bytes::from(core.memory(from.segment, from.position, end).concat());
+    let bytes = Bytes::from(core.cached_bytes(from.segment, from.position, end).concat());
     assert!(bytes.len() as u64 == end - from.position);
     let entry = Entry {
         kind: EntryKind::Carry,
@@ -428,17 +449,17 @@ fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, freed: u64) -> Carried {
         segment: from.segment,
         position: Position(from.position),
         offset: Offset::ZERO,
-        total: 0,
-        fragment_at: 0,
+        batch_bytes: 0,
+        fragment_start: 0,
         epoch: LeaderEpoch::NONE,
         length: bytes.len() as u32,
     };
     core.carried = true;
     core.changed = true;
-    // Staging may seal the open commit, which gives this log its slices.
+    // Staging may seal the open commit, which borrows this log to add its chunks.
     drop(core);
-    let sequence = inner.commit.note(cell, &entry, &bytes);
-    inner.counters.carried.add(1);
-    cell.core.borrow_mut().tail.carried(from, end, bytes, sequence);
-    Carried::Done
+    let sequence = inner.commit.stage_internal(cell, &entry, &bytes);
+    inner.counters.carried_blocks.add(1);
+    cell.core.borrow_mut().tail.replace_with_carried(from, end, bytes, sequence);
+    CarryOutcome::Done
 }

@@ -1,59 +1,61 @@
-//! What becomes of a partition whose segment files fail: it goes offline, and the bytes that only the ring holds go to
-//! a file of their own, so that the ring moves on and the other partitions with it.
+//! Takes a partition offline when its segment files fail, and saves the data that only the commit log holds
+//! to a salvage file, so that the ring can be reclaimed and other partitions can continue.
 //!
-//! The file is `salvage-<log id>` beside the ring. The next start lays its bytes between the checkpoint and the ring,
-//! so that the partition has all its records again; when a checkpoint finds them in segments, the file is removed.
+//! The file is `salvage-<log id>`, next to the ring. Recovery applies it between the checkpoint and the
+//! commit log, so that the partition has all its records again. It is removed once a checkpoint finds that
+//! data in segments.
 //!
 //! ```text
-//! 0 magic u64 | 8 version u32 | 12 crc u32 (over the rest) | 16 log id u64 | 24 pieces u32 | 28 length of the name u32
-//! 32 name of the partition, then the pieces: segment base i64 | its generation u32 (from version 2) | position in it u64
-//!    | length u64 | bytes
+//!  0 magic u64 | 8 version u32 | 12 crc u32 (of the rest) | 16 log id u64 | 24 piece count u32
+//! 28 name length u32 | 32 partition name | pieces
+//! piece: segment base i64 | generation u32 (since version 2) | position u64 | length u64 | bytes
 //! ```
 //!
-//! Crash order: everything staged is durable in the ring → the file is written beside, synced, named, its folder
-//! synced → checkpoints stop asking the ring for these bytes. A crash before the last step leaves them in both.
+//! For crash safety, everything staged first becomes durable in the commit log. The file is then written
+//! under a temporary name, synced and renamed, and its directory is synced. Only then do checkpoints release
+//! the data in the ring. A crash before that leaves it in both places.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use reactor::blocking::Kept;
+use reactor::blocking::BackupLink;
 use reactor::{File, OpenOptions};
 
-use crate::data_dir::beside::beside;
-use crate::data_dir::read_long;
+use crate::data_dir::read_large_file;
+use crate::data_dir::temp_files::temp_path;
 use crate::error::StorageError;
-use crate::limits::{CHECKSUM_BYTES, SEGMENT_WRITE_BYTES};
-use crate::log_state::tail::Place;
+use crate::limits::{CHECKSUM_STEP_BYTES, SEGMENT_WRITE_BYTES};
+use crate::log_state::tail::LogPosition;
 use crate::log_state::{Health, LogCell, LogCore, Salvage};
 use crate::options::StoreOptions;
 use crate::shard_state::StoreInner;
 use crate::types::{LogId, SegmentId};
 
-/// Of bytes that come from a file of salvaged records: older than any commit.
+/// The commit sequence assigned to salvaged bytes. It is older than any real commit.
 pub(crate) const SALVAGED_SEQUENCE: u64 = 0;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLsalvag");
 const VERSION: u32 = 2;
-const CRC_AT: usize = 12;
+const CRC_POSITION: usize = 12;
 const HEADER_BYTES: usize = 32;
 
-/// Bytes of one segment that its file does not hold safely.
+/// A range of a segment that is not synced to its file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
-    pub(crate) at: Place,
+    pub(crate) at: LogPosition,
     pub(crate) bytes: Bytes,
 }
 
-/// What a file says.
+/// The content of a salvage file.
 #[derive(Debug)]
-pub(crate) struct Salvaged {
+pub(crate) struct SalvageFile {
     pub(crate) path: PathBuf,
     pub(crate) log: LogId,
     pub(crate) pieces: Vec<Piece>,
 }
 
-/// Takes a log offline whose files have failed, and salvages what the ring holds of it.
+/// Takes a log whose files have failed offline, and salvages its data from the commit log.
 pub(crate) async fn take_offline(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
@@ -64,62 +66,66 @@ pub(crate) async fn take_offline(
         if core.health == Health::Serving {
             core.health = Health::Offline;
             inner.counters.offline_logs.set(inner.counters.offline_logs.get() + 1);
-            tracing::error!(log = &*core.name, error = %cause, "partition offline: its files have failed");
+            tracing::error!(log = &*core.name, error = %cause, "partition is offline because its files have failed");
         }
     }
     inner.commit.notify([cell]);
-    finish(inner, cell).await
+    salvage_pending(inner, cell).await
 }
 
-/// Salvages what is not yet salvaged of a log that is offline.
-pub(crate) async fn finish(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result<(), StorageError> {
-    let is_open = |core: &LogCore| {
-        let has_any =
-            core.salvage == Salvage::Restored || core.unhandled > 0 || core.unsafe_from() < core.end_at();
+/// Salvages an offline log's unsynced data, unless that has already been done.
+pub(crate) async fn salvage_pending(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result<(), StorageError> {
+    let needs_salvage = |core: &LogCore| {
+        let has_any = core.salvage == Salvage::Restored
+            || core.dirty_bytes > 0
+            || core.unsynced_from() < core.end_position();
         core.health == Health::Offline && core.salvage != Salvage::Written && has_any
     };
-    if !is_open(&cell.core.borrow()) {
+    if !needs_salvage(&cell.core.borrow()) {
         return Ok(());
     }
-    // Nothing more is staged for it; what was, has its place in the ring, and is acknowledged with its commit.
-    inner.commit.all_durable().await?;
-    // What an earlier life salvaged may be in segments by now, but no checkpoint says so yet: it is kept.
-    let before = earlier(inner, cell).await?;
-    let (name, mut pieces, unhandled) = {
+    // Nothing more is staged for the log. What was staged is already ordered, and is acknowledged with its
+    // commit.
+    inner.commit.wait_all_durable().await?;
+    // Keep data salvaged by an earlier process. It may be in segments by now, but no checkpoint records that
+    // yet.
+    let previous = previous_pieces(inner, cell).await?;
+    let (name, mut pieces, dirty_bytes) = {
         let mut core = cell.core.borrow_mut();
-        if !is_open(&core) {
+        if !needs_salvage(&core) {
             return Ok(());
         }
-        let unhandled = std::mem::take(&mut core.unhandled);
-        (Rc::clone(&core.name), pieces(&core), unhandled)
+        let dirty_bytes = std::mem::take(&mut core.dirty_bytes);
+        (Rc::clone(&core.name), unsynced_pieces(&core), dirty_bytes)
     };
-    inner.commit.handled(unhandled);
-    pieces.extend(before);
+    inner.commit.release_dirty(dirty_bytes);
+    pieces.extend(previous);
     let bytes: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
     let path = save(&inner.options, cell.id, &name, &pieces).await?;
     inner.counters.salvaged_bytes.add(bytes);
-    let held = inner.counters.salvaged_held.get() + bytes;
+    let held = inner.counters.salvaged_bytes_in_memory.get() + bytes;
     let mut core = cell.core.borrow_mut();
     core.salvage = Salvage::Written;
     core.changed = true;
     if held <= inner.options.dirty_bytes + inner.options.tail_bytes {
-        inner.counters.salvaged_held.set(held);
+        inner.counters.salvaged_bytes_in_memory.set(held);
     } else {
-        // Memory is bounded: consumers read what the files still give.
+        // To bound memory, drop the data. Consumers can still read what the files hold.
         core.tail.clear();
     }
-    tracing::error!(log = &*name, bytes, file = %path.display(), "what only the commit log held is salvaged");
+    tracing::error!(log = &*name, bytes, file = %path.display(), "saved an offline partition's unwritten records to a salvage file");
     Ok(())
 }
 
-/// What the files of earlier lives hold of a log, if the last checkpoint may still need it.
-async fn earlier(inner: &StoreInner, cell: &LogCell) -> Result<Vec<Piece>, StorageError> {
+/// Returns a log's pieces from the salvage files of earlier processes, if the last checkpoint may still need
+/// them.
+async fn previous_pieces(inner: &StoreInner, cell: &LogCell) -> Result<Vec<Piece>, StorageError> {
     if cell.core.borrow().salvage != Salvage::Restored {
         return Ok(Vec::new());
     }
     let mut pieces = Vec::new();
     for dir in dirs(&inner.options) {
-        match load(path_of(&dir, cell.id), cell.id).await {
+        match load(file_path(&dir, cell.id), cell.id).await {
             Ok(salvaged) => pieces.extend(salvaged.pieces),
             Err(StorageError::Io { cause, .. }) if cause.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -128,25 +134,25 @@ async fn earlier(inner: &StoreInner, cell: &LogCell) -> Result<Vec<Piece>, Stora
     Ok(pieces)
 }
 
-/// Everything of a log from the first byte on that no segment holds safely, as recovery wants it: later segments whole, also
-/// if some of them is safe.
-fn pieces(core: &LogCore) -> Vec<Piece> {
-    let first = core.unsafe_from();
-    let behind = core.segments.iter().filter(|segment| segment.id >= first.segment);
-    let pieces = behind.flat_map(|segment| {
+/// Returns a log's data from its first unsynced byte onwards. Later segments are included in full even if
+/// partly synced, as recovery expects.
+fn unsynced_pieces(core: &LogCore) -> Vec<Piece> {
+    let first = core.unsynced_from();
+    let segments = core.segments.iter().filter(|segment| segment.id >= first.segment);
+    let pieces = segments.flat_map(|segment| {
         let mut at = if segment.id == first.segment { first.position } else { 0 };
-        let parts = core.memory(segment.id, at, core.flushed_bytes(segment));
+        let parts = core.cached_bytes(segment.id, at, core.flushed_bytes(segment));
         let segment_id = segment.id;
         parts.into_iter().map(move |bytes| {
-            let place = Place { segment: segment_id, position: at };
+            let start = LogPosition { segment: segment_id, position: at };
             at += bytes.len() as u64;
-            Piece { at: place, bytes }
+            Piece { at: start, bytes }
         })
     });
     pieces.collect()
 }
 
-/// Writes the file where the ring is, or else where the checkpoints are.
+/// Writes the salvage file to the ring's directory, falling back to the checkpoint directory.
 async fn save(
     options: &StoreOptions,
     log: LogId,
@@ -158,60 +164,62 @@ async fn save(
         result = write(&dir, log, name, pieces).await;
         match &result {
             Ok(_) => break,
-            Err(error) => tracing::error!(log = name, %error, "cannot salvage here"),
+            Err(error) => {
+                tracing::error!(log = name, %error, "failed to write a salvage file in this directory")
+            }
         }
     }
     result
 }
 
 async fn write(dir: &Path, log: LogId, name: &str, pieces: &[Piece]) -> Result<PathBuf, StorageError> {
-    let path = path_of(dir, log);
-    let beside = beside(&path);
-    let failed = |doing| StorageError::io(doing, &beside);
+    let path = file_path(dir, log);
+    let temp = temp_path(&path);
+    let failed = |operation| StorageError::io(operation, &temp);
     let options = OpenOptions::new().write(true).create(true).truncate(true);
-    let file = File::open(&beside, &options).await.map_err(failed("make"))?;
+    let file = File::open(&temp, &options).await.map_err(failed("create"))?;
     let (mut header, mut crc) = encode_header(log, name, pieces.len());
-    // The header comes last, with the checksum of all.
+    // The header is written last, because it holds the checksum of the whole file.
     let mut position = header.len() as u64;
     let mut buffer = BytesMut::new();
-    for bytes in pieces.iter().flat_map(|piece| [encode_place(piece), piece.bytes.clone()]) {
-        for some in bytes.chunks(CHECKSUM_BYTES) {
-            crc = crc32c::crc32c_append(crc, some);
-            buffer.extend_from_slice(some);
+    for bytes in pieces.iter().flat_map(|piece| [encode_piece_header(piece), piece.bytes.clone()]) {
+        for chunk in bytes.chunks(CHECKSUM_STEP_BYTES) {
+            crc = crc32c::crc32c_append(crc, chunk);
+            buffer.extend_from_slice(chunk);
             if buffer.len() >= SEGMENT_WRITE_BYTES {
                 let length = buffer.len() as u64;
                 file.write_at(buffer.split().freeze(), position).await.map_err(failed("write"))?;
                 position += length;
             }
-            reactor::give_way().await;
+            reactor::yield_if_needed().await;
         }
     }
     file.write_at(buffer.freeze(), position).await.map_err(failed("write"))?;
-    header[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+    header[CRC_POSITION..CRC_POSITION + 4].copy_from_slice(&crc.to_le_bytes());
     file.write_at(header.freeze(), 0).await.map_err(failed("write"))?;
     file.sync_all().await.map_err(failed("sync"))?;
-    let old = Kept::new(&path);
-    reactor::fs::rename(&beside, &path).await.map_err(failed("name"))?;
+    let old = BackupLink::new(&path);
+    reactor::fs::rename(&temp, &path).await.map_err(failed("rename"))?;
     reactor::fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
     old.release();
     Ok(path)
 }
 
-/// Where a shard's files of this kind may be.
+/// Returns the directories that may hold a shard's salvage files.
 fn dirs(options: &StoreOptions) -> Vec<PathBuf> {
     let mut dirs = vec![options.ring_dir(), options.shard_dir()];
     dirs.dedup();
     dirs
 }
 
-fn path_of(dir: &Path, log: LogId) -> PathBuf {
+fn file_path(dir: &Path, log: LogId) -> PathBuf {
     dir.join(format!("salvage-{:016x}", log.0))
 }
 
-/// Removes what was salvaged of a log that needs it no more.
+/// Removes the salvage files of a log that no longer needs them.
 pub(crate) async fn remove(options: &StoreOptions, log: LogId) -> Result<(), StorageError> {
     for dir in dirs(options) {
-        let path = path_of(&dir, log);
+        let path = file_path(&dir, log);
         if reactor::fs::exists(&path).await.map_err(StorageError::io("remove", &path))? {
             remove_durably(&path).await?;
         }
@@ -220,7 +228,7 @@ pub(crate) async fn remove(options: &StoreOptions, log: LogId) -> Result<(), Sto
 }
 
 async fn remove_durably(path: &Path) -> Result<(), StorageError> {
-    let (old, dir) = (Kept::new(path), path.parent().unwrap_or(path));
+    let (old, dir) = (BackupLink::new(path), path.parent().unwrap_or(path));
     match reactor::fs::remove_file(path).await {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(StorageError::io("remove", path)(error))
@@ -229,8 +237,8 @@ async fn remove_durably(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// All files of a shard.
-pub(crate) async fn load_all(options: &StoreOptions) -> Result<Vec<Salvaged>, StorageError> {
+/// Loads all salvage files of a shard.
+pub(crate) async fn load_all(options: &StoreOptions) -> Result<Vec<SalvageFile>, StorageError> {
     let mut all = Vec::new();
     for (path, log) in find_all(options)? {
         all.push(load(path, log).await?);
@@ -238,7 +246,7 @@ pub(crate) async fn load_all(options: &StoreOptions) -> Result<Vec<Salvaged>, St
     Ok(all)
 }
 
-/// Removes the files of a shard of which every log is in segments, as a durable checkpoint says.
+/// Removes all salvage files of a shard. A durable checkpoint must show that every log is fully in segments.
 pub(crate) async fn remove_all(options: &StoreOptions) -> Result<(), StorageError> {
     for (path, _) in find_all(options)? {
         remove_durably(&path).await?;
@@ -249,7 +257,7 @@ pub(crate) async fn remove_all(options: &StoreOptions) -> Result<(), StorageErro
 fn find_all(options: &StoreOptions) -> Result<Vec<(PathBuf, LogId)>, StorageError> {
     let mut all = Vec::new();
     for dir in dirs(options) {
-        let entries = reactor::fs::read_dir(&dir).map_err(StorageError::io("read folder", &dir))?;
+        let entries = reactor::fs::read_dir(&dir).map_err(StorageError::io("read directory", &dir))?;
         let id = |name: &str| u64::from_str_radix(name.strip_prefix("salvage-")?, 16).ok().map(LogId);
         let found =
             entries.iter().filter_map(|entry| Some((dir.join(&entry.name), id(entry.name.to_str()?)?)));
@@ -258,14 +266,14 @@ fn find_all(options: &StoreOptions) -> Result<Vec<(PathBuf, LogId)>, StorageErro
     Ok(all)
 }
 
-async fn load(path: PathBuf, log: LogId) -> Result<Salvaged, StorageError> {
-    match decode(read_long(&path).await?).await {
-        Some((named, pieces)) if named == log => Ok(Salvaged { path, log, pieces }),
-        _ => Err(StorageError::corrupt(path, "its checksum or its content is not that of salvaged records")),
+async fn load(path: PathBuf, log: LogId) -> Result<SalvageFile, StorageError> {
+    match decode(read_large_file(&path).await?).await {
+        Some((file_log, pieces)) if file_log == log => Ok(SalvageFile { path, log, pieces }),
+        _ => Err(StorageError::corrupt(path, "the salvage file has a wrong checksum or invalid content")),
     }
 }
 
-/// What comes before the pieces. The checksum so far is that of its own bytes.
+/// Encodes the header and name, and returns them with the running checksum so far.
 fn encode_header(log: LogId, name: &str, pieces: usize) -> (BytesMut, u32) {
     let mut out = BytesMut::with_capacity(HEADER_BYTES + name.len());
     out.extend_from_slice(&MAGIC.to_le_bytes());
@@ -275,32 +283,32 @@ fn encode_header(log: LogId, name: &str, pieces: usize) -> (BytesMut, u32) {
     out.extend_from_slice(&(pieces as u32).to_le_bytes());
     out.extend_from_slice(&(name.len() as u32).to_le_bytes());
     out.extend_from_slice(name.as_bytes());
-    let crc = crc32c::crc32c(&out[CRC_AT + 4..]);
+    let crc = crc32c::crc32c(&out[CRC_POSITION + 4..]);
     (out, crc)
 }
 
-/// Where a piece belongs and how long it is; its bytes follow.
-fn encode_place(piece: &Piece) -> Bytes {
-    let Place { segment, position } = piece.at;
+/// Encodes a piece's position and length, which precede its bytes.
+fn encode_piece_header(piece: &Piece) -> Bytes {
+    let LogPosition { segment, position } = piece.at;
     let (base, generation) = (segment.base.0.to_le_bytes(), segment.generation.0.to_le_bytes());
     [&base[..], &generation, &position.to_le_bytes(), &(piece.bytes.len() as u64).to_le_bytes()]
         .concat()
         .into()
 }
 
-/// Whether the checksum is that of the content.
-async fn is_whole(bytes: &Bytes) -> bool {
-    let Some(crc) = bytes.get(CRC_AT..).and_then(<[u8]>::first_chunk) else { return false };
+/// Returns whether the file's checksum matches its content.
+async fn has_valid_crc(bytes: &Bytes) -> bool {
+    let Some(crc) = bytes.get(CRC_POSITION..).and_then(<[u8]>::first_chunk) else { return false };
     let mut actual = 0;
-    for some in bytes[CRC_AT + 4..].chunks(CHECKSUM_BYTES) {
-        actual = crc32c::crc32c_append(actual, some);
-        reactor::give_way().await;
+    for chunk in bytes[CRC_POSITION + 4..].chunks(CHECKSUM_STEP_BYTES) {
+        actual = crc32c::crc32c_append(actual, chunk);
+        reactor::yield_if_needed().await;
     }
     u32::from_le_bytes(*crc) == actual
 }
 
 async fn decode(mut bytes: Bytes) -> Option<(LogId, Vec<Piece>)> {
-    if bytes.len() < HEADER_BYTES || !is_whole(&bytes).await {
+    if bytes.len() < HEADER_BYTES || !has_valid_crc(&bytes).await {
         return None;
     }
     let (magic, version, _crc) = (bytes.get_u64_le(), bytes.get_u32_le(), bytes.get_u32_le());
@@ -317,7 +325,8 @@ async fn decode(mut bytes: Bytes) -> Option<(LogId, Vec<Piece>)> {
     for _ in 0..count {
         let base = bytes.try_get_i64_le().ok()?;
         let generation = if version == 1 { 0 } else { bytes.try_get_u32_le().ok()? };
-        let at = Place { segment: SegmentId::new(base, generation), position: bytes.try_get_u64_le().ok()? };
+        let at =
+            LogPosition { segment: SegmentId::new(base, generation), position: bytes.try_get_u64_le().ok()? };
         let length =
             usize::try_from(bytes.try_get_u64_le().ok()?).ok().filter(|length| *length <= bytes.len())?;
         pieces.push(Piece { at, bytes: bytes.split_to(length) });
@@ -333,7 +342,7 @@ mod tests {
     const LOG: LogId = LogId(7);
 
     fn piece(segment_id: i64, position: u64, bytes: impl Into<Bytes>) -> Piece {
-        Piece { at: Place { segment: SegmentId::new(segment_id, 0), position }, bytes: bytes.into() }
+        Piece { at: LogPosition { segment: SegmentId::new(segment_id, 0), position }, bytes: bytes.into() }
     }
 
     fn sample() -> Vec<Piece> {
@@ -341,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_salvaged_comes_back_be_it_longer_than_one_write_or_read() {
+    fn salvage_file_round_trips_at_any_size() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let main = || async move {
@@ -355,21 +364,21 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_version_1_is_read() {
+    fn version_1_file_is_readable() {
         let mut bytes = encode_header(LOG, "orders-3", 2).0.to_vec();
         bytes[8..12].copy_from_slice(&1_u32.to_le_bytes());
         for Piece { at, bytes: content } in sample() {
-            let place = [at.segment.base.0 as u64, at.position, content.len() as u64];
-            bytes.extend(place.into_iter().flat_map(u64::to_le_bytes).chain(content));
+            let piece_header = [at.segment.base.0 as u64, at.position, content.len() as u64];
+            bytes.extend(piece_header.into_iter().flat_map(u64::to_le_bytes).chain(content));
         }
-        let crc = crc32c::crc32c(&bytes[CRC_AT + 4..]);
-        bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32c::crc32c(&bytes[CRC_POSITION + 4..]);
+        bytes[CRC_POSITION..CRC_POSITION + 4].copy_from_slice(&crc.to_le_bytes());
         let decoded = reactor::Builder::new("test").run(|| decode(bytes.into())).unwrap();
         assert_eq!(decoded, Some((LOG, sample())));
     }
 
     #[test]
-    fn a_flipped_bit_or_a_cut_anywhere_is_seen() {
+    fn bit_flip_or_truncation_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let main = || async move {

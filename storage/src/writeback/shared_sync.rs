@@ -1,140 +1,151 @@
-//! Files that one checkpoint has written and makes durable together: one sync of their file system instead of one of each.
+//! Makes all files written by a checkpoint durable with one sync of their file system, instead of one sync
+//! per file.
 //!
-//! Crash order: the file system is held open from before the first write → all files are written → the file system is
-//! synced → one of the files is synced, which flushes the device → `safe` moves, of every file to where the file was written. The
-//! names of new files and folders need no sync of their own then.
+//! For crash safety, it proceeds in this order:
 //!
-//! Meanwhile logs go on: what they get is beyond what was written here and waits for the next time. A log that was
-//! deleted or has failed, and a segment that is no more, keep what they had: nothing is said of them.
+//! 1. Open the file system handle before the first write.
+//! 2. Write all files.
+//! 3. Sync the file system, which also covers new files and directories.
+//! 4. Sync one of the files, which flushes the device cache.
+//! 5. Advance each segment's `synced` position to where it was written.
+//!
+//! Logs keep accepting appends meanwhile, and that data waits for the next writeback. Nothing is updated for
+//! logs that were deleted or went offline, or for segments that were removed.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use reactor::planted::{Planted, planted};
-use reactor::{File, OpenOptions, Pace};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{File, OpenOptions, YieldBudget};
 
 use super::new_segments::NewSegments;
 use crate::error::StorageError;
-use crate::limits::LOGS_STEP;
+use crate::limits::LOGS_PER_STEP;
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCell};
 use crate::options::StoreOptions;
 use crate::shard_state::StoreInner;
 use crate::types::SegmentId;
 
-/// Opens the folder of segments, to sync its file system. `None`: this file system cannot be synced so, or never shall be.
+/// Opens the topics directory for syncing its file system. Returns `None` if the file system does not support
+/// that, or if shared syncs are disabled.
 pub(crate) async fn open(options: &StoreOptions) -> Result<Option<File>, StorageError> {
     let dir = options.topics_dir();
-    let can = reactor::fs::can_sync_file_system(&dir);
-    if options.shared_sync_from == usize::MAX || !can.map_err(StorageError::io("look at", &dir))? {
+    let is_supported = reactor::fs::can_sync_file_system(&dir);
+    if options.shared_sync_files_min == usize::MAX || !is_supported.map_err(StorageError::io("stat", &dir))? {
         return Ok(None);
     }
-    let folder = File::open(&dir, &OpenOptions::new().read(true)).await;
-    folder.map(Some).map_err(StorageError::io("open", dir))
+    let directory = File::open(&dir, &OpenOptions::new().read(true)).await;
+    directory.map(Some).map_err(StorageError::io("open", dir))
 }
 
-/// What is to become durable together.
+/// A set of written segments that are synced together.
 #[derive(Default)]
 pub(crate) struct SharedSync {
-    written: RefCell<Vec<Written>>,
-    /// The file that was written last.
+    written: RefCell<Vec<WrittenSegment>>,
+    /// The most recently written file.
     last: RefCell<Option<File>>,
-    /// Files that are not yet written.
-    pub(crate) new: NewSegments,
+    /// The files that were created in advance and have not been written yet.
+    pub(crate) new_segments: NewSegments,
 }
 
-/// A segment whose file has everything up to a position.
-pub(crate) struct Written {
+/// A segment whose file has been written up to position `to`.
+pub(crate) struct WrittenSegment {
     pub(crate) cell: Rc<LogCell>,
     pub(crate) segment_id: SegmentId,
     pub(crate) to: u64,
-    /// The segment has ended there, and its index files are written.
-    pub(crate) finish: bool,
+    /// Whether the segment ends at `to` and its index files have been written.
+    pub(crate) finalize: bool,
 }
 
 impl SharedSync {
-    /// Adds a segment: its writes have completed.
-    pub(crate) fn add(&self, written: Written, file: File) {
+    /// Adds a segment whose writes have completed.
+    pub(crate) fn add(&self, written: WrittenSegment, file: File) {
         self.written.borrow_mut().push(written);
         *self.last.borrow_mut() = Some(file);
     }
 
-    /// Makes everything added durable, and moves `safe`. On an error nothing of it is believed.
+    /// Syncs all added segments and advances their `synced` positions. On error, none of the data counts as
+    /// durable.
     pub(crate) async fn sync(&self, inner: &StoreInner) -> Result<(), StorageError> {
         let written = self.written.take();
         let Some(last) = self.last.take() else { return Ok(()) };
-        // Names that were made before become durable with everything else.
-        let names = inner.unsynced_dirs.take();
-        let is_first = !inner.heard_of_file_system.get();
+        // The sync also covers the directory entries created so far.
+        let dirs = inner.unsynced_dirs.take();
+        let is_first = !inner.has_synced_file_system.get();
         let synced = sync_file_system(inner, &last).await;
         if let Err(error) = &synced {
-            inner.unsynced_dirs.borrow_mut().extend(names);
+            inner.unsynced_dirs.borrow_mut().extend(dirs);
             if is_first {
-                // It may be of an earlier life, or of another program.
-                tracing::warn!(%error, "all is written and synced once more");
+                // The failure may come from an earlier process or from another program.
+                tracing::warn!(%error, "first file system sync failed; rewriting and retrying once");
             } else {
-                failed(inner, error);
+                handle_sync_error(inner, error);
             }
-            write_again(inner).await;
+            reset_unsynced_writes(inner).await;
             return synced;
         }
-        let mut pace = Pace::every(LOGS_STEP);
-        for Written { cell, segment_id, to, finish } in written {
-            pace.step().await;
+        let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
+        for WrittenSegment { cell, segment_id, to, finalize } in written {
+            yield_budget.step().await;
             let mut core = cell.core.borrow_mut();
             if core.health != Health::Serving {
                 continue;
             }
             let Some(segment) = core.segment_mut(segment_id) else { continue };
-            segment.note_synced(to, finish);
+            segment.on_synced(to, finalize);
             core.changed = true;
         }
         synced
     }
 }
 
-/// What failed is told once, and may be anything that was written since the last sync: also files that were not added here, because only
-/// whole blocks of them were written to relieve memory.
-async fn write_again(inner: &StoreInner) {
-    for cell in crate::writeback::turns::listed(inner).await {
+/// Marks all unsynced data to be written again.
+///
+/// A failure is reported only once, and may concern anything written since the last sync. That includes files
+/// outside this set, whose blocks were written back to relieve memory pressure.
+async fn reset_unsynced_writes(inner: &StoreInner) {
+    for cell in crate::writeback::scheduling::dirty_logs(inner).await {
         {
             let mut core = cell.core.borrow_mut();
-            let unfinished = core.first_unfinished();
-            core.segments.range_mut(unfinished..).for_each(Segment::write_again);
+            let first_unfinalized = core.first_unfinalized();
+            core.segments.range_mut(first_unfinalized..).for_each(Segment::reset_written);
         }
-        reactor::give_way().await;
+        reactor::yield_if_needed().await;
     }
 }
 
 async fn sync_file_system(inner: &StoreInner, last: &File) -> Result<(), StorageError> {
-    let Some(folder) = &inner.file_system else {
-        unreachable!("files are put together only where it is there")
+    let Some(directory) = &inner.file_system else {
+        unreachable!("shared syncs require a file system handle")
     };
     let dir = inner.options.topics_dir();
-    if !planted(Planted::SafeBeforeFileSystemSync) {
-        let synced = reactor::fs::sync_file_system(folder).await;
+    if !is_injected(InjectedBug::DurableBeforeFileSystemSync) {
+        let synced = reactor::fs::sync_file_system(directory).await;
         let synced = synced.map_err(StorageError::io("sync the file system of", &dir));
-        if !synced.as_ref().is_err_and(StorageError::is_shortage) {
-            inner.heard_of_file_system.set(true);
+        if !synced.as_ref().is_err_and(StorageError::is_resource_exhausted) {
+            inner.has_synced_file_system.set(true);
         }
         synced?;
     }
-    // XFS does not flush the device's cache in a sync of everything when its log is clean, as after writes in place. A sync of a
-    // file always does, and a flush is of the whole device.
-    if !planted(Planted::NoFlushOfDevice) {
+    // XFS does not flush the device cache in a file system sync if its log is clean, as it is after in-place
+    // writes. Syncing a file always does, and the flush covers the whole device.
+    if !is_injected(InjectedBug::NoDeviceFlush) {
         last.sync_data().await.map_err(StorageError::io("sync a segment in", dir))?;
     }
     inner.counters.shared_syncs.add(1);
     Ok(())
 }
 
-/// Which file has failed is not said, and said once only: no log can be taken offline for it, and no later sync would be proof.
-/// So the shard takes nothing any more, as after a failed sync of the commit log, which has all of it for the next start.
-/// No space and too little memory are states, which end: what was written is written once more.
-fn failed(inner: &StoreInner, error: &StorageError) {
+/// Handles a failed file system sync.
+///
+/// The error does not identify the file and is reported only once, so no single log can be taken offline and
+/// no later sync proves anything. The commit log is therefore poisoned; it still holds all the data for the
+/// next start. Lack of disk space or memory is temporary, and the data is simply written again.
+fn handle_sync_error(inner: &StoreInner, error: &StorageError) {
     if error.is_no_space() {
-        inner.note_full(true);
-    } else if !error.is_shortage() {
-        inner.commit.poison(&format!("segments are not durable: {error}"));
+        inner.set_disk_full(true);
+    } else if !error.is_resource_exhausted() {
+        inner.commit.poison(&format!("failed to sync segments: {error}"));
     }
 }

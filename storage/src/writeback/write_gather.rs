@@ -1,39 +1,39 @@
-//! What one write of writeback consists of: bytes written from where they lie, and copies of the others.
+//! Assembles one writeback write from slices that are written in place and copies of the rest.
 //!
-//! A write past the page cache takes from memory what begins and ends at sectors, in memory as in the file. Large payloads lie
-//! so in their commit ([`format`](crate::commit_log::format)); only the sectors in which two of them meet are copied, and small
-//! ones whole.
+//! Direct I/O can write from memory that is sector-aligned both in memory and in the file. Large payloads are
+//! aligned that way in their commit (see [`format`](crate::commit_log::format)). Only small payloads, and the
+//! sectors shared by two payloads, are copied.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use reactor::FixedBuffer;
 
-use crate::limits::{BLOCK, SECTOR, WRITE_IN_PLACE_FROM};
+use crate::limits::{BLOCK, SECTOR, ZERO_COPY_WRITE_BYTES_MIN};
 
-/// Bytes for one write, whole blocks.
+/// The data for one write, in whole blocks.
 pub(crate) struct WriteSource {
-    pub(crate) bytes: Lying,
-    /// How many of them were copied.
+    pub(crate) bytes: WriteBuffers,
+    /// The number of bytes that were copied.
     pub(crate) copied: u64,
 }
 
-/// Where they are.
-pub(crate) enum Lying {
-    /// Copied, all of them.
+/// The memory that a write takes its data from.
+pub(crate) enum WriteBuffers {
+    /// A single buffer into which everything was copied.
     Contiguous(Bytes),
-    /// In the order of the file.
-    Parts(Vec<Bytes>),
+    /// Several buffers, in file order.
+    Vectored(Vec<Bytes>),
 }
 
-/// Collects the bytes for one write.
+/// Collects the data for one write.
 pub(crate) struct Gather {
-    /// Copies. Its length and `at` have the same place in a sector.
+    /// The copied bytes. Its length is congruent to `at` modulo the sector size.
     buffer: FixedBuffer,
     pieces: Vec<Piece>,
-    /// Position in the file.
+    /// The file position of the next byte.
     at: u64,
-    /// Whether anything may be written from where it lies.
+    /// Whether aligned data may be written without copying.
     in_place: bool,
 }
 
@@ -43,13 +43,14 @@ enum Piece {
 }
 
 impl Gather {
-    /// For a write at `at`, the boundary of a block, with room for everything in `buffer`, which is empty.
+    /// Starts a write at `at`, which must be a block boundary. `buffer` must be empty and large enough for
+    /// the whole write.
     pub(crate) fn new(buffer: FixedBuffer, at: u64, in_place: bool) -> Self {
         assert!(at.is_multiple_of(BLOCK) && buffer.is_empty());
         Self { buffer, pieces: Vec::new(), at, in_place }
     }
 
-    /// Position behind what was added.
+    /// Returns the file position after the bytes added so far.
     pub(crate) fn at(&self) -> u64 {
         self.at
     }
@@ -60,8 +61,8 @@ impl Gather {
         while !bytes.is_empty() {
             let into_sector = (self.at % SECTOR as u64) as usize;
             let to_next = (SECTOR - into_sector) % SECTOR;
-            let lies_so = bytes.as_ptr().addr() % SECTOR == into_sector;
-            let in_place = self.in_place && lies_so && bytes.len() >= to_next + WRITE_IN_PLACE_FROM;
+            let is_aligned = bytes.as_ptr().addr() % SECTOR == into_sector;
+            let in_place = self.in_place && is_aligned && bytes.len() >= to_next + ZERO_COPY_WRITE_BYTES_MIN;
             if in_place && to_next == 0 {
                 let piece = bytes.split_to(bytes.len() / SECTOR * SECTOR);
                 self.at += piece.len() as u64;
@@ -75,11 +76,11 @@ impl Gather {
 
     fn copy(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
-        self.copied(bytes.len());
+        self.push_copied(bytes.len());
     }
 
-    /// The last bytes of the buffer come next.
-    fn copied(&mut self, length: usize) {
+    /// Adds the last `length` bytes of the copy buffer to the write.
+    fn push_copied(&mut self, length: usize) {
         let end = self.buffer.len();
         self.at += length as u64;
         match self.pieces.last_mut() {
@@ -88,23 +89,23 @@ impl Gather {
         }
     }
 
-    /// What was added, with zeros up to the end of the block.
+    /// Returns the collected data, padded with zeros to the end of the block.
     pub(crate) fn finish(mut self) -> WriteSource {
         let zeros = (self.at.next_multiple_of(BLOCK) - self.at) as usize;
         if zeros > 0 {
             self.buffer.resize(self.buffer.len() + zeros, 0);
-            self.copied(zeros);
+            self.push_copied(zeros);
         }
         let copies = self.buffer.freeze();
         let copied = copies.len() as u64;
         if self.pieces.iter().all(|piece| matches!(piece, Piece::Copied(_))) {
-            return WriteSource { bytes: Lying::Contiguous(copies), copied };
+            return WriteSource { bytes: WriteBuffers::Contiguous(copies), copied };
         }
         let part = |piece| match piece {
             Piece::Copied(range) => copies.slice(range),
             Piece::InPlace(bytes) => bytes,
         };
-        WriteSource { bytes: Lying::Parts(self.pieces.into_iter().map(part).collect()), copied }
+        WriteSource { bytes: WriteBuffers::Vectored(self.pieces.into_iter().map(part).collect()), copied }
     }
 }
 
@@ -113,57 +114,57 @@ mod tests {
     use super::*;
     use crate::seeded::{Random, SEEDS};
 
-    fn is_sectors(part: &Bytes) -> bool {
+    fn is_sector_aligned(part: &Bytes) -> bool {
         part.as_ptr().addr().is_multiple_of(SECTOR) && part.len().is_multiple_of(SECTOR)
     }
 
-    /// Bytes that lie in memory with this remainder of a sector.
-    fn lying_at(remainder: usize, bytes: &[u8]) -> Bytes {
+    /// Returns a copy of `bytes` whose address is `remainder` modulo the sector size.
+    fn with_alignment(remainder: usize, bytes: &[u8]) -> Bytes {
         let mut memory = reactor::aligned(remainder + bytes.len());
         memory.resize(remainder, 0);
         memory.extend_from_slice(bytes);
         memory.freeze().slice(remainder..)
     }
 
-    async fn check(random: &mut Random, in_place: bool) -> bool {
-        let from = random.below(4) * BLOCK;
+    async fn check(rng: &mut Random, in_place: bool) -> bool {
+        let from = rng.below(4) * BLOCK;
         let mut gather = Gather::new(reactor::fixed_buffer().await, from, in_place);
-        let mut wanted = Vec::new();
-        for _ in 0..random.below(6) {
-            let most = [600, 100_000, 5 * SECTOR as u64][random.below(3) as usize];
-            let length = random.below(most) as usize;
-            let bytes: Vec<u8> = (0..length).map(|_| random.next() as u8).collect();
-            let right = (gather.at() % SECTOR as u64) as usize;
-            let remainder = if random.below(3) == 0 { random.below(SECTOR as u64) as usize } else { right };
-            gather.add(&lying_at(remainder, &bytes));
-            wanted.extend_from_slice(&bytes);
+        let mut expected = Vec::new();
+        for _ in 0..rng.below(6) {
+            let max = [600, 100_000, 5 * SECTOR as u64][rng.below(3) as usize];
+            let length = rng.below(max) as usize;
+            let bytes: Vec<u8> = (0..length).map(|_| rng.next() as u8).collect();
+            let aligned = (gather.at() % SECTOR as u64) as usize;
+            let remainder = if rng.below(3) == 0 { rng.below(SECTOR as u64) as usize } else { aligned };
+            gather.add(&with_alignment(remainder, &bytes));
+            expected.extend_from_slice(&bytes);
         }
-        assert_eq!(gather.at(), from + wanted.len() as u64);
-        wanted.resize(wanted.len().next_multiple_of(BLOCK as usize), 0);
+        assert_eq!(gather.at(), from + expected.len() as u64);
+        expected.resize(expected.len().next_multiple_of(BLOCK as usize), 0);
         let source = gather.finish();
         match source.bytes {
-            Lying::Contiguous(bytes) => {
-                assert_eq!(bytes, wanted);
-                assert_eq!(source.copied, wanted.len() as u64);
+            WriteBuffers::Contiguous(bytes) => {
+                assert_eq!(bytes, expected);
+                assert_eq!(source.copied, expected.len() as u64);
                 false
             }
-            Lying::Parts(parts) => {
-                assert!(source.copied < wanted.len() as u64);
-                assert!(parts.iter().all(is_sectors));
-                assert_eq!(parts.concat(), wanted);
+            WriteBuffers::Vectored(parts) => {
+                assert!(source.copied < expected.len() as u64);
+                assert!(parts.iter().all(is_sector_aligned));
+                assert_eq!(parts.concat(), expected);
                 true
             }
         }
     }
 
     #[test]
-    fn what_is_gathered_is_what_was_added_in_sectors() {
+    fn gathered_data_matches_input_and_is_sector_aligned() {
         reactor::Builder::new("gather")
             .run(|| async {
-                let (mut any, mut random) = (false, Random::new(1));
+                let (mut any, mut rng) = (false, Random::new(1));
                 for _ in SEEDS.flat_map(|_| 0..20) {
-                    any |= check(&mut random, true).await;
-                    assert!(!check(&mut random, false).await);
+                    any |= check(&mut rng, true).await;
+                    assert!(!check(&mut rng, false).await);
                 }
                 assert!(any);
             })

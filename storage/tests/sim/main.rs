@@ -1,101 +1,104 @@
-//! The storage of a broker in the simulator: power cuts, kills, full and failing disks, and what must hold after them.
+//! Deterministic simulation of the storage layer under power loss, kills, and full or failing disks.
 //!
-//! * `SEED=<n> cargo sim` runs one seed, and prints the last events when it fails.
-//! * `SIM_SEEDS=<n> cargo sim` runs that many fresh seeds, `SIM_POWER_CUTS=<n> cargo sim` as many as make that many power
-//!   cuts.
-//! * `PLANTED=<name> cargo sim every_planted` looks for one planted bug only.
+//! * `SEED=<n> cargo sim` runs one seed and prints the last events if it fails.
+//! * `SIM_SEEDS=<n> cargo sim` runs that many new seeds.
+//! * `SIM_POWER_CUTS=<n> cargo sim` runs new seeds until that many power cuts have occurred.
+//! * `INJECTED_BUGS=<name> cargo sim every_injected` searches for a single injected bug.
 //!
-//! The lengths, settings and troubles of a run come from its seed (`plan`); what it should find, from a model (`model`).
+//! The seed determines the settings, durations and faults of a run (`plan`). The expected state is tracked in
+//! a reference model (`model`).
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "test code")]
 
 mod checks;
-mod folders;
-mod growth;
-mod left_behind;
-mod lost_files;
+mod commit_log_growth;
+mod compaction;
+mod crash_point;
+mod directories;
+mod fd_exhaustion;
+mod missing_files;
 mod model;
-mod moment;
+mod obsolete_files;
 mod plan;
 mod replica;
 mod run;
-mod shortage;
-mod stop;
-mod tables;
+mod shutdown;
 mod unsynced;
-mod work;
+mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use reactor::planted::Planted;
-use run::{COUNTED, Seen, run};
+use reactor::injected_bugs::InjectedBug;
 
-/// Seeds that found bugs, and what they found.
-const KEPT: [u64; 23] = [
-    2,   // an append of several pieces became whole while writeback ran, and was carried forward as a block
-    62, // a checkpoint between the staging of DeleteRecords and its commit lost the log start that was answered
-    59, // a truncation began inside a batch, below a log start
-    90, // salvaged bytes of a partition were left behind when it moved to another shard
-    12, // the same, with a cut in the middle of the move
-    121, // the same, with the failure during the move itself
-    31_890_169_254_949, // salvaged bytes of a later segment began where its file was safe, and recovery missed the rest
-    32_481_785_358_040, // a truncated segment remembered a largest timestamp behind its end, and its record was refused
-    34_422_563_373_823, // the ring of a closed store still grew while the folder of its shard was removed
-    34_916_132_150_425, // closing waited for maintenance, which waited for a truncation that went on in a closed log
-    35_259_084_192_006, // a checkpoint that waited for its turn was written after the last one, without the logs
-    35_653_313_063_904, // pieces of an append that a cut had torn were in the ring still when the next cut came
-    35_978_419_305_335, // a reader missed bytes that writeback took from memory to the file while it read that file
-    36_482_381_724_304, // a second salvage replaced the first, whose bytes were in segments that no checkpoint knew
-    36_777_467_310_706, // an append that a small ring promised to take waited for ever for the file being filled
-    81_292_413_406_718, // a log was truncated to the start of its last segment, and the power cut before the checkpoint: the start was refused
-    51_718_816_022_699, // a start relied on a name that a killed one had given, and that the next power cut took back
-    87_846_351_372_067, // the simulated disk brought back, with a later sync, what a durable write had overwritten
-    105_398_167_247_763, // a file that was made with many others was there before, with blocks whose sync had failed
-    106_146_431_733_887, // the model took a start by retention for durable that waited for a checkpoint
-    109_767_912_652_205, // the first commit of a life was told of a failure of the life before, and the start refused
-    109_120_965_719_346, // records took the room that checkpoints never had, and then none could be written to delete them
-    111_244_360_354_243, // the same, of one shard of two
+use run::{COVERAGE_EVENTS, Coverage, run};
+
+/// Seeds that found bugs in the past, each with a description of the bug.
+const REGRESSION_SEEDS: [u64; 23] = [
+    2,                   // A multi-piece append completed during writeback and was carried forward as a block.
+    62,  // A checkpoint between staging and committing DeleteRecords lost the acknowledged log start.
+    59,  // A truncation started inside a batch, below the log start.
+    90,  // Salvaged bytes were left behind when a partition moved to another shard.
+    12,  // Like seed 90, with a power cut during the move.
+    121, // Like seed 90, with the disk failure during the move.
+    31_890_169_254_949, // Recovery missed salvaged bytes that began at a later segment's durable end.
+    32_481_785_358_040, // A truncated segment's max timestamp lay beyond its end; its record was rejected.
+    34_422_563_373_823, // A closed store's commit log kept growing while its shard directory was removed.
+    34_916_132_150_425, // Close waited for maintenance, which waited for a truncation of a closed log.
+    35_259_084_192_006, // A queued checkpoint was written after the final one, without the logs.
+    35_653_313_063_904, // Pieces of a torn append were still in the commit log at the next power cut.
+    35_978_419_305_335, // A read missed bytes that writeback moved from memory to the file meanwhile.
+    36_482_381_724_304, // A second salvage replaced the first, whose bytes were not yet checkpointed.
+    36_777_467_310_706, // An append admitted to a small commit log waited forever for the active file.
+    81_292_413_406_718, // Power cut after truncation to the last segment's start: startup failed.
+    51_718_816_022_699, // Startup relied on a file name that a killed startup had never synced.
+    87_846_351_372_067, // The simulated disk restored overwritten data on a later sync.
+    105_398_167_247_763, // A bulk-created file already existed, with blocks whose sync had failed.
+    106_146_431_733_887, // The model treated a log start set by retention as durable too early.
+    109_767_912_652_205, // The first commit got the previous incarnation's I/O error, and startup failed.
+    109_120_965_719_346, // Records used the space that checkpoints needed, so they could not be deleted.
+    111_244_360_354_243, // Like the previous seed, on one of two shards.
 ];
 
-/// Fresh seeds of one run of the tests, unless the environment says otherwise.
+/// The number of new seeds per test run, unless `SIM_SEEDS` is set.
 const FRESH_SEEDS: u64 = 20;
-/// What not every few seeds do, and how many do it for certain.
-const RARE: [&str; 12] = [
-    "passes of compaction",
+/// Coverage counters for rare events. They must be non-zero only in runs of at least `SEEDS_FOR_RARE` seeds.
+const RARE_EVENTS: [&str; 12] = [
+    "compaction passes",
     "records compacted away",
-    "compactions without room",
-    "refused for space",
-    "resumed after full",
-    "made room by deletion",
-    "refused to start",
+    "compactions without space",
+    "rejected for lack of space",
+    "resumed after full disk",
+    "space freed by deletion",
+    "failed startups",
     "poisoned",
     "truncated",
-    "begun anew",
-    "cuts in recovery",
-    "ends at a checkpoint",
+    "log resets",
+    "crashes during recovery",
+    "crashes at a checkpoint",
 ];
 const SEEDS_FOR_RARE: u64 = 250;
-/// Seeds within which each planted bug must be found.
-const PLANTED_SEEDS: u64 = 2000;
+/// Each injected bug must be detected within this many seeds.
+const INJECTED_BUG_SEEDS: u64 = 2000;
 
 fn has_extension(path: &str, extension: &str) -> bool {
     std::path::Path::new(path).extension().is_some_and(|found| found == extension)
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// A seed that was not run before.
-fn fresh() -> u64 {
+/// Returns a new seed derived from the current time.
+fn fresh_seed() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     now.as_nanos() as u64 & 0xFFFF_FFFF_FFFF
 }
 
-fn run_named(seed: u64) -> run::Outcome {
+/// Runs one seed, and on failure prints the command that reproduces it.
+fn run_seed(seed: u64) -> run::Outcome {
     catch_unwind(AssertUnwindSafe(|| run(seed, None))).unwrap_or_else(|cause| {
-        // Not left to the panic hook: the test of planted bugs, beside this one, silences it.
+        // Print the message here, because the concurrent injected-bug test silences the panic hook.
         let text = cause.downcast_ref::<String>().map(String::as_str);
         let text = text.or(cause.downcast_ref::<&str>().copied()).unwrap_or("no message");
         eprintln!("seed {seed} failed: {text}");
@@ -108,39 +111,39 @@ fn nothing_acknowledged_is_lost_and_nothing_unflushed_is_shown() {
     if std::env::var_os("SIM_VERBOSE").is_some() {
         let _ = tracing_subscriber::fmt().without_time().with_writer(std::io::stderr).try_init();
     }
-    if let Some(seed) = number("SEED") {
-        let outcome = run_named(seed);
-        println!("seed {seed}: {}, trace {:016x}", outcome.seen, outcome.hash);
+    if let Some(seed) = env_number("SEED") {
+        let outcome = run_seed(seed);
+        println!("seed {seed}: {}, trace {:016x}", outcome.coverage, outcome.hash);
         return;
     }
-    let power_cuts = number("SIM_POWER_CUTS").unwrap_or(0);
-    let least = number("SIM_SEEDS").unwrap_or(FRESH_SEEDS);
-    let first = fresh();
-    let begun = Instant::now();
-    let mut all: Option<Seen> = None;
+    let power_cuts = env_number("SIM_POWER_CUTS").unwrap_or(0);
+    let min_seeds = env_number("SIM_SEEDS").unwrap_or(FRESH_SEEDS);
+    let first = fresh_seed();
+    let started = Instant::now();
+    let mut total: Option<Coverage> = None;
     let mut count = 0;
-    for seed in KEPT.into_iter().chain(first..) {
-        let seen = run_named(seed).seen;
-        match &mut all {
-            Some(all) => all.add_all(&seen),
-            None => all = Some(seen),
+    for seed in REGRESSION_SEEDS.into_iter().chain(first..) {
+        let coverage = run_seed(seed).coverage;
+        match &mut total {
+            Some(total) => total.add_all(&coverage),
+            None => total = Some(coverage),
         }
         count += u64::from(seed >= first);
-        let cuts = all.as_ref().map_or(0, |all| all.get("power cuts"));
-        if count >= least && cuts >= power_cuts {
+        let cuts = total.as_ref().map_or(0, |total| total.get("power cuts"));
+        if count >= min_seeds && cuts >= power_cuts {
             break;
         }
     }
-    let all = all.expect("some runs");
-    println!("{count} seeds from {first} in {:.1} s: {all}", begun.elapsed().as_secs_f64());
-    for what in COUNTED {
-        let rare = RARE.contains(&what) && count < SEEDS_FOR_RARE;
-        assert!(all.get(what) > 0 || rare || count < FRESH_SEEDS, "no run has ever: {what}");
+    let total = total.expect("at least one seed should have run");
+    println!("{count} seeds from {first} in {:.1} s: {total}", started.elapsed().as_secs_f64());
+    for event in COVERAGE_EVENTS {
+        let rare = RARE_EVENTS.contains(&event) && count < SEEDS_FOR_RARE;
+        assert!(total.get(event) > 0 || rare || count < FRESH_SEEDS, "no run covered: {event}");
     }
 }
 
 #[test]
-fn one_seed_gives_one_trace() {
+fn same_seed_gives_same_trace() {
     for seed in 1..6 {
         assert_eq!(run(seed, None).hash, run(seed, None).hash, "seed {seed}");
     }
@@ -148,17 +151,21 @@ fn one_seed_gives_one_trace() {
 }
 
 #[test]
-#[ignore = "takes minutes without optimisation: cargo sim"]
-fn every_planted_bug_is_found() {
-    // What the planted bugs break is no news.
+#[ignore = "takes minutes without optimization; run with `cargo sim`"]
+fn every_injected_bug_is_found() {
+    // The injected bugs are expected to cause panics, so do not print them.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let mut found = Vec::new();
-    let wanted = std::env::var("PLANTED").ok();
-    let is_wanted = |bug: &Planted| wanted.as_ref().is_none_or(|wanted| *wanted == format!("{bug:?}"));
-    for bug in Planted::ALL.into_iter().chain(Planted::OF_COMPACTION).filter(is_wanted) {
-        let seed = (1..=PLANTED_SEEDS)
-            .filter(|seed| !Planted::OF_COMPACTION.contains(&bug) || tables::Tables::draw(*seed).is_some())
+    let selected = std::env::var("PLANTED").ok();
+    let is_selected =
+        |bug: &InjectedBug| selected.as_ref().is_none_or(|selected| *selected == format!("{bug:?}"));
+    for bug in InjectedBug::STORAGE.into_iter().chain(InjectedBug::COMPACTION).filter(is_selected) {
+        let seed = (1..=INJECTED_BUG_SEEDS)
+            .filter(|seed| {
+                !InjectedBug::COMPACTION.contains(&bug)
+                    || compaction::CompactionPlan::from_seed(*seed).is_some()
+            })
             .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(bug)))).is_err());
         found.push((bug, seed));
     }
@@ -166,6 +173,7 @@ fn every_planted_bug_is_found() {
     for (bug, seed) in &found {
         println!("{bug:?}: found by seed {seed:?}");
     }
-    let missed: Vec<&Planted> = found.iter().filter(|(_, seed)| seed.is_none()).map(|(bug, _)| bug).collect();
-    assert!(missed.is_empty(), "not found within {PLANTED_SEEDS} seeds: {missed:?}");
+    let missed: Vec<&InjectedBug> =
+        found.iter().filter(|(_, seed)| seed.is_none()).map(|(bug, _)| bug).collect();
+    assert!(missed.is_empty(), "not found within {INJECTED_BUG_SEEDS} seeds: {missed:?}");
 }

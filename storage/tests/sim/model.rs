@@ -1,4 +1,4 @@
-//! What the store should have: every batch in the order in which it was staged, and what was promised of it.
+//! The reference model of the store: every batch in staging order, and what has been acknowledged or read.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -9,78 +9,82 @@ use storage::{Catalog, LogConfig, LogSpec, Replicas};
 use wire::kafka::record::Record;
 use wire::kafka::record_batch::BatchHeader;
 
-/// A batch that was staged.
+/// A staged batch, covering offsets `base..next`.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
     pub(crate) base: i64,
     pub(crate) next: i64,
-    /// The batch's own checksum, which covers its content and not its place.
+    /// The batch's CRC, which covers its content but not its offset.
     pub(crate) crc: u32,
     pub(crate) acknowledged: bool,
     pub(crate) producer: Option<(i64, i32)>,
-    /// Where the log is compacted.
+    /// The decoded records. Empty unless the log is compacted.
     pub(crate) records: Rc<[Record]>,
 }
 
-/// The one batch that an idempotent producer has not been answered for.
+/// The unacknowledged batch of an idempotent producer.
 #[derive(Clone, Debug)]
 pub(crate) struct Outstanding {
     pub(crate) bytes: Bytes,
     pub(crate) sequence: i32,
 }
 
-/// An idempotent producer of one log. It lives on when the broker does not.
+/// The idempotent producer of one log. Its state survives broker restarts.
 #[derive(Clone, Debug)]
-pub(crate) struct Idempotent {
+pub(crate) struct IdempotentProducer {
     pub(crate) id: i64,
     pub(crate) next_sequence: i32,
     pub(crate) outstanding: Option<Outstanding>,
-    /// A task sends for it now.
+    /// Whether a task is currently sending for this producer.
     pub(crate) busy: bool,
 }
 
-/// What a replicated log has more.
+/// The additional state of a replicated log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replica {
-    /// No reader may see more, and no cut above may change what is known of the producer below.
+    /// The committed offset. Consumers must not read beyond it, and truncation above it must not affect the
+    /// producer state below it.
     pub(crate) committed: i64,
-    /// The id of its producer, who sends again what a cut takes; another after a cut below `committed`.
+    /// The ID of the log's producer, which resends truncated batches. It changes after a truncation below
+    /// `committed`.
     pub(crate) producer: i64,
-    /// Under which batches are appended, and the newest whose mark was answered.
+    /// The leader epoch of new batches.
     pub(crate) epoch: i32,
-    pub(crate) marked: Option<i32>,
-    /// What `truncating` says is where the log is to begin anew.
-    pub(crate) begins: bool,
-    /// It was told that all replicas have cleaned below.
+    /// The latest epoch whose start marker was acknowledged.
+    pub(crate) marker_epoch: Option<i32>,
+    /// Whether `ModelLog::truncating` is a reset to a new start offset rather than a truncation.
+    pub(crate) is_resetting: bool,
+    /// The offset below which the log was told that all replicas are compacted.
     pub(crate) cleaned: i64,
 }
 
-/// One log.
+/// The expected state of one log.
 #[derive(Clone, Debug)]
 pub(crate) struct ModelLog {
     pub(crate) spec: LogSpec,
     pub(crate) batches: Vec<Batch>,
-    /// Where the first of them begins.
+    /// The base offset of the first batch.
     pub(crate) first: i64,
     pub(crate) replica: Replica,
-    /// Offsets below were dropped, durably; and offsets below this may have been.
+    /// Lower bound of the log start offset: deletion up to here was acknowledged.
     pub(crate) start: i64,
+    /// Upper bound of the log start offset: deletion up to here was requested.
     pub(crate) start_max: i64,
-    /// Looks of retention that have not been answered: they drop what they find, which may be newer than they are.
-    pub(crate) retaining: u32,
-    /// A reader was shown everything below.
-    pub(crate) shown: i64,
-    /// Truncations that have begun, ever: a reader who was on his way meanwhile may have seen either side.
+    /// The number of retention passes in progress. They may delete records appended after they started.
+    pub(crate) retention_passes: u32,
+    /// The offset below which records have been returned to a reader.
+    pub(crate) read_end: i64,
+    /// The number of truncations started so far. A read that overlaps one may see the old or the new data.
     pub(crate) truncations: u64,
-    /// A truncation to here has begun and was not answered.
+    /// The target offset of a truncation that has started but was not acknowledged.
     pub(crate) truncating: Option<i64>,
-    pub(crate) idempotent: Option<Idempotent>,
-    /// Its files have failed in this life.
+    pub(crate) idempotent: Option<IdempotentProducer>,
+    /// Whether the log went offline in this incarnation.
     pub(crate) offline: bool,
 }
 
 impl ModelLog {
-    /// The end when everything staged is there.
+    /// Returns the log end offset, including all staged batches.
     pub(crate) fn end(&self) -> i64 {
         self.batches.last().map_or(self.first, |batch| batch.next)
     }
@@ -89,19 +93,19 @@ impl ModelLog {
         self.spec.config.compaction.is_some()
     }
 
-    /// A batch was staged at this offset.
+    /// Adds a batch that was staged at offset `base`.
     pub(crate) fn push(&mut self, base: i64, bytes: &Bytes, producer: Option<(i64, i32)>) {
-        let header = BatchHeader { base_offset: base, ..BatchHeader::parse(bytes).expect("a batch") };
+        let header = BatchHeader { base_offset: base, ..BatchHeader::parse(bytes).expect("valid batch") };
         let records =
-            if self.is_compacted() { crate::checks::tables::records(bytes, base) } else { Vec::new() };
+            if self.is_compacted() { crate::checks::compaction::records(bytes, base) } else { Vec::new() };
         let (next, records) = (header.next_offset(), records.into());
         self.batches.push(Batch { base, next, crc: header.crc, acknowledged: false, producer, records });
     }
 
-    /// The end that was promised to producers and readers.
-    pub(crate) fn promised_end(&self) -> i64 {
+    /// Returns the offset below which records were acknowledged or read, and so must survive a crash.
+    pub(crate) fn required_end(&self) -> i64 {
         let acknowledged = self.batches.iter().rev().find(|batch| batch.acknowledged);
-        acknowledged.map_or(0, |batch| batch.next).max(self.shown)
+        acknowledged.map_or(0, |batch| batch.next).max(self.read_end)
     }
 
     pub(crate) fn batch_at(&self, base: i64) -> Option<&Batch> {
@@ -116,36 +120,37 @@ impl ModelLog {
         }
     }
 
-    /// Whether it is one of several replicas: then it is cut, and its producer is [`Replica::producer`].
+    /// Returns whether the log is one of several replicas. Only such logs are truncated, and they use
+    /// [`Replica::producer`].
     pub(crate) fn is_replicated(&self) -> bool {
         self.spec.config.replicas == Replicas::Several
     }
 
-    /// The sequence with which a producer goes on; none when the log has no batch of it.
+    /// Returns the producer's next sequence number, or `None` if the log has no batch from it.
     pub(crate) fn next_sequence(&self, producer: i64) -> Option<i32> {
-        let of = |batch: &Batch| {
+        let sequence_after = |batch: &Batch| {
             let (_, sequence) = batch.producer.filter(|(id, _)| *id == producer)?;
             Some(sequence + (batch.next - batch.base) as i32)
         };
-        self.batches.iter().rev().find_map(of)
+        self.batches.iter().rev().find_map(sequence_after)
     }
 
-    /// It ends here now.
-    pub(crate) fn cut(&mut self, end: i64) {
+    /// Truncates the log to `end`.
+    pub(crate) fn truncate(&mut self, end: i64) {
         self.batches.retain(|batch| batch.next <= end);
-        self.shown = self.shown.min(end);
+        self.read_end = self.read_end.min(end);
         self.replica.committed = self.replica.committed.min(end);
     }
 
-    /// It is empty, and starts here.
-    pub(crate) fn begin_at(&mut self, start: i64) {
+    /// Empties the log and restarts it at offset `start`.
+    pub(crate) fn reset(&mut self, start: i64) {
         self.batches.clear();
-        (self.first, self.start, self.start_max, self.shown) = (start, start, start, start);
+        (self.first, self.start, self.start_max, self.read_end) = (start, start, start, start);
         self.replica.committed = start;
     }
 }
 
-/// All logs, of all shards.
+/// The expected state of all logs on all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     pub(crate) live: BTreeMap<u64, ModelLog>,
@@ -155,7 +160,7 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// A new log of a name, as if the metadata log had it.
+    /// Adds a log, as if it had been created in the metadata log. Every third log is replicated.
     pub(crate) fn create(&mut self, name: &str, config: LogConfig, idempotent: bool) -> LogSpec {
         self.issued += 1;
         let replicas = if self.issued.is_multiple_of(3) { Replicas::Several } else { Replicas::One };
@@ -163,7 +168,7 @@ impl Model {
         let spec = LogSpec { id: LogId(self.issued), name: name.to_owned(), config };
         self.next_producer += 1;
         let producer =
-            Idempotent { id: self.next_producer, next_sequence: 0, outstanding: None, busy: false };
+            IdempotentProducer { id: self.next_producer, next_sequence: 0, outstanding: None, busy: false };
         let mut log = ModelLog {
             spec: spec.clone(),
             batches: Vec::new(),
@@ -171,8 +176,8 @@ impl Model {
             replica: Replica { epoch: 1, ..Replica::default() },
             start: 0,
             start_max: 0,
-            retaining: 0,
-            shown: 0,
+            retention_passes: 0,
+            read_end: 0,
             truncations: 0,
             truncating: None,
             idempotent: None,
@@ -195,7 +200,7 @@ impl Model {
     }
 }
 
-/// Where a log lies.
+/// Returns the shard that owns log `id`.
 pub(crate) fn shard_of(id: u64, shards: u32) -> u32 {
     (id % u64::from(shards)) as u32
 }

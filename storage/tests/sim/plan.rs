@@ -1,249 +1,263 @@
-//! What a seed makes of a run: sizes, settings, how many lives and how each ends.
+//! Derives a run's plan from its seed: sizes, settings, and the incarnations with their faults and endings.
 
 use std::path::{Path, PathBuf};
 
 use reactor::sim::Random;
-use storage::{Direct, LogConfig, StoreOptions, SyncChoice};
+use storage::{DirectIo, LogConfig, StoreOptions, SyncMode};
 
-use crate::tables::Tables;
+use crate::compaction::CompactionPlan;
 
-/// How a life ends.
+/// How an incarnation ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum Exit {
     PowerCut,
     Kill,
     Close,
 }
 
-/// A fault of the disk in one life.
+/// The disk fault injected during one incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum DiskFault {
     None,
-    RingFails,
+    CommitLogFails,
     SegmentFails,
     Full,
     Slow,
 }
 
-/// What the workload writes into records as their time.
+/// The timestamps that the workload gives to records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Times {
+pub(crate) enum Timestamps {
     Now,
-    /// Decades to and fro, as when old data is brought in.
+    /// Timestamps that jump back and forth by decades, as when historical data is imported.
     Jumping,
     Repeated,
     Absent,
 }
 
-impl Times {
-    /// The time of a record that is written now; `salt` differs from batch to batch.
+impl Timestamps {
+    /// Returns the timestamp for a record written now. `salt` must differ between batches.
     pub(crate) fn at(self, salt: u64) -> i64 {
         match self {
-            Times::Now => reactor::sim::right_wall_clock_ms(),
-            Times::Jumping => (salt.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 23) as i64 % YEARS_50_MS,
-            Times::Repeated => 1_000_000_000_000,
-            Times::Absent => -1,
+            Timestamps::Now => reactor::sim::true_wall_clock_ms(),
+            Timestamps::Jumping => (salt.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 23) as i64 % YEARS_50_MS,
+            Timestamps::Repeated => 1_000_000_000_000,
+            Timestamps::Absent => -1,
         }
     }
 }
 
 const DAY_MS: i64 = 86_400_000;
 const YEARS_50_MS: i64 = 50 * 365 * DAY_MS;
-/// By how much a machine's clock is wrong in a life. More than records are kept, some of it.
-const CLOCKS_WRONG_BY: [i64; 7] = [0, 0, 0, -40 * DAY_MS, 5 * DAY_MS, 30 * DAY_MS, 400 * DAY_MS];
+/// Possible wall clock errors of an incarnation. Some exceed the retention time.
+const CLOCK_SKEWS_MS: [i64; 7] = [0, 0, 0, -40 * DAY_MS, 5 * DAY_MS, 30 * DAY_MS, 400 * DAY_MS];
 
-/// By how much the clock of the next life is wrong. One that is ahead when the folder is new is believed: nothing tells.
-pub(crate) fn clock_wrong_by(random: &Random, is_new: bool) -> i64 {
-    let wrong = *random.pick(&CLOCKS_WRONG_BY);
-    if is_new { wrong.min(0) } else { wrong }
+/// Picks the wall clock error of the next incarnation. The clock is never ahead for a new data directory,
+/// because the store could not detect that.
+pub(crate) fn pick_clock_skew_ms(random: &Random, is_new: bool) -> i64 {
+    let skew_ms = *random.pick(&CLOCK_SKEWS_MS);
+    if is_new { skew_ms.min(0) } else { skew_ms }
 }
 
-/// How a full disk gets room again.
+/// How space is freed on a full disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Remedy {
     LargerDisk,
-    /// Records are deleted, and nothing else.
+    /// Space is freed only by deleting records.
     Deletion,
 }
 
-/// What a life's end waits for.
+/// The event at which an incarnation ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Moment {
-    /// Nothing but its length.
+pub(crate) enum CrashPoint {
+    /// No particular event: the incarnation ends after its planned duration.
     Any,
-    /// A checkpoint that is written and not synced, for the so many-th time: after the length, or within it in a life that ends early.
+    /// The n-th time that a checkpoint is written but not yet synced. Counting starts after the planned
+    /// duration, or at startup if the incarnation ends early.
     Checkpoint(u32),
-    /// So many checkpoints have become durable since the disk failed first: what failed was tried again by then.
+    /// The n-th checkpoint that becomes durable after the first disk failure. The failed operation has been
+    /// retried by then.
     CheckpointsSinceFailure(u32),
 }
 
-/// One run of a broker, from start to its end.
+/// One incarnation of the broker, from startup to exit.
 #[derive(Clone, Debug)]
-pub(crate) struct Life {
+pub(crate) struct Incarnation {
     pub(crate) shards: u32,
-    /// Virtual microseconds from the start of recovery.
-    pub(crate) length_us: u64,
-    pub(crate) end: End,
-    /// A cut so early that recovery is under way.
+    /// Duration in virtual microseconds, counted from the start of recovery.
+    pub(crate) duration_us: u64,
+    pub(crate) exit: Exit,
+    /// Whether the incarnation may end before recovery is complete.
     pub(crate) early: bool,
-    pub(crate) trouble: Trouble,
-    pub(crate) moment: Moment,
+    pub(crate) disk_fault: DiskFault,
+    pub(crate) crash_point: CrashPoint,
 }
 
-/// A whole run.
+/// The plan of a whole run.
 pub(crate) struct Plan {
     pub(crate) options: StoreOptions,
     pub(crate) fua: Option<bool>,
     pub(crate) sector: u64,
-    pub(crate) lives: Vec<Life>,
+    pub(crate) incarnations: Vec<Incarnation>,
     pub(crate) active_logs: u64,
     pub(crate) idle_logs: u64,
     pub(crate) producers: u64,
-    /// What a segment fails with, when it fails.
+    /// The error number of injected segment failures.
     pub(crate) segment_errno: i32,
-    pub(crate) times: Times,
+    pub(crate) timestamps: Timestamps,
     pub(crate) segment_ms: u64,
     pub(crate) remedy: Remedy,
-    pub(crate) tables: Option<Tables>,
+    pub(crate) compaction: Option<CompactionPlan>,
 }
 
 impl Plan {
     pub(crate) fn new(seed: u64) -> Self {
         let random = Random::new(seed, "plan");
-        let ring = random.range(4..17) * (64 << 10);
-        let file = *random.pick(&[64 << 10, 96 << 10, 128 << 10]);
-        // A stream of its own: the other settings of a seed stay what they were.
-        let together = Random::new(seed, "together");
-        let shared_sync_from = *together.pick(&[1, 1, 2, 3, 6, usize::MAX]);
-        let segment_errno = *together.pick(&[5, 5, 5, 28]);
-        let sector = *together.pick(&[512, 512, 512, 4096]);
-        // What lay in the page cache when a sync failed is lost, and only then.
-        let cache = Random::new(seed, "cached");
-        let cached = cache.one_in(4);
+        let capacity = random.range(4..17) * (64 << 10);
+        let file_bytes = *random.pick(&[64 << 10, 96 << 10, 128 << 10]);
+        // Use a separate random stream, so that existing seeds keep their other settings.
+        let sync_random = Random::new(seed, "together");
+        let shared_sync_from = *sync_random.pick(&[1, 1, 2, 3, 6, usize::MAX]);
+        let segment_errno = *sync_random.pick(&[5, 5, 5, 28]);
+        let sector = *sync_random.pick(&[512, 512, 512, 4096]);
+        // A failed sync can lose data only if that data was in the page cache.
+        let cache_random = Random::new(seed, "cached");
+        let cached = cache_random.one_in(4);
         let (direct, segment_errno) =
-            if cached { (Direct::Off, 28) } else { (Direct::Required, segment_errno) };
-        let folders = Random::new(seed, "folders");
-        let commit_log_dir = folders.one_in(3).then(|| PathBuf::from("/fast"));
+            if cached { (DirectIo::Off, 28) } else { (DirectIo::Required, segment_errno) };
+        let dir_random = Random::new(seed, "folders");
+        let commit_log_dir = dir_random.one_in(3).then(|| PathBuf::from("/fast"));
         let options = StoreOptions {
-            commit_log_bytes: ring,
-            ring_first_file_bytes: file,
-            ring_file_bytes: file,
+            commit_log_bytes: capacity,
+            ring_first_file_bytes: file_bytes,
+            ring_file_bytes: file_bytes,
             dirty_bytes: random.range(1..9) * (64 << 10),
             tail_bytes: random.range(1..9) * (64 << 10),
             free_bytes_min: *Random::new(seed, "reserve").pick(&[32 << 10, 128 << 10, 128 << 10, 512 << 10]),
             commit_log_dir,
             direct,
-            shared_sync_from,
-            sync: *random.pick(&[SyncChoice::Auto, SyncChoice::Fdatasync, SyncChoice::Dsync]),
+            shared_sync_files_min: shared_sync_from,
+            sync: *random.pick(&[SyncMode::Auto, SyncMode::Fdatasync, SyncMode::Dsync]),
             ..StoreOptions::new(Path::new("/data"), 0)
         };
         let shards = random.range(1..4) as u32;
-        // A storm has many short lives, most of them with commits in flight when they end.
-        let mut lives: Vec<Life> = if random.one_in(3) {
-            (0..random.range(8..20)).map(|_| short_life(&random, shards)).collect()
+        // A crash storm has many short incarnations, most of which end with commits in flight.
+        let mut incarnations: Vec<Incarnation> = if random.one_in(3) {
+            (0..random.range(8..20)).map(|_| short_incarnation(&random, shards)).collect()
         } else {
-            (0..random.range(3..7)).map(|_| life(&random, shards)).collect()
+            (0..random.range(3..7)).map(|_| random_incarnation(&random, shards)).collect()
         };
-        let moments = Random::new(seed, "moments");
-        if moments.one_in(4) {
-            let place = moments.below(lives.len() as u64) as usize;
-            lives.splice(place..place, unsynced_lives(&moments, shards));
+        let crash_random = Random::new(seed, "moments");
+        if crash_random.one_in(4) {
+            let index = crash_random.below(incarnations.len() as u64) as usize;
+            incarnations.splice(index..index, unsynced_checkpoint_incarnations(&crash_random, shards));
         }
-        if cached && cache.one_in(2) {
-            // First of all: the fault is one of first segments, and all logs still have theirs.
-            lives.insert(0, retried_life(&cache, shards));
+        if cached && cache_random.one_in(2) {
+            // This must be the first incarnation, because the fault targets first segments and every log
+            // still has one.
+            incarnations.insert(0, sync_retry_incarnation(&cache_random, shards));
         }
         let fua = *random.pick(&[None, Some(false), Some(true)]);
         let active_logs = random.range(1..7);
         let idle_logs = *random.pick(&[0, 3, 40]);
         let producers = random.range(1..5);
-        let records = Random::new(seed, "records");
-        let times = *records.pick(&[Times::Now, Times::Now, Times::Jumping, Times::Repeated, Times::Absent]);
-        let segment_ms = *records.pick(&[LogConfig::default().segment_ms, 1, 1_000]);
-        let remedy = *records.pick(&[Remedy::LargerDisk, Remedy::Deletion, Remedy::Deletion]);
+        let record_random = Random::new(seed, "records");
+        let timestamps = *record_random.pick(&[
+            Timestamps::Now,
+            Timestamps::Now,
+            Timestamps::Jumping,
+            Timestamps::Repeated,
+            Timestamps::Absent,
+        ]);
+        let segment_ms = *record_random.pick(&[LogConfig::default().segment_ms, 1, 1_000]);
+        let remedy = *record_random.pick(&[Remedy::LargerDisk, Remedy::Deletion, Remedy::Deletion]);
         Self {
             options,
             fua,
             sector,
-            lives,
+            incarnations,
             active_logs,
             idle_logs,
             producers,
             segment_errno,
-            times,
+            timestamps,
             segment_ms,
             remedy,
-            tables: Tables::draw(seed),
+            compaction: CompactionPlan::from_seed(seed),
         }
     }
 }
 
-fn life(random: &Random, shards: u32) -> Life {
-    let end = match random.below(10) {
-        0..6 => End::PowerCut,
-        6..8 => End::Kill,
-        _ => End::Close,
+fn random_incarnation(random: &Random, shards: u32) -> Incarnation {
+    let exit = match random.below(10) {
+        0..6 => Exit::PowerCut,
+        6..8 => Exit::Kill,
+        _ => Exit::Close,
     };
-    let early = end != End::Close && random.one_in(4);
-    let trouble = match random.below(48) {
-        0..4 => Trouble::RingFails,
-        4..8 => Trouble::SegmentFails,
-        8 | 47 => Trouble::Full,
-        9..11 => Trouble::Slow,
-        _ => Trouble::None,
+    let early = exit != Exit::Close && random.one_in(4);
+    let disk_fault = match random.below(48) {
+        0..4 => DiskFault::CommitLogFails,
+        4..8 => DiskFault::SegmentFails,
+        8 | 47 => DiskFault::Full,
+        9..11 => DiskFault::Slow,
+        _ => DiskFault::None,
     };
-    let length_us = match trouble {
+    let duration_us = match disk_fault {
         _ if early => random.range(50..8_000),
-        // It takes a while to fill a disk, and to be told that it is full.
-        Trouble::Full => random.range(1_000_000..1_800_000),
+        // Filling the disk and detecting that it is full takes a while.
+        DiskFault::Full => random.range(1_000_000..1_800_000),
         _ => random.range(10_000..250_000),
     };
     let shards = if random.one_in(5) { random.range(1..4) as u32 } else { shards };
-    Life { shards, length_us, end, early, trouble, moment: Moment::Any }
+    Incarnation { shards, duration_us, exit, early, disk_fault, crash_point: CrashPoint::Any }
 }
 
-fn short_life(random: &Random, shards: u32) -> Life {
-    let end = if random.one_in(5) { End::Kill } else { End::PowerCut };
-    let (length_us, trouble, moment) = (random.range(500..12_000), Trouble::None, Moment::Any);
-    Life { shards, length_us, end, early: false, trouble, moment }
+fn short_incarnation(random: &Random, shards: u32) -> Incarnation {
+    let exit = if random.one_in(5) { Exit::Kill } else { Exit::PowerCut };
+    let (duration_us, disk_fault, crash_point) =
+        (random.range(500..12_000), DiskFault::None, CrashPoint::Any);
+    Incarnation { shards, duration_us, exit, early: false, disk_fault, crash_point }
 }
 
-/// A life that is killed before its checkpoint is durable, and one whose start goes on from that and loses the power before its own
-/// is.
-fn unsynced_lives(random: &Random, shards: u32) -> [Life; 2] {
-    let trouble = Trouble::None;
-    let killed = Life {
+/// Returns an incarnation that is killed before its checkpoint is durable, followed by one that starts from
+/// that checkpoint and loses power before its own is durable.
+fn unsynced_checkpoint_incarnations(random: &Random, shards: u32) -> [Incarnation; 2] {
+    let disk_fault = DiskFault::None;
+    let killed = Incarnation {
         shards,
-        length_us: random.range(2_000..40_000),
-        end: End::Kill,
+        duration_us: random.range(2_000..40_000),
+        exit: Exit::Kill,
         early: false,
-        trouble,
-        moment: Moment::Checkpoint(1),
+        disk_fault,
+        crash_point: CrashPoint::Checkpoint(1),
     };
-    let moment = Moment::Checkpoint(random.range(2..5) as u32);
-    [killed.clone(), Life { length_us: 60_000, end: End::PowerCut, early: true, moment, ..killed }]
+    let crash_point = CrashPoint::Checkpoint(random.range(2..5) as u32);
+    [
+        killed.clone(),
+        Incarnation { duration_us: 60_000, exit: Exit::PowerCut, early: true, crash_point, ..killed },
+    ]
 }
 
-/// A life in which a sync of a segment fails, and that loses the power soon after it was tried again: before the records that it was
-/// about are deleted.
-fn retried_life(random: &Random, shards: u32) -> Life {
-    Life {
+/// Returns an incarnation in which a segment sync fails and power is lost soon after the retry, before the
+/// affected records are deleted.
+fn sync_retry_incarnation(random: &Random, shards: u32) -> Incarnation {
+    Incarnation {
         shards,
-        length_us: 800_000,
-        end: End::PowerCut,
+        duration_us: 800_000,
+        exit: Exit::PowerCut,
         early: true,
-        trouble: Trouble::SegmentFails,
-        moment: Moment::CheckpointsSinceFailure(random.range(2..4) as u32),
+        disk_fault: DiskFault::SegmentFails,
+        crash_point: CrashPoint::CheckpointsSinceFailure(random.range(2..4) as u32),
     }
 }
 
-/// Settings of a log.
-pub(crate) fn log_config(random: &Random, tables: Option<Tables>) -> LogConfig {
+/// Returns a random log configuration.
+pub(crate) fn log_config(random: &Random, compaction: Option<CompactionPlan>) -> LogConfig {
     let config = LogConfig {
         segment_bytes: random.range(15_000..250_000),
         index_interval_bytes: random.range(500..5_000) as u32,
         retention_bytes: random.one_in(3).then(|| random.range(50_000..400_000)),
         ..LogConfig::default()
     };
-    if tables.is_some() { Tables::config(random, config) } else { config }
+    if compaction.is_some() { CompactionPlan::config(random, config) } else { config }
 }

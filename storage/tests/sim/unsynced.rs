@@ -1,25 +1,26 @@
-//! What a start goes on from although the process before has only written it, and a power cut at any step of that start.
+//! Tests startup from state that the previous process wrote but never synced, with a power cut at each step
+//! of that startup.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use reactor::planted::Planted;
-use reactor::sim::{Fault, MachineId, On, Options, Simulation};
+use reactor::injected_bugs::InjectedBug;
+use reactor::sim::{Fault, FaultOp, MachineId, Options, Simulation};
 use reactor::{Priority, spawn};
 use storage::types::{LogId, Offset};
-use storage::{Catalog, Direct, LogConfig, LogSpec, Store, StoreOptions, Weight};
+use storage::{Catalog, DirectIo, LogConfig, LogSpec, Store, StoreOptions, Weight};
 
-use crate::growth::{append, batch, open_with, stage_now, try_open};
+use crate::commit_log_growth::{append, batch, open_with, stage_now, try_open};
 
-/// Records before anything goes wrong.
+/// Records appended before the fault.
 const RECORDS: i64 = 5;
-/// Syncs of a start, and some more.
-const STEPS: u64 = 24;
+/// An upper bound on the number of syncs during startup.
+const STARTUP_SYNCS_MAX: u64 = 24;
 const SEEDS: u64 = 4;
 
-/// So many that their records take several blocks of a checkpoint's file.
+/// Enough logs that a checkpoint spans several blocks.
 const LOGS: u64 = 60;
 
 fn spec() -> LogSpec {
@@ -43,55 +44,61 @@ async fn open() -> Result<Store, storage::StorageError> {
     Ok(Store::open(options, &catalog).await?.0)
 }
 
-/// Runs until something is so.
-fn until(simulation: &Simulation, is_so: impl FnMut() -> bool) {
-    assert!(simulation.run_until(reactor::now() + Duration::from_secs(60), is_so), "it never is so");
+/// Runs the simulation until `condition` holds.
+fn until(simulation: &Simulation, condition: impl FnMut() -> bool) {
+    assert!(
+        simulation.run_until(reactor::now() + Duration::from_secs(60), condition),
+        "timed out waiting for the condition"
+    );
 }
 
-/// A life that ends when the sync of its second checkpoint has failed: there is one that can be read, from the page cache.
+/// Runs an incarnation that is killed after the sync of its second checkpoint fails. That checkpoint remains
+/// readable from the page cache.
 fn leave_unsynced_checkpoint(simulation: &Simulation, machine: MachineId) {
-    let (appended, goes_on) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
-    let (tell, told) = (appended.clone(), goes_on.clone());
+    let (appended, resume) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
+    let (appended_tx, resume_rx) = (appended.clone(), resume.clone());
     simulation.start(machine, move || async move {
-        let store = open().await.expect("it is new");
-        let log = store.create_log(spec()).expect("the store is open");
+        let store = open().await.expect("open new store");
+        let log = store.create_log(spec()).expect("store should be open");
         for _ in 0..RECORDS {
             append(&store, &log, 5_000).await;
         }
         for id in 2..=LOGS {
-            let log = store.create_log(spec_of(id)).expect("the store is open");
+            let log = store.create_log(spec_of(id)).expect("store should be open");
             append(&store, &log, 100).await;
         }
-        tell.set(true);
-        while !told.get() {
+        appended_tx.set(true);
+        while !resume_rx.get() {
             reactor::sleep(Duration::from_millis(1)).await;
         }
         spawn(Priority::Latency, "checkpoint", async move { store.checkpoint().await }).await.ok();
     });
     until(simulation, || appended.get());
     let path = "/checkpoint-".to_owned();
-    simulation.fail(machine, Fault { on: On::Sync, path, errno: 5, after: 0, times: 1 });
-    goes_on.set(true);
+    simulation.fail(machine, Fault { on: FaultOp::Sync, path, errno: 5, after: 0, times: 1 });
+    resume.set(true);
     until(simulation, || simulation.disk_stats(machine).failed > 0);
     simulation.kill(machine);
     simulation.heal(machine);
 }
 
-/// A start that loses the power after so many syncs, and then another; what that one is refused for.
-fn cut_next_start(simulation: &Simulation, machine: MachineId, syncs: u64) -> Option<String> {
+/// Cuts the power after `syncs` syncs of a startup, then starts again. Returns the error of that second
+/// startup, if any.
+fn power_cut_during_startup(simulation: &Simulation, machine: MachineId, syncs: u64) -> Option<String> {
     let before = simulation.disk_stats(machine).syncs;
     simulation.start(machine, || async {
-        let store = open().await.expect("everything can be read");
+        let store = open().await.expect("open from the page cache");
         std::future::pending::<()>().await;
         drop(store);
     });
     until(simulation, || simulation.disk_stats(machine).syncs >= before + syncs);
     simulation.power_cut(machine);
     let found = Rc::new(RefCell::new(None));
-    let tell = found.clone();
+    let result_tx = found.clone();
     simulation.start(machine, move || async move {
-        let opened = open().await.map(|store| store.create_log(spec()).expect("it is open").end_offset());
-        *tell.borrow_mut() = Some(opened);
+        let opened =
+            open().await.map(|store| store.create_log(spec()).expect("store should be open").end_offset());
+        *result_tx.borrow_mut() = Some(opened);
     });
     until(simulation, || found.borrow().is_some());
     match found.take()? {
@@ -103,100 +110,106 @@ fn cut_next_start(simulation: &Simulation, machine: MachineId, syncs: u64) -> Op
     }
 }
 
-/// A start whose sync of a checkpoint fails, after so many that succeed; false if it has fewer.
-fn fail_start(simulation: &Simulation, machine: MachineId, after: u64) -> bool {
+/// Runs a startup in which a checkpoint sync fails after `after` successful ones. Returns `false` if the
+/// startup succeeded because it needs fewer.
+fn fail_startup(simulation: &Simulation, machine: MachineId, after: u64) -> bool {
     let path = "/checkpoint-".to_owned();
-    simulation.fail(machine, Fault { on: On::Sync, path, errno: 5, after, times: 1 });
-    let refused = Rc::new(Cell::new(None));
-    let tell = refused.clone();
-    simulation.start(machine, move || async move { tell.set(Some(open().await.is_err())) });
-    until(simulation, || refused.get().is_some());
+    simulation.fail(machine, Fault { on: FaultOp::Sync, path, errno: 5, after, times: 1 });
+    let has_failed = Rc::new(Cell::new(None));
+    let result_tx = has_failed.clone();
+    simulation.start(machine, move || async move { result_tx.set(Some(open().await.is_err())) });
+    until(simulation, || has_failed.get().is_some());
     simulation.kill(machine);
     simulation.heal(machine);
-    refused.get() == Some(true)
+    has_failed.get() == Some(true)
 }
 
-/// Of starts that follow one whose sync of a checkpoint has failed; how many of these there were, too.
-fn refusals_after_failed_starts(planted: Option<Planted>) -> (Vec<String>, u64) {
-    let (mut refusals, mut failed) = (Vec::new(), 0);
-    for (after, syncs) in (0..3).flat_map(|after| (1..=STEPS).map(move |syncs| (after, syncs))) {
-        let simulation = Simulation::new(Options::new(after * STEPS + syncs));
-        if let Some(bug) = planted {
-            simulation.plant(bug);
+/// Cuts the power during startups that follow a startup with a failed checkpoint sync. Returns the resulting
+/// errors, and how many of the preceding startups actually failed.
+fn errors_after_failed_startups(injected_bug: Option<InjectedBug>) -> (Vec<String>, u64) {
+    let (mut errors, mut failed) = (Vec::new(), 0);
+    for (after, syncs) in (0..3).flat_map(|after| (1..=STARTUP_SYNCS_MAX).map(move |syncs| (after, syncs))) {
+        let simulation = Simulation::new(Options::new(after * STARTUP_SYNCS_MAX + syncs));
+        if let Some(bug) = injected_bug {
+            simulation.inject_bug(bug);
         }
         let machine = simulation.machine(u64::MAX, None);
         leave_unsynced_checkpoint(&simulation, machine);
-        failed += u64::from(fail_start(&simulation, machine, after));
-        refusals.extend(cut_next_start(&simulation, machine, syncs));
+        failed += u64::from(fail_startup(&simulation, machine, after));
+        errors.extend(power_cut_during_startup(&simulation, machine, syncs));
     }
-    (refusals, failed)
+    (errors, failed)
 }
 
-/// The kernel takes what a failed sync covered for written, and another sync alone would lie. What is written over is written.
+/// After a failed sync, the kernel marks the pages as clean, so syncing again would falsely succeed. The data
+/// has to be rewritten.
 #[test]
-fn a_start_after_one_whose_sync_of_a_checkpoint_failed_may_lose_the_power_at_any_step() {
-    let (refusals, failed) = refusals_after_failed_starts(None);
-    assert_eq!(refusals, Vec::<String>::new());
-    assert!(failed >= 2 * STEPS, "{failed} starts failed");
-    let (refusals, _) = refusals_after_failed_starts(Some(Planted::CheckpointOfTheCache));
-    assert!(!refusals.is_empty(), "the test meets no such start");
+fn startup_after_failed_checkpoint_sync_survives_power_loss() {
+    let (errors, failed) = errors_after_failed_startups(None);
+    assert_eq!(errors, Vec::<String>::new());
+    assert!(failed >= 2 * STARTUP_SYNCS_MAX, "only {failed} startups failed");
+    let (errors, _) = errors_after_failed_startups(Some(InjectedBug::CachedCheckpointTrusted));
+    assert!(!errors.is_empty(), "the injected bug was not detected");
 }
 
-fn refusals(planted: Option<Planted>) -> Vec<String> {
-    let mut refusals = Vec::new();
-    for (seed, syncs) in (0..SEEDS).flat_map(|seed| (1..=STEPS).map(move |syncs| (seed, syncs))) {
-        let simulation = Simulation::new(Options::new(seed * STEPS + syncs));
-        if let Some(bug) = planted {
-            simulation.plant(bug);
+fn startup_errors(injected_bug: Option<InjectedBug>) -> Vec<String> {
+    let mut errors = Vec::new();
+    for (seed, syncs) in (0..SEEDS).flat_map(|seed| (1..=STARTUP_SYNCS_MAX).map(move |syncs| (seed, syncs))) {
+        let simulation = Simulation::new(Options::new(seed * STARTUP_SYNCS_MAX + syncs));
+        if let Some(bug) = injected_bug {
+            simulation.inject_bug(bug);
         }
         let machine = simulation.machine(u64::MAX, None);
         leave_unsynced_checkpoint(&simulation, machine);
-        refusals.extend(cut_next_start(&simulation, machine, syncs));
+        errors.extend(power_cut_during_startup(&simulation, machine, syncs));
     }
-    refusals
+    errors
 }
 
 #[test]
-fn a_start_on_a_checkpoint_that_was_never_synced_may_lose_the_power_at_any_step() {
-    assert_eq!(refusals(None), Vec::<String>::new());
-    assert!(!refusals(Some(Planted::CheckpointOfTheCache)).is_empty(), "the test meets no such start");
+fn startup_from_unsynced_checkpoint_survives_power_loss() {
+    assert_eq!(startup_errors(None), Vec::<String>::new());
+    assert!(
+        !startup_errors(Some(InjectedBug::CachedCheckpointTrusted)).is_empty(),
+        "the injected bug was not detected"
+    );
 }
 
 #[test]
-fn after_a_failed_sync_no_checkpoint_is_written_into_that_file_again() {
+fn checkpoint_file_is_not_reused_after_failed_sync() {
     for (seed, errno) in (0..8).flat_map(|seed| [(seed, 5), (seed, 28)]) {
         let simulation = Simulation::new(Options::new(seed));
         let machine = simulation.machine(u64::MAX, None);
         simulation.set_loses_new_blocks(machine, true);
         let step = Rc::new(Cell::new(0));
-        let now = step.clone();
+        let current_step = step.clone();
         simulation.start(machine, move || async move {
             let (store, logs) = open_with(LOGS, LogConfig::default()).await;
             for log in &logs {
                 append(&store, log, 100).await;
             }
-            now.set(1);
-            while now.get() == 1 {
+            current_step.set(1);
+            while current_step.get() == 1 {
                 reactor::sleep(Duration::from_millis(1)).await;
             }
-            // The first one behind that of the start, the second in the other file, the third behind it, the fourth where the
-            // first was.
+            // The first checkpoint follows the startup checkpoint in its file. The second goes to the other
+            // file, the third follows it, and the fourth replaces the first.
             for fails in [true, false, true, false] {
-                // Without space it is tried again at once, in the other file.
+                // After `ENOSPC`, the checkpoint is retried immediately in the other file.
                 assert_eq!(store.checkpoint().await.is_err(), fails && errno == 5);
             }
-            // This commit names it.
+            // The following commit refers to the last checkpoint.
             while store.stats().no_space {
                 reactor::sleep(Duration::from_millis(100)).await;
             }
             append(&store, &logs[0], 100).await;
-            now.set(3);
+            current_step.set(3);
             std::future::pending::<()>().await;
         });
         until(&simulation, || step.get() == 1);
         for after in [0, 1] {
             let path = "/checkpoint-".to_owned();
-            simulation.fail(machine, Fault { on: On::Sync, path, errno, after, times: 1 });
+            simulation.fail(machine, Fault { on: FaultOp::Sync, path, errno, after, times: 1 });
         }
         step.set(2);
         until(&simulation, || step.get() == 3);
@@ -211,20 +224,21 @@ fn after_a_failed_sync_no_checkpoint_is_written_into_that_file_again() {
     }
 }
 
-/// Records that were acknowledged before a sync of the commit log failed, and are not there after a power cut.
-fn lost_beside_a_failed_sync(seed: u64, planted: Option<Planted>) -> i64 {
+/// Returns the number of records that were acknowledged before a commit log sync failed but are missing after
+/// a power cut.
+fn records_lost_after_failed_sync(seed: u64, injected_bug: Option<InjectedBug>) -> i64 {
     const LOGS: u64 = 8;
     let simulation = Simulation::new(Options::new(seed));
-    if let Some(bug) = planted {
-        simulation.plant(bug);
+    if let Some(bug) = injected_bug {
+        simulation.inject_bug(bug);
     }
     let machine = simulation.machine(u64::MAX, None);
-    let options = || StoreOptions { direct: Direct::Off, ..StoreOptions::new(Path::new("/data"), 0) };
+    let options = || StoreOptions { direct: DirectIo::Off, ..StoreOptions::new(Path::new("/data"), 0) };
     let acknowledged = Rc::new(RefCell::new([0; LOGS as usize]));
     let (count, begun, failed) = (acknowledged.clone(), Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
     let (begin, fail) = (begun.clone(), failed.clone());
     simulation.start(machine, move || async move {
-        let (store, logs) = try_open(options(), LOGS, LogConfig::default()).await.expect("it is new");
+        let (store, logs) = try_open(options(), LOGS, LogConfig::default()).await.expect("open new store");
         begin.set(true);
         for (index, log) in logs.into_iter().enumerate() {
             let (store, count, fail) = (store.clone(), count.clone(), fail.clone());
@@ -232,7 +246,7 @@ fn lost_beside_a_failed_sync(seed: u64, planted: Option<Planted>) -> i64 {
                 let bytes = batch(300_000);
                 while store.admit(bytes.len(), Weight::Heavy).await.is_ok() {
                     let Ok(staged) = stage_now(&log, &bytes) else { break };
-                    if log.durable(staged.ticket).await.is_err() {
+                    if log.wait_durable(staged.ticket).await.is_err() {
                         break;
                     }
                     count.borrow_mut()[index] = staged.last_offset.0 + 1;
@@ -245,29 +259,35 @@ fn lost_beside_a_failed_sync(seed: u64, planted: Option<Planted>) -> i64 {
     });
     until(&simulation, || begun.get());
     let path = "/ring-".to_owned();
-    simulation.fail(machine, Fault { on: On::Sync, path, errno: 5, after: 10, times: 1 });
+    simulation.fail(machine, Fault { on: FaultOp::Sync, path, errno: 5, after: 10, times: 1 });
     until(&simulation, || failed.get());
     simulation.power_cut(machine);
     simulation.heal(machine);
     let found = Rc::new(Cell::new(None));
-    let tell = found.clone();
+    let result_tx = found.clone();
     simulation.start(machine, move || async move {
-        let all = acknowledged.take();
-        // A start that finds them missing is refused.
+        let acknowledged_ends = acknowledged.take();
+        // Startup fails if it detects missing records, which counts as losing all of them.
         let lost = match try_open(options(), LOGS, LogConfig::default()).await {
-            Ok((_, logs)) => logs.iter().zip(all).map(|(log, all)| (all - log.end_offset().0).max(0)).sum(),
-            Err(_) => all.iter().sum(),
+            Ok((_, logs)) => logs
+                .iter()
+                .zip(acknowledged_ends)
+                .map(|(log, acknowledged_end)| (acknowledged_end - log.end_offset().0).max(0))
+                .sum(),
+            Err(_) => acknowledged_ends.iter().sum(),
         };
-        tell.set(Some(lost));
+        result_tx.set(Some(lost));
     });
     until(&simulation, || found.get().is_some());
     found.get().unwrap_or_default()
 }
 
-/// Through the page cache the kernel tells one sync of what another was to write.
+/// With buffered I/O, the kernel may report a write error to a different sync than the one that covered the
+/// data.
 #[test]
-fn a_sync_that_fails_takes_no_commit_along_that_was_acknowledged() {
-    let lost = |planted| (0..40).map(|seed| lost_beside_a_failed_sync(seed, planted)).sum::<i64>();
+fn failed_sync_loses_no_acknowledged_commit() {
+    let lost =
+        |injected_bug| (0..40).map(|seed| records_lost_after_failed_sync(seed, injected_bug)).sum::<i64>();
     assert_eq!(lost(None), 0);
-    assert!(lost(Some(Planted::SyncsBesideOthers)) > 0, "the test meets no such sync");
+    assert!(lost(Some(InjectedBug::ConcurrentSyncsHideError)) > 0, "the injected bug was not detected");
 }

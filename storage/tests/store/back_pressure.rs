@@ -1,21 +1,22 @@
-//! What happens when there is no room, no disk, no sync.
+//! Tests of append admission and backpressure, and of full disks and failed commits.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 
 use futures_util::FutureExt as _;
+use reactor::resource::ClientKey;
 use reactor::sim::{Options, Simulation};
 use reactor::{File, OpenOptions, Priority};
 use storage::types::Offset;
-use storage::{Append, Origin, StageError, StorageError, StoreOptions, Weight};
+use storage::{Append, StageError, StorageError, StoreOptions, Weight};
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::support::*;
 
 #[test]
-fn a_full_store_says_so_and_admits_in_order_when_there_is_room() {
-    let dir = folder();
+fn full_store_rejects_staging_and_admits_waiters_in_order() {
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let (store, _) = open(options, &[spec(1)]).await;
@@ -24,7 +25,7 @@ fn a_full_store_says_so_and_admits_in_order_when_there_is_room() {
         let mut count = 0;
         while stage(&log, &bytes).map_err(|error| assert_eq!(error, StageError::Full)).is_ok() {
             count += 1;
-            assert!(count < 1000, "never full");
+            assert!(count < 1000, "the store never became full");
         }
         let order = Rc::new(Cell::new(0));
         let tasks: Vec<_> = (0..20)
@@ -32,7 +33,7 @@ fn a_full_store_says_so_and_admits_in_order_when_there_is_room() {
                 let (store, log, order, bytes) = (store.clone(), log.clone(), order.clone(), bytes.clone());
                 reactor::spawn(reactor::Priority::Latency, "producer", async move {
                     stage_admitted(&store, &log, &bytes).await;
-                    assert_eq!(order.replace(number + 1), number, "first come first served");
+                    assert_eq!(order.replace(number + 1), number, "waiters should be admitted in FIFO order");
                 })
             })
             .collect();
@@ -40,30 +41,31 @@ fn a_full_store_says_so_and_admits_in_order_when_there_is_room() {
             task.await;
         }
         let staged = stage_admitted(&store, &log, &bytes).await;
-        log.durable(staged.ticket).await.unwrap();
+        log.wait_durable(staged.ticket).await.unwrap();
         assert_eq!(log.flushed_offset(), Offset(count + 21));
     });
 }
 
 #[test]
-fn a_waiter_that_goes_away_does_not_block_those_behind() {
-    let dir = folder();
+fn cancelled_waiter_does_not_block_queue() {
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let (store, _) = open(options, &[spec(1)]).await;
         let log = store.create_log(spec(1)).unwrap();
         let bytes = batch(&value(1, 20_000));
         while stage(&log, &bytes).is_ok() {}
-        let gone = reactor::timeout(std::time::Duration::ZERO, store.admit(380_000, Weight::Light)).await;
-        assert!(gone.is_err());
+        let cancelled =
+            reactor::timeout(std::time::Duration::ZERO, store.admit(380_000, Weight::Light)).await;
+        assert!(cancelled.is_err());
         append(&store, &log, &bytes).await;
         assert!(matches!(store.admit(2 << 20, Weight::Light).await, Err(StageError::TooLarge { .. })));
     });
 }
 
 #[test]
-fn the_largest_append_is_known_before_there_is_a_commit_log() {
-    let dir = folder();
+fn max_append_size_is_computable_from_options() {
+    let dir = temp_dir();
     let options =
         StoreOptions { commit_log_bytes: 8 << 20, free_bytes_min: 0, ..StoreOptions::new(dir.path(), 0) };
     run(move || async move {
@@ -73,8 +75,8 @@ fn the_largest_append_is_known_before_there_is_a_commit_log() {
     });
 }
 
-/// A ring that takes batches of 20 MiB.
-fn large_ring(dir: &Path) -> StoreOptions {
+/// Returns options with a commit log that accepts 20 MiB batches.
+fn large_commit_log(dir: &Path) -> StoreOptions {
     StoreOptions {
         commit_log_bytes: 64 << 20,
         ring_first_file_bytes: 32 << 20,
@@ -84,9 +86,9 @@ fn large_ring(dir: &Path) -> StoreOptions {
 }
 
 #[test]
-fn a_light_append_passes_heavy_ones_that_wait_for_the_disk() {
-    let dir = folder();
-    let options = StoreOptions { dirty_bytes: 32 << 20, ..large_ring(dir.path()) };
+fn light_append_overtakes_waiting_heavy_appends() {
+    let dir = temp_dir();
+    let options = StoreOptions { dirty_bytes: 32 << 20, ..large_commit_log(dir.path()) };
     run(move || async move {
         let (store, _) = open(options, &[spec(1)]).await;
         let log = store.create_log(spec(1)).unwrap();
@@ -94,25 +96,25 @@ fn a_light_append_passes_heavy_ones_that_wait_for_the_disk() {
         let mut ahead = 0;
         while stage_as(&log, &large, Weight::Heavy).is_ok() {
             ahead += large.len();
-            assert!(ahead <= 4 << 20, "{ahead} bytes are ahead of whoever comes next");
+            assert!(ahead <= 4 << 20, "{ahead} bytes are queued ahead of the next append");
         }
         let heavy =
             reactor::timeout(std::time::Duration::ZERO, store.admit(large.len(), Weight::Heavy)).await;
-        assert!(heavy.is_err(), "it waits for its turn");
+        assert!(heavy.is_err(), "the heavy append should wait");
         let light = stage(&log, &batch(b"light")).unwrap();
-        log.durable(light.ticket).await.unwrap();
+        log.wait_durable(light.ticket).await.unwrap();
         store.admit(large.len(), Weight::Heavy).await.unwrap();
     });
 }
 
 #[test]
-fn neither_light_nor_heavy_appends_keep_all_of_the_others_waiting() {
+fn light_and_heavy_appends_do_not_starve_each_other() {
     const LOGS: u64 = 600;
-    for (flood, waits) in [(Weight::Light, Weight::Heavy), (Weight::Heavy, Weight::Light)] {
+    for (flood, other_weight) in [(Weight::Light, Weight::Heavy), (Weight::Heavy, Weight::Light)] {
         let simulation = Simulation::new(Options::new(1));
         let machine = simulation.machine(u64::MAX, None);
-        let options = StoreOptions { dirty_bytes: 1 << 20, ..large_ring(Path::new("/data")) };
-        on(&simulation, machine, || async move {
+        let options = StoreOptions { dirty_bytes: 1 << 20, ..large_commit_log(Path::new("/data")) };
+        run_on(&simulation, machine, || async move {
             let (store, _) = open(options, &[]).await;
             let logs: Vec<_> = (1..=LOGS).map(|id| store.create_log(spec(id)).unwrap()).collect();
             let append = async |log: usize, bytes: &bytes::Bytes, weight| {
@@ -121,7 +123,7 @@ fn neither_light_nor_heavy_appends_keep_all_of_the_others_waiting() {
                 }
             };
             let (small, count) = (batch(&value(1, 4_200)), Cell::new(0));
-            let floods = async {
+            let flooder = async {
                 while count.get() < 2_000 {
                     append(count.get() % logs.len(), &small, flood).await;
                     count.set(count.get() + 1);
@@ -131,78 +133,88 @@ fn neither_light_nor_heavy_appends_keep_all_of_the_others_waiting() {
                 while count.get() < 400 {
                     reactor::sleep(std::time::Duration::from_micros(100)).await;
                 }
-                append(0, &batch(&value(2, 200_000)), waits).await;
-                assert!(count.get() < 700, "{} {flood:?} appends came before it", count.get());
+                append(0, &batch(&value(2, 200_000)), other_weight).await;
+                assert!(count.get() < 700, "{} {flood:?} appends were admitted first", count.get());
                 count.set(usize::MAX / 2);
             };
-            futures_util::future::join(floods, other).await;
+            futures_util::future::join(flooder, other).await;
         });
     }
 }
 
 #[test]
-fn no_address_takes_more_of_the_room_for_light_appends_than_it_leaves() {
+fn one_address_cannot_exhaust_light_append_reserve() {
     const DIRTY_BYTES: u64 = 4 << 20;
     let simulation = Simulation::new(Options::new(1));
     let machine = simulation.machine(u64::MAX, None);
-    let options = StoreOptions { dirty_bytes: DIRTY_BYTES, ..large_ring(Path::new("/data")) };
-    on(&simulation, machine, || async move {
+    let options = StoreOptions { dirty_bytes: DIRTY_BYTES, ..large_commit_log(Path::new("/data")) };
+    run_on(&simulation, machine, || async move {
         let (store, _) = open(options, &[]).await;
         let (log, bytes) = (store.create_log(spec(1)).unwrap(), batch(&value(1, 1_000)));
         let header = BatchHeader::parse(&bytes).unwrap();
-        // Nothing is written back meanwhile, as during a long checkpoint.
-        let stage_while_light = |origin: Origin| {
+        // No writeback runs in the meantime, as during a long checkpoint.
+        let stage_while_light = |client: ClientKey| {
             let mut staged_bytes = 0;
-            while store.weigh(origin, Weight::Light) == Weight::Light {
-                log.try_append(Append { origin, ..Append::new(&bytes, &header) }, LEADER).unwrap();
+            while store.effective_weight(client, Weight::Light) == Weight::Light {
+                log.try_append(Append { client, ..Append::new(&bytes, &header) }, LEADER).unwrap();
                 staged_bytes += bytes.len() as u64;
             }
             staged_bytes
         };
-        let [flood, second, third] = [1, 2, 3].map(|address| Origin::new([address; 3]));
+        let [flood, second, third] = [1, 2, 3].map(|address| ClientKey::new([address; 3]));
         assert!(stage_while_light(flood) > DIRTY_BYTES - DIRTY_BYTES / 16);
         assert!(stage_while_light(second) > DIRTY_BYTES / 80 && stage_while_light(third) > DIRTY_BYTES / 160);
         store.admit(bytes.len(), Weight::Heavy).await.unwrap();
-        assert_eq!(store.weigh(flood, Weight::Light), Weight::Light, "there is room again");
+        assert_eq!(
+            store.effective_weight(flood, Weight::Light),
+            Weight::Light,
+            "the client should be light again once capacity is free"
+        );
     });
 }
 
 #[test]
-fn segments_end_for_their_age_no_faster_than_their_files_are_made() {
+fn time_based_rolls_are_limited_by_file_creation_rate() {
     let simulation = Simulation::new(Options::new(1));
     let machine = simulation.machine(u64::MAX, None);
-    on(&simulation, machine, || async move {
-        let (store, _) = open(large_ring(Path::new("/data")), &[]).await;
-        let most = storage::limits::ENDED_UNWRITTEN_MAX.count();
+    run_on(&simulation, machine, || async move {
+        let (store, _) = open(large_commit_log(Path::new("/data")), &[]).await;
+        let max_unwritten = storage::limits::ROLLED_UNWRITTEN_MAX.count();
         let config = storage::LogConfig { segment_ms: 1, ..storage::LogConfig::default() };
-        let logs: Vec<_> = (1..=3 * most as u64)
+        let logs: Vec<_> = (1..=3 * max_unwritten as u64)
             .map(|id| store.create_log(spec_with(id, config.clone())).unwrap())
             .collect();
-        let mut ended = Vec::new();
-        for (time, rest_seconds) in [(1_000, 11), (2_000, 0), (3_000, 15)] {
+        let mut rolled = Vec::new();
+        for (time, sleep_seconds) in [(1_000, 11), (2_000, 0), (3_000, 15)] {
             for log in &logs {
                 stage(log, &batch_at(b"x", time)).unwrap();
             }
-            ended.push(logs.iter().map(|log| log.segment_count() - 1).sum::<usize>());
-            if rest_seconds > 0 {
-                reactor::sleep(std::time::Duration::from_secs(rest_seconds)).await;
+            rolled.push(logs.iter().map(|log| log.segment_count() - 1).sum::<usize>());
+            if sleep_seconds > 0 {
+                reactor::sleep(std::time::Duration::from_secs(sleep_seconds)).await;
             }
         }
-        assert_eq!(ended, [0, most, most]);
-        assert!(logs.iter().all(|log| log.segment_count() == 2), "the others have had their turns");
+        assert_eq!(rolled, [0, max_unwritten, max_unwritten]);
+        assert!(
+            logs.iter().all(|log| log.segment_count() == 2),
+            "the remaining logs should have rolled by now"
+        );
         let has_files =
-            |log: &&storage::Log| reactor::fs::read_dir(&log.folder()).is_ok_and(|files| files.len() >= 3);
-        assert!(logs.iter().filter(has_files).count() >= 2 * most, "without a checkpoint");
+            |log: &&storage::Log| reactor::fs::read_dir(&log.dir()).is_ok_and(|files| files.len() >= 3);
+        assert!(
+            logs.iter().filter(has_files).count() >= 2 * max_unwritten,
+            "files should be created without a checkpoint"
+        );
     });
 }
 
 #[test]
-fn small_appends_come_between_the_pieces_of_a_large_one() {
-    let dir = folder();
+fn small_appends_interleave_with_pieces_of_large_append() {
+    let dir = temp_dir();
     let options = StoreOptions {
-        // Less than the batch.
+        // The limit is smaller than the batch.
         dirty_bytes: 8 << 20,
-        ..large_ring(dir.path())
+        ..large_commit_log(dir.path())
     };
     run(move || async move {
         let (store, _) = open(options, &[spec(1), spec(2)]).await;
@@ -212,18 +224,22 @@ fn small_appends_come_between_the_pieces_of_a_large_one() {
         let staged = stage_as(&log, &large, Weight::Heavy).unwrap();
         for number in 0..2 {
             let small = stage(&other, &batch(&value(number, 100))).unwrap();
-            other.durable(small.ticket).await.unwrap();
+            other.wait_durable(small.ticket).await.unwrap();
         }
-        assert_eq!(log.flushed_offset(), Offset(0), "two commits waited for all of the large one");
-        assert_eq!(stage(&log, &batch(b"next")).err(), Some(StageError::Full), "in the middle of a batch");
+        assert_eq!(log.flushed_offset(), Offset(0), "small commits waited for the whole large append");
+        assert_eq!(
+            stage(&log, &batch(b"next")).err(),
+            Some(StageError::Full),
+            "the log should accept nothing in the middle of a batch"
+        );
         let next = {
             let bytes = batch(b"next");
-            store.admit_to(&log, bytes.len(), (Origin::UNKNOWN, Weight::Light)).await.unwrap();
+            store.admit_to(&log, bytes.len(), (ClientKey::UNKNOWN, Weight::Light)).await.unwrap();
             stage(&log, &bytes).unwrap()
         };
         assert_eq!(next.base_offset, Offset(1));
-        log.durable(next.ticket).await.unwrap();
-        log.durable(staged.ticket).await.unwrap();
+        log.wait_durable(next.ticket).await.unwrap();
+        log.wait_durable(staged.ticket).await.unwrap();
         assert_eq!(log.flushed_offset(), Offset(2));
         let read = log.read(Offset(0), 1, Offset(2)).await.unwrap();
         assert_eq!(read.bytes, large.len());
@@ -231,9 +247,9 @@ fn small_appends_come_between_the_pieces_of_a_large_one() {
 }
 
 #[test]
-fn a_large_append_that_fails_half_way_tells_all_who_wait() {
-    let dir = folder();
-    let failing = StoreOptions { fail_commits_from: Some(6), ..large_ring(dir.path()) };
+fn failure_during_large_append_fails_all_waiters() {
+    let dir = temp_dir();
+    let failing = StoreOptions { fail_commits_from: Some(6), ..large_commit_log(dir.path()) };
     let healthy = StoreOptions { fail_commits_from: None, ..failing.clone() };
     run(move || async move {
         let (store, _) = open(failing, &[spec(1)]).await;
@@ -242,25 +258,28 @@ fn a_large_append_that_fails_half_way_tells_all_who_wait() {
         let large = batch(&value(1, 16 << 20));
         store.admit(large.len(), Weight::Heavy).await.unwrap();
         let staged = stage_as(&log, &large, Weight::Heavy).unwrap();
-        let small = {
-            let (store, log) = (store.clone(), log.clone());
-            let of = (Origin::UNKNOWN, Weight::Light);
-            reactor::spawn(Priority::Latency, "small", async move { store.admit_to(&log, 100, of).await })
-        };
+        let small =
+            {
+                let (store, log) = (store.clone(), log.clone());
+                let requester = (ClientKey::UNKNOWN, Weight::Light);
+                reactor::spawn(Priority::Latency, "small", async move {
+                    store.admit_to(&log, 100, requester).await
+                })
+            };
         assert_eq!(small.await, Err(StageError::Poisoned));
-        assert!(matches!(log.durable(staged.ticket).await, Err(StorageError::Poisoned(_))));
+        assert!(matches!(log.wait_durable(staged.ticket).await, Err(StorageError::Poisoned(_))));
         assert!(store.close().await.is_err());
         drop((log, store));
 
         let (store, _) = open(healthy, &[spec(1)]).await;
         let log = store.log(storage::types::LogId(1)).unwrap();
-        assert_eq!(log.flushed_offset(), Offset(1), "half a batch");
+        assert_eq!(log.flushed_offset(), Offset(1), "a partial batch should not be recovered");
         append(&store, &log, &batch(b"second")).await;
         assert_eq!(read_all(&log, 1000).await.len(), 2);
     });
 }
 
-/// A client's task that always has something to do, for as long as it may; counts its polls.
+/// A client task that always uses its whole time slice. It counts its polls in `polls`.
 async fn always_busy(polls: Rc<Cell<usize>>) {
     loop {
         polls.set(polls.get() + 1);
@@ -270,10 +289,10 @@ async fn always_busy(polls: Rc<Cell<usize>>) {
 }
 
 #[test]
-fn an_append_does_not_wait_for_all_that_the_clients_before_it_have_to_do() {
-    const BUSY: usize = 100;
-    const BEFORE: usize = 5;
-    let dir = folder();
+fn append_is_not_delayed_by_busy_client_ahead_in_queue() {
+    const BUSY_TASKS: usize = 100;
+    const APPENDS_AHEAD: usize = 5;
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let (store, _) = open(options, &[spec(1)]).await;
@@ -283,47 +302,47 @@ fn an_append_does_not_wait_for_all_that_the_clients_before_it_have_to_do() {
         while let Ok(staged) = stage_as(&log, &large, Weight::Heavy) {
             last = Some(staged);
         }
-        // It waits at the head of the queue, and does not look when there is room.
+        // This future stays at the head of the queue, because it is not polled when capacity becomes free.
         let mut first = Box::pin(store.admit(large.len(), Weight::Heavy));
         assert!(first.as_mut().now_or_never().is_none());
-        log.durable(last.unwrap().ticket).await.unwrap();
+        log.wait_durable(last.unwrap().ticket).await.unwrap();
         store.checkpoint().await.unwrap();
 
-        let [busy, other] = [1, 2].map(|address| reactor::Share::of_client(address, 1));
-        let appends = |share| {
+        let [busy, other] = [1, 2].map(|address| reactor::SchedulingGroup::for_client(address, 1));
+        let spawn_append = |group| {
             let (store, log) = (store.clone(), log.clone());
             let append = async move {
                 let small = batch(b"small");
                 store.admit(small.len(), Weight::Heavy).await.unwrap();
                 stage_as(&log, &small, Weight::Heavy).unwrap();
             };
-            reactor::spawn_for(share, reactor::Priority::Latency, "append", append)
+            reactor::spawn_in_group(group, reactor::Priority::Latency, "append", append)
         };
-        let waiting = async |count| {
+        let wait_for_queue_length = async |count| {
             while store.stats().appends_waiting < count {
                 reactor::yield_now().await;
             }
         };
-        let before: Vec<_> = (0..BEFORE).map(|_| appends(busy)).collect();
-        waiting(1 + BEFORE).await;
-        let behind = appends(other);
-        waiting(2 + BEFORE).await;
+        let ahead: Vec<_> = (0..APPENDS_AHEAD).map(|_| spawn_append(busy)).collect();
+        wait_for_queue_length(1 + APPENDS_AHEAD).await;
+        let behind = spawn_append(other);
+        wait_for_queue_length(2 + APPENDS_AHEAD).await;
         let polls = Rc::new(Cell::new(0));
-        for _ in 0..BUSY {
+        for _ in 0..BUSY_TASKS {
             let task = always_busy(Rc::clone(&polls));
-            reactor::spawn_for(busy, reactor::Priority::Latency, "busy", task).detach();
+            reactor::spawn_in_group(busy, reactor::Priority::Latency, "busy", task).detach();
         }
         reactor::yield_now().await;
         drop(first);
         behind.await;
-        assert!(before.iter().all(reactor::Task::is_finished));
-        assert!(polls.get() < BUSY, "{} polls of others", polls.get());
+        assert!(ahead.iter().all(reactor::Task::is_finished));
+        assert!(polls.get() < BUSY_TASKS, "the busy tasks were polled {} times first", polls.get());
     });
 }
 
 #[test]
-fn clients_whose_appends_wait_take_turns() {
-    let dir = folder();
+fn waiting_clients_are_admitted_fairly() {
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let (store, _) = open(options, &[spec(1)]).await;
@@ -334,8 +353,8 @@ fn clients_whose_appends_wait_take_turns() {
         let producer = |client: u64| {
             let (store, log, large, served) = (store.clone(), log.clone(), large.clone(), served.clone());
             reactor::spawn(Priority::Latency, "producer", async move {
-                let of = (Origin::new([client; 3]), Weight::Heavy);
-                store.admit_to(&log, large.len(), of).await.unwrap();
+                let requester = (ClientKey::new([client; 3]), Weight::Heavy);
+                store.admit_to(&log, large.len(), requester).await.unwrap();
                 stage_as(&log, &large, Weight::Heavy).unwrap();
                 served.borrow_mut().push(client);
             })
@@ -348,14 +367,17 @@ fn clients_whose_appends_wait_take_turns() {
         for task in tasks {
             task.await;
         }
-        let place = served.borrow().iter().position(|client| *client == 2);
-        assert!(place.is_some_and(|place| place <= before + 1), "{before} before, {served:?}");
+        let position = served.borrow().iter().position(|client| *client == 2);
+        assert!(
+            position.is_some_and(|position| position <= before + 1),
+            "{before} were served before the second client arrived: {served:?}"
+        );
     });
 }
 
 #[test]
-fn a_failed_commit_poisons_the_store_for_good_and_reads_go_on() {
-    let dir = folder();
+fn failed_commit_poisons_store_but_reads_continue() {
+    let dir = temp_dir();
     let failing = StoreOptions { fail_commits_from: Some(5), ..options(dir.path()) };
     let healthy = options(dir.path());
     run(move || async move {
@@ -365,7 +387,7 @@ fn a_failed_commit_poisons_the_store_for_good_and_reads_go_on() {
             append(&store, &log, &batch(&value(number, 100))).await;
         }
         let lost = stage(&log, &batch(&value(3, 100))).unwrap();
-        assert!(matches!(log.durable(lost.ticket).await, Err(StorageError::Poisoned(_))));
+        assert!(matches!(log.wait_durable(lost.ticket).await, Err(StorageError::Poisoned(_))));
         assert_eq!(stage(&log, &batch(b"x")).err(), Some(StageError::Poisoned));
         assert_eq!(store.admit(10, Weight::Light).await, Err(StageError::Poisoned));
         assert_eq!(log.flushed_offset(), Offset(3));
@@ -382,8 +404,8 @@ fn a_failed_commit_poisons_the_store_for_good_and_reads_go_on() {
 }
 
 #[test]
-fn below_the_free_space_reserve_appends_are_refused_and_reads_go_on() {
-    let dir = folder();
+fn low_disk_space_rejects_appends_but_reads_continue() {
+    let dir = temp_dir();
     let plain = options(dir.path());
     let full = StoreOptions { free_bytes_min: u64::MAX, ..options(dir.path()) };
     run(move || async move {
@@ -400,46 +422,46 @@ fn below_the_free_space_reserve_appends_are_refused_and_reads_go_on() {
     });
 }
 
-/// Takes all that is free in a simulated machine's data folder.
-async fn take_the_rest(folder: &Path, number: u32) {
-    let path = folder.join(format!("somebody-elses-{number}"));
+/// Allocates all free space of the simulated disk.
+async fn fill_disk(dir: &Path, number: u32) {
+    let path = dir.join(format!("somebody-elses-{number}"));
     let file = File::open(&path, &OpenOptions::new().write(true).create(true)).await.unwrap();
-    let free = reactor::fs::free_space(folder).unwrap();
+    let free = reactor::fs::free_space(dir).unwrap();
     if free > 0 {
         file.allocate(0, free).await.unwrap();
     }
-    assert_eq!(reactor::fs::free_space(folder).unwrap(), 0);
+    assert_eq!(reactor::fs::free_space(dir).unwrap(), 0);
 }
 
 #[test]
-fn a_shard_that_was_killed_on_a_disk_without_a_free_block_starts_again() {
+fn shard_restarts_after_kill_on_completely_full_disk() {
     for seed in 0..20 {
         let simulation = Simulation::new(Options::new(seed));
         let machine = simulation.machine(64 << 20, None);
-        let folder = Path::new("/data");
-        on(&simulation, machine, || async {
-            let (store, _) = open(options(folder), &[spec(1)]).await;
+        let dir = Path::new("/data");
+        run_on(&simulation, machine, || async {
+            let (store, _) = open(options(dir), &[spec(1)]).await;
             let log = store.create_log(spec(1)).unwrap();
             append(&store, &log, &batch(&value(1, 5000))).await;
             store.checkpoint().await.unwrap();
-            // A checkpoint gave its reserve up, and others were faster.
-            reactor::fs::remove_file(&folder.join("shard-0/reserve")).await.unwrap();
-            take_the_rest(folder, 1).await;
+            // Simulate a checkpoint that released its reserve, which another process then took.
+            reactor::fs::remove_file(&dir.join("shard-0/reserve")).await.unwrap();
+            fill_disk(dir, 1).await;
         });
-        for life in 0..3 {
-            on(&simulation, machine, move || async move {
-                let (store, _) = open(options(folder), &[spec(1)]).await;
+        for incarnation in 0..3 {
+            run_on(&simulation, machine, move || async move {
+                let (store, _) = open(options(dir), &[spec(1)]).await;
                 let log = store.create_log(spec(1)).unwrap();
                 assert_eq!(read_all(&log, 20_000).await.len(), 1);
-                take_the_rest(folder, 2 + life).await;
+                fill_disk(dir, 2 + incarnation).await;
             });
         }
     }
 }
 
 #[test]
-fn nothing_above_the_flushed_offset_is_shown() {
-    let dir = folder();
+fn reads_stop_at_flushed_offset() {
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let (store, _) = open(options, &[spec(1)]).await;
@@ -447,7 +469,7 @@ fn nothing_above_the_flushed_offset_is_shown() {
         let staged = stage(&log, &batch(b"x")).unwrap();
         assert_eq!((log.end_offset(), log.flushed_offset()), (Offset(1), Offset(0)));
         assert!(log.read(Offset(0), 100, Offset::MAX).await.unwrap().is_empty());
-        log.durable(staged.ticket).await.unwrap();
+        log.wait_durable(staged.ticket).await.unwrap();
         assert!(!log.read(Offset(0), 100, Offset::MAX).await.unwrap().is_empty());
         assert!(log.read(Offset(0), 100, Offset(0)).await.unwrap().is_empty());
     });

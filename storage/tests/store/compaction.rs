@@ -1,17 +1,18 @@
-//! Compaction, where chance does not lead: exact results, times, damage, a disk that is full, cuts into what was compacted.
+//! Compaction cases that random testing does not reach: exact results, timing, corruption, a full disk, and
+//! truncation into compacted segments.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reactor::planted::Planted;
+use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{MachineId, Options, Simulation};
 use reactor::{File, OpenOptions, sleep};
-use storage::limits::{ENDED_UNWRITTEN_MAX, SEGMENT_ENDED_FROM_BYTES, SEGMENT_OPEN_MS_MIN};
+use storage::limits::{ROLLED_UNWRITTEN_MAX, SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, Verified, Weight,
+    CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, VerifyOutcome, Weight,
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -25,7 +26,7 @@ const CLEANER: CleanerConfig =
 const EAGER: Compaction =
     Compaction { dirty_millionths: 0, lag_ms_min: 0, lag_ms_max: 50, delete_retention_ms: 86_400_000 };
 
-fn table(id: u64, compaction: Compaction) -> LogSpec {
+fn compacted_spec(id: u64, compaction: Compaction) -> LogSpec {
     let config = LogConfig {
         segment_bytes: 20_000,
         retention_ms: None,
@@ -35,21 +36,21 @@ fn table(id: u64, compaction: Compaction) -> LogSpec {
     spec_with(id, config)
 }
 
-fn here() -> StoreOptions {
+fn sim_options() -> StoreOptions {
     options(Path::new("/data"))
 }
 
-/// Runs a test on machines of a few seeds, which draw the limits.
-fn on_machines(test: impl Fn(&Simulation, MachineId)) {
+/// Runs `test` with several seeds, each of which picks different knob values.
+fn for_each_seed(test: impl Fn(&Simulation, MachineId)) {
     for seed in 0..4 {
         let simulation = Simulation::new(Options::new(seed));
         simulation.set_knob(&SEGMENT_OPEN_MS_MIN, 20);
-        simulation.set_knob(&SEGMENT_ENDED_FROM_BYTES, 100_000);
+        simulation.set_knob(&SEGMENT_ROLL_BYTES_MIN, 100_000);
         test(&simulation, simulation.machine(u64::MAX, None));
     }
 }
 
-/// Values of so many bytes, or tombstones.
+/// Builds a batch with one record per key. The values have `bytes` bytes, or are tombstones if it is `None`.
 fn keyed(keys: impl IntoIterator<Item = u64>, bytes: Option<usize>, codec: Codec) -> Bytes {
     let mut builder = BatchBuilder::new(codec);
     for key in keys {
@@ -64,7 +65,7 @@ fn keyed(keys: impl IntoIterator<Item = u64>, bytes: Option<usize>, codec: Codec
     builder.build().unwrap()
 }
 
-/// Keys 0 to 99, so many times, in batches of ten.
+/// Appends keys 0 to 99 `times` times, in batches of ten.
 async fn fill(store: &Store, log: &Log, times: u64) {
     for number in 0..10 * times {
         append(store, log, &keyed((0..10).map(|key| number % 10 * 10 + key), Some(100), Codec::None)).await;
@@ -80,24 +81,24 @@ async fn offsets(log: &Log) -> Vec<i64> {
     records(log).await.iter().map(|record| record.offset).collect()
 }
 
-/// The test's patience is that of [`on`].
-async fn until(holds: impl Fn() -> bool) {
-    while !holds() {
+/// Waits until `condition` holds. The timeout is enforced by [`run_on`].
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
         sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn cleaned(log: &Log) {
+async fn wait_until_compacted(log: &Log) {
     until(|| log.cleaned_up_to() == log.end_offset()).await;
 }
 
 #[test]
-fn exactly_the_last_record_of_each_key_stays_also_with_more_keys_than_memory() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
+fn keeps_exactly_latest_record_per_key_even_if_key_map_overflows() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
             for (id, buffer_bytes) in [(1, 1 << 20), (2, 700)] {
-                let log = store.create_log(table(id, EAGER)).unwrap();
+                let log = store.create_log(compacted_spec(id, EAGER)).unwrap();
                 for number in 0..60 {
                     let keys = (0..=number % 50).map(|index| (number * 7 + index * index) % 90);
                     append(&store, &log, &keyed(keys, Some(40), Codec::ALL[number as usize % 5])).await;
@@ -108,7 +109,7 @@ fn exactly_the_last_record_of_each_key_stays_also_with_more_keys_than_memory() {
                 last.sort_by_key(|record| record.offset);
                 let passes = store.stats().compaction_passes;
                 store.set_cleaner(Some(CleanerConfig { buffer_bytes, ..CLEANER }));
-                cleaned(&log).await;
+                wait_until_compacted(&log).await;
                 store.set_cleaner(None);
                 assert_eq!(records(&log).await, last);
                 assert_eq!(store.stats().compaction_passes - passes > 5, id == 2);
@@ -124,51 +125,51 @@ fn exactly_the_last_record_of_each_key_stays_also_with_more_keys_than_memory() {
 }
 
 #[test]
-fn tombstones_stay_for_their_time_and_go_without_another_record_also_after_a_restart() {
-    let spec = || table(1, Compaction { delete_retention_ms: 3_000, ..EAGER });
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async move {
-            let (store, _) = open(here(), &[]).await;
+fn tombstones_expire_in_idle_log_after_restart() {
+    let spec = || compacted_spec(1, Compaction { delete_retention_ms: 3_000, ..EAGER });
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async move {
+            let (store, _) = open(sim_options(), &[]).await;
             let log = store.create_log(spec()).unwrap();
             fill(&store, &log, 2).await;
             append(&store, &log, &keyed(1..100, None, Codec::Lz4)).await;
             store.set_cleaner(Some(CLEANER));
-            cleaned(&log).await;
+            wait_until_compacted(&log).await;
             sleep(Duration::from_secs(2)).await;
             assert_eq!(offsets(&log).await, [100].into_iter().chain(200..299).collect::<Vec<_>>());
             store.checkpoint().await.unwrap();
         });
         simulation.power_cut(machine);
-        on(simulation, machine, || async move {
-            let (store, _) = open(here(), &[spec()]).await;
+        run_on(simulation, machine, || async move {
+            let (store, _) = open(sim_options(), &[spec()]).await;
             let log = store.create_log(spec()).unwrap();
             store.set_cleaner(Some(CLEANER));
             until(|| store.stats().compaction_passes > 0).await;
-            // But for the log's last record.
+            // All tombstones are removed, except for the log's last record.
             assert_eq!((offsets(&log).await, log.end_offset()), (vec![100, 298], Offset(299)));
             sleep(Duration::from_secs(1)).await;
-            assert_eq!(store.stats().compaction_passes, 1, "nothing is left to do");
+            assert_eq!(store.stats().compaction_passes, 1, "no further pass should run");
         });
     });
 }
 
 #[test]
-fn young_records_and_logs_with_little_that_is_new_are_left_alone_and_so_are_segments_that_lose_nothing() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
+fn respects_min_lag_and_dirty_ratio_and_skips_unchanged_segments() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
             let young = store
-                .create_log(table(1, Compaction { lag_ms_min: 5_000, lag_ms_max: 5_000, ..EAGER }))
+                .create_log(compacted_spec(1, Compaction { lag_ms_min: 5_000, lag_ms_max: 5_000, ..EAGER }))
                 .unwrap();
             fill(&store, &young, 4).await;
             store.set_cleaner(Some(CLEANER));
             sleep(Duration::from_secs(3)).await;
             assert_eq!(offsets(&young).await.len(), 400);
-            cleaned(&young).await;
+            wait_until_compacted(&young).await;
             assert_eq!(offsets(&young).await.len(), 100);
 
             store.set_cleaner(None);
-            let log = store.create_log(table(2, Compaction::default())).unwrap();
+            let log = store.create_log(compacted_spec(2, Compaction::default())).unwrap();
             let add = async |batches: std::ops::Range<u64>| {
                 for number in batches {
                     append(&store, &log, &keyed([number], Some(15_000), Codec::None)).await;
@@ -180,7 +181,11 @@ fn young_records_and_logs_with_little_that_is_new_are_left_alone_and_so_are_segm
             until(|| log.cleaned_up_to() == Offset(9)).await;
             add(10..19).await;
             sleep(Duration::from_secs(1)).await;
-            assert_eq!(log.cleaned_up_to(), Offset(9), "half of it is new, and not more");
+            assert_eq!(
+                log.cleaned_up_to(),
+                Offset(9),
+                "a dirty ratio of exactly one half should not trigger a pass"
+            );
             add(19..20).await;
             until(|| log.cleaned_up_to() == Offset(19)).await;
             assert_eq!(store.stats().compaction_written_bytes, before.compaction_written_bytes);
@@ -189,25 +194,25 @@ fn young_records_and_logs_with_little_that_is_new_are_left_alone_and_so_are_segm
 }
 
 #[test]
-fn a_damaged_log_stops_no_other_and_goes_on_when_it_starts_behind_the_damage() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
-            let [bad, good] = [1, 2].map(|id| store.create_log(table(id, EAGER)).unwrap());
+fn corrupt_log_is_skipped_until_corrupt_batch_is_deleted() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let [bad, good] = [1, 2].map(|id| store.create_log(compacted_spec(id, EAGER)).unwrap());
             fill(&store, &bad, 5).await;
             fill(&store, &good, 3).await;
             store.checkpoint().await.unwrap();
-            let path = bad.folder().join(format!("{:020}.log", 0));
+            let path = bad.dir().join(format!("{:020}.log", 0));
             let file = File::open(&path, &OpenOptions::new().write(true)).await.unwrap();
             file.write_at(Bytes::from_static(b"!"), 16).await.unwrap();
             file.sync_data().await.unwrap();
             let bytes = bad.size_bytes();
             store.set_cleaner(Some(CLEANER));
-            cleaned(&good).await;
+            wait_until_compacted(&good).await;
             until(|| store.stats().uncleanable_logs == 1).await;
             assert_eq!((bad.size_bytes(), bad.cleaned_up_to()), (bytes, Offset::ZERO));
             bad.delete_records(bad.next_readable(Offset::ZERO).await.unwrap()).await.unwrap();
-            cleaned(&bad).await;
+            wait_until_compacted(&bad).await;
             assert_eq!(offsets(&bad).await, (400..500).collect::<Vec<_>>());
             until(|| store.stats().uncleanable_logs == 0).await;
         });
@@ -215,12 +220,12 @@ fn a_damaged_log_stops_no_other_and_goes_on_when_it_starts_behind_the_damage() {
 }
 
 #[test]
-fn compaction_makes_room_on_a_disk_that_its_log_has_filled() {
-    on_machines(|simulation, machine| {
+fn compaction_frees_space_on_full_disk() {
+    for_each_seed(|simulation, machine| {
         simulation.set_capacity(machine, 10 << 20);
-        on(simulation, machine, || async {
-            let (store, _) = open(StoreOptions { free_bytes_min: 1 << 20, ..here() }, &[]).await;
-            let log = store.create_log(table(1, Compaction::default())).unwrap();
+        run_on(simulation, machine, || async {
+            let (store, _) = open(StoreOptions { free_bytes_min: 1 << 20, ..sim_options() }, &[]).await;
+            let log = store.create_log(compacted_spec(1, Compaction::default())).unwrap();
             let mut last = 0;
             while store.admit(10_000, Weight::Light).await.is_ok() {
                 last = append(&store, &log, &keyed(0..4, Some(2_000), Codec::None)).await.last_offset.0;
@@ -234,241 +239,259 @@ fn compaction_makes_room_on_a_disk_that_its_log_has_filled() {
 }
 
 #[test]
-fn a_cut_into_a_segment_that_was_just_compacted_is_found_by_the_next_start() {
+fn truncation_into_compacted_segment_survives_power_loss() {
     let spec = || LogSpec {
-        config: LogConfig { replicas: Replicas::Several, ..table(1, EAGER).config },
-        ..table(1, EAGER)
+        config: LogConfig { replicas: Replicas::Several, ..compacted_spec(1, EAGER).config },
+        ..compacted_spec(1, EAGER)
     };
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async move {
-            let (store, _) = open(here(), &[]).await;
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async move {
+            let (store, _) = open(sim_options(), &[]).await;
             let log = store.create_log(spec()).unwrap();
             fill(&store, &log, 3).await;
             log.advance_high_watermark(Offset(300));
             store.set_cleaner(Some(CLEANER));
-            cleaned(&log).await;
+            wait_until_compacted(&log).await;
             store.set_cleaner(None);
             assert_eq!(log.truncate(Offset(255), LeaderEpoch(1)).await.unwrap(), Offset(250));
             append(&store, &log, &keyed([0], Some(1), Codec::None)).await;
         });
         simulation.power_cut(machine);
-        on(simulation, machine, || async move {
-            let (store, _) = open(here(), &[spec()]).await;
+        run_on(simulation, machine, || async move {
+            let (store, _) = open(sim_options(), &[spec()]).await;
             let log = store.create_log(spec()).unwrap();
             log.advance_high_watermark(Offset(251));
             store.set_cleaner(Some(CLEANER));
-            cleaned(&log).await;
+            wait_until_compacted(&log).await;
             assert_eq!(offsets(&log).await, (201..251).collect::<Vec<_>>());
         });
     });
 }
 
 #[test]
-fn old_timestamps_end_no_segment_at_each_look_and_joined_segments_do_not_keep_retention_away() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
+fn old_timestamps_cause_no_rolls_and_merging_does_not_defeat_retention() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
             store.set_cleaner(Some(CLEANER));
-            let brought_in = store
-                .create_log(table(1, Compaction { dirty_millionths: 1_000_000, ..Compaction::default() }))
+            let imported = store
+                .create_log(compacted_spec(
+                    1,
+                    Compaction { dirty_millionths: 1_000_000, ..Compaction::default() },
+                ))
                 .unwrap();
-            let config = LogConfig { retention_ms: Some(800), segment_ms: 50, ..table(2, EAGER).config };
-            let expires = store.create_log(spec_with(2, config)).unwrap();
+            let config =
+                LogConfig { retention_ms: Some(800), segment_ms: 50, ..compacted_spec(2, EAGER).config };
+            let expiring = store.create_log(spec_with(2, config)).unwrap();
             for key in 0..40 {
-                append(&store, &brought_in, &batch_at(b"of 2001", 1_000_000_000_000)).await;
-                append(&store, &expires, &keyed([key], Some(10), Codec::None)).await;
+                append(&store, &imported, &batch_at(b"of 2001", 1_000_000_000_000)).await;
+                append(&store, &expiring, &keyed([key], Some(10), Codec::None)).await;
                 sleep(Duration::from_millis(50)).await;
             }
-            assert_eq!(brought_in.segment_count(), 1);
-            expires.apply_retention(store.ages().now_for_records()).await.unwrap();
-            assert!(expires.start_offset() >= Offset(15), "{}", expires.start_offset());
+            assert_eq!(imported.segment_count(), 1);
+            expiring.apply_retention(store.age_clock().now_for_records()).await.unwrap();
+            assert!(expiring.start_offset() >= Offset(15), "{}", expiring.start_offset());
         });
     });
 }
 
 #[test]
-fn an_answer_on_its_way_is_sent_although_its_segment_is_replaced_and_a_restart_puts_no_deadline_off() {
-    let spec = || table(1, Compaction { lag_ms_max: 5_000, ..Compaction::default() });
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async move {
-            let (store, _) = open(here(), &[]).await;
+fn pending_read_survives_compaction_and_restart_keeps_max_lag() {
+    let spec = || compacted_spec(1, Compaction { lag_ms_max: 5_000, ..Compaction::default() });
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async move {
+            let (store, _) = open(sim_options(), &[]).await;
             let log = store.create_log(spec()).unwrap();
             append(&store, &log, &keyed([0], Some(100), Codec::None)).await;
             sleep(Duration::from_secs(4)).await;
         });
         simulation.kill(machine);
-        on(simulation, machine, || async move {
-            let (store, _) = open(here(), &[spec()]).await;
-            let (log, began) = (store.create_log(spec()).unwrap(), reactor::now());
+        run_on(simulation, machine, || async move {
+            let (store, _) = open(sim_options(), &[spec()]).await;
+            let (log, started) = (store.create_log(spec()).unwrap(), reactor::now());
             append(&store, &log, &keyed([0], Some(100), Codec::None)).await;
             let read = log.read(Offset::ZERO, 1 << 20, Offset::MAX).await.unwrap();
-            let (at, bytes) = (read.at.unwrap(), read.into_bytes().await.unwrap());
+            let (position, bytes) = (read.at.unwrap(), read.into_bytes().await.unwrap());
             store.set_cleaner(Some(CLEANER));
-            cleaned(&log).await;
-            assert!(began.elapsed() < Duration::from_secs(3) && offsets(&log).await == [1]);
+            wait_until_compacted(&log).await;
+            assert!(started.elapsed() < Duration::from_secs(3) && offsets(&log).await == [1]);
             store.checkpoint().await.unwrap();
-            let again = log.read_again(at, 10, bytes.len() - 10).await.unwrap();
+            let again = log.reread(position, 10, bytes.len() - 10).await.unwrap();
             assert_eq!(again.into_bytes().await.unwrap(), bytes[10..]);
         });
     });
 }
 
 #[test]
-fn a_start_that_has_lost_the_checkpoint_behind_a_pass_is_refused_and_removes_nothing() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
-            let log = store.create_log(table(1, EAGER)).unwrap();
+fn missing_checkpoint_after_pass_fails_startup_and_deletes_nothing() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let log = store.create_log(compacted_spec(1, EAGER)).unwrap();
             fill(&store, &log, 1).await;
             append(&store, &log, &keyed([0], Some(1), Codec::None)).await;
             sleep(Duration::from_secs(3)).await;
             store.set_cleaner(Some(CleanerConfig { bytes_per_second: Some(20_000), ..CLEANER }));
             until(|| store.stats().compaction_read_bytes > 0).await;
-            let slots = ["checkpoint-0", "checkpoint-1"].map(|name| here().shard_dir().join(name));
+            let slots = ["checkpoint-0", "checkpoint-1"].map(|name| sim_options().shard_dir().join(name));
             let before = slots.clone().map(|slot| Bytes::from(reactor::blocking::read(&slot).unwrap()));
-            cleaned(&log).await;
+            wait_until_compacted(&log).await;
             store.close().await.unwrap();
             for (slot, bytes) in slots.iter().zip(before) {
                 let file = File::open(slot, &OpenOptions::new().write(true).truncate(true)).await.unwrap();
                 file.write_at(bytes, 0).await.unwrap();
             }
-            // A stop leaves it, for no commit names its checkpoint; a shard whose ring has no room for one does not.
-            reactor::fs::remove_file(&log.folder().join("00000000000000000000.log")).await.unwrap();
-            let files = reactor::fs::read_dir(&log.folder()).unwrap().len();
-            let refused = try_open(here(), &[table(1, EAGER)]).await.err().expect("it is refused");
-            assert!(refused.to_string().contains("which compaction has replaced"), "{refused}");
-            assert_eq!(reactor::fs::read_dir(&log.folder()).unwrap().len(), files);
+            // Shutdown keeps the old segment, because no commit refers to its checkpoint yet. A shard whose
+            // commit log has no space for that commit deletes it.
+            reactor::fs::remove_file(&log.dir().join("00000000000000000000.log")).await.unwrap();
+            let files = reactor::fs::read_dir(&log.dir()).unwrap().len();
+            let error = try_open(sim_options(), &[compacted_spec(1, EAGER)])
+                .await
+                .err()
+                .expect("startup should fail");
+            assert!(error.to_string().contains("which compaction has replaced"), "{error}");
+            assert_eq!(reactor::fs::read_dir(&log.dir()).unwrap().len(), files);
         });
     });
 }
 
 #[test]
-fn damage_to_a_checkpoint_before_later_passes_refuses_the_start() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
-            let log = store.create_log(table(1, EAGER)).unwrap();
+fn corrupt_checkpoints_after_pass_fail_startup() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let log = store.create_log(compacted_spec(1, EAGER)).unwrap();
             fill(&store, &log, 1).await;
             append(&store, &log, &keyed([0], Some(1), Codec::None)).await;
             sleep(Duration::from_secs(3)).await;
             store.set_cleaner(Some(CLEANER));
-            cleaned(&log).await;
+            wait_until_compacted(&log).await;
             sleep(Duration::from_secs(15)).await;
             store.close().await.unwrap();
-            // Each frame by its sequence, slot and place.
-            let slots = ["checkpoint-0", "checkpoint-1"].map(|name| here().shard_dir().join(name));
-            let mut all = slots.clone().map(|slot| reactor::blocking::read(&slot).unwrap());
+            // Collect the sequence number, slot and position of each checkpoint frame.
+            let slots = ["checkpoint-0", "checkpoint-1"].map(|name| sim_options().shard_dir().join(name));
+            let mut contents = slots.clone().map(|slot| reactor::blocking::read(&slot).unwrap());
             let mut frames = Vec::new();
-            for (slot, bytes) in all.iter().enumerate() {
-                let heads = bytes.windows(32).enumerate().filter(|(_, head)| head.starts_with(b"CLcheckp"));
-                frames.extend(
-                    heads.map(|(at, head)| (u64::from_le_bytes(head[24..].try_into().unwrap()), slot, at)),
-                );
+            for (slot, bytes) in contents.iter().enumerate() {
+                let headers =
+                    bytes.windows(32).enumerate().filter(|(_, header)| header.starts_with(b"CLcheckp"));
+                frames.extend(headers.map(|(position, header)| {
+                    (u64::from_le_bytes(header[24..].try_into().unwrap()), slot, position)
+                }));
             }
-            // One sector may hold all that tell of the pass.
+            // A single bad sector may contain all frames that record the pass.
             let newest = frames.iter().max().unwrap().0;
-            for (_, slot, at) in frames.into_iter().filter(|(sequence, ..)| *sequence >= newest - 2) {
-                all[slot][at + 12] ^= 1;
+            for (_, slot, position) in frames.into_iter().filter(|(sequence, ..)| *sequence >= newest - 2) {
+                contents[slot][position + 12] ^= 1;
             }
-            for (slot, bytes) in slots.iter().zip(all) {
+            for (slot, bytes) in slots.iter().zip(contents) {
                 let file = File::open(slot, &OpenOptions::new().write(true).truncate(true)).await.unwrap();
                 file.write_at(Bytes::from(bytes), 0).await.unwrap();
             }
-            match try_open(here(), &[table(1, EAGER)]).await {
-                Err(refused) => {
-                    assert!(refused.to_string().contains("is named in the commit log"), "{refused}");
+            match try_open(sim_options(), &[compacted_spec(1, EAGER)]).await {
+                Err(error) => {
+                    assert!(error.to_string().contains("is named in the commit log"), "{error}");
                 }
-                Ok(_) => panic!("it starts"),
+                Ok(_) => panic!("startup should fail"),
             }
         });
     });
 }
 
 #[test]
-fn below_the_reserve_more_logs_are_compacted_than_segments_may_end_at_a_time() {
-    on_machines(|simulation, machine| {
-        simulation.set_knob(&ENDED_UNWRITTEN_MAX, 4);
-        let specs =
-            || (1..=12).map(|id| table(id, Compaction { lag_ms_max: u64::MAX, ..EAGER })).collect::<Vec<_>>();
-        on(simulation, machine, move || async move {
-            let (store, _) = open(here(), &[]).await;
+fn low_disk_space_compacts_more_logs_than_roll_limit() {
+    for_each_seed(|simulation, machine| {
+        simulation.set_knob(&ROLLED_UNWRITTEN_MAX, 4);
+        let specs = || {
+            (1..=12)
+                .map(|id| compacted_spec(id, Compaction { lag_ms_max: u64::MAX, ..EAGER }))
+                .collect::<Vec<_>>()
+        };
+        run_on(simulation, machine, move || async move {
+            let (store, _) = open(sim_options(), &[]).await;
             for spec in specs() {
                 append(&store, &store.create_log(spec).unwrap(), &keyed([1, 1], Some(10), Codec::None)).await;
             }
             store.close().await.unwrap();
         });
         simulation.set_capacity(machine, simulation.used(machine) + (60 << 20));
-        on(simulation, machine, move || async move {
-            let (store, _) = open(StoreOptions { free_bytes_min: 64 << 20, ..here() }, &specs()).await;
+        run_on(simulation, machine, move || async move {
+            let (store, _) = open(StoreOptions { free_bytes_min: 64 << 20, ..sim_options() }, &specs()).await;
             assert!(store.stats().no_space);
             store.set_cleaner(Some(CLEANER));
             for spec in specs() {
                 let log = store.create_log(spec).unwrap();
-                cleaned(&log).await;
+                wait_until_compacted(&log).await;
                 assert_eq!(offsets(&log).await, [1]);
             }
         });
     });
 }
 
-/// The last commit then ends in a segment that compaction replaces, and none follows.
+/// In this case the last commit ends in a segment that compaction replaces, and no commit follows it.
 #[test]
-fn a_segment_that_has_ended_before_its_last_batch_was_flushed_is_read_when_it_is_compacted() {
-    for is_planted in [false, true] {
-        on_machines(|simulation, machine| {
-            if is_planted {
-                simulation.plant(Planted::FlushedByName);
+fn segment_rolled_before_flush_is_readable_after_compaction() {
+    for inject_bug in [false, true] {
+        for_each_seed(|simulation, machine| {
+            if inject_bug {
+                simulation.inject_bug(InjectedBug::FlushedByName);
             }
-            on(simulation, machine, || async move {
-                let (store, _) = open(here(), &[]).await;
-                let (log, batch) =
-                    (store.create_log(table(1, EAGER)).unwrap(), keyed(0..10, Some(10), Codec::None));
+            run_on(simulation, machine, || async move {
+                let (store, _) = open(sim_options(), &[]).await;
+                let (log, batch) = (
+                    store.create_log(compacted_spec(1, EAGER)).unwrap(),
+                    keyed(0..10, Some(10), Codec::None),
+                );
                 append(&store, &log, &batch).await;
                 sleep(Duration::from_secs(1)).await;
                 stage_admitted(&store, &log, &batch).await;
                 store.set_cleaner(Some(CLEANER));
-                cleaned(&log).await;
+                wait_until_compacted(&log).await;
                 let read = log.read(Offset(10), 10_000, Offset::MAX).await.unwrap();
-                assert_eq!(read.is_empty(), is_planted);
+                assert_eq!(read.is_empty(), inject_bug);
             });
         });
     }
 }
 
-/// Tombstones grow when their timestamps count from a horizon.
+/// Tombstones can grow during compaction, because their timestamps become relative to the delete horizon.
 #[test]
-fn a_replica_lets_no_batch_grow_beyond_what_a_follower_takes() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
-            let (most, config) = (store.append_bytes_max(), table(1, EAGER).config);
-            let [alone, replica] = [(1, Replicas::One), (2, Replicas::Several)].map(|(id, replicas)| {
-                store.create_log(spec_with(id, LogConfig { replicas, ..config.clone() })).unwrap()
-            });
-            let batch = keyed(0..most as u64 * 2 / 35, None, Codec::None);
-            append(&store, &alone, &batch).await;
+fn replicated_batch_never_grows_beyond_max_append_size() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let (max_append_bytes, config) = (store.append_bytes_max(), compacted_spec(1, EAGER).config);
+            let [unreplicated, replica] =
+                [(1, Replicas::One), (2, Replicas::Several)].map(|(id, replicas)| {
+                    store.create_log(spec_with(id, LogConfig { replicas, ..config.clone() })).unwrap()
+                });
+            let batch = keyed(0..max_append_bytes as u64 * 2 / 35, None, Codec::None);
+            append(&store, &unreplicated, &batch).await;
             append(&store, &replica, &batch).await;
             replica.advance_high_watermark(replica.end_offset());
-            replica.set_cleaned_everywhere(replica.end_offset());
+            replica.set_cleaned_on_all_replicas(replica.end_offset());
             store.set_cleaner(Some(CLEANER));
-            cleaned(&alone).await;
+            wait_until_compacted(&unreplicated).await;
             until(|| store.stats().uncleanable_logs == 1).await;
-            assert!(alone.size_bytes() > most as u64 && replica.size_bytes() == batch.len() as u64);
+            assert!(
+                unreplicated.size_bytes() > max_append_bytes as u64
+                    && replica.size_bytes() == batch.len() as u64
+            );
         });
     });
 }
 
 #[test]
-fn a_verification_comes_to_an_end_that_lies_in_a_hole_by_then() {
-    on_machines(|simulation, machine| {
-        on(simulation, machine, || async {
-            let (store, _) = open(here(), &[]).await;
-            let log = store.create_log(table(1, EAGER)).unwrap();
+fn verification_completes_if_end_offset_is_in_empty_batch() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let log = store.create_log(compacted_spec(1, EAGER)).unwrap();
             fill(&store, &log, 3).await;
             store.set_cleaner(Some(CLEANER));
-            cleaned(&log).await;
+            wait_until_compacted(&log).await;
             let verified = log.verify(Offset(0), 1, Offset(1)).await;
-            assert!(matches!(verified, Verified::SoundBelow(Offset(2..))), "{verified:?}");
+            assert!(matches!(verified, VerifyOutcome::HealthyBelow(Offset(2..))), "{verified:?}");
         });
     });
 }

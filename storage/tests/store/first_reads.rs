@@ -1,4 +1,5 @@
-//! First reads of old batches leave them in the page cache, unless commits are frequent.
+//! Tests of first reads of old batches: they populate the page cache unless commits are frequent, and they
+//! are scheduled fairly.
 
 use std::cell::Cell;
 use std::os::fd::AsRawFd;
@@ -7,109 +8,114 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use reactor::Priority;
-use storage::limits::{CHECKED_A_TURN_BYTES, COLD_READS_MAX, FREQUENT_COMMITS_WINDOW};
+use reactor::resource::ClientKey;
+use storage::limits::{COLD_READ_BYTES_PER_PERMIT, COLD_READS_MAX, FREQUENT_COMMITS_WINDOW};
 use storage::types::Offset;
-use storage::{Log, LogSpec, Origin, StoreOptions};
+use storage::{Log, LogSpec, StoreOptions};
 use wire::kafka::record_batch::Batches;
 
 use crate::support::*;
 
 const BATCHES: u64 = 40;
-const BATCH: usize = 60_000;
+const BATCH_BYTES: usize = 60_000;
 
-/// How many blocks of a file lie in the page cache, of some of them. By `mincore`, for a read that does not wait asks the device
-/// all the same, and may find it done.
-fn cached(path: &Path) -> (usize, usize) {
+/// Samples pages of the file and returns how many are in the page cache and how many were sampled.
+///
+/// This uses `mincore`, because a non-blocking read still submits I/O and may find it already complete.
+fn cached_pages(path: &Path) -> (usize, usize) {
     let file = std::fs::File::open(path).unwrap();
     let length = file.metadata().unwrap().len() as usize;
-    // SAFETY: takes no memory.
+    // SAFETY: `sysconf` takes no pointers.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
     let mut pages = vec![0u8; length.div_ceil(page)];
-    // SAFETY: a new mapping, which nothing reads.
+    // SAFETY: this creates a new mapping, which is never dereferenced.
     let mapped = unsafe {
         libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0)
     };
     assert_ne!(mapped, libc::MAP_FAILED);
-    // SAFETY: `pages` has a byte for each page of the mapping.
+    // SAFETY: `pages` has one byte for each page of the mapping.
     assert_eq!(unsafe { libc::mincore(mapped, length, pages.as_mut_ptr()) }, 0);
-    // SAFETY: it is the mapping that was made above.
+    // SAFETY: `mapped` and `length` describe the mapping created above.
     assert_eq!(unsafe { libc::munmap(mapped, length) }, 0);
-    let asked = (0..BATCHES as usize - 10).map(|number| pages[number * BATCH / page] & 1 == 1);
-    (asked.clone().filter(|is_cached| *is_cached).count(), asked.count())
+    let samples = (0..BATCHES as usize - 10).map(|number| pages[number * BATCH_BYTES / page] & 1 == 1);
+    (samples.clone().filter(|is_cached| *is_cached).count(), samples.count())
 }
 
-/// Reads everything that a store has found written, while commits are frequent or not.
-fn read_beside(frequent_commits: bool) -> (usize, usize) {
-    let dir = folder();
+/// Reads a whole log after a restart, with or without frequent concurrent commits. Returns the result of
+/// [`cached_pages`] for its segment.
+fn read_cold_log(frequent_commits: bool) -> (usize, usize) {
+    let dir = temp_dir();
     let path = dir.path().to_path_buf();
     let (first, second) = (options(&path), options(&path));
     run(move || async move {
         let (store, _) = open(first, &[spec(1)]).await;
         let log = store.create_log(spec(1)).unwrap();
         for number in 0..BATCHES {
-            append(&store, &log, &batch(&value(number, BATCH))).await;
+            append(&store, &log, &batch(&value(number, BATCH_BYTES))).await;
         }
         store.close().await.unwrap();
     });
     let segment = run(move || async move {
-        let marks = Arc::clone(&second.commit_marks);
+        let commit_times = Arc::clone(&second.commit_activity);
         let (store, _) = open(second, &[spec(1), spec(2)]).await;
         let (old, other) = (store.create_log(spec(1)).unwrap(), store.create_log(spec(2)).unwrap());
         let (mut from, mut committed) = (Offset(0), 0);
         while from < old.flushed_offset() {
-            // They stay frequent for a window after the last commit: time enough to read a little on any machine.
-            while frequent_commits && !marks.are_frequent(reactor::now() + FREQUENT_COMMITS_WINDOW) {
+            // Commits count as frequent for one window after the last one, which is long enough for a short
+            // read on any machine.
+            while frequent_commits && !commit_times.is_frequent(reactor::now() + FREQUENT_COMMITS_WINDOW) {
                 append(&store, &other, &batch(&value(committed, 100))).await;
                 committed += 1;
             }
-            let read = old.read(from, 5 * BATCH, Offset::MAX).await.unwrap();
+            let read = old.read(from, 5 * BATCH_BYTES, Offset::MAX).await.unwrap();
             for batch in Batches::new(read.into_bytes().await.unwrap()) {
-                assert!(contains(&batch.unwrap().bytes, &value(from.0 as u64, BATCH)));
+                assert!(contains(&batch.unwrap().bytes, &value(from.0 as u64, BATCH_BYTES)));
                 from = Offset(from.0 + 1);
             }
         }
         assert_eq!(from, Offset(BATCHES as i64));
-        assert!(old.read(Offset(0), 1, Offset::MAX).await.unwrap().bytes > BATCH);
-        let folder = std::fs::read_dir(path.join("topics")).unwrap().map(|entry| entry.unwrap().path());
-        let of_old = folder.into_iter().find(|dir| dir.to_string_lossy().ends_with("0001")).unwrap();
+        assert!(old.read(Offset(0), 1, Offset::MAX).await.unwrap().bytes > BATCH_BYTES);
+        let log_dirs = std::fs::read_dir(path.join("topics")).unwrap().map(|entry| entry.unwrap().path());
+        let old_log_dir = log_dirs.into_iter().find(|dir| dir.to_string_lossy().ends_with("0001")).unwrap();
         store.close().await.unwrap();
-        of_old.join("00000000000000000000.log")
+        old_log_dir.join("00000000000000000000.log")
     });
-    let cached = cached(&segment);
+    let cached = cached_pages(&segment);
     drop(dir);
     cached
 }
 
 #[test]
-fn without_frequent_commits_old_batches_are_in_the_page_cache_when_they_were_read_once() {
-    let (cached, of) = read_beside(false);
-    assert_eq!(cached, of);
+fn first_reads_fill_page_cache_without_frequent_commits() {
+    let (cached, sampled) = read_cold_log(false);
+    assert_eq!(cached, sampled);
 }
 
 #[test]
-fn beside_frequent_commits_first_reads_go_past_the_page_cache() {
-    let (cached, of) = read_beside(true);
-    assert!(cached < of / 2, "{cached} of {of}");
+fn first_reads_bypass_page_cache_with_frequent_commits() {
+    let (cached, sampled) = read_cold_log(true);
+    assert!(cached < sampled / 2, "{cached} of {sampled}");
 }
 
-/// Bytes of a batch that takes a part of a turn.
-const LARGE: usize = 250_000;
+/// A batch size that is a fraction of the bytes validated per time slice.
+const LARGE_BATCH_BYTES: usize = 250_000;
 
-/// Batches that take so many turns.
-fn batches_for(turns: usize) -> u64 {
-    (turns * CHECKED_A_TURN_BYTES / LARGE) as u64
+/// Returns the number of large batches whose validation takes `slices` time slices.
+fn batches_for(slices: usize) -> u64 {
+    (slices * COLD_READ_BYTES_PER_PERMIT / LARGE_BATCH_BYTES) as u64
 }
 
-/// Logs with so many large batches, which nobody has read since the start.
-fn written(options: StoreOptions, batches: Vec<u64>) -> Vec<LogSpec> {
+/// Writes one log per element of `batches`, with that many large batches, and closes the store. The batches
+/// are unvalidated after the next startup.
+fn write_logs(options: StoreOptions, batches: Vec<u64>) -> Vec<LogSpec> {
     let specs: Vec<_> = (1..=batches.len() as u64).map(spec).collect();
-    let of_all = specs.clone();
+    let all_specs = specs.clone();
     run(move || async move {
-        let (store, _) = open(options, &of_all).await;
-        for (spec, batches) in of_all.into_iter().zip(batches) {
+        let (store, _) = open(options, &all_specs).await;
+        for (spec, batches) in all_specs.into_iter().zip(batches) {
             let log = store.create_log(spec).unwrap();
             for number in 0..batches {
-                stage_admitted(&store, &log, &batch(&value(number, LARGE))).await;
+                stage_admitted(&store, &log, &batch(&value(number, LARGE_BATCH_BYTES))).await;
             }
         }
         store.close().await.unwrap();
@@ -117,36 +123,36 @@ fn written(options: StoreOptions, batches: Vec<u64>) -> Vec<LogSpec> {
     specs
 }
 
-/// Reads all of a log, and counts that.
-fn read_whole(log: Log, done: &Rc<Cell<usize>>) {
+/// Spawns a task that reads the whole log and then increments `done`.
+fn spawn_full_read(log: Log, done: &Rc<Cell<usize>>) {
     let done = done.clone();
     let read = async move {
         let read = log.read(Offset(0), usize::MAX, Offset::MAX).await.unwrap();
-        assert!(read.bytes > CHECKED_A_TURN_BYTES, "all of it");
+        assert!(read.bytes > COLD_READ_BYTES_PER_PERMIT, "the read should return the whole log");
         done.set(done.get() + 1);
     };
     reactor::spawn(Priority::Latency, "reader", read).detach();
 }
 
 #[test]
-fn who_reads_little_or_what_was_looked_at_does_not_wait_for_all_that_others_read() {
-    let dir = folder();
+fn small_and_validated_reads_do_not_wait_for_large_first_reads() {
+    let dir = temp_dir();
     let options = StoreOptions { commit_log_bytes: 8 << 20, dirty_bytes: 4 << 20, ..options(dir.path()) };
-    // The first is known, the second is little, the others are much.
+    // The first log gets validated up front, the second is small, and the others are large.
     let mut batches = vec![4, 4];
     batches.resize(COLD_READS_MAX + 3, batches_for(4));
-    let specs = written(options.clone(), batches);
+    let specs = write_logs(options.clone(), batches);
     run(move || async move {
         let (store, _) = open(options, &specs).await;
         let logs: Vec<_> = specs.into_iter().map(|spec| store.create_log(spec).unwrap()).collect();
         assert_eq!(read_all(&logs[0], 1 << 20).await.len(), 4);
         let done = Rc::new(Cell::new(0));
-        logs[2..].iter().for_each(|log| read_whole(log.clone(), &done));
+        logs[2..].iter().for_each(|log| spawn_full_read(log.clone(), &done));
         reactor::yield_now().await;
         assert_eq!(read_all(&logs[0], 1 << 20).await.len(), 4);
-        assert_eq!(done.get(), 0, "it was known");
-        assert!(logs[1].read(Offset(0), 1, Offset::MAX).await.unwrap().bytes > LARGE);
-        assert_eq!(done.get(), 0, "they had their first turn");
+        assert_eq!(done.get(), 0, "a read of validated batches should not wait");
+        assert!(logs[1].read(Offset(0), 1, Offset::MAX).await.unwrap().bytes > LARGE_BATCH_BYTES);
+        assert_eq!(done.get(), 0, "a small read should wait for at most one time slice of each large read");
         while done.get() < logs.len() - 2 {
             reactor::yield_now().await;
         }
@@ -154,22 +160,25 @@ fn who_reads_little_or_what_was_looked_at_does_not_wait_for_all_that_others_read
 }
 
 #[test]
-fn who_reads_as_much_as_others_does_not_wait_for_all_of_a_client_with_many_readers() {
-    let dir = folder();
+fn first_read_does_not_wait_for_all_readers_of_another_client() {
+    let dir = temp_dir();
     let options = StoreOptions { commit_log_bytes: 8 << 20, dirty_bytes: 4 << 20, ..options(dir.path()) };
     let many = 4 * COLD_READS_MAX;
-    let specs = written(options.clone(), vec![batches_for(2) + 1; many + 1]);
+    let specs = write_logs(options.clone(), vec![batches_for(2) + 1; many + 1]);
     run(move || async move {
         let (store, _) = open(options, &specs).await;
         let mut logs: Vec<_> = specs.into_iter().map(|spec| store.create_log(spec).unwrap()).collect();
-        let one = logs.pop().unwrap().on_behalf_of(Origin::new([2, 2, 2]));
+        let other_client = logs.pop().unwrap().on_behalf_of(ClientKey::new([2, 2, 2]));
         let done = Rc::new(Cell::new(0));
         for (log, connection) in logs.iter().zip(1000..) {
-            read_whole(log.on_behalf_of(Origin::new([connection, 1, 1])), &done);
+            spawn_full_read(log.on_behalf_of(ClientKey::new([connection, 1, 1])), &done);
         }
         reactor::yield_now().await;
-        assert!(one.read(Offset(0), usize::MAX, Offset::MAX).await.unwrap().bytes > CHECKED_A_TURN_BYTES);
-        assert!(done.get() < many / 2, "{} of {many} were done before", done.get());
+        assert!(
+            other_client.read(Offset(0), usize::MAX, Offset::MAX).await.unwrap().bytes
+                > COLD_READ_BYTES_PER_PERMIT
+        );
+        assert!(done.get() < many / 2, "{} of {many} reads finished first", done.get());
         while done.get() < many {
             reactor::yield_now().await;
         }
@@ -177,24 +186,24 @@ fn who_reads_as_much_as_others_does_not_wait_for_all_of_a_client_with_many_reade
 }
 
 #[test]
-fn an_answer_that_is_read_again_remembers_what_was_looked_at() {
-    let dir = folder();
+fn reread_remembers_validated_position() {
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let (store, _) = open(options, &[spec(1)]).await;
         let log = store.create_log(spec(1)).unwrap();
         for number in 0..BATCHES {
-            append(&store, &log, &batch(&value(number, BATCH))).await;
+            append(&store, &log, &batch(&value(number, BATCH_BYTES))).await;
         }
-        let read = log.read(Offset(0), 20 * BATCH, Offset::MAX).await.unwrap();
+        let read = log.read(Offset(0), 20 * BATCH_BYTES, Offset::MAX).await.unwrap();
         let first = read.at.unwrap();
-        let mut at = first;
+        let mut position = first;
         let whole = read.into_bytes().await.unwrap();
-        for skipped in (0..20 * BATCH - 100_000).step_by(100_000) {
-            let again = log.read_again(at, skipped as u64, 100_000).await.unwrap();
-            at = again.at.unwrap();
+        for skipped in (0..20 * BATCH_BYTES - 100_000).step_by(100_000) {
+            let again = log.reread(position, skipped as u64, 100_000).await.unwrap();
+            position = again.at.unwrap();
             assert_eq!(again.into_bytes().await.unwrap(), whole[skipped..skipped + 100_000]);
         }
-        assert_ne!(at, first, "it goes on from where it was");
+        assert_ne!(position, first, "the position should have advanced");
     });
 }

@@ -1,80 +1,82 @@
-//! Folders that an earlier life left: of deleted logs, of shards that are no more.
+//! Tests the cleanup of files and directories left by an earlier incarnation, such as those of deleted logs
+//! and removed shards.
 
 use std::fs;
 
 use storage::types::LogId;
-use storage::{DataDir, StorageError, StoreOptions, place_anew};
+use storage::{DataDir, StorageError, StoreOptions, reshard};
 
 use crate::support::*;
 
 #[test]
-fn a_start_removes_the_folders_of_deleted_logs_and_no_others() {
-    let dir = folder();
+fn startup_removes_only_directories_of_deleted_logs() {
+    let dir = temp_dir();
     let topics = dir.path().join("topics");
-    let made = |name: &str, file: &str| {
+    let create = |name: &str, file: &str| {
         fs::create_dir_all(topics.join(name)).unwrap();
         fs::write(topics.join(name).join(file), b"x").unwrap();
     };
-    made("gone-7-0000000000000003", "00000000000000000000.log");
-    made("gone-0000000000000004", "00000000000000000000.timeindex");
-    made("live-0-0000000000000001", "00000000000000000000.log");
-    made("later-0-00000000000000ff", "00000000000000000000.log");
-    made("mine-0000000000000002", "letter.txt");
-    made("notes", "00000000000000000000.log");
+    create("gone-7-0000000000000003", "00000000000000000000.log");
+    create("gone-0000000000000004", "00000000000000000000.timeindex");
+    create("live-0-0000000000000001", "00000000000000000000.log");
+    create("later-0-00000000000000ff", "00000000000000000000.log");
+    create("mine-0000000000000002", "letter.txt");
+    create("notes", "00000000000000000000.log");
     let options = options(dir.path());
     run(move || async move {
-        let mut known = catalog(&[spec(1)]);
-        known.issued_max = LogId(9);
-        let (store, _) = storage::Store::open(options, &known).await.unwrap();
+        let mut catalog = catalog(&[spec(1)]);
+        catalog.issued_max = LogId(9);
+        let (store, _) = storage::Store::open(options, &catalog).await.unwrap();
         while store.stats().leftovers > 0 {
             reactor::sleep(std::time::Duration::from_millis(1)).await;
         }
     });
-    let mut left: Vec<String> = fs::read_dir(&topics)
+    let mut remaining: Vec<String> = fs::read_dir(&topics)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
-    left.sort();
+    remaining.sort();
     assert_eq!(
-        left,
+        remaining,
         ["later-0-00000000000000ff", "live-0-0000000000000001", "mine-0000000000000002", "notes"]
     );
 }
 
 #[test]
-fn a_start_removes_what_a_crash_left_without_a_name_and_nothing_else() {
-    let (dir, fast) = (folder(), folder());
-    lay_out(dir.path(), fast.path(), 1).unwrap();
-    let unfinished =
-        |at: &std::path::Path, names: &[&str]| names.iter().map(|name| at.join(name)).collect::<Vec<_>>();
+fn startup_removes_only_its_own_temporary_files() {
+    let (dir, commit_log_dir) = (temp_dir(), temp_dir());
+    lay_out(dir.path(), commit_log_dir.path(), 1).unwrap();
+    let paths = |parent: &std::path::Path, names: &[&str]| {
+        names.iter().map(|name| parent.join(name)).collect::<Vec<_>>()
+    };
     let files = [
-        unfinished(dir.path(), &["format.new", "shards.new", "clock.new", "id.new"]),
-        unfinished(&dir.path().join("shard-0"), &["salvage-0000000000000001.new"]),
-        unfinished(fast.path(), &["owner.new"]),
-        unfinished(
-            &fast.path().join("shard-0"),
+        paths(dir.path(), &["format.new", "shards.new", "clock.new", "id.new"]),
+        paths(&dir.path().join("shard-0"), &["salvage-0000000000000001.new"]),
+        paths(commit_log_dir.path(), &["owner.new"]),
+        paths(
+            &commit_log_dir.path().join("shard-0"),
             &["salvage-0000000000000001.new", "ring-1-00000000000000ff.new"],
         ),
     ]
     .concat();
-    let others = [dir.path().join("notes.new"), fast.path().join("shard-0/letter.new")];
-    for file in files.iter().chain(&others) {
+    let unrelated = [dir.path().join("notes.new"), commit_log_dir.path().join("shard-0/letter.new")];
+    for file in files.iter().chain(&unrelated) {
         fs::write(file, b"half of it").unwrap();
     }
-    lay_out(dir.path(), fast.path(), 1).unwrap();
-    let left: Vec<_> = files.iter().filter(|file| file.exists()).collect();
-    assert!(left.is_empty(), "{left:?}");
-    assert!(others.iter().all(|file| file.exists()));
+    lay_out(dir.path(), commit_log_dir.path(), 1).unwrap();
+    let remaining: Vec<_> = files.iter().filter(|file| file.exists()).collect();
+    assert!(remaining.is_empty(), "{remaining:?}");
+    assert!(unrelated.iter().all(|file| file.exists()));
 }
 
-/// Lays the folder out and opens a store, so that its shards have been there.
+/// Lays out the data directory for `shards` shards and opens each of them once.
 fn lay_out(dir: &std::path::Path, commit_logs: &std::path::Path, shards: u32) -> Result<(), StorageError> {
     let options = StoreOptions { commit_log_dir: Some(commit_logs.into()), ..options(dir) };
     let (dir, commit_logs) = (dir.to_path_buf(), commit_logs.to_path_buf());
     run(move || async move {
         let mut data = DataDir::open(dir).await?;
-        assert!(data.take_commit_log_dir(&commit_logs).await?);
-        place_anew(&data, &options, &catalog(&[]), shards, |_| 0).await?;
+        assert!(data.claim_commit_log_dir(&commit_logs).await?);
+        reshard(&data, &options, &catalog(&[]), shards, |_| 0).await?;
         for shard in 0..shards {
             storage::Store::open(StoreOptions { shard, ..options.clone() }, &catalog(&[])).await?;
         }
@@ -83,62 +85,62 @@ fn lay_out(dir: &std::path::Path, commit_logs: &std::path::Path, shards: u32) ->
 }
 
 #[test]
-fn what_is_left_of_a_shards_folder_stops_no_start() {
-    let (dir, fast) = (folder(), folder());
-    lay_out(dir.path(), fast.path(), 3).unwrap();
-    lay_out(dir.path(), fast.path(), 2).unwrap();
-    for above in [&dir, &fast] {
-        assert!(!above.path().join("shard-2").exists() && above.path().join("shard-1").exists());
+fn remains_of_shard_directory_do_not_block_startup() {
+    let (dir, commit_log_dir) = (temp_dir(), temp_dir());
+    lay_out(dir.path(), commit_log_dir.path(), 3).unwrap();
+    lay_out(dir.path(), commit_log_dir.path(), 2).unwrap();
+    for parent in [&dir, &commit_log_dir] {
+        assert!(!parent.path().join("shard-2").exists() && parent.path().join("shard-1").exists());
     }
-    // As a removal leaves them that was cut short: one renamed and half empty, one not touched yet.
+    // Simulate an interrupted removal: one directory is renamed and half empty, and the other is untouched.
     fs::create_dir(dir.path().join("gone-shard-2")).unwrap();
     fs::write(dir.path().join("gone-shard-2/ring-1.log"), b"x").unwrap();
-    fs::create_dir(fast.path().join("shard-2")).unwrap();
-    fs::write(fast.path().join("shard-2/ring-1.log"), b"x").unwrap();
-    lay_out(dir.path(), fast.path(), 3).unwrap();
+    fs::create_dir(commit_log_dir.path().join("shard-2")).unwrap();
+    fs::write(commit_log_dir.path().join("shard-2/ring-1.log"), b"x").unwrap();
+    lay_out(dir.path(), commit_log_dir.path(), 3).unwrap();
     assert!(!dir.path().join("gone-shard-2").exists());
-    assert!(fast.path().join("shard-2/ring-0.log").exists());
+    assert!(commit_log_dir.path().join("shard-2/ring-0.log").exists());
 }
 
 #[test]
-fn a_wrong_start_does_not_take_the_commit_logs_of_another_data_folder() {
-    let (first, second, fast) = (folder(), folder(), folder());
+fn failed_startup_does_not_claim_foreign_commit_log_directory() {
+    let (first, second, commit_log_dir) = (temp_dir(), temp_dir(), temp_dir());
     for _ in 0..2 {
-        lay_out(first.path(), fast.path(), 1).unwrap();
+        lay_out(first.path(), commit_log_dir.path(), 1).unwrap();
     }
-    // As a version before left it, or a disk that was full.
-    let owner = fast.path().join("owner");
+    // An older version, or a full disk, leaves no owner file.
+    let owner = commit_log_dir.path().join("owner");
     fs::remove_file(&owner).unwrap();
-    let error = lay_out(second.path(), fast.path(), 1).unwrap_err();
+    let error = lay_out(second.path(), commit_log_dir.path(), 1).unwrap_err();
     assert!(!owner.exists(), "{error}");
-    lay_out(first.path(), fast.path(), 1).unwrap();
+    lay_out(first.path(), commit_log_dir.path(), 1).unwrap();
     assert!(owner.exists());
 }
 
 #[test]
-fn a_folder_in_that_of_a_shard_is_not_removed_with_it() {
-    let (dir, fast) = (folder(), folder());
-    lay_out(dir.path(), fast.path(), 2).unwrap();
-    let strange = fast.path().join("shard-1/somebody");
-    fs::create_dir(&strange).unwrap();
-    lay_out(dir.path(), fast.path(), 1).unwrap();
-    assert!(strange.exists());
-    let error = lay_out(dir.path(), fast.path(), 2).unwrap_err();
+fn unknown_subdirectory_survives_shard_removal() {
+    let (dir, commit_log_dir) = (temp_dir(), temp_dir());
+    lay_out(dir.path(), commit_log_dir.path(), 2).unwrap();
+    let unknown = commit_log_dir.path().join("shard-1/somebody");
+    fs::create_dir(&unknown).unwrap();
+    lay_out(dir.path(), commit_log_dir.path(), 1).unwrap();
+    assert!(unknown.exists());
+    let error = lay_out(dir.path(), commit_log_dir.path(), 2).unwrap_err();
     assert!(error.to_string().contains("somebody"), "{error}");
 }
 
 #[test]
-fn a_removal_that_a_version_before_left_half_done_is_finished() {
-    let (dir, fast) = (folder(), folder());
-    lay_out(dir.path(), fast.path(), 3).unwrap();
-    let moving = || fs::write(dir.path().join("shards"), "0\n").unwrap();
-    // Elsewhere the commit log went first.
-    moving();
-    fs::remove_file(fast.path().join("shard-2/ring-0.log")).unwrap();
-    lay_out(dir.path(), fast.path(), 2).unwrap();
-    moving();
+fn completes_shard_removal_interrupted_by_older_version() {
+    let (dir, commit_log_dir) = (temp_dir(), temp_dir());
+    lay_out(dir.path(), commit_log_dir.path(), 3).unwrap();
+    let mark_resharding = || fs::write(dir.path().join("shards"), "0\n").unwrap();
+    // With a separate commit log directory, older versions removed the commit log first.
+    mark_resharding();
+    fs::remove_file(commit_log_dir.path().join("shard-2/ring-0.log")).unwrap();
+    lay_out(dir.path(), commit_log_dir.path(), 2).unwrap();
+    mark_resharding();
     for slot in ["checkpoint-0", "checkpoint-1"] {
         let _ = fs::remove_file(dir.path().join("shard-1").join(slot));
     }
-    lay_out(dir.path(), fast.path(), 3).unwrap();
+    lay_out(dir.path(), commit_log_dir.path(), 3).unwrap();
 }

@@ -1,7 +1,8 @@
-//! What a partition's log does beside appending: rolling, retention, deletion, time, producers, epochs, truncation.
+//! Tests of log operations other than appends: rolling, retention, deletion, timestamp lookups, producer
+//! state, epochs and truncation.
 
 use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
-use storage::{Append, Limit, LogConfig, ReadError};
+use storage::{Append, LogConfig, ReadError, RetentionLimit};
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::support::*;
@@ -11,8 +12,8 @@ fn small_segments() -> LogConfig {
 }
 
 fn segment_files(dir: &std::path::Path, id: u64, extension: &str) -> Vec<String> {
-    let folder = dir.join("topics").join(format!("topic-{id}-{id:016x}"));
-    let Ok(names) = std::fs::read_dir(folder) else { return Vec::new() };
+    let dir = dir.join("topics").join(format!("topic-{id}-{id:016x}"));
+    let Ok(names) = std::fs::read_dir(dir) else { return Vec::new() };
     let mut names: Vec<String> =
         names.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.retain(|name| name.ends_with(extension));
@@ -21,11 +22,11 @@ fn segment_files(dir: &std::path::Path, id: u64, extension: &str) -> Vec<String>
 }
 
 #[test]
-fn a_log_rolls_by_size_and_reads_across_segments_before_and_after_a_restart() {
-    let dir = folder();
+fn log_rolls_by_size_and_reads_across_segments_after_restart() {
+    let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     let specs = [spec_with(1, small_segments())];
-    let again = specs.clone();
+    let reopen_specs = specs.clone();
     run(move || async move {
         let (store, _) = open(first, &specs).await;
         let log = store.create_log(specs[0].clone()).unwrap();
@@ -39,12 +40,12 @@ fn a_log_rolls_by_size_and_reads_across_segments_before_and_after_a_restart() {
     let logs = segment_files(dir.path(), 1, ".log");
     assert!(logs.len() >= 7 && logs[0] == "00000000000000000000.log", "{logs:?}");
     assert!(segment_files(dir.path(), 1, ".index").len() + 1 >= logs.len());
-    // Indexes of finished segments can be made again.
-    let folder = dir.path().join("topics").join(format!("topic-1-{:016x}", 1));
-    std::fs::write(folder.join("00000000000000000000.index"), b"junk").unwrap();
+    // The indexes of rolled segments can be rebuilt.
+    let log_dir = dir.path().join("topics").join(format!("topic-1-{:016x}", 1));
+    std::fs::write(log_dir.join("00000000000000000000.index"), b"junk").unwrap();
     run(move || async move {
-        let (store, _) = open(second, &again).await;
-        let log = store.create_log(again[0].clone()).unwrap();
+        let (store, _) = open(second, &reopen_specs).await;
+        let log = store.create_log(reopen_specs[0].clone()).unwrap();
         let all = read_all(&log, 3000).await;
         for (number, (_, bytes)) in all.iter().enumerate() {
             assert!(contains(bytes, &value(number as u64, 1500)));
@@ -55,8 +56,8 @@ fn a_log_rolls_by_size_and_reads_across_segments_before_and_after_a_restart() {
 }
 
 #[test]
-fn a_segment_that_was_written_whole_before_it_ended_gets_its_index_files_too() {
-    let dir = folder();
+fn segment_fully_written_before_roll_gets_index_files() {
+    let dir = temp_dir();
     let (path, options) = (dir.path().to_path_buf(), options(dir.path()));
     let specs = [spec_with(1, small_segments())];
     run(move || async move {
@@ -76,13 +77,13 @@ fn a_segment_that_was_written_whole_before_it_ended_gets_its_index_files_too() {
 }
 
 #[test]
-fn retention_by_time_and_size_drops_whole_segments_and_their_files() {
-    let dir = folder();
+fn retention_by_time_and_size_deletes_whole_segments() {
+    let dir = temp_dir();
     let path = dir.path().to_path_buf();
     let (first, second) = (options(dir.path()), options(dir.path()));
     let config = LogConfig { retention_ms: Some(1000), ..small_segments() };
     let specs = [spec_with(1, config.clone())];
-    let again = specs.clone();
+    let reopen_specs = specs.clone();
     let start = run(move || async move {
         let (store, _) = open(first, &specs).await;
         let log = store.create_log(specs[0].clone()).unwrap();
@@ -95,7 +96,7 @@ fn retention_by_time_and_size_drops_whole_segments_and_their_files() {
         assert_eq!(store.stats().stored_bytes, size);
         let dropped = log.apply_retention(Timestamp(13_000)).await.unwrap();
         assert!(dropped.segments >= 1 && dropped.bytes > 0);
-        assert_eq!((dropped.start, dropped.by), (log.start_offset(), Some(Limit::Age)));
+        assert_eq!((dropped.start, dropped.limit), (log.start_offset(), Some(RetentionLimit::Age)));
         assert_eq!(log.size_bytes(), size - dropped.bytes);
         let stats = store.stats();
         assert_eq!((stats.stored_bytes, stats.retention_deleted_bytes), (log.size_bytes(), dropped.bytes));
@@ -106,16 +107,16 @@ fn retention_by_time_and_size_drops_whole_segments_and_their_files() {
         store.checkpoint().await.unwrap();
         assert_eq!(segment_files(&path, 1, ".log").len(), before - dropped.segments);
         log.set_config(LogConfig { retention_ms: None, retention_bytes: Some(30_000), ..config });
-        assert_eq!(log.apply_retention(Timestamp(0)).await.unwrap().by, Some(Limit::Size));
+        assert_eq!(log.apply_retention(Timestamp(0)).await.unwrap().limit, Some(RetentionLimit::Size));
         assert!((30_000..50_000).contains(&log.size_bytes()), "{}", log.size_bytes());
         log.start_offset()
     });
     run(move || async move {
-        let (store, _) = open(second, &again).await;
-        let log = store.create_log(again[0].clone()).unwrap();
+        let (store, _) = open(second, &reopen_specs).await;
+        let log = store.create_log(reopen_specs[0].clone()).unwrap();
         assert_eq!((log.start_offset(), log.end_offset()), (start, Offset(60)));
         assert_eq!(read_all(&log, 3000).await.len() as i64, 60 - start.0);
-        // Everything is old: an empty segment is left, and appends go on.
+        // When all records have expired, an empty segment remains and accepts appends.
         log.apply_retention(Timestamp(i64::MAX)).await.unwrap();
         assert_eq!((log.start_offset(), log.size_bytes()), (Offset(60), 0));
         append(&store, &log, &batch(b"after")).await;
@@ -124,12 +125,12 @@ fn retention_by_time_and_size_drops_whole_segments_and_their_files() {
 }
 
 #[test]
-fn segments_without_timestamps_age_by_their_files() {
-    let dir = folder();
+fn segments_without_timestamps_expire_by_modification_time() {
+    let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     let config = LogConfig { retention_ms: Some(3_600_000), ..small_segments() };
     let specs = [spec_with(1, config)];
-    let again = specs.clone();
+    let reopen_specs = specs.clone();
     let now = Timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64);
     let later = Timestamp(now.0 + 2 * 3_600_000);
     run(move || async move {
@@ -138,42 +139,46 @@ fn segments_without_timestamps_age_by_their_files() {
         for number in 0..40 {
             append(&store, &log, &batch_at(&value(number, 1500), -1)).await;
         }
-        assert_eq!(log.apply_retention(now).await.unwrap().by, None, "they are new");
+        assert_eq!(log.apply_retention(now).await.unwrap().limit, None, "new segments should not expire");
         store.close().await.unwrap();
     });
-    // The first segments are as old as their files say.
-    let folder = dir.path().join("topics").join(format!("topic-1-{:016x}", 1));
+    // Backdate the modification time of the first two segments.
+    let log_dir = dir.path().join("topics").join(format!("topic-1-{:016x}", 1));
     let names = segment_files(dir.path(), 1, ".log");
     let old = std::time::SystemTime::now() - std::time::Duration::from_secs(7_200);
     for name in &names[..2] {
-        std::fs::File::open(folder.join(name)).unwrap().set_modified(old).unwrap();
+        std::fs::File::open(log_dir.join(name)).unwrap().set_modified(old).unwrap();
     }
     run(move || async move {
-        let (store, _) = open(second, &again).await;
-        let log = store.create_log(again[0].clone()).unwrap();
+        let (store, _) = open(second, &reopen_specs).await;
+        let log = store.create_log(reopen_specs[0].clone()).unwrap();
         assert_eq!(log.apply_retention(now).await.unwrap().segments, 2);
-        assert!(log.apply_retention(later).await.unwrap().segments > 0, "in time all of them go");
+        assert!(
+            log.apply_retention(later).await.unwrap().segments > 0,
+            "all segments should expire eventually"
+        );
         assert_eq!((log.start_offset(), log.size_bytes()), (Offset(40), 0));
         store.close().await.unwrap();
     });
 }
 
 #[test]
-fn a_record_without_a_timestamp_is_not_as_old_as_a_file_that_lacks_it() {
-    let dir = folder();
+fn unwritten_record_without_timestamp_ignores_old_modification_time() {
+    let dir = temp_dir();
     let spec = spec_with(1, LogConfig { retention_ms: Some(3_600_000), ..LogConfig::default() });
-    // Stopped, then killed again and again: the second start's checkpoint knows the record, which stays in the ring.
-    for life in 0..4 {
+    // Close once, then kill repeatedly. The second startup's checkpoint includes the record, which stays in
+    // the commit log.
+    for incarnation in 0..4 {
         let (options, spec) = (options(dir.path()), spec.clone());
         run(move || async move {
             let (store, _) = open(options, std::slice::from_ref(&spec)).await;
             let log = store.create_log(spec).unwrap();
-            if life < 2 {
+            if incarnation < 2 {
                 append(&store, &log, &batch_at(b"x", -1)).await;
             }
-            log.apply_retention(store.ages().now_for_records()).await.unwrap();
-            assert_eq!(log.start_offset(), Offset(0), "in life {life}");
-            if life == 0 {
+            log.apply_retention(store.age_clock().now_for_records()).await.unwrap();
+            assert_eq!(log.start_offset(), Offset(0), "incarnation {incarnation}");
+            if incarnation == 0 {
                 store.close().await.unwrap();
             }
         });
@@ -186,49 +191,49 @@ fn a_record_without_a_timestamp_is_not_as_old_as_a_file_that_lacks_it() {
     }
 }
 
-/// What an earlier life says of the time: what it was, and by how much files may be dated too early.
-fn note_clock(dir: &std::path::Path, now_ms: i64, behind_ms: i64) {
+/// Writes the clock file of an earlier incarnation: its time, and how far file modification times may lag.
+fn write_clock_file(dir: &std::path::Path, now_ms: i64, behind_ms: i64) {
     let numbers = format!("{now_ms} {now_ms} {behind_ms}");
     let text = format!("{numbers} {:08x}\n", crc32c::crc32c(numbers.as_bytes()));
     std::fs::write(dir.join("clock"), text).unwrap();
 }
 
 #[test]
-fn records_without_timestamps_that_came_before_the_clock_was_believed_are_new_when_it_is() {
+fn records_without_timestamps_do_not_expire_when_clock_becomes_trusted() {
     const HOUR_MS: i64 = 3_600_000;
-    let dir = folder();
+    let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     let specs = [spec_with(1, LogConfig { retention_ms: Some(2 * HOUR_MS as u64), ..small_segments() })];
-    let again = specs.clone();
+    let reopen_specs = specs.clone();
     let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
-    let believed = Timestamp(now_ms + HOUR_MS);
-    note_clock(dir.path(), now_ms - 8 * 24 * HOUR_MS, 0);
+    let trusted_now = Timestamp(now_ms + HOUR_MS);
+    write_clock_file(dir.path(), now_ms - 8 * 24 * HOUR_MS, 0);
     run(move || async move {
         let (store, _) = open(first, &specs).await;
         let log = store.create_log(specs[0].clone()).unwrap();
-        assert!(store.ages().now() < Timestamp(now_ms - 7 * 24 * HOUR_MS));
+        assert!(store.age_clock().now() < Timestamp(now_ms - 7 * 24 * HOUR_MS));
         for number in 0..40 {
             append(&store, &log, &batch_at(&value(number, 1500), -1)).await;
         }
-        assert_eq!(log.apply_retention(believed).await.unwrap().segments, 0);
+        assert_eq!(log.apply_retention(trusted_now).await.unwrap().segments, 0);
     });
-    // What is replayed is no older, nor what is dated by its file.
+    // Neither replayed records nor those dated by their file's modification time count as older.
     run(move || async move {
-        let (store, _) = open(second, &again).await;
-        let log = store.create_log(again[0].clone()).unwrap();
-        assert!(store.ages().now() < Timestamp(now_ms - 7 * 24 * HOUR_MS));
-        assert_eq!(log.apply_retention(believed).await.unwrap().segments, 0);
+        let (store, _) = open(second, &reopen_specs).await;
+        let log = store.create_log(reopen_specs[0].clone()).unwrap();
+        assert!(store.age_clock().now() < Timestamp(now_ms - 7 * 24 * HOUR_MS));
+        assert_eq!(log.apply_retention(trusted_now).await.unwrap().segments, 0);
         assert_eq!((log.start_offset(), log.end_offset()), (Offset(0), Offset(40)));
     });
 }
 
 #[test]
-fn records_without_timestamps_get_old_although_the_clock_was_once_far_behind() {
+fn records_without_timestamps_expire_after_clock_was_far_behind() {
     const HOUR_MS: i64 = 3_600_000;
-    let dir = folder();
+    let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     let specs = [spec_with(1, LogConfig { retention_ms: Some(HOUR_MS as u64), ..small_segments() })];
-    let again = specs.clone();
+    let reopen_specs = specs.clone();
     let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
     run(move || async move {
         let (store, _) = open(first, &specs).await;
@@ -238,11 +243,11 @@ fn records_without_timestamps_get_old_although_the_clock_was_once_far_behind() {
         }
         store.close().await.unwrap();
     });
-    // A start in 1970.
-    note_clock(dir.path(), now_ms, now_ms);
+    // Simulate an earlier startup with the clock set to 1970.
+    write_clock_file(dir.path(), now_ms, now_ms);
     run(move || async move {
-        let (store, _) = open(second, &again).await;
-        let log = store.create_log(again[0].clone()).unwrap();
+        let (store, _) = open(second, &reopen_specs).await;
+        let log = store.create_log(reopen_specs[0].clone()).unwrap();
         assert_eq!(log.apply_retention(Timestamp(now_ms)).await.unwrap().segments, 0);
         assert!(log.apply_retention(Timestamp(now_ms + 2 * HOUR_MS)).await.unwrap().segments > 0);
         assert_eq!((log.start_offset(), log.size_bytes()), (Offset(40), 0));
@@ -251,8 +256,8 @@ fn records_without_timestamps_get_old_although_the_clock_was_once_far_behind() {
 }
 
 #[test]
-fn deleted_records_stay_deleted_after_a_kill() {
-    let dir = folder();
+fn deleted_records_stay_deleted_after_kill() {
+    let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     run(move || async move {
         let (store, _) = open(first, &[spec(1)]).await;
@@ -272,13 +277,13 @@ fn deleted_records_stay_deleted_after_a_kill() {
 }
 
 #[test]
-fn a_topic_deleted_and_made_again_begins_empty() {
-    let dir = folder();
+fn recreated_topic_starts_empty() {
+    let dir = temp_dir();
     let path = dir.path().to_path_buf();
     let (first, second) = (options(dir.path()), options(dir.path()));
     let mut new = spec(2);
     new.name = spec(1).name;
-    let new_again = new.clone();
+    let reopen_spec = new.clone();
     run(move || async move {
         let (store, _) = open(first, &[spec(1), new.clone()]).await;
         let old = store.create_log(spec(1)).unwrap();
@@ -296,16 +301,16 @@ fn a_topic_deleted_and_made_again_begins_empty() {
         append(&store, &log, &batch(b"new")).await;
     });
     run(move || async move {
-        let (store, _) = open(second, std::slice::from_ref(&new_again)).await;
-        let log = store.create_log(new_again).unwrap();
+        let (store, _) = open(second, std::slice::from_ref(&reopen_spec)).await;
+        let log = store.create_log(reopen_spec).unwrap();
         assert_eq!(read_all(&log, 100).await.len(), 1);
         assert!(store.log(LogId(1)).is_none());
     });
 }
 
 #[test]
-fn the_longest_names_have_a_folder_too() {
-    let dir = folder();
+fn longest_topic_name_fits_in_directory_name() {
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let mut long = spec(1);
@@ -321,22 +326,27 @@ fn the_longest_names_have_a_folder_too() {
 }
 
 #[test]
-fn a_retry_is_recognised_after_a_kill_and_after_a_close() {
-    let dir = folder();
-    let sent = |log: &storage::Log, sequence: i32| crate::support::stage(log, &producer_batch(77, sequence));
+fn duplicate_is_detected_after_kill_and_after_close() {
+    let dir = temp_dir();
+    let send = |log: &storage::Log, sequence: i32| crate::support::stage(log, &producer_batch(77, sequence));
     for (round, close) in [(0, false), (1, true), (2, false)] {
         let options = options(dir.path());
         run(move || async move {
             let (store, _) = open(options, &[spec(1)]).await;
             let log = store.create_log(spec(1)).unwrap();
             if round > 0 {
-                let again = sent(&log, round * 10 - 1).unwrap();
-                assert!(again.repeated.is_some() && again.base_offset.0 == i64::from(round) * 10 - 1);
-                let gap = sent(&log, round * 10 + 1);
+                let retry = send(&log, round * 10 - 1).unwrap();
+                assert!(
+                    retry.duplicate_timestamp.is_some() && retry.base_offset.0 == i64::from(round) * 10 - 1
+                );
+                let gap = send(&log, round * 10 + 1);
                 assert!(matches!(gap, Err(storage::StageError::OutOfOrderSequence { .. })));
             }
             for sequence in round * 10..round * 10 + 10 {
-                assert_eq!(append(&store, &log, &producer_batch(77, sequence)).await.repeated, None);
+                assert_eq!(
+                    append(&store, &log, &producer_batch(77, sequence)).await.duplicate_timestamp,
+                    None
+                );
                 if sequence % 10 == 4 {
                     store.checkpoint().await.unwrap();
                 }
@@ -349,8 +359,8 @@ fn a_retry_is_recognised_after_a_kill_and_after_a_close() {
 }
 
 #[test]
-fn records_are_found_by_time_in_memory_and_in_files() {
-    let dir = folder();
+fn timestamp_lookup_works_in_memory_and_on_disk() {
+    let dir = temp_dir();
     let options = options(dir.path());
     let specs = [spec_with(1, small_segments())];
     run(move || async move {
@@ -360,9 +370,9 @@ fn records_are_found_by_time_in_memory_and_in_files() {
             append(&store, &log, &batch_at(&value(number, 1500), 1000 + number as i64 * 10)).await;
         }
         for _ in 0..2 {
-            for (wanted, offset) in [(0, 0), (1000, 0), (1001, 1), (1305, 31), (1590, 59)] {
-                let found = log.offset_for_timestamp(Timestamp(wanted), Offset::MAX).await.unwrap();
-                assert_eq!(found.map(|found| found.offset), Some(Offset(offset)), "time {wanted}");
+            for (target, offset) in [(0, 0), (1000, 0), (1001, 1), (1305, 31), (1590, 59)] {
+                let found = log.offset_for_timestamp(Timestamp(target), Offset::MAX).await.unwrap();
+                assert_eq!(found.map(|found| found.offset), Some(Offset(offset)), "time {target}");
             }
             assert_eq!(log.offset_for_timestamp(Timestamp(1591), Offset::MAX).await.unwrap(), None);
             assert_eq!(log.offset_for_timestamp(Timestamp(1590), Offset(59)).await.unwrap(), None);
@@ -374,8 +384,8 @@ fn records_are_found_by_time_in_memory_and_in_files() {
 }
 
 #[test]
-fn epochs_survive_a_kill_and_end_where_the_next_begins() {
-    let dir = folder();
+fn epoch_end_offsets_survive_kill() {
+    let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     run(move || async move {
         let (store, _) = open(first, &[spec(1)]).await;
@@ -383,9 +393,9 @@ fn epochs_survive_a_kill_and_end_where_the_next_begins() {
         for epoch in [3, 3, 5, 9] {
             let bytes = batch(b"x");
             let header = BatchHeader::parse(&bytes).unwrap();
-            let source = storage::Source::Leader { epoch: LeaderEpoch(epoch) };
+            let source = storage::AppendSource::Leader { epoch: LeaderEpoch(epoch) };
             let staged = log.append(Append::new(&bytes, &header), source).await.unwrap();
-            log.durable(staged.ticket).await.unwrap();
+            log.wait_durable(staged.ticket).await.unwrap();
         }
     });
     run(move || async move {
@@ -397,11 +407,11 @@ fn epochs_survive_a_kill_and_end_where_the_next_begins() {
 }
 
 #[test]
-fn a_truncated_log_goes_on_from_there_also_after_a_kill() {
-    let dir = folder();
+fn appends_after_truncation_survive_kill() {
+    let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     let specs = [spec_with(1, small_segments())];
-    let again = specs.clone();
+    let reopen_specs = specs.clone();
     run(move || async move {
         let (store, _) = open(first, &specs).await;
         let log = store.create_log(specs[0].clone()).unwrap();
@@ -419,8 +429,8 @@ fn a_truncated_log_goes_on_from_there_also_after_a_kill() {
         assert_eq!(read_all(&log, 2000).await.len(), 50);
     });
     run(move || async move {
-        let (store, _) = open(second, &again).await;
-        let log = store.create_log(again[0].clone()).unwrap();
+        let (store, _) = open(second, &reopen_specs).await;
+        let log = store.create_log(reopen_specs[0].clone()).unwrap();
         let all = read_all(&log, 2000).await;
         assert_eq!(all.len(), 50);
         assert!(contains(&all[19].1, &value(19, 1500)) && contains(&all[20].1, &value(100, 1400)));
@@ -428,16 +438,16 @@ fn a_truncated_log_goes_on_from_there_also_after_a_kill() {
     });
 }
 
-/// What had no file yet when it was deleted leaves no name of a folder that nobody has made.
+/// Deleting segments that never had files must not leave a reference to a directory that was never created.
 #[test]
-fn a_log_whose_first_segments_were_deleted_before_they_had_files_goes_on() {
-    let dir = folder();
+fn log_stays_online_after_deleting_unwritten_segments() {
+    let dir = temp_dir();
     let options = options(dir.path());
     run(move || async move {
         let config = LogConfig { segment_bytes: 16 << 10, ..LogConfig::default() };
         let specs: Vec<_> = (1..4).map(|id| spec_with(id, config.clone())).collect();
         let (store, _) = open(options, &specs).await;
-        // The first writeback comes after so many checkpoints.
+        // Vary the number of checkpoints before the first writeback.
         for (checkpoints, spec) in specs.into_iter().enumerate() {
             let log = store.create_log(spec).unwrap();
             for number in 0..60 {

@@ -1,21 +1,22 @@
-//! The store on a real disk and the real reactor.
+//! Integration tests of the store. Most use a real disk and reactor, and some use the simulator to inject
+//! faults.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)] // these are tests; clippy knows only of `#[test]` functions
+#![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy exempts only `#[test]` functions, not their helpers.
 
 mod back_pressure;
 mod compaction;
-mod damage;
+mod corruption;
+mod data_path;
 mod first_reads;
-mod flow;
 mod full_disk;
-mod hand_over;
 mod indexes;
 mod leftovers;
 mod logs;
 mod model;
-mod reopen;
+mod recovery;
 mod replicas;
+mod resharding;
 mod shared_sync;
 mod support;
-mod times;
+mod timestamps;
 mod transactions;

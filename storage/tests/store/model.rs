@@ -1,6 +1,7 @@
-//! Random operations on a store and on a model of it, with kills and closes in between; a failure names its seed.
+//! Applies random operations to a store and to a reference model, with kills and closes in between. Failures
+//! report their seed.
 //!
-//! `STORAGE_SEED=<n>` runs one seed, `STORAGE_SEEDS=<n>` runs that many.
+//! `STORAGE_SEED=<n>` runs one seed, and `STORAGE_SEEDS=<n>` runs that many.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +12,7 @@ use storage::{LogConfig, LogSpec, Store};
 
 use crate::support::*;
 
-/// `SplitMix64`.
+/// The `SplitMix64` generator.
 struct Random(u64);
 
 impl Random {
@@ -24,14 +25,15 @@ impl Random {
     }
 }
 
-/// A log as it should be: what was acknowledged.
+/// The expected contents of a log.
 #[derive(Clone, Default)]
 struct ModelLog {
     start: i64,
-    /// Values by offset.
+    /// The acknowledged values, indexed by offset.
     values: Vec<Vec<u8>>,
-    /// Staged behind them when a life ended, and not acknowledged: a prefix of them may be there.
-    perhaps: Vec<Vec<u8>>,
+    /// Values that were staged but not acknowledged when the store was killed. Any prefix of them may have
+    /// survived.
+    in_flight: Vec<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -48,23 +50,23 @@ fn specs(model: &Model) -> Vec<LogSpec> {
     model.live.keys().map(|id| spec_with(*id, config())).collect()
 }
 
-/// What was in flight at the kill is there in part, from the front, or not at all.
-fn adopt(store: &Store, model: &mut Model, seed: u64) {
+/// Checks that a prefix of the in-flight values was recovered, and adds that prefix to the model.
+fn reconcile(store: &Store, model: &mut Model, seed: u64) {
     for (id, expected) in &mut model.live {
         let log = store.create_log(spec_with(*id, config())).unwrap();
         let end = log.end_offset().0 as usize;
         let acknowledged = expected.values.len();
-        let kept = end.checked_sub(acknowledged);
-        let kept = kept.filter(|kept| *kept <= expected.perhaps.len());
-        let Some(kept) = kept else {
-            panic!("seed {seed} log {id}: ends at {end}, acknowledged {acknowledged}")
+        let recovered = end.checked_sub(acknowledged);
+        let recovered = recovered.filter(|recovered| *recovered <= expected.in_flight.len());
+        let Some(recovered) = recovered else {
+            panic!("seed {seed} log {id}: log end is {end}, acknowledged {acknowledged}")
         };
-        let perhaps = std::mem::take(&mut expected.perhaps);
-        expected.values.extend(perhaps.into_iter().take(kept));
+        let in_flight = std::mem::take(&mut expected.in_flight);
+        expected.values.extend(in_flight.into_iter().take(recovered));
     }
 }
 
-/// Leaves appends and perhaps a checkpoint in flight.
+/// Starts appends, and sometimes a checkpoint, without waiting for them.
 async fn leave_in_flight(store: &Store, model: &mut Model, random: &mut Random) {
     if random.below(2) == 0 {
         let store = store.clone();
@@ -80,7 +82,7 @@ async fn leave_in_flight(store: &Store, model: &mut Model, random: &mut Random) 
             if stage(&log, &batch(&content)).is_err() {
                 break;
             }
-            expected.perhaps.push(content);
+            expected.in_flight.push(content);
         }
         for _ in 0..random.below(4) {
             reactor::yield_now().await;
@@ -94,11 +96,11 @@ async fn leave_in_flight(store: &Store, model: &mut Model, random: &mut Random) 
 async fn check(store: &Store, model: &Model, seed: u64, random: &mut Random) {
     for (id, expected) in &model.live {
         let log = store.create_log(spec_with(*id, config())).unwrap();
-        let ends = (log.start_offset().0, log.end_offset().0, log.flushed_offset().0);
+        let offsets = (log.start_offset().0, log.end_offset().0, log.flushed_offset().0);
         let end = expected.values.len() as i64;
-        assert_eq!(ends, (expected.start, end, end), "seed {seed} log {id}");
-        let piece = 1 + random.below(100_000) as usize;
-        for (offset, bytes) in read_all(&log, piece).await {
+        assert_eq!(offsets, (expected.start, end, end), "seed {seed} log {id}");
+        let read_bytes = 1 + random.below(100_000) as usize;
+        for (offset, bytes) in read_all(&log, read_bytes).await {
             if offset >= expected.start {
                 let value = &expected.values[offset as usize];
                 assert!(contains(&bytes, value), "seed {seed} log {id} offset {offset}");
@@ -114,7 +116,7 @@ async fn step(store: &Store, model: &mut Model, random: &mut Random) {
     let expected = model.live.get_mut(&id).unwrap();
     match random.below(40) {
         0..28 => {
-            // A few batches at once, so that commits hold several.
+            // Stage several batches at once, so that they share commits.
             let mut last = None;
             for _ in 0..=random.below(8) {
                 let length = match random.below(12) {
@@ -127,7 +129,7 @@ async fn step(store: &Store, model: &mut Model, random: &mut Random) {
                 last = Some(stage_admitted(store, &log, &bytes).await.ticket);
                 expected.values.push(content);
             }
-            log.durable(last.unwrap()).await.unwrap();
+            log.wait_durable(last.unwrap()).await.unwrap();
         }
         28..31 => store.checkpoint().await.unwrap(),
         31..34 => {
@@ -153,12 +155,13 @@ async fn step(store: &Store, model: &mut Model, random: &mut Random) {
     }
 }
 
-fn life(dir: &Path, model: Model, seed: u64, life: u64) -> Model {
+/// Runs one incarnation of the store and returns the updated model.
+fn incarnation(dir: &Path, model: Model, seed: u64, incarnation: u64) -> Model {
     let options = options(dir);
     run(move || async move {
-        let (mut model, mut random) = (model, Random(seed * 1000 + life));
+        let (mut model, mut random) = (model, Random(seed * 1000 + incarnation));
         let (store, _) = open(options, &specs(&model)).await;
-        adopt(&store, &mut model, seed);
+        reconcile(&store, &mut model, seed);
         check(&store, &model, seed, &mut random).await;
         for _ in 0..random.below(120) {
             step(&store, &mut model, &mut random).await;
@@ -174,19 +177,19 @@ fn life(dir: &Path, model: Model, seed: u64, life: u64) -> Model {
 }
 
 #[test]
-fn a_store_is_what_a_simple_model_says_through_kills_and_closes() {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seeds = match number("STORAGE_SEED") {
+fn store_matches_model_across_kills_and_closes() {
+    let env_number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let seeds = match env_number("STORAGE_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("STORAGE_SEEDS").unwrap_or(6),
+        None => 0..env_number("STORAGE_SEEDS").unwrap_or(6),
     };
     for seed in seeds {
-        let dir = folder();
+        let dir = temp_dir();
         println!("STORAGE_SEED={seed}");
         let live = (1..=4).map(|id| (id, ModelLog::default())).collect();
         let mut model = Model { live, next_id: 4 };
         for number in 0..5 {
-            model = life(dir.path(), model, seed, number);
+            model = incarnation(dir.path(), model, seed, number);
         }
     }
 }

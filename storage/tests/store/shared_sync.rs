@@ -1,22 +1,22 @@
-//! Checkpoints of so many logs that their file system is synced, and not each of their files.
+//! Tests of checkpoints that cover so many logs that they sync the whole file system instead of each file.
 
 use std::path::Path;
 use std::time::Duration;
 
-use reactor::sim::{Fault, On, Options, Simulation};
-use storage::limits::{LOGS_A_ROUND, SHARED_SYNC_FROM};
+use reactor::sim::{Fault, FaultOp, Options, Simulation};
+use storage::limits::{LOGS_PER_ROUND, SHARED_SYNC_FILES_MIN};
 use storage::types::{LogId, Offset};
-use storage::{Direct, LogSpec, StorageError, Store, StoreOptions};
+use storage::{DirectIo, LogSpec, StorageError, Store, StoreOptions};
 
 use crate::support::*;
 
-const MANY: u64 = SHARED_SYNC_FROM as u64 + 20;
+const MANY_LOGS: u64 = SHARED_SYNC_FILES_MIN as u64 + 20;
 
 fn specs(count: u64) -> Vec<LogSpec> {
     (1..=count).map(spec).collect()
 }
 
-/// One batch for each log: a block and a part of one.
+/// Appends one batch, slightly larger than a block, to each log.
 async fn append_all(store: &Store, specs: &[LogSpec], round: u64) {
     for spec in specs {
         let log = store.create_log(spec.clone()).unwrap();
@@ -24,7 +24,7 @@ async fn append_all(store: &Store, specs: &[LogSpec], round: u64) {
     }
     for spec in specs {
         let log = store.log(spec.id).unwrap();
-        log.flushed_above(Offset(log.end_offset().0 - 1)).await.unwrap();
+        log.wait_flushed_above(Offset(log.end_offset().0 - 1)).await.unwrap();
     }
 }
 
@@ -39,7 +39,8 @@ async fn check_all(store: &Store, specs: &[LogSpec], rounds: u64) {
     }
 }
 
-/// How often the file system is synced by checkpoints of `count` logs, in two lives that end as by a kill.
+/// Checkpoints `count` logs in two incarnations that end without closing. Returns the number of file system
+/// syncs.
 fn checkpoint_twice(options: &StoreOptions, count: u64) -> u64 {
     let mut synced = 0;
     for round in 0..2 {
@@ -57,33 +58,34 @@ fn checkpoint_twice(options: &StoreOptions, count: u64) -> u64 {
     let options = options.clone();
     run(move || async move {
         let (store, report) = open(options, &specs(count)).await;
-        assert_eq!(report.bytes, 0, "the ring is needed for nothing: {report:?}");
+        assert_eq!(report.bytes, 0, "nothing should be replayed: {report:?}");
         check_all(&store, &specs(count), 2).await;
     });
     synced
 }
 
 #[test]
-fn a_checkpoint_of_many_logs_syncs_their_file_system_and_survives_a_reopen() {
-    let dir = folder();
+fn checkpoint_of_many_logs_syncs_file_system() {
+    let dir = temp_dir();
     let expected = u64::from(reactor::fs::can_sync_file_system(dir.path()).unwrap());
-    let synced = checkpoint_twice(&StoreOptions { commit_log_bytes: 8 << 20, ..options(dir.path()) }, MANY);
+    let synced =
+        checkpoint_twice(&StoreOptions { commit_log_bytes: 8 << 20, ..options(dir.path()) }, MANY_LOGS);
     assert!(synced >= 2 * expected, "{synced}");
 }
 
 #[test]
-fn a_checkpoint_of_few_logs_syncs_each_file() {
-    let dir = folder();
+fn checkpoint_of_few_logs_syncs_each_file() {
+    let dir = temp_dir();
     assert_eq!(checkpoint_twice(&options(dir.path()), 5), 0);
 }
 
 #[test]
-fn logs_go_on_are_deleted_and_lose_their_start_while_their_file_system_is_synced() {
-    let dir = folder();
+fn logs_can_change_during_file_system_sync() {
+    let dir = temp_dir();
     let first = StoreOptions { commit_log_bytes: 8 << 20, ..options(dir.path()) };
     let second = first.clone();
     run(move || async move {
-        let specs = specs(MANY);
+        let specs = specs(MANY_LOGS);
         let (store, _) = open(first, &specs).await;
         for round in 0..3 {
             append_all(&store, &specs, round).await;
@@ -92,7 +94,7 @@ fn logs_go_on_are_deleted_and_lose_their_start_while_their_file_system_is_synced
                 other.checkpoint().await.unwrap();
             });
             if round == 2 {
-                let _ = store.retire_log(LogId(1));
+                let _ = store.detach_log(LogId(1));
                 store.log(LogId(2)).unwrap().delete_records(Offset(1)).await.unwrap();
                 store
                     .log(LogId(3))
@@ -106,7 +108,7 @@ fn logs_go_on_are_deleted_and_lose_their_start_while_their_file_system_is_synced
         }
     });
     run(move || async move {
-        let specs = specs(MANY);
+        let specs = specs(MANY_LOGS);
         let (store, _) = open(second, &specs[1..]).await;
         let end = |id| store.log(LogId(id)).map(|log| (log.start_offset().0, log.end_offset().0));
         assert_eq!((end(1), end(2), end(3)), (None, Some((1, 3)), Some((0, 1))));
@@ -115,12 +117,12 @@ fn logs_go_on_are_deleted_and_lose_their_start_while_their_file_system_is_synced
 }
 
 #[test]
-fn new_files_of_many_logs_cost_no_operation_each() {
-    let dir = folder();
+fn files_of_many_new_logs_are_created_in_bulk() {
+    let dir = temp_dir();
     if !reactor::fs::can_sync_file_system(dir.path()).unwrap() {
-        return; // nothing is written together here
+        return; // This file system does not support bulk writeback.
     }
-    // Nothing is written before the checkpoint.
+    // These limits are large enough that no writeback happens before the checkpoint.
     let options = StoreOptions {
         commit_log_bytes: 8 << 20,
         ring_first_file_bytes: 8 << 20,
@@ -128,147 +130,156 @@ fn new_files_of_many_logs_cost_no_operation_each() {
         ..options(dir.path())
     };
     run(move || async move {
-        let specs = specs(MANY);
+        let specs = specs(MANY_LOGS);
         let (store, _) = open(options, &specs).await;
         append_all(&store, &specs, 0).await;
         let before = reactor::stats().operations;
         store.checkpoint().await.unwrap();
         let operations = reactor::stats().operations - before;
-        assert_eq!(store.stats().made_in_bulk, MANY);
-        // One write of each; making its folder and its file would be two more.
-        assert!((MANY..2 * MANY).contains(&operations), "{operations} for {MANY} logs");
+        assert_eq!(store.stats().bulk_created_files, MANY_LOGS);
+        // Expect one write per log. Creating its directory and file individually would add two operations.
+        assert!(
+            (MANY_LOGS..2 * MANY_LOGS).contains(&operations),
+            "{operations} operations for {MANY_LOGS} logs"
+        );
         check_all(&store, &specs, 1).await;
     });
 }
 
-fn simulated() -> StoreOptions {
-    StoreOptions { shared_sync_from: 2, commit_log_bytes: 8 << 20, ..options(Path::new("/data")) }
+fn sim_options() -> StoreOptions {
+    StoreOptions { shared_sync_files_min: 2, commit_log_bytes: 8 << 20, ..options(Path::new("/data")) }
 }
 
-/// The faults here are counted for all eight files at once.
-fn in_one_round(seed: u64) -> Simulation {
+/// Returns a simulation in which all eight files are written in one round, as the fault counts below assume.
+fn single_round_simulation(seed: u64) -> Simulation {
     let simulation = Simulation::new(Options::new(seed));
-    simulation.set_knob(&LOGS_A_ROUND, LOGS_A_ROUND.usual());
+    simulation.set_knob(&LOGS_PER_ROUND, LOGS_PER_ROUND.default_value());
     simulation
 }
 
 fn failing_segments(errno: i32) -> Fault {
-    Fault { on: On::Sync, path: "/topics/".into(), errno, after: 0, times: 1 }
+    Fault { on: FaultOp::Sync, path: "/topics/".into(), errno, after: 0, times: 1 }
 }
 
-/// The first sync of the file system may tell of an earlier life, and is tried again: each of the eight files fails twice.
+/// Fails the sync of each of the eight files twice. The first file system sync is always retried, because it
+/// may report an error from an earlier incarnation.
 fn failing_twice(errno: i32) -> Fault {
     Fault { path: "0000.log".into(), times: 16, ..failing_segments(errno) }
 }
 
 #[test]
-fn a_file_system_that_cannot_be_synced_poisons_the_shard_and_loses_nothing() {
+fn failed_file_system_sync_poisons_shard_without_data_loss() {
     for seed in 0..20 {
-        let simulation = in_one_round(seed);
+        let simulation = single_round_simulation(seed);
         let machine = simulation.machine(u64::MAX, None);
-        on(&simulation, machine, || async {
-            let (store, _) = open(simulated(), &specs(8)).await;
+        run_on(&simulation, machine, || async {
+            let (store, _) = open(sim_options(), &specs(8)).await;
             append_all(&store, &specs(8), 0).await;
         });
         simulation.fail(machine, failing_twice(5));
-        on(&simulation, machine, || async {
-            let (store, _) = open(simulated(), &specs(8)).await;
+        run_on(&simulation, machine, || async {
+            let (store, _) = open(sim_options(), &specs(8)).await;
             append_all(&store, &specs(8), 1).await;
             store.checkpoint().await.unwrap_err();
             assert!(store.poisoned().unwrap().contains("segments are not durable"));
             assert_eq!(store.stats().offline_logs, 0);
         });
         simulation.power_cut(machine);
-        on(&simulation, machine, || async {
-            let (store, _) = open(simulated(), &specs(8)).await;
+        run_on(&simulation, machine, || async {
+            let (store, _) = open(sim_options(), &specs(8)).await;
             check_all(&store, &specs(8), 2).await;
         });
     }
 }
 
 #[test]
-fn what_could_not_be_synced_for_want_of_space_is_written_again() {
+fn data_is_rewritten_after_enospc_in_file_system_sync() {
     for seed in 0..20 {
-        let simulation = in_one_round(seed);
+        let simulation = single_round_simulation(seed);
         let machine = simulation.machine(u64::MAX, None);
         simulation.fail(machine, failing_twice(28));
-        on(&simulation, machine, || async {
-            let (store, _) = open(simulated(), &specs(8)).await;
+        run_on(&simulation, machine, || async {
+            let (store, _) = open(sim_options(), &specs(8)).await;
             append_all(&store, &specs(8), 0).await;
             assert!(store.checkpoint().await.unwrap_err().is_no_space());
             let written = store.stats().writeback_bytes;
             assert!(store.poisoned().is_none());
-            // Maintenance tries again by itself, and appends are taken when everything could be written.
+            // Maintenance retries automatically, and appends resume once everything is written.
             while store.stats().no_space {
                 reactor::sleep(Duration::from_millis(10)).await;
             }
-            assert!(2 * store.stats().writeback_bytes >= 3 * written, "all of it once more");
+            assert!(2 * store.stats().writeback_bytes >= 3 * written, "the data should have been rewritten");
             append_all(&store, &specs(8), 1).await;
             store.checkpoint().await.unwrap();
         });
         simulation.power_cut(machine);
-        on(&simulation, machine, || async {
-            let (store, _) = open(simulated(), &specs(8)).await;
+        run_on(&simulation, machine, || async {
+            let (store, _) = open(sim_options(), &specs(8)).await;
             check_all(&store, &specs(8), 2).await;
         });
     }
 }
 
 #[test]
-fn a_segment_that_could_not_be_synced_for_want_of_space_is_written_again() {
-    let through_the_cache =
-        || StoreOptions { shared_sync_from: usize::MAX, direct: Direct::Off, ..simulated() };
+fn data_is_rewritten_after_enospc_in_segment_sync() {
+    let buffered_options =
+        || StoreOptions { shared_sync_files_min: usize::MAX, direct: DirectIo::Off, ..sim_options() };
     for seed in 0..20 {
-        let simulation = in_one_round(seed);
+        let simulation = single_round_simulation(seed);
         let machine = simulation.machine(u64::MAX, None);
         simulation.fail(machine, failing_segments(28));
-        on(&simulation, machine, move || async move {
-            let (store, _) = open(through_the_cache(), &specs(1)).await;
+        run_on(&simulation, machine, move || async move {
+            let (store, _) = open(buffered_options(), &specs(1)).await;
             append_all(&store, &specs(1), 0).await;
             assert!(store.checkpoint().await.unwrap_err().is_no_space());
             store.checkpoint().await.unwrap();
         });
         simulation.power_cut(machine);
-        on(&simulation, machine, move || async move {
-            let (store, _) = open(through_the_cache(), &specs(1)).await;
+        run_on(&simulation, machine, move || async move {
+            let (store, _) = open(buffered_options(), &specs(1)).await;
             check_all(&store, &specs(1), 1).await;
         });
     }
 }
 
-/// A checkpoint of eight new logs while files cannot be made as the fault says.
-fn make_with_fault(seed: u64, fault: Fault, check: fn(&Store, Result<(), StorageError>)) {
-    let simulation = in_one_round(seed);
+/// Checkpoints eight new logs under `fault`, passes the result to `check`, and verifies all logs after a
+/// power cut.
+fn checkpoint_with_fault(seed: u64, fault: Fault, check: fn(&Store, Result<(), StorageError>)) {
+    let simulation = single_round_simulation(seed);
     let machine = simulation.machine(u64::MAX, None);
     simulation.fail(machine, fault);
-    on(&simulation, machine, move || async move {
-        let (store, _) = open(simulated(), &specs(8)).await;
+    run_on(&simulation, machine, move || async move {
+        let (store, _) = open(sim_options(), &specs(8)).await;
         append_all(&store, &specs(8), 0).await;
         check(&store, store.checkpoint().await);
     });
     simulation.heal(machine);
     simulation.power_cut(machine);
-    on(&simulation, machine, || async {
-        let (store, _) = open(simulated(), &specs(8)).await;
+    run_on(&simulation, machine, || async {
+        let (store, _) = open(sim_options(), &specs(8)).await;
         check_all(&store, &specs(8), 1).await;
     });
 }
 
 #[test]
-fn a_file_that_cannot_be_made_concerns_its_log_and_no_other() {
-    let fault = |errno, times| Fault { on: On::Open, path: "/topic-3-".into(), errno, after: 0, times };
+fn file_creation_failure_affects_only_its_log() {
+    let fault = |errno, times| Fault { on: FaultOp::Open, path: "/topic-3-".into(), errno, after: 0, times };
     for seed in 0..20 {
-        make_with_fault(seed, fault(5, 1), |store, result| {
+        checkpoint_with_fault(seed, fault(5, 1), |store, result| {
             result.unwrap();
-            assert_eq!((store.stats().made_in_bulk, store.stats().offline_logs), (7, 0), "made once more");
+            assert_eq!(
+                (store.stats().bulk_created_files, store.stats().offline_logs),
+                (7, 0),
+                "the failed file should be created on retry"
+            );
         });
-        make_with_fault(seed, fault(5, u64::MAX), |store, result| {
+        checkpoint_with_fault(seed, fault(5, u64::MAX), |store, result| {
             result.unwrap();
-            assert_eq!((store.stats().made_in_bulk, store.stats().offline_logs), (7, 1));
+            assert_eq!((store.stats().bulk_created_files, store.stats().offline_logs), (7, 1));
         });
-        make_with_fault(seed, fault(24, u64::MAX), |store, result| {
+        checkpoint_with_fault(seed, fault(24, u64::MAX), |store, result| {
             result.unwrap_err();
-            assert_eq!((store.stats().made_in_bulk, store.stats().offline_logs), (0, 0));
+            assert_eq!((store.stats().bulk_created_files, store.stats().offline_logs), (0, 0));
             assert!(store.poisoned().is_none());
         });
     }

@@ -6,22 +6,22 @@ messages! {
     api AlterClientQuotas: AlterClientQuotasRequest -> AlterClientQuotasResponse, versions 0-1;
     flexible 1+;
 
-    /// What to change.
+    /// The `AlterClientQuotas` request.
     struct AlterClientQuotasRequest {
         entries: Vec<EntryData> [0+],
         validate_only: bool [0+],
     }
 
-    /// What to change of one entity.
+    /// The quota changes for one entity.
     struct EntryData {
         entity: Vec<EntityData> [0+],
         ops: Vec<OpData> [0+],
     }
 
-    /// One part of an entity.
+    /// One component of a quota entity, such as a user or a client ID.
     struct EntityData {
         entity_type: Str [0+],
-        /// Null is the default.
+        /// The entity name, or null for the default entity.
         entity_name: Option<Str> [0+],
     }
 
@@ -32,14 +32,14 @@ messages! {
         remove: bool [0+],
     }
 
-    /// The outcome for each entity.
+    /// The `AlterClientQuotas` response, with a result for each entity.
     struct AlterClientQuotasResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         entries: Vec<EntryOutcome> [0+],
     }
 
-    /// The outcome for one entity.
+    /// The `AlterClientQuotas` result for one entity.
     struct EntryOutcome {
         error_code: i16 [0+],
         error_message: Option<Str> [0+],

@@ -1,4 +1,4 @@
-//! `AlterReplicaLogDirs` (key 34): moves replicas to another directory of their broker (KIP-113).
+//! `AlterReplicaLogDirs` (key 34): moves replicas to another log directory on the same broker (KIP-113).
 
 use super::types::Str;
 
@@ -6,37 +6,37 @@ messages! {
     api AlterReplicaLogDirs: AlterReplicaLogDirsRequest -> AlterReplicaLogDirsResponse, versions 1-2;
     flexible 2+;
 
-    /// Where replicas are to lie.
+    /// The `AlterReplicaLogDirs` request.
     struct AlterReplicaLogDirsRequest {
         dirs: Vec<AlterReplicaLogDir> [0+],
     }
 
-    /// One directory and what it is to get.
+    /// A log directory and the replicas to move to it.
     struct AlterReplicaLogDir {
         path: Str [0+],
         topics: Vec<AlterReplicaLogDirTopic> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The requested partitions of one topic.
     struct AlterReplicaLogDirTopic {
         name: Str [0+],
         partitions: Vec<i32> [0+],
     }
 
-    /// The outcome for each partition.
+    /// The `AlterReplicaLogDirs` response, with a result for each partition.
     struct AlterReplicaLogDirsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         results: Vec<AlterReplicaLogDirTopicResult> [0+],
     }
 
-    /// The outcomes for one topic.
+    /// The `AlterReplicaLogDirs` result for one topic.
     struct AlterReplicaLogDirTopicResult {
         topic_name: Str [0+],
         partitions: Vec<AlterReplicaLogDirPartitionResult> [0+],
     }
 
-    /// The outcome for one partition.
+    /// The `AlterReplicaLogDirs` result for one partition.
     struct AlterReplicaLogDirPartitionResult {
         partition_index: i32 [0+],
         error_code: i16 [0+],

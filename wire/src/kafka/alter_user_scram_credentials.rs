@@ -1,4 +1,4 @@
-//! `AlterUserScramCredentials` (key 51): gives users passwords, and takes them away (KIP-554).
+//! `AlterUserScramCredentials` (key 51): creates, updates and deletes SCRAM credentials (KIP-554).
 
 use bytes::Bytes;
 
@@ -8,20 +8,20 @@ messages! {
     api AlterUserScramCredentials: AlterUserScramCredentialsRequest -> AlterUserScramCredentialsResponse, versions 0-0;
     flexible 0+;
 
-    /// One change for each user.
+    /// The `AlterUserScramCredentials` request.
     struct AlterUserScramCredentialsRequest {
         deletions: Vec<ScramCredentialDeletion> [0+],
         upsertions: Vec<ScramCredentialUpsertion> [0+],
     }
 
-    /// A password that goes.
+    /// A credential to delete.
     struct ScramCredentialDeletion {
         name: Str [0+],
         /// 1 is SCRAM-SHA-256, 2 is SCRAM-SHA-512.
         mechanism: i8 [0+],
     }
 
-    /// One that is new.
+    /// A credential to create or replace.
     struct ScramCredentialUpsertion {
         name: Str [0+],
         mechanism: i8 [0+],
@@ -30,14 +30,14 @@ messages! {
         salted_password: Bytes [0+],
     }
 
-    /// What has become of each.
+    /// The `AlterUserScramCredentials` response, with a result for each user.
     struct AlterUserScramCredentialsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         results: Vec<AlterUserScramCredentialsResult> [0+],
     }
 
-    /// Of one user.
+    /// The `AlterUserScramCredentials` result for one user.
     struct AlterUserScramCredentialsResult {
         user: Str [0+],
         error_code: i16 [0+],

@@ -1,6 +1,6 @@
-//! The API keys of Kafka 4.3.1, and from which version each is flexible (KIP-482).
+//! The API keys of Kafka 4.3.1 and the first flexible version of each (KIP-482).
 //!
-//! Keys 4 to 7 were removed in Kafka 4.0. That a key is named here says nothing about its being served.
+//! Keys 4 to 7 were removed in Kafka 4.0. The broker does not serve every key listed here.
 
 use std::fmt;
 
@@ -13,15 +13,15 @@ macro_rules! api_keys {
         pub enum ApiKey { $( $name = $key, )* }
 
         impl ApiKey {
-            /// Every key, ascending.
+            /// All keys in ascending order.
             pub const ALL: &'static [Self] = &[$( Self::$name, )*];
 
-            /// The name in Kafka's schemas.
+            /// Returns the API's name in Kafka's schemas.
             pub const fn name(self) -> &'static str {
                 match self { $( Self::$name => stringify!($name), )* }
             }
 
-            /// The first flexible version, if there is one.
+            /// Returns the first flexible version, if there is one.
             pub const fn flexible_from(self) -> Option<i16> {
                 match self { $( Self::$name => api_keys!(@ $($from)?), )* }
             }
@@ -134,7 +134,7 @@ api_keys! {
     DeleteShareGroupOffsets = 92, flexible 0+;
 }
 
-/// A key that Kafka 4.3.1 does not have.
+/// The error for an API key that Kafka 4.3.1 does not define.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownApiKey(pub i16);
 
@@ -147,23 +147,25 @@ impl fmt::Display for UnknownApiKey {
 impl std::error::Error for UnknownApiKey {}
 
 impl ApiKey {
-    /// The number.
+    /// Returns the numeric key.
     pub const fn key(self) -> i16 {
         self as i16
     }
 
-    /// Whether `version` is flexible.
+    /// Returns `true` if `version` uses compact encodings and tagged fields.
     pub fn is_flexible(self, version: i16) -> bool {
         self.flexible_from().is_some_and(|from| version >= from)
     }
 
-    /// Version of the request header: 2 with tagged fields, else 1.
+    /// Returns the request header version: 2 for flexible versions, otherwise 1.
     pub fn request_header_version(self, version: i16) -> i16 {
         if self.is_flexible(version) { 2 } else { 1 }
     }
 
-    /// Version of the response header: 1 with tagged fields, else 0. `ApiVersions` always answers with 0, because the client
-    /// does not know yet what the broker speaks (KIP-511).
+    /// Returns the response header version: 1 for flexible versions, otherwise 0.
+    ///
+    /// `ApiVersions` always uses 0, because the client does not know yet which versions the broker supports
+    /// (KIP-511).
     pub fn response_header_version(self, version: i16) -> i16 {
         i16::from(self != Self::ApiVersions && self.is_flexible(version))
     }
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_is_found_by_its_number() {
+    fn every_key_round_trips_through_its_number() {
         for key in ApiKey::ALL {
             assert_eq!(ApiKey::try_from(key.key()), Ok(*key));
         }
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn api_versions_answers_with_the_oldest_header() {
+    fn api_versions_response_uses_header_v0() {
         assert_eq!(ApiKey::ApiVersions.request_header_version(3), 2);
         assert_eq!(ApiKey::ApiVersions.response_header_version(3), 0);
         assert_eq!(ApiKey::Metadata.response_header_version(8), 0);

@@ -1,9 +1,10 @@
-//! Building a record batch: for the broker's own records (offsets, markers), the command line, the load generator and tests.
+//! Builds record batches for the broker's own records (offsets and markers), the CLI, the load generator and
+//! tests.
 
 use bytes::Bytes;
 
 use super::compression::{Codec, compress};
-use super::message::Pace;
+use super::message::Pacer;
 use super::record_batch::{
     Attributes, BatchError, BatchHeader, HEADER_LEN, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
     TimestampType, set_crc,
@@ -11,34 +12,34 @@ use super::record_batch::{
 use super::record_source::{put_varint, put_varlong, varint_len};
 use super::writer::Encoded;
 
-/// Bytes of a long value that are copied in one go.
+/// The bytes of a large value that are copied per step.
 const VALUE_STEP_BYTES: usize = 64 << 10;
 
-/// A record to be written. Borrowed: nothing is copied but into the batch.
+/// A record to append to a batch. Its contents are borrowed and copied only into the batch.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NewRecord<'a> {
-    /// Milliseconds.
+    /// The timestamp in milliseconds since the Unix epoch.
     pub timestamp: i64,
-    /// Its key, if it has one.
+    /// The key, or `None` for a null key.
     pub key: Option<&'a [u8]>,
-    /// Its value; none is a tombstone where the topic is compacted.
+    /// The value, or `None` for a null value, which is a tombstone in a compacted topic.
     pub value: Option<&'a [u8]>,
-    /// Names and values.
+    /// The headers as key-value pairs.
     pub headers: &'a [(&'a str, Option<&'a [u8]>)],
 }
 
-/// The idempotent producer a batch is from.
+/// The idempotent producer fields of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Producer {
-    /// Its id, from `InitProducerId`.
+    /// The producer ID from `InitProducerId`.
     pub id: i64,
-    /// Its epoch.
+    /// The producer epoch.
     pub epoch: i16,
-    /// The sequence of the batch's first record.
+    /// The sequence number of the first record.
     pub base_sequence: i32,
 }
 
-/// Gathers records into one batch with base offset 0.
+/// Builds a record batch with base offset 0.
 #[derive(Debug, Clone)]
 pub struct BatchBuilder {
     attributes: Attributes,
@@ -48,18 +49,18 @@ pub struct BatchBuilder {
     base_timestamp: i64,
     max_timestamp: i64,
     count: i32,
-    /// Room for the header, then the records, not compressed.
+    /// Space for the header, followed by the uncompressed records.
     bytes: Vec<u8>,
 }
 
 impl BatchBuilder {
-    /// An empty batch whose records will be compressed with `codec` when it is built.
+    /// Creates an empty batch that [`build`](Self::build) compresses with `codec`.
     #[must_use]
     pub fn new(codec: Codec) -> Self {
         Self::new_in(Vec::new(), codec)
     }
 
-    /// As [`BatchBuilder::new`], in the memory of `buffer`, whatever it held.
+    /// Like [`BatchBuilder::new`], but reuses the allocation of `buffer` and discards its contents.
     #[must_use]
     pub fn new_in(mut buffer: Vec<u8>, codec: Codec) -> Self {
         buffer.clear();
@@ -76,13 +77,13 @@ impl BatchBuilder {
         }
     }
 
-    /// The level of `compression.<codec>.level`.
+    /// Sets the compression level, as in `compression.<codec>.level`.
     #[must_use]
     pub fn level(self, level: i32) -> Self {
         Self { level: Some(level), ..self }
     }
 
-    /// The producer the batch is from.
+    /// Sets the producer ID, epoch and base sequence.
     #[must_use]
     pub fn producer(self, producer: Producer) -> Self {
         Self { producer, ..self }
@@ -94,34 +95,34 @@ impl BatchBuilder {
         Self { attributes: self.attributes.transactional(), ..self }
     }
 
-    /// Makes it a control batch.
+    /// Marks the batch as a control batch.
     #[must_use]
     pub fn control(self) -> Self {
         Self { attributes: self.attributes.control(), ..self }
     }
 
-    /// Records so far.
+    /// Returns the number of records added so far.
     #[must_use]
     pub fn record_count(&self) -> i32 {
         self.count
     }
 
-    /// Bytes of the batch so far, were it not compressed.
+    /// Returns the current size of the batch before compression.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Adds a record. Its offset is that of the batch plus the number of records before it.
+    /// Appends a record with the next offset delta.
     pub fn push(&mut self, record: &NewRecord<'_>) {
-        self.begin(record, record.value.map(<[u8]>::len));
+        self.write_record_prefix(record, record.value.map(<[u8]>::len));
         self.bytes.extend_from_slice(record.value.unwrap_or_default());
-        self.end(record);
+        self.write_record_suffix(record);
     }
 
-    /// Adds a record whose value is this one, and long: with pauses.
-    pub async fn push_paced(&mut self, record: &NewRecord<'_>, value: Encoded, pace: &mut impl Pace) {
-        self.begin(record, Some(value.len()));
+    /// Appends a record with a large `value` in place of `record.value`, yielding while it is copied.
+    pub async fn push_paced(&mut self, record: &NewRecord<'_>, value: Encoded, pace: &mut impl Pacer) {
+        self.write_record_prefix(record, Some(value.len()));
         self.bytes.reserve_exact(value.len() + 1);
         for part in value.parts().flatten() {
             for step in part.chunks(VALUE_STEP_BYTES) {
@@ -131,11 +132,11 @@ impl BatchBuilder {
                 }
             }
         }
-        self.end(record);
+        self.write_record_suffix(record);
     }
 
-    /// What stands before the bytes of a record's value, which is so long.
-    fn begin(&mut self, record: &NewRecord<'_>, value_len: Option<usize>) {
+    /// Writes the fields that precede a record's value.
+    fn write_record_prefix(&mut self, record: &NewRecord<'_>, value_len: Option<usize>) {
         if self.count == 0 {
             self.base_timestamp = record.timestamp;
         }
@@ -150,7 +151,7 @@ impl BatchBuilder {
         put_varint(out, value_len.map_or(-1, |len| len as i32));
     }
 
-    fn end(&mut self, record: &NewRecord<'_>) {
+    fn write_record_suffix(&mut self, record: &NewRecord<'_>) {
         let out = &mut self.bytes;
         put_varint(out, record.headers.len() as i32);
         for (key, value) in record.headers {
@@ -160,10 +161,10 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// The batch. Without records it is an empty batch, which no broker takes.
+    /// Compresses the records and returns the batch. Brokers reject a batch without records.
     ///
     /// # Errors
-    /// [`BatchError::Compressed`] when the codec refuses the level.
+    /// Returns [`BatchError::Compressed`] if the codec rejects the level.
     pub fn build(self) -> Result<Bytes, BatchError> {
         let mut batch = if self.codec == Codec::None {
             self.bytes

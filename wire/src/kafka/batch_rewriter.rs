@@ -1,21 +1,22 @@
-//! A batch without some of its records, as compaction leaves it, and without any: a *hole*.
+//! Rewrites batches for compaction, by removing some of their records or replacing them with an empty batch.
 //!
-//! What stays keeps its offset, timestamp, key, value and headers; the batch keeps its first and last offset, its producer and its codec.
-//! A *delete horizon* (KIP-534) takes the place of the base timestamp, from which the records' timestamps count then.
+//! Retained records keep their offset, timestamp, key, value and headers. The batch keeps its first and last
+//! offset, its producer and its codec. A delete horizon (KIP-534) replaces the base timestamp, and the
+//! timestamp deltas are then relative to it.
 
 use super::compression::{Codec, Compressor};
 use super::record_batch::{
     Attributes, BatchError, BatchHeader, HEADER_LEN, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
     TimestampType, set_crc,
 };
-use super::record_parts::{Head, Part, RecordParts};
+use super::record_parts::{Part, RecordParts, RecordPrefix};
 use super::record_source::{put_varint, put_varlong, varint_len};
-use crate::limits::{REWRITE_COMPRESSED_STEP_BYTES, REWRITE_HELD_BYTES};
+use crate::limits::{REWRITE_BUFFER_BYTES, REWRITE_COMPRESSED_STEP_BYTES};
 
-/// A batch without records that stands for the offsets from `base_offset` to `base_offset + last_offset_delta`. It has no time and no
-/// producer.
+/// Returns an empty batch that covers the offsets from `base_offset` to `base_offset + last_offset_delta`. It
+/// has no timestamp and no producer.
 #[must_use]
-pub fn hole(base_offset: i64, last_offset_delta: i32, leader_epoch: i32) -> [u8; HEADER_LEN] {
+pub fn empty_batch(base_offset: i64, last_offset_delta: i32, leader_epoch: i32) -> [u8; HEADER_LEN] {
     let header = BatchHeader {
         base_offset,
         size: HEADER_LEN,
@@ -35,25 +36,29 @@ pub fn hole(base_offset: i64, last_offset_delta: i32, leader_epoch: i32) -> [u8;
     bytes
 }
 
-/// Writes a batch anew, in steps.
+/// Incrementally rewrites a batch with a subset of its records.
 pub struct Rewriter<'b> {
     parts: RecordParts<'b>,
     codec: Codec,
-    /// Of the new batch, as far as it is.
+    /// The header of the new batch, updated as records are retained.
     header: BatchHeader,
     old_base_timestamp: i64,
-    /// Whether the record that has begun stays.
-    copies: bool,
-    is_read: bool,
-    /// Records that stay. Without a codec it is the new batch; with one, those that are not compressed yet begin at `taken`.
-    plain: Vec<u8>,
-    taken: usize,
+    /// Whether the current record is retained.
+    is_retaining: bool,
+    is_input_done: bool,
+    /// The retained records. Without a codec, this is the new batch. With one, the records from
+    /// `compressed_up_to` on still need to be compressed.
+    uncompressed: Vec<u8>,
+    compressed_up_to: usize,
     compressor: Option<Compressor>,
 }
 
 impl<'b> Rewriter<'b> {
-    /// At the first record of `batch`, whose records may decompress to `output_max` bytes. The CRC is not checked. It gets a `horizon`, in
-    /// milliseconds, from which no timestamp of a record that stays may be 2⁶³ away; and its codec's default level.
+    /// Starts rewriting `batch`, whose records may decompress to at most `output_max` bytes. The CRC is not
+    /// checked.
+    ///
+    /// `horizon` is the delete horizon to set, in milliseconds. It must be within 2⁶³ of every retained
+    /// timestamp. The new batch uses the codec's default level.
     pub fn new(
         batch: &'b [u8],
         header: &BatchHeader,
@@ -68,112 +73,118 @@ impl<'b> Rewriter<'b> {
         if let Some(horizon) = horizon {
             (new.attributes, new.base_timestamp) = (header.attributes.with_delete_horizon(), horizon);
         }
-        let mut plain = Vec::with_capacity(header.size);
-        plain.resize(HEADER_LEN, 0);
+        let mut uncompressed = Vec::with_capacity(header.size);
+        uncompressed.resize(HEADER_LEN, 0);
         Ok(Self {
             parts,
             codec,
             header: new,
             old_base_timestamp: header.base_timestamp,
-            copies: false,
-            is_read: false,
-            plain,
-            taken: HEADER_LEN,
+            is_retaining: false,
+            is_input_done: false,
+            uncompressed,
+            compressed_up_to: HEADER_LEN,
             compressor: None,
         })
     }
 
-    /// Bytes of the old records that were gone through, decompressed.
+    /// Returns the decompressed bytes of the original records processed so far.
     #[must_use]
-    pub fn passed_bytes(&self) -> usize {
-        self.parts.passed_bytes()
+    pub fn processed_bytes(&self) -> usize {
+        self.parts.processed_bytes()
     }
 
-    /// Bytes of the new batch so far.
+    /// Returns the current size of the new batch.
     #[must_use]
     pub fn written_bytes(&self) -> usize {
-        let uncompressed = if self.codec == Codec::None { self.plain.len() } else { 0 };
-        self.compressor.as_ref().map_or(uncompressed, Compressor::written_bytes)
+        let uncompressed_len = if self.codec == Codec::None { self.uncompressed.len() } else { 0 };
+        self.compressor.as_ref().map_or(uncompressed_len, Compressor::written_bytes)
     }
 
-    /// Goes on by about `most` bytes, or compresses a few; `stays` is asked once for each record, with its offset delta. In the end: the
-    /// new batch and its header, both with the old CRC, which the caller computes at its own pace.
-    pub fn go_on(
+    /// Reads about `budget` bytes or compresses one chunk. Calls `retain` once per record with its offset
+    /// delta.
+    ///
+    /// Returns the new header and batch when finished. Both still have the old CRC, so that the caller can
+    /// recompute it incrementally.
+    pub fn advance(
         &mut self,
-        most: usize,
-        mut stays: impl FnMut(i32) -> bool,
+        budget: usize,
+        mut retain: impl FnMut(i32) -> bool,
     ) -> Result<Option<(BatchHeader, Vec<u8>)>, BatchError> {
         if let Some(compressor) = &mut self.compressor
-            && self.taken < self.plain.len()
+            && self.compressed_up_to < self.uncompressed.len()
         {
-            let to = self.plain.len().min(self.taken + REWRITE_COMPRESSED_STEP_BYTES);
-            compressor.write(&self.plain[self.taken..to])?;
-            self.taken = to;
+            let to = self.uncompressed.len().min(self.compressed_up_to + REWRITE_COMPRESSED_STEP_BYTES);
+            compressor.write(&self.uncompressed[self.compressed_up_to..to])?;
+            self.compressed_up_to = to;
             return Ok(None);
         }
-        if !self.is_read {
-            self.read(most, &mut stays)?;
+        if !self.is_input_done {
+            self.read(budget, &mut retain)?;
             return Ok(None);
         }
         let mut bytes = match self.compressor.take() {
             Some(compressor) => compressor.finish()?,
-            None => std::mem::take(&mut self.plain),
+            None => std::mem::take(&mut self.uncompressed),
         };
         self.header.size = bytes.len();
         bytes[..HEADER_LEN].copy_from_slice(&self.header.to_bytes());
         Ok(Some((self.header, bytes)))
     }
 
-    fn read(&mut self, most: usize, stays: &mut impl FnMut(i32) -> bool) -> Result<(), BatchError> {
+    fn read(&mut self, budget: usize, retain: &mut impl FnMut(i32) -> bool) -> Result<(), BatchError> {
         if self.compressor.is_some() {
-            self.plain.clear();
-            self.taken = 0;
+            self.uncompressed.clear();
+            self.compressed_up_to = 0;
         }
-        let Self { header, old_base_timestamp, copies, plain, .. } = self;
-        self.is_read = self.parts.go_on(most, |part| match part {
+        let Self { header, old_base_timestamp, is_retaining, uncompressed, .. } = self;
+        self.is_input_done = self.parts.advance(budget, |part| match part {
             Part::Whole { head, bytes, .. } => {
-                if stays(head.offset_delta) {
-                    let new = count(header, *old_base_timestamp, head);
+                if retain(head.offset_delta) {
+                    let new = add_record(header, *old_base_timestamp, head);
                     if new.timestamp_delta == head.timestamp_delta {
-                        plain.extend_from_slice(bytes);
+                        uncompressed.extend_from_slice(bytes);
                     } else {
-                        put_head(plain, new);
-                        plain.extend_from_slice(&bytes[bytes.len() - head.rest_len..]);
+                        put_prefix(uncompressed, new);
+                        uncompressed.extend_from_slice(&bytes[bytes.len() - head.rest_len..]);
                     }
                 }
             }
             Part::Head(head) => {
-                *copies = stays(head.offset_delta);
-                if *copies {
-                    put_head(plain, count(header, *old_base_timestamp, head));
+                *is_retaining = retain(head.offset_delta);
+                if *is_retaining {
+                    put_prefix(uncompressed, add_record(header, *old_base_timestamp, head));
                 }
             }
-            Part::Key(bytes) | Part::Rest(bytes) if *copies => plain.extend_from_slice(bytes),
+            Part::Key(bytes) | Part::Rest(bytes) if *is_retaining => uncompressed.extend_from_slice(bytes),
             Part::Key(_) | Part::Rest(_) | Part::Value { .. } => {}
         })?;
-        let begins = self.is_read || self.plain.len() >= REWRITE_HELD_BYTES;
-        if self.codec != Codec::None && self.compressor.is_none() && begins {
-            // A codec that knows how little comes needs little memory.
-            let bytes = self.is_read.then_some((self.plain.len() - HEADER_LEN) as u64);
-            self.compressor =
-                Some(Compressor::of(self.codec, None, vec![0; HEADER_LEN], bytes)?.in_short_steps()?);
+        let should_start = self.is_input_done || self.uncompressed.len() >= REWRITE_BUFFER_BYTES;
+        if self.codec != Codec::None && self.compressor.is_none() && should_start {
+            // A codec that knows that its input is small allocates less memory.
+            let bytes = self.is_input_done.then_some((self.uncompressed.len() - HEADER_LEN) as u64);
+            self.compressor = Some(
+                Compressor::with_input_size(self.codec, None, vec![0; HEADER_LEN], bytes)?
+                    .with_short_steps()?,
+            );
         }
         Ok(())
     }
 }
 
-/// Counts a record in the new header; answers its head as that batch has it.
-fn count(header: &mut BatchHeader, old_base_timestamp: i64, head: Head) -> Head {
+/// Accounts for a retained record in the new header. Returns its prefix, rebased on the new base timestamp.
+fn add_record(header: &mut BatchHeader, old_base_timestamp: i64, head: RecordPrefix) -> RecordPrefix {
     header.record_count += 1;
     let timestamp = old_base_timestamp.saturating_add(head.timestamp_delta);
-    // With the broker's time a record's own counts for nothing, but kafka-go shows it.
+    // With `LogAppendTime`, a record's own timestamp is meaningless, but it is preserved because kafka-go
+    // exposes it.
     if header.attributes.timestamp_type() == TimestampType::CreateTime {
         header.max_timestamp = header.max_timestamp.max(timestamp);
     }
-    Head { timestamp_delta: timestamp.wrapping_sub(header.base_timestamp), ..head }
+    RecordPrefix { timestamp_delta: timestamp.wrapping_sub(header.base_timestamp), ..head }
 }
 
-fn put_head(out: &mut Vec<u8>, head: Head) {
+fn put_prefix(out: &mut Vec<u8>, head: RecordPrefix) {
     let key_len = head.key_len.map_or(-1, |len| len as i64);
     let fields = [head.timestamp_delta, i64::from(head.offset_delta), key_len];
     put_varint(out, (1 + fields.map(varint_len).iter().sum::<usize>() + head.rest_len) as i32);

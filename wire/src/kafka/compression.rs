@@ -1,23 +1,27 @@
-//! The four codecs of record batches, decompressed as a stream with bounded output.
+//! The four compression codecs of record batches, with streaming decompression and bounded output.
 //!
-//! A compressed batch is a claim: a few hundred bytes may say that they are gigabytes, or a hundred megabytes that they are nothing. [`Decompressor`] therefore produces one
-//! piece at a time, into one buffer, and stops with [`BatchError::TooLarge`] at the limit that its caller sets. What it holds at
-//! once is bounded by the bytes that arrived: one block of LZ4 (at most 255 times its input, and 4 MiB) or snappy (at most 22
-//! times its input), of which a large one is done in pieces too, one window of gzip (32 KiB), and of zstd a window of up to 4 MiB or, where the frame
-//! asks for a larger one, what the frame gives.
+//! Compressed data is untrusted: a few hundred bytes may expand to gigabytes, and a hundred megabytes may
+//! expand to nothing. [`Decompressor`] therefore produces one chunk at a time into a reused buffer, and fails
+//! with [`BatchError::TooLarge`] at the caller's limit. Its memory use is bounded:
 //!
-//! Formats, as Kafka's clients write them:
-//! * gzip: one or more members (RFC 1952); what follows them and begins no other is passed over.
-//! * snappy: the framing of xerial's snappy-java (16 bytes of header, then blocks with a 4-byte length), as Java, kafka-python and
-//!   most others write it, also several such streams one after another; or one raw block, as librdkafka writes it.
-//! * LZ4: one LZ4 frame with independent blocks, with or without content size and checksums; what follows it is passed over.
-//!   Linked blocks are refused, since Java consumers could not read them.
-//! * zstd: frames of RFC 8878, without a dictionary, and nothing else behind them.
+//! * LZ4: one block, at most 255 times its input and 4 MiB. Large blocks are decompressed incrementally.
+//! * snappy: one block, at most 22 times its input. Large blocks are decompressed incrementally.
+//! * gzip: one 32 KiB window.
+//! * zstd: a window of up to 4 MiB or, if the frame requests a larger one, the frame's output.
 //!
-//! What may follow a stream is what Kafka 4 accepts there, which is what its codecs' Java libraries do. Other clients do not read all of
-//! that: [`Decompressor::is_one_stream`].
+//! The accepted formats are those that Kafka clients write:
 //!
-//! On output, [`compress`] writes what the Java client writes, which every client reads.
+//! * gzip: one or more members (RFC 1952). Trailing bytes that do not start a member are ignored.
+//! * snappy: one or more streams in the xerial snappy-java framing (a 16-byte header, then blocks with a
+//!   4-byte length), as most clients write it, or a single raw block, as librdkafka writes it.
+//! * LZ4: one frame with independent blocks and optional content size and checksums. Trailing bytes are
+//!   ignored. Linked blocks are rejected, because Java consumers cannot read them.
+//! * zstd: one or more frames (RFC 8878) without a dictionary, and no trailing bytes.
+//!
+//! Trailing data is handled as in Kafka 4 and its Java libraries. Not every client can read such batches; see
+//! [`Decompressor::is_portable`].
+//!
+//! [`compress`] produces the same formats as the Java client, which every client can read.
 
 mod block;
 mod compressor;
@@ -30,47 +34,48 @@ use std::fmt;
 use std::io;
 
 use super::record_batch::BatchError;
-use crate::limits::{DECOMPRESSED_PIECE_BYTES, INPUT_BYTE_WORK, ZSTD_BLOCK_BYTES_MAX};
+use crate::limits::{OUTPUT_CHUNK_BYTES, WORK_PER_INPUT_BYTE, ZSTD_BLOCK_BYTES_MAX};
 pub use compressor::Compressor;
 
-/// How the records of a batch are compressed.
+/// The compression codec of a record batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Codec {
-    /// Not at all.
+    /// No compression.
     None,
-    /// RFC 1952.
+    /// gzip (RFC 1952).
     Gzip,
-    /// Snappy, framed as snappy-java does.
+    /// Snappy with the snappy-java framing.
     Snappy,
     /// The LZ4 frame format.
     Lz4,
-    /// RFC 8878 (KIP-110).
+    /// Zstandard (RFC 8878, KIP-110).
     Zstd,
 }
 
 impl Codec {
-    /// All of them, in the order of their ids.
+    /// All codecs in ID order.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
-    /// The codec with this id in the attributes.
+    /// Returns the codec with the given ID from the batch attributes.
     #[must_use]
     pub fn from_id(id: u8) -> Option<Self> {
         Self::ALL.get(usize::from(id)).copied()
     }
 
-    /// The id in the attributes: 0 to 4.
+    /// Returns the ID stored in the batch attributes, from 0 to 4.
     #[must_use]
     pub fn id(self) -> u8 {
         self as u8
     }
 
-    /// The codec of this name, as in `compression.type`.
+    /// Returns the codec with the given `compression.type` name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|codec| codec.name() == name)
     }
 
-    /// The name in `compression.type`; [`Codec::None`] is `none` for producers (a topic says `uncompressed`).
+    /// Returns the `compression.type` name. [`Codec::None`] is `none`, as for producers; topics call it
+    /// `uncompressed`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -89,11 +94,12 @@ impl fmt::Display for Codec {
     }
 }
 
-/// Appends `input`, compressed, to `out`. `level` is Kafka's `compression.<codec>.level`, `None` its default; LZ4 and snappy have
-/// one speed and ignore it.
+/// Compresses `input` and appends it to `out`.
+///
+/// `level` is Kafka's `compression.<codec>.level`, or `None` for the default. LZ4 and snappy ignore it.
 ///
 /// # Errors
-/// [`BatchError::Compressed`] when the codec refuses the level.
+/// Returns [`BatchError::Compressed`] if the codec rejects the level.
 pub fn compress(codec: Codec, level: Option<i32>, input: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {
     let mut compressor = Compressor::new(codec, level, std::mem::take(out))?;
     compressor.write(input)?;
@@ -101,67 +107,67 @@ pub fn compress(codec: Codec, level: Option<i32>, input: &[u8], out: &mut Vec<u8
     Ok(())
 }
 
-/// Decompresses all of `input`, at most `limit` bytes.
+/// Decompresses all of `input`. Fails if the output would exceed `limit` bytes.
 pub fn decompress(codec: Codec, input: &[u8], limit: usize) -> Result<Vec<u8>, BatchError> {
     let mut stream = Decompressor::new(codec, input, limit)?;
     let mut out = Vec::new();
     loop {
-        let piece = stream.fill()?;
-        if piece.is_empty() {
+        let chunk = stream.fill()?;
+        if chunk.is_empty() {
             return Ok(out);
         }
-        out.extend_from_slice(piece);
-        let count = piece.len();
+        out.extend_from_slice(chunk);
+        let count = chunk.len();
         stream.consume(count);
     }
 }
 
-fn broken(codec: Codec, error: &io::Error) -> BatchError {
+fn codec_error(codec: Codec, error: &io::Error) -> BatchError {
     let reason = match error.kind() {
-        io::ErrorKind::UnexpectedEof => "it ends early",
-        io::ErrorKind::InvalidInput => "bad header or level",
-        _ => "its bytes are corrupt",
+        io::ErrorKind::UnexpectedEof => "unexpected end of input",
+        io::ErrorKind::InvalidInput => "invalid header or level",
+        _ => "corrupt data",
     };
     BatchError::Compressed { codec, reason }
 }
 
-/// Output of a codec, piece by piece. The buffer is kept from piece to piece and only grows to what a piece needs.
+/// A streaming decompressor. Its output buffer is reused and grows only to the size of one chunk.
 pub struct Decompressor<'a> {
     stream: Stream<'a>,
     limit: usize,
     produced: usize,
-    piece: Piece,
-    /// What its input took beyond its output, in bytes of output, and nobody has taken account of.
-    effort: usize,
-    /// Bytes of output that were counted with their input and are still to come.
-    ahead: usize,
-    /// Those of them that have come since somebody took account.
-    repaid: usize,
+    chunk: OutputBuffer,
+    /// Work spent on input in excess of its output, in units of output bytes, that has not been charged yet.
+    uncharged_work: usize,
+    /// Output bytes that were already charged with their input but have not been produced yet.
+    prepaid: usize,
+    /// Prepaid bytes that have been produced since the last charge and must be refunded.
+    refund: usize,
 }
 
-/// The bytes that are not consumed: `buffer[start..end]`. What a codec gives next goes behind them.
+/// The decompressed output. `buffer[start..end]` is unconsumed, and new output is appended after it.
 #[derive(Default)]
-struct Piece {
+struct OutputBuffer {
     buffer: Vec<u8>,
     start: usize,
     end: usize,
 }
 
-impl Piece {
-    /// Moves what is not consumed to the start of the buffer. It should be little.
-    fn make_room(&mut self) {
+impl OutputBuffer {
+    /// Moves the unconsumed bytes, which should be few, to the start of the buffer.
+    fn compact(&mut self) {
         self.buffer.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
     }
 
-    /// Puts these bytes where the next ones go; how many they are.
-    fn set(&mut self, bytes: &[u8]) -> usize {
-        self.room(bytes.len()).copy_from_slice(bytes);
+    /// Copies `bytes` into the spare space and returns their length.
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        self.spare(bytes.len()).copy_from_slice(bytes);
         bytes.len()
     }
 
-    /// Room for the next `len` bytes. Old contents are not cleared.
-    fn room(&mut self, len: usize) -> &mut [u8] {
+    /// Returns spare space for `len` bytes of output. It may contain old data.
+    fn spare(&mut self, len: usize) -> &mut [u8] {
         let end = self.end + len;
         if self.buffer.len() < end {
             self.buffer.reserve_exact(end - self.buffer.len());
@@ -180,7 +186,7 @@ enum Stream<'a> {
 }
 
 impl<'a> Decompressor<'a> {
-    /// A stream over `input` that gives at most `limit` bytes.
+    /// Creates a decompressor for `input` that produces at most `limit` bytes.
     pub fn new(codec: Codec, input: &'a [u8], limit: usize) -> Result<Self, BatchError> {
         let stream = match codec {
             Codec::None => Stream::None(input),
@@ -189,107 +195,124 @@ impl<'a> Decompressor<'a> {
             Codec::Lz4 => Stream::Lz4(lz4::Frame::new(input)?),
             Codec::Zstd => Stream::Zstd(Box::new(zstd::Frames::new(input, limit)?)),
         };
-        Ok(Self { stream, limit, produced: 0, piece: Piece::default(), effort: 0, ahead: 0, repaid: 0 })
+        Ok(Self {
+            stream,
+            limit,
+            produced: 0,
+            chunk: OutputBuffer::default(),
+            uncharged_work: 0,
+            prepaid: 0,
+            refund: 0,
+        })
     }
 
-    /// Output not yet consumed; produces the next piece when there is none, however much input that takes. Empty at the end of the
-    /// stream, which is then known to be whole (checksums included).
+    /// Returns the unconsumed output, first decompressing as much input as it takes to produce some.
+    ///
+    /// An empty result means that the stream has ended and has been fully verified, including its checksums.
     pub fn fill(&mut self) -> Result<&[u8], BatchError> {
-        while self.ready().is_empty() && self.advance()? {}
-        Ok(self.ready())
+        while self.buffered().is_empty() && self.advance()? {}
+        Ok(self.buffered())
     }
 
-    /// Goes on by one step: by a piece of output, or by some input that gives none, of which there may be very much. The output comes
-    /// behind what was not consumed yet, which should be little. False at the end of the stream, which is then known to be whole.
+    /// Runs one step, which produces a chunk or consumes a bounded amount of input without producing any.
+    ///
+    /// New output is appended to the unconsumed output, which should be short. Returns `false` once the
+    /// stream has ended and has been fully verified.
     pub fn advance(&mut self) -> Result<bool, BatchError> {
-        self.piece.make_room();
-        let left = self.limit - self.produced;
-        let before = self.stream.input_left();
-        let Some(count) = self.stream.next(&mut self.piece, left)? else { return Ok(false) };
-        if count > left {
+        self.chunk.compact();
+        let remaining = self.limit - self.produced;
+        let before = self.stream.remaining_input();
+        let Some(count) = self.stream.next(&mut self.chunk, remaining)? else { return Ok(false) };
+        if count > remaining {
             return Err(BatchError::TooLarge { limit: self.limit });
         }
         self.produced += count;
-        self.piece.end += count;
+        self.chunk.end += count;
         if let Stream::Zstd(frames) = &mut self.stream {
-            self.effort = self.effort.saturating_add(frames.take_repeated());
+            self.uncharged_work = self.uncharged_work.saturating_add(frames.take_repeated());
         }
-        let work = (before - self.stream.input_left()).saturating_mul(INPUT_BYTE_WORK);
+        let work = (before - self.stream.remaining_input()).saturating_mul(WORK_PER_INPUT_BYTE);
         if work > count {
-            self.effort = self.effort.saturating_add(work - count);
-            self.ahead = self.ahead.saturating_add(work - count).min(ZSTD_BLOCK_BYTES_MAX);
+            self.uncharged_work = self.uncharged_work.saturating_add(work - count);
+            self.prepaid = self.prepaid.saturating_add(work - count).min(ZSTD_BLOCK_BYTES_MAX);
         } else {
-            let repaid = self.ahead.min(count - work);
-            self.ahead -= repaid;
-            self.repaid += repaid;
+            let refund = self.prepaid.min(count - work);
+            self.prepaid -= refund;
+            self.refund += refund;
         }
         Ok(true)
     }
 
-    /// Whether the input was one member, stream or frame of usual blocks and nothing else, once it is at its end. Of anything else some
-    /// clients read a part, or nothing, and their consumers stand still there or end.
+    /// Returns `true` if the input was exactly one member, stream or frame with ordinary blocks. Valid only
+    /// at the end of the stream.
+    ///
+    /// Some clients read other input only partially or not at all, and their consumers then stall or fail.
     #[must_use]
-    pub fn is_one_stream(&self) -> bool {
+    pub fn is_portable(&self) -> bool {
         match &self.stream {
             Stream::None(_) => true,
-            Stream::Gzip(members) => !members.has_more,
-            Stream::Snappy(blocks) => !blocks.has_more,
-            Stream::Lz4(frame) => frame.is_plain(),
-            Stream::Zstd(frames) => frames.is_plain(),
+            Stream::Gzip(members) => !members.has_trailing_data,
+            Stream::Snappy(blocks) => !blocks.has_trailing_data,
+            Stream::Lz4(frame) => frame.is_portable(),
+            Stream::Zstd(frames) => frames.is_portable(),
         }
     }
 
-    /// Bytes of output so far.
+    /// Returns the number of output bytes produced so far.
     pub(crate) fn produced(&self) -> usize {
         self.produced
     }
 
-    /// Passes over `count` bytes of what is [`ready`](Self::ready).
+    /// Discards the first `count` [`buffered`](Self::buffered) bytes.
     pub fn consume(&mut self, count: usize) {
-        self.piece.start = self.piece.end.min(self.piece.start + count);
+        self.chunk.start = self.chunk.end.min(self.chunk.start + count);
     }
 
-    /// The bytes that may still be consumed without producing more.
+    /// Returns the output that has been produced but not consumed.
     #[must_use]
-    pub fn ready(&self) -> &[u8] {
-        &self.piece.buffer[self.piece.start..self.piece.end]
+    pub fn buffered(&self) -> &[u8] {
+        &self.chunk.buffer[self.chunk.start..self.chunk.end]
     }
 
-    /// Takes from `left` what the steps since the last call took beyond their output, in bytes of output. zstd takes in a whole block
-    /// before it gives any of it: that output was counted with its input, and its bytes are given back, for who consumes them counts
-    /// them.
-    pub(crate) fn count_effort(&mut self, left: &mut usize) {
-        let repaid = std::mem::take(&mut self.repaid);
-        *left = left.saturating_add(repaid).saturating_sub(std::mem::take(&mut self.effort));
+    /// Deducts from `budget` the work since the last call that exceeded the output, in units of output bytes.
+    ///
+    /// zstd consumes a whole block before it produces any of it. That output was already charged with its
+    /// input, so it is refunded here, because the caller charges for the bytes that it consumes.
+    pub(crate) fn charge_work(&mut self, budget: &mut usize) {
+        let refund = std::mem::take(&mut self.refund);
+        *budget = budget.saturating_add(refund).saturating_sub(std::mem::take(&mut self.uncharged_work));
     }
 }
 
 impl Stream<'_> {
-    /// Puts the next piece where it goes and returns its size, 0 when some input gave nothing; `None` at the end. May give more than
-    /// `left`, which its caller refuses, but never allocates more than about that.
-    fn next(&mut self, piece: &mut Piece, left: usize) -> Result<Option<usize>, BatchError> {
-        let chunk = DECOMPRESSED_PIECE_BYTES.min(left.saturating_add(1));
+    /// Writes the next chunk and returns its size, which is 0 if input was consumed without output. Returns
+    /// `None` at the end.
+    ///
+    /// The size may exceed `remaining`, which the caller rejects, but the allocation never exceeds it by
+    /// much.
+    fn next(&mut self, output: &mut OutputBuffer, remaining: usize) -> Result<Option<usize>, BatchError> {
+        let chunk = OUTPUT_CHUNK_BYTES.min(remaining.saturating_add(1));
         match self {
             Self::None(input) => {
-                let (now, later) = input.split_at(chunk.min(input.len()));
-                *input = later;
-                Ok((!now.is_empty()).then(|| piece.set(now)))
+                let (head, tail) = input.split_at(chunk.min(input.len()));
+                *input = tail;
+                Ok((!head.is_empty()).then(|| output.write(head)))
             }
-            Self::Gzip(members) => members.next(piece.room(chunk)),
-            Self::Zstd(frames) => frames.next(piece.room(chunk)),
-            Self::Snappy(blocks) => blocks.next(piece, left),
-            Self::Lz4(frame) => frame.next(piece, left),
+            Self::Gzip(members) => members.next(output.spare(chunk)),
+            Self::Zstd(frames) => frames.next(output.spare(chunk)),
+            Self::Snappy(blocks) => blocks.next(output, remaining),
+            Self::Lz4(frame) => frame.next(output, remaining),
         }
     }
 
-    /// Bytes that were not gone through yet.
-    fn input_left(&self) -> usize {
+    /// Returns the number of input bytes not yet consumed.
+    fn remaining_input(&self) -> usize {
         match self {
             Self::None(input) => input.len(),
-            Self::Gzip(members) => members.input_left(),
-            Self::Zstd(frames) => frames.input_left(),
-            Self::Snappy(blocks) => blocks.input_left(),
-            Self::Lz4(frame) => frame.input_left(),
+            Self::Gzip(members) => members.remaining_input(),
+            Self::Zstd(frames) => frames.remaining_input(),
+            Self::Snappy(blocks) => blocks.remaining_input(),
+            Self::Lz4(frame) => frame.remaining_input(),
         }
     }
 }
@@ -305,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn every_codec_gives_back_what_it_was_given() {
+    fn every_codec_round_trips() {
         for codec in Codec::ALL {
             for len in [0, 1, 100, 70_000, 300_000] {
                 let input = sample(len);
@@ -317,31 +340,32 @@ mod tests {
     }
 
     #[test]
-    fn what_is_compressed_in_pieces_is_what_is_compressed_at_once() {
+    fn chunked_and_one_shot_compression_agree() {
         let input = sample(300_000);
         for codec in Codec::ALL {
             let mut at_once = vec![1, 2, 3];
             compress(codec, None, &input, &mut at_once).unwrap();
-            for piece in [1, 1000, 65_537] {
+            for chunk in [1, 1000, 65_537] {
                 let mut compressor = Compressor::new(codec, None, vec![1, 2, 3]).unwrap();
-                input.chunks(piece).for_each(|piece| compressor.write(piece).unwrap());
+                input.chunks(chunk).for_each(|chunk| compressor.write(chunk).unwrap());
                 let stream = compressor.finish().unwrap();
-                assert!(stream.starts_with(&[1, 2, 3]), "behind what is there");
-                assert_eq!(decompress(codec, &stream[3..], input.len()).unwrap(), input, "{codec} {piece}");
-                // Where deflate ends its blocks depends on how its input comes.
-                assert!(codec == Codec::Gzip || stream == at_once, "{codec} {piece}");
+                assert!(stream.starts_with(&[1, 2, 3]), "output is appended");
+                assert_eq!(decompress(codec, &stream[3..], input.len()).unwrap(), input, "{codec} {chunk}");
+                // Deflate's block boundaries depend on how the input is chunked.
+                assert!(codec == Codec::Gzip || stream == at_once, "{codec} {chunk}");
             }
         }
     }
 
     #[test]
-    fn every_level_of_zstd_gives_back_what_it_was_given_whether_the_size_is_known_or_not() {
+    fn zstd_levels_round_trip_with_and_without_known_size() {
         for (len, level) in [(100, 22), (70_000, -5), (70_000, 3), (70_000, 10), (70_000, 22), (300_000, 19)]
         {
             let input = sample(len);
             for known in [None, Some(len as u64)] {
-                let mut compressor = Compressor::of(Codec::Zstd, Some(level), Vec::new(), known).unwrap();
-                input.chunks(8192).for_each(|piece| compressor.write(piece).unwrap());
+                let mut compressor =
+                    Compressor::with_input_size(Codec::Zstd, Some(level), Vec::new(), known).unwrap();
+                input.chunks(8192).for_each(|chunk| compressor.write(chunk).unwrap());
                 let stream = compressor.finish().unwrap();
                 assert!(len < 1000 || stream.len() < len, "{len} at {level}: {}", stream.len());
                 assert_eq!(decompress(Codec::Zstd, &stream, len).unwrap(), input, "{len} at {level}");
@@ -374,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn lz4_frames_of_every_kind_are_read_except_linked_ones() {
+    fn lz4_accepts_all_frame_options_except_linked_blocks() {
         use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
         let input = sample(200_000);
         for size in [BlockSize::Max64KB, BlockSize::Max256KB, BlockSize::Max1MB, BlockSize::Max4MB] {
@@ -389,24 +413,24 @@ mod tests {
                 encoder.write_all(&input).unwrap();
                 let frame = encoder.finish().unwrap();
                 assert_eq!(decompress(Codec::Lz4, &frame, input.len()).unwrap(), input, "{flags}");
-                let mut damaged = frame.clone();
+                let mut corrupt = frame.clone();
                 let middle = frame.len() / 2;
-                damaged[middle] ^= 1;
+                corrupt[middle] ^= 1;
                 if flags & 6 != 0 {
-                    assert!(decompress(Codec::Lz4, &damaged, input.len()).is_err(), "{flags}");
+                    assert!(decompress(Codec::Lz4, &corrupt, input.len()).is_err(), "{flags}");
                 }
             }
         }
         let mut encoder =
             FrameEncoder::with_frame_info(FrameInfo::new().block_mode(BlockMode::Linked), Vec::new());
         encoder.write_all(&input).unwrap();
-        let reason = "linked blocks are not accepted";
-        let refused = BatchError::Compressed { codec: Codec::Lz4, reason };
-        assert_eq!(decompress(Codec::Lz4, &encoder.finish().unwrap(), input.len()), Err(refused));
+        let reason = "linked blocks are not supported";
+        let expected = BatchError::Compressed { codec: Codec::Lz4, reason };
+        assert_eq!(decompress(Codec::Lz4, &encoder.finish().unwrap(), input.len()), Err(expected));
     }
 
     #[test]
-    fn frames_and_members_one_after_another_are_read() {
+    fn concatenated_frames_and_members_are_read() {
         let (one, two) = (sample(1000), sample(50_000));
         for codec in [Codec::Gzip, Codec::Zstd] {
             let mut compressed = Vec::new();
@@ -416,9 +440,9 @@ mod tests {
         }
     }
 
-    /// Each tried with the libraries that Kafka 4 uses.
+    /// Each case was verified with the libraries that Kafka 4 uses.
     #[test]
-    fn what_follows_a_stream_is_taken_or_passed_over_as_in_java() {
+    fn trailing_data_is_handled_as_in_java() {
         let (one, two) = (sample(1000), sample(50_000));
         let both = [&one[..], &two].concat();
         let stream = |codec, input: &[u8]| {
@@ -427,13 +451,13 @@ mod tests {
             compressed
         };
         let read = |codec, parts: &[&[u8]]| decompress(codec, &parts.concat(), 60_000);
-        for (codec, together) in
+        for (codec, expected) in
             [(Codec::Gzip, &both), (Codec::Snappy, &both), (Codec::Zstd, &both), (Codec::Lz4, &one)]
         {
             let parts = [&stream(codec, &one)[..], &stream(codec, &two)];
-            assert_eq!(read(codec, &parts).as_ref(), Ok(together), "two streams of {codec}");
+            assert_eq!(read(codec, &parts).as_ref(), Ok(expected), "two streams of {codec}");
         }
-        for (codec, behind, taken) in [
+        for (codec, trailing, is_accepted) in [
             (Codec::Gzip, &[0; 100][..], true),
             (Codec::Gzip, b"x", true),
             (Codec::Lz4, &[0; 100], true),
@@ -441,37 +465,43 @@ mod tests {
             (Codec::Snappy, &[0; 4], false),
             (Codec::Zstd, &[0; 100], false),
         ] {
-            let found = read(codec, &[&stream(codec, &one), behind]);
-            assert_eq!(found.is_ok_and(|found| found == one), taken, "{codec} and {} bytes", behind.len());
+            let found = read(codec, &[&stream(codec, &one), trailing]);
+            assert_eq!(
+                found.is_ok_and(|found| found == one),
+                is_accepted,
+                "{codec} and {} bytes",
+                trailing.len()
+            );
         }
         let raw = snap::raw::Encoder::new().compress_vec(&one).unwrap();
-        assert!(read(Codec::Snappy, &[&raw, &raw]).is_err(), "a raw block is alone");
+        assert!(read(Codec::Snappy, &[&raw, &raw]).is_err(), "only one raw block is allowed");
     }
 
     #[test]
-    fn whatever_is_behind_the_first_stream_is_noticed() {
-        let is_one = |codec, input: &[u8]| {
+    fn trailing_data_is_not_portable() {
+        let is_portable = |codec, input: &[u8]| {
             let mut stream = Decompressor::new(codec, input, 1 << 20).unwrap();
             while let count @ 1.. = stream.fill().unwrap().len() {
                 stream.consume(count);
             }
-            stream.is_one_stream()
+            stream.is_portable()
         };
         for codec in Codec::ALL.into_iter().skip(1) {
             let (mut one, mut empty) = (Vec::new(), Vec::new());
             compress(codec, None, &sample(100_000), &mut one).unwrap();
             compress(codec, None, &[], &mut empty).unwrap();
-            assert!(is_one(codec, &one), "{codec}");
+            assert!(is_portable(codec, &one), "{codec}");
             for parts in [[&one[..], &one], [&empty, &one], [&one, &empty]] {
-                assert!(!is_one(codec, &parts.concat()), "{codec}");
+                assert!(!is_portable(codec, &parts.concat()), "{codec}");
             }
-            assert!(codec == Codec::Zstd || !is_one(codec, &[&one[..], &[0, 0]].concat()), "{codec}");
+            assert!(codec == Codec::Zstd || !is_portable(codec, &[&one[..], &[0, 0]].concat()), "{codec}");
         }
     }
 
     #[test]
-    fn blocks_of_lz4_that_consumers_do_not_read_are_refused_or_noticed() {
-        // Its header says by `sizes` how large blocks may be; a word with the top bit is one that is stored.
+    fn nonstandard_lz4_blocks_are_rejected_or_not_portable() {
+        // `sizes` is the BD byte, which sets the maximum block size. The top bit of a block's length marks it
+        // as uncompressed.
         let verdict = |sizes: u8, blocks: &[(u32, &[u8])]| {
             let checksum = (twox_hash::xxhash32::Hasher::oneshot(0, &[0x60, sizes]) >> 8) as u8;
             let mut frame = vec![4, 0x22, 0x4d, 0x18, 0x60, sizes, checksum];
@@ -484,28 +514,28 @@ mod tests {
             while let count @ 1.. = stream.fill().ok()?.len() {
                 stream.consume(count);
             }
-            Some(stream.is_one_stream())
+            Some(stream.is_portable())
         };
         assert_eq!(verdict(0x40, &[(1, b"abc")]), Some(true));
         assert_eq!(verdict(0x40, &[(1, b""), (1, b"abc")]), Some(false));
         assert_eq!(verdict(0x40, &[(0, &[0]), (1, b"abc")]), Some(false));
-        // A literal, a match of so many times 255 bytes and 19, and so many literals.
+        // One literal, a match of `times * 255 + 19` bytes, and then `literals` literals.
         let block = |times: usize, literals: u8| {
             [&[0x1f, 7, 1, 0][..], &vec![255; times], &[0, literals << 4], &vec![7; literals.into()]].concat()
         };
-        for (sizes, times, odd) in [(0x40, 1, None), (0x70, 2_000, Some(false))] {
+        for (sizes, times, expected) in [(0x40, 1, None), (0x70, 2_000, Some(false))] {
             assert_eq!(verdict(sizes, &[(0, &block(times, 5))]), Some(true));
-            assert_eq!(verdict(sizes, &[(0, &block(times, 0))]), odd);
+            assert_eq!(verdict(sizes, &[(0, &block(times, 0))]), expected);
         }
     }
 
     #[test]
-    fn a_cut_stream_is_an_error() {
+    fn truncated_stream_is_an_error() {
         let input = sample(100_000);
         for codec in Codec::ALL.into_iter().skip(1) {
             let mut compressed = Vec::new();
             compress(codec, None, &input, &mut compressed).unwrap();
-            // 17 bytes of snappy are a header and no block.
+            // 17 bytes of snappy would be a valid header without a block.
             let short = if codec == Codec::Snappy { 21 } else { 17 };
             for cut in [1, 5, short, compressed.len() / 2, compressed.len() - 1] {
                 assert!(decompress(codec, &compressed[..cut], 1 << 20).is_err(), "{codec} {cut}");

@@ -1,4 +1,5 @@
-//! `ConsumerGroupDescribe` (key 69): groups of the newer protocol and their members (KIP-848).
+//! `ConsumerGroupDescribe` (key 69): describes groups that use the consumer protocol, and their members
+//! (KIP-848).
 
 use super::types::{Str, Uuid};
 
@@ -6,20 +7,20 @@ messages! {
     api ConsumerGroupDescribe: ConsumerGroupDescribeRequest -> ConsumerGroupDescribeResponse, versions 0-1;
     flexible 0+;
 
-    /// Groups to describe.
+    /// The `ConsumerGroupDescribe` request, which lists the groups to describe.
     struct ConsumerGroupDescribeRequest {
         group_ids: Vec<Str> [0+],
         include_authorized_operations: bool [0+],
     }
 
-    /// The groups.
+    /// The `ConsumerGroupDescribe` response, with a description of each group.
     struct ConsumerGroupDescribeResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         groups: Vec<DescribedConsumerGroup> [0+],
     }
 
-    /// A group or why it cannot be described.
+    /// The description of one group, or an error.
     struct DescribedConsumerGroup {
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
@@ -29,11 +30,11 @@ messages! {
         assignment_epoch: i32 [0+],
         assignor_name: Str [0+],
         members: Vec<DescribedConsumer> [0+],
-        /// Bit field; `i32::MIN` when not asked for.
+        /// A bit field of the authorized operations, or `i32::MIN` if not requested.
         authorized_operations: i32 [0+] = i32::MIN,
     }
 
-    /// One member.
+    /// The description of one group member.
     struct DescribedConsumer {
         member_id: Str [0+],
         instance_id: Option<Str> [0+],
@@ -45,16 +46,16 @@ messages! {
         subscribed_topic_regex: Option<Str> [0+],
         assignment: DescribedAssignment [0+],
         target_assignment: DescribedAssignment [0+],
-        /// 0 speaks the classic protocol, 1 the newer (KIP-1099).
+        /// The member's protocol: 0 for classic, 1 for consumer (KIP-1099).
         member_type: i8 [1+ ignorable] = -1,
     }
 
-    /// What a member has, or is to have.
+    /// A member's current or target assignment.
     struct DescribedAssignment {
         topic_partitions: Vec<DescribedPartitions> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The assigned partitions of one topic.
     struct DescribedPartitions {
         topic_id: Uuid [0+],
         topic_name: Str [0+],

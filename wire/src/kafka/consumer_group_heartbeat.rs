@@ -1,4 +1,5 @@
-//! `ConsumerGroupHeartbeat` (key 68): joining, staying in and leaving a group of the newer protocol (KIP-848).
+//! `ConsumerGroupHeartbeat` (key 68): joins, stays in or leaves a group that uses the consumer protocol
+//! (KIP-848).
 
 use super::types::{Str, Uuid};
 
@@ -6,11 +7,11 @@ messages! {
     api ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest -> ConsumerGroupHeartbeatResponse, versions 0-1;
     flexible 0+;
 
-    /// What has changed since the last one; null is "nothing".
+    /// The `ConsumerGroupHeartbeat` request. Nullable fields are null if unchanged since the last heartbeat.
     struct ConsumerGroupHeartbeatRequest {
         group_id: Str [0+],
         member_id: Str [0+],
-        /// 0 joins, -1 leaves, -2 leaves for a while.
+        /// The member epoch: 0 to join, -1 to leave, -2 for a static member to leave temporarily.
         member_epoch: i32 [0+],
         instance_id: Option<Str> [0+],
         rack_id: Option<Str> [0+],
@@ -21,15 +22,15 @@ messages! {
         topic_partitions: Option<Vec<OwnedPartitions>> [0+],
     }
 
-    /// Partitions of one topic that the member has.
+    /// The partitions of one topic that the member owns or is assigned.
     struct OwnedPartitions {
         topic_id: Uuid [0+],
         partitions: Vec<i32> [0+],
     }
 
-    /// The member's epoch, and its assignment when that has changed.
+    /// The `ConsumerGroupHeartbeat` response, with the member epoch and the assignment if it has changed.
     struct ConsumerGroupHeartbeatResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
@@ -39,7 +40,7 @@ messages! {
         assignment: Option<Assignment> [0+],
     }
 
-    /// All that the member is to have.
+    /// The member's complete assignment.
     struct Assignment {
         topic_partitions: Vec<OwnedPartitions> [0+],
     }

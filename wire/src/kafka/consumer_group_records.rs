@@ -1,11 +1,11 @@
-//! What the records of `__consumer_offsets` hold of groups of the newer protocol (KIP-848).
+//! The `__consumer_offsets` records of groups that use the consumer protocol (KIP-848).
 //!
-//! A key is its kind, the group's id, and for some kinds a member's id or an expression. All values have version 0, and are read and
-//! written as those of [`consumer_offsets`](super::consumer_offsets).
+//! A key consists of the record type, the group ID and, for some types, a member ID or a regex. All values
+//! have version 0 and are encoded like those in [`consumer_offsets`](super::consumer_offsets).
 
 use bytes::Bytes;
 
-use super::message::{Field, Form};
+use super::message::{Field, WireFormat};
 use super::reader::{DecodeError, Reader};
 use super::types::{Str, Uuid};
 use super::writer::Writer;
@@ -13,14 +13,14 @@ use super::writer::Writer;
 messages! {
     flexible 0+;
 
-    /// The epoch of a group.
+    /// The group's metadata (Kafka's `ConsumerGroupMetadataValue`).
     struct GroupValue {
         epoch: i32 [0+],
-        /// Of the topics that members subscribe to.
+        /// A hash of the metadata of the subscribed topics.
         metadata_hash: i64 [0+ tag 0],
     }
 
-    /// What a member has said of itself.
+    /// A member's metadata and subscription (Kafka's `ConsumerGroupMemberMetadataValue`).
     struct MemberValue {
         instance_id: Option<Str> [0+],
         rack_id: Option<Str> [0+],
@@ -30,82 +30,83 @@ messages! {
         subscribed_topic_regex: Option<Str> [0+],
         rebalance_timeout_ms: i32 [0+] = -1,
         server_assignor: Option<Str> [0+],
-        speaks: Speaks [0+ tag 0],
+        protocol: MemberProtocol [0+ tag 0],
     }
 
-    /// Of a member that speaks the classic protocol.
+    /// The metadata of a member that uses the classic protocol.
     struct ClassicMember {
         session_timeout_ms: i32 [0+],
         protocols: Vec<ClassicProtocol> [0+],
     }
 
-    /// As in `JoinGroup`.
+    /// A protocol that a classic member supports, as in `JoinGroup`.
     struct ClassicProtocol {
         name: Str [0+],
         metadata: Bytes [0+],
     }
 
-    /// The epoch for which the targets were made.
+    /// The group epoch for which the target assignment was computed.
     struct TargetEpochValue {
         epoch: i32 [0+],
         timestamp: i64 [0+ tag 0],
     }
 
-    /// What a member is to have.
+    /// A member's target assignment.
     struct TargetValue {
         topics: Vec<TopicPartitions> [0+],
     }
 
-    /// What a member has.
+    /// A member's current assignment.
     struct CurrentValue {
         epoch: i32 [0+],
         previous_epoch: i32 [0+],
-        /// 0 stable, 1 has to give up partitions, 2 waits for some.
+        /// The member's state: 0 stable, 1 unrevoked partitions, 2 unreleased partitions.
         state: i8 [0+],
         assigned: Vec<TopicPartitions> [0+],
         revoking: Vec<TopicPartitions> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The assigned partitions of one topic.
     struct TopicPartitions {
         topic_id: Uuid [0+],
         partitions: Vec<i32> [0+],
-        /// At which the member got each (KIP-1251); not in a target.
+        /// The epoch at which each partition was assigned (KIP-1251). Absent in target assignments.
         epochs: Option<Vec<i32>> [0+ tag 0],
     }
 
-    /// The topics that an expression matches.
-    struct ExpressionValue {
+    /// The topics that a subscription regex matches.
+    struct RegexValue {
         topics: Vec<Str> [0+],
-        /// Of the metadata.
+        /// The version of the metadata image that the regex was resolved against.
         version: i64 [0+],
         timestamp: i64 [0+],
     }
 }
 
-/// The protocol of a member: a structure that may be null. In a tagged field Kafka marks null by 0, not by -1, and takes a field that is
-/// left out for an empty structure.
+/// A member's protocol, encoded as a nullable struct.
+///
+/// In a tagged field, Kafka encodes null as 0 rather than -1, and reads an omitted field as an empty struct.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Speaks {
-    /// Left out, as by Kafka before there were classic members in such groups.
+pub enum MemberProtocol {
+    /// The field is omitted, as Kafka wrote it before such groups could have classic members.
     #[default]
-    Unsaid,
-    /// Null.
+    Unspecified,
+    /// The consumer protocol, encoded as null.
     Consumer,
-    /// Not null.
+    /// The classic protocol.
     Classic(ClassicMember),
 }
 
-impl Field for Speaks {
-    fn least_len(_: Form) -> usize {
+impl Field for MemberProtocol {
+    fn min_len(_: WireFormat) -> usize {
         1
     }
 
-    fn read(r: &mut Reader, form: Form) -> Result<Self, DecodeError> {
+    fn read(r: &mut Reader, form: WireFormat) -> Result<Self, DecodeError> {
         if r.i8()? > 0 { Field::read(r, form).map(Self::Classic) } else { Ok(Self::Consumer) }
     }
 
-    fn write(&self, w: &mut Writer, form: Form) {
+    fn write(&self, w: &mut Writer, form: WireFormat) {
         let Self::Classic(member) = self else { return w.put_i8(0) };
         w.put_i8(1);
         member.write(w, form);
@@ -113,15 +114,15 @@ impl Field for Speaks {
 }
 
 #[cfg(feature = "sample")]
-impl super::sample::Sample for Speaks {
-    fn sample(dice: &mut super::sample::Dice, form: Form) -> Self {
-        Option::sample(dice, form).map_or(Self::Consumer, Self::Classic)
+impl super::sample::Sample for MemberProtocol {
+    fn sample(rng: &mut super::sample::SampleRng, form: WireFormat) -> Self {
+        Option::sample(rng, form).map_or(Self::Consumer, Self::Classic)
     }
 }
 
-/// What of its group a record is about.
+/// The part of a group's state that a record describes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum GroupRecordKey {
     /// A [`GroupValue`].
     Group,
     /// The [`MemberValue`] of this member.
@@ -132,14 +133,14 @@ pub enum Subject {
     Target(Str),
     /// The [`CurrentValue`] of this member.
     Current(Str),
-    /// The [`ExpressionValue`] of this expression.
-    Expression(Str),
+    /// The [`RegexValue`] of this subscription regex.
+    Regex(Str),
 }
 
-const KEY_FORM: Form = Form { version: 0, flexible: false };
+const KEY_FORM: WireFormat = WireFormat { version: 0, flexible: false };
 
-impl Subject {
-    /// Group and subject of a key; `None` if it is of another kind.
+impl GroupRecordKey {
+    /// Decodes a record key into the group ID and the rest. Returns `None` for other record types.
     pub fn decode(key: Bytes) -> Result<Option<(Str, Self)>, DecodeError> {
         let mut r = Reader::new(key);
         let kind = r.i16()?;
@@ -150,12 +151,12 @@ impl Subject {
             6 => (text()?, Self::TargetEpoch),
             7 => (text()?, Self::Target(text()?)),
             8 => (text()?, Self::Current(text()?)),
-            16 => (text()?, Self::Expression(text()?)),
+            16 => (text()?, Self::Regex(text()?)),
             _ => return Ok(None),
         }))
     }
 
-    /// Its key in this group.
+    /// Encodes the record key for `group`.
     pub fn encode(&self, group: &Str) -> Bytes {
         let (mut w, (kind, name)) = (Writer::new(), self.parts());
         w.put_i16(kind);
@@ -165,7 +166,7 @@ impl Subject {
         w.finish().into_contiguous()
     }
 
-    /// The kind of its key, and what stands behind the group there.
+    /// Returns the record type, and the member ID or regex that follows the group ID.
     pub fn parts(&self) -> (i16, Option<&Str>) {
         match self {
             Self::Group => (3, None),
@@ -173,7 +174,7 @@ impl Subject {
             Self::TargetEpoch => (6, None),
             Self::Target(id) => (7, Some(id)),
             Self::Current(id) => (8, Some(id)),
-            Self::Expression(text) => (16, Some(text)),
+            Self::Regex(text) => (16, Some(text)),
         }
     }
 }

@@ -1,11 +1,12 @@
-//! What the records of `__consumer_offsets` hold: the positions and members of classic groups.
+//! The `__consumer_offsets` records for committed offsets and classic groups.
 //!
-//! A record's key begins with an int16 that tells the kind (0 and 1: a position, 2: a group; Kafka 4 adds kinds for the
-//! newer group protocols); its value begins with an int16 version. A null value deletes what the key names.
+//! A key starts with an int16 record type: 0 or 1 for a committed offset, and 2 for group metadata. Kafka 4
+//! adds types for the newer group protocols. A value starts with an int16 version, and a null value is a
+//! tombstone.
 
 use bytes::Bytes;
 
-use super::message::{Message, Pace};
+use super::message::{Message, Pacer};
 use super::reader::{DecodeError, Reader};
 use super::types::{Str, Uuid};
 use super::writer::{Encoded, Writer};
@@ -13,14 +14,14 @@ use super::writer::{Encoded, Writer};
 messages! {
     flexible never;
 
-    /// Names the position of a group in a partition.
+    /// The key of a group's committed offset for one partition.
     struct OffsetCommitKey {
         group: Str [0+],
         topic: Str [0+],
         partition: i32 [0+],
     }
 
-    /// Names a group.
+    /// The key of a classic group's metadata.
     struct GroupMetadataKey {
         group: Str [0+],
     }
@@ -29,33 +30,35 @@ messages! {
 messages! {
     flexible 4+;
 
-    /// A position.
+    /// A committed offset.
     struct OffsetCommitValue {
         offset: i64 [0+],
         leader_epoch: i32 [3+ ignorable] = -1,
         metadata: Str [0+],
         commit_timestamp: i64 [0+],
-        /// -1: the broker's retention of offsets.
+        /// The expiration time, or -1 to use the broker's offset retention.
         expire_timestamp: i64 [1-1 ignorable] = -1,
         topic_id: Uuid [4+ tag 0 ignorable],
-        /// Ours: the expiry in versions that have none in Kafka, which passes it over. Far from the tags that Kafka gives out.
+        /// Corelane extension: the expiration time, for versions in which Kafka has none. Kafka skips this
+        /// tag, which is far from those that it assigns.
         expire_timestamp_tagged: i64 [4+ tag 10000 ignorable] = -1,
-        /// Ours: orders a position within a transaction, and those that are written beside it. The higher came later.
+        /// Corelane extension: orders transactional offsets and the offsets committed concurrently with them.
+        /// A higher rank is newer.
         rank: i64 [4+ tag 10001 ignorable],
     }
 
-    /// A generation of a classic group.
+    /// The metadata of one generation of a classic group.
     struct GroupMetadataValue {
         protocol_type: Str [0+],
         generation: i32 [0+],
         protocol: Option<Str> [0+],
         leader: Option<Str> [0+],
-        /// When the group entered its state, in ms; -1 when unknown.
+        /// When the group entered its current state, in milliseconds since the Unix epoch, or -1 if unknown.
         current_state_timestamp: i64 [2+ ignorable] = -1,
         members: Vec<MemberMetadata> [0+],
     }
 
-    /// A member in that generation.
+    /// The metadata of one member of a classic group.
     struct MemberMetadata {
         member_id: Str [0+],
         group_instance_id: Option<Str> [3+ ignorable],
@@ -68,25 +71,25 @@ messages! {
     }
 }
 
-/// The newest version of both values in Kafka 4.3.1.
+/// The latest version of both value types in Kafka 4.3.1.
 pub const VALUE_VERSION_MAX: i16 = 4;
 
 const OFFSET_COMMIT: i16 = 1;
 const GROUP_METADATA: i16 = 2;
 
-/// A record's key.
+/// The key of a `__consumer_offsets` record.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Key {
     /// The value is an [`OffsetCommitValue`].
     OffsetCommit(OffsetCommitKey),
     /// The value is a [`GroupMetadataValue`].
     GroupMetadata(GroupMetadataKey),
-    /// A kind that is not a classic group's; keep the record as it is.
+    /// Another record type, such as one of the consumer protocol. The record must be preserved.
     Other(i16),
 }
 
 impl Key {
-    /// Reads a record's key.
+    /// Decodes a record key.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         match r.i16()? {
@@ -96,7 +99,7 @@ impl Key {
         }
     }
 
-    /// A record's key.
+    /// Encodes the record key.
     pub fn encode(&self) -> Bytes {
         let mut w = Writer::new();
         match self {
@@ -114,7 +117,7 @@ impl Key {
     }
 }
 
-/// Reads a record's value, which begins with its version.
+/// Decodes a record value, which starts with its version.
 pub fn decode_value<M: Message>(bytes: Bytes) -> Result<M, DecodeError> {
     let mut r = Reader::new(bytes);
     match r.i16()? {
@@ -123,7 +126,7 @@ pub fn decode_value<M: Message>(bytes: Bytes) -> Result<M, DecodeError> {
     }
 }
 
-/// A record's value in `version`, with the version before it.
+/// Encodes a record value in `version`, prefixed with that version.
 pub fn encode_value(value: &impl Message, version: i16) -> Bytes {
     debug_assert!((0..=VALUE_VERSION_MAX).contains(&version));
     let mut w = Writer::new();
@@ -132,12 +135,12 @@ pub fn encode_value(value: &impl Message, version: i16) -> Bytes {
     w.finish().into_contiguous()
 }
 
-/// [`encode_value`] for a long one, of about so many bytes, with pauses between the elements of its arrays.
+/// Like [`encode_value`], but yields between array elements. `bytes` is the estimated size.
 pub async fn encode_value_paced(
     value: &impl Message,
     version: i16,
     bytes: usize,
-    pace: &mut impl Pace,
+    pace: &mut impl Pacer,
 ) -> Encoded {
     debug_assert!((0..=VALUE_VERSION_MAX).contains(&version));
     let mut w = Writer::with_capacity(bytes);

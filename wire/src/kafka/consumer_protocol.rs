@@ -1,5 +1,6 @@
-//! What consumers of a classic group say to one another inside `JoinGroup` and `SyncGroup`. Each message begins with its version, and
-//! later versions only add to the end.
+//! The embedded protocol that consumers in a classic group exchange through `JoinGroup` and `SyncGroup`.
+//!
+//! Each message starts with its version, and later versions only append fields.
 
 use bytes::Bytes;
 
@@ -10,30 +11,30 @@ use super::types::Str;
 messages! {
     flexible never;
 
-    /// What a member wants.
+    /// A member's subscription.
     struct Subscription {
         topics: Vec<Str> [0+],
         user_data: Option<Bytes> [0+],
-        /// What it keeps while it joins (KIP-429).
+        /// The partitions that the member keeps during a cooperative rebalance (KIP-429).
         owned: Vec<NamedPartitions> [1+ ignorable],
         generation: i32 [2+ ignorable] = -1,
         rack_id: Option<Str> [3+ ignorable],
     }
 
-    /// What it gets.
+    /// A member's assignment.
     struct Assignment {
         topics: Vec<NamedPartitions> [0+],
         user_data: Option<Bytes> [0+],
     }
 
-    /// Partitions of one topic.
+    /// A topic name and some of its partitions.
     struct NamedPartitions {
         topic: Str [0+],
         partitions: Vec<i32> [0+],
     }
 }
 
-/// Reads one of the two, whose arrays may take so much memory.
+/// Decodes a [`Subscription`] or an [`Assignment`], whose arrays may use at most `heap_bytes_max` bytes.
 pub fn decode<M: Message>(bytes: Bytes, heap_bytes_max: usize) -> Result<M, DecodeError> {
     let mut r = Reader::with_heap(bytes, heap_bytes_max);
     match r.i16()? {

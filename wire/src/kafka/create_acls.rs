@@ -1,4 +1,4 @@
-//! `CreateAcls` (key 30): new rules of access (KIP-140).
+//! `CreateAcls` (key 30): creates ACLs (KIP-140).
 
 use super::types::Str;
 
@@ -6,12 +6,12 @@ messages! {
     api CreateAcls: CreateAclsRequest -> CreateAclsResponse, versions 1-3;
     flexible 2+;
 
-    /// Rules to make.
+    /// The `CreateAcls` request.
     struct CreateAclsRequest {
         creations: Vec<AclCreation> [0+],
     }
 
-    /// One rule.
+    /// An ACL to create.
     struct AclCreation {
         resource_type: i8 [0+],
         resource_name: Str [0+],
@@ -22,14 +22,14 @@ messages! {
         permission_type: i8 [0+],
     }
 
-    /// The outcome for each, in their order.
+    /// The `CreateAcls` response, with the results in request order.
     struct CreateAclsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         results: Vec<AclCreationResult> [0+],
     }
 
-    /// The outcome for one rule.
+    /// The `CreateAcls` result for one ACL.
     struct AclCreationResult {
         error_code: i16 [0+],
         error_message: Option<Str> [0+],

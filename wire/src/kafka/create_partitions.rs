@@ -1,4 +1,4 @@
-//! `CreatePartitions` (key 37): more partitions for a topic (KIP-195).
+//! `CreatePartitions` (key 37): adds partitions to topics (KIP-195).
 
 use super::types::Str;
 
@@ -6,7 +6,7 @@ messages! {
     api CreatePartitions: CreatePartitionsRequest -> CreatePartitionsResponse, versions 0-3;
     flexible 2+;
 
-    /// Topics to extend.
+    /// The `CreatePartitions` request, which lists the topics to extend.
     struct CreatePartitionsRequest {
         topics: Vec<CreatePartitionsTopic> [0+],
         timeout_ms: i32 [0+],
@@ -16,25 +16,25 @@ messages! {
     /// One topic to extend.
     struct CreatePartitionsTopic {
         name: Str [0+],
-        /// Partitions afterwards, the old ones included.
+        /// The new total number of partitions.
         count: i32 [0+],
-        /// Null: the broker places them.
+        /// The replicas of the new partitions, or null to let the broker assign them.
         assignments: Option<Vec<CreatePartitionsAssignment>> [0+],
     }
 
-    /// The brokers of one new partition.
+    /// The replicas of one new partition.
     struct CreatePartitionsAssignment {
         broker_ids: Vec<i32> [0+],
     }
 
-    /// The outcome for each topic.
+    /// The `CreatePartitions` response, with a result for each topic.
     struct CreatePartitionsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         results: Vec<CreatePartitionsTopicResult> [0+],
     }
 
-    /// The outcome for one topic.
+    /// The `CreatePartitions` result for one topic.
     struct CreatePartitionsTopicResult {
         name: Str [0+],
         error_code: i16 [0+],

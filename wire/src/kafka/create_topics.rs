@@ -1,4 +1,4 @@
-//! `CreateTopics` (key 19).
+//! `CreateTopics` (key 19): creates topics.
 
 use super::types::{Str, Uuid};
 
@@ -6,7 +6,7 @@ messages! {
     api CreateTopics: CreateTopicsRequest -> CreateTopicsResponse, versions 2-7;
     flexible 5+;
 
-    /// Topics to create.
+    /// The `CreateTopics` request, which lists the topics to create.
     struct CreateTopicsRequest {
         topics: Vec<CreatableTopic> [0+],
         timeout_ms: i32 [0+] = 60000,
@@ -16,34 +16,34 @@ messages! {
     /// One topic to create.
     struct CreatableTopic {
         name: Str [0+],
-        /// -1: the broker's default, or as many as are assigned.
+        /// The number of partitions, or -1 for the broker default or a manual assignment.
         num_partitions: i32 [0+],
-        /// -1: the broker's default, or as assigned.
+        /// The replication factor, or -1 for the broker default or a manual assignment.
         replication_factor: i16 [0+],
         assignments: Vec<CreatableReplicaAssignment> [0+],
         configs: Vec<CreatableTopicConfig> [0+],
     }
 
-    /// The brokers of one partition, the preferred leader first.
+    /// The replicas of one partition, with the preferred leader first.
     struct CreatableReplicaAssignment {
         partition_index: i32 [0+],
         broker_ids: Vec<i32> [0+],
     }
 
-    /// A configuration that differs from the default.
+    /// A config override for the new topic.
     struct CreatableTopicConfig {
         name: Str [0+],
         value: Option<Str> [0+],
     }
 
-    /// The outcome for each topic.
+    /// The `CreateTopics` response, with a result for each topic.
     struct CreateTopicsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [2+],
         topics: Vec<CreatableTopicResult> [0+],
     }
 
-    /// The topic as created, or why not.
+    /// The created topic, or an error.
     struct CreatableTopicResult {
         name: Str [0+],
         topic_id: Uuid [7+ ignorable],
@@ -55,12 +55,12 @@ messages! {
         configs: Option<Vec<CreatableTopicConfigs>> [5+ ignorable],
     }
 
-    /// One configuration of the topic created.
+    /// One config of the created topic.
     struct CreatableTopicConfigs {
         name: Str [5+],
         value: Option<Str> [5+],
         read_only: bool [5+],
-        /// See [`describe_configs`](super::describe_configs).
+        /// The source of the value. See [`describe_configs`](super::describe_configs) for the codes.
         config_source: i8 [5+ ignorable] = -1,
         is_sensitive: bool [5+],
     }

@@ -1,4 +1,4 @@
-//! `DeleteAcls` (key 31): removes the rules of access that match filters (KIP-140).
+//! `DeleteAcls` (key 31): deletes the ACLs that match filters (KIP-140).
 
 use super::types::Str;
 
@@ -6,12 +6,12 @@ messages! {
     api DeleteAcls: DeleteAclsRequest -> DeleteAclsResponse, versions 1-3;
     flexible 2+;
 
-    /// Filters.
+    /// The `DeleteAcls` request.
     struct DeleteAclsRequest {
         filters: Vec<DeleteAclsFilter> [0+],
     }
 
-    /// One filter; a text that is null matches all.
+    /// An ACL filter. A null string matches any value.
     struct DeleteAclsFilter {
         resource_type_filter: i8 [0+],
         resource_name_filter: Option<Str> [0+],
@@ -22,21 +22,21 @@ messages! {
         permission_type: i8 [0+],
     }
 
-    /// The outcome for each, in their order.
+    /// The `DeleteAcls` response, with the results in filter order.
     struct DeleteAclsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         filter_results: Vec<DeleteAclsFilterResult> [0+],
     }
 
-    /// The outcome for one filter.
+    /// The `DeleteAcls` result for one filter.
     struct DeleteAclsFilterResult {
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
         matching_acls: Vec<DeleteAclsMatchingAcl> [0+],
     }
 
-    /// One rule that it matched.
+    /// An ACL that a filter matched.
     struct DeleteAclsMatchingAcl {
         error_code: i16 [0+],
         error_message: Option<Str> [0+],

@@ -1,4 +1,4 @@
-//! `DescribeAcls` (key 29): rules of access that match a filter (KIP-140).
+//! `DescribeAcls` (key 29): lists the ACLs that match a filter (KIP-140).
 
 use super::types::Str;
 
@@ -6,7 +6,7 @@ messages! {
     api DescribeAcls: DescribeAclsRequest -> DescribeAclsResponse, versions 1-3;
     flexible 2+;
 
-    /// The filter; a text that is null matches all.
+    /// The `DescribeAcls` request, which is a filter. A null string matches any value.
     struct DescribeAclsRequest {
         resource_type_filter: i8 [0+],
         resource_name_filter: Option<Str> [0+],
@@ -17,16 +17,16 @@ messages! {
         permission_type: i8 [0+],
     }
 
-    /// What matches.
+    /// The `DescribeAcls` response, with the matching ACLs grouped by resource.
     struct DescribeAclsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
         resources: Vec<DescribeAclsResource> [0+],
     }
 
-    /// One resource and its rules.
+    /// A resource pattern and its ACLs.
     struct DescribeAclsResource {
         resource_type: i8 [0+],
         resource_name: Str [0+],
@@ -34,7 +34,7 @@ messages! {
         acls: Vec<AclDescription> [0+],
     }
 
-    /// One rule.
+    /// One ACL of a resource.
     struct AclDescription {
         principal: Str [0+],
         host: Str [0+],

@@ -1,4 +1,4 @@
-//! `DescribeClientQuotas` (key 48): which quotas are set (KIP-546).
+//! `DescribeClientQuotas` (key 48): lists the configured client quotas (KIP-546).
 
 use super::types::{Float64, Str};
 
@@ -6,25 +6,25 @@ messages! {
     api DescribeClientQuotas: DescribeClientQuotasRequest -> DescribeClientQuotasResponse, versions 0-1;
     flexible 1+;
 
-    /// Which entities to tell of.
+    /// The `DescribeClientQuotas` request, which is a filter on quota entities.
     struct DescribeClientQuotasRequest {
         components: Vec<ComponentData> [0+],
-        /// Whether an entity may have no other types than those asked for.
+        /// Whether to exclude entities that have components of other types.
         strict: bool [0+],
     }
 
-    /// What an entity must be.
+    /// A filter on one component of a quota entity.
     struct ComponentData {
         entity_type: Str [0+],
-        /// 0: of this name; 1: the default; 2: of any name.
+        /// How to match: 0 for the exact name, 1 for the default entity, 2 for any name.
         match_type: i8 [0+],
         /// The name, for match type 0.
         r#match: Option<Str> [0+],
     }
 
-    /// The quotas found.
+    /// The `DescribeClientQuotas` response.
     struct DescribeClientQuotasResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
@@ -37,14 +37,14 @@ messages! {
         values: Vec<ValueData> [0+],
     }
 
-    /// One part of an entity.
+    /// One component of a quota entity, such as a user or a client ID.
     struct EntityData {
         entity_type: Str [0+],
-        /// Null is the default.
+        /// The entity name, or null for the default entity.
         entity_name: Option<Str> [0+],
     }
 
-    /// One quota.
+    /// A quota key and its value.
     struct ValueData {
         key: Str [0+],
         value: Float64 [0+],

@@ -1,4 +1,4 @@
-//! `DescribeCluster` (key 60): brokers and controller (KIP-700).
+//! `DescribeCluster` (key 60): describes the brokers and the controller (KIP-700).
 
 use super::types::Str;
 
@@ -6,19 +6,20 @@ messages! {
     api DescribeCluster: DescribeClusterRequest -> DescribeClusterResponse, versions 0-2;
     flexible 0+;
 
-    /// What to tell beyond the brokers.
+    /// The `DescribeCluster` request.
     struct DescribeClusterRequest {
         include_cluster_authorized_operations: bool [0+],
-        /// 1: brokers; 2: controllers.
+        /// The endpoints to describe: 1 for brokers, 2 for controllers.
         endpoint_type: i8 [1+] = 1,
         include_fenced_brokers: bool [2+],
-        /// Corelane's own: also tell connections of clients, from 0 or from the `connections_next` of the answer before.
+        /// Corelane extension: also lists client connections. Pass 0 for the first page, or the
+        /// `connections_next` of the previous response.
         connections_from: i64 [0+ tag 10000] = -1,
     }
 
-    /// The cluster.
+    /// The `DescribeCluster` response.
     struct DescribeClusterResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
@@ -26,29 +27,29 @@ messages! {
         cluster_id: Str [0+],
         controller_id: i32 [0+] = -1,
         brokers: Vec<DescribeClusterBroker> [0+],
-        /// Bit field; `i32::MIN` when not asked for.
+        /// A bit field of the authorized operations, or `i32::MIN` if not requested.
         cluster_authorized_operations: i32 [0+] = i32::MIN,
-        /// Corelane's own, if they were asked for: some of this broker,
+        /// Corelane extension: one page of this broker's client connections, if requested.
         connections: Vec<DescribedConnection> [0+ tag 10000],
-        /// and where more are; -1 if nowhere.
+        /// Corelane extension: the cursor for the next page of connections, or -1 if there is none.
         connections_next: i64 [0+ tag 10001] = -1,
     }
 
-    /// One connection of a client.
+    /// The description of one client connection.
     struct DescribedConnection {
         address: Str [0+],
         listener: Str [0+],
-        /// Empty until it has logged in.
+        /// The user name, which is empty until the client has authenticated.
         user: Str [0+],
-        /// The beginning of the first that it has named.
+        /// A prefix of the first client ID that the connection has sent.
         client_id: Str [0+],
         age_ms: i64 [0+],
         idle_ms: i64 [0+],
-        /// Both ways.
-        moved_bytes: i64 [0+],
+        /// The total bytes received and sent.
+        transferred_bytes: i64 [0+],
     }
 
-    /// One broker.
+    /// The description of one broker.
     struct DescribeClusterBroker {
         broker_id: i32 [0+],
         host: Str [0+],

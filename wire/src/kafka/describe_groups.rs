@@ -1,4 +1,4 @@
-//! `DescribeGroups` (key 15): classic groups and their members.
+//! `DescribeGroups` (key 15): describes classic groups and their members.
 
 use bytes::Bytes;
 
@@ -8,20 +8,20 @@ messages! {
     api DescribeGroups: DescribeGroupsRequest -> DescribeGroupsResponse, versions 0-6;
     flexible 5+;
 
-    /// Groups to describe.
+    /// The `DescribeGroups` request, which lists the groups to describe.
     struct DescribeGroupsRequest {
         groups: Vec<Str> [0+],
         include_authorized_operations: bool [3+],
     }
 
-    /// The groups.
+    /// The `DescribeGroups` response, with a description of each group.
     struct DescribeGroupsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [1+ ignorable],
         groups: Vec<DescribedGroup> [0+],
     }
 
-    /// A group or why it cannot be described.
+    /// The description of one group, or an error.
     struct DescribedGroup {
         error_code: i16 [0+],
         error_message: Option<Str> [6+],
@@ -30,11 +30,11 @@ messages! {
         protocol_type: Str [0+],
         protocol_data: Str [0+],
         members: Vec<DescribedGroupMember> [0+],
-        /// Bit field; `i32::MIN` when not asked for.
+        /// A bit field of the authorized operations, or `i32::MIN` if not requested.
         authorized_operations: i32 [3+] = i32::MIN,
     }
 
-    /// One member.
+    /// The description of one group member.
     struct DescribedGroupMember {
         member_id: Str [0+],
         group_instance_id: Option<Str> [4+ ignorable],

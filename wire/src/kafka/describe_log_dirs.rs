@@ -1,4 +1,4 @@
-//! `DescribeLogDirs` (key 35): bytes on disk by directory and partition (KIP-113).
+//! `DescribeLogDirs` (key 35): reports disk usage by log directory and partition (KIP-113).
 
 use super::types::Str;
 
@@ -6,27 +6,27 @@ messages! {
     api DescribeLogDirs: DescribeLogDirsRequest -> DescribeLogDirsResponse, versions 1-5;
     flexible 2+;
 
-    /// Partitions to look at.
+    /// The `DescribeLogDirs` request.
     struct DescribeLogDirsRequest {
-        /// Null: all of them.
+        /// The partitions to describe, or null for all.
         topics: Option<Vec<DescribableLogDirTopic>> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The requested partitions of one topic.
     struct DescribableLogDirTopic {
         topic: Str [0+],
         partitions: Vec<i32> [0+],
     }
 
-    /// The directories.
+    /// The `DescribeLogDirs` response.
     struct DescribeLogDirsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [3+ ignorable],
         results: Vec<DescribeLogDirsResult> [0+],
     }
 
-    /// One directory.
+    /// The description of one log directory.
     struct DescribeLogDirsResult {
         error_code: i16 [0+],
         log_dir: Str [0+],
@@ -36,13 +36,13 @@ messages! {
         is_cordoned: bool [5+ ignorable],
     }
 
-    /// Partitions of one topic.
+    /// The partitions of one topic in a log directory.
     struct DescribeLogDirsTopic {
         name: Str [0+],
         partitions: Vec<DescribeLogDirsPartition> [0+],
     }
 
-    /// One partition's bytes.
+    /// The disk usage of one partition.
     struct DescribeLogDirsPartition {
         partition_index: i32 [0+],
         partition_size: i64 [0+],

@@ -1,4 +1,4 @@
-//! `DescribeProducers` (key 61): the idempotent producers that partitions remember (KIP-664).
+//! `DescribeProducers` (key 61): describes the active producers of partitions (KIP-664).
 
 use super::types::Str;
 
@@ -6,25 +6,25 @@ messages! {
     api DescribeProducers: DescribeProducersRequest -> DescribeProducersResponse, versions 0-0;
     flexible 0+;
 
-    /// Partitions to look at.
+    /// The `DescribeProducers` request.
     struct DescribeProducersRequest {
         topics: Vec<TopicRequest> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The requested partitions of one topic.
     struct TopicRequest {
         name: Str [0+],
         partition_indexes: Vec<i32> [0+],
     }
 
-    /// Their producers.
+    /// The `DescribeProducers` response.
     struct DescribeProducersResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         topics: Vec<TopicResponse> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The `DescribeProducers` results for one topic.
     struct TopicResponse {
         name: Str [0+],
         partitions: Vec<PartitionResponse> [0+],
@@ -38,14 +38,14 @@ messages! {
         active_producers: Vec<ProducerState> [0+],
     }
 
-    /// What one producer wrote last.
+    /// The state of one producer in a partition.
     struct ProducerState {
         producer_id: i64 [0+],
         producer_epoch: i32 [0+],
         last_sequence: i32 [0+] = -1,
         last_timestamp: i64 [0+] = -1,
         coordinator_epoch: i32 [0+],
-        /// -1 outside of a transaction.
+        /// The first offset of the open transaction, or -1 if there is none.
         current_txn_start_offset: i64 [0+] = -1,
     }
 }

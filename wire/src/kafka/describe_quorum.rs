@@ -1,4 +1,5 @@
-//! `DescribeQuorum` (key 55): who keeps the metadata, and how far each is (KIP-595, KIP-836, KIP-853).
+//! `DescribeQuorum` (key 55): describes the metadata quorum and the progress of its members (KIP-595,
+//! KIP-836, KIP-853).
 
 use super::types::{Str, Uuid};
 
@@ -6,23 +7,23 @@ messages! {
     api DescribeQuorum: DescribeQuorumRequest -> DescribeQuorumResponse, versions 0-2;
     flexible 0+;
 
-    /// The log of metadata, named as a partition.
+    /// The `DescribeQuorum` request, which names the metadata log as a topic partition.
     struct DescribeQuorumRequest {
         topics: Vec<QuorumTopic> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The requested partitions of one topic.
     struct QuorumTopic {
         topic_name: Str [0+],
         partitions: Vec<QuorumPartition> [0+],
     }
 
-    /// One partition.
+    /// A requested partition.
     struct QuorumPartition {
         partition_index: i32 [0+],
     }
 
-    /// The quorum.
+    /// The `DescribeQuorum` response.
     struct DescribeQuorumResponse {
         error_code: i16 [0+],
         error_message: Option<Str> [2+ ignorable],
@@ -30,13 +31,13 @@ messages! {
         nodes: Vec<Node> [2+ ignorable],
     }
 
-    /// Partitions of one topic.
+    /// The `DescribeQuorum` results for one topic.
     struct QuorumTopicResult {
         topic_name: Str [0+],
         partitions: Vec<QuorumPartitionResult> [0+],
     }
 
-    /// The quorum of one log.
+    /// The state of the quorum for one log.
     struct QuorumPartitionResult {
         partition_index: i32 [0+],
         error_code: i16 [0+],
@@ -46,38 +47,39 @@ messages! {
         high_watermark: i64 [0+],
         current_voters: Vec<ReplicaState> [0+],
         observers: Vec<ReplicaState> [0+],
-        /// Corelane's own; 0 of a node that is alone.
+        /// Corelane extension: the cluster version, or 0 on a standalone node.
         cluster_version: i16 [0+ tag 10000],
     }
 
-    /// How far one node is.
+    /// The replication progress of one voter or observer. Kafka's tools skip the Corelane extensions.
     struct ReplicaState {
         replica_id: i32 [0+],
         replica_directory_id: Uuid [2+],
         log_end_offset: i64 [0+],
         last_fetch_timestamp: i64 [1+ ignorable] = -1,
         last_caught_up_timestamp: i64 [1+ ignorable] = -1,
-        /// Corelane's own, as are the next ones; Kafka's tools skip them. It is being removed.
+        /// Corelane extension: whether the node is being decommissioned.
         is_leaving: bool [0+ tag 10000],
-        /// Its disk was given up, and no other has come.
-        lacks_disk: bool [0+ tag 10001],
-        /// Where the other nodes call it, be it up or not.
+        /// Corelane extension: whether the node's disk was declared lost and has not been replaced.
+        is_disk_lost: bool [0+ tag 10001],
+        /// Corelane extension: the node's inter-node address, even if it is down.
         address: Str [0+ tag 10002],
-        /// The newest version of a cluster that it knows; 0 if it is not reached.
-        knows: i16 [0+ tag 10003],
-        /// It gets no replicas.
-        only_votes: bool [0+ tag 10004],
-        /// Each of its shards is a broker, and its number here is that of the first.
+        /// Corelane extension: the highest cluster version that the node supports, or 0 if it is unreachable.
+        max_cluster_version: i16 [0+ tag 10003],
+        /// Corelane extension: whether the node only votes and hosts no replicas.
+        is_voter_only: bool [0+ tag 10004],
+        /// Corelane extension: whether each shard is its own broker. `replica_id` is then the broker ID of
+        /// the first shard.
         is_direct: bool [0+ tag 10005],
     }
 
-    /// Where one node is reached.
+    /// The endpoints of one node.
     struct Node {
         node_id: i32 [2+],
         listeners: Vec<Listener> [2+],
     }
 
-    /// One of its addresses.
+    /// One endpoint of a node.
     struct Listener {
         name: Str [2+],
         host: Str [2+],

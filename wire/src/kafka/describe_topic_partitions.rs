@@ -1,4 +1,4 @@
-//! `DescribeTopicPartitions` (key 75): topics in pages (KIP-966).
+//! `DescribeTopicPartitions` (key 75): describes topics with pagination (KIP-966).
 
 use super::types::{Str, Uuid};
 
@@ -6,33 +6,33 @@ messages! {
     api DescribeTopicPartitions: DescribeTopicPartitionsRequest -> DescribeTopicPartitionsResponse, versions 0-0;
     flexible 0+;
 
-    /// Topics to describe; all when empty.
+    /// The `DescribeTopicPartitions` request. An empty topic list means all topics.
     struct DescribeTopicPartitionsRequest {
         topics: Vec<TopicRequest> [0+],
         response_partition_limit: i32 [0+] = 2000,
         cursor: Option<Cursor> [0+],
     }
 
-    /// One topic.
+    /// A topic to describe.
     struct TopicRequest {
         name: Str [0+],
     }
 
-    /// The partition at which the next page begins.
+    /// The topic and partition at which a page starts.
     struct Cursor {
         topic_name: Str [0+],
         partition_index: i32 [0+],
     }
 
-    /// One page.
+    /// The `DescribeTopicPartitions` response, which holds one page.
     struct DescribeTopicPartitionsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         topics: Vec<DescribeTopicPartitionsResponseTopic> [0+],
         next_cursor: Option<Cursor> [0+],
     }
 
-    /// A topic or why it cannot be described.
+    /// The description of one topic, or an error.
     struct DescribeTopicPartitionsResponseTopic {
         error_code: i16 [0+],
         name: Option<Str> [0+],
@@ -42,7 +42,7 @@ messages! {
         topic_authorized_operations: i32 [0+] = i32::MIN,
     }
 
-    /// A partition, its leader and its replicas.
+    /// The leader and replicas of one partition.
     struct DescribeTopicPartitionsResponsePartition {
         error_code: i16 [0+],
         partition_index: i32 [0+],

@@ -1,4 +1,4 @@
-//! `DescribeTransactions` (key 65): the state of transactions, by id (KIP-664).
+//! `DescribeTransactions` (key 65): describes transactions by transactional ID (KIP-664).
 
 use super::types::Str;
 
@@ -6,19 +6,19 @@ messages! {
     api DescribeTransactions: DescribeTransactionsRequest -> DescribeTransactionsResponse, versions 0-0;
     flexible 0+;
 
-    /// Ids to look at.
+    /// The `DescribeTransactions` request.
     struct DescribeTransactionsRequest {
         transactional_ids: Vec<Str> [0+],
     }
 
-    /// The state of each.
+    /// The `DescribeTransactions` response.
     struct DescribeTransactionsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         transaction_states: Vec<TransactionState> [0+],
     }
 
-    /// The state of one.
+    /// The state of one transaction.
     struct TransactionState {
         error_code: i16 [0+],
         transactional_id: Str [0+],
@@ -30,7 +30,7 @@ messages! {
         topics: Vec<TopicData> [0+],
     }
 
-    /// Partitions of one topic that it has written to.
+    /// The partitions of one topic that belong to the transaction.
     struct TopicData {
         topic: Str [0+],
         partitions: Vec<i32> [0+],

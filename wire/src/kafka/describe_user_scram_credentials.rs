@@ -1,4 +1,4 @@
-//! `DescribeUserScramCredentials` (key 50): which users have passwords, of which kind (KIP-554).
+//! `DescribeUserScramCredentials` (key 50): lists the SCRAM mechanisms configured for users (KIP-554).
 
 use super::types::Str;
 
@@ -6,27 +6,27 @@ messages! {
     api DescribeUserScramCredentials: DescribeUserScramCredentialsRequest -> DescribeUserScramCredentialsResponse, versions 0-0;
     flexible 0+;
 
-    /// Users to look at.
+    /// The `DescribeUserScramCredentials` request.
     struct DescribeUserScramCredentialsRequest {
-        /// Null or empty: all of them.
+        /// The users to describe. Null or empty means all users.
         users: Option<Vec<UserName>> [0+],
     }
 
-    /// One user.
+    /// A user to describe.
     struct UserName {
         name: Str [0+],
     }
 
-    /// What each has.
+    /// The `DescribeUserScramCredentials` response.
     struct DescribeUserScramCredentialsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
         results: Vec<DescribeUserScramCredentialsResult> [0+],
     }
 
-    /// What one user has.
+    /// The credentials of one user.
     struct DescribeUserScramCredentialsResult {
         user: Str [0+],
         error_code: i16 [0+],
@@ -34,7 +34,7 @@ messages! {
         credential_infos: Vec<CredentialInfo> [0+],
     }
 
-    /// One password.
+    /// The mechanism and iteration count of one credential.
     struct CredentialInfo {
         mechanism: i8 [0+],
         iterations: i32 [0+],

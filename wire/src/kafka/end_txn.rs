@@ -1,5 +1,6 @@
-//! `EndTxn` (key 26): commits or aborts a transaction (KIP-98). From version 5 the broker gives a new epoch for the next one
-//! (KIP-890).
+//! `EndTxn` (key 26): commits or aborts a transaction (KIP-98).
+//!
+//! From version 5, the broker returns a new producer epoch for the next transaction (KIP-890).
 
 use super::types::Str;
 
@@ -7,18 +8,18 @@ messages! {
     api EndTxn: EndTxnRequest -> EndTxnResponse, versions 0-5;
     flexible 3+;
 
-    /// Which transaction, and how it ends.
+    /// The `EndTxn` request.
     struct EndTxnRequest {
         transactional_id: Str [0+],
         producer_id: i64 [0+],
         producer_epoch: i16 [0+],
-        /// False: aborted.
+        /// `true` to commit the transaction, `false` to abort it.
         committed: bool [0+],
     }
 
-    /// Whether it has ended.
+    /// The `EndTxn` response.
     struct EndTxnResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         producer_id: i64 [5+ ignorable] = -1,

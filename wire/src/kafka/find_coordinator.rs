@@ -1,4 +1,5 @@
-//! `FindCoordinator` (key 10): which broker holds a group or a transactional id. Several keys from version 4 (KIP-699).
+//! `FindCoordinator` (key 10): finds the coordinator of a group or transactional ID. Version 4 adds batching
+//! (KIP-699).
 
 use super::types::Str;
 
@@ -6,17 +7,17 @@ messages! {
     api FindCoordinator: FindCoordinatorRequest -> FindCoordinatorResponse, versions 0-6;
     flexible 3+;
 
-    /// Keys to look up.
+    /// The `FindCoordinator` request, which lists the keys to look up.
     struct FindCoordinatorRequest {
         key: Str [0-3],
-        /// 0: group; 1: transactional id; 2: share group.
+        /// The key type: 0 for a group, 1 for a transactional ID, 2 for a share group.
         key_type: i8 [1+],
         coordinator_keys: Vec<Str> [4+],
     }
 
-    /// One coordinator to version 3, many from version 4.
+    /// The `FindCoordinator` response, with one coordinator up to version 3 and a list from version 4.
     struct FindCoordinatorResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [1+ ignorable],
         error_code: i16 [0-3],
         error_message: Option<Str> [1-3 ignorable],

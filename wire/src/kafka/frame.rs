@@ -1,4 +1,4 @@
-//! Frames: a length of four bytes, then a header, then a message.
+//! Framing. A frame is a four-byte length followed by a header and a message.
 
 use std::fmt;
 
@@ -6,27 +6,27 @@ use bytes::Bytes;
 
 use super::api_key::ApiKey;
 use super::header::{RequestHeader, ResponseHeader};
-use super::message::{Message, Pace, Request};
+use super::message::{Message, Pacer, Request};
 use super::types::Str;
 use super::writer::{Encoded, Writer};
 
-/// Bytes of the length before a frame.
+/// The size of a frame's length prefix.
 pub const LENGTH_BYTES: usize = 4;
 
-/// Room made for a frame whose size is not known beforehand.
+/// The initial buffer capacity for a frame of unknown size.
 const FRAME_CAPACITY: usize = 512;
 
-/// A length that no frame may have; the connection is to be closed.
+/// An invalid frame length. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// Zero or negative.
+    /// The length is zero or negative.
     NotPositive(i32),
-    /// Above the cap (`socket.request.max.bytes`).
+    /// The length exceeds the limit (`socket.request.max.bytes`).
     TooLong {
-        /// The announced length in bytes.
+        /// The declared length in bytes.
         len: usize,
-        /// The cap in bytes.
-        cap: usize,
+        /// The limit in bytes.
+        limit: usize,
     },
 }
 
@@ -34,44 +34,44 @@ impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotPositive(len) => write!(f, "frame length {len} is not positive"),
-            Self::TooLong { len, cap } => write!(f, "frame of {len} bytes is above the cap of {cap}"),
+            Self::TooLong { len, limit } => write!(f, "frame of {len} bytes exceeds the limit of {limit}"),
         }
     }
 }
 
 impl std::error::Error for FrameError {}
 
-/// The length of the frame that follows its `prefix`, at most `cap` bytes.
-pub fn body_len(prefix: [u8; LENGTH_BYTES], cap: usize) -> Result<usize, FrameError> {
-    let announced = i32::from_be_bytes(prefix);
-    match usize::try_from(announced) {
-        Err(_) | Ok(0) => Err(FrameError::NotPositive(announced)),
-        Ok(len) if len > cap => Err(FrameError::TooLong { len, cap }),
+/// Parses a length prefix and checks that the length is between 1 and `limit`.
+pub fn body_len(prefix: [u8; LENGTH_BYTES], limit: usize) -> Result<usize, FrameError> {
+    let declared = i32::from_be_bytes(prefix);
+    match usize::try_from(declared) {
+        Err(_) | Ok(0) => Err(FrameError::NotPositive(declared)),
+        Ok(len) if len > limit => Err(FrameError::TooLong { len, limit }),
         Ok(len) => Ok(len),
     }
 }
 
-/// A whole frame, length first, around what `write` puts.
+/// Returns a length-prefixed frame with the contents that `write` produces.
 fn frame(write: impl FnOnce(&mut Writer)) -> Encoded {
-    let mut w = begin();
+    let mut w = start_frame();
     write(&mut w);
-    end(w)
+    finish_frame(w)
 }
 
-fn begin() -> Writer {
+fn start_frame() -> Writer {
     let mut w = Writer::with_capacity(FRAME_CAPACITY);
     w.put_i32(0);
     w
 }
 
-fn end(mut w: Writer) -> Encoded {
+fn finish_frame(mut w: Writer) -> Encoded {
     let len = w.len() - LENGTH_BYTES;
-    debug_assert!(i32::try_from(len).is_ok(), "a frame that no peer can read");
+    debug_assert!(i32::try_from(len).is_ok(), "frame length exceeds i32::MAX");
     w.set_i32(0, len as i32);
     w.finish()
 }
 
-/// The frame of a response to a request of `key` in `version`.
+/// Encodes the response frame for a request with the given API key and version.
 pub fn response(key: ApiKey, version: i16, correlation_id: i32, body: &impl Message) -> Encoded {
     frame(|w| {
         ResponseHeader { correlation_id }.encode(w, key, version);
@@ -79,42 +79,44 @@ pub fn response(key: ApiKey, version: i16, correlation_id: i32, body: &impl Mess
     })
 }
 
-/// [`response`] with pauses between the elements of long arrays.
+/// Like [`response`], but yields between the elements of long arrays.
 pub async fn response_paced(
     key: ApiKey,
     version: i16,
     correlation_id: i32,
     body: &impl Message,
-    pace: &mut impl Pace,
+    pace: &mut impl Pacer,
 ) -> Encoded {
-    let mut w = begin();
+    let mut w = start_frame();
     ResponseHeader { correlation_id }.encode(&mut w, key, version);
     body.encode_paced(&mut w, version, pace).await;
-    end(w)
+    finish_frame(w)
 }
 
-/// What stands before and behind the elements of an array that is the last field of a response, so that they can be made while the
-/// frame is sent. `fields` puts those before the array; `bytes` is what its `count` elements take.
-pub fn response_around(
+/// Encodes the prefix and suffix of a response whose last field is an array, so that the elements can be
+/// generated while the frame is sent.
+///
+/// `fields` writes the fields before the array. `bytes` is the total encoded size of its `count` elements.
+pub fn response_prefix_and_suffix(
     (key, version): (ApiKey, i16),
     correlation_id: i32,
     fields: impl FnOnce(&mut Writer),
     (count, bytes): (usize, usize),
 ) -> (Bytes, Bytes) {
     let is_flexible = key.is_flexible(version);
-    let mut w = begin();
+    let mut w = start_frame();
     ResponseHeader { correlation_id }.encode(&mut w, key, version);
     fields(&mut w);
     w.put_bytes_len(Some(count), is_flexible);
-    // No tagged fields.
-    let end = Bytes::from_static(if is_flexible { &[0] } else { &[] });
-    let len = w.len() - LENGTH_BYTES + bytes + end.len();
-    debug_assert!(i32::try_from(len).is_ok(), "a frame that no peer can read");
+    // A flexible response ends with an empty tagged field section.
+    let suffix = Bytes::from_static(if is_flexible { &[0] } else { &[] });
+    let len = w.len() - LENGTH_BYTES + bytes + suffix.len();
+    debug_assert!(i32::try_from(len).is_ok(), "frame length exceeds i32::MAX");
     w.set_i32(0, len as i32);
-    (w.finish().head, end)
+    (w.finish().head, suffix)
 }
 
-/// The frame of a request in `version`.
+/// Encodes a request frame in `version`.
 pub fn request<R: Request>(version: i16, correlation_id: i32, client_id: Option<&Str>, body: &R) -> Encoded {
     frame(|w| {
         RequestHeader {
@@ -137,17 +139,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_that_are_not_positive_or_above_the_cap_are_errors() {
+    fn non_positive_and_oversized_lengths_are_rejected() {
         assert_eq!(body_len([0, 0, 0, 0], 10), Err(FrameError::NotPositive(0)));
         assert_eq!(body_len([0xff; 4], 10), Err(FrameError::NotPositive(-1)));
         assert_eq!(body_len([0x80, 0, 0, 0], usize::MAX), Err(FrameError::NotPositive(i32::MIN)));
-        assert_eq!(body_len([0, 0, 0, 11], 10), Err(FrameError::TooLong { len: 11, cap: 10 }));
+        assert_eq!(body_len([0, 0, 0, 11], 10), Err(FrameError::TooLong { len: 11, limit: 10 }));
         assert_eq!(body_len([0, 0, 0, 10], 10), Ok(10));
     }
 
     #[test]
-    fn an_unsupported_api_versions_request_gets_the_bytes_that_a_real_broker_sends() {
-        let refusal = ApiVersionsResponse {
+    fn unsupported_api_versions_response_matches_kafka() {
+        let body = ApiVersionsResponse {
             error_code: 35,
             api_keys: vec![super::super::api_versions::ApiVersion {
                 api_key: 18,
@@ -156,12 +158,12 @@ mod tests {
             }],
             ..Default::default()
         };
-        let frame = response(ApiKey::ApiVersions, 0, 7, &refusal).into_contiguous();
+        let frame = response(ApiKey::ApiVersions, 0, 7, &body).into_contiguous();
         assert_eq!(&frame[..], b"\0\0\0\x10\0\0\0\x07\0\x23\0\0\0\x01\0\x12\0\0\0\x04");
     }
 
     #[test]
-    fn a_request_is_its_length_its_header_and_its_body() {
+    fn request_frame_has_length_header_and_body() {
         let body =
             ApiVersionsRequest { client_software_name: "x".into(), client_software_version: "1".into() };
         let frame = request(3, 1, Some(&"c".into()), &body).into_contiguous();
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_whose_elements_are_made_one_by_one_is_the_same() {
+    fn streamed_response_matches_regular_encoding() {
         let topics = vec![CreatableTopicResult { name: "a".into(), ..Default::default() }; 200];
         for version in [2, 7] {
             let mut elements = Writer::new();
@@ -178,15 +180,16 @@ mod tests {
             }
             let elements = elements.finish().into_contiguous();
             let sizes = (topics.len(), elements.len());
-            let (begin, end) = response_around((ApiKey::CreateTopics, version), 7, |w| w.put_i32(5), sizes);
+            let (prefix, suffix) =
+                response_prefix_and_suffix((ApiKey::CreateTopics, version), 7, |w| w.put_i32(5), sizes);
             let body = CreateTopicsResponse { throttle_time_ms: 5, topics: topics.clone() };
             let whole = response(ApiKey::CreateTopics, version, 7, &body).into_contiguous();
-            assert_eq!([begin, elements, end].concat(), whole);
+            assert_eq!([prefix, elements, suffix].concat(), whole);
         }
     }
 
     #[test]
-    fn records_are_woven_in_where_they_belong() {
+    fn records_are_inserted_at_their_positions() {
         let partition =
             |partition_index, records| PartitionData { partition_index, records, ..Default::default() };
         let body = FetchResponse {
@@ -203,12 +206,12 @@ mod tests {
         };
         let encoded = response(ApiKey::Fetch, 12, 1, &body);
         assert_eq!(encoded.inserts.len(), 2);
-        let announced = i32::from_be_bytes(encoded.head[..4].try_into().unwrap());
-        assert_eq!(announced as usize, encoded.len() - 4);
+        let declared = i32::from_be_bytes(encoded.head[..4].try_into().unwrap());
+        assert_eq!(declared as usize, encoded.len() - 4);
         let parts: Vec<_> = encoded.parts().collect();
         assert_eq!(parts[1].as_deref().unwrap(), b"ab");
         assert_eq!(parts[2].as_deref().unwrap(), b"cd");
         assert_eq!(parts[4], Err((5, 9)));
-        assert_eq!(parts[0].as_ref().unwrap().last(), Some(&5), "the compact length comes just before");
+        assert_eq!(parts[0].as_ref().unwrap().last(), Some(&5), "the compact length precedes the records");
     }
 }

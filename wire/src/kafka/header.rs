@@ -1,35 +1,36 @@
 //! Request and response headers.
 //!
-//! The request header's version follows from the API key and version in its own first four bytes. Its client id keeps the
-//! old string form even where the header has tagged fields, so that a broker can read it for any version of a key it knows.
+//! The API key and version in a request header's first four bytes determine the header version. The client ID
+//! always uses the non-compact string encoding, so a broker can read it for any version of a known API.
 
 use super::api_key::ApiKey;
-use super::message::{Field, Form, Nullable};
+use super::message::{Field, Nullable, WireFormat};
 use super::reader::{DecodeError, Reader};
 use super::types::Str;
 use super::writer::Writer;
 
-/// What precedes every request.
+/// The header of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestHeader {
     /// The API key, as sent.
     pub api_key: i16,
-    /// The API's version, as sent: possibly one that nobody speaks.
+    /// The API version as sent, which may be unsupported.
     pub api_version: i16,
-    /// Comes back in the response.
+    /// An ID that the response echoes.
     pub correlation_id: i32,
-    /// The client's name for itself; not an identity.
+    /// The client ID, which the client chooses freely. It is not authenticated.
     pub client_id: Option<Str>,
 }
 
-/// Strings of headers never have the compact form.
-const HEADER_FORM: Form = Form { version: 0, flexible: false };
+/// Header strings never use the compact encoding.
+const HEADER_FORM: WireFormat = WireFormat { version: 0, flexible: false };
 
 impl RequestHeader {
-    /// Reads a header; the reader is left at the body.
+    /// Decodes a header and leaves the reader at the body.
     ///
-    /// A key that is unknown is an error, because nothing tells where its body begins: Kafka closes the connection.
-    /// An unknown version of a known key is not: the broker answers `UNSUPPORTED_VERSION`.
+    /// An unknown API key is an error, because the start of the body cannot be determined; Kafka closes the
+    /// connection. An unknown version of a known key is not an error, and the broker responds with
+    /// `UNSUPPORTED_VERSION`.
     pub fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let api_key = r.i16()?;
         let api_version = r.i16()?;
@@ -42,7 +43,8 @@ impl RequestHeader {
         Ok(Self { api_key, api_version, correlation_id, client_id })
     }
 
-    /// Writes the header in the version that its key and version ask for (version 1 for an unknown key).
+    /// Encodes the header in the version that its API key and version require, or in version 1 for an unknown
+    /// key.
     pub fn encode(&self, w: &mut Writer) {
         w.put_i16(self.api_key);
         w.put_i16(self.api_version);
@@ -54,15 +56,15 @@ impl RequestHeader {
     }
 }
 
-/// What precedes every response.
+/// The header of a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResponseHeader {
-    /// That of the request.
+    /// The correlation ID of the request.
     pub correlation_id: i32,
 }
 
 impl ResponseHeader {
-    /// Reads the header of a response to `key` in `version`; the reader is left at the body.
+    /// Decodes the response header for `key` and `version`, and leaves the reader at the body.
     pub fn decode(r: &mut Reader, key: ApiKey, version: i16) -> Result<Self, DecodeError> {
         let correlation_id = r.i32()?;
         if key.response_header_version(version) >= 1 {
@@ -71,7 +73,7 @@ impl ResponseHeader {
         Ok(Self { correlation_id })
     }
 
-    /// Writes the header of a response to `key` in `version`.
+    /// Encodes the response header for `key` and `version`.
     pub fn encode(self, w: &mut Writer, key: ApiKey, version: i16) {
         w.put_i32(self.correlation_id);
         if key.response_header_version(version) >= 1 {
@@ -88,38 +90,38 @@ mod tests {
 
     fn decode(bytes: &'static [u8]) -> Result<(RequestHeader, usize), DecodeError> {
         let mut r = Reader::new(Bytes::from_static(bytes));
-        RequestHeader::decode(&mut r).map(|header| (header, r.left()))
+        RequestHeader::decode(&mut r).map(|header| (header, r.remaining()))
     }
 
     #[test]
-    fn a_flexible_header_keeps_the_old_client_id_and_ends_after_its_tags() {
-        let (header, left) = decode(b"\0\x12\0\x03\0\0\0\x07\0\x02ab\x01\x05\x01zBODY").unwrap();
+    fn flexible_header_has_non_compact_client_id_and_tags() {
+        let (header, remaining) = decode(b"\0\x12\0\x03\0\0\0\x07\0\x02ab\x01\x05\x01zBODY").unwrap();
         assert_eq!(header.client_id.as_deref(), Some("ab"));
         assert_eq!((header.api_key, header.api_version, header.correlation_id), (18, 3, 7));
-        assert_eq!(left, 4);
+        assert_eq!(remaining, 4);
     }
 
     #[test]
-    fn a_header_of_nothing_but_tags_is_refused_before_it_takes_long() {
+    fn header_with_too_many_tags_is_rejected_early() {
         let mut frame = b"\0\x12\0\x03\0\0\0\x07\xff\xff".to_vec();
-        frame.extend([0x80, 0x80, 0x80, 0x08]); // 16,777,216 of them
+        frame.extend([0x80, 0x80, 0x80, 0x08]); // 16,777,216 tagged fields
         frame.resize(frame.len() + (32 << 20), 0);
         let mut r = Reader::with_heap(Bytes::from(frame), 4 << 20);
         assert_eq!(RequestHeader::decode(&mut r), Err(DecodeError::Heap));
-        assert!(r.left() > 31 << 20);
+        assert!(r.remaining() > 31 << 20);
     }
 
     #[test]
-    fn an_inflexible_header_has_no_tags_and_may_have_a_null_client_id() {
-        let (header, left) = decode(b"\0\x12\0\x02\0\0\0\x07\xff\xff\x01").unwrap();
+    fn non_flexible_header_has_no_tags_and_nullable_client_id() {
+        let (header, remaining) = decode(b"\0\x12\0\x02\0\0\0\x07\xff\xff\x01").unwrap();
         assert_eq!(header.client_id, None);
-        assert_eq!(left, 1);
+        assert_eq!(remaining, 1);
     }
 
     #[test]
-    fn a_version_that_nobody_speaks_is_still_read() {
-        let (header, left) = decode(b"\0\x12\x7f\xff\0\0\0\x07\xff\xff\0").unwrap();
-        assert_eq!((header.api_version, left), (i16::MAX, 0));
+    fn header_with_unsupported_version_is_decoded() {
+        let (header, remaining) = decode(b"\0\x12\x7f\xff\0\0\0\x07\xff\xff\0").unwrap();
+        assert_eq!((header.api_version, remaining), (i16::MAX, 0));
     }
 
     #[test]
@@ -140,7 +142,7 @@ mod tests {
             header.encode(&mut w);
             let mut r = Reader::new(w.finish().head);
             assert_eq!(RequestHeader::decode(&mut r), Ok(header));
-            assert_eq!(r.left(), 0);
+            assert_eq!(r.remaining(), 0);
         }
     }
 }

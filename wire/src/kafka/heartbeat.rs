@@ -1,4 +1,4 @@
-//! `Heartbeat` (key 12): a member of a classic group is alive.
+//! `Heartbeat` (key 12): keeps a member of a classic group alive.
 
 use super::types::Str;
 
@@ -6,7 +6,7 @@ messages! {
     api Heartbeat: HeartbeatRequest -> HeartbeatResponse, versions 0-4;
     flexible 4+;
 
-    /// The member and the generation it believes in.
+    /// The `Heartbeat` request, with the member ID and its generation.
     struct HeartbeatRequest {
         group_id: Str [0+],
         generation_id: i32 [0+],
@@ -14,9 +14,9 @@ messages! {
         group_instance_id: Option<Str> [3+],
     }
 
-    /// Whether it still belongs there.
+    /// The `Heartbeat` response.
     struct HeartbeatResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [1+ ignorable],
         error_code: i16 [0+],
     }

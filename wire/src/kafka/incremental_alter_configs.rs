@@ -1,4 +1,4 @@
-//! `IncrementalAlterConfigs` (key 44): change single configurations (KIP-339).
+//! `IncrementalAlterConfigs` (key 44): changes individual configs (KIP-339).
 
 use super::types::Str;
 
@@ -6,35 +6,35 @@ messages! {
     api IncrementalAlterConfigs: IncrementalAlterConfigsRequest -> IncrementalAlterConfigsResponse, versions 0-1;
     flexible 1+;
 
-    /// Resources to change.
+    /// The `IncrementalAlterConfigs` request, which lists the resources to change.
     struct IncrementalAlterConfigsRequest {
         resources: Vec<AlterConfigsResource> [0+],
         validate_only: bool [0+],
     }
 
-    /// One resource to change.
+    /// The config changes for one resource.
     struct AlterConfigsResource {
         resource_type: i8 [0+],
         resource_name: Str [0+],
         configs: Vec<AlterableConfig> [0+],
     }
 
-    /// One configuration to change.
+    /// A change to one config key.
     struct AlterableConfig {
         name: Str [0+],
-        /// 0 set, 1 delete, 2 append to a list, 3 subtract from a list.
+        /// The operation: 0 set, 1 delete, 2 append to a list, 3 subtract from a list.
         config_operation: i8 [0+],
         value: Option<Str> [0+],
     }
 
-    /// The outcome for each resource.
+    /// The `IncrementalAlterConfigs` response, with a result for each resource.
     struct IncrementalAlterConfigsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         responses: Vec<AlterConfigsResourceResponse> [0+],
     }
 
-    /// The outcome for one resource.
+    /// The `IncrementalAlterConfigs` result for one resource.
     struct AlterConfigsResourceResponse {
         error_code: i16 [0+],
         error_message: Option<Str> [0+],

@@ -1,4 +1,6 @@
-//! `InitProducerId` (key 22): an id for an idempotent or transactional producer (KIP-98, KIP-360). Version 6 is unstable and left out.
+//! `InitProducerId` (key 22): allocates an ID for an idempotent or transactional producer (KIP-98, KIP-360).
+//!
+//! Version 6 is unstable and not supported.
 
 use super::types::Str;
 
@@ -6,7 +8,7 @@ messages! {
     api InitProducerId: InitProducerIdRequest -> InitProducerIdResponse, versions 0-5;
     flexible 2+;
 
-    /// Who asks; null `transactional_id` for a producer that is only idempotent.
+    /// The `InitProducerId` request. `transactional_id` is null for a non-transactional producer.
     struct InitProducerIdRequest {
         transactional_id: Option<Str> [0+],
         transaction_timeout_ms: i32 [0+],
@@ -14,9 +16,9 @@ messages! {
         producer_epoch: i16 [3+] = -1,
     }
 
-    /// The id and epoch to produce with.
+    /// The `InitProducerId` response, with the producer ID and epoch.
     struct InitProducerIdResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         producer_id: i64 [0+] = -1,

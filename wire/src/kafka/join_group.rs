@@ -1,4 +1,4 @@
-//! `JoinGroup` (key 11): enter a classic group.
+//! `JoinGroup` (key 11): joins a classic group.
 
 use bytes::Bytes;
 
@@ -8,11 +8,11 @@ messages! {
     api JoinGroup: JoinGroupRequest -> JoinGroupResponse, versions 0-9;
     flexible 6+;
 
-    /// Who joins, and what it speaks.
+    /// The `JoinGroup` request, with the protocols that the member supports.
     struct JoinGroupRequest {
         group_id: Str [0+],
         session_timeout_ms: i32 [0+],
-        /// -1 before version 1: the session timeout.
+        /// The rebalance timeout. It is -1 in version 0, which uses the session timeout instead.
         rebalance_timeout_ms: i32 [1+ ignorable] = -1,
         member_id: Str [0+],
         group_instance_id: Option<Str> [5+],
@@ -21,15 +21,15 @@ messages! {
         reason: Option<Str> [8+ ignorable],
     }
 
-    /// An assignor and what it needs to know of the member; opaque to the broker.
+    /// A supported protocol (assignor) and the member's metadata for it, which is opaque to the broker.
     struct JoinGroupRequestProtocol {
         name: Str [0+],
         metadata: Bytes [0+],
     }
 
-    /// The generation; for the leader also its members.
+    /// The `JoinGroup` response, with the new generation. Only the group leader receives the member list.
     struct JoinGroupResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [2+ ignorable],
         error_code: i16 [0+],
         generation_id: i32 [0+] = -1,
@@ -41,7 +41,7 @@ messages! {
         members: Vec<JoinGroupResponseMember> [0+],
     }
 
-    /// A member, as the leader sees it.
+    /// A member's metadata, as sent to the group leader.
     struct JoinGroupResponseMember {
         member_id: Str [0+],
         group_instance_id: Option<Str> [5+ ignorable],

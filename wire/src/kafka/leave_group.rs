@@ -1,4 +1,4 @@
-//! `LeaveGroup` (key 13): one member leaves; from version 3 several (KIP-345).
+//! `LeaveGroup` (key 13): removes a member from a classic group, or several members from version 3 (KIP-345).
 
 use super::types::Str;
 
@@ -6,29 +6,29 @@ messages! {
     api LeaveGroup: LeaveGroupRequest -> LeaveGroupResponse, versions 0-5;
     flexible 4+;
 
-    /// Who leaves.
+    /// The `LeaveGroup` request.
     struct LeaveGroupRequest {
         group_id: Str [0+],
         member_id: Str [0-2],
         members: Vec<MemberIdentity> [3+],
     }
 
-    /// A member by id or instance id.
+    /// A member, identified by member ID or group instance ID.
     struct MemberIdentity {
         member_id: Str [3+],
         group_instance_id: Option<Str> [3+],
         reason: Option<Str> [5+ ignorable],
     }
 
-    /// The outcome for each member.
+    /// The `LeaveGroup` response, with a result for each member.
     struct LeaveGroupResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [1+ ignorable],
         error_code: i16 [0+],
         members: Vec<MemberResponse> [3+],
     }
 
-    /// The outcome for one member.
+    /// The `LeaveGroup` result for one member.
     struct MemberResponse {
         member_id: Str [3+],
         group_instance_id: Option<Str> [3+],

@@ -1,4 +1,5 @@
-//! `ListConfigResources` (key 74): what has settings; in version 0 only subscriptions of client metrics (KIP-1142).
+//! `ListConfigResources` (key 74): lists the resources that have configs. Version 0 lists only client metrics
+//! subscriptions (KIP-1142).
 
 use super::types::Str;
 
@@ -6,21 +7,21 @@ messages! {
     api ListConfigResources: ListConfigResourcesRequest -> ListConfigResourcesResponse, versions 0-1;
     flexible 0+;
 
-    /// Which kinds.
+    /// The `ListConfigResources` request.
     struct ListConfigResourcesRequest {
-        /// Empty: all of them.
+        /// The resource types to list. Empty means all types.
         resource_types: Vec<i8> [1+],
     }
 
-    /// The resources.
+    /// The `ListConfigResources` response.
     struct ListConfigResourcesResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         config_resources: Vec<ConfigResource> [0+],
     }
 
-    /// One resource.
+    /// A resource that has configs.
     struct ConfigResource {
         resource_name: Str [0+],
         resource_type: i8 [1+ ignorable] = 16,

@@ -1,4 +1,4 @@
-//! `ListPartitionReassignments` (key 46): partitions that are on their way to other replicas (KIP-455).
+//! `ListPartitionReassignments` (key 46): lists the reassignments in progress (KIP-455).
 
 use super::types::Str;
 
@@ -6,35 +6,35 @@ messages! {
     api ListPartitionReassignments: ListPartitionReassignmentsRequest -> ListPartitionReassignmentsResponse, versions 0-0;
     flexible 0+;
 
-    /// Partitions to look at.
+    /// The `ListPartitionReassignments` request.
     struct ListPartitionReassignmentsRequest {
         timeout_ms: i32 [0+] = 60000,
-        /// Null: all of them.
+        /// The partitions to list, or null for all.
         topics: Option<Vec<ListPartitionReassignmentsTopics>> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The requested partitions of one topic.
     struct ListPartitionReassignmentsTopics {
         name: Str [0+],
         partition_indexes: Vec<i32> [0+],
     }
 
-    /// Those that are on their way.
+    /// The `ListPartitionReassignments` response.
     struct ListPartitionReassignmentsResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
         topics: Vec<OngoingTopicReassignment> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The reassignments in progress for one topic.
     struct OngoingTopicReassignment {
         name: Str [0+],
         partitions: Vec<OngoingPartitionReassignment> [0+],
     }
 
-    /// One partition.
+    /// The reassignment in progress for one partition.
     struct OngoingPartitionReassignment {
         partition_index: i32 [0+],
         replicas: Vec<i32> [0+],

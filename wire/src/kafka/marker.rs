@@ -1,4 +1,7 @@
-//! The control batch that ends a transaction in one partition (KIP-98): one record, whose key says how and whose value by which coordinator.
+//! Transaction markers (KIP-98).
+//!
+//! A marker is a control batch that ends a transaction in one partition. Its single record has the result in
+//! its key and the coordinator epoch in its value.
 
 use bytes::Bytes;
 
@@ -7,25 +10,25 @@ use super::compression::Codec;
 use super::record::{ControlRecord, Records};
 use super::record_batch::{Batch, BatchError, BatchHeader, NO_SEQUENCE};
 
-/// How a transaction ends.
+/// The result of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    /// Its records count.
+pub enum TransactionResult {
+    /// The transaction was committed.
     Commit,
-    /// They never will.
+    /// The transaction was aborted.
     Abort,
 }
 
-impl Outcome {
-    /// As requests say it.
+impl TransactionResult {
+    /// Converts the `committed` flag of a request.
     #[must_use]
     pub fn from_wire(committed: bool) -> Self {
         if committed { Self::Commit } else { Self::Abort }
     }
 
-    /// What a batch says; `None` if it is no marker.
+    /// Returns the result recorded in a marker batch, or `None` if the batch is not a marker.
     #[must_use]
-    pub fn of(header: &BatchHeader, bytes: &Bytes) -> Option<Self> {
+    pub fn from_marker(header: &BatchHeader, bytes: &Bytes) -> Option<Self> {
         if !header.attributes.is_control() || bytes.len() != header.size {
             return None;
         }
@@ -37,8 +40,8 @@ impl Outcome {
         }
     }
 
-    /// The marker of a producer in an epoch, 78 bytes with base offset 0.
-    pub fn marker(
+    /// Builds the marker batch for a producer ID and epoch. It is 78 bytes long and has base offset 0.
+    pub fn to_marker(
         self,
         (id, epoch): (i64, i16),
         coordinator_epoch: i32,

@@ -1,13 +1,13 @@
-//! The one macro in which every message is declared, and the traits it implements.
+//! The `messages!` macro, which declares every message, and the traits that it implements.
 //!
-//! A declaration reads like Kafka's schema of the message:
+//! A declaration mirrors Kafka's schema for the message:
 //!
 //! ```text
 //! messages! {
 //!     api Metadata: MetadataRequest -> MetadataResponse, versions 0-13;
 //!     flexible 9+;
 //!
-//!     /// Which topics to describe.
+//!     /// The `Metadata` request.
 //!     struct MetadataRequest {
 //!         topics: Option<Vec<MetadataRequestTopic>> [0+ null 1+],
 //!         allow_auto_topic_creation: bool [4+] = true,
@@ -17,16 +17,20 @@
 //! }
 //! ```
 //!
-//! In brackets: the versions that have the field (`4+`, `8-10`); `null 1+`, the versions in which an [`Option`] may be
-//! null, when those are not all of them; `tag 0`, when the field is a tagged one (KIP-482); `ignorable`, when a value other
-//! than the default may be left out of versions that lack the field. After `=` comes a default other than the type's own.
-//! `flexible never` declares messages without a compact form.
+//! The brackets after a field contain:
 //!
-//! A nullable field without a default is null by default: the schemas say "empty", but that is never what a sender means.
+//! - the versions that have the field, such as `4+` or `8-10`;
+//! - `null 1+`: the versions in which an [`Option`] may be null, if not all;
+//! - `tag 0`: the tag of a tagged field (KIP-482);
+//! - `ignorable`: a non-default value may be dropped in versions that lack the field.
 //!
-//! Decoding is total: any bytes give a message or a [`DecodeError`]; an array is never allocated for more elements than the
-//! bytes left can hold; unknown tagged fields are skipped. Bytes after the last field are the caller's to judge
-//! ([`Reader::left`]); Kafka does not look at them.
+//! `= value` overrides the type's default. `flexible never` declares messages without a compact encoding. A
+//! nullable field defaults to null, although Kafka's schemas default to empty, because senders never mean
+//! empty.
+//!
+//! Decoding never panics: any input yields a message or a [`DecodeError`]. An array is never allocated for
+//! more elements than the remaining bytes can hold, and unknown tagged fields are skipped. Trailing bytes are
+//! left to the caller ([`Reader::remaining`]); Kafka ignores them.
 
 use std::ops::RangeInclusive;
 
@@ -34,134 +38,149 @@ use super::api_key::ApiKey;
 use super::reader::{DecodeError, Reader};
 use super::writer::Writer;
 
-/// Lets others run in the middle of long work: who reads or writes a long message shares a core with them.
-pub trait Pace {
-    /// A step of about so much work was made, in bytes: true when it is time for others.
+/// A cooperative yielding hook for long computations, such as encoding or decoding a large message on a
+/// shared core.
+pub trait Pacer {
+    /// Records `work` bytes of work. Returns `true` if the caller should [`pause`](Self::pause).
     fn is_due(&mut self, work: usize) -> bool;
 
-    /// Lets others run.
+    /// Yields to other tasks.
     fn pause(&mut self) -> impl Future<Output = ()>;
 }
 
-/// The work of reading or writing one element of an array ([`Pace`]).
-pub(crate) const ELEMENT_BYTES: usize = 64;
+/// The work charged to a [`Pacer`] for reading or writing one array element.
+pub(crate) const ELEMENT_WORK_BYTES: usize = 64;
 
-/// A message or a structure in one.
+/// A message, or a struct nested in one.
 pub trait Message: Sized + Default {
-    /// How `version` is written.
-    fn form(version: i16) -> Form;
+    /// Returns the wire format of `version`.
+    fn form(version: i16) -> WireFormat;
 
-    /// Reads the fields that `version` has; the others get their defaults.
+    /// Decodes the fields that exist in `version`. The other fields get their defaults.
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError>;
 
-    /// [`decode`](Self::decode) with pauses.
+    /// Like [`decode`](Self::decode), but yields periodically.
     fn decode_paced(
         r: &mut Reader,
         version: i16,
-        pace: &mut impl Pace,
+        pace: &mut impl Pacer,
     ) -> impl Future<Output = Result<Self, DecodeError>>;
 
-    /// Writes the fields that `version` has. A value that the version cannot carry is left out; it is a bug, unless the
-    /// field is ignorable or has its default, and debug builds assert so.
+    /// Encodes the fields that exist in `version`.
+    ///
+    /// Dropping a non-default value of a field that is not ignorable is a bug, which debug builds assert.
     fn encode(&self, w: &mut Writer, version: i16);
 
-    /// [`encode`](Self::encode) with pauses.
-    fn encode_paced(&self, w: &mut Writer, version: i16, pace: &mut impl Pace) -> impl Future<Output = ()>;
+    /// Like [`encode`](Self::encode), but yields periodically.
+    fn encode_paced(&self, w: &mut Writer, version: i16, pace: &mut impl Pacer) -> impl Future<Output = ()>;
 
-    /// Gives every `error_code` in the message, those of success too, in the order of its fields.
+    /// Calls `found` with every `error_code` in the message, including 0, in field order.
     fn error_codes(&self, found: &mut impl FnMut(i16));
 
-    /// Gives them in any order and frees the message, with pauses: that takes as long as writing it.
-    fn dissolve(self, found: &mut impl FnMut(i16), pace: &mut impl Pace) -> impl Future<Output = ()>;
+    /// Drops the message incrementally, calling `found` with every `error_code` in unspecified order.
+    ///
+    /// Dropping a large message takes as long as encoding it, so this yields periodically.
+    fn drop_paced(self, found: &mut impl FnMut(i16), pace: &mut impl Pacer) -> impl Future<Output = ()>;
 }
 
-/// A request and the response it gets.
+/// A request message and its API.
 pub trait Request: Message {
-    /// The API.
+    /// The API key.
     const API_KEY: ApiKey;
-    /// Versions valid in Kafka 4.3.1.
+    /// The versions that are valid in Kafka 4.3.1.
     const VERSIONS: RangeInclusive<i16>;
-    /// The API's response.
+    /// The response message.
     type Response: Message;
 
-    /// Whether `version` has the compact form with tagged fields (KIP-482), in the header too.
+    /// Returns `true` if `version` uses compact encodings and tagged fields (KIP-482), including in the
+    /// header.
     fn flexible(version: i16) -> bool;
 }
 
-/// How a message's fields are written.
+/// The version and encoding with which a message's fields are written.
 #[derive(Clone, Copy, Debug)]
-pub struct Form {
-    /// The message's version.
+pub struct WireFormat {
+    /// The message version.
     pub version: i16,
-    /// Compact lengths and tagged fields.
+    /// Whether the version uses compact lengths and tagged fields.
     pub flexible: bool,
 }
 
-/// A type that a field may have.
+/// A type that can be a message field.
 pub trait Field: Sized {
-    /// The fewest bytes a value takes.
-    fn least_len(form: Form) -> usize;
+    /// Returns the minimum encoded size of a value.
+    fn min_len(form: WireFormat) -> usize;
     /// Reads a value.
-    fn read(r: &mut Reader, form: Form) -> Result<Self, DecodeError>;
+    fn read(r: &mut Reader, form: WireFormat) -> Result<Self, DecodeError>;
     /// Writes the value.
-    fn write(&self, w: &mut Writer, form: Form);
+    fn write(&self, w: &mut Writer, form: WireFormat);
 
-    /// Whether a value may hold an array, and so be long.
+    /// Whether a value can contain an array, and can therefore be large.
     const HOLDS_ARRAYS: bool = false;
 
-    /// Reads a value with pauses between the elements of long arrays.
+    /// Reads a value, yielding between the elements of long arrays.
     fn read_paced(
         r: &mut Reader,
-        form: Form,
-        _pace: &mut impl Pace,
+        form: WireFormat,
+        _pace: &mut impl Pacer,
     ) -> impl Future<Output = Result<Self, DecodeError>> {
         async move { Self::read(r, form) }
     }
 
-    /// Writes the value with pauses between the elements of long arrays.
-    fn write_paced(&self, w: &mut Writer, form: Form, _pace: &mut impl Pace) -> impl Future<Output = ()> {
+    /// Writes the value, yielding between the elements of long arrays.
+    fn write_paced(
+        &self,
+        w: &mut Writer,
+        form: WireFormat,
+        _pace: &mut impl Pacer,
+    ) -> impl Future<Output = ()> {
         async move { self.write(w, form) }
     }
 
-    /// Elements of the arrays in the value, at any depth; long texts count as many. Counting ends once they are too many for one go.
+    /// Returns the number of array elements at any depth, counting long strings as several. Counting stops
+    /// once the value is too large for one step.
     #[inline]
     fn elements(&self) -> usize {
         0
     }
 
-    /// Whether this is a null.
+    /// Returns `true` if the value is null.
     fn is_null(&self) -> bool {
         false
     }
 
-    /// Gives the error codes of the structures in the value; see [`Message::error_codes`].
+    /// Reports the error codes of nested structs. See [`Message::error_codes`].
     fn inner_error_codes(&self, _found: &mut impl FnMut(i16)) {}
 
-    /// See [`Message::dissolve`].
-    fn dissolve_inner(self, found: &mut impl FnMut(i16), _pace: &mut impl Pace) -> impl Future<Output = ()> {
+    /// Drops the value incrementally. See [`Message::drop_paced`].
+    fn drop_paced_inner(
+        self,
+        found: &mut impl FnMut(i16),
+        _pace: &mut impl Pacer,
+    ) -> impl Future<Output = ()> {
         async move { self.inner_error_codes(found) }
     }
 }
 
-/// A type that has a null on the wire.
+/// A field type that has a null encoding.
 pub trait Nullable: Field {
     /// Reads a value or a null.
-    fn read_nullable(r: &mut Reader, form: Form) -> Result<Option<Self>, DecodeError>;
-    /// [`read_nullable`](Self::read_nullable) with pauses between the elements of long arrays.
+    fn read_nullable(r: &mut Reader, form: WireFormat) -> Result<Option<Self>, DecodeError>;
+    /// Like [`read_nullable`](Self::read_nullable), but yields between the elements of long arrays.
     fn read_nullable_paced(
         r: &mut Reader,
-        form: Form,
-        _pace: &mut impl Pace,
+        form: WireFormat,
+        _pace: &mut impl Pacer,
     ) -> impl Future<Output = Result<Option<Self>, DecodeError>> {
         async move { Self::read_nullable(r, form) }
     }
     /// Writes a value or a null.
-    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: Form);
-    /// Writes what stands before a value that is not null: nothing, where its length tells.
+    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: WireFormat);
+    /// Writes the marker that precedes a non-null value. Types that encode null in their length have none.
     fn write_present(_w: &mut Writer) {}
 }
 
-/// Whether a version has the field: `4+` or `8-10`.
+/// Evaluates to `true` if a version is in the field's range (`4+` or `8-10`).
 macro_rules! field_in {
     ($version:expr, $from:literal + $($rest:tt)*) => {
         $version >= $from
@@ -171,28 +190,28 @@ macro_rules! field_in {
     };
 }
 
-/// The field's tag, if it has one.
+/// Evaluates to the field's tag, if it has one.
 macro_rules! field_tag {
     () => { None::<u32> };
     (tag $tag:literal $($rest:tt)*) => { Some::<u32>($tag) };
     ($skipped:tt $($rest:tt)*) => { field_tag!($($rest)*) };
 }
 
-/// The first version in which the field may be null.
+/// Evaluates to the first version in which the field may be null.
 macro_rules! field_null_from {
     () => { 0_i16 };
     (null $from:literal + $($rest:tt)*) => { $from };
     ($skipped:tt $($rest:tt)*) => { field_null_from!($($rest)*) };
 }
 
-/// Whether the field is ignorable.
+/// Evaluates to `true` if the field is ignorable.
 macro_rules! field_ignorable {
     () => { false };
     (ignorable $($rest:tt)*) => { true };
     ($skipped:tt $($rest:tt)*) => { field_ignorable!($($rest)*) };
 }
 
-/// The field's default.
+/// Evaluates to the field's default value.
 macro_rules! field_default {
     ($ty:ty) => {
         <$ty as Default>::default()
@@ -203,7 +222,7 @@ macro_rules! field_default {
     }};
 }
 
-/// Gives the field's value if it is an error code, or those in it.
+/// Reports the field if it is an error code, or else the error codes nested in it.
 macro_rules! field_error_codes {
     ($this:ident, error_code, $found:ident) => {
         $found($this.error_code)
@@ -213,17 +232,17 @@ macro_rules! field_error_codes {
     };
 }
 
-/// As `field_error_codes`, and frees the field.
-macro_rules! field_dissolve {
+/// Like `field_error_codes`, but also drops the field.
+macro_rules! field_drop_paced {
     ($this:ident, error_code, $found:ident, $pace:ident) => {
         $found($this.error_code)
     };
     ($this:ident, $field:ident, $found:ident, $pace:ident) => {
-        $crate::kafka::message::Field::dissolve_inner($this.$field, $found, $pace).await
+        $crate::kafka::message::Field::drop_paced_inner($this.$field, $found, $pace).await
     };
 }
 
-/// Whether a version is flexible.
+/// Evaluates to `true` if a version is flexible.
 macro_rules! flexible_in {
     ($version:expr, never) => {
         false
@@ -233,15 +252,15 @@ macro_rules! flexible_in {
     };
 }
 
-/// Declares the messages of one API, or structures that belong to none; see the module.
+/// Declares the messages of one API, or structs that belong to no API. See the module documentation.
 macro_rules! messages {
     (
-        api $key:ident: $request:ident -> $response:ident, versions $least:literal - $most:literal;
+        api $key:ident: $request:ident -> $response:ident, versions $min:literal - $max:literal;
         $($structs:tt)+
     ) => {
         impl $crate::kafka::message::Request for $request {
             const API_KEY: $crate::kafka::api_key::ApiKey = $crate::kafka::api_key::ApiKey::$key;
-            const VERSIONS: std::ops::RangeInclusive<i16> = $least..=$most;
+            const VERSIONS: std::ops::RangeInclusive<i16> = $min..=$max;
             type Response = $response;
 
             fn flexible(version: i16) -> bool {
@@ -254,14 +273,14 @@ macro_rules! messages {
     (flexible $from:literal +; $($structs:tt)+) => { message_structs! { [$from +] $($structs)+ } };
 }
 
-/// Gives each structure the flexible versions of its messages.
+/// Expands each struct with the flexible versions of its message.
 macro_rules! message_structs {
     ($flexible:tt $( $(#[$meta:meta])* struct $name:ident { $($fields:tt)* } )+) => {
         $( message_struct! { $flexible $(#[$meta])* struct $name { $($fields)* } } )+
     };
 }
 
-/// One structure: its type, default, and how it is read and written.
+/// Declares one struct with its defaults, decoder and encoder.
 macro_rules! message_struct {
     (
         [$($flexible:tt)+]
@@ -284,8 +303,8 @@ macro_rules! message_struct {
         }
 
         impl $crate::kafka::message::Message for $name {
-            fn form(version: i16) -> $crate::kafka::message::Form {
-                $crate::kafka::message::Form { version, flexible: flexible_in!(version, $($flexible)+) }
+            fn form(version: i16) -> $crate::kafka::message::WireFormat {
+                $crate::kafka::message::WireFormat { version, flexible: flexible_in!(version, $($flexible)+) }
             }
 
             fn decode(
@@ -298,7 +317,7 @@ macro_rules! message_struct {
             async fn decode_paced(
                 r: &mut $crate::kafka::reader::Reader,
                 version: i16,
-                pace: &mut impl $crate::kafka::message::Pace,
+                pace: &mut impl $crate::kafka::message::Pacer,
             ) -> Result<Self, $crate::kafka::reader::DecodeError> {
                 <Self as $crate::kafka::message::Field>::read_paced(r, Self::form(version), pace).await
             }
@@ -311,7 +330,7 @@ macro_rules! message_struct {
                 &self,
                 w: &mut $crate::kafka::writer::Writer,
                 version: i16,
-                pace: &mut impl $crate::kafka::message::Pace,
+                pace: &mut impl $crate::kafka::message::Pacer,
             ) {
                 $crate::kafka::message::Field::write_paced(self, w, Self::form(version), pace).await;
             }
@@ -320,8 +339,8 @@ macro_rules! message_struct {
                 $crate::kafka::message::Field::inner_error_codes(self, found);
             }
 
-            async fn dissolve(self, found: &mut impl FnMut(i16), pace: &mut impl $crate::kafka::message::Pace) {
-                $crate::kafka::message::Field::dissolve_inner(self, found, pace).await;
+            async fn drop_paced(self, found: &mut impl FnMut(i16), pace: &mut impl $crate::kafka::message::Pacer) {
+                $crate::kafka::message::Field::drop_paced_inner(self, found, pace).await;
             }
         }
 
@@ -332,20 +351,20 @@ macro_rules! message_struct {
                 let _ = found;
             }
 
-            async fn dissolve_inner(
+            async fn drop_paced_inner(
                 self,
                 found: &mut impl FnMut(i16),
-                pace: &mut impl $crate::kafka::message::Pace,
+                pace: &mut impl $crate::kafka::message::Pacer,
             ) {
-                $( field_dissolve!(self, $field, found, pace); )*
+                $( field_drop_paced!(self, $field, found, pace); )*
                 let _ = (found, pace);
             }
 
-            fn least_len(form: $crate::kafka::message::Form) -> usize {
+            fn min_len(form: $crate::kafka::message::WireFormat) -> usize {
                 let mut len = usize::from(form.flexible);
                 $(
                     if field_tag!($($spec)+).is_none() && field_in!(form.version, $($spec)+) {
-                        len += <$ty as $crate::kafka::message::Field>::least_len(form);
+                        len += <$ty as $crate::kafka::message::Field>::min_len(form);
                     }
                 )*
                 len
@@ -353,7 +372,7 @@ macro_rules! message_struct {
 
             fn read(
                 r: &mut $crate::kafka::reader::Reader,
-                form: $crate::kafka::message::Form,
+                form: $crate::kafka::message::WireFormat,
             ) -> Result<Self, $crate::kafka::reader::DecodeError> {
                 $(
                     let mut $field: $ty = if field_tag!($($spec)+).is_none() && field_in!(form.version, $($spec)+) {
@@ -386,8 +405,8 @@ macro_rules! message_struct {
 
             async fn read_paced(
                 r: &mut $crate::kafka::reader::Reader,
-                form: $crate::kafka::message::Form,
-                pace: &mut impl $crate::kafka::message::Pace,
+                form: $crate::kafka::message::WireFormat,
+                pace: &mut impl $crate::kafka::message::Pacer,
             ) -> Result<Self, $crate::kafka::reader::DecodeError> {
                 $(
                     let mut $field: $ty = if field_tag!($($spec)+).is_none() && field_in!(form.version, $($spec)+) {
@@ -402,7 +421,7 @@ macro_rules! message_struct {
                 )*
                 if form.flexible {
                     for _ in 0..r.uvarint()? {
-                        if pace.is_due($crate::kafka::message::ELEMENT_BYTES) {
+                        if pace.is_due($crate::kafka::message::ELEMENT_WORK_BYTES) {
                             pace.pause().await;
                         }
                         let (tag, outer) = r.enter_tag()?;
@@ -419,7 +438,7 @@ macro_rules! message_struct {
                 Ok(Self { $( $field, )* })
             }
 
-            fn write(&self, w: &mut $crate::kafka::writer::Writer, form: $crate::kafka::message::Form) {
+            fn write(&self, w: &mut $crate::kafka::writer::Writer, form: $crate::kafka::message::WireFormat) {
                 let mut tagged = 0_u32;
                 $(
                     if !(field_in!(form.version, $($spec)+)) {
@@ -434,7 +453,7 @@ macro_rules! message_struct {
                         debug_assert!(
                             form.version >= field_null_from!($($spec)+)
                                 || !$crate::kafka::message::Field::is_null(&self.$field),
-                            concat!(stringify!($name), ".", stringify!($field), " has no null in version {}"),
+                            concat!(stringify!($name), ".", stringify!($field), " is not nullable in version {}"),
                             form.version
                         );
                         $crate::kafka::message::Field::write(&self.$field, w, form);
@@ -459,8 +478,8 @@ macro_rules! message_struct {
             async fn write_paced(
                 &self,
                 w: &mut $crate::kafka::writer::Writer,
-                form: $crate::kafka::message::Form,
-                pace: &mut impl $crate::kafka::message::Pace,
+                form: $crate::kafka::message::WireFormat,
+                pace: &mut impl $crate::kafka::message::Pacer,
             ) {
                 let _ = &pace;
                 let mut tagged = 0_u32;
@@ -477,7 +496,7 @@ macro_rules! message_struct {
                         debug_assert!(
                             form.version >= field_null_from!($($spec)+)
                                 || !$crate::kafka::message::Field::is_null(&self.$field),
-                            concat!(stringify!($name), ".", stringify!($field), " has no null in version {}"),
+                            concat!(stringify!($name), ".", stringify!($field), " is not nullable in version {}"),
                             form.version
                         );
                         $crate::kafka::message::Field::write_paced(&self.$field, w, form, pace).await;
@@ -508,12 +527,12 @@ macro_rules! message_struct {
 
         #[cfg(feature = "sample")]
         impl $crate::kafka::sample::Sample for $name {
-            fn sample(dice: &mut $crate::kafka::sample::Dice, form: $crate::kafka::message::Form) -> Self {
+            fn sample(rng: &mut $crate::kafka::sample::SampleRng, form: $crate::kafka::message::WireFormat) -> Self {
                 Self {
                     $(
                         $field: if field_in!(form.version, $($spec)+) {
-                            dice.nulls = form.version >= field_null_from!($($spec)+);
-                            $crate::kafka::sample::Sample::sample(dice, form)
+                            rng.allow_null = form.version >= field_null_from!($($spec)+);
+                            $crate::kafka::sample::Sample::sample(rng, form)
                         } else {
                             field_default!($ty $(= $default)?)
                         },
@@ -525,7 +544,7 @@ macro_rules! message_struct {
         impl $crate::kafka::message::Nullable for $name {
             fn read_nullable(
                 r: &mut $crate::kafka::reader::Reader,
-                form: $crate::kafka::message::Form,
+                form: $crate::kafka::message::WireFormat,
             ) -> Result<Option<Self>, $crate::kafka::reader::DecodeError> {
                 if r.i8()? < 0 { Ok(None) } else { $crate::kafka::message::Field::read(r, form).map(Some) }
             }
@@ -533,7 +552,7 @@ macro_rules! message_struct {
             fn write_nullable(
                 this: Option<&Self>,
                 w: &mut $crate::kafka::writer::Writer,
-                form: $crate::kafka::message::Form,
+                form: $crate::kafka::message::WireFormat,
             ) {
                 let Some(this) = this else { return w.put_i8(-1) };
                 Self::write_present(w);

@@ -1,4 +1,4 @@
-//! `Metadata` (key 3): brokers, topics, partitions and their leaders.
+//! `Metadata` (key 3): describes brokers, topics, partitions and their leaders.
 
 use super::types::{Str, Uuid};
 
@@ -6,36 +6,36 @@ messages! {
     api Metadata: MetadataRequest -> MetadataResponse, versions 0-13;
     flexible 9+;
 
-    /// Which topics to describe.
+    /// The `Metadata` request.
     struct MetadataRequest {
-        /// Null: all topics; in version 0 an empty list says so.
+        /// The topics to describe, or null for all. In version 0, an empty list means all.
         topics: Option<Vec<MetadataRequestTopic>> [0+ null 1+],
         allow_auto_topic_creation: bool [4+] = true,
         include_cluster_authorized_operations: bool [8-10],
         include_topic_authorized_operations: bool [8+],
     }
 
-    /// A topic by name, or by id (name null, from version 12).
+    /// A topic, identified by name, or from version 12 by ID if the name is null.
     struct MetadataRequestTopic {
         topic_id: Uuid [10+ ignorable],
         name: Option<Str> [0+ null 10+],
     }
 
-    /// The cluster as the broker knows it.
+    /// The `Metadata` response, with the broker's view of the cluster.
     struct MetadataResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [3+ ignorable],
         brokers: Vec<MetadataResponseBroker> [0+],
         cluster_id: Option<Str> [2+ ignorable],
-        /// -1 when unknown.
+        /// The ID of the controller, or -1 if unknown.
         controller_id: i32 [1+ ignorable] = -1,
         topics: Vec<MetadataResponseTopic> [0+],
-        /// Bit field; `i32::MIN` when not asked for.
+        /// A bit field of the authorized operations, or `i32::MIN` if not requested.
         cluster_authorized_operations: i32 [8-10] = i32::MIN,
         error_code: i16 [13+ ignorable],
     }
 
-    /// A broker and where its listener is.
+    /// A broker and its advertised endpoint.
     struct MetadataResponseBroker {
         node_id: i32 [0+],
         host: Str [0+],
@@ -43,22 +43,22 @@ messages! {
         rack: Option<Str> [1+ ignorable],
     }
 
-    /// A topic or why it cannot be described.
+    /// The description of one topic, or an error.
     struct MetadataResponseTopic {
         error_code: i16 [0+],
         name: Option<Str> [0+ null 12+],
         topic_id: Uuid [10+ ignorable],
         is_internal: bool [1+ ignorable],
         partitions: Vec<MetadataResponsePartition> [0+],
-        /// Bit field; `i32::MIN` when not asked for.
+        /// A bit field of the authorized operations, or `i32::MIN` if not requested.
         topic_authorized_operations: i32 [8+] = i32::MIN,
     }
 
-    /// A partition, its leader and its replicas.
+    /// The leader and replicas of one partition.
     struct MetadataResponsePartition {
         error_code: i16 [0+],
         partition_index: i32 [0+],
-        /// -1 when there is none.
+        /// The ID of the leader, or -1 if there is none.
         leader_id: i32 [0+],
         leader_epoch: i32 [7+ ignorable] = -1,
         replica_nodes: Vec<i32> [0+],

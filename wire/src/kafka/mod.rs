@@ -1,9 +1,10 @@
-//! The Kafka protocol: frames, headers, and one file per API.
+//! The Kafka protocol: frames, headers, record batches, and one module per API.
 //!
-//! A file of an API (`produce.rs`, `fetch.rs`, …) holds its request and response as declarations of the one macro in
-//! [`message`]; the names are those of Kafka's message schemas, in `snake_case` for fields.
-//! The straight line of a request: [`frame::body_len`] → [`header::RequestHeader::decode`] → [`message::Message::decode`]
-//! of the API's request; of a response: [`frame::response`] → [`writer::Encoded`].
+//! Each API module (`produce`, `fetch`, ...) declares its request and response with the macro in [`message`].
+//! Names follow Kafka's message schemas, with fields in `snake_case`.
+//!
+//! A request is decoded by [`frame::body_len`], [`header::RequestHeader::decode`] and then
+//! [`message::Message::decode`]. A response is encoded by [`frame::response`] into a [`writer::Encoded`].
 
 #[macro_use]
 pub mod message;

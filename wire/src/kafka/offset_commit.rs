@@ -1,4 +1,4 @@
-//! `OffsetCommit` (key 8): a group's positions.
+//! `OffsetCommit` (key 8): commits a group's offsets.
 
 use super::types::{Str, Uuid};
 
@@ -6,26 +6,27 @@ messages! {
     api OffsetCommit: OffsetCommitRequest -> OffsetCommitResponse, versions 2-10;
     flexible 8+;
 
-    /// Positions to keep.
+    /// The `OffsetCommit` request.
     struct OffsetCommitRequest {
         group_id: Str [0+],
-        /// -1 with an empty member id: a consumer without membership.
+        /// The generation or member epoch. It is -1, with an empty member ID, for a consumer that is not a
+        /// group member.
         generation_id_or_member_epoch: i32 [1+] = -1,
         member_id: Str [1+],
         group_instance_id: Option<Str> [7+],
-        /// -1: the broker's default.
+        /// How long to retain the offsets, or -1 for the broker default.
         retention_time_ms: i64 [2-4 ignorable] = -1,
         topics: Vec<OffsetCommitRequestTopic> [0+],
     }
 
-    /// A topic by name (to version 9) or id (from version 10, KIP-848).
+    /// A topic, identified by name up to version 9 and by ID from version 10 (KIP-848).
     struct OffsetCommitRequestTopic {
         name: Str [0-9 ignorable],
         topic_id: Uuid [10+ ignorable],
         partitions: Vec<OffsetCommitRequestPartition> [0+],
     }
 
-    /// The position in one partition.
+    /// The offset to commit for one partition.
     struct OffsetCommitRequestPartition {
         partition_index: i32 [0+],
         committed_offset: i64 [0+],
@@ -33,21 +34,21 @@ messages! {
         committed_metadata: Option<Str> [0+],
     }
 
-    /// The outcome for each partition.
+    /// The `OffsetCommit` response, with a result for each partition.
     struct OffsetCommitResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [3+ ignorable],
         topics: Vec<OffsetCommitResponseTopic> [0+],
     }
 
-    /// A topic by name (to version 9) or id (from version 10).
+    /// A topic, identified by name up to version 9 and by ID from version 10.
     struct OffsetCommitResponseTopic {
         name: Str [0-9 ignorable],
         topic_id: Uuid [10+ ignorable],
         partitions: Vec<OffsetCommitResponsePartition> [0+],
     }
 
-    /// The outcome for one partition.
+    /// The `OffsetCommit` result for one partition.
     struct OffsetCommitResponsePartition {
         partition_index: i32 [0+],
         error_code: i16 [0+],

@@ -1,7 +1,7 @@
-//! The reading cursor over one frame.
+//! A cursor for decoding one frame.
 //!
-//! Every length, count and varint is checked against the bytes that are left before anything is allocated or sliced.
-//! Slices share the frame's memory. A reader that returned an error is of no further use.
+//! Every length, count and varint is checked against the remaining bytes before anything is allocated or
+//! sliced. Slices share the frame's memory. A reader must not be used after it has returned an error.
 
 use std::fmt;
 
@@ -10,44 +10,44 @@ use bytes::Bytes;
 use super::types::Str;
 use crate::limits::{MESSAGE_HEAP_BYTES_MAX, STRING_BYTES_MAX, TAGGED_FIELD_BYTES};
 
-/// Why bytes are not a message. Small, so that results of integers stay in registers.
+/// An error from decoding a message. It is kept small so that integer results fit in registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// A field, length or count reaches beyond the end of its frame.
+    /// A field, length or count extends past the end of the frame.
     Truncated,
     /// An unsigned varint has more than five bytes or more than 32 bits.
     Varint,
-    /// A length or count below -1, which is null.
+    /// A length or count is less than -1, the encoding of null.
     Length,
-    /// A string longer than [`STRING_BYTES_MAX`].
+    /// A string is longer than [`STRING_BYTES_MAX`].
     StringLength,
-    /// Null for a field that has no null in this version.
+    /// A field is null but not nullable in this version.
     Null,
-    /// A string that is not UTF-8.
+    /// A string is not valid UTF-8.
     Utf8,
-    /// A known tagged field that is longer or shorter than its announced size.
+    /// A known tagged field does not match its declared size.
     TagLength,
-    /// The message's arrays would take more than [`MESSAGE_HEAP_BYTES_MAX`], or it has very many tagged fields.
+    /// The message's arrays and tagged fields exceed the heap limit, by default [`MESSAGE_HEAP_BYTES_MAX`].
     Heap,
-    /// A request header with an API key that nobody knows.
+    /// A request header has an unknown API key.
     Header,
-    /// A version that nobody knows, of a value that carries its own.
+    /// A version-prefixed value has an unknown version.
     Version(i16),
 }
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Truncated => f.write_str("a field reaches beyond the end of the message"),
+            Self::Truncated => f.write_str("a field extends past the end of the message"),
             Self::Varint => f.write_str("a varint has more than 32 bits"),
             Self::Length => f.write_str("a length is negative"),
             Self::StringLength => f.write_str("a string is longer than 32,767 bytes"),
-            Self::Null => f.write_str("null for a field that has no null"),
-            Self::Utf8 => f.write_str("a string is not UTF-8"),
-            Self::TagLength => f.write_str("a tagged field differs from its size"),
+            Self::Null => f.write_str("a non-nullable field is null"),
+            Self::Utf8 => f.write_str("a string is not valid UTF-8"),
+            Self::TagLength => f.write_str("a tagged field does not match its declared size"),
             Self::Heap => f.write_str("the message has too many elements"),
             Self::Header => f.write_str("the request header has an unknown API key"),
-            Self::Version(version) => write!(f, "version {version} is unknown"),
+            Self::Version(version) => write!(f, "unknown version {version}"),
         }
     }
 }
@@ -61,34 +61,34 @@ type Result<T> = std::result::Result<T, DecodeError>;
 pub struct Reader {
     bytes: Bytes,
     position: usize,
-    /// End of the frame, or of the tagged field being read.
+    /// The end of the frame, or of the tagged field being read.
     end: usize,
-    /// Heap that arrays may still take, and tagged fields are counted as,
-    heap_left: usize,
-    /// and might when nothing was read.
+    /// The heap bytes that arrays and tagged fields may still be charged.
+    heap_remaining: usize,
+    /// The initial heap limit.
     heap_bytes_max: usize,
 }
 
 impl Reader {
-    /// Reads `bytes` from the beginning.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: Bytes) -> Self {
         Self::with_heap(bytes, MESSAGE_HEAP_BYTES_MAX)
     }
 
-    /// As [`new`](Self::new), for a message whose arrays may take no more than `heap_bytes_max`.
+    /// Like [`new`](Self::new), but limits the message's arrays to `heap_bytes_max` bytes.
     pub fn with_heap(bytes: Bytes, heap_bytes_max: usize) -> Self {
         let end = bytes.len();
-        Self { bytes, position: 0, end, heap_left: heap_bytes_max, heap_bytes_max }
+        Self { bytes, position: 0, end, heap_remaining: heap_bytes_max, heap_bytes_max }
     }
 
-    /// Heap that the arrays take which were read so far; see [`TAGGED_FIELD_BYTES`] too.
+    /// Returns the heap bytes charged so far for arrays and tagged fields (see [`TAGGED_FIELD_BYTES`]).
     pub fn heap_bytes(&self) -> usize {
-        self.heap_bytes_max - self.heap_left
+        self.heap_bytes_max - self.heap_remaining
     }
 
-    /// Bytes not yet read.
+    /// Returns the number of unread bytes.
     #[inline]
-    pub fn left(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.end - self.position
     }
 
@@ -111,49 +111,49 @@ impl Reader {
         }
     }
 
-    /// One byte.
+    /// Reads an unsigned byte.
     #[inline]
     pub fn u8(&mut self) -> Result<u8> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// One signed byte.
+    /// Reads a signed byte.
     #[inline]
     pub fn i8(&mut self) -> Result<i8> {
         Ok(i8::from_be_bytes(self.array()?))
     }
 
-    /// A big-endian 16-bit integer.
+    /// Reads a big-endian `i16`.
     #[inline]
     pub fn i16(&mut self) -> Result<i16> {
         Ok(i16::from_be_bytes(self.array()?))
     }
 
-    /// The same without a sign.
+    /// Reads a big-endian `u16`.
     #[inline]
     pub fn u16(&mut self) -> Result<u16> {
         Ok(u16::from_be_bytes(self.array()?))
     }
 
-    /// A big-endian 32-bit integer.
+    /// Reads a big-endian `i32`.
     #[inline]
     pub fn i32(&mut self) -> Result<i32> {
         Ok(i32::from_be_bytes(self.array()?))
     }
 
-    /// A big-endian 64-bit integer.
+    /// Reads a big-endian `i64`.
     #[inline]
     pub fn i64(&mut self) -> Result<i64> {
         Ok(i64::from_be_bytes(self.array()?))
     }
 
-    /// Sixteen bytes.
+    /// Reads a 16-byte UUID.
     #[inline]
     pub fn uuid(&mut self) -> Result<[u8; 16]> {
         self.array()
     }
 
-    /// An unsigned varint of at most 32 bits in at most five bytes (KIP-482).
+    /// Reads an unsigned varint of at most 32 bits and five bytes (KIP-482).
     #[inline]
     pub fn uvarint(&mut self) -> Result<u32> {
         let mut value = 0_u32;
@@ -170,29 +170,29 @@ impl Reader {
         Err(DecodeError::Varint)
     }
 
-    /// The next `len` bytes, shared with the frame.
+    /// Reads `len` bytes as a slice of the frame.
     #[inline]
     pub fn slice(&mut self, len: usize) -> Result<Bytes> {
         let from = self.advance(len)?;
         Ok(self.bytes.slice(from..from + len))
     }
 
-    /// The last `len` bytes, which are not UTF-8, as Java reads them: with a replacement character for what is none. Clients send what
-    /// their users call themselves.
+    /// Converts the last `len` bytes read, which are invalid UTF-8, using replacement characters as Java
+    /// does. Clients pass user-chosen names through unchecked.
     #[cold]
-    pub(crate) fn replaced(&mut self, len: usize) -> Result<Str> {
+    pub(crate) fn lossy_string(&mut self, len: usize) -> Result<Str> {
         let text = String::from_utf8_lossy(&self.bytes[self.position - len..self.position]).into_owned();
-        self.heap_left = self.heap_left.checked_sub(text.len()).ok_or(DecodeError::Heap)?;
+        self.heap_remaining = self.heap_remaining.checked_sub(text.len()).ok_or(DecodeError::Heap)?;
         Ok(text.into())
     }
 
-    /// A length in the compact form: a varint, one above the length, zero for null.
+    /// Reads a compact length, which is a varint of the length plus one, or 0 for null.
     #[inline]
     pub fn compact_len(&mut self) -> Result<Option<usize>> {
         Ok((self.uvarint()? as usize).checked_sub(1))
     }
 
-    /// A length as int16 (strings) or int32 (bytes, arrays); -1 is null.
+    /// Converts a non-compact length, in which -1 means null.
     #[inline]
     pub(crate) fn signed_len(length: i32) -> Result<Option<usize>> {
         match length {
@@ -202,7 +202,7 @@ impl Reader {
         }
     }
 
-    /// A string's length.
+    /// Reads the length of a string.
     #[inline]
     pub(crate) fn string_len(&mut self, flexible: bool) -> Result<Option<usize>> {
         let len = if flexible { self.compact_len()? } else { Self::signed_len(i32::from(self.i16()?))? };
@@ -212,36 +212,40 @@ impl Reader {
         }
     }
 
-    /// The length of bytes or records, or the count of an array.
+    /// Reads the length of a bytes or records field, or the count of an array.
     #[inline]
     pub(crate) fn bytes_len(&mut self, flexible: bool) -> Result<Option<usize>> {
         if flexible { self.compact_len() } else { Self::signed_len(self.i32()?) }
     }
 
-    /// An array's count, of elements of `element_bytes` in memory and at least `least_len` bytes on the wire.
+    /// Reads an array's count, checks it against the remaining bytes, and charges the array to the heap
+    /// limit.
+    ///
+    /// Each element takes at least `min_len` bytes on the wire and `element_bytes` in memory.
     #[inline]
     pub(crate) fn count(
         &mut self,
         flexible: bool,
-        least_len: usize,
+        min_len: usize,
         element_bytes: usize,
     ) -> Result<Option<usize>> {
         let Some(count) = self.bytes_len(flexible)? else { return Ok(None) };
-        if count > self.left() / least_len.max(1) {
+        if count > self.remaining() / min_len.max(1) {
             return Err(DecodeError::Truncated);
         }
         let heap = count.saturating_mul(element_bytes);
-        self.heap_left = self.heap_left.checked_sub(heap).ok_or(DecodeError::Heap)?;
+        self.heap_remaining = self.heap_remaining.checked_sub(heap).ok_or(DecodeError::Heap)?;
         Ok(Some(count))
     }
 
-    /// Begins a tagged field: its tag, and the outer end to give to [`Reader::leave_tag`].
+    /// Starts reading a tagged field. Returns its tag and the outer end position to pass to
+    /// [`Reader::leave_tag`].
     #[inline]
     pub(crate) fn enter_tag(&mut self) -> Result<(u32, usize)> {
-        self.heap_left = self.heap_left.checked_sub(TAGGED_FIELD_BYTES).ok_or(DecodeError::Heap)?;
+        self.heap_remaining = self.heap_remaining.checked_sub(TAGGED_FIELD_BYTES).ok_or(DecodeError::Heap)?;
         let tag = self.uvarint()?;
         let len = self.uvarint()? as usize;
-        if len > self.left() {
+        if len > self.remaining() {
             return Err(DecodeError::Truncated);
         }
         let outer = self.end;
@@ -249,13 +253,13 @@ impl Reader {
         Ok((tag, outer))
     }
 
-    /// Skips what is left of the frame, or of the tagged field being read.
+    /// Skips the rest of the frame, or of the tagged field being read.
     #[inline]
     pub(crate) fn skip_rest(&mut self) {
         self.position = self.end;
     }
 
-    /// Ends a tagged field, all of which must have been read.
+    /// Finishes a tagged field, which must have been read completely.
     #[inline]
     pub(crate) fn leave_tag(&mut self, outer: usize) -> Result<()> {
         if self.position != self.end {
@@ -265,7 +269,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Skips a block of tagged fields, none of them known.
+    /// Skips a whole tagged field section.
     pub fn skip_tags(&mut self) -> Result<()> {
         for _ in 0..self.uvarint()? {
             let (_, outer) = self.enter_tag()?;

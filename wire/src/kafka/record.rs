@@ -1,7 +1,7 @@
-//! Records with their keys, values and headers, for whoever needs the contents: coordinators reading their own partitions, the
-//! command line, tests. The broker's data path only [walks](super::record_walk) them.
+//! Decodes records with their keys, values and headers.
 //!
-//! Keys and values are slices of the batch, or of the one buffer it was decompressed into; reading them copies nothing more.
+//! Coordinators, the CLI and tests use this module. The broker's data path only [walks](super::record_walk)
+//! records. Keys and values are slices of the batch, or of the buffer that it was decompressed into.
 
 use bytes::Bytes;
 
@@ -9,87 +9,88 @@ use super::compression::{Codec, decompress};
 use super::record_batch::{Batch, BatchError, BatchHeader, HEADER_LEN, RecordFault};
 use super::record_source::SliceSource;
 
-/// One record.
+/// A decoded record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Offset in the log.
+    /// The offset in the log.
     pub offset: i64,
-    /// Milliseconds; the batch's append time when that is its clock.
+    /// The timestamp in milliseconds. With `LogAppendTime`, this is the batch's append time.
     pub timestamp: i64,
-    /// Its key, if it has one.
+    /// The key, or `None` for a null key.
     pub key: Option<Bytes>,
-    /// Its value; none is a tombstone where the topic is compacted.
+    /// The value, or `None` for a null value, which is a tombstone in a compacted topic.
     pub value: Option<Bytes>,
-    /// Its headers, in order.
+    /// The headers, in order.
     pub headers: Headers,
 }
 
-/// The headers of a record, checked, still in their encoded form.
+/// The headers of a record, validated but still encoded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Headers {
     count: u32,
     encoded: Bytes,
 }
 
-/// One header. The key should be UTF-8, which nobody checks.
+/// A record header. Its key should be UTF-8, but that is not validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
-    /// Its name, not unique.
+    /// The key, which need not be unique.
     pub key: Bytes,
-    /// Its value, if it has one.
+    /// The value, or `None` for a null value.
     pub value: Option<Bytes>,
 }
 
 impl Headers {
-    /// How many there are.
+    /// Returns the number of headers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// Whether there are none.
+    /// Returns `true` if there are no headers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The headers in order.
+    /// Returns an iterator over the headers in order.
     pub fn iter(&self) -> impl Iterator<Item = Header> + '_ {
         let mut source = SliceSource::new(&self.encoded);
-        // They were gone through once, so none of them fails now.
-        (0..self.count).map_while(move |_| header(&mut source, &self.encoded).ok())
+        // The headers were validated when the record was read, so decoding cannot fail.
+        (0..self.count).map_while(move |_| read_header(&mut source, &self.encoded).ok())
     }
 }
 
-/// The records of a batch.
+/// An iterator over the records of a batch.
 #[derive(Debug)]
 pub struct Records {
     header: BatchHeader,
     bytes: Bytes,
-    at: usize,
+    position: usize,
     index: u32,
     failed: bool,
 }
 
 impl Records {
-    /// The records of `batch`; compressed ones may decompress to at most `output_max` bytes. The CRC is not checked.
+    /// Creates an iterator over `batch`, whose records may decompress to at most `output_max` bytes. The CRC
+    /// is not checked.
     pub fn new(batch: &Batch, output_max: usize) -> Result<Self, BatchError> {
         let records = batch.bytes.slice(HEADER_LEN..batch.header.size);
         let bytes = match batch.header.codec()? {
             Codec::None => records,
             codec => Bytes::from(decompress(codec, &records, output_max)?),
         };
-        Ok(Self { header: batch.header, bytes, at: 0, index: 0, failed: false })
+        Ok(Self { header: batch.header, bytes, position: 0, index: 0, failed: false })
     }
 
     fn read(&mut self) -> Result<Record, RecordFault> {
-        let rest = &self.bytes[self.at..];
+        let rest = &self.bytes[self.position..];
         let mut source = SliceSource::new(rest);
         let size = usize::try_from(source.varint()?).map_err(|_| RecordFault::NegativeSize)?;
-        let from = self.at + source.position();
+        let from = self.position + source.position();
         source.skip(size)?;
         let bytes = self.bytes.slice(from..from + size);
-        self.at = from + size;
+        self.position = from + size;
 
         let mut source = SliceSource::new(&bytes);
         source.byte()?;
@@ -98,12 +99,12 @@ impl Records {
         if delta < 0 || delta > self.header.last_offset_delta {
             return Err(RecordFault::OffsetDelta);
         }
-        let key = nullable(&mut source, &bytes)?;
-        let value = nullable(&mut source, &bytes)?;
+        let key = read_nullable(&mut source, &bytes)?;
+        let value = read_nullable(&mut source, &bytes)?;
         let count = u32::try_from(source.varint()?).map_err(|_| RecordFault::NegativeSize)?;
         let encoded = bytes.slice(source.position()..);
         for _ in 0..count {
-            header(&mut source, &bytes)?;
+            read_header(&mut source, &bytes)?;
         }
         if source.remaining() > 0 {
             return Err(RecordFault::Size);
@@ -118,16 +119,16 @@ impl Records {
     }
 }
 
-fn nullable(source: &mut SliceSource<'_>, bytes: &Bytes) -> Result<Option<Bytes>, RecordFault> {
+fn read_nullable(source: &mut SliceSource<'_>, bytes: &Bytes) -> Result<Option<Bytes>, RecordFault> {
     let Some(len) = source.nullable_size()? else { return Ok(None) };
     let from = source.position();
     source.skip(len)?;
     Ok(Some(bytes.slice(from..from + len)))
 }
 
-fn header(source: &mut SliceSource<'_>, bytes: &Bytes) -> Result<Header, RecordFault> {
-    let key = nullable(source, bytes)?.ok_or(RecordFault::NullHeaderKey)?;
-    Ok(Header { key, value: nullable(source, bytes)? })
+fn read_header(source: &mut SliceSource<'_>, bytes: &Bytes) -> Result<Header, RecordFault> {
+    let key = read_nullable(source, bytes)?.ok_or(RecordFault::NullHeaderKey)?;
+    Ok(Header { key, value: read_nullable(source, bytes)? })
 }
 
 impl Iterator for Records {
@@ -139,7 +140,7 @@ impl Iterator for Records {
         }
         if i64::from(self.index) >= i64::from(self.header.record_count) {
             self.failed = true;
-            return (self.at < self.bytes.len()).then_some(Err(BatchError::TrailingBytes));
+            return (self.position < self.bytes.len()).then_some(Err(BatchError::TrailingBytes));
         }
         let record = self.read().map_err(|fault| BatchError::Record { index: self.index, fault });
         self.failed = record.is_err();
@@ -148,19 +149,19 @@ impl Iterator for Records {
     }
 }
 
-/// What a control record says (KIP-98, KIP-595). Its key is a version and a type, 16 bits each.
+/// The type of a control record (KIP-98, KIP-595). The record's key holds an int16 version and an int16 type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ControlRecord {
     /// The producer's transaction was aborted.
     Abort,
     /// The producer's transaction was committed.
     Commit,
-    /// A type that is not a transaction marker; consumers pass over it.
+    /// A type other than a transaction marker, which consumers skip.
     Other(i16),
 }
 
 impl ControlRecord {
-    /// Reads the key of a record in a control batch; `None` when it is too short.
+    /// Parses the key of a control record. Returns `None` if it is too short.
     #[must_use]
     pub fn parse(key: &[u8]) -> Option<Self> {
         let kind = key.get(2..4)?;
@@ -171,7 +172,7 @@ impl ControlRecord {
         })
     }
 
-    /// The key of such a record, version 0.
+    /// Returns the version 0 key for this type.
     #[must_use]
     pub fn key(self) -> [u8; 4] {
         let kind = match self {

@@ -1,4 +1,5 @@
-//! Record batch v2 (magic 2), seen in place: the header's 61 bytes, the CRC-32C, and the few fields that a broker rewrites.
+//! In-place access to a v2 record batch: its 61-byte header, its CRC-32C, and the fields that a broker
+//! rewrites.
 //!
 //! ```text
 //!  0 base offset i64 | 8 batch length i32 | 12 partition leader epoch i32 | 16 magic i8 | 17 crc u32
@@ -6,14 +7,15 @@
 //! 43 producer id i64 | 51 producer epoch i16 | 53 base sequence i32 | 57 record count i32 | 61 records
 //! ```
 //!
-//! The batch length counts what follows it, so a batch is `12 + batch length` bytes. The CRC covers everything from the
-//! attributes to the end: base offset and leader epoch are set without touching it ([`set_base_offset`],
-//! [`set_leader_epoch`]), a timestamp rewrite recomputes it ([`set_timestamps`]).
+//! The batch length counts the bytes after it, so a batch has `12 + batch length` bytes. The CRC covers
+//! everything from the attributes on. [`set_base_offset`] and [`set_leader_epoch`] therefore leave it valid,
+//! while [`set_timestamps`] recomputes it.
 //!
-//! Nothing here trusts the bytes: a batch that does not hold together is a [`BatchError`]. Nothing here looks inside the
-//! records either; that is [`walk`](super::record_walk) and [`validate`](super::record_validation).
+//! All input is untrusted, and a malformed batch yields a [`BatchError`]. This module does not parse records;
+//! see [`record_walk`](super::record_walk) and [`record_validation`](super::record_validation).
 //!
-//! Source: KIP-98 (message format v2), KIP-534 (delete horizon), and the implementation notes on kafka.apache.org.
+//! References: KIP-98 (message format v2), KIP-534 (delete horizon), and the implementation notes on
+//! kafka.apache.org.
 
 use std::fmt;
 
@@ -21,19 +23,20 @@ use bytes::Bytes;
 
 use super::compression::Codec;
 
-/// Bytes before the part that the batch length counts: base offset and the length itself.
+/// The size of the base offset and batch length fields, which the batch length excludes (Kafka's
+/// `LOG_OVERHEAD`).
 pub const LENGTH_PREFIX: usize = 12;
-/// Bytes of the header: the smallest batch there is.
+/// The size of the batch header, and therefore of the smallest batch.
 pub const HEADER_LEN: usize = 61;
-/// Where the part of a batch begins that its CRC covers; it ends with the batch.
+/// The position of the first byte that the CRC covers. It covers the rest of the batch.
 pub const CRC_COVERS_FROM: usize = ATTRIBUTES_AT;
-/// The one magic that is accepted: message format v2 (Kafka 0.11 and later).
+/// The only accepted magic value: message format v2 (Kafka 0.11 and later).
 pub const MAGIC: i8 = 2;
-/// No timestamp is known.
+/// The timestamp value that means "no timestamp".
 pub const NO_TIMESTAMP: i64 = -1;
-/// The batch has no producer id.
+/// The producer ID of a batch from a non-idempotent producer.
 pub const NO_PRODUCER_ID: i64 = -1;
-/// The batch has no sequence.
+/// The base sequence of a batch without sequence numbers.
 pub const NO_SEQUENCE: i32 = -1;
 
 const EPOCH_AT: usize = 12;
@@ -42,89 +45,90 @@ const CRC_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
 
-/// Why bytes are not a record batch that can be stored or read. The broker answers most of them with `CORRUPT_MESSAGE` or
-/// `INVALID_RECORD`; each variant says which.
+/// An error from parsing or decompressing a record batch. Each variant names the error code that the broker
+/// responds with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchError {
-    /// Fewer bytes than a header (`INVALID_RECORD` in a produce request: there is no batch at all).
+    /// The input is shorter than a batch header (`INVALID_RECORD` in a produce request).
     Short {
-        /// Bytes there were.
-        have: usize,
+        /// The number of bytes available.
+        available: usize,
     },
-    /// The batch claims more bytes than there are (`INVALID_RECORD` in a produce request, the end of a cut fetch response).
+    /// The batch is longer than the input (`INVALID_RECORD` in a produce request). This is normal at the end
+    /// of a fetch response.
     Truncated {
-        /// Bytes the batch claims, its prefix included.
+        /// The declared size of the batch, including its prefix.
         size: usize,
-        /// Bytes there were.
-        have: usize,
+        /// The number of bytes available.
+        available: usize,
     },
-    /// A batch length that no batch has: negative, or smaller than a header (`CORRUPT_MESSAGE`).
+    /// The batch length is negative or too small for a header (`CORRUPT_MESSAGE`).
     Length(i32),
-    /// An older or unknown message format (0 and 1: `INVALID_RECORD` from Produce v3, else `UNSUPPORTED_FOR_MESSAGE_FORMAT`;
-    /// others: `CORRUPT_MESSAGE`).
+    /// The message format is old or unknown. Magic 0 and 1 give `INVALID_RECORD` from Produce v3 and
+    /// `UNSUPPORTED_FOR_MESSAGE_FORMAT` before that. Other values give `CORRUPT_MESSAGE`.
     Magic(i8),
-    /// The bytes are not those that were sent (`CORRUPT_MESSAGE`).
+    /// The CRC does not match (`CORRUPT_MESSAGE`).
     Crc {
         /// The CRC in the header.
         stored: u32,
-        /// The CRC of the bytes.
+        /// The CRC computed from the contents.
         computed: u32,
     },
-    /// Bytes follow the one batch that is allowed (`INVALID_RECORD`).
-    SeveralBatches,
-    /// A codec id of 5, 6 or 7 (`UNSUPPORTED_COMPRESSION_TYPE`).
+    /// More data follows the single batch that is allowed (`INVALID_RECORD`).
+    MultipleBatches,
+    /// The codec ID is 5, 6 or 7, which are undefined (`UNSUPPORTED_COMPRESSION_TYPE`).
     Codec(u8),
-    /// The compressed stream is broken (`CORRUPT_MESSAGE`).
+    /// The compressed stream is invalid (`CORRUPT_MESSAGE`).
     Compressed {
-        /// The codec that refused it.
+        /// The codec that failed.
         codec: Codec,
-        /// What it said.
+        /// A description of the failure.
         reason: &'static str,
     },
-    /// The records decompress to more than the limit given (`MESSAGE_TOO_LARGE`).
+    /// The decompressed records exceed the limit (`MESSAGE_TOO_LARGE`).
     TooLarge {
         /// The limit, in bytes.
         limit: usize,
     },
-    /// A record is not well formed (`INVALID_RECORD`).
+    /// A record is malformed (`INVALID_RECORD`).
     Record {
-        /// Which record of the batch, from 0.
+        /// The zero-based index of the record in the batch.
         index: u32,
-        /// What is wrong with it.
+        /// The way in which the record is malformed.
         fault: RecordFault,
     },
-    /// Bytes are left after the last of the records that the header counts (`INVALID_RECORD`).
+    /// Data remains after the number of records that the header declares (`INVALID_RECORD`).
     TrailingBytes,
 }
 
-/// What is wrong with the bytes of one record.
+/// The way in which a single record is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordFault {
-    /// The bytes end inside the record, or inside a field of it.
-    Cut,
-    /// A varint of more than 5 bytes (10 for a varlong), or of more bits than the field has.
+    /// The input ends inside the record or one of its fields.
+    Truncated,
+    /// A varint is longer than 5 bytes (10 for a varlong) or overflows its type.
     Varint,
-    /// A record size, key size, value size or header count below what the format allows.
+    /// A record size, key size, value size or header count is below its minimum.
     NegativeSize,
-    /// The record's fields end before or after the size it states.
+    /// The record's fields do not match its declared size.
     Size,
-    /// A header without a key.
+    /// A header has a null key.
     NullHeaderKey,
     /// The record's offset delta is not its index in the batch.
     OffsetDelta,
-    /// Base timestamp plus delta is no 64-bit number.
+    /// The sum of the base timestamp and the delta overflows an `i64`.
     Timestamp,
 }
 
 impl fmt::Display for RecordFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Cut => "the bytes end inside it",
+            Self::Truncated => "the record is truncated",
             Self::Varint => "a varint is too long",
             Self::NegativeSize => "a size is negative",
-            Self::Size => "its fields do not fill its size",
-            Self::NullHeaderKey => "a header has no key",
-            Self::OffsetDelta => "its offset delta is not its index",
+            Self::Size => "its fields do not match its declared size",
+            Self::NullHeaderKey => "a header key is null",
+            Self::OffsetDelta => "its offset delta is out of sequence",
             Self::Timestamp => "its timestamp overflows",
         })
     }
@@ -133,35 +137,37 @@ impl fmt::Display for RecordFault {
 impl fmt::Display for BatchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Short { have } => write!(f, "{have} bytes are no record batch"),
-            Self::Truncated { size, have } => write!(f, "record batch of {size} bytes is cut after {have}"),
-            Self::Length(length) => write!(f, "record batch length {length} is impossible"),
+            Self::Short { available } => write!(f, "{available} bytes are too few for a record batch header"),
+            Self::Truncated { size, available } => {
+                write!(f, "record batch of {size} bytes is truncated to {available} bytes")
+            }
+            Self::Length(length) => write!(f, "invalid record batch length {length}"),
             Self::Magic(magic) => write!(f, "record batch has magic {magic}, only {MAGIC} is accepted"),
             Self::Crc { stored, computed } => {
                 write!(f, "record batch is corrupt: stored crc {stored:#010x}, computed {computed:#010x}")
             }
-            Self::SeveralBatches => f.write_str("more than one record batch"),
+            Self::MultipleBatches => f.write_str("more than one record batch"),
             Self::Codec(id) => write!(f, "unknown compression codec {id}"),
-            Self::Compressed { codec, reason } => write!(f, "broken {codec} stream: {reason}"),
+            Self::Compressed { codec, reason } => write!(f, "invalid {codec} stream: {reason}"),
             Self::TooLarge { limit } => write!(f, "records decompress to more than {limit} bytes"),
             Self::Record { index, fault } => write!(f, "record {index} is malformed: {fault}"),
-            Self::TrailingBytes => f.write_str("bytes are left after the last record"),
+            Self::TrailingBytes => f.write_str("unexpected bytes after the last record"),
         }
     }
 }
 
 impl std::error::Error for BatchError {}
 
-/// Which clock a batch's timestamps are of.
+/// The source of a batch's timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimestampType {
     /// Set by the producer.
     CreateTime,
-    /// Set by the broker; every record then has the batch's max timestamp.
+    /// Set by the broker. Every record has the batch's max timestamp.
     LogAppendTime,
 }
 
-/// The attributes of a batch, as they are on the wire.
+/// The attributes field of a batch header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Attributes(pub i16);
 
@@ -172,108 +178,110 @@ impl Attributes {
     const CONTROL: i16 = 0x20;
     const DELETE_HORIZON: i16 = 0x40;
 
-    /// The attributes of a batch with this codec and this clock.
+    /// Creates attributes with the given codec and timestamp type.
     #[must_use]
-    pub fn new(codec: Codec, timestamps: TimestampType) -> Self {
-        Self(i16::from(codec.id())).with_timestamp_type(timestamps)
+    pub fn new(codec: Codec, timestamp_type: TimestampType) -> Self {
+        Self(i16::from(codec.id())).with_timestamp_type(timestamp_type)
     }
 
-    /// How the records are compressed; the error is an id that no codec has.
+    /// Returns the compression codec, or an error if its ID is unknown.
     pub fn codec(self) -> Result<Codec, BatchError> {
         let id = (self.0 & Self::CODEC) as u8;
         Codec::from_id(id).ok_or(BatchError::Codec(id))
     }
 
-    /// The same attributes with another codec.
+    /// Returns a copy with the given codec.
     #[must_use]
     pub fn with_codec(self, codec: Codec) -> Self {
         Self((self.0 & !Self::CODEC) | i16::from(codec.id()))
     }
 
-    /// Which clock the timestamps are of.
+    /// Returns the timestamp type.
     #[must_use]
     pub fn timestamp_type(self) -> TimestampType {
         if self.0 & Self::APPEND_TIME == 0 { TimestampType::CreateTime } else { TimestampType::LogAppendTime }
     }
 
-    /// Whether the records belong to a transaction.
+    /// Returns `true` if the records belong to a transaction.
     #[must_use]
     pub fn is_transactional(self) -> bool {
         self.0 & Self::TRANSACTIONAL != 0
     }
 
-    /// Whether the records are control records (transaction markers and the like) that clients do not see.
+    /// Returns `true` for a control batch, such as a transaction marker, which applications do not see.
     #[must_use]
     pub fn is_control(self) -> bool {
         self.0 & Self::CONTROL != 0
     }
 
-    /// Whether the base timestamp is the time from which compaction may remove the batch's tombstones (KIP-534).
+    /// Returns `true` if the base timestamp is the time after which compaction may remove the batch's
+    /// tombstones (KIP-534).
     #[must_use]
     pub fn has_delete_horizon(self) -> bool {
         self.0 & Self::DELETE_HORIZON != 0
     }
 
-    /// The same with such a time.
+    /// Returns a copy with the delete horizon flag set.
     #[must_use]
     pub fn with_delete_horizon(self) -> Self {
         Self(self.0 | Self::DELETE_HORIZON)
     }
 
-    /// The same with another clock.
+    /// Returns a copy with the given timestamp type.
     #[must_use]
-    pub fn with_timestamp_type(self, timestamps: TimestampType) -> Self {
-        match timestamps {
+    pub fn with_timestamp_type(self, timestamp_type: TimestampType) -> Self {
+        match timestamp_type {
             TimestampType::CreateTime => Self(self.0 & !Self::APPEND_TIME),
             TimestampType::LogAppendTime => Self(self.0 | Self::APPEND_TIME),
         }
     }
 
-    /// The same as part of a transaction.
+    /// Returns a copy with the transactional flag set.
     #[must_use]
     pub fn transactional(self) -> Self {
         Self(self.0 | Self::TRANSACTIONAL)
     }
 
-    /// The same outside of any transaction.
+    /// Returns a copy with the transactional flag cleared.
     #[must_use]
     pub fn without_transaction(self) -> Self {
         Self(self.0 & !Self(0).transactional().0)
     }
 
-    /// The same as control batch.
+    /// Returns a copy with the control flag set.
     #[must_use]
     pub fn control(self) -> Self {
         Self(self.0 | Self::CONTROL)
     }
 }
 
-/// The header of a record batch, copied out of its 61 bytes.
+/// The parsed header of a record batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// Offset of the first record; 0 in what producers send.
+    /// The offset of the first record. Producers send 0.
     pub base_offset: i64,
-    /// Bytes of the whole batch, the prefix of [`LENGTH_PREFIX`] included.
+    /// The total size of the batch in bytes, including the [`LENGTH_PREFIX`].
     pub size: usize,
-    /// Leader epoch in which the batch was appended; -1 from producers. Outside the CRC.
+    /// The leader epoch in which the batch was appended. Producers send -1. It is not covered by the CRC.
     pub partition_leader_epoch: i32,
-    /// CRC-32C over everything after it.
+    /// The CRC-32C of the rest of the batch.
     pub crc: u32,
-    /// Codec, clock, transactional, control, delete horizon.
+    /// The codec, the timestamp type, and the transactional, control and delete horizon flags.
     pub attributes: Attributes,
-    /// Offset of the last record minus base offset. Compaction keeps it when it drops records.
+    /// The offset of the last record relative to the base offset. Compaction preserves it when it removes
+    /// records.
     pub last_offset_delta: i32,
-    /// Milliseconds; what the records' deltas are added to.
+    /// The timestamp in milliseconds to which the records' deltas are added.
     pub base_timestamp: i64,
-    /// Milliseconds; the largest timestamp, or the append time.
+    /// The largest record timestamp, or the append time, in milliseconds.
     pub max_timestamp: i64,
-    /// Id of an idempotent or transactional producer, or -1.
+    /// The ID of an idempotent or transactional producer, or -1.
     pub producer_id: i64,
-    /// Epoch of that producer, or -1.
+    /// The producer epoch, or -1.
     pub producer_epoch: i16,
-    /// Sequence of the first record, or -1.
+    /// The sequence number of the first record, or -1.
     pub base_sequence: i32,
-    /// Records in the batch, as it says.
+    /// The declared number of records.
     pub record_count: i32,
 }
 
@@ -284,20 +292,21 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 impl BatchHeader {
-    /// The header of the batch at the start of `bytes`, all of whose bytes are there. More bytes may follow it.
+    /// Parses the header of the batch at the start of `bytes`, and checks that the whole batch is present.
+    /// More data may follow it.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let header = Self::peek(bytes)?;
         if header.size > bytes.len() {
-            return Err(BatchError::Truncated { size: header.size, have: bytes.len() });
+            return Err(BatchError::Truncated { size: header.size, available: bytes.len() });
         }
         Ok(header)
     }
 
-    /// As [`parse`](Self::parse), when only the 61 bytes of the header have to be there.
+    /// Like [`parse`](Self::parse), but requires only the 61 header bytes.
     pub fn peek(bytes: &[u8]) -> Result<Self, BatchError> {
-        // Length and magic sit at the same place in every message format, so they are judged first.
+        // The length and magic have the same position in every message format, so check them first.
         if bytes.len() <= MAGIC_AT {
-            return Err(BatchError::Short { have: bytes.len() });
+            return Err(BatchError::Short { available: bytes.len() });
         }
         let length = i32::from_be_bytes(array(bytes, 8));
         let magic = bytes[MAGIC_AT] as i8;
@@ -308,7 +317,7 @@ impl BatchHeader {
             return Err(BatchError::Length(length));
         }
         if bytes.len() < HEADER_LEN {
-            return Err(BatchError::Short { have: bytes.len() });
+            return Err(BatchError::Short { available: bytes.len() });
         }
         Ok(Self {
             base_offset: i64::from_be_bytes(array(bytes, 0)),
@@ -326,7 +335,7 @@ impl BatchHeader {
         })
     }
 
-    /// The 61 bytes of this header; the CRC is written as it stands.
+    /// Serializes the header. The CRC is written as is, not recomputed.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];
@@ -346,43 +355,47 @@ impl BatchHeader {
         out
     }
 
-    /// Checks the CRC of the batch that this header was read from; `batch` is at least its `size` bytes.
+    /// Verifies the CRC of the batch that this header was parsed from. `batch` must have at least `size`
+    /// bytes.
     pub fn verify_crc(&self, batch: &[u8]) -> Result<(), BatchError> {
         let Some(covered) = batch.get(ATTRIBUTES_AT..self.size) else {
-            return Err(BatchError::Truncated { size: self.size, have: batch.len() });
+            return Err(BatchError::Truncated { size: self.size, available: batch.len() });
         };
         let computed = crc32c::crc32c(covered);
         if computed == self.crc { Ok(()) } else { Err(BatchError::Crc { stored: self.crc, computed }) }
     }
 
-    /// As [`verify_crc`](Self::verify_crc), of a batch that lies in pieces.
-    pub fn verify_crc_of<'a>(&self, pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<(), BatchError> {
+    /// Like [`verify_crc`](Self::verify_crc), for a batch that is split into chunks.
+    pub fn verify_crc_chunks<'a>(
+        &self,
+        chunks: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Result<(), BatchError> {
         let (mut at, mut computed) = (0, 0);
-        for piece in pieces {
-            let to = self.size.saturating_sub(at).min(piece.len());
+        for chunk in chunks {
+            let to = self.size.saturating_sub(at).min(chunk.len());
             let from = ATTRIBUTES_AT.saturating_sub(at).min(to);
-            computed = crc32c::crc32c_append(computed, &piece[from..to]);
-            at += piece.len();
+            computed = crc32c::crc32c_append(computed, &chunk[from..to]);
+            at += chunk.len();
         }
         if at < self.size {
-            return Err(BatchError::Truncated { size: self.size, have: at });
+            return Err(BatchError::Truncated { size: self.size, available: at });
         }
         if computed == self.crc { Ok(()) } else { Err(BatchError::Crc { stored: self.crc, computed }) }
     }
 
-    /// Offset of the last record; saturates on offsets that no log reaches.
+    /// Returns the offset of the last record, saturating on overflow.
     #[must_use]
     pub fn last_offset(&self) -> i64 {
         self.base_offset.saturating_add(i64::from(self.last_offset_delta))
     }
 
-    /// The offset after the batch.
+    /// Returns the offset after the batch.
     #[must_use]
     pub fn next_offset(&self) -> i64 {
         self.last_offset().saturating_add(1)
     }
 
-    /// Sequence of the last record, or -1. Sequences wrap from `i32::MAX` to 0.
+    /// Returns the sequence number of the last record, or -1. Sequence numbers wrap from `i32::MAX` to 0.
     #[must_use]
     pub fn last_sequence(&self) -> i32 {
         if self.base_sequence == NO_SEQUENCE {
@@ -392,24 +405,24 @@ impl BatchHeader {
         (last & i64::from(i32::MAX)) as i32
     }
 
-    /// Whether it has no records and only stands for its offsets.
+    /// Returns `true` for an empty batch, which has no records and only covers its offset range.
     #[must_use]
-    pub fn is_hole(&self) -> bool {
+    pub fn is_empty_batch(&self) -> bool {
         self.record_count == 0 && self.size == HEADER_LEN
     }
 
-    /// Whether the batch comes from an idempotent or transactional producer.
+    /// Returns `true` if the batch is from an idempotent or transactional producer.
     #[must_use]
     pub fn has_producer_id(&self) -> bool {
         self.producer_id > NO_PRODUCER_ID
     }
 
-    /// How the records are compressed.
+    /// Returns the compression codec, or an error if its ID is unknown.
     pub fn codec(&self) -> Result<Codec, BatchError> {
         self.attributes.codec()
     }
 
-    /// The timestamp of a record with this delta.
+    /// Returns the timestamp of a record with the given delta, or `None` on overflow.
     pub(crate) fn record_timestamp(&self, delta: i64) -> Option<i64> {
         match self.attributes.timestamp_type() {
             TimestampType::CreateTime => self.base_timestamp.checked_add(delta),
@@ -418,33 +431,33 @@ impl BatchHeader {
     }
 }
 
-/// Sets the offset of the first record, in place. Outside the CRC.
+/// Sets the base offset in place. The CRC does not cover it.
 ///
 /// # Panics
-/// When `batch` is shorter than a header: it must have been parsed.
+/// Panics if `batch` is shorter than a header.
 pub fn set_base_offset(batch: &mut [u8], offset: i64) {
-    assert!(batch.len() >= HEADER_LEN, "a parsed batch");
+    assert!(batch.len() >= HEADER_LEN, "batch is shorter than a header");
     batch[..8].copy_from_slice(&offset.to_be_bytes());
 }
 
-/// Sets the leader epoch, in place. Outside the CRC.
+/// Sets the partition leader epoch in place. The CRC does not cover it.
 ///
 /// # Panics
-/// When `batch` is shorter than a header: it must have been parsed.
+/// Panics if `batch` is shorter than a header.
 pub fn set_leader_epoch(batch: &mut [u8], epoch: i32) {
-    assert!(batch.len() >= HEADER_LEN, "a parsed batch");
+    assert!(batch.len() >= HEADER_LEN, "batch is shorter than a header");
     batch[EPOCH_AT..EPOCH_AT + 4].copy_from_slice(&epoch.to_be_bytes());
 }
 
-/// Sets clock and max timestamp in place, and the CRC with them. `batch` is exactly one batch. Nothing is written when both
-/// are already so.
+/// Sets the timestamp type and max timestamp in place and recomputes the CRC, unless both already match.
+/// `batch` must be exactly one batch.
 ///
 /// # Panics
-/// When `batch` is shorter than a header: it must have been parsed.
-pub fn set_timestamps(batch: &mut [u8], timestamps: TimestampType, max_timestamp: i64) {
-    assert!(batch.len() >= HEADER_LEN, "a parsed batch");
+/// Panics if `batch` is shorter than a header.
+pub fn set_timestamps(batch: &mut [u8], timestamp_type: TimestampType, max_timestamp: i64) {
+    assert!(batch.len() >= HEADER_LEN, "batch is shorter than a header");
     let old = Attributes(i16::from_be_bytes(array(batch, ATTRIBUTES_AT)));
-    let new = old.with_timestamp_type(timestamps);
+    let new = old.with_timestamp_type(timestamp_type);
     if new == old && i64::from_be_bytes(array(batch, MAX_TIMESTAMP_AT)) == max_timestamp {
         return;
     }
@@ -453,28 +466,28 @@ pub fn set_timestamps(batch: &mut [u8], timestamps: TimestampType, max_timestamp
     set_crc(batch);
 }
 
-/// The CRC of one batch, checked in steps: of a very large one it takes milliseconds.
+/// Computes a batch's CRC incrementally. For a very large batch, it takes milliseconds in total.
 #[derive(Debug, Default)]
-pub struct CrcSteps {
+pub struct IncrementalCrc {
     computed: u32,
 }
 
-impl CrcSteps {
-    /// Takes what follows of the batch, whose bytes count from [`CRC_COVERS_FROM`] on.
-    pub fn take(&mut self, covered: &[u8]) {
+impl IncrementalCrc {
+    /// Adds the next chunk of the batch. The first chunk starts at [`CRC_COVERS_FROM`].
+    pub fn update(&mut self, covered: &[u8]) {
         self.computed = crc32c::crc32c_append(self.computed, covered);
     }
 
-    /// Of all that was taken.
+    /// Returns the CRC of all chunks added so far.
     #[must_use]
     pub fn value(self) -> u32 {
         self.computed
     }
 
-    /// Whether it is what the header says.
+    /// Compares the CRC with the one in `header`.
     ///
     /// # Errors
-    /// [`BatchError::Crc`].
+    /// Returns [`BatchError::Crc`] if they differ.
     pub fn finish(self, header: &BatchHeader) -> Result<(), BatchError> {
         let (stored, computed) = (header.crc, self.computed);
         if computed == stored { Ok(()) } else { Err(BatchError::Crc { stored, computed }) }
@@ -487,29 +500,33 @@ pub fn set_crc(batch: &mut [u8]) {
     batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// One batch with its bytes, which are a slice of those it was found in.
+/// A record batch and its parsed header. The bytes are a slice of the original buffer.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    /// Its header, parsed.
+    /// The parsed header.
     pub header: BatchHeader,
-    /// All of its bytes.
+    /// The whole batch, including its header.
     pub bytes: Bytes,
 }
 
-/// The one batch that a partition of a produce request may hold (since Produce v3), header parsed, CRC not yet checked.
+/// Parses the single batch that a partition may have in a produce request (since Produce v3). The CRC is not
+/// checked.
 ///
 /// # Errors
-/// [`BatchError::SeveralBatches`] when anything follows it; the errors of [`BatchHeader::parse`].
+/// Returns [`BatchError::MultipleBatches`] if any data follows the batch, or an error of
+/// [`BatchHeader::parse`].
 pub fn single_batch(bytes: &Bytes) -> Result<Batch, BatchError> {
     let header = BatchHeader::parse(bytes)?;
     if header.size != bytes.len() {
-        return Err(BatchError::SeveralBatches);
+        return Err(BatchError::MultipleBatches);
     }
     Ok(Batch { header, bytes: bytes.clone() })
 }
 
-/// Batches back to back, as in a fetch response or a segment. Ends at the first batch that is not whole, which is normal at
-/// the end of a fetch response ([`rest`](Self::rest) is what is left of it), and yields one error for bytes that are no batch.
+/// An iterator over consecutive batches, as in a fetch response or a segment.
+///
+/// It stops at the first incomplete batch, which is normal at the end of a fetch response and is available
+/// from [`rest`](Self::rest). For an invalid header, it yields one error and stops.
 #[derive(Debug, Clone)]
 pub struct Batches {
     rest: Bytes,
@@ -517,13 +534,13 @@ pub struct Batches {
 }
 
 impl Batches {
-    /// The batches in `bytes`.
+    /// Creates an iterator over the batches in `bytes`.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         Self { rest: bytes, failed: false }
     }
 
-    /// The bytes not yet gone through: after the end, the cut last batch, if any.
+    /// Returns the bytes not yet consumed. After iteration, this is the truncated last batch, if any.
     #[must_use]
     pub fn rest(&self) -> &Bytes {
         &self.rest

@@ -1,131 +1,140 @@
-//! The records of a stored batch, part by part: for who wants their keys, or copies some of them, and may hold neither a whole record nor
-//! the core for long.
+//! Streams the records of a stored batch in parts.
 //!
-//! Nothing behind the length of a value is looked into: the batch was [validated](super::record_validation) when it came.
+//! This is for callers that need keys or copy records, but must not buffer a whole record or stall the core.
+//! Values and headers are not parsed, because the batch was [validated](super::record_validation) when it was
+//! produced.
 
 use super::compression::{Codec, Decompressor};
 use super::record_batch::{BatchError, BatchHeader, HEADER_LEN, RecordFault};
 use super::record_source::SliceSource;
-use super::record_walk::Records;
+use super::record_walk::RecordInput;
 use crate::limits::RECORD_WORK_BYTES;
 
-/// What stands before a record's key.
+/// The fields of a record that precede its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Head {
-    /// The record's own; none are defined.
+pub struct RecordPrefix {
+    /// The record's attributes, which are currently unused.
     pub attributes: u8,
-    /// Milliseconds from the batch's base timestamp.
+    /// The timestamp relative to the batch's base timestamp, in milliseconds.
     pub timestamp_delta: i64,
-    /// From the batch's base offset.
+    /// The offset relative to the batch's base offset.
     pub offset_delta: i32,
-    /// Bytes of the key, `None` without one.
+    /// The length of the key, or `None` for a null key.
     pub key_len: Option<usize>,
-    /// Bytes of the record from its key on.
+    /// The length of the record from the start of the key.
     pub rest_len: usize,
 }
 
-/// A part of a record. Each record comes whole, or gives the others in this order.
+/// A part of a record. A record is delivered either as `Whole`, or as the other variants in declaration
+/// order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part<'a> {
-    /// All of a record that is short and at hand, as most are.
+    /// A complete record. Most records are small enough to be delivered this way.
     Whole {
-        /// Its head.
-        head: Head,
-        /// Its bytes, of which the last `head.rest_len` begin with the key.
+        /// The fields before the key.
+        head: RecordPrefix,
+        /// The encoded record. The key starts `head.rest_len` bytes before the end.
         bytes: &'a [u8],
-        /// There is no value.
+        /// Whether the value is null.
         is_null: bool,
     },
-    /// Once.
-    Head(Head),
-    /// The next bytes of the key; never none.
+    /// The fields before the key, delivered once.
+    Head(RecordPrefix),
+    /// The next non-empty chunk of the key.
     Key(&'a [u8]),
-    /// Once, when the key is whole.
+    /// The start of the value, delivered once after the key is complete.
     Value {
-        /// There is no value: with a key that is a tombstone.
+        /// Whether the value is null, which makes a keyed record a tombstone.
         is_null: bool,
     },
-    /// The next bytes of what follows the key, as they are encoded: the value with its length, and the headers.
+    /// The next encoded chunk after the key: the value's length, the value and the headers.
     Rest(&'a [u8]),
 }
 
 #[derive(Clone, Copy)]
-enum Next {
+enum ParseState {
     Head,
-    Key { left: usize, rest: usize },
+    Key { remaining: usize, rest: usize },
     Value { rest: usize },
-    Rest { left: usize },
+    Rest { remaining: usize },
 }
 
-/// See the module.
+/// An incremental parser that delivers a batch's records as [`Part`]s.
 pub struct RecordParts<'b> {
-    records: Records<'b>,
-    next: Next,
-    /// Records that are whole, and how many there are.
+    records: RecordInput<'b>,
+    next: ParseState,
+    /// The number of records completed, out of `total`.
     count: u32,
     total: u32,
-    /// What the next offset delta may be.
+    /// The valid range for the next offset delta.
     deltas: std::ops::RangeInclusive<i64>,
-    passed: usize,
+    processed: usize,
 }
 
 impl<'b> RecordParts<'b> {
-    /// At the first record of `batch`, whose records may decompress to `output_max` bytes. The CRC is not checked.
+    /// Starts at the first record of `batch`, whose records may decompress to at most `output_max` bytes. The
+    /// CRC is not checked.
     pub fn new(batch: &'b [u8], header: &BatchHeader, output_max: usize) -> Result<Self, BatchError> {
         let records = batch
             .get(HEADER_LEN..header.size)
-            .ok_or(BatchError::Truncated { size: header.size, have: batch.len() })?;
+            .ok_or(BatchError::Truncated { size: header.size, available: batch.len() })?;
         let records = match header.codec()? {
-            Codec::None => Records::Slice(records),
-            codec => Records::Stream(Decompressor::new(codec, records, output_max)?),
+            Codec::None => RecordInput::Slice(records),
+            codec => RecordInput::Stream(Decompressor::new(codec, records, output_max)?),
         };
         let total = u32::try_from(header.record_count).unwrap_or(0);
         let deltas = 0..=i64::from(header.last_offset_delta);
-        Ok(Self { records, next: Next::Head, count: 0, total, deltas, passed: 0 })
+        Ok(Self { records, next: ParseState::Head, count: 0, total, deltas, processed: 0 })
     }
 
-    /// Bytes of records that were gone through, decompressed.
+    /// Returns the decompressed record bytes processed so far.
     #[must_use]
-    pub fn passed_bytes(&self) -> usize {
-        self.passed
+    pub fn processed_bytes(&self) -> usize {
+        self.processed
     }
 
-    /// Goes on by about `most` bytes, decompressed, as a [`Walk`](super::record_walk::Walk) does; true when the batch is over.
+    /// Processes about `budget` decompressed bytes, charged as in a
+    /// [`RecordWalker`](super::record_walk::RecordWalker). Returns `true` at the end of the batch.
     #[inline]
-    pub fn go_on(&mut self, most: usize, mut visit: impl FnMut(Part<'_>)) -> Result<bool, BatchError> {
-        let mut left = most;
-        while left > 0 {
+    pub fn advance(&mut self, budget: usize, mut visit: impl FnMut(Part<'_>)) -> Result<bool, BatchError> {
+        let mut remaining = budget;
+        while remaining > 0 {
             if self.count == self.total {
-                if !self.records.ready().is_empty() {
+                if !self.records.buffered().is_empty() {
                     return Err(BatchError::TrailingBytes);
                 }
-                if !self.records.advance(&mut left)? {
+                if !self.records.advance(&mut remaining)? {
                     return Ok(true);
                 }
                 continue;
             }
-            match self.part(left, &mut visit) {
+            match self.next_part(remaining, &mut visit) {
                 Ok(bytes) => {
                     self.records.consume(bytes);
-                    self.passed += bytes;
-                    left = left.saturating_sub(bytes.max(RECORD_WORK_BYTES));
+                    self.processed += bytes;
+                    remaining = remaining.saturating_sub(bytes.max(RECORD_WORK_BYTES));
                 }
-                Err(RecordFault::Cut) if self.records.advance(&mut left)? => {}
+                Err(RecordFault::Truncated) if self.records.advance(&mut remaining)? => {}
                 Err(fault) => return Err(BatchError::Record { index: self.count, fault }),
             }
         }
         Ok(false)
     }
 
-    /// Tells the next part, and answers its bytes. One that is cut leaves all as it was.
+    /// Delivers the next part and returns the bytes consumed. If the input is truncated, the state is
+    /// unchanged.
     #[inline]
-    fn part(&mut self, most: usize, visit: &mut impl FnMut(Part<'_>)) -> Result<usize, RecordFault> {
-        let ready = self.records.ready();
-        let piece = |left: usize| ready.get(..left.min(most).min(ready.len()).max(1)).ok_or(RecordFault::Cut);
-        let key_on = |left, rest| if left == 0 { Next::Value { rest } } else { Next::Key { left, rest } };
+    fn next_part(&mut self, budget: usize, visit: &mut impl FnMut(Part<'_>)) -> Result<usize, RecordFault> {
+        let ready = self.records.buffered();
+        let chunk = |remaining: usize| {
+            ready.get(..remaining.min(budget).min(ready.len()).max(1)).ok_or(RecordFault::Truncated)
+        };
+        let key_state = |remaining, rest| {
+            if remaining == 0 { ParseState::Value { rest } } else { ParseState::Key { remaining, rest } }
+        };
         let (bytes, next) = match self.next {
-            Next::Head => {
-                let (head, bytes) = head(ready)?;
+            ParseState::Head => {
+                let (head, bytes) = parse_prefix(ready)?;
                 let delta = i64::from(head.offset_delta);
                 if !self.deltas.contains(&delta) {
                     return Err(RecordFault::OffsetDelta);
@@ -133,32 +142,33 @@ impl<'b> RecordParts<'b> {
                 self.deltas = delta + 1..=*self.deltas.end();
                 let key_len = head.key_len.unwrap_or(0);
                 let len = bytes + head.rest_len;
-                if let Some(whole) = ready.get(..len).filter(|_| len <= most) {
-                    let is_null = is_null(&whole[bytes + key_len..], head.rest_len - key_len);
-                    let is_null = is_null
-                        .map_err(|fault| if fault == RecordFault::Cut { RecordFault::Size } else { fault })?;
+                if let Some(whole) = ready.get(..len).filter(|_| len <= budget) {
+                    let is_null = is_value_null(&whole[bytes + key_len..], head.rest_len - key_len);
+                    let is_null = is_null.map_err(|fault| {
+                        if fault == RecordFault::Truncated { RecordFault::Size } else { fault }
+                    })?;
                     visit(Part::Whole { head, bytes: whole, is_null });
                     self.count += 1;
                     return Ok(len);
                 }
                 visit(Part::Head(head));
-                (bytes, key_on(key_len, head.rest_len - key_len))
+                (bytes, key_state(key_len, head.rest_len - key_len))
             }
-            Next::Key { left, rest } => {
-                let piece = piece(left)?;
-                visit(Part::Key(piece));
-                (piece.len(), key_on(left - piece.len(), rest))
+            ParseState::Key { remaining, rest } => {
+                let chunk = chunk(remaining)?;
+                visit(Part::Key(chunk));
+                (chunk.len(), key_state(remaining - chunk.len(), rest))
             }
-            Next::Value { rest } => {
-                visit(Part::Value { is_null: is_null(ready, rest)? });
-                (0, Next::Rest { left: rest })
+            ParseState::Value { rest } => {
+                visit(Part::Value { is_null: is_value_null(ready, rest)? });
+                (0, ParseState::Rest { remaining: rest })
             }
-            Next::Rest { left } => {
-                let piece = piece(left)?;
-                visit(Part::Rest(piece));
-                let left = left - piece.len();
-                self.count += u32::from(left == 0);
-                (piece.len(), if left == 0 { Next::Head } else { Next::Rest { left } })
+            ParseState::Rest { remaining } => {
+                let chunk = chunk(remaining)?;
+                visit(Part::Rest(chunk));
+                let remaining = remaining - chunk.len();
+                self.count += u32::from(remaining == 0);
+                (chunk.len(), if remaining == 0 { ParseState::Head } else { ParseState::Rest { remaining } })
             }
         };
         self.next = next;
@@ -166,10 +176,10 @@ impl<'b> RecordParts<'b> {
     }
 }
 
-/// The head of the record that `bytes` begin with, and its bytes.
+/// Parses the prefix of the record at the start of `bytes`. Also returns its encoded length.
 #[inline(always)]
-#[allow(clippy::inline_always, reason = "a sixth of a pass went into returning it")]
-fn head(bytes: &[u8]) -> Result<(Head, usize), RecordFault> {
+#[allow(clippy::inline_always, reason = "returning the result took a sixth of a compaction pass")]
+fn parse_prefix(bytes: &[u8]) -> Result<(RecordPrefix, usize), RecordFault> {
     let mut source = SliceSource::new(bytes);
     let size = usize::try_from(source.varint()?).map_err(|_| RecordFault::NegativeSize)?;
     let begin = source.position();
@@ -177,14 +187,15 @@ fn head(bytes: &[u8]) -> Result<(Head, usize), RecordFault> {
     let key_len = source.nullable_size()?;
     let rest_len = size.checked_sub(source.position() - begin).filter(|rest| *rest > key_len.unwrap_or(0));
     let rest_len = rest_len.ok_or(RecordFault::Size)?;
-    Ok((Head { attributes, timestamp_delta, offset_delta, key_len, rest_len }, source.position()))
+    Ok((RecordPrefix { attributes, timestamp_delta, offset_delta, key_len, rest_len }, source.position()))
 }
 
-/// Whether the value that `bytes` begin with is null, where the record has so many left.
+/// Returns `true` if the value at the start of `bytes` is null. `remaining` is the rest of the record's
+/// length.
 #[inline]
-fn is_null(bytes: &[u8], left: usize) -> Result<bool, RecordFault> {
+fn is_value_null(bytes: &[u8], remaining: usize) -> Result<bool, RecordFault> {
     let mut source = SliceSource::new(bytes);
     let len = source.nullable_size()?;
-    // The number of headers follows.
-    if source.position() + len.unwrap_or(0) >= left { Err(RecordFault::Size) } else { Ok(len.is_none()) }
+    // At least the header count must follow the value.
+    if source.position() + len.unwrap_or(0) >= remaining { Err(RecordFault::Size) } else { Ok(len.is_none()) }
 }

@@ -1,58 +1,59 @@
-//! The fields of records, read forward from memory.
+//! Reads and writes the primitive fields of records.
 //!
-//! Varints are zigzag-coded, at most 5 bytes for 32 bits and 10 for 64; a longer one, or bits that do not fit, is an error.
+//! Varints are zigzag-encoded in at most 5 bytes for 32 bits and 10 bytes for 64 bits. Longer or overflowing
+//! encodings are errors.
 
 use super::record_batch::RecordFault;
 
-/// Bytes of records, read forward.
+/// A forward-only cursor over record bytes.
 pub(crate) struct SliceSource<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
 impl<'a> SliceSource<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+        Self { bytes, position: 0 }
     }
 
-    /// Bytes read so far.
+    /// Returns the number of bytes read so far.
     pub(crate) fn position(&self) -> usize {
-        self.at
+        self.position
     }
 
-    /// Bytes that may still be read.
+    /// Returns the number of unread bytes.
     #[inline]
     pub(crate) fn remaining(&self) -> usize {
-        self.bytes.len() - self.at
+        self.bytes.len() - self.position
     }
 
-    /// The next `count` bytes.
+    /// Reads the next `count` bytes.
     #[inline]
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8], RecordFault> {
-        let taken = self.bytes[self.at..].get(..count).ok_or(RecordFault::Cut)?;
-        self.at += count;
+        let taken = self.bytes[self.position..].get(..count).ok_or(RecordFault::Truncated)?;
+        self.position += count;
         Ok(taken)
     }
 
-    /// The next byte.
+    /// Reads one byte.
     #[inline]
     pub(crate) fn byte(&mut self) -> Result<u8, RecordFault> {
-        let byte = *self.bytes.get(self.at).ok_or(RecordFault::Cut)?;
-        self.at += 1;
+        let byte = *self.bytes.get(self.position).ok_or(RecordFault::Truncated)?;
+        self.position += 1;
         Ok(byte)
     }
 
-    /// Passes over `count` bytes.
+    /// Skips `count` bytes.
     #[inline]
     pub(crate) fn skip(&mut self, count: usize) -> Result<(), RecordFault> {
         if count > self.remaining() {
-            return Err(RecordFault::Cut);
+            return Err(RecordFault::Truncated);
         }
-        self.at += count;
+        self.position += count;
         Ok(())
     }
 
-    /// A signed 32-bit varint.
+    /// Reads a signed 32-bit varint.
     #[inline]
     pub(crate) fn varint(&mut self) -> Result<i32, RecordFault> {
         let first = self.byte()?;
@@ -74,7 +75,7 @@ impl<'a> SliceSource<'a> {
         Ok((raw >> 1) as i32 ^ -((raw & 1) as i32))
     }
 
-    /// A signed 64-bit varint.
+    /// Reads a signed 64-bit varint.
     #[inline]
     pub(crate) fn varlong(&mut self) -> Result<i64, RecordFault> {
         let first = self.byte()?;
@@ -96,7 +97,7 @@ impl<'a> SliceSource<'a> {
         Ok((raw >> 1) as i64 ^ -((raw & 1) as i64))
     }
 
-    /// The size of a nullable field: -1 is null, anything below it an error.
+    /// Reads the size of a nullable field. -1 means null, and smaller values are errors.
     #[inline]
     pub(crate) fn nullable_size(&mut self) -> Result<Option<usize>, RecordFault> {
         match self.varint()? {
@@ -111,7 +112,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, value: i32) {
     put_varlong(out, i64::from(value));
 }
 
-/// Appends a signed 64-bit varint. For values of 32 bits the bytes are those of [`put_varint`].
+/// Appends a signed 64-bit varint. For 32-bit values, the encoding is the same as that of [`put_varint`].
 pub(crate) fn put_varlong(out: &mut Vec<u8>, value: i64) {
     let mut raw = ((value << 1) ^ (value >> 63)) as u64;
     while raw >= 0x80 {
@@ -121,7 +122,7 @@ pub(crate) fn put_varlong(out: &mut Vec<u8>, value: i64) {
     out.push(raw as u8);
 }
 
-/// Bytes of a signed 64-bit varint.
+/// Returns the encoded length of a signed 64-bit varint.
 pub(crate) fn varint_len(value: i64) -> usize {
     let raw = ((value << 1) ^ (value >> 63)) as u64;
     (64 - (raw | 1).leading_zeros() as usize).div_ceil(7)
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_come_back_as_they_went_in() {
+    fn varints_round_trip() {
         for value in
             [0, 1, -1, 63, -64, 64, 300, i64::from(i32::MAX), i64::from(i32::MIN), i64::MAX, i64::MIN]
         {
@@ -149,10 +150,10 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_or_cut_varint_is_an_error() {
+    fn overlong_or_truncated_varint_is_an_error() {
         assert_eq!(SliceSource::new(&[0xff; 20]).varint(), Err(RecordFault::Varint));
         assert_eq!(SliceSource::new(&[0xff; 20]).varlong(), Err(RecordFault::Varint));
-        assert_eq!(SliceSource::new(&[0xff; 3]).varint(), Err(RecordFault::Cut));
-        assert_eq!(SliceSource::new(&[]).varlong(), Err(RecordFault::Cut));
+        assert_eq!(SliceSource::new(&[0xff; 3]).varint(), Err(RecordFault::Truncated));
+        assert_eq!(SliceSource::new(&[]).varlong(), Err(RecordFault::Truncated));
     }
 }

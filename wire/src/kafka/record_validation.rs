@@ -1,21 +1,25 @@
-//! What a broker checks before it stores a batch from a producer, and what it learns on the way.
+//! Validates produced batches before they are appended.
 //!
-//! The checks are those of Kafka 4.x (`UnifiedLog`, `LogValidator`), in its order: one batch, CRC, base offset 0, a count that fits
-//! the offsets, no control records, a sequence where there is a producer id; then for each record its key where the topic is
-//! compacted and its timestamp. Three are stricter: no delete horizon is taken, the size of every compressed record must be right, and offset deltas must be
-//! 0, 1, 2, … where Kafka would rewrite (compressed) or believe (uncompressed) others.
+//! The checks follow those of Kafka 4.x (`UnifiedLog`, `LogValidator`) in the same order: a single batch, the
+//! CRC, base offset 0, a record count that matches the offset range, no control records, and a sequence
+//! number if there is a producer ID. Each record is then checked for a key, if the topic is compacted, and
+//! for its timestamp.
 //!
-//! Which code each answers is for the broker to say, in its one table; the variants name Kafka's.
+//! Three checks are stricter than Kafka's. A delete horizon is rejected, the size of every compressed record
+//! must be correct, and offset deltas must be 0, 1, 2, ..., whereas Kafka rewrites (compressed) or trusts
+//! (uncompressed) other deltas.
+//!
+//! The broker maps these errors to error codes in one place. The variants document the codes that Kafka uses.
 
 use super::compression::Codec;
 use super::record_batch::{Batch, BatchError, BatchHeader, HEADER_LEN, NO_TIMESTAMP, TimestampType};
-use super::record_walk::{Gaps, RecordShape, Step, Walk};
-use crate::limits::{COMPRESSED_RECORDS_A_BYTE_MAX, RECORD_BYTES_MIN, RECORD_ERRORS_MAX};
+use super::record_walk::{OffsetGaps, RecordSummary, RecordWalker, Step};
+use crate::limits::{RECORD_BYTES_MIN, RECORD_ERRORS_MAX, RECORDS_PER_COMPRESSED_BYTE_MAX};
 
-/// What the topic asks of a batch.
+/// The topic settings and the time that a batch is validated against.
 #[derive(Debug, Clone, Copy)]
-pub struct Rules {
-    /// Wall clock, milliseconds.
+pub struct ValidationRules {
+    /// The current wall clock time in milliseconds.
     pub now_ms: i64,
     /// `message.timestamp.type`.
     pub timestamp_type: TimestampType,
@@ -23,15 +27,15 @@ pub struct Rules {
     pub timestamp_before_max_ms: i64,
     /// `message.timestamp.after.max.ms`
     pub timestamp_after_max_ms: i64,
-    /// Whether `cleanup.policy` has `compact`: every record needs a key.
-    pub keys: Keys,
-    /// Bytes that compressed records may decompress to.
+    /// Whether records need keys, which is the case if `cleanup.policy` includes `compact`.
+    pub keys: KeyPolicy,
+    /// The maximum decompressed size of the records.
     pub decompressed_bytes_max: usize,
 }
 
-impl Rules {
-    /// Whether a record may have this timestamp, or none.
-    fn allow(&self, timestamp: i64) -> bool {
+impl ValidationRules {
+    /// Returns `true` if `timestamp` is within the allowed range or is `NO_TIMESTAMP`.
+    fn allows_timestamp(&self, timestamp: i64) -> bool {
         let age = self.now_ms.saturating_sub(timestamp);
         let late = age > self.timestamp_before_max_ms;
         let early = age.saturating_neg() > self.timestamp_after_max_ms;
@@ -41,145 +45,153 @@ impl Rules {
 
 /// Whether records need keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keys {
-    /// They may be null.
+pub enum KeyPolicy {
+    /// Keys may be null.
     Optional,
-    /// They may not: the topic is compacted.
+    /// Keys must not be null, because the topic is compacted.
     Required,
 }
 
-/// Why a batch from a producer is refused.
+/// The reason why a produced batch is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
-    /// The bytes are no batch, or its records do not hold together; see the error for the code.
+pub enum ValidationError {
+    /// The batch or its records cannot be parsed. See the inner error for the code.
     Malformed(BatchError),
-    /// The batch as a whole breaks a rule (`INVALID_RECORD`).
-    Batch(BatchRule),
-    /// These records break a rule, in order, at most [`RECORD_ERRORS_MAX`] (`INVALID_TIMESTAMP` when any of them is about a
-    /// timestamp, else `INVALID_RECORD`; the list goes into `record_errors`).
-    Records(Vec<RecordRefusal>),
+    /// The batch header violates a rule (`INVALID_RECORD`).
+    Batch(BatchViolation),
+    /// The first invalid records, up to [`RECORD_ERRORS_MAX`], which the response lists in `record_errors`.
+    /// The code is `INVALID_TIMESTAMP` if any has a timestamp error, and otherwise `INVALID_RECORD`.
+    Records(Vec<RecordError>),
 }
 
-/// The rule a batch breaks.
+/// A violation in a batch header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BatchRule {
-    /// Base offset is not 0.
+pub enum BatchViolation {
+    /// The base offset is not 0.
     BaseOffset(i64),
-    /// Last offset delta is negative, or does not fit the record count.
+    /// The last offset delta is negative or does not match the record count.
     OffsetRange {
-        /// As the header says.
+        /// The last offset delta in the header.
         last_offset_delta: i32,
-        /// As the header says.
+        /// The record count in the header.
         record_count: i32,
     },
-    /// There are no records.
+    /// The batch has no records.
     Empty,
-    /// More records than the bytes can hold. Told only of records that are not gone through.
-    Crowded {
-        /// As the header says.
+    /// The header declares more records than the batch can hold. Reported only by header-only validation.
+    TooManyRecords {
+        /// The record count in the header.
         record_count: i32,
-        /// Bytes of the records, as they lie.
+        /// The size of the records as sent, without decompression.
         bytes: usize,
     },
-    /// No record may have the largest timestamp (`INVALID_TIMESTAMP`). Told only of records that are not gone through.
+    /// The max timestamp is out of range (`INVALID_TIMESTAMP`). Reported only by header-only validation.
     MaxTimestamp(i64),
-    /// Only brokers write control records.
+    /// The batch is a control batch, which only brokers may write.
     Control,
-    /// Only compaction sets a delete horizon: by one of its own a client would have tombstones go before anybody has read them.
+    /// The batch has a delete horizon, which only compaction may set. A client could use one to have
+    /// tombstones removed before consumers read them.
     DeleteHorizon,
-    /// A producer id without a sequence.
+    /// The batch has a producer ID but no sequence number.
     Sequence(i32),
 }
 
-/// One record that is refused.
+/// An invalid record in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecordRefusal {
-    /// Which record of the batch, from 0.
+pub struct RecordError {
+    /// The zero-based index of the record in the batch.
     pub index: u32,
-    /// Why.
-    pub rule: RecordRule,
+    /// The rule that the record violates.
+    pub rule: RecordViolation,
 }
 
-/// The rule a record breaks.
+/// A violation in a single record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecordRule {
-    /// A compacted topic takes no record without a key (`INVALID_RECORD`).
+pub enum RecordViolation {
+    /// The record has no key, but the topic is compacted (`INVALID_RECORD`).
     KeyMissing,
     /// The timestamp is too far from the broker's clock (`INVALID_TIMESTAMP`).
     TimestampRange(i64),
-    /// The producer stamped the batch as the broker would (`INVALID_TIMESTAMP`).
+    /// The producer set the timestamp type to `LogAppendTime` (`INVALID_TIMESTAMP`).
     AppendTimeFromClient,
 }
 
-impl From<BatchError> for Refusal {
+impl From<BatchError> for ValidationError {
     fn from(error: BatchError) -> Self {
         Self::Malformed(error)
     }
 }
 
-/// What validation learnt of a batch that may be stored.
+/// The properties of a batch that passed validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Accepted {
-    /// Records, at least 1.
+pub struct BatchSummary {
+    /// The number of records, at least 1.
     pub record_count: u32,
-    /// Milliseconds; the largest timestamp of the records, -1 without any. For `LogAppendTime` topics: now.
+    /// The largest record timestamp in milliseconds, or -1 if there is none. For `LogAppendTime` topics, the
+    /// current time.
     pub max_timestamp: i64,
-    /// Bytes of the records, decompressed.
+    /// The decompressed size of the records.
     pub record_bytes: usize,
-    /// The batch's clock or max timestamp is not what it must be: call
-    /// [`set_timestamps`](super::record_batch::set_timestamps) with the topic's clock and `max_timestamp` before storing it.
+    /// Whether the header's timestamp type or max timestamp must be corrected with
+    /// [`set_timestamps`](super::record_batch::set_timestamps) before the batch is stored.
     pub must_restamp: bool,
-    /// Its records are compressed in a way that not all consumers read, in several streams for one: compress them anew before storing it.
+    /// Whether the batch must be recompressed before it is stored, because not all consumers can read it (for
+    /// example, concatenated streams).
     pub must_recompress: bool,
 }
 
-/// Checks a batch from a producer. Its header was parsed, nothing else was looked at.
+/// Fully validates a produced batch, of which only the header has been parsed.
 ///
 /// # Errors
-/// The first [`Refusal`] in Kafka's order.
-pub fn validate(batch: &Batch, rules: &Rules) -> Result<Accepted, Refusal> {
-    let mut validation = Validation::new(batch, rules)?;
+/// Returns the first [`ValidationError`] in Kafka's order.
+pub fn validate(batch: &Batch, rules: &ValidationRules) -> Result<BatchSummary, ValidationError> {
+    let mut validation = BatchValidator::new(batch, rules)?;
     loop {
-        if let Some(accepted) = validation.go_on(usize::MAX)? {
+        if let Some(accepted) = validation.advance(usize::MAX)? {
             return Ok(accepted);
         }
     }
 }
 
-/// Believes what the header says of the records, where it can be true: a client may lie about what it sends, but not take offsets
-/// that cost it no bytes, with which a segment has room for one batch, nor a time at which retention would never come.
+/// Validates only the CRC and the header, and trusts plausible claims about the records.
+///
+/// A client can misdescribe its records. It cannot claim offsets that cost it no bytes, which would fill a
+/// segment's offset range with one batch, or a timestamp that retention never reaches.
 ///
 /// # Errors
-/// As [`validate`], for what the header shows.
-pub fn validate_header(batch: &Batch, rules: &Rules) -> Result<Accepted, Refusal> {
+/// Fails like [`validate`], for the violations that are visible in the header.
+pub fn validate_header(batch: &Batch, rules: &ValidationRules) -> Result<BatchSummary, ValidationError> {
     batch.header.verify_crc(&batch.bytes)?;
-    validate_header_only(batch, rules)
+    validate_header_without_crc(batch, rules)
 }
 
-/// The same of a batch whose checksum is right.
+/// Like [`validate_header`], for a batch whose CRC is already verified.
 ///
 /// # Errors
-/// As [`validate_header`].
-pub fn validate_header_only(batch: &Batch, rules: &Rules) -> Result<Accepted, Refusal> {
+/// Fails like [`validate_header`].
+pub fn validate_header_without_crc(
+    batch: &Batch,
+    rules: &ValidationRules,
+) -> Result<BatchSummary, ValidationError> {
     let header = &batch.header;
-    check_header(header).map_err(Refusal::Batch)?;
+    check_header(header).map_err(ValidationError::Batch)?;
     let bytes = batch.bytes.len() - HEADER_LEN;
-    let most = match header.codec()? {
+    let max_records = match header.codec()? {
         Codec::None => bytes / RECORD_BYTES_MIN,
-        Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => bytes * COMPRESSED_RECORDS_A_BYTE_MAX,
+        Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => bytes * RECORDS_PER_COMPRESSED_BYTE_MAX,
     };
     let record_count = header.record_count;
-    if record_count as usize > most {
-        return Err(Refusal::Batch(BatchRule::Crowded { record_count, bytes }));
+    if record_count as usize > max_records {
+        return Err(ValidationError::Batch(BatchViolation::TooManyRecords { record_count, bytes }));
     }
     let max_timestamp = match rules.timestamp_type {
-        TimestampType::CreateTime if !rules.allow(header.max_timestamp) => {
-            return Err(Refusal::Batch(BatchRule::MaxTimestamp(header.max_timestamp)));
+        TimestampType::CreateTime if !rules.allows_timestamp(header.max_timestamp) => {
+            return Err(ValidationError::Batch(BatchViolation::MaxTimestamp(header.max_timestamp)));
         }
         TimestampType::CreateTime => header.max_timestamp,
         TimestampType::LogAppendTime => rules.now_ms,
     };
-    Ok(Accepted {
+    Ok(BatchSummary {
         record_count: record_count as u32,
         max_timestamp,
         record_bytes: bytes,
@@ -189,83 +201,86 @@ pub fn validate_header_only(batch: &Batch, rules: &Rules) -> Result<Accepted, Re
     })
 }
 
-/// A [`validate`] that rests in between, as [`Walk`] does. Checksum and header are checked when it begins.
-pub struct Validation<'b> {
-    walk: Walk<'b>,
+/// An incremental [`validate`], built on a [`RecordWalker`]. The CRC and header are checked on creation.
+pub struct BatchValidator<'b> {
+    walk: RecordWalker<'b>,
     header: BatchHeader,
-    rules: Rules,
-    refused: Vec<RecordRefusal>,
-    largest: i64,
+    rules: ValidationRules,
+    record_errors: Vec<RecordError>,
+    largest_timestamp: i64,
 }
 
-impl<'b> Validation<'b> {
-    /// At the first record of the batch.
+impl<'b> BatchValidator<'b> {
+    /// Checks the CRC and header, and prepares to validate the records.
     ///
     /// # Errors
-    /// What is wrong with the batch as a whole.
-    pub fn new(batch: &'b Batch, rules: &Rules) -> Result<Self, Refusal> {
+    /// Fails if the CRC or the header is invalid.
+    pub fn new(batch: &'b Batch, rules: &ValidationRules) -> Result<Self, ValidationError> {
         batch.header.verify_crc(&batch.bytes)?;
-        Self::of_records(batch, rules)
+        Self::without_crc_check(batch, rules)
     }
 
-    /// The same of a batch whose checksum is right.
+    /// Like [`Self::new`], for a batch whose CRC is already verified.
     ///
     /// # Errors
-    /// As [`Self::new`].
-    pub fn of_records(batch: &'b Batch, rules: &Rules) -> Result<Self, Refusal> {
+    /// Fails like [`Self::new`].
+    pub fn without_crc_check(batch: &'b Batch, rules: &ValidationRules) -> Result<Self, ValidationError> {
         let header = batch.header;
-        check_header(&header).map_err(Refusal::Batch)?;
-        // With the clock that it will be stored with: what the client's stamp hides would be seen only by who reads it.
+        check_header(&header).map_err(ValidationError::Batch)?;
+        // Walk with the timestamp type that the batch will be stored with. A client-set `LogAppendTime` would
+        // otherwise hide record timestamps that consumers later see.
         let attributes = header.attributes.with_timestamp_type(rules.timestamp_type);
         let stored = BatchHeader { attributes, ..header };
-        let walk = Walk::new(&batch.bytes, &stored, rules.decompressed_bytes_max, Gaps::Refused)?;
-        Ok(Self { walk, header, rules: *rules, refused: Vec::new(), largest: NO_TIMESTAMP })
+        let walk =
+            RecordWalker::new(&batch.bytes, &stored, rules.decompressed_bytes_max, OffsetGaps::Forbidden)?;
+        Ok(Self { walk, header, rules: *rules, record_errors: Vec::new(), largest_timestamp: NO_TIMESTAMP })
     }
 
-    /// Bytes that were decompressed so far.
+    /// Returns the number of bytes decompressed so far.
     #[must_use]
-    pub fn unpacked_bytes(&self) -> usize {
-        self.walk.unpacked_bytes()
+    pub fn decompressed_bytes(&self) -> usize {
+        self.walk.decompressed_bytes()
     }
 
-    /// Goes on by about `most` bytes, decompressed; the verdict, when all was looked at.
+    /// Validates about `budget` decompressed bytes. Returns the result once the whole batch is validated, and
+    /// `None` before that.
     ///
     /// # Errors
-    /// The first [`Refusal`] in Kafka's order.
-    pub fn go_on(&mut self, most: usize) -> Result<Option<Accepted>, Refusal> {
-        let Self { walk, header, rules, refused, largest } = self;
-        let over = walk.go_on(most, &mut |record| {
-            *largest = (*largest).max(record.timestamp);
+    /// Returns the first [`ValidationError`] in Kafka's order.
+    pub fn advance(&mut self, budget: usize) -> Result<Option<BatchSummary>, ValidationError> {
+        let Self { walk, header, rules, record_errors, largest_timestamp } = self;
+        let finished = walk.advance(budget, &mut |record| {
+            *largest_timestamp = (*largest_timestamp).max(record.timestamp);
             if let Some(rule) = check_record(record, header, rules) {
-                refused.push(RecordRefusal { index: record.index, rule });
+                record_errors.push(RecordError { index: record.index, rule });
             }
-            if refused.len() == RECORD_ERRORS_MAX { Step::Stop } else { Step::Next }
+            if record_errors.len() == RECORD_ERRORS_MAX { Step::Stop } else { Step::Next }
         })?;
-        let Some(record_bytes) = over else { return Ok(None) };
-        if !refused.is_empty() {
-            return Err(Refusal::Records(std::mem::take(refused)));
+        let Some(record_bytes) = finished else { return Ok(None) };
+        if !record_errors.is_empty() {
+            return Err(ValidationError::Records(std::mem::take(record_errors)));
         }
         let max_timestamp = match rules.timestamp_type {
-            TimestampType::CreateTime => *largest,
+            TimestampType::CreateTime => *largest_timestamp,
             TimestampType::LogAppendTime => rules.now_ms,
         };
-        Ok(Some(Accepted {
+        Ok(Some(BatchSummary {
             record_count: header.record_count as u32,
             max_timestamp,
             record_bytes,
-            must_recompress: !walk.is_one_stream(),
+            must_recompress: !walk.is_portable(),
             must_restamp: header.attributes.timestamp_type() != rules.timestamp_type
                 || header.max_timestamp != max_timestamp,
         }))
     }
 }
 
-/// The checks on the header of a batch from a producer.
-pub fn check_header(header: &BatchHeader) -> Result<(), BatchRule> {
+/// Validates the header fields of a produced batch.
+pub fn check_header(header: &BatchHeader) -> Result<(), BatchViolation> {
     if header.base_offset != 0 {
-        return Err(BatchRule::BaseOffset(header.base_offset));
+        return Err(BatchViolation::BaseOffset(header.base_offset));
     }
-    let range = BatchRule::OffsetRange {
+    let range = BatchViolation::OffsetRange {
         last_offset_delta: header.last_offset_delta,
         record_count: header.record_count,
     };
@@ -273,30 +288,35 @@ pub fn check_header(header: &BatchHeader) -> Result<(), BatchRule> {
         return Err(range);
     }
     if header.record_count <= 0 {
-        return Err(BatchRule::Empty);
+        return Err(BatchViolation::Empty);
     }
     if i64::from(header.last_offset_delta) + 1 != i64::from(header.record_count) {
         return Err(range);
     }
     if header.attributes.is_control() {
-        return Err(BatchRule::Control);
+        return Err(BatchViolation::Control);
     }
     if header.attributes.has_delete_horizon() {
-        return Err(BatchRule::DeleteHorizon);
+        return Err(BatchViolation::DeleteHorizon);
     }
     if header.has_producer_id() && header.base_sequence < 0 {
-        return Err(BatchRule::Sequence(header.base_sequence));
+        return Err(BatchViolation::Sequence(header.base_sequence));
     }
     Ok(())
 }
 
-fn check_record(record: &RecordShape, header: &BatchHeader, rules: &Rules) -> Option<RecordRule> {
-    if rules.keys == Keys::Required && record.key_len.is_none() {
-        return Some(RecordRule::KeyMissing);
+fn check_record(
+    record: &RecordSummary,
+    header: &BatchHeader,
+    rules: &ValidationRules,
+) -> Option<RecordViolation> {
+    if rules.keys == KeyPolicy::Required && record.key_len.is_none() {
+        return Some(RecordViolation::KeyMissing);
     }
     if rules.timestamp_type == TimestampType::CreateTime && record.timestamp != NO_TIMESTAMP {
-        return (!rules.allow(record.timestamp)).then_some(RecordRule::TimestampRange(record.timestamp));
+        return (!rules.allows_timestamp(record.timestamp))
+            .then_some(RecordViolation::TimestampRange(record.timestamp));
     }
-    let stamped = header.attributes.timestamp_type() == TimestampType::LogAppendTime;
-    stamped.then_some(RecordRule::AppendTimeFromClient)
+    let has_append_time = header.attributes.timestamp_type() == TimestampType::LogAppendTime;
+    has_append_time.then_some(RecordViolation::AppendTimeFromClient)
 }

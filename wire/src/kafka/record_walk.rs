@@ -1,42 +1,45 @@
-//! Going through the records of a batch without keeping them: what a broker does with every batch it accepts.
+//! Iterates over the records of a batch without retaining them. The broker does this for every batch that it
+//! accepts.
 //!
-//! An uncompressed batch is walked where it lies. A compressed one is decompressed piece by piece and never held whole
-//! ([`compression`](super::compression)); its records may span pieces. Either way every field of every record is gone through,
-//! each record fills exactly the size it states, the offset deltas are 0, 1, 2, …, the number of records is the header's, and
-//! nothing follows the last: what passes can be read by any consumer.
+//! An uncompressed batch is parsed in place. A compressed batch is decompressed chunk by chunk and never held
+//! in full (see [`compression`](super::compression)), so records may span chunks.
+//!
+//! The walk parses every field of every record. It checks that each record matches its declared size, that
+//! the offset deltas are 0, 1, 2, ..., that the record count matches the header, and that no data follows.
+//! Any consumer can read a batch that passes.
 
 use super::compression::{Codec, Decompressor};
 use super::record_batch::{BatchError, BatchHeader, HEADER_LEN, RecordFault};
 use super::record_source::SliceSource;
-use crate::limits::{HEADERS_AT_ONCE, RECORD_WORK_BYTES};
+use crate::limits::{HEADERS_PER_STEP_MAX, RECORD_WORK_BYTES};
 
-/// What the walk knows of one record.
+/// The metadata of one record, without its contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecordShape {
-    /// Which record of the batch, from 0; also its offset delta.
+pub struct RecordSummary {
+    /// The record's offset delta, which in a produced batch is also its zero-based index.
     pub index: u32,
-    /// Milliseconds; the batch's append time when that is its clock.
+    /// The timestamp in milliseconds. With `LogAppendTime`, this is the batch's append time.
     pub timestamp: i64,
-    /// Bytes of the key, `None` without one.
+    /// The length of the key, or `None` for a null key.
     pub key_len: Option<usize>,
-    /// Bytes of the value, `None` for a tombstone.
+    /// The length of the value, or `None` for a tombstone.
     pub value_len: Option<usize>,
-    /// Headers of the record.
+    /// The number of headers.
     pub header_count: u32,
 }
 
-/// Whether a walk goes on.
+/// A visitor's decision on whether the walk continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// To the next record.
+    /// Continue with the next record.
     Next,
-    /// No further: what follows is not looked at.
+    /// Stop without checking the remaining records.
     Stop,
 }
 
-/// Fields of a record that come before it is known to be whole.
+/// The fields of a record that are collected while it is being parsed.
 #[derive(Default)]
-struct Body {
+struct RecordFields {
     timestamp_delta: i64,
     offset_delta: i32,
     key_len: Option<usize>,
@@ -44,76 +47,75 @@ struct Body {
     header_count: u32,
 }
 
-/// A record found by its time.
+/// The offset and timestamp of a record found by a timestamp search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampedOffset {
-    /// Offset in the log.
+    /// The offset in the log.
     pub offset: i64,
-    /// Milliseconds.
+    /// The timestamp in milliseconds.
     pub timestamp: i64,
 }
 
-/// Calls `visit` with every record of `batch`, whose header was parsed from it. Compressed records may decompress to at most
-/// `output_max` bytes. Returns the bytes of the records, decompressed.
+/// Calls `visit` for every record of `batch` and returns the decompressed size of the records.
 ///
-/// Compaction leaves gaps in the offsets of stored batches; a batch that came from a producer has none. `gaps` says which is
-/// expected.
+/// `header` must have been parsed from `batch`. The records may decompress to at most `output_max` bytes.
+/// `gaps` specifies whether offset gaps from compaction are allowed.
 pub fn walk(
     batch: &[u8],
     header: &BatchHeader,
     output_max: usize,
-    gaps: Gaps,
-    mut visit: impl FnMut(&RecordShape) -> Step,
+    gaps: OffsetGaps,
+    mut visit: impl FnMut(&RecordSummary) -> Step,
 ) -> Result<usize, BatchError> {
-    let mut walk = Walk::new(batch, header, output_max, gaps)?;
+    let mut walk = RecordWalker::new(batch, header, output_max, gaps)?;
     loop {
-        if let Some(bytes) = walk.go_on(usize::MAX, &mut visit)? {
+        if let Some(bytes) = walk.advance(usize::MAX, &mut visit)? {
             return Ok(bytes);
         }
     }
 }
 
-/// Whether the offsets of a batch's records may have gaps: whether a producer sent it just now, or it was stored.
+/// Whether a batch may have gaps in its offsets. Stored batches may, but produced batches may not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gaps {
-    /// The deltas are 0, 1, 2, …, as producers must send them.
-    Refused,
-    /// The deltas rise, as compaction leaves them. A timestamp that does not fit 64 bits, which a topic may take without a look, is the
-    /// last one that does.
+pub enum OffsetGaps {
+    /// The deltas must be 0, 1, 2, ..., as producers must send them.
+    Forbidden,
+    /// The deltas only need to increase, as after compaction. Overflowing timestamps, which header-only
+    /// validation lets through, saturate.
     Allowed,
 }
 
-/// A [`walk`] that rests in between, also inside a record: a small batch may decompress to much more than a thread that has
-/// other things to do should go through at once.
-pub struct Walk<'b> {
+/// An incremental [`walk`] that can pause anywhere, even inside a record. A small batch may decompress to
+/// more than a reactor should process at once.
+pub struct RecordWalker<'b> {
     header: BatchHeader,
-    gaps: Gaps,
+    gaps: OffsetGaps,
     offset_delta_min: i32,
     count: u32,
-    records: Records<'b>,
-    /// The record that is in more than one piece of the stream.
-    partial: Option<Partial>,
-    /// Of whole records.
+    records: RecordInput<'b>,
+    /// The state of a record that spans several chunks.
+    partial: Option<PartialRecord>,
+    /// The total size of the completed records.
     bytes: usize,
 }
 
-/// The bytes of a batch's records, where they lie or as its codec gives them.
-pub(super) enum Records<'b> {
+/// The record bytes of a batch, either in place or from a decompressor.
+pub(super) enum RecordInput<'b> {
     Slice(&'b [u8]),
     Stream(Decompressor<'b>),
 }
 
-impl Records<'_> {
-    /// The next bytes, as far as they are here.
+impl RecordInput<'_> {
+    /// Returns the bytes that are available without decompressing more.
     #[inline]
-    pub(super) fn ready(&self) -> &[u8] {
+    pub(super) fn buffered(&self) -> &[u8] {
         match self {
             Self::Slice(rest) => rest,
-            Self::Stream(stream) => stream.ready(),
+            Self::Stream(stream) => stream.buffered(),
         }
     }
 
-    /// Passes over `count` bytes of them.
+    /// Discards the first `count` buffered bytes.
     #[inline]
     pub(super) fn consume(&mut self, count: usize) {
         match self {
@@ -122,73 +124,76 @@ impl Records<'_> {
         }
     }
 
-    /// Goes on by a step, which may bring more of them; false when there are no more. What it takes beyond them is taken from `left`.
-    pub(super) fn advance(&mut self, left: &mut usize) -> Result<bool, BatchError> {
+    /// Runs one decompression step and deducts its extra work from `budget`. Returns `false` at the end of
+    /// the input.
+    pub(super) fn advance(&mut self, budget: &mut usize) -> Result<bool, BatchError> {
         let Self::Stream(stream) = self else { return Ok(false) };
-        let goes_on = stream.advance()?;
-        stream.count_effort(left);
-        Ok(goes_on)
+        let has_more = stream.advance()?;
+        stream.charge_work(budget);
+        Ok(has_more)
     }
 }
 
-impl<'b> Walk<'b> {
-    /// At the first record of `batch`; see [`walk`].
+impl<'b> RecordWalker<'b> {
+    /// Starts at the first record of `batch`. See [`walk`] for the parameters.
     pub fn new(
         batch: &'b [u8],
         header: &BatchHeader,
         output_max: usize,
-        gaps: Gaps,
+        gaps: OffsetGaps,
     ) -> Result<Self, BatchError> {
         let records = batch
             .get(HEADER_LEN..header.size)
-            .ok_or(BatchError::Truncated { size: header.size, have: batch.len() })?;
+            .ok_or(BatchError::Truncated { size: header.size, available: batch.len() })?;
         let records = match header.codec()? {
-            Codec::None => Records::Slice(records),
-            codec => Records::Stream(Decompressor::new(codec, records, output_max)?),
+            Codec::None => RecordInput::Slice(records),
+            codec => RecordInput::Stream(Decompressor::new(codec, records, output_max)?),
         };
         Ok(Self { header: *header, gaps, offset_delta_min: 0, count: 0, records, partial: None, bytes: 0 })
     }
 
-    /// Goes on by about `most` bytes, decompressed; a small record counts for more than it has, and so does input that gives little.
-    /// When the walk is over: the bytes of the records.
-    pub fn go_on(
+    /// Processes about `budget` decompressed bytes. Small records and input that yields little output are
+    /// charged extra.
+    ///
+    /// Returns the total size of the records once the walk is complete, and `None` before that.
+    pub fn advance(
         &mut self,
-        most: usize,
-        visit: &mut impl FnMut(&RecordShape) -> Step,
+        budget: usize,
+        visit: &mut impl FnMut(&RecordSummary) -> Step,
     ) -> Result<Option<usize>, BatchError> {
-        let mut left = most;
-        while self.count < self.total() {
-            if left == 0 {
+        let mut remaining = budget;
+        while self.count < self.record_count() {
+            if remaining == 0 {
                 return Ok(None);
             }
-            let Some((body, len)) = self.next(&mut left)? else { continue };
+            let Some((body, len)) = self.next(&mut remaining)? else { continue };
             self.bytes += len;
             if self.accept(&body, visit)? == Step::Stop {
                 return Ok(Some(self.bytes));
             }
         }
-        while self.records.ready().is_empty() {
-            if !self.records.advance(&mut left)? {
+        while self.records.buffered().is_empty() {
+            if !self.records.advance(&mut remaining)? {
                 return Ok(Some(self.bytes));
             }
-            if left == 0 {
+            if remaining == 0 {
                 return Ok(None);
             }
         }
         Err(BatchError::TrailingBytes)
     }
 
-    /// Bytes that were decompressed so far.
-    pub(crate) fn unpacked_bytes(&self) -> usize {
-        if let Records::Stream(stream) = &self.records { stream.produced() } else { 0 }
+    /// Returns the number of bytes decompressed so far.
+    pub(crate) fn decompressed_bytes(&self) -> usize {
+        if let RecordInput::Stream(stream) = &self.records { stream.produced() } else { 0 }
     }
 
-    /// When the walk is over: see [`Decompressor::is_one_stream`].
-    pub(crate) fn is_one_stream(&self) -> bool {
-        if let Records::Stream(stream) = &self.records { stream.is_one_stream() } else { true }
+    /// Returns [`Decompressor::is_portable`] for a completed walk.
+    pub(crate) fn is_portable(&self) -> bool {
+        if let RecordInput::Stream(stream) = &self.records { stream.is_portable() } else { true }
     }
 
-    fn total(&self) -> u32 {
+    fn record_count(&self) -> u32 {
         u32::try_from(self.header.record_count).unwrap_or(0)
     }
 
@@ -196,26 +201,28 @@ impl<'b> Walk<'b> {
         BatchError::Record { index: self.count, fault }
     }
 
-    /// The next record and its bytes, taken from `left`: in one go when it lies there whole, else field by field. `None` when more
-    /// has to come, or nothing is left inside a record.
-    fn next(&mut self, left: &mut usize) -> Result<Option<(Body, usize)>, BatchError> {
+    /// Parses the next record and returns it with its size, charging `budget`.
+    ///
+    /// A fully buffered record is parsed at once, and any other field by field. Returns `None` if more input
+    /// is needed or the budget ran out inside the record.
+    fn next(&mut self, budget: &mut usize) -> Result<Option<(RecordFields, usize)>, BatchError> {
         let index = self.count;
-        let at = |fault| BatchError::Record { index, fault };
+        let to_error = |fault| BatchError::Record { index, fault };
         if self.partial.is_none() {
             let records = &mut self.records;
-            if records.ready().is_empty() && records.advance(left)? && records.ready().is_empty() {
+            if records.buffered().is_empty() && records.advance(budget)? && records.buffered().is_empty() {
                 return Ok(None);
             }
-            let mut source = SliceSource::new(records.ready());
-            if let Some(body) = sized(&mut source).map_err(at)? {
+            let mut source = SliceSource::new(records.buffered());
+            if let Some(body) = try_parse_record(&mut source).map_err(to_error)? {
                 let len = source.position();
                 records.consume(len);
-                *left = left.saturating_sub(len.max(RECORD_WORK_BYTES));
+                *budget = budget.saturating_sub(len.max(RECORD_WORK_BYTES));
                 return Ok(Some((body, len)));
             }
         }
         let partial = self.partial.get_or_insert_default();
-        if !partial.go_on(&mut self.records, left, at)? {
+        if !partial.advance(&mut self.records, budget, to_error)? {
             return Ok(None);
         }
         Ok(self.partial.take().map(|partial| (partial.body, partial.len)))
@@ -223,23 +230,23 @@ impl<'b> Walk<'b> {
 
     fn accept(
         &mut self,
-        body: &Body,
-        visit: &mut impl FnMut(&RecordShape) -> Step,
+        body: &RecordFields,
+        visit: &mut impl FnMut(&RecordSummary) -> Step,
     ) -> Result<Step, BatchError> {
         let delta = body.offset_delta;
         let expected = match self.gaps {
-            Gaps::Refused => delta == self.offset_delta_min,
-            Gaps::Allowed => delta >= self.offset_delta_min && delta <= self.header.last_offset_delta,
+            OffsetGaps::Forbidden => delta == self.offset_delta_min,
+            OffsetGaps::Allowed => delta >= self.offset_delta_min && delta <= self.header.last_offset_delta,
         };
         if !expected {
             return Err(self.fault(RecordFault::OffsetDelta));
         }
         let timestamp = match (self.header.record_timestamp(body.timestamp_delta), self.gaps) {
             (Some(timestamp), _) => timestamp,
-            (None, Gaps::Allowed) => self.header.base_timestamp.saturating_add(body.timestamp_delta),
-            (None, Gaps::Refused) => return Err(self.fault(RecordFault::Timestamp)),
+            (None, OffsetGaps::Allowed) => self.header.base_timestamp.saturating_add(body.timestamp_delta),
+            (None, OffsetGaps::Forbidden) => return Err(self.fault(RecordFault::Timestamp)),
         };
-        let shape = RecordShape {
+        let shape = RecordSummary {
             index: delta as u32,
             timestamp,
             key_len: body.key_len,
@@ -256,26 +263,27 @@ fn size_of_record(size: i32) -> Result<usize, RecordFault> {
     usize::try_from(size).map_err(|_| RecordFault::NegativeSize)
 }
 
-/// A record with the size before it. `None` when it is not here as a whole, or has too many headers for one go.
+/// Parses a length-prefixed record. Returns `None` if it is not fully buffered or has too many headers for
+/// one step.
 #[inline]
-fn sized(source: &mut SliceSource<'_>) -> Result<Option<Body>, RecordFault> {
+fn try_parse_record(source: &mut SliceSource<'_>) -> Result<Option<RecordFields>, RecordFault> {
     let record = source.varint().and_then(size_of_record).and_then(|size| source.take(size));
     let mut inner = match record {
         Ok(record) => SliceSource::new(record),
-        Err(RecordFault::Cut) => return Ok(None),
+        Err(RecordFault::Truncated) => return Ok(None),
         Err(fault) => return Err(fault),
     };
-    match body(&mut inner) {
+    match parse_fields(&mut inner) {
         Ok(Some(_)) if inner.remaining() > 0 => Err(RecordFault::Size),
-        // The size is there, so what ends early inside it is a wrong size, not a cut stream.
-        Err(RecordFault::Cut) => Err(RecordFault::Size),
+        // The whole record is present, so running out of bytes means that its size is wrong.
+        Err(RecordFault::Truncated) => Err(RecordFault::Size),
         body => body,
     }
 }
 
-/// Which field of a record comes next.
+/// The next field to parse in a partial record.
 #[derive(Clone, Copy)]
-enum Next {
+enum NextField {
     Size,
     UpToKey,
     Value,
@@ -284,102 +292,113 @@ enum Next {
     HeaderValue,
 }
 
-/// A record with the size before it, over as many pieces of a stream and as many goes as it takes.
-struct Partial {
-    next: Next,
-    /// Bytes of the field before it that are still to be passed over.
+/// The state of a record that is parsed across several chunks or steps.
+struct PartialRecord {
+    next: NextField,
+    /// The bytes of the previous field that still need to be skipped.
     skip: usize,
-    /// Bytes of the record that are still to come.
-    left: usize,
-    /// Bytes of the record with its size, once that is known.
+    /// The bytes of the record that have not been consumed yet.
+    remaining: usize,
+    /// The size of the record including its length prefix, once known.
     len: usize,
-    headers_left: u32,
-    body: Body,
+    remaining_headers: u32,
+    body: RecordFields,
 }
 
-impl Default for Partial {
+impl Default for PartialRecord {
     fn default() -> Self {
-        Self { next: Next::Size, skip: 0, left: usize::MAX, len: 0, headers_left: 0, body: Body::default() }
+        Self {
+            next: NextField::Size,
+            skip: 0,
+            remaining: usize::MAX,
+            len: 0,
+            remaining_headers: 0,
+            body: RecordFields::default(),
+        }
     }
 }
 
-impl Partial {
-    /// Goes on by about `most` bytes; whether the record is whole.
-    fn go_on(
+impl PartialRecord {
+    /// Parses about `budget` bytes. Returns `true` once the record is complete.
+    fn advance(
         &mut self,
-        records: &mut Records<'_>,
-        most: &mut usize,
-        at: impl Fn(RecordFault) -> BatchError,
+        records: &mut RecordInput<'_>,
+        budget: &mut usize,
+        to_error: impl Fn(RecordFault) -> BatchError,
     ) -> Result<bool, BatchError> {
-        while *most > 0 {
-            let here = records.ready().len().min(self.left);
-            let passed = self.skip.min(here);
-            if passed > 0 {
-                records.consume(passed);
-                self.skip -= passed;
-                self.left -= passed;
-                *most = most.saturating_sub(passed);
+        while *budget > 0 {
+            let available = records.buffered().len().min(self.remaining);
+            let consumed = self.skip.min(available);
+            if consumed > 0 {
+                records.consume(consumed);
+                self.skip -= consumed;
+                self.remaining -= consumed;
+                *budget = budget.saturating_sub(consumed);
                 continue;
             }
-            let mut source = SliceSource::new(&records.ready()[..here]);
-            let field = if self.skip > 0 { Err(RecordFault::Cut) } else { self.field(&mut source) };
+            let mut source = SliceSource::new(&records.buffered()[..available]);
+            let field =
+                if self.skip > 0 { Err(RecordFault::Truncated) } else { self.parse_field(&mut source) };
             match field {
                 Ok(is_last) => {
-                    let passed = source.position();
-                    records.consume(passed);
-                    self.left -= passed;
-                    // A field or its length has a few bytes.
-                    *most = most.saturating_sub(RECORD_WORK_BYTES);
+                    let consumed = source.position();
+                    records.consume(consumed);
+                    self.remaining -= consumed;
+                    // Charge a fixed cost, because a field or its length is only a few bytes.
+                    *budget = budget.saturating_sub(RECORD_WORK_BYTES);
                     if is_last {
                         return Ok(true);
                     }
                 }
-                Err(RecordFault::Cut) if here == self.left => return Err(at(RecordFault::Size)),
-                // The field is read again when there is more of it.
-                Err(RecordFault::Cut) if records.advance(most)? => {}
-                Err(fault) => return Err(at(fault)),
+                Err(RecordFault::Truncated) if available == self.remaining => {
+                    return Err(to_error(RecordFault::Size));
+                }
+                // Retry the field once more input is buffered.
+                Err(RecordFault::Truncated) if records.advance(budget)? => {}
+                Err(fault) => return Err(to_error(fault)),
             }
         }
         Ok(false)
     }
 
-    /// Reads one field, or its length; whether the record has no more. One that is cut leaves all as it was.
-    fn field(&mut self, source: &mut SliceSource<'_>) -> Result<bool, RecordFault> {
+    /// Parses one field or its length. Returns `true` at the end of the record. A truncated field can be
+    /// retried.
+    fn parse_field(&mut self, source: &mut SliceSource<'_>) -> Result<bool, RecordFault> {
         self.next = match self.next {
-            Next::Size => {
+            NextField::Size => {
                 let size = size_of_record(source.varint()?)?;
                 self.len = source.position() + size;
-                self.left = self.len;
-                Next::UpToKey
+                self.remaining = self.len;
+                NextField::UpToKey
             }
-            Next::UpToKey => {
-                source.byte()?; // attributes: none are defined
+            NextField::UpToKey => {
+                source.byte()?; // attributes (unused)
                 self.body.timestamp_delta = source.varlong()?;
                 self.body.offset_delta = source.varint()?;
                 self.body.key_len = self.begin_skip(source)?;
-                Next::Value
+                NextField::Value
             }
-            Next::Value => {
+            NextField::Value => {
                 self.body.value_len = self.begin_skip(source)?;
-                Next::HeaderCount
+                NextField::HeaderCount
             }
-            Next::HeaderCount => {
+            NextField::HeaderCount => {
                 self.body.header_count =
                     u32::try_from(source.varint()?).map_err(|_| RecordFault::NegativeSize)?;
-                self.headers_left = self.body.header_count;
-                Next::HeaderKey
+                self.remaining_headers = self.body.header_count;
+                NextField::HeaderKey
             }
-            Next::HeaderKey if self.headers_left == 0 => {
-                return if self.left > 0 { Err(RecordFault::Size) } else { Ok(true) };
+            NextField::HeaderKey if self.remaining_headers == 0 => {
+                return if self.remaining > 0 { Err(RecordFault::Size) } else { Ok(true) };
             }
-            Next::HeaderKey => {
+            NextField::HeaderKey => {
                 self.begin_skip(source)?.ok_or(RecordFault::NullHeaderKey)?;
-                Next::HeaderValue
+                NextField::HeaderValue
             }
-            Next::HeaderValue => {
+            NextField::HeaderValue => {
                 self.begin_skip(source)?;
-                self.headers_left -= 1;
-                Next::HeaderKey
+                self.remaining_headers -= 1;
+                NextField::HeaderKey
             }
         };
         Ok(false)
@@ -388,20 +407,21 @@ impl Partial {
     fn begin_skip(&mut self, source: &mut SliceSource<'_>) -> Result<Option<usize>, RecordFault> {
         let len = source.nullable_size()?;
         self.skip = len.unwrap_or(0);
-        if self.skip > self.left - source.position() { Err(RecordFault::Size) } else { Ok(len) }
+        if self.skip > self.remaining - source.position() { Err(RecordFault::Size) } else { Ok(len) }
     }
 }
 
-/// A record's fields, in a source that ends where the record does. `None` when it has too many headers for one go.
+/// Parses a record's fields from a source that ends with the record. Returns `None` if it has too many
+/// headers for one step.
 #[inline]
-fn body(source: &mut SliceSource<'_>) -> Result<Option<Body>, RecordFault> {
-    source.byte()?; // attributes: none are defined
+fn parse_fields(source: &mut SliceSource<'_>) -> Result<Option<RecordFields>, RecordFault> {
+    source.byte()?; // attributes (unused)
     let timestamp_delta = source.varlong()?;
     let offset_delta = source.varint()?;
     let key_len = skip_nullable(source)?;
     let value_len = skip_nullable(source)?;
     let header_count = u32::try_from(source.varint()?).map_err(|_| RecordFault::NegativeSize)?;
-    if header_count > HEADERS_AT_ONCE {
+    if header_count > HEADERS_PER_STEP_MAX {
         return Ok(None);
     }
     for _ in 0..header_count {
@@ -410,7 +430,7 @@ fn body(source: &mut SliceSource<'_>) -> Result<Option<Body>, RecordFault> {
         }
         skip_nullable(source)?;
     }
-    Ok(Some(Body { timestamp_delta, offset_delta, key_len, value_len, header_count }))
+    Ok(Some(RecordFields { timestamp_delta, offset_delta, key_len, value_len, header_count }))
 }
 
 #[inline]
@@ -422,89 +442,92 @@ fn skip_nullable(source: &mut SliceSource<'_>) -> Result<Option<usize>, RecordFa
     Ok(len)
 }
 
-/// The first record of `batch` at or after `timestamp` (milliseconds), for `ListOffsets`. `None` when all are earlier.
+/// Returns the first record of `batch` at or after `timestamp` (in milliseconds), for `ListOffsets`. Returns
+/// `None` if all records are earlier.
 pub fn find_timestamp(
     batch: &[u8],
     header: &BatchHeader,
     timestamp: i64,
     output_max: usize,
 ) -> Result<Option<TimestampedOffset>, BatchError> {
-    Search::at_or_after(batch, header, timestamp, output_max)?.finish()
+    TimestampSearch::at_or_after(batch, header, timestamp, output_max)?.finish()
 }
 
-/// The first record of `batch` that has the batch's largest timestamp, for `ListOffsets` with -3 (KIP-734).
+/// Returns the first record with the largest timestamp in `batch`, for `ListOffsets` with timestamp -3
+/// (KIP-734).
 pub fn find_max_timestamp(
     batch: &[u8],
     header: &BatchHeader,
     output_max: usize,
 ) -> Result<Option<TimestampedOffset>, BatchError> {
-    Search::largest(batch, header, output_max)?.finish()
+    TimestampSearch::largest(batch, header, output_max)?.finish()
 }
 
-/// A search of a batch by time that rests in between, as [`Walk`] does.
-pub struct Search<'b> {
-    walk: Walk<'b>,
-    /// The time to stop at; none looks for the largest.
+/// An incremental search of a batch by timestamp, built on a [`RecordWalker`].
+pub struct TimestampSearch<'b> {
+    walk: RecordWalker<'b>,
+    /// The target timestamp, or `None` to find the largest.
     at_or_after: Option<i64>,
-    /// Records below are passed over.
+    /// Records below this offset are skipped.
     from: i64,
     found: Option<TimestampedOffset>,
 }
 
-impl<'b> Search<'b> {
-    /// As [`find_timestamp`].
+impl<'b> TimestampSearch<'b> {
+    /// Starts an incremental [`find_timestamp`].
     pub fn at_or_after(
         batch: &'b [u8],
         header: &BatchHeader,
         timestamp: i64,
         output_max: usize,
     ) -> Result<Self, BatchError> {
-        let walk = Walk::new(batch, header, output_max, Gaps::Allowed)?;
+        let walk = RecordWalker::new(batch, header, output_max, OffsetGaps::Allowed)?;
         Ok(Self { walk, at_or_after: Some(timestamp), from: 0, found: None })
     }
 
-    /// As [`find_max_timestamp`].
+    /// Starts an incremental [`find_max_timestamp`].
     pub fn largest(batch: &'b [u8], header: &BatchHeader, output_max: usize) -> Result<Self, BatchError> {
-        let walk = Walk::new(batch, header, output_max, Gaps::Allowed)?;
+        let walk = RecordWalker::new(batch, header, output_max, OffsetGaps::Allowed)?;
         Ok(Self { walk, at_or_after: None, from: 0, found: None })
     }
 
-    /// Only among records at or above this offset: those below may have been deleted.
+    /// Restricts the search to offsets at or above `from`, because earlier records may have been deleted.
     #[must_use]
     pub fn from_offset(self, from: i64) -> Self {
         Self { from, ..self }
     }
 
-    /// Goes on by about `most` bytes, decompressed; what was found, when the search is over.
-    pub fn go_on(&mut self, most: usize) -> Result<Option<Option<TimestampedOffset>>, BatchError> {
-        let (header, wanted, from, found) = (self.walk.header, self.at_or_after, self.from, &mut self.found);
-        let over = self.walk.go_on(most, &mut |record| match wanted {
-            _ if at(&header, record).offset < from => Step::Next,
+    /// Searches about `budget` decompressed bytes. Returns `Some` with the result once the search is
+    /// complete.
+    pub fn advance(&mut self, budget: usize) -> Result<Option<Option<TimestampedOffset>>, BatchError> {
+        let (header, target, from, found) = (self.walk.header, self.at_or_after, self.from, &mut self.found);
+        let finished = self.walk.advance(budget, &mut |record| match target {
+            _ if timestamped_offset(&header, record).offset < from => Step::Next,
             Some(timestamp) if record.timestamp >= timestamp => {
-                *found = Some(at(&header, record));
+                *found = Some(timestamped_offset(&header, record));
                 Step::Stop
             }
             Some(_) => Step::Next,
             None => {
                 if found.is_none_or(|largest| record.timestamp > largest.timestamp) {
-                    *found = Some(at(&header, record));
+                    *found = Some(timestamped_offset(&header, record));
                 }
                 Step::Next
             }
         })?;
-        Ok(over.map(|_| self.found))
+        Ok(finished.map(|_| self.found))
     }
 
     fn finish(mut self) -> Result<Option<TimestampedOffset>, BatchError> {
         loop {
-            if let Some(found) = self.go_on(usize::MAX)? {
+            if let Some(found) = self.advance(usize::MAX)? {
                 return Ok(found);
             }
         }
     }
 }
 
-fn at(header: &BatchHeader, record: &RecordShape) -> TimestampedOffset {
+fn timestamped_offset(header: &BatchHeader, record: &RecordSummary) -> TimestampedOffset {
     TimestampedOffset {
         offset: header.base_offset.saturating_add(i64::from(record.index)),
         timestamp: record.timestamp,

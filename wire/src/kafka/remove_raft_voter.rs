@@ -1,4 +1,4 @@
-//! `RemoveRaftVoter` (key 81): a node is to vote on metadata no more (KIP-853).
+//! `RemoveRaftVoter` (key 81): removes a voter from the metadata quorum (KIP-853).
 
 use super::types::{Str, Uuid};
 
@@ -6,16 +6,16 @@ messages! {
     api RemoveRaftVoter: RemoveRaftVoterRequest -> RemoveRaftVoterResponse, versions 0-0;
     flexible 0+;
 
-    /// Which one.
+    /// The `RemoveRaftVoter` request, which identifies the voter.
     struct RemoveRaftVoterRequest {
         cluster_id: Option<Str> [0+],
         voter_id: i32 [0+],
         voter_directory_id: Uuid [0+],
     }
 
-    /// The outcome.
+    /// The `RemoveRaftVoter` response.
     struct RemoveRaftVoterResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],

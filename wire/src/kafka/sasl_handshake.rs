@@ -1,5 +1,7 @@
-//! `SaslHandshake` (key 17): which SASL mechanism follows (KIP-43). After version 1 the mechanism's messages travel in
-//! `SaslAuthenticate`, after version 0 in bare frames.
+//! `SaslHandshake` (key 17): selects the SASL mechanism (KIP-43).
+//!
+//! After a version 1 handshake, SASL messages are wrapped in `SaslAuthenticate`. After version 0, they are
+//! sent as raw frames.
 
 use super::types::Str;
 
@@ -7,12 +9,12 @@ messages! {
     api SaslHandshake: SaslHandshakeRequest -> SaslHandshakeResponse, versions 0-1;
     flexible never;
 
-    /// The mechanism the client chose.
+    /// The `SaslHandshake` request, with the client's chosen mechanism.
     struct SaslHandshakeRequest {
         mechanism: Str [0+],
     }
 
-    /// Whether the broker has it, and those it has.
+    /// The `SaslHandshake` response, with the enabled mechanisms.
     struct SaslHandshakeResponse {
         error_code: i16 [0+],
         mechanisms: Vec<Str> [0+],

@@ -1,4 +1,4 @@
-//! `ShareGroupHeartbeat` (key 76): joining, staying in and leaving a share group (KIP-932).
+//! `ShareGroupHeartbeat` (key 76): joins, stays in or leaves a share group (KIP-932).
 
 use super::types::{Str, Uuid};
 
@@ -6,19 +6,19 @@ messages! {
     api ShareGroupHeartbeat: ShareGroupHeartbeatRequest -> ShareGroupHeartbeatResponse, versions 1-1;
     flexible 0+;
 
-    /// What has changed since the last one; null is "nothing".
+    /// The `ShareGroupHeartbeat` request. Nullable fields are null if unchanged since the last heartbeat.
     struct ShareGroupHeartbeatRequest {
         group_id: Str [0+],
         member_id: Str [0+],
-        /// 0 joins, -1 leaves.
+        /// The member epoch: 0 to join, -1 to leave.
         member_epoch: i32 [0+],
         rack_id: Option<Str> [0+],
         subscribed_topic_names: Option<Vec<Str>> [0+],
     }
 
-    /// The member's epoch, and its assignment when that has changed.
+    /// The `ShareGroupHeartbeat` response, with the member epoch and the assignment if it has changed.
     struct ShareGroupHeartbeatResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],
@@ -28,12 +28,12 @@ messages! {
         assignment: Option<Assignment> [0+],
     }
 
-    /// All that the member is to have.
+    /// The member's complete assignment.
     struct Assignment {
         topic_partitions: Vec<SharedPartitions> [0+],
     }
 
-    /// Partitions of one topic.
+    /// The assigned partitions of one topic.
     struct SharedPartitions {
         topic_id: Uuid [0+],
         partitions: Vec<i32> [0+],

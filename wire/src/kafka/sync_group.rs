@@ -1,4 +1,4 @@
-//! `SyncGroup` (key 14): the leader brings assignments, each member takes its own.
+//! `SyncGroup` (key 14): distributes the group leader's assignments to the members of a classic group.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ messages! {
     api SyncGroup: SyncGroupRequest -> SyncGroupResponse, versions 0-5;
     flexible 4+;
 
-    /// Assignments from the leader; none from the others.
+    /// The `SyncGroup` request. Only the group leader includes assignments.
     struct SyncGroupRequest {
         group_id: Str [0+],
         generation_id: i32 [0+],
@@ -19,15 +19,15 @@ messages! {
         assignments: Vec<SyncGroupRequestAssignment> [0+],
     }
 
-    /// The assignment of one member; opaque to the broker.
+    /// The assignment of one member, which is opaque to the broker.
     struct SyncGroupRequestAssignment {
         member_id: Str [0+],
         assignment: Bytes [0+],
     }
 
-    /// The member's assignment.
+    /// The `SyncGroup` response, with the member's assignment.
     struct SyncGroupResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [1+ ignorable],
         error_code: i16 [0+],
         protocol_type: Option<Str> [5+ ignorable],

@@ -1,5 +1,6 @@
-//! `TxnOffsetCommit` (key 28): positions that count when a transaction commits (KIP-98, KIP-447). From version 5 the broker adds the
-//! group to the transaction (KIP-890).
+//! `TxnOffsetCommit` (key 28): commits offsets as part of a transaction (KIP-98, KIP-447).
+//!
+//! From version 5, the broker adds the group to the transaction implicitly (KIP-890).
 
 use super::types::Str;
 
@@ -7,7 +8,7 @@ messages! {
     api TxnOffsetCommit: TxnOffsetCommitRequest -> TxnOffsetCommitResponse, versions 0-5;
     flexible 3+;
 
-    /// Positions, and whose they are.
+    /// The `TxnOffsetCommit` request.
     struct TxnOffsetCommitRequest {
         transactional_id: Str [0+],
         group_id: Str [0+],
@@ -18,30 +19,30 @@ messages! {
         group_instance_id: Option<Str> [3+],
         topics: Vec<TxnOffsetCommitRequestTopic> [0+],
     }
-    /// Those in one topic.
+    /// The offsets to commit for one topic.
     struct TxnOffsetCommitRequestTopic {
         name: Str [0+],
         partitions: Vec<TxnOffsetCommitRequestPartition> [0+],
     }
-    /// That in one partition.
+    /// The offset to commit for one partition.
     struct TxnOffsetCommitRequestPartition {
         partition_index: i32 [0+],
         committed_offset: i64 [0+],
         committed_leader_epoch: i32 [2+ ignorable] = -1,
         committed_metadata: Option<Str> [0+],
     }
-    /// The outcome for each partition.
+    /// The `TxnOffsetCommit` response, with a result for each partition.
     struct TxnOffsetCommitResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         topics: Vec<TxnOffsetCommitResponseTopic> [0+],
     }
-    /// The outcome for a topic.
+    /// The `TxnOffsetCommit` result for one topic.
     struct TxnOffsetCommitResponseTopic {
         name: Str [0+],
         partitions: Vec<TxnOffsetCommitResponsePartition> [0+],
     }
-    /// The outcome for a partition.
+    /// The `TxnOffsetCommit` result for one partition.
     struct TxnOffsetCommitResponsePartition {
         partition_index: i32 [0+],
         error_code: i16 [0+],

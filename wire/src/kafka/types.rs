@@ -1,4 +1,4 @@
-//! The types that fields have: strings, ids and how each primitive is read and written.
+//! The primitive field types (strings, UUIDs, numbers, bytes and arrays) and their encodings.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -7,36 +7,36 @@ use std::ops::Deref;
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use super::message::{ELEMENT_BYTES, Field, Form, Nullable, Pace};
+use super::message::{ELEMENT_WORK_BYTES, Field, Nullable, Pacer, WireFormat};
 use super::reader::{DecodeError, Reader};
 use super::writer::{Records, Writer};
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
-/// A string that shares the memory it arrived in; cloning counts a reference.
+/// A reference-counted string that shares the memory of its frame.
 ///
-/// It holds the whole frame alive: [`Str::detached`] before it is kept for long.
+/// It keeps the whole frame alive, so call [`Str::detached`] before storing it for long.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Str(ByteString);
 
 impl Str {
-    /// A string that lives as long as the program, without a copy.
+    /// Wraps a static string without copying it.
     pub const fn from_static(text: &'static str) -> Self {
         Self(ByteString::from_static(text))
     }
 
-    /// The text.
+    /// Returns the string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// A copy in memory of its own, to be kept when the frame is gone.
+    /// Returns a copy with its own allocation, which does not keep the frame alive.
     #[must_use]
     pub fn detached(&self) -> Self {
         Self::from(self.as_str())
     }
 
-    /// The UTF-8 bytes, shared.
+    /// Returns the shared UTF-8 bytes.
     pub fn as_bytes(&self) -> &Bytes {
         self.0.as_bytes()
     }
@@ -75,7 +75,7 @@ impl fmt::Display for Str {
 }
 
 impl From<&str> for Str {
-    /// By copy; see [`Str::from_static`].
+    /// Copies `text`. See [`Str::from_static`] to avoid the copy.
     fn from(text: &str) -> Self {
         Self(ByteString::from(text))
     }
@@ -107,15 +107,15 @@ impl PartialEq<&str> for Str {
     }
 }
 
-/// A topic's or directory's id. Text is URL-safe base64 without padding, as Kafka's tools print it.
+/// The ID of a topic or directory. It displays as unpadded URL-safe base64, as in Kafka's tools.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid(pub [u8; 16]);
 
 impl Uuid {
-    /// No id; also what a field holds in versions without ids.
+    /// The zero UUID, which means "no ID" and is the default in versions without IDs.
     pub const ZERO: Self = Self([0; 16]);
 
-    /// Whether this is no id.
+    /// Returns `true` for the zero UUID.
     pub fn is_zero(&self) -> bool {
         *self == Self::ZERO
     }
@@ -124,7 +124,7 @@ impl Uuid {
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        // 128 bits are 21 digits of six bits and one of two, which is padded with zeros at its low end.
+        // 128 bits make 21 six-bit digits and one two-bit digit, which is padded with zeros on the right.
         let bits = u128::from_be_bytes(self.0);
         for at in 0..22 {
             let shifted = if at < 21 { bits >> (122 - at * 6) } else { bits << 4 };
@@ -134,7 +134,7 @@ impl fmt::Display for Uuid {
     }
 }
 
-/// A `float64`. Compared by its bits, so that whatever arrives equals itself.
+/// A `float64` field. It compares bitwise, so that even NaN equals itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Float64(pub f64);
 
@@ -146,17 +146,17 @@ impl PartialEq for Float64 {
 
 impl Field for Float64 {
     #[inline]
-    fn least_len(_: Form) -> usize {
+    fn min_len(_: WireFormat) -> usize {
         8
     }
 
     #[inline]
-    fn read(r: &mut Reader, _: Form) -> Result<Self> {
+    fn read(r: &mut Reader, _: WireFormat) -> Result<Self> {
         Ok(Self(f64::from_bits(r.i64()? as u64)))
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, _: Form) {
+    fn write(&self, w: &mut Writer, _: WireFormat) {
         w.put_i64(self.0.to_bits() as i64);
     }
 }
@@ -165,17 +165,17 @@ macro_rules! integer_fields {
     ($($ty:ty, $len:literal, $read:ident, $put:ident;)*) => { $(
         impl Field for $ty {
             #[inline]
-            fn least_len(_: Form) -> usize {
+            fn min_len(_: WireFormat) -> usize {
                 $len
             }
 
             #[inline]
-            fn read(r: &mut Reader, _: Form) -> Result<Self> {
+            fn read(r: &mut Reader, _: WireFormat) -> Result<Self> {
                 r.$read()
             }
 
             #[inline]
-            fn write(&self, w: &mut Writer, _: Form) {
+            fn write(&self, w: &mut Writer, _: WireFormat) {
                 w.$put(*self);
             }
         }
@@ -192,34 +192,34 @@ integer_fields! {
 
 impl Field for bool {
     #[inline]
-    fn least_len(_: Form) -> usize {
+    fn min_len(_: WireFormat) -> usize {
         1
     }
 
     #[inline]
-    fn read(r: &mut Reader, _: Form) -> Result<Self> {
+    fn read(r: &mut Reader, _: WireFormat) -> Result<Self> {
         Ok(r.u8()? != 0)
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, _: Form) {
+    fn write(&self, w: &mut Writer, _: WireFormat) {
         w.put_u8(u8::from(*self));
     }
 }
 
 impl Field for Uuid {
     #[inline]
-    fn least_len(_: Form) -> usize {
+    fn min_len(_: WireFormat) -> usize {
         16
     }
 
     #[inline]
-    fn read(r: &mut Reader, _: Form) -> Result<Self> {
+    fn read(r: &mut Reader, _: WireFormat) -> Result<Self> {
         Ok(Self(r.uuid()?))
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, _: Form) {
+    fn write(&self, w: &mut Writer, _: WireFormat) {
         w.put_slice(&self.0);
     }
 }
@@ -227,29 +227,30 @@ impl Field for Uuid {
 impl Field for Str {
     #[inline]
     fn elements(&self) -> usize {
-        self.len() / ELEMENT_BYTES
+        self.len() / ELEMENT_WORK_BYTES
     }
 
     #[inline]
-    fn least_len(form: Form) -> usize {
+    fn min_len(form: WireFormat) -> usize {
         if form.flexible { 1 } else { 2 }
     }
 
     #[inline]
-    fn read(r: &mut Reader, form: Form) -> Result<Self> {
+    fn read(r: &mut Reader, form: WireFormat) -> Result<Self> {
         Self::read_nullable(r, form)?.ok_or(DecodeError::Null)
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, form: Form) {
-        let text = fitting(self.as_str());
+    fn write(&self, w: &mut Writer, form: WireFormat) {
+        let text = truncate_to_limit(self.as_str());
         w.put_string_len(Some(text.len()), form.flexible);
         w.put_slice(text.as_bytes());
     }
 }
 
-/// As much of a text as a string may have. What peers say is never longer, but a sentence that repeats it may be.
-fn fitting(text: &str) -> &str {
+/// Truncates `text` to the maximum string length. Received strings always fit, but an error message that
+/// quotes one may not.
+fn truncate_to_limit(text: &str) -> &str {
     let mut end = text.len().min(crate::limits::STRING_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -259,13 +260,13 @@ fn fitting(text: &str) -> &str {
 
 impl Nullable for Str {
     #[inline]
-    fn read_nullable(r: &mut Reader, form: Form) -> Result<Option<Self>> {
+    fn read_nullable(r: &mut Reader, form: WireFormat) -> Result<Option<Self>> {
         let Some(len) = r.string_len(form.flexible)? else { return Ok(None) };
-        Self::try_from(r.slice(len)?).or_else(|_| r.replaced(len)).map(Some)
+        Self::try_from(r.slice(len)?).or_else(|_| r.lossy_string(len)).map(Some)
     }
 
     #[inline]
-    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: Form) {
+    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: WireFormat) {
         match this {
             Some(text) => text.write(w, form),
             None => w.put_string_len(None, form.flexible),
@@ -275,17 +276,17 @@ impl Nullable for Str {
 
 impl Field for Bytes {
     #[inline]
-    fn least_len(form: Form) -> usize {
+    fn min_len(form: WireFormat) -> usize {
         if form.flexible { 1 } else { 4 }
     }
 
     #[inline]
-    fn read(r: &mut Reader, form: Form) -> Result<Self> {
+    fn read(r: &mut Reader, form: WireFormat) -> Result<Self> {
         Self::read_nullable(r, form)?.ok_or(DecodeError::Null)
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, form: Form) {
+    fn write(&self, w: &mut Writer, form: WireFormat) {
         w.put_bytes_len(Some(self.len()), form.flexible);
         w.put_shared(self);
     }
@@ -293,13 +294,13 @@ impl Field for Bytes {
 
 impl Nullable for Bytes {
     #[inline]
-    fn read_nullable(r: &mut Reader, form: Form) -> Result<Option<Self>> {
+    fn read_nullable(r: &mut Reader, form: WireFormat) -> Result<Option<Self>> {
         let Some(len) = r.bytes_len(form.flexible)? else { return Ok(None) };
         r.slice(len).map(Some)
     }
 
     #[inline]
-    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: Form) {
+    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: WireFormat) {
         match this {
             Some(bytes) => bytes.write(w, form),
             None => w.put_bytes_len(None, form.flexible),
@@ -309,12 +310,12 @@ impl Nullable for Bytes {
 
 impl Field for Records {
     #[inline]
-    fn least_len(form: Form) -> usize {
-        Bytes::least_len(form)
+    fn min_len(form: WireFormat) -> usize {
+        Bytes::min_len(form)
     }
 
     #[inline]
-    fn read(r: &mut Reader, form: Form) -> Result<Self> {
+    fn read(r: &mut Reader, form: WireFormat) -> Result<Self> {
         Ok(match Bytes::read_nullable(r, form)? {
             None => Self::Null,
             Some(bytes) if bytes.is_empty() => Self::Bytes(Vec::new()),
@@ -323,57 +324,58 @@ impl Field for Records {
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, form: Form) {
+    fn write(&self, w: &mut Writer, form: WireFormat) {
         w.put_records(self, form.flexible);
     }
 }
 
-/// Elements of an array that are written without a pause.
-const ELEMENTS_STEP: usize = 64;
-/// Bytes of a long array that are given back in one go.
-const FREED_STEP_BYTES: usize = 1 << 20;
+/// The maximum number of nested elements that are written without yielding.
+const ELEMENTS_PER_STEP: usize = 64;
+/// The bytes of a long array that are deallocated per step.
+const SHRINK_STEP_BYTES: usize = 1 << 20;
 
 impl<T: Field> Field for Vec<T> {
     fn inner_error_codes(&self, found: &mut impl FnMut(i16)) {
-        for each in self {
-            each.inner_error_codes(found);
+        for element in self {
+            element.inner_error_codes(found);
         }
     }
 
-    /// From the end, so that the memory is given back on the way: very much at once takes its time.
-    async fn dissolve_inner(mut self, found: &mut impl FnMut(i16), pace: &mut impl Pace) {
+    /// Drops the elements from the back and shrinks the vector along the way, because freeing a large
+    /// allocation at once is slow.
+    async fn drop_paced_inner(mut self, found: &mut impl FnMut(i16), pace: &mut impl Pacer) {
         let mut freed_bytes = 0;
-        while let Some(each) = self.pop() {
-            let inner = each.elements();
-            if inner <= ELEMENTS_STEP {
-                each.inner_error_codes(found);
-                drop(each);
+        while let Some(element) = self.pop() {
+            let inner = element.elements();
+            if inner <= ELEMENTS_PER_STEP {
+                element.inner_error_codes(found);
+                drop(element);
             } else {
-                each.dissolve_inner(found, pace).await;
+                element.drop_paced_inner(found, pace).await;
             }
             freed_bytes += size_of::<T>();
-            if freed_bytes >= FREED_STEP_BYTES {
+            if freed_bytes >= SHRINK_STEP_BYTES {
                 freed_bytes = 0;
                 self.shrink_to_fit();
             }
-            if pace.is_due(ELEMENT_BYTES * (1 + inner)) {
+            if pace.is_due(ELEMENT_WORK_BYTES * (1 + inner)) {
                 pace.pause().await;
             }
         }
     }
 
     #[inline]
-    fn least_len(form: Form) -> usize {
+    fn min_len(form: WireFormat) -> usize {
         if form.flexible { 1 } else { 4 }
     }
 
     #[inline]
-    fn read(r: &mut Reader, form: Form) -> Result<Self> {
+    fn read(r: &mut Reader, form: WireFormat) -> Result<Self> {
         Self::read_nullable(r, form)?.ok_or(DecodeError::Null)
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, form: Form) {
+    fn write(&self, w: &mut Writer, form: WireFormat) {
         w.put_bytes_len(Some(self.len()), form.flexible);
         for element in self {
             element.write(w, form);
@@ -382,20 +384,20 @@ impl<T: Field> Field for Vec<T> {
 
     const HOLDS_ARRAYS: bool = true;
 
-    async fn read_paced(r: &mut Reader, form: Form, pace: &mut impl Pace) -> Result<Self> {
+    async fn read_paced(r: &mut Reader, form: WireFormat, pace: &mut impl Pacer) -> Result<Self> {
         Self::read_nullable_paced(r, form, pace).await?.ok_or(DecodeError::Null)
     }
 
-    async fn write_paced(&self, w: &mut Writer, form: Form, pace: &mut impl Pace) {
+    async fn write_paced(&self, w: &mut Writer, form: WireFormat, pace: &mut impl Pacer) {
         w.put_bytes_len(Some(self.len()), form.flexible);
         for element in self {
             let inner = element.elements();
-            if inner <= ELEMENTS_STEP {
+            if inner <= ELEMENTS_PER_STEP {
                 element.write(w, form);
             } else {
                 element.write_paced(w, form, pace).await;
             }
-            if pace.is_due(ELEMENT_BYTES * (1 + inner)) {
+            if pace.is_due(ELEMENT_WORK_BYTES * (1 + inner)) {
                 pace.pause().await;
             }
         }
@@ -405,7 +407,7 @@ impl<T: Field> Field for Vec<T> {
     fn elements(&self) -> usize {
         let mut count = self.len();
         for element in self {
-            if count > ELEMENTS_STEP {
+            if count > ELEMENTS_PER_STEP {
                 break;
             }
             count += element.elements();
@@ -416,8 +418,8 @@ impl<T: Field> Field for Vec<T> {
 
 impl<T: Field> Nullable for Vec<T> {
     #[inline]
-    fn read_nullable(r: &mut Reader, form: Form) -> Result<Option<Self>> {
-        let Some(count) = r.count(form.flexible, T::least_len(form), size_of::<T>())? else {
+    fn read_nullable(r: &mut Reader, form: WireFormat) -> Result<Option<Self>> {
+        let Some(count) = r.count(form.flexible, T::min_len(form), size_of::<T>())? else {
             return Ok(None);
         };
         let mut elements = Self::with_capacity(count);
@@ -427,8 +429,12 @@ impl<T: Field> Nullable for Vec<T> {
         Ok(Some(elements))
     }
 
-    async fn read_nullable_paced(r: &mut Reader, form: Form, pace: &mut impl Pace) -> Result<Option<Self>> {
-        let Some(count) = r.count(form.flexible, T::least_len(form), size_of::<T>())? else {
+    async fn read_nullable_paced(
+        r: &mut Reader,
+        form: WireFormat,
+        pace: &mut impl Pacer,
+    ) -> Result<Option<Self>> {
+        let Some(count) = r.count(form.flexible, T::min_len(form), size_of::<T>())? else {
             return Ok(None);
         };
         let mut elements = Self::with_capacity(count);
@@ -438,7 +444,7 @@ impl<T: Field> Nullable for Vec<T> {
             } else {
                 T::read(r, form)?
             });
-            if pace.is_due(ELEMENT_BYTES) {
+            if pace.is_due(ELEMENT_WORK_BYTES) {
                 pace.pause().await;
             }
         }
@@ -446,7 +452,7 @@ impl<T: Field> Nullable for Vec<T> {
     }
 
     #[inline]
-    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: Form) {
+    fn write_nullable(this: Option<&Self>, w: &mut Writer, form: WireFormat) {
         match this {
             Some(elements) => elements.write(w, form),
             None => w.put_bytes_len(None, form.flexible),
@@ -466,34 +472,34 @@ impl<T: Nullable> Field for Option<T> {
         }
     }
 
-    async fn dissolve_inner(self, found: &mut impl FnMut(i16), pace: &mut impl Pace) {
+    async fn drop_paced_inner(self, found: &mut impl FnMut(i16), pace: &mut impl Pacer) {
         if let Some(value) = self {
-            value.dissolve_inner(found, pace).await;
+            value.drop_paced_inner(found, pace).await;
         }
     }
 
     #[inline]
-    fn least_len(_: Form) -> usize {
+    fn min_len(_: WireFormat) -> usize {
         1
     }
 
     #[inline]
-    fn read(r: &mut Reader, form: Form) -> Result<Self> {
+    fn read(r: &mut Reader, form: WireFormat) -> Result<Self> {
         T::read_nullable(r, form)
     }
 
     const HOLDS_ARRAYS: bool = T::HOLDS_ARRAYS;
 
-    async fn read_paced(r: &mut Reader, form: Form, pace: &mut impl Pace) -> Result<Self> {
+    async fn read_paced(r: &mut Reader, form: WireFormat, pace: &mut impl Pacer) -> Result<Self> {
         T::read_nullable_paced(r, form, pace).await
     }
 
     #[inline]
-    fn write(&self, w: &mut Writer, form: Form) {
+    fn write(&self, w: &mut Writer, form: WireFormat) {
         T::write_nullable(self.as_ref(), w, form);
     }
 
-    async fn write_paced(&self, w: &mut Writer, form: Form, pace: &mut impl Pace) {
+    async fn write_paced(&self, w: &mut Writer, form: WireFormat, pace: &mut impl Pacer) {
         match self {
             Some(value) if T::HOLDS_ARRAYS => {
                 T::write_present(w);
@@ -515,20 +521,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_that_no_peer_could_read_is_cut_at_a_character() {
-        assert_eq!(fitting("short"), "short");
-        assert_eq!(fitting(&"ä".repeat(20_000)).len(), crate::limits::STRING_BYTES_MAX - 1);
+    fn oversized_string_is_truncated_at_char_boundary() {
+        assert_eq!(truncate_to_limit("short"), "short");
+        assert_eq!(truncate_to_limit(&"ä".repeat(20_000)).len(), crate::limits::STRING_BYTES_MAX - 1);
     }
 
     #[test]
-    fn a_map_keyed_by_str_is_asked_with_a_plain_string() {
+    fn str_map_key_can_be_looked_up_by_slice() {
         let map = HashMap::from([(Str::from_static("orders"), 1)]);
         assert_eq!(map.get("orders"), Some(&1));
         assert_eq!(map.get("order"), None);
     }
 
     #[test]
-    fn a_detached_string_is_equal_and_elsewhere() {
+    fn detached_string_is_an_equal_copy() {
         let frame = Bytes::from_static(b"topic-name");
         let text = Str::try_from(frame.slice(..5)).unwrap();
         assert_eq!(text.as_ptr(), frame.as_ptr());
@@ -539,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_prints_as_kafka_prints_it() {
+    fn uuid_displays_as_in_kafka() {
         assert_eq!(Uuid::ZERO.to_string(), "AAAAAAAAAAAAAAAAAAAAAA");
         let id: [u8; 16] = std::array::from_fn(|at| at as u8 + 1);
         assert_eq!(Uuid(id).to_string(), "AQIDBAUGBwgJCgsMDQ4PEA");

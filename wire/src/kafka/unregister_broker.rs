@@ -1,30 +1,31 @@
-//! `UnregisterBroker` (key 64): takes a broker out of the cluster (KIP-631).
+//! `UnregisterBroker` (key 64): removes a broker from the cluster (KIP-631).
 
 use super::types::Str;
 
-/// The node's replicas move away, and it is forgotten.
+/// Decommissions the node: its replicas are reassigned and it is then unregistered.
 pub const REMOVE: i8 = 0;
-/// It stays after all.
+/// Cancels the decommissioning of the node.
 pub const KEEP: i8 = 1;
-/// Its disk is lost,
+/// Declares the node's disk lost, so that it can be replaced.
 pub const REPLACE: i8 = 2;
-/// and with it what no other node has.
+/// Like [`REPLACE`], but accepts the loss of data that no other node has.
 pub const REPLACE_AND_LOSE: i8 = 3;
 
 messages! {
     api UnregisterBroker: UnregisterBrokerRequest -> UnregisterBrokerResponse, versions 0-0;
     flexible 0+;
 
-    /// Which one.
+    /// The `UnregisterBroker` request.
     struct UnregisterBrokerRequest {
         broker_id: i32 [0+],
-        /// Corelane's own: [`REMOVE`], [`KEEP`], [`REPLACE`] or [`REPLACE_AND_LOSE`]. Kafka skips it.
-        retirement: i8 [0+ tag 10000],
+        /// Corelane extension: one of [`REMOVE`], [`KEEP`], [`REPLACE`] and [`REPLACE_AND_LOSE`]. Kafka
+        /// ignores it.
+        decommission_mode: i8 [0+ tag 10000],
     }
 
-    /// The outcome.
+    /// The `UnregisterBroker` response.
     struct UnregisterBrokerResponse {
-        /// How long the client was, or is to be, held back for its quota (KIP-219).
+        /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
         error_code: i16 [0+],
         error_message: Option<Str> [0+],

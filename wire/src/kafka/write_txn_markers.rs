@@ -1,4 +1,6 @@
-//! `WriteTxnMarkers` (key 27): with which an operator aborts a transaction that hangs (KIP-664). Version 2 is between Kafka's brokers.
+//! `WriteTxnMarkers` (key 27): lets an operator abort a hanging transaction (KIP-664).
+//!
+//! Version 2 is used only between Kafka brokers.
 
 use super::types::Str;
 
@@ -6,39 +8,39 @@ messages! {
     api WriteTxnMarkers: WriteTxnMarkersRequest -> WriteTxnMarkersResponse, versions 1-1;
     flexible 0+;
 
-    /// Markers to write.
+    /// The `WriteTxnMarkers` request, which lists the markers to write.
     struct WriteTxnMarkersRequest {
         markers: Vec<WritableTxnMarker> [0+],
     }
-    /// Those of one producer.
+    /// A marker to write for one producer.
     struct WritableTxnMarker {
         producer_id: i64 [0+],
         producer_epoch: i16 [0+],
-        /// False: aborted.
+        /// `true` to commit the transaction, `false` to abort it.
         transaction_result: bool [0+],
         topics: Vec<WritableTxnMarkerTopic> [0+],
         coordinator_epoch: i32 [0+],
     }
-    /// Partitions of a topic.
+    /// The requested partitions of one topic.
     struct WritableTxnMarkerTopic {
         name: Str [0+],
         partition_indexes: Vec<i32> [0+],
     }
-    /// The outcome for each partition.
+    /// The `WriteTxnMarkers` response, with a result for each partition.
     struct WriteTxnMarkersResponse {
         markers: Vec<WritableTxnMarkerResult> [0+],
     }
-    /// The outcome for a producer.
+    /// The `WriteTxnMarkers` result for one producer.
     struct WritableTxnMarkerResult {
         producer_id: i64 [0+],
         topics: Vec<WritableTxnMarkerTopicResult> [0+],
     }
-    /// The outcome for a topic.
+    /// The `WriteTxnMarkers` result for one topic.
     struct WritableTxnMarkerTopicResult {
         name: Str [0+],
         partitions: Vec<WritableTxnMarkerPartitionResult> [0+],
     }
-    /// The outcome for a partition.
+    /// The `WriteTxnMarkers` result for one partition.
     struct WritableTxnMarkerPartitionResult {
         partition_index: i32 [0+],
         error_code: i16 [0+],

@@ -1,33 +1,33 @@
-//! The writing side: bytes, and records that are woven in when the frame is sent.
+//! The message encoder, with zero-copy support for records.
 //!
-//! A fetch response is a few hundred bytes of fields around megabytes of record batches that are already in memory or
-//! in a file. The writer keeps only the lengths of those; [`Encoded`] says at which positions of the head they belong, so
-//! that the sender can hand head slices and records to a vectored write or a splice. Any other large field of bytes, such as
-//! the batches of a produce request, is woven in likewise.
+//! A fetch response is a few hundred bytes of fields around megabytes of record batches that are already in
+//! memory or in a file. The writer encodes only their lengths, and [`Encoded`] records where they belong. The
+//! sender can then use a vectored write or a splice. Other large bytes fields, such as the batches of a
+//! produce request, are handled the same way.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::limits::WOVEN_BYTES_MIN;
+use crate::limits::ZERO_COPY_BYTES_MIN;
 
 /// The records of one partition in a fetch response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Records {
-    /// No record set at all. Real brokers send an empty one instead; use `Bytes(vec![])`.
+    /// A null record set. Kafka brokers send an empty one instead, so prefer `Bytes(vec![])`.
     #[default]
     Null,
-    /// Whole batches, in order, not contiguous in memory.
+    /// Whole batches in order, in separate buffers.
     Bytes(Vec<Bytes>),
-    /// `len` bytes that the sender knows by `id` (a file range).
+    /// Data that the sender supplies itself, such as a file range.
     External {
         /// Length in bytes.
         len: usize,
-        /// The sender's own number.
+        /// An ID by which the sender identifies the data.
         id: usize,
     },
 }
 
 impl Records {
-    /// Length in bytes; null counts as zero.
+    /// Returns the length in bytes, which is 0 for null.
     pub fn len(&self) -> usize {
         match self {
             Self::Null => 0,
@@ -36,33 +36,34 @@ impl Records {
         }
     }
 
-    /// Whether there is no byte of records.
+    /// Returns `true` if the record set is null or empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// An encoded frame or message: `head` with records to be inserted.
+/// An encoded frame or message, as a buffer and the records to insert into it.
 #[derive(Clone, Debug, Default)]
 pub struct Encoded {
-    /// All bytes but the records.
+    /// All encoded bytes except the inserted records.
     pub head: Bytes,
-    /// Records and the position in `head` before which they belong, ascending; none is empty.
+    /// Non-empty record sets and the positions in `head` at which to insert them, in ascending order.
     pub inserts: Vec<(usize, Records)>,
 }
 
 impl Encoded {
-    /// Length with all records, in bytes.
+    /// Returns the total length in bytes, including the records.
     pub fn len(&self) -> usize {
         self.head.len() + self.inserts.iter().map(|(_, records)| records.len()).sum::<usize>()
     }
 
-    /// Whether there is nothing to send.
+    /// Returns `true` if there is nothing to send.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Slices of the head and records in the order of the wire. External records come out as `Err((len, id))`.
+    /// Returns the slices of the head and the records in wire order. External records are returned as
+    /// `Err((len, id))`.
     pub fn parts(self) -> impl Iterator<Item = Result<Bytes, (usize, usize)>> {
         let Encoded { head, inserts } = self;
         let last = inserts.last().map_or(0, |(position, _)| *position);
@@ -80,7 +81,7 @@ impl Encoded {
         inserts.into_iter().flat_map(with_head).chain(end)
     }
 
-    /// One copy of everything, for tests and small messages. External records are left out.
+    /// Copies everything into one buffer, for tests and small messages. External records are omitted.
     pub fn into_contiguous(self) -> Bytes {
         if self.inserts.is_empty() {
             return self.head;
@@ -93,94 +94,95 @@ impl Encoded {
     }
 }
 
-/// Collects the bytes of one message or frame.
+/// An encoder for one message or frame.
 #[derive(Debug, Default)]
 pub struct Writer {
     bytes: BytesMut,
     inserts: Vec<(usize, Records)>,
-    /// Tagged fields that are being written, one in the other.
-    tags: u32,
+    /// The nesting depth of the tagged fields being written.
+    tag_depth: u32,
 }
 
 impl Writer {
-    /// An empty writer.
+    /// Creates an empty writer.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty writer with room for `capacity` bytes (records do not count).
+    /// Creates an empty writer with capacity for `capacity` bytes, excluding records.
     pub fn with_capacity(capacity: usize) -> Self {
-        Self { bytes: BytesMut::with_capacity(capacity), inserts: Vec::new(), tags: 0 }
+        Self { bytes: BytesMut::with_capacity(capacity), inserts: Vec::new(), tag_depth: 0 }
     }
 
-    /// Length so far with all records, in bytes.
+    /// Returns the length written so far in bytes, including the records.
     pub fn len(&self) -> usize {
         self.bytes.len() + self.inserts.iter().map(|(_, records)| records.len()).sum::<usize>()
     }
 
-    /// Whether nothing was written yet.
+    /// Returns `true` if nothing has been written.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty() && self.inserts.is_empty()
     }
 
-    /// What was written.
+    /// Returns the encoded output.
     pub fn finish(self) -> Encoded {
         Encoded { head: self.bytes.freeze(), inserts: self.inserts }
     }
 
-    /// One byte.
+    /// Writes an unsigned byte.
     #[inline]
     pub fn put_u8(&mut self, value: u8) {
         self.bytes.put_u8(value);
     }
 
-    /// One signed byte.
+    /// Writes a signed byte.
     #[inline]
     pub fn put_i8(&mut self, value: i8) {
         self.bytes.put_i8(value);
     }
 
-    /// A big-endian 16-bit integer.
+    /// Writes a big-endian `i16`.
     #[inline]
     pub fn put_i16(&mut self, value: i16) {
         self.bytes.put_i16(value);
     }
 
-    /// The same without a sign.
+    /// Writes a big-endian `u16`.
     #[inline]
     pub fn put_u16(&mut self, value: u16) {
         self.bytes.put_u16(value);
     }
 
-    /// A big-endian 32-bit integer.
+    /// Writes a big-endian `i32`.
     #[inline]
     pub fn put_i32(&mut self, value: i32) {
         self.bytes.put_i32(value);
     }
 
-    /// A big-endian 64-bit integer.
+    /// Writes a big-endian `i64`.
     #[inline]
     pub fn put_i64(&mut self, value: i64) {
         self.bytes.put_i64(value);
     }
 
-    /// Bytes as they are.
+    /// Writes raw bytes without a length.
     #[inline]
     pub fn put_slice(&mut self, bytes: &[u8]) {
         self.bytes.put_slice(bytes);
     }
 
-    /// Bytes that are shared, not copied, when there are many. A tagged field is copied: its size comes before it.
+    /// Writes `bytes` by reference if they are large. Inside a tagged field they are always copied, because
+    /// its size must be computed.
     #[inline]
     pub(crate) fn put_shared(&mut self, bytes: &Bytes) {
-        if bytes.len() < WOVEN_BYTES_MIN || self.tags > 0 {
+        if bytes.len() < ZERO_COPY_BYTES_MIN || self.tag_depth > 0 {
             self.put_slice(bytes);
         } else {
             self.inserts.push((self.bytes.len(), Records::Bytes(vec![bytes.clone()])));
         }
     }
 
-    /// An unsigned varint (KIP-482).
+    /// Writes an unsigned varint (KIP-482).
     #[inline]
     pub fn put_uvarint(&mut self, mut value: u32) {
         while value >= 0x80 {
@@ -190,30 +192,30 @@ impl Writer {
         self.bytes.put_u8(value as u8);
     }
 
-    /// A length in the compact form, one above the length; zero for null.
+    /// Writes a compact length, which is the length plus one, or 0 for null.
     #[inline]
     pub(crate) fn put_compact_len(&mut self, len: Option<usize>) {
         self.put_uvarint(len.map_or(0, |len| len as u32 + 1));
     }
 
-    /// A string's length.
+    /// Writes the length of a string.
     #[inline]
     pub(crate) fn put_string_len(&mut self, len: Option<usize>, flexible: bool) {
         debug_assert!(
             len.is_none_or(|len| len <= crate::limits::STRING_BYTES_MAX),
-            "a string that no peer can read"
+            "string exceeds the protocol's maximum length"
         );
         if flexible { self.put_compact_len(len) } else { self.put_i16(len.map_or(-1, |len| len as i16)) }
     }
 
-    /// The length of bytes or records, or the count of an array.
+    /// Writes the length of a bytes or records field, or the count of an array.
     #[inline]
     pub(crate) fn put_bytes_len(&mut self, len: Option<usize>, flexible: bool) {
-        debug_assert!(len.is_none_or(|len| i32::try_from(len).is_ok()), "a length that no peer can read");
+        debug_assert!(len.is_none_or(|len| i32::try_from(len).is_ok()), "length exceeds i32::MAX");
         if flexible { self.put_compact_len(len) } else { self.put_i32(len.map_or(-1, |len| len as i32)) }
     }
 
-    /// The length of `records`, and a mark that they belong here.
+    /// Writes the length of `records` and marks the position at which to insert them.
     #[inline]
     pub(crate) fn put_records(&mut self, records: &Records, flexible: bool) {
         let len = records.len();
@@ -223,23 +225,23 @@ impl Writer {
         }
     }
 
-    /// One tagged field: its tag, its size, and what `write` puts.
+    /// Writes a tagged field: its tag, its size, and the contents that `write` produces.
     #[inline]
     pub(crate) fn put_tagged(&mut self, tag: u32, write: impl FnOnce(&mut Self)) {
         self.put_uvarint(tag);
         let inserts = self.inserts.len();
         let size_at = self.bytes.len();
         self.put_u8(0);
-        self.tags += 1;
+        self.tag_depth += 1;
         write(self);
-        self.tags -= 1;
-        assert_eq!(self.inserts.len(), inserts, "records are never in a tagged field");
+        self.tag_depth -= 1;
+        assert_eq!(self.inserts.len(), inserts, "a tagged field must not contain records");
         let size = self.bytes.len() - size_at - 1;
         if size < 0x80 {
             self.bytes[size_at] = size as u8;
             return;
         }
-        // Rare: the size takes more than the one byte left for it, so the field moves.
+        // In the rare case that the size needs more than the one reserved byte, move the field.
         let field = self.bytes.split_off(size_at + 1);
         self.bytes.truncate(size_at);
         self.put_uvarint(size as u32);

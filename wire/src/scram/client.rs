@@ -1,4 +1,4 @@
-//! The client's side. A state machine: the broker's messages in, ours out.
+//! The client side of SCRAM, as a state machine that turns server messages into client messages.
 
 use std::num::NonZeroU32;
 
@@ -9,77 +9,85 @@ use subtle::ConstantTimeEq as _;
 use super::{Credential, Hash};
 use crate::limits::SCRAM_ITERATIONS_MAX;
 
-/// The header that says: no channel binding (`n,,`), in base64.
+/// The base64 encoding of the GS2 header `n,,`, which declares no channel binding.
 const NO_BINDING: &str = "biws";
 
-/// The exchange so far.
-pub struct Scram {
+/// The client's state in a SCRAM exchange.
+pub struct ScramClient {
     hash: Hash,
-    /// `n=USER,r=NONCE`.
-    first: String,
+    /// The `client-first-message-bare`: `n=USER,r=NONCE`.
+    client_first_bare: String,
     nonce: String,
     state: State,
 }
 
 enum State {
-    /// The salt is due.
-    Salt,
-    /// The broker's proof is due: this.
-    Proof(Vec<u8>),
+    /// Waiting for the server-first message with the salt.
+    AwaitingServerFirst,
+    /// Waiting for the server-final message, which must carry this signature.
+    AwaitingServerFinal(Vec<u8>),
 }
 
-impl Scram {
-    /// `nonce` is chance in printable letters without a comma.
+impl ScramClient {
+    /// Starts an exchange. `nonce` must be random, printable and free of commas.
     pub fn new(hash: Hash, user: &str, nonce: String) -> Self {
-        // The two letters that mean something in these messages.
+        // Escape the two characters that are SCRAM delimiters.
         let user = user.replace('=', "=3D").replace(',', "=2C");
-        Self { hash, first: format!("n={user},r={nonce}"), nonce, state: State::Salt }
+        Self {
+            hash,
+            client_first_bare: format!("n={user},r={nonce}"),
+            nonce,
+            state: State::AwaitingServerFirst,
+        }
     }
 
-    /// The message that begins.
-    pub fn begin(&self) -> String {
-        format!("n,,{}", self.first)
+    /// Returns the client-first message.
+    pub fn first_message(&self) -> String {
+        format!("n,,{}", self.client_first_bare)
     }
 
-    /// The answer to a message of the broker; `None` at the end, when it has proven to know the password too.
-    pub fn answer(&mut self, message: &[u8], password: &str) -> Result<Option<String>, String> {
-        let message = std::str::from_utf8(message).map_err(|_| "it sent a message that is no text")?;
-        if let Some(refusal) = attribute(message, 'e') {
-            return Err(format!("it refused the proof: {refusal}"));
+    /// Handles a server message and returns the next client message, or `None` once the server's signature is
+    /// verified.
+    pub fn respond(&mut self, message: &[u8], password: &str) -> Result<Option<String>, String> {
+        let message = std::str::from_utf8(message).map_err(|_| "SCRAM server message is not valid UTF-8")?;
+        if let Some(error) = attribute(message, 'e') {
+            return Err(format!("server rejected the SCRAM proof: {error}"));
         }
         match &self.state {
-            State::Salt => self.prove(message, password).map(Some),
-            State::Proof(due) => {
+            State::AwaitingServerFirst => self.final_message(message, password).map(Some),
+            State::AwaitingServerFinal(expected) => {
                 let proof = attribute(message, 'v').and_then(|proof| BASE64.decode(proof).ok());
-                let proof = proof.ok_or("it sent no proof of its own")?;
-                let proven = bool::from(due.ct_eq(&proof));
-                if proven { Ok(None) } else { Err("it does not know the password itself".to_owned()) }
+                let proof = proof.ok_or("SCRAM server-final message has no signature")?;
+                let proven = bool::from(expected.ct_eq(&proof));
+                if proven { Ok(None) } else { Err("SCRAM server signature is invalid".to_owned()) }
             }
         }
     }
 
-    fn prove(&mut self, message: &str, password: &str) -> Result<String, String> {
-        let nonce = attribute(message, 'r').ok_or("it sent no nonce")?;
+    fn final_message(&mut self, message: &str, password: &str) -> Result<String, String> {
+        let nonce = attribute(message, 'r').ok_or("SCRAM server-first message has no nonce")?;
         if !nonce.starts_with(&self.nonce) || nonce.len() == self.nonce.len() {
-            return Err("it sent a nonce that does not continue ours".to_owned());
+            return Err("SCRAM server nonce does not extend the client nonce".to_owned());
         }
-        let salt =
-            attribute(message, 's').and_then(|salt| BASE64.decode(salt).ok()).ok_or("it sent no salt")?;
+        let salt = attribute(message, 's')
+            .and_then(|salt| BASE64.decode(salt).ok())
+            .ok_or("SCRAM server-first message has no valid salt")?;
         let iterations = attribute(message, 'i').and_then(|count| count.parse::<NonZeroU32>().ok());
         let iterations = iterations.filter(|count| count.get() <= SCRAM_ITERATIONS_MAX);
-        let iterations = iterations.ok_or("it sent no number of iterations that could be meant")?;
+        let iterations =
+            iterations.ok_or("SCRAM server-first message has a missing or invalid number of iterations")?;
 
-        let salted = self.hash.salted(password, (&salt, iterations));
+        let salted = self.hash.salt_password(password, (&salt, iterations));
         let credential = Credential::new(self.hash, (&salt, iterations), &salted);
         let without_proof = format!("c={NO_BINDING},r={nonce}");
-        let signed = format!("{},{message},{without_proof}", self.first);
-        let proof = credential.masked(&self.hash.client_key(&salted), &signed);
-        self.state = State::Proof(self.hash.sign(&credential.server_key, &signed));
+        let auth_message = format!("{},{message},{without_proof}", self.client_first_bare);
+        let proof = credential.xor_client_signature(&self.hash.client_key(&salted), &auth_message);
+        self.state = State::AwaitingServerFinal(self.hash.sign(&credential.server_key, &auth_message));
         Ok(format!("{without_proof},p={}", BASE64.encode(proof)))
     }
 }
 
-/// The value of `NAME=value` in a message.
+/// Returns the value of the attribute `name` in a message.
 fn attribute(message: &str, name: char) -> Option<&str> {
     message.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
@@ -92,58 +100,61 @@ mod tests {
     const SERVER_NONCE: &str = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
     const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
 
-    fn salted(iterations: &str) -> String {
+    fn server_first(iterations: &str) -> String {
         format!("r={SERVER_NONCE},s={SALT},i={iterations}")
     }
 
     #[test]
-    fn the_example_of_rfc_7677_comes_out() {
-        let mut scram = Scram::new(Hash::Sha256, "user", NONCE.to_owned());
-        assert_eq!(scram.begin(), format!("n,,n=user,r={NONCE}"));
-        let proof = scram.answer(salted("4096").as_bytes(), "pencil").unwrap().unwrap();
-        let wanted = format!("c=biws,r={SERVER_NONCE},p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
-        assert_eq!(proof, wanted);
-        let end = scram.answer(b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=", "pencil");
+    fn matches_rfc_7677_example() {
+        let mut scram = ScramClient::new(Hash::Sha256, "user", NONCE.to_owned());
+        assert_eq!(scram.first_message(), format!("n,,n=user,r={NONCE}"));
+        let proof = scram.respond(server_first("4096").as_bytes(), "pencil").unwrap().unwrap();
+        let expected = format!("c=biws,r={SERVER_NONCE},p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
+        assert_eq!(proof, expected);
+        let end = scram.respond(b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=", "pencil");
         assert_eq!(end, Ok(None));
     }
 
     #[test]
-    fn sha_512_agrees_with_another_implementation() {
-        let mut scram = Scram::new(Hash::Sha512, "user", NONCE.to_owned());
-        let proof = scram.answer(salted("4096").as_bytes(), "pencil").unwrap().unwrap();
+    fn sha_512_matches_reference_implementation() {
+        let mut scram = ScramClient::new(Hash::Sha512, "user", NONCE.to_owned());
+        let proof = scram.respond(server_first("4096").as_bytes(), "pencil").unwrap().unwrap();
         assert!(proof.ends_with(SHA_512_PROOF), "{proof}");
-        assert_eq!(scram.answer(SHA_512_VERIFIER.as_bytes(), "pencil"), Ok(None));
+        assert_eq!(scram.respond(SHA_512_VERIFIER.as_bytes(), "pencil"), Ok(None));
     }
 
     #[test]
-    fn a_broker_that_cannot_prove_the_password_is_not_believed() {
-        let mut scram = Scram::new(Hash::Sha256, "user", NONCE.to_owned());
-        scram.answer(salted("4096").as_bytes(), "pencil").unwrap();
-        let lie = scram.answer(b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G5=", "pencil");
-        assert!(lie.is_err());
-        assert!(scram.answer(b"nothing", "pencil").unwrap_err().contains("no proof"));
-        assert!(scram.answer(b"e=invalid-proof", "pencil").unwrap_err().contains("invalid-proof"));
+    fn invalid_server_signature_is_rejected() {
+        let mut scram = ScramClient::new(Hash::Sha256, "user", NONCE.to_owned());
+        scram.respond(server_first("4096").as_bytes(), "pencil").unwrap();
+        let forged = scram.respond(b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G5=", "pencil");
+        assert!(forged.is_err());
+        assert!(scram.respond(b"nothing", "pencil").unwrap_err().contains("no signature"));
+        assert!(scram.respond(b"e=invalid-proof", "pencil").unwrap_err().contains("invalid-proof"));
     }
 
     #[test]
-    fn what_a_broker_may_not_ask_for_is_refused() {
-        let ask = |message: &str| {
-            Scram::new(Hash::Sha256, "user", NONCE.to_owned()).answer(message.as_bytes(), "pencil")
+    fn invalid_server_first_message_is_rejected() {
+        let handle = |message: &str| {
+            ScramClient::new(Hash::Sha256, "user", NONCE.to_owned()).respond(message.as_bytes(), "pencil")
         };
-        assert!(ask(&format!("r=other,s={SALT},i=4096")).unwrap_err().contains("nonce"));
-        assert!(ask(&format!("r={NONCE},s={SALT},i=4096")).unwrap_err().contains("nonce"));
-        assert!(ask(&format!("r={SERVER_NONCE},i=4096")).unwrap_err().contains("salt"));
+        assert!(handle(&format!("r=other,s={SALT},i=4096")).unwrap_err().contains("nonce"));
+        assert!(handle(&format!("r={NONCE},s={SALT},i=4096")).unwrap_err().contains("nonce"));
+        assert!(handle(&format!("r={SERVER_NONCE},i=4096")).unwrap_err().contains("salt"));
         for count in ["0", "-1", "4000000000", "x"] {
-            assert!(ask(&salted(count)).unwrap_err().contains("iterations"), "{count}");
+            assert!(handle(&server_first(count)).unwrap_err().contains("iterations"), "{count}");
         }
     }
 
     #[test]
-    fn a_user_with_special_letters_is_escaped() {
-        assert_eq!(Scram::new(Hash::Sha256, "a=b,c", "n".to_owned()).begin(), "n,,n=a=3Db=2Cc,r=n");
+    fn delimiters_in_user_name_are_escaped() {
+        assert_eq!(
+            ScramClient::new(Hash::Sha256, "a=b,c", "n".to_owned()).first_message(),
+            "n,,n=a=3Db=2Cc,r=n"
+        );
     }
 
-    /// By Python's hashlib and hmac.
+    /// Computed with Python's `hashlib` and `hmac`.
     const SHA_512_PROOF: &str =
         ",p=gMGXRcevScNtxZ6/8lQYpGtnsNAc3mGcmNomv+xnoOMw+3R2xNJdMNnzMlTN8PPC6wdp6dybEmDYXYTxwnYPJQ==";
     const SHA_512_VERIFIER: &str =

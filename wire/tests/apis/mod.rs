@@ -1,10 +1,10 @@
-//! The one list of APIs that the tests go through.
+//! The list of APIs and other helpers shared by the tests.
 
 use std::ops::RangeInclusive;
 
 use wire::kafka::Request;
 
-/// Calls `$each!(module Request Response)` for every API of the crate.
+/// Invokes `$each!(module Request Response)` for every API of the crate.
 #[macro_export]
 macro_rules! for_each_api {
     ($each:ident) => {
@@ -69,31 +69,31 @@ macro_rules! for_each_api {
     };
 }
 
-/// The versions of a request, which are also its response's.
+/// Returns the valid versions of a request and its response.
 pub(crate) fn versions<R: Request>() -> RangeInclusive<i16> {
     R::VERSIONS
 }
 
-/// The seed of this run: `SEED` from the environment, or one that is always the same.
+/// Returns the `SEED` environment variable, or a fixed default.
 pub(crate) fn seed() -> u64 {
     std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_260_101)
 }
 
-/// Says how to repeat a run that panics.
-pub(crate) struct Repeat {
-    /// The run's seed.
+/// Prints the command to reproduce a run if the test panics.
+pub(crate) struct ReproGuard {
+    /// The seed of the run.
     pub(crate) seed: u64,
-    /// The test binary.
+    /// The name of the test binary.
     pub(crate) test: &'static str,
-    /// What was being tried.
+    /// A description of the current case.
     pub(crate) doing: String,
 }
 
-impl Drop for Repeat {
+impl Drop for ReproGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
-                "while {}\nrepeat: SEED={} cargo test -p wire --test {}",
+                "while {}\nto reproduce: SEED={} cargo test -p wire --test {}",
                 self.doing, self.seed, self.test
             );
         }

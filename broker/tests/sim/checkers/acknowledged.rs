@@ -1,15 +1,17 @@
-//! No acknowledged record is lost: it is at the offset that the answer named, as long as the log keeps that offset.
+//! Checks that no acknowledged record is lost: each stays at its acknowledged offset for as long as the log
+//! retains that offset.
 
 use super::bytes::Stamp;
-use super::{Content, Verdict};
+use super::{LogContents, Verdict};
 use crate::history::{Delivery, Partition};
 
-/// A batch of a writer is acknowledged, its first record at an offset; −1: a duplicate whose place is forgotten.
-pub(crate) fn acknowledged(partition: &mut Partition, base: i64, first: Stamp, count: u32) -> Verdict {
+/// Records and checks the acknowledgment of a batch of `count` records at offset `base`. A `base` of -1 is a
+/// duplicate whose offset the broker no longer knows.
+pub(crate) fn record_ack(partition: &mut Partition, base: i64, first: Stamp, count: u32) -> Verdict {
     if let Some(writer) = partition.writers.get_mut(&first.writer) {
-        writer.acked = writer.next(writer.acked);
-        if writer.delivery == Delivery::Idempotent && writer.acked != first.number {
-            return Err(format!("{first:?} is acknowledged after {} records", writer.acked));
+        writer.acked = writer.skip_abandoned(writer.acked);
+        if writer.delivery == Delivery::Idempotent && writer.acked != first.sequence {
+            return Err(format!("{first:?} was acknowledged out of order, after {} records", writer.acked));
         }
         writer.acked += count;
     }
@@ -17,24 +19,24 @@ pub(crate) fn acknowledged(partition: &mut Partition, base: i64, first: Stamp, c
         return Ok(());
     }
     for index in 0..count {
-        let (offset, stamp) = (base + i64::from(index), Stamp { number: first.number + index, ..first });
+        let (offset, stamp) = (base + i64::from(index), Stamp { sequence: first.sequence + index, ..first });
         if let Some(other) = partition.acked.insert(offset, stamp).filter(|other| *other != stamp) {
-            return Err(format!("{stamp:?} and {other:?} are both acknowledged at {offset}"));
+            return Err(format!("{stamp:?} and {other:?} were both acknowledged at {offset}"));
         }
-        if let Some(other) = partition.seen.get(&offset).filter(|other| **other != stamp) {
-            return Err(format!("{stamp:?} is acknowledged at {offset}, which showed {other:?}"));
+        if let Some(other) = partition.consumed.get(&offset).filter(|other| **other != stamp) {
+            return Err(format!("{stamp:?} was acknowledged at {offset}, where a consumer saw {other:?}"));
         }
     }
     Ok(())
 }
 
-/// Everything that was ever acknowledged is there.
-pub(crate) fn still_there(partition: &Partition, content: &Content) -> Verdict {
+/// Checks that every acknowledged record at or after the log start offset is still present.
+pub(crate) fn check_present(partition: &Partition, content: &LogContents) -> Verdict {
     for (offset, stamp) in partition.acked.range(content.start..) {
         if content.records.get(offset) != Some(stamp) {
             let found = content.records.get(offset);
             return Err(format!(
-                "{stamp:?} was acknowledged at {offset}, where there is {found:?} now; it ends at {}",
+                "{stamp:?} was acknowledged at {offset}, which now holds {found:?}; the log ends at {}",
                 content.end
             ));
         }

@@ -1,58 +1,60 @@
-//! No budget of a shard is exceeded: the ring, appended bytes that wait for writeback, what clients make it hold. And when they
-//! have gone it holds nothing.
+//! Checks that no shard exceeds its budgets for the commit log, dirty bytes and client memory, and that all
+//! client memory is released once the clients have disconnected.
 
-use broker::config::BrokerConfig;
-use broker::shard::shard::Shard;
+use broker_model::config::BrokerConfig;
+use broker_shard::shard::Shard;
 
 use super::Verdict;
 
-/// What was encoded of one answer.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// One append is taken while any room is left.
+/// Maximum encoded size of one response.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of one append. An append is admitted while any budget remains, so it may overshoot by this
+/// much.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
-/// A ring has four files of this many bytes at least.
-const RING_BYTES_MIN: u64 = 4 * (64 << 10);
+/// Minimum size of a commit log: four files of 64 KiB.
+const COMMIT_LOG_BYTES_MIN: u64 = 4 * (64 << 10);
 
-pub(crate) fn look(config: &BrokerConfig, shard: &Shard) -> Verdict {
+/// Checks that `shard` is within all of its budgets.
+pub(crate) fn check(config: &BrokerConfig, shard: &Shard) -> Verdict {
     let stats = shard.store.stats();
-    let ring_max = config.store.commit_log_bytes.max(RING_BYTES_MIN);
-    if stats.ring_bytes > ring_max {
+    let commit_log_max = config.store.commit_log_bytes.max(COMMIT_LOG_BYTES_MIN);
+    if stats.ring_bytes > commit_log_max {
         return Err(format!(
-            "shard {}: a ring of {} bytes, {ring_max} are allowed",
+            "shard {}: the commit log has {} bytes, limit {commit_log_max}",
             shard.index, stats.ring_bytes
         ));
     }
     if stats.ring_free_bytes > stats.ring_bytes {
-        return Err(format!("shard {}: more of the ring is free than there is: {stats:?}", shard.index));
+        return Err(format!(
+            "shard {}: the commit log has more free space than its size: {stats:?}",
+            shard.index
+        ));
     }
     let dirty_max = config.store.dirty_bytes + APPEND_BYTES_MAX;
     if stats.dirty_bytes > dirty_max {
-        return Err(format!(
-            "shard {}: {} dirty bytes, {dirty_max} are allowed",
-            shard.index, stats.dirty_bytes
-        ));
+        return Err(format!("shard {}: {} dirty bytes, limit {dirty_max}", shard.index, stats.dirty_bytes));
     }
     let requests = shard.request_budget.snapshot();
     if requests.used_bytes > requests.limit_bytes {
         return Err(format!("shard {}: {requests:?}", shard.index));
     }
-    // Each connection may have one answer unread until it is closed.
+    // Each connection may exceed the limit by one unread response until it is closed.
     let connections = shard.request_budget.connections() as u64;
-    let beyond = connections * ANSWER_BYTES_MAX as u64;
-    match shard.memory.copy().into_iter().find(|held| held.used_bytes > held.limit_bytes + beyond) {
-        Some(held) => Err(format!("shard {}: {held:?} with {connections} connections", shard.index)),
+    let slack = connections * RESPONSE_BYTES_MAX as u64;
+    match shard.memory.snapshot().into_iter().find(|usage| usage.used_bytes > usage.limit_bytes + slack) {
+        Some(usage) => Err(format!("shard {}: {usage:?} with {connections} connections", shard.index)),
         None => Ok(()),
     }
 }
 
-/// Nothing is held for clients: no connection, no byte.
-pub(crate) fn nothing_is_held(shard: &Shard) -> Verdict {
+/// Checks that `shard` holds no client connections and no client memory.
+pub(crate) fn check_released(shard: &Shard) -> Verdict {
     let (requests, connections) = (shard.request_budget.snapshot(), shard.request_budget.connections());
     if requests.used_bytes > 0 || connections > 0 {
         return Err(format!("shard {} has {connections} connections, {requests:?}", shard.index));
     }
-    match shard.memory.copy().into_iter().find(|held| held.used_bytes > 0) {
-        Some(held) => Err(format!("shard {}: {held:?}", shard.index)),
+    match shard.memory.snapshot().into_iter().find(|usage| usage.used_bytes > 0) {
+        Some(usage) => Err(format!("shard {}: {usage:?}", shard.index)),
         None => Ok(()),
     }
 }

@@ -1,12 +1,13 @@
-//! What an idempotent producer sent is there once, in the order of its numbers, up to the last that was acknowledged.
+//! Checks that an idempotent producer's records appear exactly once and in sequence order, up to the last
+//! acknowledged one.
 
 use std::collections::BTreeMap;
 
-use super::{Content, Verdict};
+use super::{LogContents, Verdict};
 use crate::history::{Delivery, Partition};
 
-pub(crate) fn none(partition: &Partition, content: &Content) -> Verdict {
-    // The number that must come next, by writer. Records before the log's start are gone with it.
+pub(crate) fn check(partition: &Partition, content: &LogContents) -> Verdict {
+    // The next expected sequence of each writer. Records before the log start offset have been deleted.
     let mut next: BTreeMap<u32, u32> = BTreeMap::new();
     for (offset, stamp) in &content.records {
         let Some(writer) = partition.writers.get(&stamp.writer) else { continue };
@@ -14,23 +15,27 @@ pub(crate) fn none(partition: &Partition, content: &Content) -> Verdict {
             continue;
         }
         let expected = next.get(&stamp.writer).copied();
-        let mut expected = writer.next(expected.unwrap_or(if content.start > 0 { stamp.number } else { 0 }));
-        while let Some(count) = writer.unanswered.get(&expected).filter(|_| expected < stamp.number) {
+        let mut expected =
+            writer.skip_abandoned(expected.unwrap_or(if content.start > 0 { stamp.sequence } else { 0 }));
+        while let Some(count) = writer.in_doubt.get(&expected).filter(|_| expected < stamp.sequence) {
             expected += count;
         }
-        if stamp.number != expected {
-            return Err(format!("at {offset} {stamp:?} comes, and {expected} should"));
+        if stamp.sequence != expected {
+            return Err(format!("found {stamp:?} at {offset}, expected sequence {expected}"));
         }
-        next.insert(stamp.writer, stamp.number + 1);
+        next.insert(stamp.writer, stamp.sequence + 1);
     }
     for (id, writer) in &partition.writers {
         let found = next.get(id).copied();
         let missing = match found {
-            Some(found) => writer.next(found) < writer.acked,
+            Some(found) => writer.skip_abandoned(found) < writer.acked,
             None => writer.acked > 0 && content.start == 0,
         };
         if writer.delivery == Delivery::Idempotent && missing {
-            return Err(format!("writer {id} has {found:?} records, {} were acknowledged", writer.acked));
+            return Err(format!(
+                "writer {id} has {found:?} records in the log, but {} were acknowledged",
+                writer.acked
+            ));
         }
     }
     Ok(())

@@ -1,16 +1,21 @@
-//! A group's committed position never goes back: what is read is what was acknowledged last, or something newer that was
-//! sent. Or one whose connection broke: the network may bring it after the next, and nothing in the protocol tells their order.
+//! Checks that a group's committed offset never regresses.
+//!
+//! A read must return the last acknowledged commit or a newer one that was sent. It may also return a commit
+//! whose connection broke: the network may deliver it after its successor, and the protocol does not order
+//! the two.
 
 use super::Verdict;
-use crate::history::Position;
+use crate::history::CommittedOffset;
 
-/// A position as a group reads it; −1: none.
-pub(crate) fn read(position: &Position, found: i64) -> Verdict {
-    let Position { acked, sent, ref unanswered } = *position;
+/// Checks a committed offset that a group has read. `found` is -1 if there was none.
+pub(crate) fn check_fetched(committed: &CommittedOffset, found: i64) -> Verdict {
+    let CommittedOffset { acked, sent, in_doubt: ref unanswered } = *committed;
     let is_late = unanswered.iter().any(|(offset, _)| *offset == found);
-    let least = if acked == 0 { -1 } else { acked };
-    if (found < least && !is_late) || found > sent {
-        return Err(format!("the position is {found}, {acked} was acknowledged and {sent} sent"));
+    let min_expected = if acked == 0 { -1 } else { acked };
+    if (found < min_expected && !is_late) || found > sent {
+        return Err(format!(
+            "the committed offset is {found}, but {acked} was acknowledged and {sent} was sent"
+        ));
     }
     Ok(())
 }

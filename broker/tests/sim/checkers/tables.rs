@@ -1,55 +1,60 @@
-//! Of a compacted topic the last record of each key stays, and no value comes back that was deleted.
+//! Checks that a compacted topic keeps the latest record of each key, and that deleted values never reappear.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Verdict;
 
-/// A record: its key, and a number that no other has, or none for a tombstone.
+/// A record: its key and a unique serial number, which is `None` for a tombstone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: u8,
     pub(crate) serial: Option<u32>,
 }
 
-/// What the one writer of a table knows.
+/// The history of the table's only writer.
 #[derive(Default)]
 pub(crate) struct Table {
-    /// By offset.
+    /// Acknowledged records by offset.
     pub(crate) acked: BTreeMap<i64, Entry>,
-    /// These may be anywhere, also behind what was sent later.
-    pub(crate) unanswered: BTreeSet<Entry>,
-    /// Tombstones may go while the run lasts.
-    pub(crate) forgets: bool,
+    /// Records with an unknown outcome. They may be at any offset, even after records that were sent later.
+    pub(crate) in_doubt: BTreeSet<Entry>,
+    /// Whether tombstones may be removed during the run.
+    pub(crate) tombstones_expire: bool,
 }
 
 impl Table {
-    /// Of all that was read from the start to the end. Answers the offsets of values whose tombstone was not there: it may have gone
-    /// behind the reader's back, but then they have gone before it, and the next reader must not find them.
-    pub(crate) fn judge(&self, read: &BTreeMap<i64, Entry>) -> Result<BTreeSet<i64>, String> {
-        read.iter().try_for_each(|(offset, entry)| self.was_sent(*offset, *entry))?;
-        let (found, mut outlived) = (last_of_each(read), BTreeSet::new());
-        for (key, (offset, entry)) in last_of_each(&self.acked) {
+    /// Checks the records of a complete read of the topic.
+    ///
+    /// Returns the offsets of deleted values that were read without their tombstone. The tombstone may have
+    /// been removed during the read, but only after the value, so the next read must not find these offsets.
+    pub(crate) fn check(&self, read: &BTreeMap<i64, Entry>) -> Result<BTreeSet<i64>, String> {
+        read.iter().try_for_each(|(offset, entry)| self.check_was_sent(*offset, *entry))?;
+        let (found, mut orphaned) = (latest_by_key(read), BTreeSet::new());
+        for (key, (offset, entry)) in latest_by_key(&self.acked) {
             let tombstone = Entry { key, serial: None };
-            let may_be_gone = self.forgets && (entry == tombstone || self.unanswered.contains(&tombstone));
+            let may_be_gone =
+                self.tombstones_expire && (entry == tombstone || self.in_doubt.contains(&tombstone));
             match found.get(&key) {
                 Some((at, _)) if *at >= offset => {}
-                Some((at, Entry { serial: Some(_), .. })) if may_be_gone => drop(outlived.insert(*at)),
+                Some((at, Entry { serial: Some(_), .. })) if may_be_gone => drop(orphaned.insert(*at)),
                 _ if may_be_gone => {}
                 found => {
-                    return Err(format!("{found:?} is the last of its key, and not {entry:?} at {offset}"));
+                    return Err(format!(
+                        "the latest record of its key is {found:?}, expected {entry:?} at {offset}"
+                    ));
                 }
             }
         }
-        Ok(outlived)
+        Ok(orphaned)
     }
 
-    fn was_sent(&self, offset: i64, entry: Entry) -> Verdict {
-        let is_right =
-            self.acked.get(&offset).map_or(self.unanswered.contains(&entry), |acked| *acked == entry);
-        if is_right { Ok(()) } else { Err(format!("{entry:?} was not stored at {offset}")) }
+    fn check_was_sent(&self, offset: i64, entry: Entry) -> Verdict {
+        let is_valid =
+            self.acked.get(&offset).map_or(self.in_doubt.contains(&entry), |acked| *acked == entry);
+        if is_valid { Ok(()) } else { Err(format!("found {entry:?} at {offset}, where it was not written")) }
     }
 }
 
-fn last_of_each(records: &BTreeMap<i64, Entry>) -> BTreeMap<u8, (i64, Entry)> {
+fn latest_by_key(records: &BTreeMap<i64, Entry>) -> BTreeMap<u8, (i64, Entry)> {
     records.iter().map(|(offset, entry)| (entry.key, (*offset, *entry))).collect()
 }

@@ -1,38 +1,39 @@
-//! Topics that were acknowledged as made are there, with their partitions and settings; those acknowledged as deleted are not,
-//! whatever happened to the metadata log in between. What was refused has not happened, and does not happen later.
+//! Checks that topics whose creation was acknowledged exist with their partitions and configs, and that those
+//! whose deletion was acknowledged do not, whatever happened to the metadata log in between. A rejected
+//! change must never take effect.
 
 use std::collections::BTreeMap;
 
 use wire::kafka::Uuid;
 
 use super::Verdict;
-use crate::history::{Existence, Settings, Topic};
+use crate::history::{Settings, Topic, TopicState};
 
-/// What Metadata lists: partitions by topic id.
+/// Checks the partition counts that `Metadata` returned, by topic ID.
 pub(crate) fn listed(topics: &[Topic], listed: &BTreeMap<Uuid, usize>) -> Verdict {
     for topic in topics {
         let found = listed.get(&topic.id);
-        let right = match topic.existence {
-            Existence::Live => found == Some(&topic.partitions.len()),
-            Existence::Deleting => true,
-            Existence::Deleted => found.is_none(),
+        let is_valid = match topic.state {
+            TopicState::Live => found == Some(&topic.partitions.len()),
+            TopicState::Deleting => true,
+            TopicState::Deleted => found.is_none(),
         };
-        if !right {
+        if !is_valid {
             let expected = topic.partitions.len();
             return Err(format!(
-                "{} is {:?} with {expected} partitions, {found:?} are listed",
-                topic.name, topic.existence
+                "{} is {:?} with {expected} partitions, but Metadata lists {found:?}",
+                topic.name, topic.state
             ));
         }
     }
     Ok(())
 }
 
-/// The settings of a topic, as `DescribeConfigs` tells them.
-pub(crate) fn set(settings: &Settings, told: &Settings) -> Verdict {
-    if settings == told {
+/// Checks the configs that `DescribeConfigs` returned for a topic.
+pub(crate) fn check_configs(expected: &Settings, actual: &Settings) -> Verdict {
+    if expected == actual {
         Ok(())
     } else {
-        Err(format!("its settings are {told:?}, and were left as {settings:?}"))
+        Err(format!("the topic's configs are {actual:?}, expected {expected:?}"))
     }
 }

@@ -1,15 +1,17 @@
-//! What attackers have found and chance does not lead to, step by step: three nodes, one partition, one client.
+//! Scripted regression cases that random runs do not reach, each with three nodes, one partition and one
+//! client.
 
+mod healthy_leader;
 mod slow_follower;
-mod sound_leader;
 mod transactions;
 
 use std::time::Duration;
 
-use broker::limits::{COMMIT_WAITS_MAX, GAPS_SETTLED_MAX, HELD_MAX, REFUSED_BATCHES_KEPT};
-use broker::metadata::topic_name::OFFSETS_TOPIC;
 use broker::start::simulated;
-use reactor::planted::Planted;
+use broker_kafka::limits::LEADERSHIP_CHECKS_PER_REQUEST;
+use broker_model::metadata::topic_name::OFFSETS_TOPIC;
+use broker_shard::limits::{APPEND_PAUSE_MAX, OFFSET_COMMIT_TIMEOUT, REJECTED_BATCHES_MAX};
+use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Link, MachineId, Simulation};
 use reactor::sleep;
 use wire::kafka::ErrorCode;
@@ -32,27 +34,27 @@ use wire::kafka::offset_for_leader_epoch::{
 };
 use wire::kafka::produce::ProduceRequest;
 
-use super::clients::{TOPIC, commit_request, position_request, produce_request};
-use super::inside;
-use super::stage::{SECOND, Stage};
-use super::troubles::address;
+use super::clients::{TOPIC, commit_request, offset_fetch_request, produce_request};
+use super::faults::address;
+use super::inspect;
+use super::test_cluster::{SECOND, TestCluster};
 use crate::client::Client;
 
 const SEED: u64 = 1;
 
-/// Runs a case when the topic is there with these settings.
-fn play<T: 'static>(
-    planted: Option<Planted>,
+/// Starts a cluster, creates the topic with `configs`, and runs `case`.
+fn run_case<T: 'static>(
+    injected: Option<InjectedBug>,
     configs: &'static [(&str, &str)],
-    case: impl AsyncFnOnce(Stage) -> T + 'static,
+    case: impl AsyncFnOnce(TestCluster) -> T + 'static,
 ) -> T {
-    Stage::play((SEED, 3), planted, 120 * SECOND, async move |stage| {
-        create(configs).await;
-        case(stage).await
+    TestCluster::run((SEED, 3), injected, 120 * SECOND, async move |cluster| {
+        create_topic(configs).await;
+        case(cluster).await
     })
 }
 
-async fn create(configs: &'static [(&str, &str)]) {
+async fn create_topic(configs: &'static [(&str, &str)]) {
     let config = |(name, value): &(&'static str, &'static str)| CreatableTopicConfig {
         name: (*name).into(),
         value: Some((*value).into()),
@@ -64,37 +66,37 @@ async fn create(configs: &'static [(&str, &str)]) {
         configs: configs.iter().map(config).collect(),
         ..Default::default()
     };
-    let ask = CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() };
-    assert_eq!(to(0).ask(7, &ask).await.unwrap().topics[0].error_code, 0);
+    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() };
+    assert_eq!(client_for(0).call(7, &request).await.unwrap().topics[0].error_code, 0);
     sleep(SECOND).await;
 }
 
-fn to(node: usize) -> Client {
+fn client_for(node: usize) -> Client {
     Client::new(address(node), "case")
 }
 
 fn leader() -> usize {
-    let image = inside::newest().unwrap();
-    let leading = image.topic(TOPIC).unwrap().partitions[0].leading().unwrap().node;
-    (0..3).find(|node| inside::node_at(&image, address(*node)) == Some(leading)).unwrap()
+    let image = inspect::newest_image().unwrap();
+    let leading = image.topic(TOPIC).unwrap().partitions[0].leader_replica().unwrap().node;
+    (0..3).find(|node| inspect::node_at(&image, address(*node)) == Some(leading)).unwrap()
 }
 
-/// As a node says it, when the topic of the groups is made.
-async fn coordinator_by(node: usize) -> usize {
+/// Asks `node` for the group's coordinator, after giving it time to create the offsets topic.
+async fn find_coordinator(node: usize) -> usize {
     let find = FindCoordinatorRequest { key: "readers".into(), ..Default::default() };
-    to(node).ask(3, &find).await.unwrap();
+    client_for(node).call(3, &find).await.unwrap();
     sleep(SECOND).await;
-    let host = to(node).ask(3, &find).await.unwrap().host;
+    let host = client_for(node).call(3, &find).await.unwrap().host;
     (0..3).find(|node| address(*node).ip().to_string() == *host).unwrap()
 }
 
-fn move_to(replicas: Vec<i32>) -> AlterPartitionReassignmentsRequest {
+fn reassign_request(replicas: Vec<i32>) -> AlterPartitionReassignmentsRequest {
     let partitions = vec![ReassignablePartition { partition_index: 0, replicas: Some(replicas) }];
     let topics = vec![ReassignableTopic { name: TOPIC.into(), partitions }];
     AlterPartitionReassignmentsRequest { topics, ..Default::default() }
 }
 
-/// One record of an idempotent producer.
+/// Builds a request with one record from an idempotent producer.
 fn record((id, base_sequence): (i64, i32), acks: i16) -> ProduceRequest {
     let mut batch = BatchBuilder::new(Codec::None).producer(Producer { id, epoch: 0, base_sequence });
     batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), value: Some(b"x"), ..NewRecord::default() });
@@ -106,147 +108,149 @@ async fn produce(client: &mut Client, sequence: i32) -> ErrorCode {
 }
 
 async fn send(client: &mut Client, request: &ProduceRequest) -> ErrorCode {
-    let answer = client.ask(12, request).await.unwrap();
-    ErrorCode::from_code(answer.responses[0].partition_responses[0].error_code).unwrap()
+    let response = client.call(12, request).await.unwrap();
+    ErrorCode::from_code(response.responses[0].partition_responses[0].error_code).unwrap()
 }
 
-/// Told so, librdkafka numbers anew what it was refused, also what was kept.
+/// On `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka renumbers its failed batches, including those that were in
+/// fact stored.
 #[test]
-fn a_batch_behind_a_refused_one_is_not_told_that_it_is_out_of_order() {
-    play(None, &[("min.insync.replicas", "3")], async |stage| {
-        let (mut client, follower) = (to(leader()), (leader() + 1) % 3);
+fn batch_after_rejected_batch_gets_retriable_error() {
+    run_case(None, &[("min.insync.replicas", "3")], async |cluster| {
+        let (mut client, follower) = (client_for(leader()), (leader() + 1) % 3);
         assert_eq!(produce(&mut client, 0).await, ErrorCode::None);
-        stage.act(move |sim, machines| sim.pause(machines[follower])).await;
+        cluster.apply(move |sim, machines| sim.pause(machines[follower])).await;
         sleep(4 * SECOND).await;
         assert_eq!(produce(&mut client, 1).await, ErrorCode::NotEnoughReplicas);
-        // Of a producer that the partition does not know.
+        // This producer is unknown to the partition.
         assert_eq!(send(&mut client, &record((2, 0), -1)).await, ErrorCode::NotEnoughReplicas);
         assert_eq!(send(&mut client, &record((2, 1), -1)).await, ErrorCode::NotLeaderOrFollower);
-        stage.act(move |sim, machines| sim.resume(machines[follower])).await;
+        cluster.apply(move |sim, machines| sim.resume(machines[follower])).await;
         sleep(6 * SECOND).await;
-        assert_eq!(produce(&mut to(leader()), 2).await, ErrorCode::OutOfOrderSequenceNumber);
+        assert_eq!(produce(&mut client_for(leader()), 2).await, ErrorCode::OutOfOrderSequenceNumber);
         assert_eq!(produce(&mut client, 2).await, ErrorCode::NotLeaderOrFollower);
         assert_eq!([produce(&mut client, 1).await, produce(&mut client, 2).await], [ErrorCode::None; 2]);
     });
 }
 
-/// By less than an hour, which a node believes of itself.
+/// The jump is less than an hour, so the node trusts its own clock.
 #[test]
-fn a_clock_that_jumps_within_the_lease_of_retention_deletes_nothing() {
-    let start_after_jump = |planted| {
-        play(planted, &[("retention.ms", "600000")], async |stage| {
+fn clock_jump_within_retention_lease_deletes_nothing() {
+    let start_after_jump = |injected| {
+        run_case(injected, &[("retention.ms", "600000")], async |cluster| {
             let leader = leader();
-            assert_eq!(produce(&mut to(leader), 0).await, ErrorCode::None);
+            assert_eq!(produce(&mut client_for(leader), 0).await, ErrorCode::None);
             sleep(3 * SECOND).await;
-            stage.act(move |sim, machines| sim.set_wall_clock(machines[leader], 1_800_000, 0)).await;
+            cluster.apply(move |sim, machines| sim.set_wall_clock(machines[leader], 1_800_000, 0)).await;
             sleep(10 * SECOND).await;
             let all = simulated::shards().into_iter().flat_map(|shard| shard.partitions());
             all.map(|partition| partition.log_start_offset()).max()
         })
     };
-    assert_eq!([None, Some(Planted::LeaseOutlivesJump)].map(start_after_jump), [Some(0), Some(1)]);
+    assert_eq!([None, Some(InjectedBug::LeaseOutlivesJump)].map(start_after_jump), [Some(0), Some(1)]);
 }
 
 #[test]
-fn a_leader_that_has_slept_does_not_say_that_it_has_deleted_all_records() {
-    let is_agreed = |planted| {
-        play(planted, &[], async |stage| {
+fn stale_leader_does_not_acknowledge_delete_records() {
+    let is_acked = |injected| {
+        run_case(injected, &[], async |cluster| {
             let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }];
             let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }];
-            let (ask, old) = (DeleteRecordsRequest { topics, timeout_ms: 5_000 }, leader());
-            let mut client = to(old);
+            let (request, old) = (DeleteRecordsRequest { topics, timeout_ms: 5_000 }, leader());
+            let mut client = client_for(old);
             assert_eq!(produce(&mut client, 0).await, ErrorCode::None);
-            assert_eq!(client.ask(2, &ask).await.unwrap().topics[0].partitions[0].low_watermark, 1);
-            // What it has missed comes later than the request.
-            stage
-                .act(move |sim, machines| {
+            assert_eq!(client.call(2, &request).await.unwrap().topics[0].partitions[0].low_watermark, 1);
+            // The paused leader gets the request before it learns that it has been replaced.
+            cluster
+                .apply(move |sim, machines| {
                     sim.pause(machines[old]);
                     (1..3).for_each(|step| {
-                        sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent);
+                        sim.set_links(machines[old], machines[(old + step) % 3], Link::Partitioned);
                     });
                 })
                 .await;
             sleep(5 * SECOND).await;
-            assert_eq!(produce(&mut to(leader()), 1).await, ErrorCode::None);
-            let id = client.send(2, &ask).await.unwrap();
-            stage.act(move |sim, machines| sim.resume(machines[old])).await;
-            let answer = client.receive::<DeleteRecordsRequest>(2, id).await;
-            answer.is_ok_and(|answer| answer.topics[0].partitions[0].error_code == 0)
+            assert_eq!(produce(&mut client_for(leader()), 1).await, ErrorCode::None);
+            let id = client.send(2, &request).await.unwrap();
+            cluster.apply(move |sim, machines| sim.resume(machines[old])).await;
+            let response = client.receive::<DeleteRecordsRequest>(2, id).await;
+            response.is_ok_and(|response| response.topics[0].partitions[0].error_code == 0)
         })
     };
-    assert_eq!([None, Some(Planted::DeletesUnasked)].map(is_agreed), [false, true]);
+    assert_eq!([None, Some(InjectedBug::DeleteWithoutLeadershipCheck)].map(is_acked), [false, true]);
 }
 
-/// Connections go to both shards, so some of each kind share the lane to the owner.
+/// The connections reach both shards, so some of each kind share the cross-shard channel to the owner.
 #[test]
-fn batches_whose_leader_cannot_ask_its_followers_keep_nobody_waiting() {
-    play(None, &[("min.insync.replicas", "3")], async |stage| {
+fn batches_awaiting_leadership_check_do_not_block_others() {
+    run_case(None, &[("min.insync.replicas", "3")], async |cluster| {
         let leader = leader();
-        assert_eq!(produce(&mut to(leader), 0).await, ErrorCode::None);
+        assert_eq!(produce(&mut client_for(leader), 0).await, ErrorCode::None);
         sleep(5 * SECOND).await;
-        stage.act(move |sim, machines| sim.pause(machines[(leader + 1) % 3])).await;
+        cluster.apply(move |sim, machines| sim.pause(machines[(leader + 1) % 3])).await;
         sleep(4 * SECOND).await;
-        let (mut gaps, began) = ([(); 8].map(|()| to(leader)), reactor::now());
-        for client in &mut gaps {
+        let (mut gap_clients, started) = ([(); 8].map(|()| client_for(leader)), reactor::now());
+        for client in &mut gap_clients {
             for _ in 0..10 {
                 client.send(12, &record((1, 9), 1)).await.unwrap();
             }
         }
         for producer in 2..10 {
-            assert_eq!(send(&mut to(leader), &record((producer, 0), 1)).await, ErrorCode::None);
+            assert_eq!(send(&mut client_for(leader), &record((producer, 0), 1)).await, ErrorCode::None);
         }
-        assert!(began.elapsed() < HELD_MAX, "{:?}", began.elapsed());
-        for client in &mut gaps {
+        assert!(started.elapsed() < APPEND_PAUSE_MAX, "{:?}", started.elapsed());
+        for client in &mut gap_clients {
             for id in 1..=10 {
-                let answer = client.receive::<ProduceRequest>(12, id).await.unwrap();
+                let response = client.receive::<ProduceRequest>(12, id).await.unwrap();
                 assert_eq!(
-                    answer.responses[0].partition_responses[0].error_code,
+                    response.responses[0].partition_responses[0].error_code,
                     ErrorCode::NotLeaderOrFollower.code()
                 );
             }
         }
-        assert!(began.elapsed() < 2 * HELD_MAX, "{:?}", began.elapsed());
+        assert!(started.elapsed() < 2 * APPEND_PAUSE_MAX, "{:?}", started.elapsed());
     });
 }
 
 #[test]
-fn a_node_that_has_refused_a_batch_and_leads_now_does_not_say_that_the_next_is_out_of_order() {
-    play(None, &[], async |stage| {
-        let (old, mut clients) = (leader(), [0, 1, 2].map(to));
+fn new_leader_remembers_batches_it_rejected_as_follower() {
+    run_case(None, &[], async |cluster| {
+        let (old, mut clients) = (leader(), [0, 1, 2].map(client_for));
         assert_eq!(produce(&mut clients[old], 0).await, ErrorCode::None);
         for step in 1..3 {
             assert_eq!(produce(&mut clients[(old + step) % 3], 1).await, ErrorCode::NotLeaderOrFollower);
         }
-        stage.act(move |sim, machines| sim.pause(machines[old])).await;
+        cluster.apply(move |sim, machines| sim.pause(machines[old])).await;
         sleep(10 * SECOND).await;
         let client = &mut clients[leader()];
         assert_eq!(produce(client, 2).await, ErrorCode::NotLeaderOrFollower);
-        // Over another connection, as if to another leader.
-        assert_eq!(produce(&mut to(leader()), 1).await, ErrorCode::None);
+        // Use another connection, as if the batch went to another leader.
+        assert_eq!(produce(&mut client_for(leader()), 1).await, ErrorCode::None);
         assert_eq!(produce(client, 2).await, ErrorCode::None);
     });
 }
 
 #[test]
-fn followers_are_asked_a_few_times_for_one_request() {
-    play(None, &[], async |_| {
-        assert_eq!(produce(&mut to(leader()), 0).await, ErrorCode::None);
+fn leadership_checks_per_request_are_bounded() {
+    run_case(None, &[], async |_| {
+        assert_eq!(produce(&mut client_for(leader()), 0).await, ErrorCode::None);
         sleep(5 * SECOND).await;
-        let mut ask = record((1, 9), -1);
-        ask.topic_data[0].partition_data = vec![ask.topic_data[0].partition_data[0].clone(); 50];
-        for mut client in [(); 8].map(|()| to(leader())) {
-            let all = client.ask(12, &ask).await.unwrap().responses.remove(0).partition_responses;
-            let count = |code: ErrorCode| all.iter().filter(|each| each.error_code == code.code()).count();
+        let mut request = record((1, 9), -1);
+        request.topic_data[0].partition_data = vec![request.topic_data[0].partition_data[0].clone(); 50];
+        for mut client in [(); 8].map(|()| client_for(leader())) {
+            let results = client.call(12, &request).await.unwrap().responses.remove(0).partition_responses;
+            let count =
+                |code: ErrorCode| results.iter().filter(|result| result.error_code == code.code()).count();
             let counts = [ErrorCode::OutOfOrderSequenceNumber, ErrorCode::NotLeaderOrFollower].map(count);
-            assert_eq!(counts, [GAPS_SETTLED_MAX, 50 - GAPS_SETTLED_MAX]);
+            assert_eq!(counts, [LEADERSHIP_CHECKS_PER_REQUEST, 50 - LEADERSHIP_CHECKS_PER_REQUEST]);
         }
     });
 }
 
 #[test]
-fn a_commit_that_lacks_replicas_is_answered() {
-    play(None, &[], async |stage| {
-        let coordinator = coordinator_by(0).await;
+fn offset_commit_below_min_isr_fails_instead_of_hanging() {
+    run_case(None, &[], async |cluster| {
+        let coordinator = find_coordinator(0).await;
         let config = AlterableConfig {
             name: "min.insync.replicas".into(),
             value: Some("3".into()),
@@ -258,20 +262,22 @@ fn a_commit_that_lacks_replicas_is_answered() {
             configs: vec![config],
         };
         let alter = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-        assert_eq!(to(0).ask(0, &alter).await.unwrap().responses[0].error_code, 0);
+        assert_eq!(client_for(0).call(0, &alter).await.unwrap().responses[0].error_code, 0);
         let commit = async || {
-            let (began, answer) = (reactor::now(), to(coordinator).ask(8, &commit_request(1)).await.unwrap());
+            let (started, response) =
+                (reactor::now(), client_for(coordinator).call(8, &commit_request(1)).await.unwrap());
             (
-                ErrorCode::from_code(answer.topics[0].partitions[0].error_code).unwrap(),
-                began.elapsed().as_secs(),
+                ErrorCode::from_code(response.topics[0].partitions[0].error_code).unwrap(),
+                started.elapsed().as_secs(),
             )
         };
-        // Before the follower is known to be away, and afterwards.
-        for (away, waits) in [(Duration::ZERO, COMMIT_WAITS_MAX.as_secs()), (5 * SECOND, 0)] {
-            stage.act(move |sim, machines| sim.pause(machines[(coordinator + 1) % 3])).await;
-            sleep(away).await;
-            assert_eq!(commit().await, (ErrorCode::CoordinatorNotAvailable, waits));
-            stage.act(move |sim, machines| sim.resume(machines[(coordinator + 1) % 3])).await;
+        // Commit both before and after the follower is known to be down.
+        for (downtime, expected_secs) in [(Duration::ZERO, OFFSET_COMMIT_TIMEOUT.as_secs()), (5 * SECOND, 0)]
+        {
+            cluster.apply(move |sim, machines| sim.pause(machines[(coordinator + 1) % 3])).await;
+            sleep(downtime).await;
+            assert_eq!(commit().await, (ErrorCode::CoordinatorNotAvailable, expected_secs));
+            cluster.apply(move |sim, machines| sim.resume(machines[(coordinator + 1) % 3])).await;
             sleep(10 * SECOND).await;
             assert_eq!(commit().await, (ErrorCode::None, 0));
         }
@@ -279,60 +285,74 @@ fn a_commit_that_lacks_replicas_is_answered() {
 }
 
 #[test]
-fn a_coordinator_that_has_slept_does_not_send_a_group_back() {
-    let told = |planted| {
-        play(planted, &[], async |stage| {
-            let commit = async |node, position| {
-                let answer = to(node).ask(8, &commit_request(position)).await.unwrap();
-                assert_eq!(answer.topics[0].partitions[0].error_code, 0);
+fn stale_coordinator_does_not_return_old_offset() {
+    let fetched_offset = |injected| {
+        run_case(injected, &[], async |cluster| {
+            let commit = async |node, offset| {
+                let response = client_for(node).call(8, &commit_request(offset)).await.unwrap();
+                assert_eq!(response.topics[0].partitions[0].error_code, 0);
             };
-            let old = coordinator_by(0).await;
+            let old = find_coordinator(0).await;
             commit(old, 1).await;
-            stage.act(move |sim, machines| sim.pause(machines[old])).await;
+            cluster.apply(move |sim, machines| sim.pause(machines[old])).await;
             sleep(10 * SECOND).await;
-            commit(coordinator_by((old + 1) % 3).await, 2).await;
+            commit(find_coordinator((old + 1) % 3).await, 2).await;
             let wake = move |sim: &Simulation, machines: &[MachineId]| {
-                (1..3)
-                    .for_each(|step| sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent));
+                (1..3).for_each(|step| {
+                    sim.set_links(machines[old], machines[(old + step) % 3], Link::Partitioned)
+                });
                 sim.resume(machines[old]);
             };
-            stage.act(wake).await;
-            let answer = to(old).ask(7, &position_request()).await.unwrap();
-            answer.topics.first().map(|topic| topic.partitions[0].committed_offset).ok_or(answer.error_code)
+            cluster.apply(wake).await;
+            let response = client_for(old).call(7, &offset_fetch_request()).await.unwrap();
+            response
+                .topics
+                .first()
+                .map(|topic| topic.partitions[0].committed_offset)
+                .ok_or(response.error_code)
         })
     };
     assert_eq!(
-        [None, Some(Planted::PositionsUnasked)].map(told),
+        [None, Some(InjectedBug::OffsetFetchWithoutLeadershipCheck)].map(fetched_offset),
         [Err(ErrorCode::NotCoordinator.code()), Ok(1)]
     );
 }
 
-/// librdkafka asks again after a closed connection and after that code, and after no other.
+/// librdkafka retries only after `COORDINATOR_LOAD_IN_PROGRESS` or a closed connection.
 #[test]
-fn a_coordinator_whose_followers_sleep_sends_no_consumer_away_for_good() {
-    play(None, &[], async |stage| {
-        let node = coordinator_by(0).await;
-        to(node).ask(8, &commit_request(1)).await.unwrap();
-        stage.act(move |sim, machines| (1..3).for_each(|step| sim.pause(machines[(node + step) % 3]))).await;
-        let mut told = Vec::new();
+fn coordinator_with_paused_followers_returns_only_retriable_errors() {
+    run_case(None, &[], async |cluster| {
+        let node = find_coordinator(0).await;
+        client_for(node).call(8, &commit_request(1)).await.unwrap();
+        cluster
+            .apply(move |sim, machines| (1..3).for_each(|step| sim.pause(machines[(node + step) % 3])))
+            .await;
+        let mut codes = Vec::new();
         for _ in 0..50 {
-            told.push(to(node).ask(7, &position_request()).await.ok().map(|answer| answer.error_code));
+            codes.push(
+                client_for(node)
+                    .call(7, &offset_fetch_request())
+                    .await
+                    .ok()
+                    .map(|response| response.error_code),
+            );
             sleep(SECOND / 10).await;
         }
-        told.dedup();
-        assert_eq!(told, [Some(ErrorCode::CoordinatorLoadInProgress.code()), None]);
+        codes.dedup();
+        assert_eq!(codes, [Some(ErrorCode::CoordinatorLoadInProgress.code()), None]);
     });
 }
 
-/// The batch before it may be among these. Told that it is unknown, librdkafka would number anew.
+/// The preceding batch may be among the evicted rejections. `UNKNOWN_PRODUCER_ID` would make librdkafka
+/// renumber its batches.
 #[test]
-fn an_unknown_producer_is_refused_once_when_refusals_were_forgotten() {
-    play(None, &[], async |_| {
-        let mut client = to(leader());
-        for id in 0..=REFUSED_BATCHES_KEPT.count() as i64 {
-            let mut ask = record((100 + id, 0), -1);
-            ask.topic_data[0].partition_data[0].index = 1;
-            assert_ne!(send(&mut client, &ask).await, ErrorCode::None);
+fn unknown_producer_is_rejected_once_after_rejection_history_overflows() {
+    run_case(None, &[], async |_| {
+        let mut client = client_for(leader());
+        for id in 0..=REJECTED_BATCHES_MAX.count() as i64 {
+            let mut request = record((100 + id, 0), -1);
+            request.topic_data[0].partition_data[0].index = 1;
+            assert_ne!(send(&mut client, &request).await, ErrorCode::None);
         }
         for sequence in 6..8 {
             assert_eq!(produce(&mut client, sequence).await, ErrorCode::NotLeaderOrFollower);
@@ -343,22 +363,22 @@ fn an_unknown_producer_is_refused_once_when_refusals_were_forgotten() {
     });
 }
 
-/// librdkafka would report the first as delivered, when the second is.
+/// If the second batch were accepted first, librdkafka would report the first as delivered too.
 #[test]
-fn a_first_batch_that_was_taken_and_cut_is_not_overtaken() {
-    play(None, &[], async |stage| {
-        let (old, mut clients) = (leader(), [0, 1, 2].map(to));
+fn truncated_first_batch_is_not_overtaken() {
+    run_case(None, &[], async |cluster| {
+        let (old, mut clients) = (leader(), [0, 1, 2].map(client_for));
         let links = async |link| {
             let set = move |sim: &Simulation, machines: &[MachineId]| {
                 (1..3).for_each(|step| sim.set_links(machines[old], machines[(old + step) % 3], link));
             };
-            stage.act(set).await;
+            cluster.apply(set).await;
         };
-        links(Link::Silent).await;
+        links(Link::Partitioned).await;
         assert_ne!(produce(&mut clients[old], 0).await, ErrorCode::None);
         sleep(5 * SECOND).await;
         assert_ne!(leader(), old);
-        links(Link::Open).await;
+        links(Link::Healthy).await;
         sleep(10 * SECOND).await;
         let client = &mut clients[leader()];
         for sequence in 1..3 {
@@ -367,7 +387,7 @@ fn a_first_batch_that_was_taken_and_cut_is_not_overtaken() {
         for sequence in 0..3 {
             assert_eq!(produce(client, sequence).await, ErrorCode::None);
         }
-        // One that was forgotten goes on.
+        // A producer whose state has expired can continue after one retry.
         for code in [ErrorCode::NotLeaderOrFollower, ErrorCode::None] {
             assert_eq!(send(client, &record((2, 70), -1)).await, code);
         }
@@ -375,65 +395,70 @@ fn a_first_batch_that_was_taken_and_cut_is_not_overtaken() {
 }
 
 #[test]
-fn librdkafka_is_not_told_that_its_coordinator_is_elsewhere() {
-    play(None, &[], async |_| {
-        let other = (coordinator_by(0).await + 1) % 3;
-        let elsewhere = Some(ErrorCode::NotCoordinator.code());
-        for (name, told) in
-            [("apache-kafka-java", elsewhere), ("librdkafka", None), ("confluent-kafka-go", None)]
+fn librdkafka_is_disconnected_instead_of_getting_not_coordinator() {
+    run_case(None, &[], async |_| {
+        let other = (find_coordinator(0).await + 1) % 3;
+        let not_coordinator = Some(ErrorCode::NotCoordinator.code());
+        for (name, expected) in
+            [("apache-kafka-java", not_coordinator), ("librdkafka", None), ("confluent-kafka-go", None)]
         {
             let (client_software_name, client_software_version) = (name.into(), "1".into());
-            let mut client = to(other);
+            let mut client = client_for(other);
             client
-                .ask(3, &ApiVersionsRequest { client_software_name, client_software_version })
+                .call(3, &ApiVersionsRequest { client_software_name, client_software_version })
                 .await
                 .unwrap();
-            assert_eq!(client.ask(7, &position_request()).await.ok().map(|answer| answer.error_code), told);
+            assert_eq!(
+                client.call(7, &offset_fetch_request()).await.ok().map(|response| response.error_code),
+                expected
+            );
         }
     });
 }
 
 #[test]
-fn a_leader_that_has_slept_does_not_deny_the_epoch_of_its_successor() {
-    play(None, &[], async |stage| {
-        let (old, leader_epoch) = (leader(), inside::epoch(0) + 1);
+fn stale_leader_does_not_serve_offset_for_successor_epoch() {
+    run_case(None, &[], async |cluster| {
+        let (old, leader_epoch) = (leader(), inspect::epoch(0) + 1);
         let partitions =
             vec![OffsetForLeaderPartition { partition: 0, current_leader_epoch: -1, leader_epoch }];
         let topics = vec![OffsetForLeaderTopic { topic: TOPIC.into(), partitions }];
-        let ask = OffsetForLeaderEpochRequest { topics, ..Default::default() };
-        let told = async || to(old).ask(4, &ask).await.unwrap().topics[0].partitions[0].error_code;
-        assert_eq!(told().await, 0);
-        stage.act(move |sim, machines| sim.pause(machines[old])).await;
+        let request = OffsetForLeaderEpochRequest { topics, ..Default::default() };
+        let query =
+            async || client_for(old).call(4, &request).await.unwrap().topics[0].partitions[0].error_code;
+        assert_eq!(query().await, 0);
+        cluster.apply(move |sim, machines| sim.pause(machines[old])).await;
         sleep(5 * SECOND).await;
         let wake = move |sim: &Simulation, machines: &[MachineId]| {
-            (1..3).for_each(|step| sim.set_links(machines[old], machines[(old + step) % 3], Link::Silent));
+            (1..3)
+                .for_each(|step| sim.set_links(machines[old], machines[(old + step) % 3], Link::Partitioned));
             sim.resume(machines[old]);
         };
-        stage.act(wake).await;
-        assert_eq!(told().await, ErrorCode::NotLeaderOrFollower.code());
+        cluster.apply(wake).await;
+        assert_eq!(query().await, ErrorCode::NotLeaderOrFollower.code());
     });
 }
 
-/// aiokafka would find no position, and skip to the end.
+/// Otherwise aiokafka would see no committed offset and skip to the end.
 #[test]
-fn who_reads_no_error_of_a_group_finds_it_at_his_partitions() {
-    play(None, &[], async |_| {
-        let mut client = to((coordinator_by(0).await + 1) % 3);
+fn offset_fetch_repeats_group_error_per_partition() {
+    run_case(None, &[], async |_| {
+        let mut client = client_for((find_coordinator(0).await + 1) % 3);
         for version in 1..=5 {
-            let answer = client.ask(version, &position_request()).await.unwrap();
-            assert_eq!(answer.topics[0].partitions[0].error_code, ErrorCode::NotCoordinator.code());
+            let response = client.call(version, &offset_fetch_request()).await.unwrap();
+            assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::NotCoordinator.code());
         }
     });
 }
 
-/// Seed 1798440086020 had its first batch refused while the partition went from two replicas to one.
+/// With seed 1798440086020, a first batch was rejected while the partition shrank from two replicas to one.
 #[test]
-fn a_first_batch_is_not_overtaken_where_one_replica_is_left() {
-    play(None, &[], async |_| {
-        to(0).ask(0, &move_to(vec![1])).await.unwrap();
+fn first_batch_is_not_overtaken_after_shrinking_to_one_replica() {
+    run_case(None, &[], async |_| {
+        client_for(0).call(0, &reassign_request(vec![1])).await.unwrap();
         sleep(20 * SECOND).await;
-        assert!(inside::newest().unwrap().topic(TOPIC).unwrap().partitions[0].is_alone());
-        let mut client = to(leader());
+        assert!(inspect::newest_image().unwrap().topic(TOPIC).unwrap().partitions[0].is_unreplicated());
+        let mut client = client_for(leader());
         for (sequence, code) in
             [(1, ErrorCode::NotLeaderOrFollower), (0, ErrorCode::None), (1, ErrorCode::None)]
         {
@@ -442,40 +467,40 @@ fn a_first_batch_is_not_overtaken_where_one_replica_is_left() {
     });
 }
 
-/// Eight of each, so that both shards have some.
+/// Uses eight connections of each kind, so that both shards get some.
 #[test]
-fn who_waits_for_the_quorum_keeps_no_long_answer_waiting() {
-    play(None, &[], async |stage| {
+fn requests_waiting_for_quorum_do_not_block_large_responses() {
+    run_case(None, &[], async |cluster| {
         let (mut order, preferred) = (vec![1, 2, 3], leader());
         order.rotate_left((preferred + 1) % 3);
-        to(0).ask(0, &move_to(order)).await.unwrap();
-        stage.act(move |sim, machines| (1..3).for_each(|node| sim.pause(machines[node]))).await;
+        client_for(0).call(0, &reassign_request(order)).await.unwrap();
+        cluster.apply(move |sim, machines| (1..3).for_each(|node| sim.pause(machines[node]))).await;
         let all = vec![TopicPartitions { topic: TOPIC.into(), partitions: (0..1_100).collect() }];
         let elect = ElectLeadersRequest { topic_partitions: Some(all), ..Default::default() };
-        let mut waiting = [(); 8].map(|()| (to(0), to(0)));
+        let mut waiting = [(); 8].map(|()| (client_for(0), client_for(0)));
         for (mover, elector) in &mut waiting {
-            mover.send(0, &move_to(vec![1, 2])).await.unwrap();
+            mover.send(0, &reassign_request(vec![1, 2])).await.unwrap();
             elector.send(1, &elect).await.unwrap();
         }
         sleep(SECOND / 10).await;
-        let began = reactor::now();
-        for mut client in [(); 8].map(|()| to(0)) {
-            client.ask(0, &ListGroupsRequest::default()).await.unwrap();
+        let started = reactor::now();
+        for mut client in [(); 8].map(|()| client_for(0)) {
+            client.call(0, &ListGroupsRequest::default()).await.unwrap();
         }
-        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+        assert!(started.elapsed() < SECOND, "{:?}", started.elapsed());
     });
 }
 
 #[test]
-fn a_refusal_of_an_earlier_leadership_lets_no_batch_begin() {
-    play(None, &[], async |stage| {
-        let (old, mut client) = (leader(), to(leader()));
+fn rejection_in_earlier_leader_epoch_does_not_admit_batch() {
+    run_case(None, &[], async |cluster| {
+        let (old, mut client) = (leader(), client_for(leader()));
         assert_eq!(produce(&mut client, 1).await, ErrorCode::NotLeaderOrFollower);
-        // Meanwhile its first batch may be taken by anybody, and cut.
-        stage.act(move |sim, machines| sim.pause(machines[old])).await;
+        // In the meantime, any leader may have accepted the first batch and then truncated it.
+        cluster.apply(move |sim, machines| sim.pause(machines[old])).await;
         sleep(5 * SECOND).await;
         assert_ne!(leader(), old);
-        stage.act(move |sim, machines| sim.resume(machines[old])).await;
+        cluster.apply(move |sim, machines| sim.resume(machines[old])).await;
         sleep(20 * SECOND).await;
         for (sequence, code) in
             [(1, ErrorCode::NotLeaderOrFollower), (0, ErrorCode::None), (1, ErrorCode::None)]
@@ -486,60 +511,61 @@ fn a_refusal_of_an_earlier_leadership_lets_no_batch_begin() {
 }
 
 #[test]
-fn a_recovery_gives_no_epoch_again_that_its_survivor_has_missed() {
-    let is_new = |planted| {
-        play(planted, &[], async |stage| {
-            let epoch = || inside::newest().unwrap().topic(TOPIC).unwrap().partitions[0].leader_epoch;
-            stage.kill(0).await;
+fn quorum_recovery_does_not_reuse_epochs_missed_by_survivor() {
+    let is_new = |injected| {
+        run_case(injected, &[], async |cluster| {
+            let epoch = || inspect::newest_image().unwrap().topic(TOPIC).unwrap().partitions[0].leader_epoch;
+            cluster.kill(0).await;
             sleep(3 * SECOND).await;
             for only in [2, 3, 2, 3, 2, 3] {
-                to(1).ask(0, &move_to(vec![only])).await.unwrap();
+                client_for(1).call(0, &reassign_request(vec![only])).await.unwrap();
                 sleep(2 * SECOND).await;
             }
             let missed = epoch();
-            stage.kill(1).await;
-            stage.kill(2).await;
-            stage.recover_first().await;
+            cluster.kill(1).await;
+            cluster.kill(2).await;
+            cluster.recover_from_first_node().await;
             sleep(5 * SECOND).await;
             epoch() > missed
         })
     };
-    assert_eq!([None, Some(Planted::NumbersTwice)].map(is_new), [true, false]);
+    assert_eq!([None, Some(InjectedBug::RecoveryReusesEpochs)].map(is_new), [true, false]);
 }
 
-/// Whether it sees the request or its own age first is a race, so it sleeps several times.
+/// The controller may notice either the request or its own staleness first, so the test repeats the pause.
 #[test]
-fn a_controller_that_has_slept_agrees_to_nothing_by_its_old_image() {
+fn stale_controller_does_not_acknowledge_from_old_image() {
     const NAME: &str = "file.delete.delay.ms";
     async fn set(client: &mut Client, value: &'static str) -> bool {
         let configs =
             vec![AlterableConfig { name: NAME.into(), value: Some(value.into()), ..Default::default() }];
         let resources = vec![AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs }];
-        let told = client.ask(0, &IncrementalAlterConfigsRequest { resources, ..Default::default() }).await;
-        told.is_ok_and(|told| told.responses[0].error_code == 0)
+        let result =
+            client.call(0, &IncrementalAlterConfigsRequest { resources, ..Default::default() }).await;
+        result.is_ok_and(|response| response.responses[0].error_code == 0)
     }
-    let is_lost = |planted| {
-        play(planted, &[], async |stage| {
+    let is_lost = |injected| {
+        run_case(injected, &[], async |cluster| {
             for _ in 0..16 {
                 let old = simulated::controller().unwrap().0 as usize - 1;
-                let mut client = to(old);
+                let mut client = client_for(old);
                 assert!(set(&mut client, "1").await);
-                stage.act(move |sim, all| sim.pause(all[old])).await;
+                cluster.apply(move |sim, machines| sim.pause(machines[old])).await;
                 sleep(2 * SECOND).await;
-                assert!(set(&mut to((old + 1) % 3), "2").await);
-                let wakes = async {
+                assert!(set(&mut client_for((old + 1) % 3), "2").await);
+                let resume = async {
                     sleep(SECOND / 10).await;
-                    stage.act(move |sim, all| sim.resume(all[old])).await;
+                    cluster.apply(move |sim, machines| sim.resume(machines[old])).await;
                     sleep(2 * SECOND).await;
                 };
-                let (has_agreed, ()) = futures_util::future::join(set(&mut client, "1"), wakes).await;
-                let image = inside::newest().unwrap();
-                if has_agreed && image.topic(TOPIC).unwrap().overrides.get(NAME).unwrap() != "1" {
+                let (is_acked, ()) = futures_util::future::join(set(&mut client, "1"), resume).await;
+                let image = inspect::newest_image().unwrap();
+                if is_acked && image.topic(TOPIC).unwrap().overrides.get(NAME).unwrap() != "1" {
                     return true;
                 }
             }
             false
         })
     };
-    assert_eq!([None, Some(Planted::AgreesAlone)].map(is_lost), [false, true]);
+    assert_eq!([None, Some(InjectedBug::NoOpDecidedLocally)].map(is_lost), [false, true]);
 }

@@ -1,4 +1,5 @@
-//! Clients that find leaders by Metadata, at any node, and go on elsewhere when one is silent.
+//! Cluster clients, which discover leaders through `Metadata` requests to any node and fail over when a node
+//! does not respond.
 
 pub(super) mod copiers;
 mod table;
@@ -29,20 +30,20 @@ use wire::kafka::record::Records;
 use wire::kafka::record_batch::Batches;
 use wire::kafka::{ErrorCode, Request, Str};
 
-use super::inside;
+use super::inspect;
 use super::ledger::{Ledger, Stamp};
 use crate::client::Client;
-use crate::workload::consumer::joined;
-use crate::workload::{may_pass, pause};
+use crate::workload::consumer::concat_records;
+use crate::workload::{is_retriable, pause};
 
 pub(super) use table::Table;
 
 pub(super) const TOPIC: &str = "orders";
 pub(super) const TABLE: &str = "table";
 const GROUP: &str = "readers";
-/// For an answer.
-const PATIENCE: Duration = Duration::from_millis(1_200);
-const BEGINNERS_MAX: usize = 40;
+/// How long to wait for a response.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
+const NEW_PRODUCERS_MAX: usize = 40;
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 
@@ -52,23 +53,25 @@ type Configs = [(&'static str, &'static str)];
 pub(super) struct Shared {
     pub(super) seed: u64,
     pub(super) addresses: Vec<SocketAddr>,
-    /// How many of them are there from the beginning, and take replicas.
-    pub(super) holders: usize,
+    /// Number of initial nodes that can host replicas.
+    pub(super) data_nodes: usize,
     pub(super) ledger: Rc<RefCell<Ledger>>,
 }
 
+/// The kind of a producer. The variant names seed its random stream, so renaming them changes what seeds do.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Writer {
-    /// Idempotent, and sends each batch until it is acknowledged.
+enum WriterKind {
+    /// Idempotent, and retries each batch until it is acknowledged.
     Exact,
-    /// Content with the leader's word, and makes logs part.
+    /// Uses `acks=1`, which makes logs diverge.
     Plain,
-    /// Exact for one batch: replicas that come when that is deleted have to be told of it.
+    /// Like `Exact`, but sends only one batch. Replicas that are added after the batch is deleted must still
+    /// learn the producer's state.
     Once,
 }
 
-/// Whether what it has is judged at the end.
-pub(super) fn is_judged(topic: &str) -> bool {
+/// Returns whether the contents of `topic` are verified at the end of the run.
+pub(super) fn is_verified(topic: &str) -> bool {
     [TOPIC, TABLE, copiers::JOURNAL, copiers::TOTALS].contains(&topic)
 }
 
@@ -76,65 +79,74 @@ pub(super) fn writes_once(producer: i64) -> bool {
     producer % 3 == 2
 }
 
-/// A client of one partition.
-struct Routed {
+/// A client of one partition, which tracks its leader or coordinator.
+struct RoutingClient {
     shared: Shared,
     random: Random,
     topic: &'static str,
     partition: i32,
-    /// To whom it believes to lead, and in which epoch.
+    /// The connection to the presumed leader, and its leader epoch.
     route: Option<(Client, i32)>,
-    /// Real clients keep their connection to a node that has refused them, and use it when that leads again.
-    open: Option<Client>,
-    /// Of a consumer that reads there.
+    /// The connection to a node that returned an error. Real clients keep it and reuse it if that node
+    /// becomes the leader again.
+    idle_connection: Option<Client>,
+    /// The `client.rack` for fetching from followers.
     rack: Str,
     brokers: BTreeMap<i32, SocketAddr>,
-    /// Who gave no answer when it was last asked as any node. As real clients, it asks another first: a spare machine never answers.
-    silent: Cell<Option<SocketAddr>>,
-    /// How many it has made to coordinators.
+    /// The node that last failed to respond to `call_any`. Like a real client, this one then prefers other
+    /// nodes, because a spare machine never responds.
+    unresponsive: Cell<Option<SocketAddr>>,
+    /// Number of attempts to connect to a coordinator so far.
     connections: u32,
 }
 
-/// Makes the topic, and lets all clients work until they are served after the healing.
+/// Creates the topics and runs all clients, until each has been served once more after the faults are healed.
 pub(super) async fn run(shared: Shared) {
-    let (admin, count) = (Routed::new(&shared, 0, "admin"), shared.ledger.borrow().partitions.len() as i32);
-    let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.holders as i16);
-    admin.create_surely(TOPIC, (count, factor), admin.plain_configs()).await;
-    table::make(&shared, factor).await;
+    let (admin, count) =
+        (RoutingClient::new(&shared, 0, "admin"), shared.ledger.borrow().partitions.len() as i32);
+    let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.data_nodes as i16);
+    admin.create_with_retry(TOPIC, (count, factor), admin.plain_configs()).await;
+    table::create(&shared, factor).await;
     let copiers = shared
         .seed
         .is_multiple_of(2)
         .then(|| reactor::spawn(reactor::Priority::Latency, "copiers", copiers::run(shared.clone())));
-    let mut all: Vec<LocalBoxFuture<'static, ()>> =
-        vec![Box::pin(admin.administer()), Box::pin(Routed::new(&shared, 0, "group").commit())];
-    all.push(Box::pin(super::operator::move_partitions(shared.clone())));
-    all.push(Box::pin(super::operator::alter_settings(shared.clone())));
-    all.push(Box::pin(Routed::new(&shared, 0, "beginners").begin_again_and_again()));
-    all.push(Box::pin(table::write(shared.clone())));
-    all.push(Box::pin(table::elect_uncleanly(shared.clone())));
+    let mut clients: Vec<LocalBoxFuture<'static, ()>> = vec![
+        Box::pin(admin.administer()),
+        Box::pin(RoutingClient::new(&shared, 0, "group").commit_offsets()),
+    ];
+    clients.push(Box::pin(super::operator::reassign_partitions(shared.clone())));
+    clients.push(Box::pin(super::operator::alter_settings(shared.clone())));
+    clients.push(Box::pin(RoutingClient::new(&shared, 0, "beginners").run_new_producers()));
+    clients.push(Box::pin(table::write(shared.clone())));
+    clients.push(Box::pin(table::elect_uncleanly(shared.clone())));
     for partition in 0..count {
-        let client = |name: &str| Routed::new(&shared, partition, name);
-        for (writer, kind) in (3 * partition as u32..).zip([Writer::Exact, Writer::Plain, Writer::Once]) {
-            all.push(Box::pin(client(&format!("{kind:?}")).produce(writer, kind)));
+        let client = |name: &str| RoutingClient::new(&shared, partition, name);
+        for (writer, kind) in
+            (3 * partition as u32..).zip([WriterKind::Exact, WriterKind::Plain, WriterKind::Once])
+        {
+            clients.push(Box::pin(client(&format!("{kind:?}")).produce(writer, kind)));
         }
-        all.push(Box::pin(client("consumer").consume()));
-        all.push(Box::pin(client("bounds").watch_bounds()));
+        clients.push(Box::pin(client("consumer").consume()));
+        clients.push(Box::pin(client("bounds").watch_bounds()));
     }
-    shared.ledger.borrow_mut().is_made = true;
+    shared.ledger.borrow_mut().is_created = true;
     shared.ledger.borrow_mut().clients = 1;
-    join_all(all.into_iter().map(|client| reactor::spawn(reactor::Priority::Latency, "client", client)))
+    join_all(clients.into_iter().map(|client| reactor::spawn(reactor::Priority::Latency, "client", client)))
         .await;
     shared.ledger.borrow_mut().clients = 0;
     join_all(copiers).await;
 }
 
-/// Reads and judges every partition.
+/// Reads and verifies every partition.
 pub(super) async fn read_all(shared: Shared) {
     let count = shared.ledger.borrow().partitions.len() as i32;
     for partition in 0..count {
-        let mut reader = Routed::new(&shared, partition, "reader");
+        let mut reader = RoutingClient::new(&shared, partition, "reader");
         let (mut start, end) = loop {
-            if let (Some(start), Some(end)) = (reader.list(EARLIEST).await, reader.list(LATEST).await) {
+            if let (Some(start), Some(end)) =
+                (reader.list_offset(EARLIEST).await, reader.list_offset(LATEST).await)
+            {
                 break (start, end);
             }
         };
@@ -148,16 +160,18 @@ pub(super) async fn read_all(shared: Shared) {
         }
         let mut ledger = shared.ledger.borrow_mut();
         if ledger.has_retention {
-            ledger.partitions[partition as usize].start_asked = end;
+            ledger.partitions[partition as usize].requested_start = end;
         }
-        let verdict = ledger.partitions[partition as usize].judge_whole(&ledger.exact, start, &read);
-        ledger.judge(partition, verdict);
+        let verdict =
+            ledger.partitions[partition as usize].check_contents(&ledger.idempotent_writers, start, &read);
+        ledger.record_verdict(partition, verdict);
     }
-    table::judge(&shared).await;
+    table::verify(&shared).await;
     shared.ledger.borrow_mut().clients = 0;
 }
 
-/// Its stamp, again and again: mostly short, now and then longer than a commit of a small ring.
+/// Returns a record's value, which is its stamp repeated. Most values are short, and a few are larger than
+/// one commit of a small commit log.
 fn value((writer, number): Stamp) -> Vec<u8> {
     let times = if number % 61 == 7 { 3_000 } else { 1 + number as usize * 13 % 90 };
     [writer.to_be_bytes(), number.to_be_bytes()].concat().repeat(times)
@@ -173,8 +187,8 @@ pub(super) fn produce_request(
     ProduceRequest { acks, timeout_ms: 10_000, topic_data, ..Default::default() }
 }
 
-pub(super) fn commit_request(position: i64) -> OffsetCommitRequest {
-    let partitions = vec![OffsetCommitRequestPartition { committed_offset: position, ..Default::default() }];
+pub(super) fn commit_request(offset: i64) -> OffsetCommitRequest {
+    let partitions = vec![OffsetCommitRequestPartition { committed_offset: offset, ..Default::default() }];
     let topics = vec![OffsetCommitRequestTopic { name: TOPIC.into(), partitions, ..Default::default() }];
     OffsetCommitRequest {
         group_id: GROUP.into(),
@@ -184,12 +198,12 @@ pub(super) fn commit_request(position: i64) -> OffsetCommitRequest {
     }
 }
 
-pub(super) fn position_request() -> OffsetFetchRequest {
+pub(super) fn offset_fetch_request() -> OffsetFetchRequest {
     let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
     OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() }
 }
 
-impl Routed {
+impl RoutingClient {
     fn new(shared: &Shared, partition: i32, name: &str) -> Self {
         Self {
             shared: shared.clone(),
@@ -197,10 +211,10 @@ impl Routed {
             topic: TOPIC,
             partition,
             route: None,
-            open: None,
+            idle_connection: None,
             rack: Str::default(),
             brokers: BTreeMap::new(),
-            silent: Cell::new(None),
+            unresponsive: Cell::new(None),
             connections: 0,
         }
     }
@@ -213,87 +227,93 @@ impl Routed {
         self.shared.ledger.borrow_mut().counts.add(what, count as u64);
     }
 
-    fn fail(&self, why: String) {
-        self.shared.ledger.borrow_mut().judge(self.partition, Err(why));
+    fn fail(&self, reason: String) {
+        self.shared.ledger.borrow_mut().record_verdict(self.partition, Err(reason));
     }
 
-    fn promise(&self, bounds: (i64, i64)) {
+    fn record_bounds(&self, bounds: (i64, i64)) {
         self.shared.ledger.borrow_mut().partitions[self.partition as usize]
-            .promise(inside::epoch(self.partition), bounds);
+            .record_bounds(inspect::epoch(self.partition), bounds);
     }
 
-    async fn ask_any<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
+    async fn call_any<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
         let mut others = self.shared.addresses.clone();
-        others.retain(|each| self.silent.get() != Some(*each) || self.shared.addresses.len() == 1);
+        others
+            .retain(|address| self.unresponsive.get() != Some(*address) || self.shared.addresses.len() == 1);
         let mut client = Client::new(*self.random.pick(&others), "any");
-        let answer = reactor::timeout(PATIENCE, client.ask(version, request)).await;
-        if answer.is_err() {
-            self.silent.set(Some(client.address));
+        let response = reactor::timeout(REQUEST_TIMEOUT, client.call(version, request)).await;
+        if response.is_err() {
+            self.unresponsive.set(Some(client.address));
         }
-        answer.ok()?.ok()
+        response.ok()?.ok()
     }
 
-    /// The epoch of whom it asks next; none when nobody leads, after a pause.
+    /// Looks up the leader if it is unknown, after a random delay. Returns its epoch, or `None` if there is
+    /// no leader.
     async fn route(&mut self) -> Option<i32> {
         if self.route.is_none() {
             pause(&self.random, 60_000).await;
             let topics =
                 Some(vec![MetadataRequestTopic { name: Some(self.topic.into()), ..Default::default() }]);
-            let answer = self.ask_any(12, &MetadataRequest { topics, ..Default::default() }).await?;
-            let partition = answer.topics[0].partitions.get(self.partition as usize)?;
-            let brokers = answer.brokers.iter();
+            let response = self.call_any(12, &MetadataRequest { topics, ..Default::default() }).await?;
+            let partition = response.topics[0].partitions.get(self.partition as usize)?;
+            let brokers = response.brokers.iter();
             self.brokers = brokers
-                .map(|each| (each.node_id, SocketAddr::new(each.host.parse().unwrap(), each.port as u16)))
+                .map(|broker| {
+                    (broker.node_id, SocketAddr::new(broker.host.parse().unwrap(), broker.port as u16))
+                })
                 .collect();
             let address = *self.brokers.get(&partition.leader_id)?;
-            let client = self.open.take_if(|open| open.address == address);
+            let client = self.idle_connection.take_if(|open| open.address == address);
             self.route =
                 Some((client.unwrap_or_else(|| Client::new(address, "routed")), partition.leader_epoch));
         }
         self.route.as_ref().map(|(_, epoch)| *epoch)
     }
 
-    /// The answer, if `code` finds none in it. Else the way is forgotten.
-    async fn ask<R: Request>(
+    /// Sends `request` along the current route, and returns the response if `code` extracts no error from it.
+    /// Otherwise drops the route and returns `None`.
+    async fn call<R: Request>(
         &mut self,
         version: i16,
         request: &R,
         code: impl Fn(&R::Response) -> i16,
     ) -> Option<R::Response> {
         let (mut client, epoch) = self.route.take()?;
-        let answer = reactor::timeout(PATIENCE, client.ask(version, request)).await.ok()?.ok()?;
-        let passes = [
+        let response = reactor::timeout(REQUEST_TIMEOUT, client.call(version, request)).await.ok()?.ok()?;
+        let retriable = [
             ErrorCode::NotEnoughReplicas,
             ErrorCode::NotEnoughReplicasAfterAppend,
             ErrorCode::FencedLeaderEpoch,
             ErrorCode::UnknownLeaderEpoch,
             ErrorCode::OffsetNotAvailable,
         ];
-        match code(&answer) {
+        match code(&response) {
             0 => self.route = Some((client, epoch)),
-            code if may_pass(code) || passes.iter().any(|known| known.code() == code) => {
-                self.open = Some(client);
+            code if is_retriable(code) || retriable.iter().any(|known| known.code() == code) => {
+                self.idle_connection = Some(client);
                 return None;
             }
-            code => self.fail(format!("{:?} is refused: {:?}", R::API_KEY, ErrorCode::from_code(code))),
+            code => self.fail(format!("{:?} failed with {:?}", R::API_KEY, ErrorCode::from_code(code))),
         }
-        Some(answer).filter(|_| self.route.is_some())
+        Some(response).filter(|_| self.route.is_some())
     }
 
-    /// The first offset, if it is acknowledged.
-    async fn send(&mut self, ask: &ProduceRequest) -> Option<i64> {
+    /// Sends a `Produce` request. Returns the base offset if it is acknowledged.
+    async fn send(&mut self, request: &ProduceRequest) -> Option<i64> {
         self.route().await;
-        let answer =
-            self.ask(12, ask, |answer| answer.responses[0].partition_responses[0].error_code).await?;
-        Some(answer.responses[0].partition_responses[0].base_offset)
+        let response = self
+            .call(12, request, |response| response.responses[0].partition_responses[0].error_code)
+            .await?;
+        Some(response.responses[0].partition_responses[0].base_offset)
     }
 
-    async fn produce(mut self, writer: u32, kind: Writer) {
-        let is_exact = kind != Writer::Plain;
-        self.shared.ledger.borrow_mut().exact.extend(is_exact.then_some(writer));
+    async fn produce(mut self, writer: u32, kind: WriterKind) {
+        let is_exact = kind != WriterKind::Plain;
+        self.shared.ledger.borrow_mut().idempotent_writers.extend(is_exact.then_some(writer));
         let (mut first, mut is_last) = (0, false);
         while !is_last {
-            is_last = self.is_draining() || kind == Writer::Once;
+            is_last = self.is_draining() || kind == WriterKind::Once;
             let (count, mut batch) = (self.random.range(1..5) as u32, BatchBuilder::new(Codec::None));
             if is_exact {
                 batch = batch.producer(Producer { id: writer.into(), epoch: 0, base_sequence: first as i32 });
@@ -305,10 +325,10 @@ impl Routed {
                     ..NewRecord::default()
                 });
             }
-            let ask = produce_request((TOPIC, self.partition), batch, if is_exact { -1 } else { 1 });
+            let request = produce_request((TOPIC, self.partition), batch, if is_exact { -1 } else { 1 });
             loop {
-                match self.send(&ask).await {
-                    Some(base) if is_exact => self.acknowledged(base, (writer, first), count),
+                match self.send(&request).await {
+                    Some(base) if is_exact => self.record_ack(base, (writer, first), count),
                     None if is_exact => continue,
                     _ => {}
                 }
@@ -319,10 +339,11 @@ impl Routed {
         }
     }
 
-    /// Ever new producers, whose second batch is on its way whatever becomes of the first. Had it overtaken, the first would be out of order.
-    async fn begin_again_and_again(mut self) {
-        // Numbers of those that may be forgotten.
-        for writer in (1_001..).step_by(3).take(BEGINNERS_MAX) {
+    /// Repeatedly starts a new producer that sends its second batch regardless of the outcome of the first.
+    /// If the second overtook the first, the first would be rejected as out of order.
+    async fn run_new_producers(mut self) {
+        // These IDs satisfy `writes_once`, so replicas are allowed to lose their producer state.
+        for writer in (1_001..).step_by(3).take(NEW_PRODUCERS_MAX) {
             let batches = [0, 1].map(|number| {
                 let producer = Producer { id: i64::from(writer), epoch: 0, base_sequence: number as i32 };
                 let (mut batch, value) =
@@ -338,7 +359,7 @@ impl Routed {
             while let Some(missing) = bases.iter().position(Option::is_none) {
                 bases[missing] = self.send(&batches[missing]).await;
             }
-            (0..).zip(bases).for_each(|(number, base)| self.acknowledged(base.unwrap(), (writer, number), 1));
+            (0..).zip(bases).for_each(|(number, base)| self.record_ack(base.unwrap(), (writer, number), 1));
             if self.is_draining() {
                 return;
             }
@@ -346,17 +367,17 @@ impl Routed {
         }
     }
 
-    fn acknowledged(&self, base: i64, (writer, first): Stamp, count: u32) {
-        self.commit_all((base..).zip((first..first + count).map(|number| (writer, number))));
-        self.promise((0, base + i64::from(count)));
+    fn record_ack(&self, base: i64, (writer, first): Stamp, count: u32) {
+        self.record_committed((base..).zip((first..first + count).map(|number| (writer, number))));
+        self.record_bounds((0, base + i64::from(count)));
         self.count("acknowledged", count as usize);
     }
 
-    fn commit_all(&self, mut records: impl Iterator<Item = (i64, Stamp)>) {
+    fn record_committed(&self, mut records: impl Iterator<Item = (i64, Stamp)>) {
         let mut ledger = self.shared.ledger.borrow_mut();
         let verdict = records
             .try_for_each(|(offset, stamp)| ledger.partitions[self.partition as usize].commit(offset, stamp));
-        ledger.judge(self.partition, verdict);
+        ledger.record_verdict(self.partition, verdict);
     }
 
     async fn consume(mut self) {
@@ -365,12 +386,13 @@ impl Routed {
         while !self.is_draining() {
             let records = self.fetch(&mut next).await;
             self.count("consumed", records.len());
-            self.commit_all(records.into_iter());
+            self.record_committed(records.into_iter());
             pause(&self.random, 60_000).await;
         }
     }
 
-    /// Records from `next` on, which is moved behind them, or to a start that has passed it.
+    /// Fetches records starting at `next`. Advances `next` past them, or to the log start offset if that is
+    /// greater.
     async fn fetch(&mut self, next: &mut i64) -> Vec<(i64, Stamp)> {
         let Some(current_leader_epoch) = self.route().await else { return Vec::new() };
         let (partition, fetch_offset) = (self.partition, *next);
@@ -382,7 +404,7 @@ impl Routed {
             ..Default::default()
         }];
         let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
-        let ask = FetchRequest {
+        let request = FetchRequest {
             max_wait_ms: 300,
             min_bytes: 1,
             max_bytes: 1 << 20,
@@ -390,33 +412,37 @@ impl Routed {
             rack_id: self.rack.clone(),
             ..Default::default()
         };
-        let is_outside = Cell::new(false);
-        let code =
-            |answer: &wire::kafka::fetch::FetchResponse| match answer.responses[0].partitions[0].error_code {
-                code if code == ErrorCode::OffsetOutOfRange.code() => i16::from(is_outside.replace(true)),
-                code => code,
-            };
-        let Some(answer) = self.ask(12, &ask, code).await else { return Vec::new() };
-        if is_outside.get() && self.shared.ledger.borrow().has_retention {
+        let is_out_of_range = Cell::new(false);
+        let code = |response: &wire::kafka::fetch::FetchResponse| match response.responses[0].partitions[0]
+            .error_code
+        {
+            code if code == ErrorCode::OffsetOutOfRange.code() => i16::from(is_out_of_range.replace(true)),
+            code => code,
+        };
+        let Some(response) = self.call(12, &request, code).await else { return Vec::new() };
+        if is_out_of_range.get() && self.shared.ledger.borrow().has_retention {
             self.route = None;
-            *next = self.list(EARLIEST).await.map_or(fetch_offset, |start| start.max(fetch_offset));
+            *next = self.list_offset(EARLIEST).await.map_or(fetch_offset, |start| start.max(fetch_offset));
             self.count("outrun by retention", 1);
             return Vec::new();
         }
-        if is_outside.get() {
-            let start_asked = self.shared.ledger.borrow().partitions[partition as usize].start_asked;
-            if fetch_offset >= start_asked {
+        if is_out_of_range.get() {
+            let requested_start = self.shared.ledger.borrow().partitions[partition as usize].requested_start;
+            if fetch_offset >= requested_start {
                 self.fail(format!("offset {fetch_offset} is out of range"));
             }
-            (*next, self.route) = (start_asked.max(fetch_offset), None);
+            (*next, self.route) = (requested_start.max(fetch_offset), None);
             return Vec::new();
         }
-        if let Some(nearer) = self.brokers.get(&answer.responses[0].partitions[0].preferred_read_replica) {
-            self.route = Some((Client::new(*nearer, "near"), current_leader_epoch));
+        if let Some(preferred) = self.brokers.get(&response.responses[0].partitions[0].preferred_read_replica)
+        {
+            self.route = Some((Client::new(*preferred, "near"), current_leader_epoch));
             self.count("sent to followers", 1);
         }
         let mut records = Vec::new();
-        for batch in Batches::new(joined(&answer.responses[0].partitions[0].records)).map_while(Result::ok) {
+        for batch in
+            Batches::new(concat_records(&response.responses[0].partitions[0].records)).map_while(Result::ok)
+        {
             for record in Records::new(&batch, usize::MAX)
                 .unwrap()
                 .map(Result::unwrap)
@@ -426,7 +452,10 @@ impl Routed {
                 let [writer, number] =
                     [0, 4].map(|at| u32::from_be_bytes(*bytes[at..].first_chunk().unwrap()));
                 if record.offset != *next || bytes != value((writer, number)) {
-                    self.fail(format!("the record at {} comes for {next}, or was not sent", record.offset));
+                    self.fail(format!(
+                        "the record at {} was never sent, or is not at the expected offset {next}",
+                        record.offset
+                    ));
                 }
                 records.push((record.offset, (writer, number)));
                 *next += 1;
@@ -435,68 +464,75 @@ impl Routed {
         records
     }
 
-    /// The start or the end, which is no less than was promised when this leader's epoch began.
-    async fn list(&mut self, timestamp: i64) -> Option<i64> {
+    /// Returns the log start or end offset, and checks that it is at least what had been acknowledged as of
+    /// this leader's epoch.
+    async fn list_offset(&mut self, timestamp: i64) -> Option<i64> {
         let current_leader_epoch = self.route().await?;
         let (start, end) =
-            self.shared.ledger.borrow().partitions[self.partition as usize].promised(current_leader_epoch);
+            self.shared.ledger.borrow().partitions[self.partition as usize].min_bounds(current_leader_epoch);
         let partitions =
             vec![ListOffsetsPartition { partition_index: self.partition, current_leader_epoch, timestamp }];
-        let ask = ListOffsetsRequest {
+        let request = ListOffsetsRequest {
             replica_id: -1,
             topics: vec![ListOffsetsTopic { name: TOPIC.into(), partitions }],
             ..Default::default()
         };
-        let found = self.ask(7, &ask, |answer| answer.topics[0].partitions[0].error_code).await?.topics[0]
-            .partitions[0]
-            .offset;
-        let least = if timestamp == EARLIEST { start } else { end };
-        if found < least {
-            self.fail(format!("the leader of epoch {current_leader_epoch} answers {found} for {timestamp}, and {least} was promised"));
+        let found =
+            self.call(7, &request, |response| response.topics[0].partitions[0].error_code).await?.topics[0]
+                .partitions[0]
+                .offset;
+        let min_expected = if timestamp == EARLIEST { start } else { end };
+        if found < min_expected {
+            self.fail(format!(
+                "the leader of epoch {current_leader_epoch} returned offset {found} for timestamp \
+             {timestamp}, but {min_expected} was acknowledged"
+            ));
         }
         Some(found)
     }
 
-    /// Asks for both ends, and moves the start now and then.
+    /// Polls the log start and end offsets, and occasionally advances the start with `DeleteRecords`.
     async fn watch_bounds(mut self) {
         let deletes = self.random.one_in(2);
         while !self.is_draining() {
             pause(&self.random, 200_000).await;
-            let (Some(start), Some(end)) = (self.list(EARLIEST).await, self.list(LATEST).await) else {
+            let (Some(start), Some(end)) = (self.list_offset(EARLIEST).await, self.list_offset(LATEST).await)
+            else {
                 continue;
             };
-            self.promise((0, end));
+            self.record_bounds((0, end));
             if !deletes || start >= end || self.random.one_in(2) {
                 continue;
             }
             let offset = self.random.range(start as u64..end as u64 + 1) as i64;
             {
                 let known = &mut self.shared.ledger.borrow_mut().partitions[self.partition as usize];
-                known.start_asked = known.start_asked.max(offset);
+                known.requested_start = known.requested_start.max(offset);
             }
             let partitions = vec![DeleteRecordsPartition { partition_index: self.partition, offset }];
-            let ask = DeleteRecordsRequest {
+            let request = DeleteRecordsRequest {
                 topics: vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }],
                 timeout_ms: 1_000,
             };
-            if let Some(answer) = self.ask(2, &ask, |answer| answer.topics[0].partitions[0].error_code).await
+            if let Some(response) =
+                self.call(2, &request, |response| response.topics[0].partitions[0].error_code).await
             {
-                self.promise((answer.topics[0].partitions[0].low_watermark, 0));
+                self.record_bounds((response.topics[0].partitions[0].low_watermark, 0));
                 self.count("records deleted", 1);
             }
         }
     }
 
-    async fn find_coordinator(&mut self) -> Option<()> {
-        self.find(0, GROUP).await
+    async fn route_to_group_coordinator(&mut self) -> Option<()> {
+        self.route_to_coordinator(0, GROUP).await
     }
 
-    async fn find(&mut self, key_type: i8, key: &str) -> Option<()> {
+    async fn route_to_coordinator(&mut self, key_type: i8, key: &str) -> Option<()> {
         if self.route.is_none() {
             self.connections += 1;
             pause(&self.random, 60_000).await;
             let found = self
-                .ask_any(3, &FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() })
+                .call_any(3, &FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() })
                 .await?;
             self.route =
                 Some((Client::new(SocketAddr::new(found.host.parse().ok()?, found.port as u16), "group"), 0));
@@ -504,53 +540,58 @@ impl Routed {
         Some(())
     }
 
-    /// Commits positions that grow. At the end the last one that was acknowledged is there, or one that had no answer.
-    async fn commit(mut self) {
-        let (mut position, mut acknowledged, mut least, mut unanswered) = (0, -1, -1, Vec::new());
+    /// Commits increasing offsets. At the end, the committed offset must be the last acknowledged one or one
+    /// whose outcome is unknown.
+    async fn commit_offsets(mut self) {
+        let (mut offset, mut acknowledged, mut min_expected, mut in_doubt) = (0, -1, -1, Vec::new());
         while !self.is_draining() {
             if self.route.is_none() && !self.random.one_in(8) {
-                self.check_position(&mut least, &unanswered).await;
+                self.check_committed_offset(&mut min_expected, &in_doubt).await;
                 continue;
             }
             pause(&self.random, 200_000).await;
-            let Some(()) = self.find_coordinator().await else { continue };
-            position += 1;
+            let Some(()) = self.route_to_group_coordinator().await else { continue };
+            offset += 1;
             if self
-                .ask(8, &commit_request(position), |answer| answer.topics[0].partitions[0].error_code)
+                .call(8, &commit_request(offset), |response| response.topics[0].partitions[0].error_code)
                 .await
                 .is_some()
             {
-                (acknowledged, least) = (position, position);
-                self.count("positions", 1);
+                (acknowledged, min_expected) = (offset, offset);
+                self.count("offset commits", 1);
             } else {
-                unanswered.push(position);
+                in_doubt.push(offset);
             }
         }
-        // Whoever was cut off has heard of its end by then.
-        reactor::sleep(3 * PATIENCE).await;
+        // Give a partitioned coordinator time to learn that it has been replaced.
+        reactor::sleep(3 * REQUEST_TIMEOUT).await;
         let found = loop {
-            if let Some(found) = self.position().await {
+            if let Some(found) = self.fetch_committed_offset().await {
                 break found;
             }
         };
-        if found != acknowledged && !unanswered.contains(&found) {
-            self.fail(format!("the group is at {found}, and {acknowledged} was acknowledged"));
+        if found != acknowledged && !in_doubt.contains(&found) {
+            self.fail(format!("the committed offset is {found}, but {acknowledged} was acknowledged"));
         }
     }
 
-    async fn position(&mut self) -> Option<i64> {
-        let ask = position_request();
-        self.find_coordinator().await;
-        Some(self.ask(7, &ask, |answer| answer.error_code).await?.topics[0].partitions[0].committed_offset)
+    async fn fetch_committed_offset(&mut self) -> Option<i64> {
+        let request = offset_fetch_request();
+        self.route_to_group_coordinator().await;
+        Some(
+            self.call(7, &request, |response| response.error_code).await?.topics[0].partitions[0]
+                .committed_offset,
+        )
     }
 
-    /// Of whoever takes himself for the coordinator. A request that had no answer may have come late.
-    async fn check_position(&mut self, least: &mut i64, unanswered: &[i64]) -> Option<()> {
-        let found = self.position().await?;
-        if found < *least && !unanswered.contains(&found) {
-            self.fail(format!("the group has gone back from {least} to {found}"));
+    /// Checks that the committed offset has not regressed, on whichever node considers itself the
+    /// coordinator. A commit in `in_doubt` may have been applied late.
+    async fn check_committed_offset(&mut self, min_expected: &mut i64, in_doubt: &[i64]) -> Option<()> {
+        let found = self.fetch_committed_offset().await?;
+        if found < *min_expected && !in_doubt.contains(&found) {
+            self.fail(format!("the committed offset regressed from {min_expected} to {found}"));
         }
-        *least = found;
+        *min_expected = found;
         Some(())
     }
 
@@ -559,7 +600,7 @@ impl Routed {
         if self.shared.ledger.borrow().has_retention { all } else { &all[..1] }
     }
 
-    async fn create_surely(&self, name: &str, shape: (i32, i16), configs: &Configs) {
+    async fn create_with_retry(&self, name: &str, shape: (i32, i16), configs: &Configs) {
         while !matches!(
             self.create(name, shape, configs).await,
             Some(ErrorCode::None | ErrorCode::TopicAlreadyExists)
@@ -585,13 +626,16 @@ impl Routed {
             configs,
             ..Default::default()
         };
-        let answer = self
-            .ask_any(7, &CreateTopicsRequest { topics: vec![topic], timeout_ms: 1_000, ..Default::default() })
+        let response = self
+            .call_any(
+                7,
+                &CreateTopicsRequest { topics: vec![topic], timeout_ms: 1_000, ..Default::default() },
+            )
             .await?;
-        ErrorCode::from_code(answer.topics[0].error_code)
+        ErrorCode::from_code(response.topics[0].error_code)
     }
 
-    /// Makes topics, each name once, at any node, and deletes most of them again.
+    /// Creates topics with unique names through random nodes, and deletes most of them again.
     async fn administer(self) {
         for number in (0..).take_while(|_| !self.is_draining()) {
             pause(&self.random, 1_500_000).await;
@@ -600,26 +644,26 @@ impl Routed {
             if self.create(&name, shape, self.plain_configs()).await != Some(ErrorCode::None) {
                 continue;
             }
-            self.count("topics made", 1);
-            let mut is_there = Some(true);
+            self.count("topics created", 1);
+            let mut exists = Some(true);
             if !self.random.one_in(5) {
                 pause(&self.random, 300_000).await;
-                let ask = DeleteTopicsRequest {
+                let request = DeleteTopicsRequest {
                     topic_names: vec![Str::from(name.clone())],
                     timeout_ms: 1_000,
                     ..Default::default()
                 };
-                is_there = match self
-                    .ask_any(5, &ask)
+                exists = match self
+                    .call_any(5, &request)
                     .await
-                    .and_then(|answer| ErrorCode::from_code(answer.responses[0].error_code))
+                    .and_then(|response| ErrorCode::from_code(response.responses[0].error_code))
                 {
                     Some(ErrorCode::None) => Some(false),
                     Some(ErrorCode::NotController | ErrorCode::UnknownTopicOrPartition) => Some(true),
                     _ => None,
                 };
             }
-            self.shared.ledger.borrow_mut().topics.extend(is_there.map(|is_there| (name, is_there)));
+            self.shared.ledger.borrow_mut().topics.extend(exists.map(|exists| (name, exists)));
         }
     }
 }

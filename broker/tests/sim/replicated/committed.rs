@@ -1,37 +1,40 @@
-//! What was once below a high watermark stays: at any moment, whichever members would answer an election, the one that it chooses has all of it.
+//! Checks that committed data cannot be lost: at any moment, whichever ISR members take part in an election,
+//! the winner must have everything that was ever below a high watermark.
 //!
-//! Clients see a loss only when just the right nodes fail next. This sees that they could.
+//! Clients would see a loss only if exactly the right nodes failed next. This checker detects that the loss
+//! is possible.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker::ids::NodeId;
-use broker::metadata::image::MetadataImage;
-use broker::shard::PartitionId;
-use broker::shard::partition::Role;
-use broker::shard::shard::Shard;
+use broker_model::ids::NodeId;
+use broker_model::metadata::image::MetadataImage;
+use broker_shard::PartitionId;
+use broker_shard::partition::Role;
+use broker_shard::shard::Shard;
 use storage::Log;
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::clients::TOPIC;
 use crate::checkers::Verdict;
 
-/// The end of what is committed, and the epoch of the last record before it.
-type Point = (Offset, LeaderEpoch);
+/// The end of the committed data, and the leader epoch of its last record.
+type CommitPoint = (Offset, LeaderEpoch);
 
-/// See the module.
+/// Tracks the commit point of each partition and the state of its replicas.
 #[derive(Default)]
-pub(super) struct Committed {
-    points: BTreeMap<PartitionId, Point>,
-    /// Of nodes that are down only if they were seen as they went.
-    replicas: BTreeMap<LogId, Has>,
+pub(super) struct CommitChecker {
+    points: BTreeMap<PartitionId, CommitPoint>,
+    /// Replica states by log ID. A node that is down has entries only if it was sampled as it went down.
+    replicas: BTreeMap<LogId, ReplicaState>,
 }
 
+/// A snapshot of one replica's log.
 #[derive(Debug)]
-struct Has {
+struct ReplicaState {
     node: NodeId,
-    is_last_word: bool,
-    mark: Option<LeaderEpoch>,
+    is_final: bool,
+    marker_epoch: Option<LeaderEpoch>,
     start: Offset,
     committed: Offset,
     flushed: Offset,
@@ -39,67 +42,78 @@ struct Has {
     epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
-impl Has {
-    fn of(node: NodeId, log: &Log) -> Self {
+impl ReplicaState {
+    fn capture(node: NodeId, log: &Log) -> Self {
         let (start, flushed, end) = (log.start_offset(), log.flushed_offset(), log.end_offset());
-        let (mark, committed) = (log.newest_mark(), log.high_watermark());
-        Self { node, is_last_word: false, mark, start, committed, flushed, end, epochs: log.epochs() }
+        let (marker_epoch, committed) = (log.latest_marked_epoch(), log.high_watermark());
+        Self { node, is_final: false, marker_epoch, start, committed, flushed, end, epochs: log.epochs() }
     }
 
     fn epoch_before(&self, end: Offset) -> Option<LeaderEpoch> {
         self.epochs.iter().rfind(|(_, begin)| *begin < end && self.start < end).map(|(epoch, _)| *epoch)
     }
 
-    /// Below both high watermarks, an offset that the two have from different epochs.
-    fn parts_from(&self, other: &Has) -> Option<Offset> {
+    /// Returns an offset below both high watermarks at which the two replicas have different leader epochs,
+    /// if there is one.
+    fn divergence_from(&self, other: &ReplicaState) -> Option<Offset> {
         let (start, end) = (self.start.max(other.start), self.committed.min(other.committed));
-        let begins = self.epochs.iter().chain(&other.epochs).map(|(_, begin)| start.max(*begin));
-        let epoch = |has: &Has, at: Offset| has.epoch_before(Offset(at.0 + 1));
-        begins.filter(|at| *at < end).find(|at| epoch(self, *at) != epoch(other, *at))
+        let epoch_starts = self.epochs.iter().chain(&other.epochs).map(|(_, begin)| start.max(*begin));
+        let epoch = |state: &ReplicaState, at: Offset| state.epoch_before(Offset(at.0 + 1));
+        epoch_starts.filter(|at| *at < end).find(|at| epoch(self, *at) != epoch(other, *at))
     }
 
-    fn has(&self, (end, epoch): Point) -> bool {
+    fn contains(&self, (end, epoch): CommitPoint) -> bool {
         self.start >= end || (self.end >= end && self.epoch_before(end) == Some(epoch))
     }
 }
 
-impl Committed {
-    /// By the newest image that there has been. The records of other topics may go with a disk.
-    pub(super) fn look(&mut self, shards: &[Rc<Shard>], image: &MetadataImage) -> Verdict {
+impl CommitChecker {
+    /// Samples all replicas and checks them against `image`, which must be the newest image so far. Only the
+    /// main topic and the offsets topic are checked, because other topics may be lost with a disk.
+    pub(super) fn check(&mut self, shards: &[Rc<Shard>], image: &MetadataImage) -> Verdict {
         let topics = || [image.topic(TOPIC), image.offsets_topic()].into_iter().flatten();
         let (kept, before) =
-            std::mem::take(&mut self.replicas).into_iter().partition(|(_, has)| has.is_last_word);
-        let (before, mut settled): (BTreeMap<LogId, Has>, Vec<_>) = (before, Vec::new());
+            std::mem::take(&mut self.replicas).into_iter().partition(|(_, state)| state.is_final);
+        let (before, mut settled): (BTreeMap<LogId, ReplicaState>, Vec<_>) = (before, Vec::new());
         self.replicas = kept;
         for shard in shards {
-            for each in
-                shard.partitions().iter().filter(|each| topics().any(|topic| topic.id == each.id.topic))
+            for replica in
+                shard.partitions().iter().filter(|replica| topics().any(|topic| topic.id == replica.id.topic))
             {
-                let (log, has) = (&each.log, Has::of(shard.image().local_node(), &each.log));
+                let (log, state) =
+                    (&replica.log, ReplicaState::capture(shard.image().local_node(), &replica.log));
                 if log.is_offline() || log.is_gone() {
                     self.replicas.remove(&log.id());
                     continue;
                 }
-                if let Some(before) = before.get(&log.id()).filter(|before| before.mark > has.mark) {
-                    return Err(format!("the newest mark of log {} goes back: {before:?} {has:?}", log.id()));
-                }
-                let leadership = each.leadership();
-                if leadership.role == Role::Leader && log.is_replicated() && each.check_settled().is_ok() {
-                    settled.push((each.id, leadership.epoch));
-                }
-                let (end, known) = (log.high_watermark(), self.points.get(&each.id).copied());
-                if let Some(epoch) =
-                    has.epoch_before(end).filter(|_| known.is_none_or(|known| known.0 <= end))
+                if let Some(before) =
+                    before.get(&log.id()).filter(|before| before.marker_epoch > state.marker_epoch)
                 {
-                    if known.is_some_and(|known| !has.has(known)) {
+                    return Err(format!(
+                        "the latest epoch start marker of log {} regressed from {before:?} to {state:?}",
+                        log.id()
+                    ));
+                }
+                let leadership = replica.leadership();
+                if leadership.role == Role::Leader
+                    && log.is_replicated()
+                    && replica.check_established().is_ok()
+                {
+                    settled.push((replica.id, leadership.epoch));
+                }
+                let (end, known) = (log.high_watermark(), self.points.get(&replica.id).copied());
+                if let Some(epoch) =
+                    state.epoch_before(end).filter(|_| known.is_none_or(|known| known.0 <= end))
+                {
+                    if known.is_some_and(|known| !state.contains(known)) {
                         return Err(format!(
-                            "log {} has committed {end}, and lacks {known:?}: {has:?}",
+                            "log {} has committed up to {end}, but lacks {known:?}: {state:?}",
                             log.id()
                         ));
                     }
-                    self.points.insert(each.id, (end, epoch));
+                    self.points.insert(replica.id, (end, epoch));
                 }
-                self.replicas.insert(log.id(), has);
+                self.replicas.insert(log.id(), state);
             }
         }
         for (topic, partition) in
@@ -107,18 +121,21 @@ impl Committed {
         {
             let id = PartitionId { topic: topic.id, index: partition.index };
             let point = self.points.get(&id);
-            let Some((point, set)) = point.zip(partition.in_sync()) else { continue };
-            let members: Vec<&Has> = set.members().iter().filter_map(|log| self.replicas.get(log)).collect();
-            if let Some(at) = members.windows(2).find_map(|pair| pair[0].parts_from(pair[1])) {
+            let Some((point, isr)) = point.zip(partition.isr()) else { continue };
+            let members: Vec<&ReplicaState> =
+                isr.members().iter().filter_map(|log| self.replicas.get(log)).collect();
+            if let Some(at) = members.windows(2).find_map(|pair| pair[0].divergence_from(pair[1])) {
                 return Err(format!(
-                    "{}-{} has offset {at} from two epochs: {members:?}",
+                    "{}-{} has diverged at committed offset {at}: {members:?}",
                     topic.name, partition.index
                 ));
             }
-            let mark = Some(partition.leader_epoch).filter(|epoch| settled.contains(&(id, *epoch)));
-            if let Some(why) = loss(&members, set.members().len().div_ceil(2), (*point, mark)) {
+            let marker_epoch = Some(partition.leader_epoch).filter(|epoch| settled.contains(&(id, *epoch)));
+            if let Some(reason) =
+                possible_loss(&members, isr.members().len().div_ceil(2), (*point, marker_epoch))
+            {
                 return Err(format!(
-                    "{}-{} has committed {point:?}, and {why}: {set:?} {members:?}",
+                    "{}-{} has committed {point:?}, but {reason}: {isr:?} {members:?}",
                     topic.name, partition.index
                 ));
             }
@@ -126,29 +143,35 @@ impl Committed {
         Ok(())
     }
 
-    /// A node goes down, and was looked at in this step.
-    pub(super) fn keep(&mut self, node: NodeId) {
-        self.replicas.values_mut().filter(|has| has.node == node).for_each(|has| has.is_last_word = true);
+    /// Retains the last sampled state of a node that is going down. The node must have been sampled in this
+    /// step.
+    pub(super) fn retain_final_state(&mut self, node: NodeId) {
+        self.replicas.values_mut().filter(|state| state.node == node).for_each(|state| state.is_final = true);
     }
 }
 
-/// `mark` is that of a leader who counts it as committed.
-fn loss(
-    members: &[&Has],
-    answers: usize,
-    (point, mark): (Point, Option<LeaderEpoch>),
+/// Returns why an election among `quorum` of the `members` could lose `point`, if it could. `marker_epoch` is
+/// the epoch of a leader that considers its epoch start marker committed.
+fn possible_loss(
+    members: &[&ReplicaState],
+    quorum: usize,
+    (point, marker_epoch): (CommitPoint, Option<LeaderEpoch>),
 ) -> Option<&'static str> {
-    if members.iter().filter(|each| each.mark < mark).count() >= answers {
-        return Some("enough members for an election lack their leader's mark");
+    if members.iter().filter(|member| member.marker_epoch < marker_epoch).count() >= quorum {
+        return Some("an election quorum lacks the leader's epoch start marker");
     }
-    if members.iter().filter(|each| !each.has(point) || each.flushed < point.0).count() >= answers {
-        return Some("enough members for an election have not synced it");
+    if members.iter().filter(|member| !member.contains(point) || member.flushed < point.0).count() >= quorum {
+        return Some("an election quorum has not flushed it");
     }
-    let wins = |one: &Has| {
-        members.iter().filter(|other| (other.mark, other.end) <= (one.mark, one.end)).count() >= answers
+    let wins = |candidate: &ReplicaState| {
+        members
+            .iter()
+            .filter(|other| (other.marker_epoch, other.end) <= (candidate.marker_epoch, candidate.end))
+            .count()
+            >= quorum
     };
     members
         .iter()
-        .any(|each| !each.has(point) && wins(each))
+        .any(|member| !member.contains(point) && wins(member))
         .then_some("a member that lacks it could be elected")
 }

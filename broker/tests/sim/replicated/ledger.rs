@@ -1,4 +1,4 @@
-//! What the clients of a cluster were told, and the rules for that.
+//! Records what the cluster's clients have observed, and checks it for consistency.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,102 +6,108 @@ use super::clients::Table;
 use crate::checkers::Verdict;
 use crate::history::Counts;
 
-/// Which record of which writer; numbers count from 0 for each.
+/// Identifies a record as `(writer, sequence)`. Sequences start at 0 for each writer.
 pub(super) type Stamp = (u32, u32);
 
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "facts that come apart")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Ledger {
-    pub(super) partitions: Vec<Known>,
-    /// Writers that are idempotent and wait for `acks=all`.
-    pub(super) exact: BTreeSet<u32>,
-    /// Topics beside the one that is written to, and whether they must be there.
+    pub(super) partitions: Vec<PartitionLedger>,
+    /// Writers that are idempotent and use `acks=all`.
+    pub(super) idempotent_writers: BTreeSet<u32>,
+    /// The additional topics, and whether each must exist.
     pub(super) topics: BTreeMap<String, bool>,
-    pub(super) is_made: bool,
-    /// Leaders delete by size, so a partition may start anywhere.
+    pub(super) is_created: bool,
+    /// Whether size-based retention is enabled, in which case a partition may start at any offset.
     pub(super) has_retention: bool,
-    /// As it was written.
+    /// The expected contents of the compacted table.
     pub(super) table: Table,
-    /// It gets unclean elections.
-    pub(super) table_is_risky: bool,
-    /// Of the newest image that there has been, also on a node that is down.
+    /// Whether the table is subject to unclean elections.
+    pub(super) table_allows_unclean: bool,
+    /// The highest metadata version seen so far, including on nodes that are now down.
     pub(super) version: u64,
-    /// No partition is to be moved for now.
-    pub(super) holds_still: bool,
-    /// All has healed: each client is served once more, and leaves.
+    /// Whether new reassignments are suspended.
+    pub(super) reassignments_paused: bool,
+    /// Whether all faults have been healed. Each client then completes one more operation and exits.
     pub(super) is_draining: bool,
     pub(super) clients: u32,
-    /// Transactions go on, or are not judged yet.
-    pub(super) is_copying: bool,
+    /// Whether the transactional workload is still running or has yet to be verified.
+    pub(super) transactions_active: bool,
     pub(super) counts: Counts,
-    pub(super) broken: Option<String>,
+    pub(super) violation: Option<String>,
 }
 
-/// Of one partition.
+/// What clients have observed of one partition.
 #[derive(Default)]
-pub(super) struct Known {
-    /// What was acknowledged with `acks=all`, or shown to a consumer.
+pub(super) struct PartitionLedger {
+    /// Records that were acknowledged with `acks=all` or returned to a consumer, by offset.
     pub(super) committed: BTreeMap<i64, Stamp>,
-    /// By the newest epoch that there was when it was said: where the log starts and ends at least. A leader of an older one need not know.
-    promised: BTreeMap<i32, (i64, i64)>,
-    /// No record at or above it was asked to be deleted.
-    pub(super) start_asked: i64,
+    /// Lower bounds on the log start and end offsets, keyed by the newest leader epoch at the time they were
+    /// observed. A leader of an older epoch need not reflect them.
+    bounds_by_epoch: BTreeMap<i32, (i64, i64)>,
+    /// The highest offset passed to `DeleteRecords`.
+    pub(super) requested_start: i64,
 }
 
 impl Ledger {
-    pub(super) fn judge(&mut self, partition: i32, verdict: Verdict) {
-        if let Err(why) = verdict {
-            self.broken.get_or_insert(format!("partition {partition}: {why}"));
+    pub(super) fn record_verdict(&mut self, partition: i32, verdict: Verdict) {
+        if let Err(reason) = verdict {
+            self.violation.get_or_insert(format!("partition {partition}: {reason}"));
         }
     }
 }
 
-impl Known {
+impl PartitionLedger {
     pub(super) fn commit(&mut self, offset: i64, stamp: Stamp) -> Verdict {
         let before = *self.committed.entry(offset).or_insert(stamp);
         if before == stamp {
             Ok(())
         } else {
-            Err(format!("{stamp:?} is at {offset}, where {before:?} was committed"))
+            Err(format!("found {stamp:?} at {offset}, where {before:?} was committed"))
         }
     }
 
-    pub(super) fn promise(&mut self, epoch: i32, (start, end): (i64, i64)) {
-        let known = self.promised.entry(epoch).or_default();
+    pub(super) fn record_bounds(&mut self, epoch: i32, (start, end): (i64, i64)) {
+        let known = self.bounds_by_epoch.entry(epoch).or_default();
         *known = (known.0.max(start), known.1.max(end));
     }
 
-    /// What a leader of this epoch must show at least.
-    pub(super) fn promised(&self, epoch: i32) -> (i64, i64) {
-        self.promised
+    /// Returns the minimum log start and end offsets that a leader of `epoch` must report.
+    pub(super) fn min_bounds(&self, epoch: i32) -> (i64, i64) {
+        self.bounds_by_epoch
             .range(..=epoch)
-            .fold((0, 0), |most, (_, (start, end))| (most.0.max(*start), most.1.max(*end)))
+            .fold((0, 0), |max, (_, (start, end))| (max.0.max(*start), max.1.max(*end)))
     }
 
-    /// Of all that is there at the end, from `start` on.
-    pub(super) fn judge_whole(
+    /// Checks the final contents of the partition, read from log start offset `start`.
+    pub(super) fn check_contents(
         &self,
-        exact: &BTreeSet<u32>,
+        idempotent_writers: &BTreeSet<u32>,
         start: i64,
         read: &BTreeMap<i64, Stamp>,
     ) -> Verdict {
-        if !(self.promised(i32::MAX).0..=self.start_asked).contains(&start) {
+        if !(self.min_bounds(i32::MAX).0..=self.requested_start).contains(&start) {
             return Err(format!(
-                "it starts at {start}; {} was promised, {} asked for",
-                self.promised(i32::MAX).0,
-                self.start_asked
+                "the log starts at {start}, but {} was acknowledged and {} was requested",
+                self.min_bounds(i32::MAX).0,
+                self.requested_start
             ));
         }
         if let Some(lost) =
             self.committed.range(start..).find(|(offset, stamp)| read.get(offset) != Some(stamp))
         {
-            return Err(format!("{lost:?} is lost: {:?} is there", read.get(lost.0)));
+            return Err(format!(
+                "committed record {lost:?} is lost; its offset holds {:?}",
+                read.get(lost.0)
+            ));
         }
         let mut last = BTreeMap::new();
-        for (offset, (writer, number)) in read.iter().filter(|(_, (writer, _))| exact.contains(writer)) {
+        for (offset, (writer, number)) in
+            read.iter().filter(|(_, (writer, _))| idempotent_writers.contains(writer))
+        {
             if let Some(before) = last.insert(writer, number).filter(|before| **before + 1 != *number) {
                 return Err(format!(
-                    "record {number} of writer {writer} is at {offset}, behind its record {before}"
+                    "record {number} of writer {writer} at {offset} follows its record {before}"
                 ));
             }
         }

@@ -1,163 +1,175 @@
-//! A cluster in the simulator: two to five whole brokers, any of which is killed, cut off, paused, stopped or loses its power, while clients
-//! that follow the leaders produce, consume, delete records, keep a compacted table, commit positions, make topics and, with even seeds, run transactions. Partitions are moved; nodes come, go, lose their disks
-//! and get a newer program. Then all heals.
+//! Simulates a cluster of two to five complete brokers.
 //!
-//! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many`: so many, from `SIM_FROM` or from the clock.
-//! * `SEED=7 cargo test -p broker --test sim one_cluster`: one; with `RUST_LOG=info` also what the brokers log.
+//! Any broker may be killed, partitioned, paused or stopped, or may lose power. Meanwhile, clients follow the
+//! leaders and produce, consume, delete records, maintain a compacted table, commit offsets, create topics
+//! and, for even seeds, run transactions. Partitions are reassigned, and nodes join, leave, lose their disks
+//! and are upgraded. At the end all faults are healed.
+//!
+//! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many` runs that many seeds, starting at
+//!   `SIM_FROM` or at a seed derived from the clock.
+//! * `SEED=7 cargo test -p broker --test sim one_cluster` runs one seed. Add `RUST_LOG=info` to see the
+//!   brokers' logs.
 
 mod cases;
 mod clients;
 mod committed;
-mod damage;
-mod inside;
+mod corruption;
+mod faults;
+mod inspect;
 mod ledger;
 mod operator;
-mod stage;
 mod stale;
+mod test_cluster;
 mod transactions;
-mod troubles;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use reactor::planted::Planted;
+use reactor::injected_bugs::InjectedBug;
 
 use crate::history::Counts;
-use crate::{first_and_count, log_if_asked, number};
-use troubles::World;
+use crate::{env_number, init_logging, seed_range};
+use faults::World;
 
-/// Seeds of an ordinary test run.
+/// Number of seeds in a default test run.
 const SEEDS: u64 = 4;
-/// Within which a planted bug must be found.
-const SEEDS_FOR_THE_PLANTED: u64 = 2_000;
-/// When all has healed, everything is served within this time,
-const SERVED_WITHIN: Duration = Duration::from_secs(10);
-/// and every replica is in sync and the preferred ones lead within this.
-const AT_REST_WITHIN: Duration = Duration::from_secs(40);
-/// What a batch must have done at least once.
-const MUST_HAPPEN: [&str; 9] = [
+/// Number of seeds within which an injected bug must be detected.
+const MAX_SEEDS_PER_BUG: u64 = 2_000;
+/// Time allowed, after all faults are healed, until every client is served.
+const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time allowed, after all faults are healed, until every replica is in sync and the preferred replicas lead.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
+/// Events that must occur at least once in a batch of runs.
+const REQUIRED_EVENTS: [&str; 9] = [
     "compacted away",
-    "moves",
+    "reassignments",
     "acknowledged",
     "consumed",
     "elections",
-    "changes of sets",
-    "positions",
+    "ISR changes",
+    "offset commits",
     "records deleted",
-    "topics made",
+    "topics created",
 ];
 
-/// The hash of its trace, and what has happened.
-fn run(seed: u64, planted: Option<Planted>) -> (u64, Counts) {
-    let mut world = World::new(seed, planted);
-    world.run_until(SERVED_WITHIN, "the topic is made", |world| world.ledger.borrow().is_made);
+/// Runs one seed. Returns its trace hash and event counters.
+fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
+    let mut world = World::new(seed, injected);
+    world
+        .run_until(AVAILABILITY_TIMEOUT, "the topic to be created", |world| world.ledger.borrow().is_created);
     for _ in 0..world.random.range(8..30) {
-        world.next_trouble();
+        world.inject_next_fault();
     }
     world.heal();
     world.ledger.borrow_mut().is_draining = true;
-    world.run_until(SERVED_WITHIN, "all clients are served", |world| world.ledger.borrow().clients == 0);
-    world.run_until(AT_REST_WITHIN, "all transactions end", |world| !world.ledger.borrow().is_copying);
-    world.run_until(AT_REST_WITHIN, "all replicas are alike", World::are_alike);
-    world.restart_an_idle_node();
-    world.run_until(AT_REST_WITHIN, "all replicas are alike again", World::are_alike);
+    world.run_until(AVAILABILITY_TIMEOUT, "all clients to be served", |world| {
+        world.ledger.borrow().clients == 0
+    });
+    world.run_until(CONVERGENCE_TIMEOUT, "all transactions to end", |world| {
+        !world.ledger.borrow().transactions_active
+    });
+    world.run_until(CONVERGENCE_TIMEOUT, "all replicas to converge", World::has_converged);
+    world.maybe_restart_idle_node();
+    world.run_until(CONVERGENCE_TIMEOUT, "all replicas to converge again", World::has_converged);
     world.read_all();
-    let (version, state) = (inside::version(), inside::state());
+    let (version, state) = (inspect::version(), inspect::state());
     world.run_for(Duration::from_secs(2));
     assert!(
-        inside::version() == version && world.are_alike(),
-        "seed {seed}: metadata change while nothing happens: {:?}",
-        inside::state().iter().find(|record| !state.contains(record))
+        inspect::version() == version && world.has_converged(),
+        "seed {seed}: metadata changed in an idle cluster: {:?}",
+        inspect::state().iter().find(|record| !state.contains(record))
     );
     if world.random.one_in(4) {
-        world.lose_the_quorum();
+        world.lose_quorum();
     }
     let counts = world.ledger.borrow().counts.clone();
     (world.sim.trace_hash(), counts)
 }
 
 #[test]
-fn clusters_of_many_seeds_break_no_rule() {
-    let ((first, count), mut all) = (first_and_count("CLUSTER_SEEDS", SEEDS), Counts::default());
+fn clusters_of_many_seeds_hold_invariants() {
+    let ((first, count), mut all) = (seed_range("CLUSTER_SEEDS", SEEDS), Counts::default());
     for seed in first..first + count {
         run(seed, None).1.0.into_iter().for_each(|(what, times)| all.add(what, times));
     }
     println!("{count} seeds from {first}: {:?}", all.0);
     let missing: Vec<_> =
-        MUST_HAPPEN.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
-    assert!(missing.is_empty(), "seeds from {first} on, {count} of them, never had: {missing:?}");
+        REQUIRED_EVENTS.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
+    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}");
 }
 
 #[test]
 fn one_cluster() {
-    if let Some(seed) = number("SEED") {
-        log_if_asked();
+    if let Some(seed) = env_number("SEED") {
+        init_logging();
         println!("seed {seed}: {:?}", run(seed, None));
     }
 }
 
 #[test]
-fn a_cluster_gives_one_trace_for_one_seed() {
+fn cluster_trace_is_determined_by_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
 }
 
-const PLANTED: [Planted; 35] = [
-    Planted::CutMarkerEnds,
-    Planted::CompleteBeforeMarkers,
-    Planted::BeginsAnywhere,
-    Planted::AnyMemberLeads,
-    Planted::AcceptsAfterAnswer,
-    Planted::AnswerBeforeClosing,
-    Planted::SameEpochAfterRestart,
-    Planted::HandOverWithoutClosing,
-    Planted::CountsWithoutMark,
-    Planted::LostDiskDropped,
-    Planted::EmptyDiskInSync,
-    Planted::MovedInSync,
-    Planted::SetUnchecked,
-    Planted::RequestForgotten,
-    Planted::NewSetAlone,
-    Planted::SetBelowMark,
-    Planted::MarkFirst,
-    Planted::CutTooDeep,
-    Planted::MarkCutAway,
-    Planted::UnknownEpochStays,
-    Planted::VoteForgotten,
-    Planted::VoteBeforeSync,
-    Planted::ShownBeforeCommit,
-    Planted::SyncedBeforeSync,
-    Planted::OlderOpeningCounts,
-    Planted::FollowerRetention,
-    Planted::StartOfLeaderAlone,
-    Planted::WaitsOverCut,
-    Planted::FilledWithoutProducers,
-    Planted::ClosingForgotten,
-    Planted::SyncedBeforeRefusal,
-    Planted::ServesBeforeCommit,
-    Planted::ObserverKeepsLeader,
-    Planted::ReplicaForgetsAlone,
-    Planted::StreamOutlivesNode,
+const INJECTED_BUGS: [InjectedBug; 35] = [
+    InjectedBug::TruncatedMarkerEndsTransaction,
+    InjectedBug::CompleteBeforeMarkers,
+    InjectedBug::AnyFirstSequenceAccepted,
+    InjectedBug::AnyMemberLeads,
+    InjectedBug::AcceptsAfterElectionResponse,
+    InjectedBug::ResponseBeforeEpochBump,
+    InjectedBug::SameEpochAfterRestart,
+    InjectedBug::TransferWithoutEpochBump,
+    InjectedBug::CountsWithoutEpochMarker,
+    InjectedBug::LostDiskDropped,
+    InjectedBug::EmptyDiskInSync,
+    InjectedBug::ReassignedInSync,
+    InjectedBug::IsrShrinkUnchecked,
+    InjectedBug::PendingIsrChangeAbandoned,
+    InjectedBug::OnlyProposedIsrCounts,
+    InjectedBug::IsrChangeBelowEpochMarker,
+    InjectedBug::EpochMarkerFirst,
+    InjectedBug::TruncatesTooFar,
+    InjectedBug::EpochMarkerTruncated,
+    InjectedBug::UnknownEpochStays,
+    InjectedBug::VoteForgotten,
+    InjectedBug::VoteBeforeSync,
+    InjectedBug::PublishedBeforeCommit,
+    InjectedBug::SyncedBeforeSync,
+    InjectedBug::StaleSessionCounts,
+    InjectedBug::FollowerRetention,
+    InjectedBug::LogStartOnLeaderOnly,
+    InjectedBug::AckAfterTruncation,
+    InjectedBug::RebuiltWithoutProducerState,
+    InjectedBug::EpochBumpForgotten,
+    InjectedBug::RejectedBatchReportedSynced,
+    InjectedBug::ServesBeforeCommit,
+    InjectedBug::ObserverKeepsLeader,
+    InjectedBug::ReplicaDropsTombstonesLocally,
+    InjectedBug::StreamOutlivesNode,
 ];
 
-/// `PLANTED=MarkFirst,CutTooDeep`: only these. `PLANTED_SEEDS=50`: within so many.
+/// Set `INJECTED_BUGS` to a comma-separated list of bug names to test only those, and `INJECTED_BUG_SEEDS` to limit the
+/// number of seeds per bug.
 #[test]
 #[ignore = "takes minutes"]
-fn what_a_cluster_must_not_do_is_found() {
-    let named = std::env::var("PLANTED").ok();
-    let is_named = |bug: &Planted| {
-        named.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))
+fn detects_injected_cluster_bugs() {
+    let selected = std::env::var("PLANTED").ok();
+    let is_selected = |bug: &InjectedBug| {
+        selected.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))
     };
-    assert_found(PLANTED.into_iter().filter(is_named), run);
+    assert_detected(INJECTED_BUGS.into_iter().filter(is_selected), run);
 }
 
-fn assert_found<T>(bugs: impl IntoIterator<Item = Planted>, run: fn(u64, Option<Planted>) -> T) {
-    let is_missed = |bug: &Planted| {
-        let found = (1..=number("PLANTED_SEEDS").unwrap_or(SEEDS_FOR_THE_PLANTED))
+/// Asserts that each of `bugs` makes `run` fail for some seed that passes without the bug.
+fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, Option<InjectedBug>) -> T) {
+    let is_missed = |bug: &InjectedBug| {
+        let found = (1..=env_number("PLANTED_SEEDS").unwrap_or(MAX_SEEDS_PER_BUG))
             .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(*bug)))).is_err());
         println!("{bug:?} found with seed {found:?}");
-        // Else it is not the bug that was found.
+        // The same seed must pass without the bug, or the failure had another cause.
         found.inspect(|seed| drop(run(*seed, None))).is_none()
     };
-    let missed: Vec<Planted> = bugs.into_iter().filter(is_missed).collect();
-    assert!(missed.is_empty(), "{missed:?} are not found");
+    let missed: Vec<InjectedBug> = bugs.into_iter().filter(is_missed).collect();
+    assert!(missed.is_empty(), "{missed:?} were not detected");
 }

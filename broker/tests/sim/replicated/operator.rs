@@ -1,8 +1,9 @@
-//! Whoever runs the cluster: moves partitions, takes that back, asks for preferred leaders and other voters, retires nodes and disks.
+//! A simulated operator, which starts and cancels reassignments, requests preferred leader elections, changes
+//! voters, decommissions nodes and replaces disks.
 
 use std::time::Duration;
 
-use broker::metadata::image::MetadataImage;
+use broker_model::metadata::image::MetadataImage;
 use reactor::sim::Random;
 use wire::kafka::add_raft_voter::AddRaftVoterRequest;
 use wire::kafka::alter_partition_reassignments::{
@@ -16,20 +17,21 @@ use wire::kafka::remove_raft_voter::RemoveRaftVoterRequest;
 use wire::kafka::unregister_broker::UnregisterBrokerRequest;
 use wire::kafka::{ErrorCode, Request, Uuid};
 
-use super::clients::{Shared, TOPIC, is_judged};
-use super::inside;
+use super::clients::{Shared, TOPIC, is_verified};
+use super::inspect;
 use crate::client::Client;
 use crate::workload::pause;
 
-/// Longer than a change may wait for its turn and its commit.
-const PATIENCE: Duration = Duration::from_secs(12);
+/// Request timeout. It exceeds the time that a metadata change may spend queued and committing.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 
-async fn ask_any<R: Request>(shared: &Shared, random: &Random, request: &R) -> Option<R::Response> {
-    Client::new(*random.pick(&shared.addresses), "operator").ask(0, request).await.ok()
+async fn call_any<R: Request>(shared: &Shared, random: &Random, request: &R) -> Option<R::Response> {
+    Client::new(*random.pick(&shared.addresses), "operator").call(0, request).await.ok()
 }
 
-/// Until all has healed. Each request is awaited, so that none begins a move at the end.
-pub(super) async fn move_partitions(shared: Shared) {
+/// Reassigns partitions until all faults are healed. Each request is awaited, so that none starts a
+/// reassignment at the end of the run.
+pub(super) async fn reassign_partitions(shared: Shared) {
     let random = Random::new(shared.seed, "operator");
     let longest_us = *random.pick(&[500_000, 2_000_000, 4_000_000]);
     loop {
@@ -37,49 +39,58 @@ pub(super) async fn move_partitions(shared: Shared) {
         if shared.ledger.borrow().is_draining {
             return;
         }
-        let Some(image) = inside::newest().filter(|_| !shared.ledger.borrow().holds_still) else { continue };
+        let Some(image) = inspect::newest_image().filter(|_| !shared.ledger.borrow().reassignments_paused)
+        else {
+            continue;
+        };
         if random.one_in(5) {
-            let ask = ElectLeadersRequest { topic_partitions: None, timeout_ms: 500, ..Default::default() };
-            let _ = reactor::timeout(PATIENCE / 4, ask_any(&shared, &random, &ask)).await;
+            let request =
+                ElectLeadersRequest { topic_partitions: None, timeout_ms: 500, ..Default::default() };
+            let _ = reactor::timeout(REQUEST_TIMEOUT / 4, call_any(&shared, &random, &request)).await;
             continue;
         }
         if random.one_in(12) {
             change_voters(&shared, &random, &image).await;
             continue;
         }
-        let mut nodes: Vec<i32> = image.staying().map(|node| image.first_broker(node.id)).collect();
+        let mut nodes: Vec<i32> = image.assignable_nodes().map(|node| image.first_broker(node.id)).collect();
         let count = (*random.pick(&[1, 2, 2, 3, 3, 3, 4])).min(nodes.len());
-        let to = (0..count).map(|_| nodes.remove(random.below(nodes.len() as u64) as usize)).collect();
+        let replicas = (0..count).map(|_| nodes.remove(random.below(nodes.len() as u64) as usize)).collect();
         let topic = image
             .topics()
-            .filter(|topic| topic.internal || is_judged(&topic.name))
+            .filter(|topic| topic.internal || is_verified(&topic.name))
             .nth(random.below(3) as usize)
             .or(image.topic(TOPIC));
         let Some(topic) = topic else { continue };
         let partition_index = random.below(topic.partitions.len() as u64) as i32;
-        let partitions =
-            vec![ReassignablePartition { partition_index, replicas: (!random.one_in(6)).then_some(to) }];
-        let ask = AlterPartitionReassignmentsRequest {
+        let partitions = vec![ReassignablePartition {
+            partition_index,
+            replicas: (!random.one_in(6)).then_some(replicas),
+        }];
+        let request = AlterPartitionReassignmentsRequest {
             topics: vec![ReassignableTopic { name: topic.name.clone(), partitions }],
             ..Default::default()
         };
         drop(image);
-        if let Ok(Some(answer)) = reactor::timeout(PATIENCE / 4, ask_any(&shared, &random, &ask)).await {
+        if let Ok(Some(response)) =
+            reactor::timeout(REQUEST_TIMEOUT / 4, call_any(&shared, &random, &request)).await
+        {
             shared
                 .ledger
                 .borrow_mut()
                 .counts
-                .add("moves", u64::from(answer.responses[0].partitions[0].error_code == 0));
+                .add("reassignments", u64::from(response.responses[0].partitions[0].error_code == 0));
         }
     }
 }
 
-/// Sets something at any node, and often back again. Afterwards it is so, unless a request that had no answer has come late.
+/// Toggles a topic config through random nodes. After each acknowledgment the config must have the new value,
+/// unless an unacknowledged request was applied late.
 pub(super) async fn alter_settings(shared: Shared) {
     const NAME: &str = "file.delete.delay.ms";
-    let (random, mut unanswered, mut values) = (Random::new(shared.seed, "alter"), Vec::new(), [0, 1]);
+    let (random, mut in_doubt, mut values) = (Random::new(shared.seed, "alter"), Vec::new(), [0, 1]);
     let mut clients: Vec<Client> =
-        shared.addresses[..shared.holders].iter().map(|address| Client::new(*address, "alter")).collect();
+        shared.addresses[..shared.data_nodes].iter().map(|address| Client::new(*address, "alter")).collect();
     while !shared.ledger.borrow().is_draining {
         pause(&random, 700_000).await;
         values.swap(0, 1);
@@ -90,59 +101,60 @@ pub(super) async fn alter_settings(shared: Shared) {
         };
         let resource =
             AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs: vec![altered] };
-        let ask = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-        let client = &mut clients[random.below(shared.holders as u64) as usize];
-        match reactor::timeout(PATIENCE / 4, client.ask(0, &ask)).await {
-            Ok(Ok(answer)) if answer.responses[0].error_code == 0 => {}
+        let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        let client = &mut clients[random.below(shared.data_nodes as u64) as usize];
+        match reactor::timeout(REQUEST_TIMEOUT / 4, client.call(0, &request)).await {
+            Ok(Ok(response)) if response.responses[0].error_code == 0 => {}
             _ => {
                 client.close();
-                unanswered.extend(values);
+                in_doubt.extend(values);
                 values = values.map(|value| value + 2);
                 continue;
             }
         }
-        let image = inside::newest().filter(|image| image.version() >= shared.ledger.borrow().version);
+        let image = inspect::newest_image().filter(|image| image.version() >= shared.ledger.borrow().version);
         let found = image.and_then(|image| image.topic(TOPIC)?.overrides.get(NAME)?.parse().ok());
-        if found.is_some_and(|found: u32| found != values[0] && !unanswered.contains(&found)) {
-            let why = format!("a setting is {found:?}, and {} was acknowledged", values[0]);
-            shared.ledger.borrow_mut().judge(-1, Err(why));
+        if found.is_some_and(|found: u32| found != values[0] && !in_doubt.contains(&found)) {
+            let reason = format!("the config is {found:?}, but {} was acknowledged", values[0]);
+            shared.ledger.borrow_mut().record_verdict(-1, Err(reason));
         }
     }
 }
 
-/// Adds one; of more than three nodes it may remove one.
+/// Adds a random node as a voter, or sometimes removes it if the cluster has more than three nodes.
 async fn change_voters(shared: &Shared, random: &Random, image: &MetadataImage) {
     let Some(node) = image.nodes().nth(random.below(image.nodes().len() as u64) as usize) else { return };
-    let disk = node.seat.as_ref().and_then(|seat| seat.disk).unwrap_or(0);
+    let disk = node.registration.as_ref().and_then(|registration| registration.disk).unwrap_or(0);
     let (voter_id, voter_directory_id) = (image.first_broker(node.id), Uuid(u128::from(disk).to_be_bytes()));
-    let asking = async {
+    let change = async {
         if image.nodes().len() > 3 && random.one_in(2) {
-            let ask = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
-            Some(ask_any(shared, random, &ask).await?.error_code)
+            let request = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
+            Some(call_any(shared, random, &request).await?.error_code)
         } else {
-            let ask = AddRaftVoterRequest { voter_id, voter_directory_id, ..Default::default() };
-            Some(ask_any(shared, random, &ask).await?.error_code)
+            let request = AddRaftVoterRequest { voter_id, voter_directory_id, ..Default::default() };
+            Some(call_any(shared, random, &request).await?.error_code)
         }
     };
-    let is_done = matches!(reactor::timeout(PATIENCE / 4, asking).await, Ok(Some(0)));
-    shared.ledger.borrow_mut().counts.add("voters by hand", is_done.into());
+    let is_done = matches!(reactor::timeout(REQUEST_TIMEOUT / 4, change).await, Ok(Some(0)));
+    shared.ledger.borrow_mut().counts.add("manual voter changes", is_done.into());
 }
 
-/// Asks until it is done, or refused for more than that the node is not fenced yet; whether it is done.
-pub(super) async fn retire(shared: Shared, broker_id: i32, retirement: i8) -> bool {
+/// Unregisters a node, retrying while it is not yet fenced. Returns `false` if the request is rejected for
+/// another reason.
+pub(super) async fn unregister(shared: Shared, broker_id: i32, mode: i8) -> bool {
     let random = Random::new(shared.seed, "retirement");
     loop {
         pause(&random, 100_000).await;
-        let answer = reactor::timeout(
-            PATIENCE,
-            ask_any(&shared, &random, &UnregisterBrokerRequest { broker_id, retirement }),
+        let response = reactor::timeout(
+            REQUEST_TIMEOUT,
+            call_any(&shared, &random, &UnregisterBrokerRequest { broker_id, decommission_mode: mode }),
         )
         .await;
-        let Ok(Some(answer)) = answer else { continue };
-        match ErrorCode::from_code(answer.error_code) {
+        let Ok(Some(response)) = response else { continue };
+        match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None | ErrorCode::BrokerIdNotRegistered) => return true,
             Some(ErrorCode::InvalidRequest)
-                if answer.error_message.is_some_and(|text| !text.contains("is up")) =>
+                if response.error_message.is_some_and(|text| !text.contains("is up")) =>
             {
                 return false;
             }

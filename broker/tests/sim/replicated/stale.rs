@@ -1,38 +1,41 @@
-//! A node whose metadata stand still while those of others go on finds that out: it deletes nothing, and sends its clients away.
+//! Checks that a node whose metadata falls behind the others' notices this, so that it stops deleting data
+//! and redirects its clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker::ids::NodeId;
-use broker::start::simulated::beliefs;
+use broker::start::simulated::connectivity_states;
+use broker_model::ids::NodeId;
 use reactor::Instant;
 
 use crate::checkers::Verdict;
 
-const FOUND_WITHIN: Duration = Duration::from_secs(7);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// By node and shard: its version, since when another has had a newer one, and whether it has found that out.
+/// For each node and shard with stale metadata: its version, since when a newer version has existed, and
+/// whether it has noticed.
 #[derive(Default)]
-pub(super) struct Stale(BTreeMap<(NodeId, String), (u64, Instant, bool)>);
+pub(super) struct StalenessChecker(BTreeMap<(NodeId, String), (u64, Instant, bool)>);
 
-impl Stale {
-    pub(super) fn look(&mut self, runs: impl Fn(NodeId) -> bool) -> Verdict {
-        let (all, before) = (beliefs(), std::mem::take(&mut self.0));
+impl StalenessChecker {
+    pub(super) fn check(&mut self, is_running: impl Fn(NodeId) -> bool) -> Verdict {
+        let (all, before) = (connectivity_states(), std::mem::take(&mut self.0));
         let newest = all.iter().map(|(shard, ..)| shard.image().version()).max().unwrap_or(0);
-        for (shard, trusts, is_cut_off) in all {
+        for (shard, is_fresh, is_isolated) in all {
             let (key, version) =
                 ((shard.image().local_node(), shard.index.to_string()), shard.image().version());
-            if version == newest || !runs(key.0) {
+            if version == newest || !is_running(key.0) {
                 continue;
             }
             let known = before.get(&key).filter(|known| known.0 == version);
-            let (since, has_found) = known.map_or((reactor::now(), false), |known| (known.1, known.2));
-            if since.elapsed() > FOUND_WITHIN && (trusts || !has_found) {
+            let (since, has_noticed) = known.map_or((reactor::now(), false), |known| (known.1, known.2));
+            if since.elapsed() > DETECTION_TIMEOUT && (is_fresh || !has_noticed) {
                 return Err(format!(
-                    "{key:?} has long been at version {version} of {newest}; it trusts that: {trusts}"
+                    "{key:?} has been at version {version} of {newest} for too long; considers itself \
+                     fresh: {is_fresh}"
                 ));
             }
-            self.0.insert(key, (version, since, has_found || is_cut_off));
+            self.0.insert(key, (version, since, has_noticed || is_isolated));
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Consumers without a group: from the beginning or the end, with and without fetch sessions, waiting or not.
+//! Consumers without a group. They start at the beginning or the end, with or without fetch sessions and long
+//! polling.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use wire::kafka::{Records, Str, Uuid};
 
 use super::{pause, pick_partition};
 use crate::checkers::bytes::Stamp;
-use crate::checkers::{order, starts, visible};
-use crate::client::{Client, Lost};
+use crate::checkers::{log_start, order, visible};
+use crate::client::{Client, Disconnected};
 use crate::history::Shared;
 
 pub(crate) const FETCH_VERSION: i16 = 15;
@@ -34,14 +35,14 @@ pub(crate) async fn run(shared: Shared, index: u64) {
             }
         }
         if !positions.is_empty() {
-            let mut reading =
-                Reading { shared: &shared, positions, session: random.one_in(2).then(Session::default) };
+            let mut consumer =
+                Consumer { shared: &shared, positions, session: random.one_in(2).then(Session::default) };
             for _ in 0..random.range(5..60) {
-                if !shared.is_busy() || reading.positions.is_empty() {
+                if !shared.is_busy() || consumer.positions.is_empty() {
                     break;
                 }
-                if reading.fetch(&random, &mut client).await.is_err() {
-                    reading.session = reading.session.map(|_| Session::default());
+                if consumer.fetch(&random, &mut client).await.is_err() {
+                    consumer.session = consumer.session.map(|_| Session::default());
                     pause(&random, 10_000).await;
                 }
             }
@@ -49,43 +50,43 @@ pub(crate) async fn run(shared: Shared, index: u64) {
     }
 }
 
-/// What the broker remembers of a fetch session (KIP-227).
+/// The client's view of a fetch session (KIP-227).
 #[derive(Default)]
 struct Session {
     id: i32,
     epoch: i32,
-    /// Positions as the broker knows them.
+    /// The fetch offsets that the broker has cached for the session.
     known: BTreeMap<(usize, i32), i64>,
 }
 
-struct Reading<'a> {
+struct Consumer<'a> {
     shared: &'a Shared,
     positions: BTreeMap<(usize, i32), i64>,
     session: Option<Session>,
 }
 
-impl Reading<'_> {
-    async fn fetch(&mut self, random: &Random, client: &mut Client) -> Result<(), Lost> {
+impl Consumer<'_> {
+    async fn fetch(&mut self, random: &Random, client: &mut Client) -> Result<(), Disconnected> {
         if !client.is_connected() {
             self.session = self.session.take().map(|_| Session::default());
         }
         let request = self.request(random);
-        let answer = client.ask(FETCH_VERSION, &request).await?;
-        if answer.error_code != 0 {
-            // The session is unknown, after a restart or an eviction: begin another.
+        let response = client.call(FETCH_VERSION, &request).await?;
+        if response.error_code != 0 {
+            // The session was evicted or lost in a restart, so start a new one.
             self.session = self.session.take().map(|_| Session::default());
             return Ok(());
         }
         if let Some(session) = &mut self.session {
-            session.id = answer.session_id;
+            session.id = response.session_id;
             session.epoch += 1;
             if session.id == 0 {
                 self.session = None;
             }
         }
-        for topic in answer.responses {
+        for topic in response.responses {
             for data in topic.partitions {
-                self.take(client, topic.topic_id, data).await?;
+                self.process_partition(client, topic.topic_id, data).await?;
             }
         }
         Ok(())
@@ -100,13 +101,13 @@ impl Reading<'_> {
             if unchanged == Some(offset) {
                 continue;
             }
-            let asked = FetchPartition {
+            let fetch_partition = FetchPartition {
                 partition: *partition,
                 fetch_offset: *offset,
                 partition_max_bytes,
                 ..Default::default()
             };
-            topics.entry(self.shared.history().topics[*topic].id).or_default().push(asked);
+            topics.entry(self.shared.history().topics[*topic].id).or_default().push(fetch_partition);
         }
         if let Some(session) = &mut self.session {
             session.known = self.positions.clone();
@@ -129,128 +130,139 @@ impl Reading<'_> {
         }
     }
 
-    async fn take(&mut self, client: &mut Client, topic: Uuid, data: PartitionData) -> Result<(), Lost> {
+    async fn process_partition(
+        &mut self,
+        client: &mut Client,
+        topic: Uuid,
+        data: PartitionData,
+    ) -> Result<(), Disconnected> {
         let find = |(index, _): &&(usize, i32)| self.shared.history().topics[*index].id == topic;
         let found =
             self.positions.keys().filter(|(_, partition)| *partition == data.partition_index).find(find);
-        let Some(&at) = found else { return Ok(()) };
-        let from = self.positions[&at];
+        let Some(&key) = found else { return Ok(()) };
+        let from = self.positions[&key];
         if data.error_code == ErrorCode::OffsetOutOfRange.code() {
-            // Below the log's start, one hopes.
-            match start_above(self.shared, client, at, from).await? {
-                Some(start) => self.positions.insert(at, start),
-                None => self.positions.remove(&at),
+            // The position should be below the log start offset.
+            match reset_offset(self.shared, client, key, from).await? {
+                Some(start) => self.positions.insert(key, start),
+                None => self.positions.remove(&key),
             };
             return Ok(());
         }
-        // No plan fails a segment, so every record that is there can be read.
+        // No plan injects segment failures, so every stored record must be readable.
         let (code, at_offset) = (data.error_code, from);
         assert_ne!(
             code,
             ErrorCode::KafkaStorageError.code(),
-            "{at:?} is sound and cannot be read at {at_offset}"
+            "healthy partition {key:?} cannot be read at offset {at_offset}"
         );
         if data.error_code != 0 {
-            if !self.shared.history().is_live(at.0) {
-                self.positions.remove(&at);
+            if !self.shared.history().is_live(key.0) {
+                self.positions.remove(&key);
             }
             return Ok(());
         }
-        let records = take_records(self.shared, at, from, &data);
-        self.positions.insert(at, records.last().map_or(from, |(offset, _)| offset + 1));
+        let records = verify_records(self.shared, key, from, &data);
+        self.positions.insert(key, records.last().map_or(from, |(offset, _)| offset + 1));
         Ok(())
     }
 }
 
-/// Where to go on after a position that is out of range: at the log's start, which must be above it. `None`: the topic is
-/// gone.
-async fn start_above(
+/// Returns the log start offset at which to resume after `from` was out of range, or `None` if the topic is
+/// gone. Reports a violation if `from` is beyond the log end.
+async fn reset_offset(
     shared: &Shared,
     client: &mut Client,
-    at: (usize, i32),
+    key: (usize, i32),
     from: i64,
-) -> Result<Option<i64>, Lost> {
-    let Some(start) = list_offset(shared, client, at, EARLIEST).await? else { return Ok(None) };
-    let Some(end) = list_offset(shared, client, at, LATEST).await? else { return Ok(None) };
+) -> Result<Option<i64>, Disconnected> {
+    let Some(start) = list_offset(shared, client, key, EARLIEST).await? else { return Ok(None) };
+    let Some(end) = list_offset(shared, client, key, LATEST).await? else { return Ok(None) };
     let mut history = shared.history_mut();
-    if history.is_live(at.0) && start <= from && from > end {
-        let place = history.place(at.0, at.1);
-        history.judge(Err(format!("{place}: consumed up to {from}, now it is {start} to {end}")));
+    if history.is_live(key.0) && start <= from && from > end {
+        let label = history.partition_label(key.0, key.1);
+        history.record_verdict(Err(format!(
+            "{label}: consumed up to {from}, but the log now spans {start} to {end}"
+        )));
     }
     Ok(Some(start.max(0)))
 }
 
-/// Judges what a partition gave from a position on, and gives the records; none when a rule was broken.
-pub(super) fn take_records(
+/// Verifies the data fetched from offset `from` and returns its records. Returns no records if an invariant
+/// is violated.
+pub(super) fn verify_records(
     shared: &Shared,
-    at: (usize, i32),
+    key: (usize, i32),
     from: i64,
     data: &PartitionData,
 ) -> Vec<(i64, Stamp)> {
-    let fetched = joined(&data.records);
+    let fetched = concat_records(&data.records);
     let mut history = shared.history_mut();
-    let (place, id, retains, batch_bytes_max) = {
-        let topic = &history.topics[at.0];
-        (history.place(at.0, at.1), topic.id, topic.retains, topic.batch_bytes_max)
+    let (label, id, has_retention, batch_bytes_max) = {
+        let topic = &history.topics[key.0];
+        (history.partition_label(key.0, key.1), topic.id, topic.has_retention, topic.batch_bytes_max)
     };
-    let partition = history.partition(at.0, at.1);
-    let judged = order::records(id, at.1, partition, from, fetched, batch_bytes_max).and_then(|records| {
-        let next = records.last().map_or(from, |(offset, _)| offset + 1);
-        starts::told(retains, partition, data.log_start_offset)?;
-        if next > data.high_watermark {
-            return Err(format!(
-                "{next} follows what was shown, the high watermark is {}",
-                data.high_watermark
-            ));
-        }
-        for (offset, stamp) in &records {
-            visible::shown(partition, *offset, *stamp)?;
-        }
-        Ok(records)
-    });
-    match judged {
+    let partition = history.partition(key.0, key.1);
+    let checked =
+        order::check_fetched(id, key.1, partition, from, fetched, batch_bytes_max).and_then(|records| {
+            let next = records.last().map_or(from, |(offset, _)| offset + 1);
+            log_start::check_reported(has_retention, partition, data.log_start_offset)?;
+            if next > data.high_watermark {
+                return Err(format!(
+                    "the fetch returned records up to {next}, beyond the high watermark {}",
+                    data.high_watermark
+                ));
+            }
+            for (offset, stamp) in &records {
+                visible::record_consumed(partition, *offset, *stamp)?;
+            }
+            Ok(records)
+        });
+    match checked {
         Ok(records) => {
             history.counts.add("consumed", records.len() as u64);
             records
         }
-        Err(why) => {
-            history.judge(Err(format!("{place}: {why}")));
+        Err(reason) => {
+            history.record_verdict(Err(format!("{label}: {reason}")));
             Vec::new()
         }
     }
 }
 
-/// The batches of an answer.
-pub(crate) fn joined(records: &Records) -> Bytes {
+/// Concatenates the record batches of a response.
+pub(crate) fn concat_records(records: &Records) -> Bytes {
     match records {
         Records::Bytes(parts) => Bytes::from(parts.concat()),
         Records::Null | Records::External { .. } => Bytes::new(),
     }
 }
 
-/// The first or the last offset of a partition; `None` when the topic is gone, or not there for now.
+/// Returns the earliest or latest offset of a partition, or `None` if the topic is deleted or temporarily
+/// unavailable.
 pub(super) async fn list_offset(
     shared: &Shared,
     client: &mut Client,
-    at: (usize, i32),
+    key: (usize, i32),
     timestamp: i64,
-) -> Result<Option<i64>, Lost> {
-    let name = Str::from(shared.history().topics[at.0].name.clone());
-    let shown = shared.history_mut().partition(at.0, at.1).seen.last_key_value().map(|(last, _)| *last);
-    let partition = ListOffsetsPartition { partition_index: at.1, timestamp, ..Default::default() };
+) -> Result<Option<i64>, Disconnected> {
+    let name = Str::from(shared.history().topics[key.0].name.clone());
+    let last_consumed =
+        shared.history_mut().partition(key.0, key.1).consumed.last_key_value().map(|(last, _)| *last);
+    let partition = ListOffsetsPartition { partition_index: key.1, timestamp, ..Default::default() };
     let topic = ListOffsetsTopic { name, partitions: vec![partition] };
     let request = ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
-    let answer = client.ask(7, &request).await?;
-    let answer = &answer.topics[0].partitions[0];
-    // The name may mean another topic by now.
-    if answer.error_code != 0 || !shared.history().is_live(at.0) {
+    let response = client.call(7, &request).await?;
+    let response = &response.topics[0].partitions[0];
+    // The name may refer to another topic by now.
+    if response.error_code != 0 || !shared.history().is_live(key.0) {
         return Ok(None);
     }
     if timestamp == LATEST {
         let mut history = shared.history_mut();
-        let place = history.place(at.0, at.1);
-        let verdict = visible::end(shown, answer.offset);
-        history.judge(verdict.map_err(|why| format!("{place}: {why}")));
+        let label = history.partition_label(key.0, key.1);
+        let verdict = visible::end(last_consumed, response.offset);
+        history.record_verdict(verdict.map_err(|reason| format!("{label}: {reason}")));
     }
-    Ok(Some(answer.offset))
+    Ok(Some(response.offset))
 }

@@ -1,4 +1,5 @@
-//! A consumer group without members that commits positions, reads them back, and never sees them go back.
+//! A consumer group without members, which commits offsets, reads them back, and checks that they never
+//! regress.
 
 use reactor::sim::Random;
 use wire::kafka::Str;
@@ -10,7 +11,7 @@ use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, Off
 
 use super::{pause, pick_partition};
 use crate::checkers::groups;
-use crate::client::{Client, Lost};
+use crate::client::{Client, Disconnected};
 use crate::history::Shared;
 
 const VERSION: i16 = 10;
@@ -21,22 +22,22 @@ pub(crate) async fn run(shared: Shared, index: u64) {
     let mut client = Client::new(shared.address, &group);
     while shared.is_busy() {
         pause(&random, 5_000).await;
-        // Makes the topic of positions.
-        let ask =
+        // This creates the offsets topic.
+        let request =
             FindCoordinatorRequest { coordinator_keys: vec![Str::from(group.clone())], ..Default::default() };
-        if client.ask(4, &ask).await.is_ok_and(|found| found.coordinators[0].error_code == 0) {
+        if client.call(4, &request).await.is_ok_and(|found| found.coordinators[0].error_code == 0) {
             break;
         }
     }
     while shared.is_busy() {
         pause(&random, 8_000).await;
-        let Some(at) = pick_partition(&shared, &random) else { continue };
-        let done = if random.one_in(3) {
-            read(&shared, &mut client, &group, at).await
+        let Some(key) = pick_partition(&shared, &random) else { continue };
+        let result = if random.one_in(3) {
+            read(&shared, &mut client, &group, key).await
         } else {
-            commit(&shared, &random, &mut client, &group, at).await.map(|()| true)
+            commit(&shared, &random, &mut client, &group, key).await.map(|()| true)
         };
-        if done.is_err() {
+        if result.is_err() {
             pause(&random, 20_000).await;
         }
     }
@@ -47,66 +48,68 @@ async fn commit(
     random: &Random,
     client: &mut Client,
     group: &str,
-    at: (usize, i32),
-) -> Result<(), Lost> {
+    key: (usize, i32),
+) -> Result<(), Disconnected> {
     let (topic_id, committed_offset) = {
         let mut history = shared.history_mut();
-        let position = history.positions.entry((group.to_owned(), at.0, at.1)).or_default();
-        position.sent += random.range(1..50) as i64;
-        let sent = position.sent;
-        (history.topics[at.0].id, sent)
+        let committed = history.offsets.entry((group.to_owned(), key.0, key.1)).or_default();
+        committed.sent += random.range(1..50) as i64;
+        let sent = committed.sent;
+        (history.topics[key.0].id, sent)
     };
     let partition =
-        OffsetCommitRequestPartition { partition_index: at.1, committed_offset, ..Default::default() };
+        OffsetCommitRequestPartition { partition_index: key.1, committed_offset, ..Default::default() };
     let topic = OffsetCommitRequestTopic { topic_id, partitions: vec![partition], ..Default::default() };
-    let ask = OffsetCommitRequest {
+    let request = OffsetCommitRequest {
         group_id: Str::from(group.to_owned()),
         topics: vec![topic],
         ..Default::default()
     };
-    let life = shared.lives.get();
-    let answer = client.ask(VERSION, &ask).await;
+    let incarnation = shared.incarnations.get();
+    let response = client.call(VERSION, &request).await;
     let mut history = shared.history_mut();
-    let Some(position) = history.positions.get_mut(&(group.to_owned(), at.0, at.1)) else { return Ok(()) };
-    let answer = answer.inspect_err(|_| position.unanswered.push((committed_offset, shared.lives.get())))?;
-    if answer.topics[0].partitions[0].error_code == 0 {
-        position.acked = committed_offset;
-        position.unanswered.retain(|(_, last_life)| *last_life >= life);
-        history.counts.add("positions", 1);
+    let Some(committed) = history.offsets.get_mut(&(group.to_owned(), key.0, key.1)) else { return Ok(()) };
+    let response =
+        response.inspect_err(|_| committed.in_doubt.push((committed_offset, shared.incarnations.get())))?;
+    if response.topics[0].partitions[0].error_code == 0 {
+        committed.acked = committed_offset;
+        committed.in_doubt.retain(|(_, last_incarnation)| *last_incarnation >= incarnation);
+        history.counts.add("offset commits", 1);
     }
     Ok(())
 }
 
-/// Reads a group's position and judges it. Nothing is judged when the broker cannot tell for now, or the topic is gone.
+/// Fetches and verifies a group's committed offset. Returns `false` without verifying if the offset is
+/// temporarily unavailable or the topic is gone.
 pub(super) async fn read(
     shared: &Shared,
     client: &mut Client,
     group: &str,
-    at: (usize, i32),
-) -> Result<bool, Lost> {
+    key: (usize, i32),
+) -> Result<bool, Disconnected> {
     let topic = OffsetFetchRequestTopics {
-        topic_id: shared.history().topics[at.0].id,
-        partition_indexes: vec![at.1],
+        topic_id: shared.history().topics[key.0].id,
+        partition_indexes: vec![key.1],
         ..Default::default()
     };
-    let asked = OffsetFetchRequestGroup {
+    let request_group = OffsetFetchRequestGroup {
         group_id: Str::from(group.to_owned()),
         topics: Some(vec![topic]),
         ..Default::default()
     };
-    let ask = OffsetFetchRequest { groups: vec![asked], ..Default::default() };
-    let answer = client.ask(VERSION, &ask).await?;
-    let found = &answer.groups[0];
+    let request = OffsetFetchRequest { groups: vec![request_group], ..Default::default() };
+    let response = client.call(VERSION, &request).await?;
+    let found = &response.groups[0];
     if found.error_code != 0 || found.topics.is_empty() || found.topics[0].partitions[0].error_code != 0 {
         return Ok(false);
     }
     let mut history = shared.history_mut();
-    if !history.is_live(at.0) {
+    if !history.is_live(key.0) {
         return Ok(false);
     }
-    let position = history.positions.get(&(group.to_owned(), at.0, at.1)).cloned().unwrap_or_default();
-    let verdict = groups::read(&position, found.topics[0].partitions[0].committed_offset);
-    let place = history.place(at.0, at.1);
-    history.judge(verdict.map_err(|why| format!("{group} in {place}: {why}")));
+    let committed = history.offsets.get(&(group.to_owned(), key.0, key.1)).cloned().unwrap_or_default();
+    let verdict = groups::check_fetched(&committed, found.topics[0].partitions[0].committed_offset);
+    let label = history.partition_label(key.0, key.1);
+    history.record_verdict(verdict.map_err(|reason| format!("{group} in {label}: {reason}")));
     Ok(true)
 }

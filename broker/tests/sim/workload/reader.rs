@@ -1,4 +1,4 @@
-//! Reads everything there is when nobody writes any more, and judges it.
+//! The final verification, which reads and checks all data once writes have stopped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,20 +7,22 @@ use wire::kafka::Uuid;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::metadata::MetadataRequest;
 
-use super::consumer::{EARLIEST, FETCH_VERSION, LATEST, list_offset, take_records};
-use super::{group, settings, times};
+use super::consumer::{EARLIEST, FETCH_VERSION, LATEST, list_offset, verify_records};
+use super::{group, settings, timestamps};
 use crate::checkers::bytes::Stamp;
-use crate::checkers::{Content, acknowledged, duplicates, starts, times as by_time, topics, visible};
-use crate::client::{Client, Lost};
+use crate::checkers::{
+    LogContents, acknowledged, duplicates, log_start, timestamps as by_time, topics, visible,
+};
+use crate::client::{Client, Disconnected};
 use crate::history::Shared;
 
-/// Tries of one request before a broker that runs undisturbed is called broken.
-const TRIES: u32 = 200;
+/// Number of attempts after which a failing request to a fault-free broker counts as a violation.
+const MAX_ATTEMPTS: u32 = 200;
 
-/// The content of every partition of every topic that is there, by topic and partition.
-pub(crate) type Contents = BTreeMap<(usize, i32), Content>;
+/// The contents of every partition of every live topic, by topic index and partition.
+pub(crate) type Contents = BTreeMap<(usize, i32), LogContents>;
 
-/// Reads and judges everything.
+/// Reads and verifies all topics, configs, records and committed offsets.
 pub(crate) async fn read_all(shared: &Shared) -> Contents {
     let mut client = Client::new(shared.address, "reader");
     let mut contents = Contents::new();
@@ -33,21 +35,23 @@ pub(crate) async fn read_all(shared: &Shared) -> Contents {
     };
     check_topics(shared, &mut client).await;
     check_settings(shared, &mut client).await;
-    for at in all {
-        let Some(content) = read(shared, &mut client, at).await else { return contents };
-        judge(shared, at, &content);
-        if !shared.history().topics[at.0].idle && !check_times(shared, &mut client, at, &content).await {
+    for key in all {
+        let Some(content) = read(shared, &mut client, key).await else { return contents };
+        check_contents(shared, key, &content);
+        if !shared.history().topics[key.0].idle
+            && !check_timestamp_lookups(shared, &mut client, key, &content).await
+        {
             return contents;
         }
-        contents.insert(at, content);
+        contents.insert(key, content);
     }
-    let positions: Vec<_> = shared.history().positions.keys().cloned().collect();
-    for (name, topic, partition) in positions {
-        let mut tries = 0;
+    let offset_keys: Vec<_> = shared.history().offsets.keys().cloned().collect();
+    for (name, topic, partition) in offset_keys {
+        let mut attempts = 0;
         while shared.history().is_live(topic)
             && !matches!(group::read(shared, &mut client, &name, (topic, partition)).await, Ok(true))
         {
-            if gives_up(shared, &mut tries, "a group's position").await {
+            if should_stop_retrying(shared, &mut attempts, "a committed offset").await {
                 return contents;
             }
         }
@@ -55,68 +59,76 @@ pub(crate) async fn read_all(shared: &Shared) -> Contents {
     contents
 }
 
-fn judge(shared: &Shared, at: (usize, i32), content: &Content) {
+fn check_contents(shared: &Shared, key: (usize, i32), content: &LogContents) {
     let mut history = shared.history_mut();
-    let place = history.place(at.0, at.1);
-    let topic = &history.topics[at.0];
-    let partition = &topic.partitions[at.1 as usize];
-    let verdict = starts::kept(topic, partition, content)
-        .and_then(|()| acknowledged::still_there(partition, content))
-        .and_then(|()| visible::still_there(partition, content))
-        .and_then(|()| duplicates::none(partition, content));
-    history.judge(verdict.map_err(|why| format!("{place}: {why}")));
+    let label = history.partition_label(key.0, key.1);
+    let topic = &history.topics[key.0];
+    let partition = &topic.partitions[key.1 as usize];
+    let verdict = log_start::check_contents(topic, partition, content)
+        .and_then(|()| acknowledged::check_present(partition, content))
+        .and_then(|()| visible::check_present(partition, content))
+        .and_then(|()| duplicates::check(partition, content));
+    history.record_verdict(verdict.map_err(|reason| format!("{label}: {reason}")));
 }
 
-/// Asks for offsets by time, and judges the answers; false: a rule was broken.
-async fn check_times(shared: &Shared, client: &mut Client, at: (usize, i32), content: &Content) -> bool {
+/// Verifies lookups by timestamp. Returns `false` if an invariant was violated.
+async fn check_timestamp_lookups(
+    shared: &Shared,
+    client: &mut Client,
+    key: (usize, i32),
+    content: &LogContents,
+) -> bool {
     let random = shared.random("times of the reader");
-    let (mut tries, mut left) = (0, 4);
-    while left > 0 {
-        let wanted = times::any_time(shared, &random);
-        let start = list_offset(shared, client, at, EARLIEST).await;
-        let answer = times::find(shared, client, at, wanted).await;
-        let after = list_offset(shared, client, at, EARLIEST).await;
-        match (start, answer, after) {
-            // Retention may go on in between.
-            (Ok(Some(start)), Ok(Some(answer)), Ok(Some(after))) if start == after => {
-                left -= 1;
-                let verdict = by_time::exact(content, start, wanted, answer);
+    let (mut attempts, mut remaining) = (0, 4);
+    while remaining > 0 {
+        let target = timestamps::random_timestamp(shared, &random);
+        let start = list_offset(shared, client, key, EARLIEST).await;
+        let response = timestamps::lookup(shared, client, key, target).await;
+        let after = list_offset(shared, client, key, EARLIEST).await;
+        match (start, response, after) {
+            // Retention may advance the log start offset between these requests.
+            (Ok(Some(start)), Ok(Some(response)), Ok(Some(after))) if start == after => {
+                remaining -= 1;
+                let verdict = by_time::check_exact(content, start, target, response);
                 let mut history = shared.history_mut();
-                let place = history.place(at.0, at.1);
-                history.judge(verdict.map_err(|why| format!("{place}: {why}")));
+                let label = history.partition_label(key.0, key.1);
+                history.record_verdict(verdict.map_err(|reason| format!("{label}: {reason}")));
             }
             _ => {
-                if gives_up(shared, &mut tries, "an offset by time").await {
+                if should_stop_retrying(shared, &mut attempts, "an offset by timestamp").await {
                     return false;
                 }
             }
         }
     }
-    shared.history().broken.is_none()
+    shared.history().violation.is_none()
 }
 
-async fn gives_up(shared: &Shared, tries: &mut u32, what: &str) -> bool {
+/// Waits before the next attempt to read `what`. Returns `true` if the caller should stop, because the
+/// attempts are exhausted or an invariant was violated.
+async fn should_stop_retrying(shared: &Shared, attempts: &mut u32, what: &str) -> bool {
     reactor::sleep(Duration::from_millis(20)).await;
-    *tries += 1;
-    if *tries > TRIES {
-        shared.history_mut().judge(Err(format!("{what} cannot be read, though nothing disturbs the broker")));
+    *attempts += 1;
+    if *attempts > MAX_ATTEMPTS {
+        shared.history_mut().record_verdict(Err(format!("failed to read {what} from a fault-free broker")));
     }
-    shared.history().broken.is_some()
+    shared.history().violation.is_some()
 }
 
 async fn check_topics(shared: &Shared, client: &mut Client) {
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        let ask = MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
-        if let Ok(answer) = client.ask(12, &ask).await {
-            let listed = answer.topics.iter().filter(|topic| !topic.is_internal);
+        let request =
+            MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
+        if let Ok(response) = client.call(12, &request).await {
+            let listed = response.topics.iter().filter(|topic| !topic.is_internal);
             let listed = listed.map(|topic| (topic.topic_id, topic.partitions.len())).collect();
             let mut history = shared.history_mut();
             let verdict = topics::listed(&history.topics, &listed);
-            history.judge(verdict);
+            history.record_verdict(verdict);
             return;
         }
-        if gives_up(shared, &mut tries, "the list of topics").await {
+        if should_stop_retrying(shared, &mut attempts, "the list of topics").await {
             return;
         }
     }
@@ -125,46 +137,50 @@ async fn check_topics(shared: &Shared, client: &mut Client) {
 async fn check_settings(shared: &Shared, client: &mut Client) {
     let topics: Vec<usize> = shared.history().live().map(|(index, _)| index).collect();
     for topic in topics {
-        let mut tries = 0;
+        let mut attempts = 0;
         while settings::check(shared, client, topic).await.is_err() {
-            if gives_up(shared, &mut tries, "the settings of a topic").await {
+            if should_stop_retrying(shared, &mut attempts, "the configs of a topic").await {
                 return;
             }
         }
     }
 }
 
-/// One partition from its start to its end; `None` when a rule was broken meanwhile.
-async fn read(shared: &Shared, client: &mut Client, at: (usize, i32)) -> Option<Content> {
-    let mut tries = 0;
+/// Reads one partition from start to end. Returns `None` if an invariant was violated meanwhile.
+async fn read(shared: &Shared, client: &mut Client, key: (usize, i32)) -> Option<LogContents> {
+    let mut attempts = 0;
     let (start, end) = loop {
-        let start = list_offset(shared, client, at, EARLIEST).await;
-        let end = list_offset(shared, client, at, LATEST).await;
+        let start = list_offset(shared, client, key, EARLIEST).await;
+        let end = list_offset(shared, client, key, LATEST).await;
         if let (Ok(Some(start)), Ok(Some(end))) = (start, end) {
             break (start, end);
         }
-        if gives_up(shared, &mut tries, &format!("the bounds of {}", shared.history().place(at.0, at.1)))
-            .await
+        if should_stop_retrying(
+            shared,
+            &mut attempts,
+            &format!("the start and end offsets of {}", shared.history().partition_label(key.0, key.1)),
+        )
+        .await
         {
             return None;
         }
     };
-    let mut content = Content { start, end, ..Content::default() };
+    let mut content = LogContents { start, end, ..LogContents::default() };
     let mut next = start;
     while next < end {
-        let records = fetch(shared, client, at, next).await.unwrap_or_default();
+        let records = fetch(shared, client, key, next).await.unwrap_or_default();
         if let Some((last, _)) = records.last() {
             next = last + 1;
             content.records.extend(records);
         } else {
-            let what = format!("{} from {next} to {end}", shared.history().place(at.0, at.1));
-            if gives_up(shared, &mut tries, &what).await {
+            let what = format!("{} from {next} to {end}", shared.history().partition_label(key.0, key.1));
+            if should_stop_retrying(shared, &mut attempts, &what).await {
                 return None;
             }
-            // Retention may have gone on.
-            let start = list_offset(shared, client, at, EARLIEST).await;
+            // Retention may have advanced the log start offset.
+            let start = list_offset(shared, client, key, EARLIEST).await;
             if let Ok(Some(start)) = start.map(|start| start.filter(|start| *start > next)) {
-                content = Content { start, end, ..Content::default() };
+                content = LogContents { start, end, ..LogContents::default() };
                 next = start;
             }
         }
@@ -175,25 +191,25 @@ async fn read(shared: &Shared, client: &mut Client, at: (usize, i32)) -> Option<
 async fn fetch(
     shared: &Shared,
     client: &mut Client,
-    at: (usize, i32),
+    key: (usize, i32),
     fetch_offset: i64,
-) -> Result<Vec<(i64, Stamp)>, Lost> {
+) -> Result<Vec<(i64, Stamp)>, Disconnected> {
     let partition =
-        FetchPartition { partition: at.1, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
-    let topic_id: Uuid = shared.history().topics[at.0].id;
+        FetchPartition { partition: key.1, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
+    let topic_id: Uuid = shared.history().topics[key.0].id;
     let topic = FetchTopic { topic_id, partitions: vec![partition], ..Default::default() };
-    let ask = FetchRequest {
+    let request = FetchRequest {
         max_wait_ms: 100,
         min_bytes: 1,
         max_bytes: 4 << 20,
         topics: vec![topic],
         ..Default::default()
     };
-    let answer = client.ask(FETCH_VERSION, &ask).await?;
-    let data = answer.responses.first().and_then(|topic| topic.partitions.first());
-    if let Some(refused) = data.filter(|data| data.error_code != 0) {
-        tracing::debug!(?at, fetch_offset, code = refused.error_code, "cannot be read");
+    let response = client.call(FETCH_VERSION, &request).await?;
+    let data = response.responses.first().and_then(|topic| topic.partitions.first());
+    if let Some(failed) = data.filter(|data| data.error_code != 0) {
+        tracing::debug!(?key, fetch_offset, code = failed.error_code, "fetch failed");
     }
-    let data = data.filter(|data| answer.error_code == 0 && data.error_code == 0);
-    Ok(data.map(|data| take_records(shared, at, fetch_offset, data)).unwrap_or_default())
+    let data = data.filter(|data| response.error_code == 0 && data.error_code == 0);
+    Ok(data.map(|data| verify_records(shared, key, fetch_offset, data)).unwrap_or_default())
 }

@@ -1,27 +1,29 @@
-//! The content of a simulated file: what readers see, what is durable, and the changes between the two.
+//! The contents of a simulated file: the visible bytes, the durable bytes, and the pending changes between
+//! them.
 //!
-//! What is durable is never taken back by a change that is older: it was overwritten, whatever became of it.
+//! A change is either a written range or a new length. An extending write creates one of each, and they can
+//! be lost independently. An older change never overwrites durable data from a newer one.
 //!
-//! A change is a run of written bytes or a new length; a write that extends the file makes one of each, and they are lost
-//! apart. A finished sync makes durable what had been written before the sync began, and nothing else. A change that was
-//! covered by a failed sync is doomed: no later sync makes it durable (Linux forgets that such pages were dirty). Not one that a sync of
-//! everything has brought to the drive's cache before.
+//! A successful sync makes exactly the changes from before its start durable. A change covered by a failed
+//! sync is *dropped*: no later sync makes it durable, because Linux marks such pages clean. Changes that a
+//! file system sync has already moved to the drive's cache are exempt.
 //!
-//! On a machine that is told to ([`Disk::loses_new_blocks`](super::Disk)), where such a sync was the first that was to bring anything to a
-//! block, the block stays lost: what is written there later is seen, and its syncs succeed, but it is not there after a power cut.
-//! ext4 does that in Linux 6.18, after EIO and after ENOSPC of its device, and not in 6.1 or 7.3; XFS does in none of them.
+//! With [`Disk::loses_new_blocks`](super::Disk), a block whose first sync failed stays lost. Later writes to
+//! it are visible and their syncs succeed, but they do not survive a power cut. ext4 behaves this way in
+//! Linux 6.18 after `EIO` or `ENOSPC` from the device, but not in 6.1 or 7.3. XFS does not in any of those
+//! versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::random::Random;
 
-/// Unit in which a power cut tears.
+/// The unit in which a power cut tears writes.
 pub(crate) const SECTOR: usize = 512;
-/// Unit in which a file system knows whether anything was written.
+/// The unit in which the file system tracks whether data was ever written.
 const BLOCK: usize = super::BLOCK as usize;
 
 #[derive(Clone)]
-enum Kind {
+enum ChangeKind {
     Bytes { position: usize, bytes: Box<[u8]> },
     Length(usize),
 }
@@ -29,155 +31,167 @@ enum Kind {
 #[derive(Clone)]
 struct Change {
     sequence: u64,
-    doomed: bool,
-    /// In the drive's cache.
-    written: bool,
-    kind: Kind,
+    /// Whether a failed sync covered the change, so that later syncs skip it.
+    dropped: bool,
+    /// Whether the change has reached the drive's cache.
+    in_drive_cache: bool,
+    kind: ChangeKind,
 }
 
-/// A file's bytes.
+/// The contents of a file.
 #[derive(Clone, Default)]
 pub(crate) struct Content {
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
     changes: Vec<Change>,
-    /// Bytes of space that it has whatever its length is, and as much of it as is durable.
-    kept: usize,
-    kept_durable: usize,
-    /// The change that made a sector durable last, for those that older changes could still spoil.
+    /// The bytes reserved regardless of the file length. `reserved_durable` is the part that survives a power
+    /// cut.
+    reserved: usize,
+    reserved_durable: usize,
+    /// The sequence number of the newest durable change to each sector, tracked while older changes are still
+    /// pending.
     newest: BTreeMap<usize, u64>,
-    /// The same for the length.
+    /// The sequence number of the newest durable length change.
     newest_length: u64,
-    /// Blocks that what is written through the page cache does not reach any more, until the file is cut before them.
+    /// Blocks that buffered writes can no longer make durable, until the file is truncated below them.
     lost: BTreeSet<usize>,
-    /// Up to where the disk was given bytes, be they zeros.
-    filled: usize,
-    /// The last write went past the page cache.
+    /// The end of the range that has been written to the disk, even if only with zeros.
+    written_end: usize,
+    /// Whether the last write was direct.
     pub(crate) direct: bool,
 }
 
-/// How much of what is not durable a power cut takes.
+/// Which unsynced changes a power cut loses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Loss {
-    /// Everything.
+    /// All changes are lost.
     All,
-    /// Nothing.
+    /// No change is lost.
     Nothing,
-    /// Each change as a whole, by a coin.
+    /// Each change is lost as a whole with probability 1/2.
     Changes,
-    /// Each sector of each change, by a coin that favours keeping (true) or losing.
+    /// Each sector of each change is lost independently. Most sectors survive if `keep` is `true`, and most
+    /// are lost otherwise.
     Sectors { keep: bool },
-    /// What came after a moment.
+    /// All changes after a random point are lost.
     Suffix,
 }
 
 impl Content {
     pub(crate) fn len(&self) -> usize {
-        self.seen.len()
+        self.visible.len()
     }
 
-    /// Bytes of the disk that are its own.
+    /// Returns the disk space allocated to the file in bytes.
     pub(crate) fn space(&self) -> usize {
-        self.seen.len().max(self.kept)
+        self.visible.len().max(self.reserved)
     }
 
-    pub(crate) fn keep_space(&mut self, up_to: usize) {
-        self.kept = self.kept.max(up_to);
+    pub(crate) fn reserve_space(&mut self, up_to: usize) {
+        self.reserved = self.reserved.max(up_to);
     }
 
-    /// As when the length is set, to whatever it is.
-    pub(crate) fn give_space_back(&mut self) {
-        (self.kept, self.kept_durable) = (0, 0);
+    /// Releases the reserved space, as any change of the length does.
+    pub(crate) fn release_reserved(&mut self) {
+        (self.reserved, self.reserved_durable) = (0, 0);
     }
 
     pub(crate) fn has_changes(&self) -> bool {
         !self.changes.is_empty()
     }
 
-    /// Whether a power cut may take bytes that were written.
+    /// Returns `true` if a power cut could lose written data.
     pub(crate) fn has_unsynced_bytes(&self) -> bool {
-        self.changes.iter().any(|change| matches!(change.kind, Kind::Bytes { .. }))
+        self.changes.iter().any(|change| matches!(change.kind, ChangeKind::Bytes { .. }))
     }
 
-    /// Whether a sync that began at a moment has something to write.
-    pub(crate) fn is_dirty(&self, moment: u64) -> bool {
-        self.changes.iter().any(|change| !change.doomed && !change.written && change.sequence <= moment)
+    /// Returns `true` if a sync covering the changes up to `up_to` has anything to write.
+    pub(crate) fn is_dirty(&self, up_to: u64) -> bool {
+        self.changes
+            .iter()
+            .any(|change| !change.dropped && !change.in_drive_cache && change.sequence <= up_to)
     }
 
-    /// Brings what had been written up to a moment to the drive's cache.
+    /// Moves the changes up to sequence number `up_to` into the drive's cache.
     pub(crate) fn write_out(&mut self, up_to: u64) {
         for change in self.changes.iter_mut().filter(|change| change.sequence <= up_to) {
-            change.written |= !change.doomed;
+            change.in_drive_cache |= !change.dropped;
         }
     }
 
-    /// What a reader sees at a position.
+    /// Returns up to `count` visible bytes at `position`.
     pub(crate) fn read(&self, position: usize, count: usize) -> &[u8] {
-        let start = position.min(self.seen.len());
-        &self.seen[start..(start + count).min(self.seen.len())]
+        let start = position.min(self.visible.len());
+        &self.visible[start..(start + count).min(self.visible.len())]
     }
 
     pub(crate) fn write(&mut self, sequence: u64, position: usize, bytes: &[u8]) {
         let end = position + bytes.len();
-        if end > self.seen.len() {
+        if end > self.visible.len() {
             self.set_length(sequence, end);
-        } else if end > self.durable.len() && self.has_doomed_length() {
-            // What is written there again brings the length along, as in ext4 and XFS.
-            let kind = Kind::Length(self.seen.len());
-            self.changes.push(Change { sequence, doomed: false, written: false, kind });
+        } else if end > self.durable.len() && self.has_dropped_length() {
+            // As in ext4 and XFS, rewriting the range also dirties the length again.
+            let kind = ChangeKind::Length(self.visible.len());
+            self.changes.push(Change { sequence, dropped: false, in_drive_cache: false, kind });
         }
-        self.seen[position..end].copy_from_slice(bytes);
-        let kind = Kind::Bytes { position, bytes: bytes.into() };
-        self.changes.push(Change { sequence, doomed: false, written: false, kind });
+        self.visible[position..end].copy_from_slice(bytes);
+        let kind = ChangeKind::Bytes { position, bytes: bytes.into() };
+        self.changes.push(Change { sequence, dropped: false, in_drive_cache: false, kind });
     }
 
-    fn has_doomed_length(&self) -> bool {
-        self.changes.iter().any(|change| change.doomed && matches!(change.kind, Kind::Length(_)))
+    fn has_dropped_length(&self) -> bool {
+        self.changes.iter().any(|change| change.dropped && matches!(change.kind, ChangeKind::Length(_)))
     }
 
     pub(crate) fn set_length(&mut self, sequence: u64, length: usize) {
-        self.seen.resize(length, 0);
+        self.visible.resize(length, 0);
         self.lost.retain(|block| block * BLOCK < length);
-        self.filled = self.filled.min(length);
-        self.changes.push(Change { sequence, doomed: false, written: false, kind: Kind::Length(length) });
+        self.written_end = self.written_end.min(length);
+        self.changes.push(Change {
+            sequence,
+            dropped: false,
+            in_drive_cache: false,
+            kind: ChangeKind::Length(length),
+        });
     }
 
-    /// Makes durable what had been written up to a moment.
+    /// Makes the changes up to sequence number `up_to` durable.
     pub(crate) fn persist(&mut self, up_to: u64) {
-        self.persist_where(|change| !change.doomed && change.sequence <= up_to);
-        self.kept_durable = self.kept;
+        self.persist_where(|change| !change.dropped && change.sequence <= up_to);
+        self.reserved_durable = self.reserved;
     }
 
-    /// Makes one write durable, and the length that it gave.
+    /// Makes one write durable, including the length change that it caused.
     pub(crate) fn persist_one(&mut self, sequence: u64) {
         self.persist_where(|change| change.sequence == sequence);
     }
 
     fn persist_where(&mut self, covered: impl Fn(&Change) -> bool) {
-        let mut left = Vec::new();
+        let mut pending = Vec::new();
         for change in std::mem::take(&mut self.changes) {
             if !covered(&change) {
-                left.push(change);
+                pending.push(change);
                 continue;
             }
-            if let Kind::Bytes { position, bytes } = &change.kind {
-                self.filled = self.filled.max(position + bytes.len()).min(self.seen.len());
+            if let ChangeKind::Bytes { position, bytes } = &change.kind {
+                self.written_end = self.written_end.max(position + bytes.len()).min(self.visible.len());
             }
-            // A newer write that was made durable by itself stays: the drive's cache holds the newest only.
+            // Do not overwrite a newer write that is already durable. The drive's cache holds only the newest
+            // data.
             let (newest, lost) = (&self.newest, &self.lost);
             let newer = |at: usize| {
                 newest.get(&(at / SECTOR)).is_none_or(|last| *last < change.sequence)
                     && !lost.contains(&(at / BLOCK))
             };
             match &change.kind {
-                Kind::Length(_) if change.sequence < self.newest_length => {}
+                ChangeKind::Length(_) if change.sequence < self.newest_length => {}
                 kind => apply(&mut self.durable, kind, newer),
             }
             match &change.kind {
-                // Without older changes there is nothing to remember.
-                _ if left.is_empty() => {}
-                Kind::Length(_) => self.newest_length = self.newest_length.max(change.sequence),
-                Kind::Bytes { position, bytes } => {
+                // The sequence number matters only while older changes are pending.
+                _ if pending.is_empty() => {}
+                ChangeKind::Length(_) => self.newest_length = self.newest_length.max(change.sequence),
+                ChangeKind::Bytes { position, bytes } => {
                     let sectors = position / SECTOR..(position + bytes.len()).div_ceil(SECTOR);
                     for sector in sectors {
                         let newest = self.newest.entry(sector).or_default();
@@ -186,44 +200,46 @@ impl Content {
                 }
             }
         }
-        self.changes = left;
+        self.changes = pending;
         if self.changes.is_empty() {
             self.newest.clear();
         }
     }
 
-    /// A sync that covered what had been written up to a moment has failed.
-    pub(crate) fn doom(&mut self, up_to: u64) {
+    /// Drops the changes up to sequence number `up_to` after a failed sync, except those in the drive's
+    /// cache.
+    pub(crate) fn fail_sync(&mut self, up_to: u64) {
         for change in &mut self.changes {
-            change.doomed |= !change.written && change.sequence <= up_to;
+            change.dropped |= !change.in_drive_cache && change.sequence <= up_to;
         }
     }
 
-    /// The blocks that such a sync was the first to write stay lost.
+    /// Marks the blocks that the failed sync would have written for the first time as lost.
     pub(crate) fn lose_new_blocks(&mut self) {
-        for change in self.changes.iter().filter(|change| change.doomed) {
-            let Kind::Bytes { position, bytes } = &change.kind else { continue };
-            for block in position / BLOCK..(position + bytes.len()).min(self.seen.len()).div_ceil(BLOCK) {
+        for change in self.changes.iter().filter(|change| change.dropped) {
+            let ChangeKind::Bytes { position, bytes } = &change.kind else { continue };
+            for block in position / BLOCK..(position + bytes.len()).min(self.visible.len()).div_ceil(BLOCK) {
                 let start = (block * BLOCK).min(self.durable.len());
                 let end = (start + BLOCK).min(self.durable.len());
-                if block * BLOCK >= self.filled && self.durable[start..end].iter().all(|byte| *byte == 0) {
+                if block * BLOCK >= self.written_end && self.durable[start..end].iter().all(|byte| *byte == 0)
+                {
                     self.lost.insert(block);
                 }
             }
         }
     }
 
-    /// Written past the page cache, which reaches every block.
-    pub(crate) fn find_blocks(&mut self, position: usize, length: usize) {
+    /// Restores the lost blocks in a range after a direct write, which always reaches the disk.
+    pub(crate) fn restore_blocks(&mut self, position: usize, length: usize) {
         if !self.lost.is_empty() {
             let blocks = position / BLOCK..(position + length).div_ceil(BLOCK);
             self.lost.retain(|block| !blocks.contains(block));
         }
     }
 
-    /// The power is cut: what is left is what is durable, and of the rest what chance says.
-    pub(crate) fn cut(&mut self, loss: Loss, random: &Random) {
-        self.kept = self.kept_durable;
+    /// Simulates a power cut. The durable data survives, along with the pending changes that `possible_loss` selects.
+    pub(crate) fn power_cut(&mut self, loss: Loss, random: &Random) {
+        self.reserved = self.reserved_durable;
         self.lost.clear();
         if self.changes.is_empty() {
             return;
@@ -232,7 +248,7 @@ impl Content {
         let survivors = if loss == Loss::Suffix { random.below(changes.len() as u64 + 1) } else { 0 };
         let mut length = self.durable.len();
         for (index, change) in changes.iter().enumerate() {
-            let whole = match loss {
+            let survives = match loss {
                 Loss::All => false,
                 Loss::Nothing => true,
                 Loss::Suffix => (index as u64) < survivors,
@@ -240,37 +256,39 @@ impl Content {
             };
             let newer = |at: usize| newest.get(&(at / SECTOR)).is_none_or(|last| *last < change.sequence);
             match (&change.kind, loss) {
-                (Kind::Length(new), _) if whole && change.sequence > self.newest_length => length = *new,
-                (Kind::Length(_), _) => {}
+                (ChangeKind::Length(new), _) if survives && change.sequence > self.newest_length => {
+                    length = *new
+                }
+                (ChangeKind::Length(_), _) => {}
                 (kind, Loss::Sectors { keep }) => {
                     apply(&mut self.durable, kind, |at| random.one_in(8) != keep && newer(at));
                 }
-                (kind, _) if whole => apply(&mut self.durable, kind, newer),
+                (kind, _) if survives => apply(&mut self.durable, kind, newer),
                 _ => {}
             }
         }
         self.durable.resize(length, 0);
-        self.seen = self.durable.clone();
+        self.visible = self.durable.clone();
     }
 }
 
-/// Applies a change, or the sectors of it that are chosen by their position in the file. Bytes behind the end are kept: a
-/// length that comes later decides about them.
-fn apply(target: &mut Vec<u8>, kind: &Kind, mut chosen: impl FnMut(usize) -> bool) {
+/// Applies a change to `target`, limited to the sectors whose position `chosen` accepts. Bytes past the end
+/// are kept, and a later length change decides whether they remain.
+fn apply(target: &mut Vec<u8>, kind: &ChangeKind, mut chosen: impl FnMut(usize) -> bool) {
     match kind {
-        Kind::Length(length) => target.resize(*length, 0),
-        Kind::Bytes { position, bytes } => {
+        ChangeKind::Length(length) => target.resize(*length, 0),
+        ChangeKind::Bytes { position, bytes } => {
             let end = position + bytes.len();
             if target.len() < end {
                 target.resize(end, 0);
             }
-            let mut at = *position;
-            while at < end {
-                let next = (at / SECTOR * SECTOR + SECTOR).min(end);
-                if chosen(at) {
-                    target[at..next].copy_from_slice(&bytes[at - position..next - position]);
+            let mut cursor = *position;
+            while cursor < end {
+                let next = (cursor / SECTOR * SECTOR + SECTOR).min(end);
+                if chosen(cursor) {
+                    target[cursor..next].copy_from_slice(&bytes[cursor - position..next - position]);
                 }
-                at = next;
+                cursor = next;
             }
         }
     }
@@ -281,23 +299,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_sync_covered_survives_the_worst_cut() {
+    fn only_synced_data_survives_worst_case_power_cut() {
         let random = Random::new(1, "test");
         let mut content = Content::default();
         content.write(1, 0, &[1; 1024]);
         content.persist(1);
         content.write(2, 512, &[2; 1024]);
         assert_eq!(content.read(0, 4096)[512..1536], [2; 1024]);
-        content.cut(Loss::All, &random);
+        content.power_cut(Loss::All, &random);
         assert_eq!(content.read(0, 4096), [1; 1024]);
         content.write(3, 0, &[3; 512]);
         content.persist(2);
-        content.cut(Loss::All, &random);
-        assert_eq!(content.read(0, 4096), [1; 1024], "the sync began before that write");
+        content.power_cut(Loss::All, &random);
+        assert_eq!(content.read(0, 4096), [1; 1024], "the sync started before that write");
     }
 
     #[test]
-    fn length_and_bytes_are_lost_apart_and_sectors_tear() {
+    fn length_and_data_are_lost_independently_and_sectors_tear() {
         let mut zeros = false;
         let mut torn = false;
         let mut short = false;
@@ -305,102 +323,102 @@ mod tests {
             let random = Random::new(seed, "test");
             let mut content = Content::default();
             content.write(1, 0, &[7; 4096]);
-            content.cut(Loss::Sectors { keep: true }, &random);
+            content.power_cut(Loss::Sectors { keep: true }, &random);
             let bytes = content.read(0, 8192);
             assert!(bytes.chunks(SECTOR).all(|sector| sector == [0; SECTOR] || sector == [7; SECTOR]));
             short |= bytes.is_empty();
             torn |= bytes.contains(&7) && bytes.contains(&0);
             let mut content = Content::default();
             content.write(1, 0, &[7; 4096]);
-            content.cut(Loss::Changes, &random);
+            content.power_cut(Loss::Changes, &random);
             zeros |= content.read(0, 4096) == [0; 4096];
         }
         assert!(zeros && torn && short);
     }
 
     #[test]
-    fn what_is_durable_is_not_spoilt_by_an_older_change() {
+    fn older_change_does_not_overwrite_durable_data() {
         for seed in 0..50 {
             let mut content = Content::default();
             content.write(1, 0, &[1; 1024]);
-            content.doom(1);
+            content.fail_sync(1);
             content.write(2, 0, &[2; 512]);
             content.persist(2);
             content.write(3, 512, &[3; 512]);
             content.write(4, 512, &[4; 512]);
             content.persist_one(4);
-            content.cut(Loss::Nothing, &Random::new(seed, "test"));
+            content.power_cut(Loss::Nothing, &Random::new(seed, "test"));
             assert_eq!(content.read(0, 4096), [[2; 512], [4; 512]].concat());
         }
     }
 
     #[test]
-    fn a_sync_does_not_bring_back_what_a_durable_write_has_overwritten() {
+    fn sync_does_not_restore_overwritten_data() {
         let mut content = Content::default();
         content.write(1, 0, &[1; 1024]);
         content.write(2, 0, &[2; 512]);
         content.persist_one(2);
         content.persist(2);
-        content.cut(Loss::All, &Random::new(1, "test"));
+        content.power_cut(Loss::All, &Random::new(1, "test"));
         assert_eq!(content.read(0, 4096), [[2; 512], [1; 512]].concat());
     }
 
     #[test]
-    fn a_new_block_whose_first_sync_failed_is_lost_until_the_file_is_cut() {
+    fn block_with_failed_first_sync_is_lost_until_truncation() {
         let random = Random::new(1, "test");
-        let after = |change: &dyn Fn(&mut Content)| {
+        let survives_after = |change: &dyn Fn(&mut Content)| {
             let mut content = Content::default();
             content.write(1, 0, &[1; BLOCK]);
             content.persist(1);
             content.write(2, 0, &[2; 2 * BLOCK]);
-            content.doom(2);
+            content.fail_sync(2);
             content.lose_new_blocks();
             change(&mut content);
             content.write(4, 0, &[4; 2 * BLOCK]);
             content.persist(4);
             assert_eq!(content.read(0, 2 * BLOCK), [4; 2 * BLOCK]);
-            content.cut(Loss::All, &random);
+            content.power_cut(Loss::All, &random);
             let durable = content.read(0, 2 * BLOCK);
-            assert_eq!(durable[..BLOCK], [4; BLOCK], "it had been written before");
+            assert_eq!(durable[..BLOCK], [4; BLOCK], "a previously written block is not lost");
             durable[BLOCK..] == [4; BLOCK]
         };
-        assert!(!after(&|_| {}));
-        assert!(after(&|content| content.set_length(3, 0)));
-        assert!(after(&|content| content.find_blocks(BLOCK, 1)));
+        assert!(!survives_after(&|_| {}));
+        assert!(survives_after(&|content| content.set_length(3, 0)));
+        assert!(survives_after(&|content| content.restore_blocks(BLOCK, 1)));
     }
 
     #[test]
-    fn what_a_failed_sync_covered_is_not_made_durable_by_the_next() {
+    fn next_sync_skips_data_of_failed_sync() {
         let mut content = Content::default();
         content.write(1, 0, &[1; 512]);
-        content.doom(1);
+        content.fail_sync(1);
         content.write(2, 512, &[2; 512]);
         content.persist(2);
-        content.cut(Loss::All, &Random::new(1, "test"));
+        content.power_cut(Loss::All, &Random::new(1, "test"));
         assert_eq!(content.read(0, 1024)[..512], [0; 512]);
         assert_eq!(content.read(0, 1024)[512..], [2; 512]);
     }
 
     #[test]
-    fn what_is_written_again_after_a_failed_sync_is_there_with_its_length() {
+    fn rewrite_after_failed_sync_persists_data_and_length() {
         let mut content = Content::default();
         content.write(1, 0, &[1; 1024]);
-        content.doom(1);
+        content.fail_sync(1);
         content.write(2, 0, &[1; 1024]);
         content.persist(2);
-        content.cut(Loss::All, &Random::new(1, "test"));
+        content.power_cut(Loss::All, &Random::new(1, "test"));
         assert_eq!(content.read(0, 4096), [1; 1024]);
     }
 
     #[test]
-    fn what_is_in_the_cache_of_the_drive_is_not_lost_by_a_later_sync_that_fails() {
+    fn failed_sync_does_not_drop_data_in_drive_cache() {
         let mut content = Content::default();
         content.write(1, 0, &[1; 512]);
         content.write_out(1);
         assert!(!content.is_dirty(1));
-        content.doom(1);
+        content.fail_sync(1);
         content.persist(1);
-        content.cut(Loss::All, &Random::new(1, "test"));
+        content.power_cut(Loss::All, &Random::new(1, "test"));
         assert_eq!(content.read(0, 1024), [1; 512]);
     }
 }

@@ -1,44 +1,44 @@
-//! Operations that a simulated disk fails on demand.
+//! Fault injection rules for the simulated disk.
 
 use std::io;
 
 use super::DiskStats;
 
-/// What to fail.
+/// The kind of operation that a [`Fault`] applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum On {
+pub enum FaultOp {
     /// Reading a file.
     Read,
-    /// Writing one.
+    /// Writing to a file.
     Write,
-    /// fdatasync, fsync, and the sync of a write that syncs itself.
+    /// `fdatasync`, `fsync`, and the sync of an `RWF_DSYNC` write.
     Sync,
-    /// Opening.
+    /// Opening a file.
     Open,
-    /// Reserving space.
+    /// Preallocating disk space.
     Allocate,
-    /// Renaming, by the old name.
+    /// Renaming, matched by the source path.
     Rename,
-    /// Removing.
+    /// Removing a file or directory.
     Unlink,
 }
 
-/// A rule by which operations fail.
+/// A rule that makes matching disk operations fail.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// The operation.
-    pub on: On,
-    /// Part of the path that the operation must be about.
+    /// The kind of operation to fail.
+    pub on: FaultOp,
+    /// A substring that the operation's path must contain.
     pub path: String,
-    /// The error (`errno`).
+    /// The `errno` to fail with.
     pub errno: i32,
-    /// Matching operations that still succeed first.
+    /// The number of matching operations that succeed before the first failure.
     pub after: u64,
-    /// Operations that fail then.
+    /// The number of operations to fail.
     pub times: u64,
 }
 
-/// The rules of a disk.
+/// The fault rules of one disk.
 #[derive(Clone, Default)]
 pub(crate) struct Faults {
     rules: Vec<Fault>,
@@ -53,9 +53,9 @@ impl Faults {
         self.rules.clear();
     }
 
-    pub(crate) fn check(&mut self, on: On, path: &str, stats: &mut DiskStats) -> io::Result<()> {
+    pub(crate) fn check(&mut self, operation: FaultOp, path: &str, stats: &mut DiskStats) -> io::Result<()> {
         for rule in &mut self.rules {
-            if rule.on != on || !path.contains(&rule.path) || rule.times == 0 {
+            if rule.on != operation || !path.contains(&rule.path) || rule.times == 0 {
                 continue;
             }
             if rule.after > 0 {

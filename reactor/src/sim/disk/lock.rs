@@ -1,33 +1,36 @@
-//! Locks of files on a simulated disk: held once on a machine, and gone when it stops, but not before the writes of its
-//! processes have come to the disk.
+//! Exclusive file locks on a simulated disk.
+//!
+//! A lock is released when its process stops, but cannot be acquired again until that process's in-flight
+//! writes have reached the disk.
 
 use std::io;
 use std::path::Path;
 
-use super::folder::Node;
-use crate::planted::{Planted, planted};
+use super::dir::InodeId;
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::sim::world::World;
 use crate::sim::{clock, current_disk, machine};
 
-/// A lock that is held.
+/// A held file lock, released on drop.
 #[derive(Debug)]
 pub(crate) struct Lock {
     machine: u32,
     boot: u32,
-    node: Node,
+    node: InodeId,
 }
 
-/// Locks a file, which is made if it is missing. `Some(Ok(None))`: somebody has it. `None`: there is no simulation.
-pub(crate) fn take(path: &Path) -> Option<io::Result<Option<Lock>>> {
+/// Locks a file, creating it if necessary. Returns `Some(Ok(None))` if it is already locked, and `None`
+/// outside a simulation.
+pub(crate) fn acquire(path: &Path) -> Option<io::Result<Option<Lock>>> {
     let disk = current_disk()?;
     let mut inner = disk.borrow_mut();
     let opened = inner.open(path, libc::O_CREAT | libc::O_RDWR).and_then(|handle| {
         inner.close(handle);
         inner.node(path)
     });
-    if let Some(at_ns) = inner.lands_by().filter(|_| !planted(Planted::LateWrites)) {
+    if let Some(at_ns) = inner.last_late_write_ns().filter(|_| !is_injected(InjectedBug::LateWrites)) {
         clock::set(at_ns.max(World::now_ns()));
-        inner.land_until(at_ns);
+        inner.apply_late_writes(at_ns);
     }
     Some(opened.map(|node| {
         let (machine, boot) = (disk.0.id, disk.0.boot.get());
@@ -35,7 +38,7 @@ pub(crate) fn take(path: &Path) -> Option<io::Result<Option<Lock>>> {
     }))
 }
 
-/// Whether a file is locked; `None` without a simulation.
+/// Returns whether a file is locked, or `None` outside a simulation.
 pub(crate) fn is_held(path: &Path) -> Option<bool> {
     let disk = current_disk()?;
     let inner = disk.borrow();
@@ -44,7 +47,7 @@ pub(crate) fn is_held(path: &Path) -> Option<bool> {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // The locks of an earlier start are gone already.
+        // Locks from before the machine's last restart are already released.
         if let Some(machine) = machine(self.machine).filter(|machine| machine.boot.get() == self.boot) {
             machine.disk.borrow_mut().locks.remove(&self.node);
         }

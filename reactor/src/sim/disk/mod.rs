@@ -1,18 +1,19 @@
-//! A simulated disk with its file system.
+//! A simulated disk and its file system.
 //!
-//! Data, lengths, names and removals become durable only by their own sync: a file's by syncing the file, a name's by syncing
-//! its folder. A power cut takes of the rest what chance says. More than any real disk loses, and never less than one may.
-//! A write past the page cache is seen by readers at once and is as volatile as any other until it is synced.
+//! File data and lengths become durable only when the file is synced, and directory entries only when the
+//! directory is synced. A power cut loses a random subset of everything else. The model is deliberately
+//! pessimistic: it can lose anything that a real disk is allowed to lose. Direct writes are visible
+//! immediately, but are just as volatile until they are synced.
 //!
-//! A sync of the whole file system brings all files' data, and all names, no further than to the drive's cache, as XFS may: the
-//! next sync of any file that begins after it makes them durable.
+//! As on XFS, a file system sync moves data and directory entries only as far as the drive's cache. The next
+//! file sync that starts after it makes them durable.
 
 pub(crate) mod content;
+pub(crate) mod dir;
+mod errseq;
 pub(crate) mod faults;
-pub(crate) mod folder;
 mod late;
 pub(crate) mod lock;
-mod reported;
 mod space;
 
 use std::cell::RefCell;
@@ -23,80 +24,81 @@ use std::path::{Component, Path};
 use std::rc::Rc;
 
 use super::random::Random;
-use crate::file::Allocated;
+use crate::file::AllocateMode;
 use crate::fs::DirEntry;
 use content::{Content, Loss};
+use dir::{Dir, InodeId};
+use errseq::{ErrorCursor, WritebackErrors};
 use faults::Faults;
-use folder::{Folder, Node};
-use reported::{Failures, Reported};
 
-pub use faults::{Fault, On};
+pub use faults::{Fault, FaultOp};
 
-/// Unit of allocation, in bytes.
+/// The allocation unit in bytes.
 const BLOCK: u64 = 4096;
-const ROOT: Node = 1;
+const ROOT: InodeId = 1;
 
 #[derive(Clone)]
 enum Inode {
     File(Content),
-    Folder(Folder),
+    Dir(Dir),
 }
 
 #[derive(Clone)]
-struct Open {
-    node: Node,
+struct OpenHandle {
+    node: InodeId,
     count: u32,
     direct: bool,
     path: Rc<str>,
-    /// Failures of the file, and of the file system.
-    reported: (Reported, Reported),
+    /// The writeback errors already reported through this handle, for the file and for the file system.
+    reported: (ErrorCursor, ErrorCursor),
 }
 
-/// What happened to a disk, counted.
+/// The operation counters of a simulated disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskStats {
-    /// Finished syncs of files, by fdatasync, fsync or a write that syncs itself.
+    /// Completed file syncs, by `fdatasync`, `fsync` or `RWF_DSYNC`.
     pub syncs: u64,
-    /// Finished syncs of the whole file system.
-    pub syncs_of_all: u64,
-    /// Written bytes.
+    /// Completed file system syncs.
+    pub file_system_syncs: u64,
+    /// Total bytes written.
     pub written_bytes: u64,
-    /// Read bytes.
+    /// Total bytes read.
     pub read_bytes: u64,
-    /// Operations that a fault has failed.
+    /// Operations failed by a fault rule.
     pub failed: u64,
-    /// Operations refused because the disk was full.
+    /// Operations rejected because the disk was full.
     pub no_space: u64,
 }
 
 /// The disk of one machine.
 #[derive(Clone)]
 pub(crate) struct Disk {
-    inodes: BTreeMap<Node, Inode>,
-    next_node: Node,
-    open: BTreeMap<u32, Open>,
+    inodes: BTreeMap<InodeId, Inode>,
+    next_node: InodeId,
+    open: BTreeMap<u32, OpenHandle>,
     next_open: u32,
-    /// Files that are locked.
-    locks: BTreeSet<Node>,
-    /// Writes of killed processes, by when they come.
-    late: Vec<late::Late>,
-    /// Of all changes, in their order.
+    /// The locked files.
+    locks: BTreeSet<InodeId>,
+    /// In-flight writes of killed processes, in order of completion time.
+    late: Vec<late::LateWrite>,
+    /// The sequence number of the latest change.
     sequence: u64,
     capacity: u64,
-    /// Files and folders that there may be.
+    /// The maximum number of files and directories.
     pub(crate) files_max: u64,
-    /// Somebody else takes every free block the moment that it is free.
-    pub(crate) neighbour: bool,
-    /// A block that a failed sync was the first to write stays lost, whatever is written there later.
+    /// Whether a noisy neighbor consumes every block as soon as it is freed.
+    pub(crate) noisy_neighbor: bool,
+    /// Whether a block stays lost after its first sync failed, regardless of later writes.
     pub(crate) loses_new_blocks: bool,
     fua: Option<bool>,
-    /// Unit of writes past the page cache. Power cuts tear in smaller ones.
+    /// The alignment that direct writes require. A power cut may tear writes in smaller units.
     pub(crate) sector: u64,
-    /// Syncs of everything that were not followed by a flush of the drive's cache: when each ended, and what it covers.
+    /// File system syncs that no cache flush has followed yet, as the sequence number at completion and the
+    /// last one covered.
     in_cache: Vec<(u64, u64)>,
-    /// Of what lay in the page cache of any file, and of each.
-    failures: Failures,
-    failures_of: BTreeMap<Node, Failures>,
+    /// The writeback errors of the whole file system. `failures_by_inode` has those of each file.
+    failures: WritebackErrors,
+    failures_by_inode: BTreeMap<InodeId, WritebackErrors>,
     pub(crate) faults: Faults,
     pub(crate) stats: DiskStats,
 }
@@ -108,7 +110,7 @@ fn errno(code: i32) -> io::Error {
 impl Disk {
     pub(crate) fn new(capacity: u64, fua: Option<bool>) -> Self {
         Self {
-            inodes: BTreeMap::from([(ROOT, Inode::Folder(Folder::default()))]),
+            inodes: BTreeMap::from([(ROOT, Inode::Dir(Dir::default()))]),
             next_node: ROOT + 1,
             open: BTreeMap::new(),
             next_open: 1,
@@ -117,19 +119,19 @@ impl Disk {
             sequence: 0,
             capacity,
             files_max: u64::MAX,
-            neighbour: false,
+            noisy_neighbor: false,
             loses_new_blocks: false,
             fua,
             sector: content::SECTOR as u64,
             in_cache: Vec::new(),
-            failures: Failures::default(),
-            failures_of: BTreeMap::new(),
+            failures: WritebackErrors::default(),
+            failures_by_inode: BTreeMap::new(),
             faults: Faults::default(),
             stats: DiskStats::default(),
         }
     }
 
-    /// A new disk of the same make.
+    /// Returns an empty disk with the same properties.
     pub(crate) fn empty_like(&self) -> Self {
         let (sector, loses_new_blocks) = (self.sector, self.loses_new_blocks);
         Self { loses_new_blocks, sector, ..Self::new(self.capacity, self.fua) }
@@ -140,28 +142,29 @@ impl Disk {
         self.sequence
     }
 
-    /// The last change so far: what a sync that begins now will cover.
-    pub(crate) fn now(&self) -> u64 {
+    /// Returns the sequence number of the latest change, which is the last one that a sync starting now
+    /// covers.
+    pub(crate) fn last_sequence(&self) -> u64 {
         self.sequence
     }
 
-    fn folder(&self, node: Node) -> io::Result<&Folder> {
+    fn dir(&self, node: InodeId) -> io::Result<&Dir> {
         match self.inodes.get(&node) {
-            Some(Inode::Folder(folder)) => Ok(folder),
+            Some(Inode::Dir(dir)) => Ok(dir),
             Some(Inode::File(_)) => Err(errno(libc::ENOTDIR)),
             None => Err(errno(libc::ENOENT)),
         }
     }
 
-    fn folder_mut(&mut self, node: Node) -> io::Result<&mut Folder> {
+    fn dir_mut(&mut self, node: InodeId) -> io::Result<&mut Dir> {
         match self.inodes.get_mut(&node) {
-            Some(Inode::Folder(folder)) => Ok(folder),
+            Some(Inode::Dir(dir)) => Ok(dir),
             Some(Inode::File(_)) => Err(errno(libc::ENOTDIR)),
             None => Err(errno(libc::ENOENT)),
         }
     }
 
-    fn file(&self, handle: u32) -> io::Result<(&Open, &Content)> {
+    fn file(&self, handle: u32) -> io::Result<(&OpenHandle, &Content)> {
         let open = self.open.get(&handle).ok_or_else(|| errno(libc::EBADF))?;
         match self.inodes.get(&open.node) {
             Some(Inode::File(content)) => Ok((open, content)),
@@ -177,41 +180,41 @@ impl Disk {
         }
     }
 
-    /// The folder that holds a path's last name, and that name.
-    fn parent(&self, path: &Path) -> io::Result<(Node, String)> {
-        let mut names = names(path);
+    /// Returns the parent directory of `path` and its last component.
+    fn parent(&self, path: &Path) -> io::Result<(InodeId, String)> {
+        let mut names = path_components(path);
         let last = names.pop().ok_or_else(|| errno(libc::EBUSY))?;
         let mut node = ROOT;
         for name in names {
-            node = self.folder(node)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
+            node = self.dir(node)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
         }
-        self.folder(node)?;
+        self.dir(node)?;
         Ok((node, last))
     }
 
-    /// The file or folder that a path names.
-    pub(crate) fn node(&self, path: &Path) -> io::Result<Node> {
+    /// Resolves `path` to an inode number.
+    pub(crate) fn node(&self, path: &Path) -> io::Result<InodeId> {
         let mut node = ROOT;
-        for name in names(path) {
-            node = self.folder(node)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
+        for name in path_components(path) {
+            node = self.dir(node)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
         }
         Ok(node)
     }
 
     pub(crate) fn open(&mut self, path: &Path, flags: i32) -> io::Result<u32> {
-        self.faults.check(On::Open, &path.to_string_lossy(), &mut self.stats)?;
+        self.faults.check(FaultOp::Open, &path.to_string_lossy(), &mut self.stats)?;
         let node = match self.node(path) {
             Ok(_) if flags & (libc::O_CREAT | libc::O_EXCL) == libc::O_CREAT | libc::O_EXCL => {
                 return Err(errno(libc::EEXIST));
             }
             Ok(node) => node,
             Err(error) if error.kind() == io::ErrorKind::NotFound && flags & libc::O_CREAT != 0 => {
-                let (folder, name) = self.parent(path)?;
-                self.need_inode()?;
+                let (dir, name) = self.parent(path)?;
+                self.check_free_inode()?;
                 let (node, sequence) = (self.next_node, self.tick());
                 self.next_node += 1;
                 self.inodes.insert(node, Inode::File(Content::default()));
-                self.folder_mut(folder)?.put(sequence, &name, node);
+                self.dir_mut(dir)?.put(sequence, &name, node);
                 node
             }
             Err(error) => return Err(error),
@@ -219,17 +222,19 @@ impl Disk {
         if flags & libc::O_TRUNC != 0 {
             let sequence = self.tick();
             if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
-                content.give_space_back();
+                content.release_reserved();
                 content.set_length(sequence, 0);
             }
         }
         let handle = self.next_open;
         self.next_open += 1;
         let direct = flags & libc::O_DIRECT != 0;
-        let of_file = self.failures_of.get(&node).map(Failures::reported).unwrap_or_default();
-        let reported = (of_file, self.failures.reported());
-        self.open
-            .insert(handle, Open { node, count: 1, direct, path: path.to_string_lossy().into(), reported });
+        let file_errors = self.failures_by_inode.get(&node).map(WritebackErrors::sample).unwrap_or_default();
+        let reported = (file_errors, self.failures.sample());
+        self.open.insert(
+            handle,
+            OpenHandle { node, count: 1, direct, path: path.to_string_lossy().into(), reported },
+        );
         Ok(handle)
     }
 
@@ -248,9 +253,9 @@ impl Disk {
 
     pub(crate) fn read(&mut self, handle: u32, position: u64, count: usize) -> io::Result<Vec<u8>> {
         let path = self.path_of(handle);
-        self.faults.check(On::Read, &path, &mut self.stats)?;
+        self.faults.check(FaultOp::Read, &path, &mut self.stats)?;
         let (open, content) = self.file(handle)?;
-        // Direct reads of the ring's kind are in blocks; the memory's alignment is checked by real disks in other tests.
+        // Check only the position and length. Tests on real disks cover the alignment of the memory.
         if open.direct && !(position.is_multiple_of(512) && count.is_multiple_of(512)) {
             return Err(errno(libc::EINVAL));
         }
@@ -259,7 +264,8 @@ impl Disk {
         Ok(bytes)
     }
 
-    /// Writes; returns the number of the change. Past the page cache only whole sectors, in memory as on the disk.
+    /// Writes `bytes` and returns the sequence number of the change. Direct writes must be sector-aligned in
+    /// memory and on disk.
     pub(crate) fn write(
         &mut self,
         handle: u32,
@@ -275,8 +281,8 @@ impl Disk {
         if position > i64::MAX as u64 / 2 {
             return Err(errno(libc::EFBIG));
         }
-        if let Err(error) = self.faults.check(On::Write, &path, &mut self.stats) {
-            // Of a failed write any part may have been done.
+        if let Err(error) = self.faults.check(FaultOp::Write, &path, &mut self.stats) {
+            // A failed write may be partial.
             let part = bytes.len() / 2 / content::SECTOR * content::SECTOR;
             let sequence = self.tick();
             if part > 0 && position + part as u64 <= self.file(handle)?.1.len() as u64 {
@@ -284,8 +290,8 @@ impl Disk {
             }
             return Err(error);
         }
-        if let Err(error) = self.need_space(handle, position + bytes.len() as u64) {
-            // What fits into the space that the file has is written.
+        if let Err(error) = self.check_free_space(handle, position + bytes.len() as u64) {
+            // Write the part that fits in the space already allocated to the file.
             let fits = (self.file(handle)?.1.space() as u64).saturating_sub(position) as usize;
             let part = fits.min(bytes.len()) / content::SECTOR * content::SECTOR;
             if part > 0 {
@@ -299,14 +305,14 @@ impl Disk {
         let content = self.file_mut(handle)?;
         content.write(sequence, position as usize, bytes);
         if direct {
-            content.find_blocks(position as usize, bytes.len());
+            content.restore_blocks(position as usize, bytes.len());
         }
         content.direct = direct;
         self.stats.written_bytes += bytes.len() as u64;
         Ok(sequence)
     }
 
-    /// A write was under way when the power was cut: any of its sectors may be on the medium.
+    /// Applies a write that was in flight at a crash. Any subset of its sectors may survive.
     pub(crate) fn write_torn(&mut self, handle: u32, position: u64, bytes: &[u8]) {
         let sequence = self.tick();
         if position > i64::MAX as u64 / 2 {
@@ -317,11 +323,11 @@ impl Disk {
         }
     }
 
-    /// The sync of one write by itself (`RWF_DSYNC`).
+    /// Makes a single write durable (`RWF_DSYNC`).
     pub(crate) fn sync_write(&mut self, handle: u32, change: u64) -> io::Result<()> {
         let path = self.path_of(handle);
-        if let Err(error) = self.faults.check(On::Sync, &path, &mut self.stats) {
-            self.doom(handle, change, &error);
+        if let Err(error) = self.faults.check(FaultOp::Sync, &path, &mut self.stats) {
+            self.on_sync_failure(handle, change, &error);
             return Err(error);
         }
         self.stats.syncs += 1;
@@ -329,43 +335,47 @@ impl Disk {
         Ok(())
     }
 
-    /// Ends a sync that began at the change `up_to`.
+    /// Completes a sync that covers the changes up to sequence number `up_to`.
     pub(crate) fn sync(&mut self, handle: u32, up_to: u64) -> io::Result<()> {
         let path = self.path_of(handle);
-        let failed = self.faults.check(On::Sync, &path, &mut self.stats).err();
+        let failed = self.faults.check(FaultOp::Sync, &path, &mut self.stats).err();
         self.stats.syncs += 1;
         if let Some(error) = &failed {
-            self.doom(handle, up_to, error);
+            self.on_sync_failure(handle, up_to, error);
         }
         let open = self.open.get_mut(&handle).ok_or_else(|| errno(libc::EBADF))?;
         let node = open.node;
-        // Also what somebody else's sync of all files has failed to write.
-        let reported =
-            self.failures_of.get_mut(&node).map_or(Ok(()), |failures| failures.report(&mut open.reported.0));
+        // Also report writeback errors that a file system sync hit earlier.
+        let reported = self
+            .failures_by_inode
+            .get_mut(&node)
+            .map_or(Ok(()), |failures| failures.report(&mut open.reported.0));
         failed.map_or(Ok(()), Err).and(reported)?;
         match self.inodes.get_mut(&node) {
             Some(Inode::File(content)) => content.persist(up_to),
-            Some(Inode::Folder(folder)) => folder.persist(up_to),
+            Some(Inode::Dir(dir)) => dir.persist(up_to),
             None => {}
         }
         self.flush(up_to);
         Ok(())
     }
 
-    /// A sync that began at a moment has flushed the drive's cache.
+    /// Flushes the drive's cache for a sync that started at sequence number `moment`.
     fn flush(&mut self, moment: u64) {
         let covered = self.in_cache.extract_if(.., |(ended, _)| *ended <= moment).map(|(_, up_to)| up_to);
         let Some(up_to) = covered.max() else { return };
         for inode in self.inodes.values_mut() {
             match inode {
                 Inode::File(content) => content.persist(up_to),
-                Inode::Folder(folder) => folder.persist(up_to),
+                Inode::Dir(dir) => dir.persist(up_to),
             }
         }
     }
 
-    /// Ends a sync of all files that began at the change `up_to`. A file that fails fails it for all, and for whoever syncs them next
-    /// through another open file.
+    /// Completes a file system sync that covers the changes up to sequence number `up_to`.
+    ///
+    /// An error on any file fails the whole sync, and also the next file system sync through every other open
+    /// handle.
     pub(crate) fn sync_all(&mut self, handle: u32, up_to: u64) -> io::Result<()> {
         let mut result = Ok(());
         for (path, node) in self.paths() {
@@ -373,13 +383,13 @@ impl Disk {
             if !content.is_dirty(up_to) {
                 continue;
             }
-            if let Err(error) = self.faults.check(On::Sync, &path, &mut self.stats) {
+            if let Err(error) = self.faults.check(FaultOp::Sync, &path, &mut self.stats) {
                 if !content.direct {
-                    content.doom(up_to);
+                    content.fail_sync(up_to);
                     if self.loses_new_blocks {
                         content.lose_new_blocks();
                     }
-                    self.note_failure(node, &error);
+                    self.record_writeback_error(node, &error);
                 }
                 result = result.and(Err(error));
             } else {
@@ -388,60 +398,64 @@ impl Disk {
         }
         let open = self.open.get_mut(&handle).ok_or_else(|| errno(libc::EBADF))?;
         result.and(self.failures.report(&mut open.reported.1))?;
-        self.stats.syncs_of_all += 1;
+        self.stats.file_system_syncs += 1;
         let ended = self.tick();
         self.in_cache.push((ended, up_to));
         Ok(())
     }
 
-    /// A sync has failed. What lay in the page cache is clean now and never written again; what went past it still lies in
-    /// the drive's cache, which a later sync may yet empty.
-    fn doom(&mut self, handle: u32, up_to: u64, error: &io::Error) {
+    /// Applies the effects of a failed sync.
+    ///
+    /// Buffered pages are marked clean and never written again. Direct writes remain in the drive's cache,
+    /// where a later sync can still flush them.
+    fn on_sync_failure(&mut self, handle: u32, up_to: u64, error: &io::Error) {
         let Some(node) = self.open.get(&handle).filter(|open| !open.direct).map(|open| open.node) else {
             return;
         };
         if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
-            content.doom(up_to);
+            content.fail_sync(up_to);
             if self.loses_new_blocks {
                 content.lose_new_blocks();
             }
-            self.note_failure(node, error);
+            self.record_writeback_error(node, error);
         }
     }
 
-    /// What lay in the page cache could not be written.
-    fn note_failure(&mut self, node: Node, error: &io::Error) {
-        self.failures_of.entry(node).or_default().add(error);
+    /// Records a writeback error for a file and for the file system.
+    fn record_writeback_error(&mut self, node: InodeId, error: &io::Error) {
+        self.failures_by_inode.entry(node).or_default().add(error);
         self.failures.add(error);
     }
 
-    pub(crate) fn allocate(&mut self, handle: u32, end: u64, what: Allocated) -> io::Result<()> {
+    pub(crate) fn allocate(&mut self, handle: u32, end: u64, mode: AllocateMode) -> io::Result<()> {
         let path = self.path_of(handle);
-        self.faults.check(On::Allocate, &path, &mut self.stats)?;
-        if let Err(error) = self.need_space(handle, end) {
-            // As ext4 does, it has taken what there is.
+        self.faults.check(FaultOp::Allocate, &path, &mut self.stats)?;
+        if let Err(error) = self.check_free_space(handle, end) {
+            // Like ext4, keep whatever space could be allocated.
             let free = self.free_space() / BLOCK * BLOCK;
             let content = self.file_mut(handle)?;
-            if what == Allocated::Space && free > 0 {
-                content.keep_space(content.space().next_multiple_of(BLOCK as usize) + free as usize);
+            if mode == AllocateMode::KeepSize && free > 0 {
+                content.reserve_space(content.space().next_multiple_of(BLOCK as usize) + free as usize);
             }
             return Err(error);
         }
         let sequence = self.tick();
         let content = self.file_mut(handle)?;
-        match what {
-            Allocated::Length if content.len() < end as usize => content.set_length(sequence, end as usize),
-            Allocated::Length => {}
-            Allocated::Space => content.keep_space(end as usize),
+        match mode {
+            AllocateMode::Extend if content.len() < end as usize => {
+                content.set_length(sequence, end as usize)
+            }
+            AllocateMode::Extend => {}
+            AllocateMode::KeepSize => content.reserve_space(end as usize),
         }
         Ok(())
     }
 
     pub(crate) fn set_length(&mut self, handle: u32, length: u64) -> io::Result<()> {
-        self.need_space(handle, length)?;
+        self.check_free_space(handle, length)?;
         let sequence = self.tick();
         let content = self.file_mut(handle)?;
-        content.give_space_back();
+        content.release_reserved();
         content.set_length(sequence, length as usize);
         Ok(())
     }
@@ -452,70 +466,70 @@ impl Disk {
 
     pub(crate) fn make_dir(&mut self, path: &Path) -> io::Result<()> {
         let (parent, name) = self.parent(path)?;
-        if self.folder(parent)?.get(&name).is_some() {
+        if self.dir(parent)?.get(&name).is_some() {
             return Err(errno(libc::EEXIST));
         }
-        self.need_inode()?;
+        self.check_free_inode()?;
         let (node, sequence) = (self.next_node, self.tick());
         self.next_node += 1;
-        self.inodes.insert(node, Inode::Folder(Folder::default()));
-        self.folder_mut(parent)?.put(sequence, &name, node);
+        self.inodes.insert(node, Inode::Dir(Dir::default()));
+        self.dir_mut(parent)?.put(sequence, &name, node);
         Ok(())
     }
 
     pub(crate) fn unlink(&mut self, path: &Path, is_dir: bool) -> io::Result<()> {
-        self.faults.check(On::Unlink, &path.to_string_lossy(), &mut self.stats)?;
+        self.faults.check(FaultOp::Unlink, &path.to_string_lossy(), &mut self.stats)?;
         let (parent, name) = self.parent(path)?;
-        let node = self.folder(parent)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
+        let node = self.dir(parent)?.get(&name).ok_or_else(|| errno(libc::ENOENT))?;
         match (self.inodes.get(&node), is_dir) {
-            (Some(Inode::Folder(_)), false) => return Err(errno(libc::EISDIR)),
+            (Some(Inode::Dir(_)), false) => return Err(errno(libc::EISDIR)),
             (Some(Inode::File(_)), true) => return Err(errno(libc::ENOTDIR)),
-            (Some(Inode::Folder(folder)), true) if !folder.is_empty() => return Err(errno(libc::ENOTEMPTY)),
+            (Some(Inode::Dir(dir)), true) if !dir.is_empty() => return Err(errno(libc::ENOTEMPTY)),
             _ => {}
         }
         let sequence = self.tick();
-        self.folder_mut(parent)?.remove(sequence, &name);
+        self.dir_mut(parent)?.remove(sequence, &name);
         Ok(())
     }
 
     pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        self.faults.check(On::Rename, &from.to_string_lossy(), &mut self.stats)?;
+        self.faults.check(FaultOp::Rename, &from.to_string_lossy(), &mut self.stats)?;
         let (old, old_name) = self.parent(from)?;
         let (new, new_name) = self.parent(to)?;
-        let node = self.folder(old)?.get(&old_name).ok_or_else(|| errno(libc::ENOENT))?;
+        let node = self.dir(old)?.get(&old_name).ok_or_else(|| errno(libc::ENOENT))?;
         let sequence = self.tick();
         if old == new {
-            self.folder_mut(old)?.rename(sequence, &old_name, &new_name);
+            self.dir_mut(old)?.rename(sequence, &old_name, &new_name);
         } else {
-            self.folder_mut(new)?.put(sequence, &new_name, node);
-            self.folder_mut(old)?.remove(sequence, &old_name);
+            self.dir_mut(new)?.put(sequence, &new_name, node);
+            self.dir_mut(old)?.remove(sequence, &old_name);
         }
         Ok(())
     }
 
-    /// Length in bytes, and of the space that it has; `None` for a folder.
+    /// Returns the length and allocated size of a file in bytes, or `None` for a directory.
     pub(crate) fn status(&self, path: &Path) -> io::Result<Option<(u64, u64)>> {
         match self.inodes.get(&self.node(path)?) {
             Some(Inode::File(content)) => Ok(Some((content.len() as u64, content.space() as u64))),
-            Some(Inode::Folder(_)) => Ok(None),
+            Some(Inode::Dir(_)) => Ok(None),
             None => Err(errno(libc::ENOENT)),
         }
     }
 
     pub(crate) fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        let entries = self.folder(self.node(path)?)?.entries();
+        let entries = self.dir(self.node(path)?)?.entries();
         Ok(entries
             .filter_map(|(name, node)| {
                 let (is_dir, len) = match self.inodes.get(&node)? {
                     Inode::File(content) => (false, content.len() as u64),
-                    Inode::Folder(_) => (true, 0),
+                    Inode::Dir(_) => (true, 0),
                 };
                 Some(DirEntry { name: OsString::from(name), is_dir, len })
             })
             .collect())
     }
 
-    /// Whether an open file with `part` in its path has bytes that a power cut may take.
+    /// Returns `true` if an open file whose path contains `part` has data that a power cut could lose.
     pub(crate) fn is_unsynced(&self, part: &str) -> bool {
         let mut named = self.open.values().filter(|open| open.path.contains(part));
         named.any(|open| match self.inodes.get(&open.node) {
@@ -528,11 +542,11 @@ impl Disk {
         self.fua
     }
 
-    /// The power is cut.
-    pub(crate) fn cut(&mut self, random: &Random) {
-        self.land_until(u64::MAX);
+    /// Simulates a power cut, which loses a random subset of the unsynced changes.
+    pub(crate) fn power_cut(&mut self, random: &Random) {
+        self.apply_late_writes(u64::MAX);
         self.in_cache.clear();
-        (self.failures, self.failures_of) = Default::default();
+        (self.failures, self.failures_by_inode) = Default::default();
         let losses = [
             Loss::All,
             Loss::Nothing,
@@ -541,42 +555,42 @@ impl Disk {
             Loss::Sectors { keep: false },
             Loss::Suffix,
         ];
-        // Mostly one way for the whole disk; at times each file its own.
+        // Usually the whole disk uses one loss mode, but sometimes each inode gets its own.
         let mixed = random.one_in(3);
-        let whole = *random.pick(&losses);
+        let disk_loss = *random.pick(&losses);
         for inode in self.inodes.values_mut() {
-            let loss = if mixed { *random.pick(&losses) } else { whole };
+            let loss = if mixed { *random.pick(&losses) } else { disk_loss };
             match inode {
-                Inode::File(content) if content.has_changes() => content.cut(loss, random),
+                Inode::File(content) if content.has_changes() => content.power_cut(loss, random),
                 Inode::File(_) => {}
-                Inode::Folder(folder) => folder.cut(loss, random),
+                Inode::Dir(dir) => dir.power_cut(loss, random),
             }
         }
         self.close_all();
     }
 
-    /// The process has ended: nothing is lost, all its files are closed.
+    /// Closes all files and releases all locks after the process has exited. No data is lost.
     pub(crate) fn close_all(&mut self) {
         self.open.clear();
         self.locks.clear();
-        self.forget_unreachable();
+        self.remove_unreachable();
     }
 
-    fn forget_unreachable(&mut self) {
-        let mut kept = BTreeSet::from([ROOT]);
-        let mut folders = vec![ROOT];
-        while let Some(node) = folders.pop() {
-            if let Some(Inode::Folder(folder)) = self.inodes.get(&node) {
-                folders.extend(folder.reachable().filter(|node| kept.insert(*node)));
+    fn remove_unreachable(&mut self) {
+        let mut reachable = BTreeSet::from([ROOT]);
+        let mut dirs = vec![ROOT];
+        while let Some(node) = dirs.pop() {
+            if let Some(Inode::Dir(dir)) = self.inodes.get(&node) {
+                dirs.extend(dir.reachable().filter(|node| reachable.insert(*node)));
             }
         }
-        kept.extend(self.open.values().map(|open| open.node));
-        kept.extend(self.late.iter().map(late::Late::node));
-        self.inodes.retain(|node, _| kept.contains(node));
-        self.failures_of.retain(|node, _| kept.contains(node));
+        reachable.extend(self.open.values().map(|open| open.node));
+        reachable.extend(self.late.iter().map(late::LateWrite::node));
+        self.inodes.retain(|node, _| reachable.contains(node));
+        self.failures_by_inode.retain(|node, _| reachable.contains(node));
     }
 
-    /// Paths of all files, in order.
+    /// Returns the path and length of every file, sorted by path.
     pub(crate) fn files(&self) -> Vec<(String, u64)> {
         let length = |node| match self.inodes.get(&node) {
             Some(Inode::File(content)) => content.len() as u64,
@@ -585,37 +599,37 @@ impl Disk {
         self.paths().into_iter().map(|(path, node)| (path, length(node))).collect()
     }
 
-    /// Paths of all folders.
-    pub(crate) fn folders(&self) -> Vec<String> {
+    /// Returns the path of every directory.
+    pub(crate) fn dirs(&self) -> Vec<String> {
         self.walk().1
     }
 
-    fn paths(&self) -> Vec<(String, Node)> {
+    fn paths(&self) -> Vec<(String, InodeId)> {
         self.walk().0
     }
 
-    /// Files and folders.
-    fn walk(&self) -> (Vec<(String, Node)>, Vec<String>) {
-        let (mut found, mut seen) = (Vec::new(), Vec::new());
-        let mut folders = vec![(String::new(), ROOT)];
-        while let Some((path, node)) = folders.pop() {
-            seen.push(path.clone());
-            if let Some(Inode::Folder(folder)) = self.inodes.get(&node) {
-                for (name, entry) in folder.entries() {
+    /// Walks the tree and returns all files and all directories.
+    fn walk(&self) -> (Vec<(String, InodeId)>, Vec<String>) {
+        let (mut file_paths, mut dir_paths) = (Vec::new(), Vec::new());
+        let mut dirs = vec![(String::new(), ROOT)];
+        while let Some((path, node)) = dirs.pop() {
+            dir_paths.push(path.clone());
+            if let Some(Inode::Dir(dir)) = self.inodes.get(&node) {
+                for (name, entry) in dir.entries() {
                     let path = format!("{path}/{name}");
                     match self.inodes.get(&entry) {
-                        Some(Inode::File(_)) => found.push((path, entry)),
-                        _ => folders.push((path, entry)),
+                        Some(Inode::File(_)) => file_paths.push((path, entry)),
+                        _ => dirs.push((path, entry)),
                     }
                 }
             }
         }
-        found.sort();
-        (found, seen)
+        file_paths.sort();
+        (file_paths, dir_paths)
     }
 }
 
-fn names(path: &Path) -> Vec<String> {
+fn path_components(path: &Path) -> Vec<String> {
     path.components()
         .filter_map(|part| match part {
             Component::Normal(name) => Some(name.to_string_lossy().into_owned()),
@@ -624,11 +638,11 @@ fn names(path: &Path) -> Vec<String> {
         .collect()
 }
 
-/// An open simulated file. Closes itself, unless its machine was switched off meanwhile.
+/// An open simulated file. It closes on drop, unless its machine has restarted since.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(super) machine: u32,
-    /// Which start of the machine opened it.
+    /// The machine's boot count when the file was opened.
     pub(super) boot: u32,
     pub(super) number: u32,
 }

@@ -1,9 +1,9 @@
-//! How much there is on a simulated disk, in bytes and in inodes, and who takes it.
+//! Space and inode accounting for the simulated disk.
 
 use std::collections::BTreeSet;
 use std::io;
 
-use super::folder::Node;
+use super::dir::InodeId;
 use super::{BLOCK, Disk, Inode, ROOT, errno};
 
 impl Disk {
@@ -15,15 +15,16 @@ impl Disk {
         self.capacity = capacity;
     }
 
-    /// What takes space and an inode: what is seen, and what is open without a name.
-    fn living(&self) -> BTreeSet<Node> {
+    /// Returns the inodes that occupy space: those with a visible entry, and those that are unlinked but
+    /// still open.
+    fn live_inodes(&self) -> BTreeSet<InodeId> {
         let mut seen = BTreeSet::new();
-        let mut folders = vec![ROOT];
-        while let Some(node) = folders.pop() {
-            if let Some(Inode::Folder(folder)) = self.inodes.get(&node) {
-                for (_, entry) in folder.entries() {
+        let mut dirs = vec![ROOT];
+        while let Some(node) = dirs.pop() {
+            if let Some(Inode::Dir(dir)) = self.inodes.get(&node) {
+                for (_, entry) in dir.entries() {
                     if seen.insert(entry) {
-                        folders.push(entry);
+                        dirs.push(entry);
                     }
                 }
             }
@@ -32,10 +33,10 @@ impl Disk {
         seen
     }
 
-    /// Bytes in use.
+    /// Returns the bytes in use.
     pub(crate) fn used(&self) -> u64 {
-        let seen = self.living();
-        let sizes = seen.iter().map(|node| match self.inodes.get(node) {
+        let live = self.live_inodes();
+        let sizes = live.iter().map(|node| match self.inodes.get(node) {
             Some(Inode::File(content)) => (content.space() as u64).next_multiple_of(BLOCK),
             _ => BLOCK,
         });
@@ -43,7 +44,7 @@ impl Disk {
     }
 
     pub(crate) fn free_space(&self) -> u64 {
-        if self.neighbour {
+        if self.noisy_neighbor {
             return 0;
         }
         if self.capacity == u64::MAX {
@@ -56,11 +57,11 @@ impl Disk {
         if self.files_max == u64::MAX {
             return u64::MAX;
         }
-        self.files_max.saturating_sub(self.living().len() as u64)
+        self.files_max.saturating_sub(self.live_inodes().len() as u64)
     }
 
-    /// Whether another file or folder may be made.
-    pub(super) fn need_inode(&mut self) -> io::Result<()> {
+    /// Fails with `ENOSPC` if no inode is free.
+    pub(super) fn check_free_inode(&mut self) -> io::Result<()> {
         if self.free_files() == 0 {
             self.stats.no_space += 1;
             return Err(errno(libc::ENOSPC));
@@ -68,11 +69,11 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether a file may grow to a length.
-    pub(super) fn need_space(&mut self, handle: u32, length: u64) -> io::Result<()> {
-        let have = self.file(handle)?.1.space() as u64;
-        let more = length.next_multiple_of(BLOCK).saturating_sub(have.next_multiple_of(BLOCK));
-        if more > 0 && more > self.free_space() {
+    /// Fails with `ENOSPC` if the file cannot grow to `length`.
+    pub(super) fn check_free_space(&mut self, handle: u32, length: u64) -> io::Result<()> {
+        let allocated = self.file(handle)?.1.space() as u64;
+        let additional = length.next_multiple_of(BLOCK).saturating_sub(allocated.next_multiple_of(BLOCK));
+        if additional > 0 && additional > self.free_space() {
             self.stats.no_space += 1;
             return Err(errno(libc::ENOSPC));
         }

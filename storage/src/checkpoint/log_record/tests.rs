@@ -1,13 +1,14 @@
-//! Records that follow one another, and are cut into pieces.
+//! Tests for incremental and split checkpoint records.
+
+use reactor::resource::ClientKey;
 
 use super::*;
-use crate::data_dir::age_clock::Moment;
-use crate::log_state::Arriving;
-use crate::producer_state::{Content, ProducerBatch, ProducerState};
-use crate::shares::Origin;
+use crate::data_dir::age_clock::ClockReading;
+use crate::log_state::IncomingBatch;
+use crate::producer_state::{ContentCrc, ProducerBatch, ProducerState};
 use crate::types::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
 
-const MOST: usize = 4096;
+const PIECE_BYTES: usize = 4096;
 
 fn core() -> LogCore {
     let config = LogConfig { segment_bytes: 5_000, index_interval_bytes: 0, ..LogConfig::default() };
@@ -16,21 +17,21 @@ fn core() -> LogCore {
 
 fn append(core: &mut LogCore, count: usize) {
     for _ in 0..count {
-        let arriving = Arriving {
+        let incoming = IncomingBatch {
             transactional: None,
-            may_age: false,
+            allow_time_roll: false,
             bytes: 100,
             last_offset_delta: 0,
             max_timestamp: Timestamp(core.end.0),
             epoch: LeaderEpoch(0),
             producer: None,
         };
-        core.append(&arriving, Moment { now: Timestamp(0), to_date: Timestamp(0) }).unwrap();
-        (core.flushed, core.flushed_at) = (core.end, core.end_at());
+        core.append(&incoming, ClockReading { now: Timestamp(0), stamp: Timestamp(0) }).unwrap();
+        (core.flushed, core.flushed_position) = (core.end, core.end_position());
     }
 }
 
-/// One record of each of these producers.
+/// Appends one record for each of these producers.
 fn write_as(core: &mut LogCore, ids: std::ops::Range<i64>) {
     for id in ids {
         let batch = ProducerBatch {
@@ -39,126 +40,129 @@ fn write_as(core: &mut LogCore, ids: std::ops::Range<i64>) {
             base_sequence: Sequence(core.end.0 as i32),
             last_offset_delta: 0,
             max_timestamp: Timestamp(core.end.0),
-            origin: Origin::UNKNOWN,
-            content: Content::UNKNOWN,
+            client: ClientKey::UNKNOWN,
+            content: ContentCrc::UNKNOWN,
         };
         core.producers.record(&batch, core.end, Timestamp(0));
         append(core, 1);
     }
 }
 
-/// Writeback has brought all but the active segment into files.
-fn settle(core: &mut LogCore) {
+/// Finalizes all segments but the active one, as writeback would.
+fn finalize_rolled(core: &mut LogCore) {
     let last = core.segments.len() - 1;
     for segment in core.segments.range_mut(..last) {
-        segment.advance_safe(segment.bytes);
-        segment.finish();
+        segment.advance_synced(segment.bytes);
+        segment.finalize();
     }
 }
 
-fn replaced(before: Option<LogRecord>, pieces: impl IntoIterator<Item = LogRecord>) -> LogRecord {
+fn merge(before: Option<LogRecord>, pieces: impl IntoIterator<Item = LogRecord>) -> LogRecord {
     pieces
         .into_iter()
         .fold(before, |before, mut piece| {
-            assert!(piece.complete_from(before));
+            assert!(piece.merge_previous(before));
             Some(piece)
         })
         .unwrap()
 }
 
-fn pieces(core: &mut LogCore, extent: Extent, most: usize) -> Vec<LogRecord> {
-    LogRecord::pieces(LogId(1), core, Lsn::default(), extent, most).collect()
+fn pieces(core: &mut LogCore, scope: RecordScope, max_bytes: usize) -> Vec<LogRecord> {
+    LogRecord::capture_split(LogId(1), core, Lsn::default(), scope, max_bytes).collect()
 }
 
 fn restored_producers(record: &LogRecord) -> ProducerState {
     let mut state = ProducerState::new(Rc::default());
     for part in record.producer_parts() {
-        state.take_in(part, Offset(record.end)).unwrap();
+        state.restore_part(part, Offset(record.end)).unwrap();
     }
     state
 }
 
 #[test]
-fn a_crowd_of_producers_is_cut_and_comes_back_as_it_was() {
+fn many_producers_are_split_and_restored() {
     let mut core = core();
     append(&mut core, 300);
-    settle(&mut core);
-    let mut before = replaced(None, pieces(&mut core, Extent::Whole, MOST));
+    finalize_rolled(&mut core);
+    let mut before = merge(None, pieces(&mut core, RecordScope::Full, PIECE_BYTES));
     write_as(&mut core, 0..5_000);
     let all = core.producers.snapshot(core.end);
-    for extent in [Extent::Whole, Extent::SinceLast] {
-        let mut made = LogRecord::pieces(LogId(1), &mut core, Lsn::default(), extent, MOST);
-        let mut cut = vec![made.next().unwrap()];
-        // The pieces are written one after the other, while producers go on and others come.
-        let ended = core.end;
+    for scope in [RecordScope::Full, RecordScope::Delta] {
+        let mut iter = LogRecord::capture_split(LogId(1), &mut core, Lsn::default(), scope, PIECE_BYTES);
+        let mut split = vec![iter.next().unwrap()];
+        // Producers keep writing, and new ones appear, while the pieces are being written.
+        let captured_end = core.end;
         write_as(&mut core, 4_000..6_000);
-        cut.extend(made);
-        assert!(cut.len() > 20 && cut.iter().all(|piece| piece.size_hint() <= 4 * MOST));
-        let record = replaced(Some(before), cut);
-        assert_eq!((record.end, record.segments.len() > 1), (ended.0, true));
-        let once_more = replaced(None, record.clone().split(MOST));
-        assert_eq!(once_more, record);
-        if extent == Extent::Whole {
-            assert_eq!(restored_producers(&record).snapshot(ended), all);
+        split.extend(iter);
+        assert!(split.len() > 20 && split.iter().all(|piece| piece.size_hint() <= 4 * PIECE_BYTES));
+        let record = merge(Some(before), split);
+        assert_eq!((record.end, record.segments.len() > 1), (captured_end.0, true));
+        let resplit = merge(None, record.clone().split(PIECE_BYTES));
+        assert_eq!(resplit, record);
+        if scope == RecordScope::Full {
+            assert_eq!(restored_producers(&record).snapshot(captured_end), all);
         }
         before = record;
     }
 }
 
 #[test]
-fn a_record_whose_producers_go_on_from_none_is_refused() {
+fn producer_continuation_without_predecessor_is_rejected() {
     let mut core = core();
     write_as(&mut core, 0..5_000);
-    let mut cut = pieces(&mut core, Extent::Whole, MOST);
-    let mut next = cut.swap_remove(1);
-    assert!(!next.complete_from(None));
+    let mut split = pieces(&mut core, RecordScope::Full, PIECE_BYTES);
+    let mut next = split.swap_remove(1);
+    assert!(!next.merge_previous(None));
 }
 
 #[test]
-fn records_of_what_came_since_make_the_same_log_as_a_whole_one_and_cost_what_came() {
+fn deltas_are_small_and_merge_to_the_full_record() {
     let mut core = core();
     let mut record = None;
     for round in 0..200 {
         append(&mut core, 130);
         if round % 3 == 0 {
-            settle(&mut core);
+            finalize_rolled(&mut core);
         }
         if round % 50 == 49 {
             core.advance_start(Offset(core.end.0 / 2));
         }
-        let most = if round % 7 == 0 { MOST } else { 1 << 20 };
-        let since = pieces(&mut core, Extent::SinceLast, most);
-        assert!(since.len() > 1 || since[0].segments.len() <= 13, "round {round}: {since:?}");
-        record = Some(replaced(record, since));
+        let max_bytes = if round % 7 == 0 { PIECE_BYTES } else { 1 << 20 };
+        let delta = pieces(&mut core, RecordScope::Delta, max_bytes);
+        assert!(delta.len() > 1 || delta[0].segments.len() <= 13, "round {round}: {delta:?}");
+        record = Some(merge(record, delta));
     }
-    let whole = replaced(None, vec![LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::Whole)]);
+    let whole = merge(None, vec![LogRecord::capture(LogId(1), &mut core, Lsn::default(), RecordScope::Full)]);
     let restore =
         |record: &LogRecord| record.restore(LogConfig::default(), &Rc::default(), &Rc::default()).unwrap();
     let mut record = record.unwrap();
-    record.forget_gone();
-    let (one, other) = (restore(&record), restore(&whole));
-    assert_eq!((one.start, one.end, one.bytes.get()), (core.start, core.end, core.bytes.get()));
-    assert_eq!(format!("{:?}", one.segments), format!("{:?}", other.segments));
-    assert_eq!(one.segments.len(), core.segments.len());
+    record.prune_deleted();
+    let (from_deltas, from_full) = (restore(&record), restore(&whole));
+    assert_eq!(
+        (from_deltas.start, from_deltas.end, from_deltas.bytes.get()),
+        (core.start, core.end, core.bytes.get())
+    );
+    assert_eq!(format!("{:?}", from_deltas.segments), format!("{:?}", from_full.segments));
+    assert_eq!(from_deltas.segments.len(), core.segments.len());
 }
 
 #[test]
-fn a_long_index_is_cut_and_comes_back() {
+fn long_index_is_split_and_restored() {
     let mut core = core();
     core.config = Rc::new(LogConfig { index_interval_bytes: 0, ..LogConfig::default() });
     append(&mut core, 20_000);
-    let whole = LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::Whole);
-    let pieces: Vec<LogRecord> = whole.clone().split(MOST).collect();
-    assert!(pieces.len() > 20 && pieces.iter().all(|piece| piece.size_hint() <= 4 * MOST));
-    assert_eq!(replaced(None, pieces).segments, whole.segments);
+    let whole = LogRecord::capture(LogId(1), &mut core, Lsn::default(), RecordScope::Full);
+    let pieces: Vec<LogRecord> = whole.clone().split(PIECE_BYTES).collect();
+    assert!(pieces.len() > 20 && pieces.iter().all(|piece| piece.size_hint() <= 4 * PIECE_BYTES));
+    assert_eq!(merge(None, pieces).segments, whole.segments);
 }
 
 #[test]
-fn a_record_whose_forerunner_is_missing_is_refused() {
+fn delta_without_predecessor_is_rejected() {
     let mut core = core();
     append(&mut core, 200);
-    settle(&mut core);
-    let _ = LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::Whole);
-    let mut since = LogRecord::of(LogId(1), &mut core, Lsn::default(), Extent::SinceLast);
-    assert!(!since.complete_from(None));
+    finalize_rolled(&mut core);
+    let _ = LogRecord::capture(LogId(1), &mut core, Lsn::default(), RecordScope::Full);
+    let mut delta = LogRecord::capture(LogId(1), &mut core, Lsn::default(), RecordScope::Delta);
+    assert!(!delta.merge_previous(None));
 }

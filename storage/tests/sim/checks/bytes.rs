@@ -1,29 +1,30 @@
-//! Bytes as sent, in order, without gaps.
+//! Checks that reads return the appended bytes, in order and without gaps.
 
 use bytes::Bytes;
 use wire::kafka::record_batch::Batches;
 
 use crate::model::ModelLog;
 
-/// Checks what a read from `from` gave, whose last batch may be cut; answers the offset behind the last whole batch.
+/// Checks the result of a read from offset `from`, whose last batch may be incomplete. Returns the offset
+/// after the last complete batch.
 pub(crate) fn check(log: &ModelLog, from: i64, bytes: Bytes) -> i64 {
     let id = log.spec.id;
     let mut next = None;
     for batch in Batches::new(bytes) {
-        // A cut last batch, which a client drops too.
+        // Ignore an incomplete last batch, as a client would.
         let Ok(batch) = batch else { break };
         let header = &batch.header;
         if let Err(error) = header.verify_crc(&batch.bytes) {
-            panic!("log {id}: the batch at {} is damaged: {error}", header.base_offset);
+            panic!("log {id}: batch at offset {} is corrupt: {error}", header.base_offset);
         }
         match next {
             None => assert!(
                 header.base_offset <= from && header.last_offset() >= from,
-                "log {id}: a read from {from} begins with {} to {}",
+                "log {id}: read from {from} starts with offsets {} to {}",
                 header.base_offset,
                 header.last_offset()
             ),
-            Some(next) => assert_eq!(header.base_offset, next, "log {id}: a gap or a step back"),
+            Some(next) => assert_eq!(header.base_offset, next, "log {id}: offsets are not contiguous"),
         }
         let expected = log.batch_at(header.base_offset);
         let expected =
@@ -31,7 +32,7 @@ pub(crate) fn check(log: &ModelLog, from: i64, bytes: Bytes) -> i64 {
         assert_eq!(
             (header.crc, header.next_offset()),
             (expected.crc, expected.next),
-            "log {id}: other bytes than were sent at {}",
+            "log {id}: batch at offset {} differs from the appended one",
             header.base_offset
         );
         next = Some(header.next_offset());

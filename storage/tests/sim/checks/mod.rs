@@ -1,11 +1,12 @@
-//! What must hold, one file for each promise. A check panics with a sentence; the runner adds the seed and the last events.
+//! Invariant checks, one module per guarantee. A failed check panics, and the runner adds the seed and the
+//! last simulator events.
 
 pub(crate) mod bounds;
 pub(crate) mod bytes;
+pub(crate) mod compaction;
 pub(crate) mod duplicates;
-pub(crate) mod ends;
-pub(crate) mod kept;
-pub(crate) mod lost;
+pub(crate) mod durability;
+pub(crate) mod offsets;
+pub(crate) mod retention;
 pub(crate) mod sequences;
-pub(crate) mod shown;
-pub(crate) mod tables;
+pub(crate) mod visibility;

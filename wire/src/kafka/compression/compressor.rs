@@ -1,20 +1,20 @@
-//! Compression as a stream, so that much of it can be done in steps.
+//! Streaming compression, so that large inputs can be compressed in steps.
 
 use std::io::Write as _;
 
 use ::zstd::zstd_safe::CParameter;
 
-use super::{Codec, broken, lz4, snappy};
+use super::{Codec, codec_error, lz4, snappy};
 use crate::kafka::record_batch::BatchError;
 use crate::limits::{
     GZIP_LEVEL_MAX, REWRITE_ZSTD_BLOCK_BYTES, REWRITE_ZSTD_TABLE_LOG, ZSTD_LEVEL_MAX, ZSTD_SLOW_BLOCK_BYTES,
     ZSTD_SLOW_LEVEL, ZSTD_SLOW_WINDOW_LOG, ZSTD_TABLE_LOG_MAX,
 };
 
-/// Kafka's `compression.zstd.level` when none is set.
+/// Kafka's default for `compression.zstd.level`.
 const ZSTD_LEVEL_DEFAULT: i32 = 3;
 
-/// Takes bytes and appends them, compressed, to a buffer.
+/// A streaming compressor that appends its output to a buffer.
 pub struct Compressor {
     codec: Codec,
     stream: Stream,
@@ -27,12 +27,12 @@ enum Stream {
     Blocks(Blocks),
 }
 
-/// A stream of zstd whose blocks end before they take long, and whose tables are no larger than a batch has use for: the level is
-/// set by whoever makes a topic.
+/// A zstd encoder with bounded block and table sizes. The bounds are needed because anyone who creates a
+/// topic can choose the level.
 struct Zstd {
     encoder: ::zstd::stream::write::Encoder<'static, Vec<u8>>,
     block_bytes: usize,
-    /// Of the block that has begun.
+    /// The input bytes in the current block.
     pending: usize,
 }
 
@@ -54,23 +54,23 @@ impl Zstd {
 
     fn write(&mut self, mut input: &[u8]) -> std::io::Result<()> {
         while !input.is_empty() {
-            let (now, later) = input.split_at(input.len().min(self.block_bytes - self.pending));
-            self.encoder.write_all(now)?;
-            self.pending += now.len();
+            let (head, tail) = input.split_at(input.len().min(self.block_bytes - self.pending));
+            self.encoder.write_all(head)?;
+            self.pending += head.len();
             if self.pending == self.block_bytes {
                 self.encoder.flush()?;
                 self.pending = 0;
             }
-            input = later;
+            input = tail;
         }
         Ok(())
     }
 }
 
-/// Output of the codecs that compress block by block.
+/// An encoder for the codecs that compress independent blocks.
 struct Blocks {
     out: Vec<u8>,
-    /// Input that makes no whole block yet.
+    /// Input that does not fill a block yet.
     pending: Vec<u8>,
     block_bytes: usize,
     compress: fn(&[u8], &mut Vec<u8>) -> Result<(), BatchError>,
@@ -87,12 +87,12 @@ impl Blocks {
 
     fn write(&mut self, mut input: &[u8]) -> Result<(), BatchError> {
         while self.pending.len() + input.len() >= self.block_bytes {
-            let (now, later) = input.split_at(self.block_bytes - self.pending.len());
-            input = later;
+            let (head, tail) = input.split_at(self.block_bytes - self.pending.len());
+            input = tail;
             if self.pending.is_empty() {
-                (self.compress)(now, &mut self.out)?;
+                (self.compress)(head, &mut self.out)?;
             } else {
-                self.pending.extend_from_slice(now);
+                self.pending.extend_from_slice(head);
                 (self.compress)(&self.pending, &mut self.out)?;
                 self.pending.clear();
             }
@@ -110,20 +110,20 @@ impl Blocks {
 }
 
 impl Compressor {
-    /// Appends to `out`. `level` as for [`compress`](super::compress).
+    /// Creates a compressor that appends to `out`. See [`compress`](super::compress) for `level`.
     ///
     /// # Errors
-    /// [`BatchError::Compressed`] when the codec refuses the level.
+    /// Returns [`BatchError::Compressed`] if the codec rejects the level.
     pub fn new(codec: Codec, level: Option<i32>, out: Vec<u8>) -> Result<Self, BatchError> {
-        Self::of(codec, level, out, None)
+        Self::with_input_size(codec, level, out, None)
     }
 
-    /// [`new`](Self::new) for exactly so many bytes of input, if that is known: few of them then take little memory. `finish` fails
-    /// when it was another number.
+    /// Like [`new`](Self::new), but takes the exact input size if it is known, which saves memory for small
+    /// inputs. `finish` fails if the actual size differs.
     ///
     /// # Errors
-    /// As [`new`](Self::new).
-    pub fn of(
+    /// Fails like [`new`](Self::new).
+    pub fn with_input_size(
         codec: Codec,
         level: Option<i32>,
         mut out: Vec<u8>,
@@ -139,38 +139,39 @@ impl Compressor {
                 Stream::Gzip(flate2::write::GzEncoder::new(out, level))
             }
             Codec::Snappy => {
-                snappy::begin(&mut out);
+                snappy::write_header(&mut out);
                 Blocks::stream(out, snappy::BLOCK_BYTES, snappy::compress_block)
             }
             Codec::Lz4 => {
-                lz4::begin(&mut out);
+                lz4::write_header(&mut out);
                 Blocks::stream(out, lz4::BLOCK_BYTES, lz4::compress_block)
             }
             Codec::Zstd => {
                 let stream = Zstd::new(out, level.unwrap_or(ZSTD_LEVEL_DEFAULT), input_bytes);
-                Stream::Zstd(stream.map_err(|e| broken(codec, &e))?)
+                Stream::Zstd(stream.map_err(|e| codec_error(codec, &e))?)
             }
         };
         Ok(Self { codec, stream })
     }
 
-    /// For work in the background, before anything is written: no write takes long, and a little more comes out.
+    /// Tunes the compressor for background work, with shorter steps and slightly larger output. Call this
+    /// before the first write.
     ///
     /// # Errors
-    /// As [`new`](Self::new).
-    pub fn in_short_steps(mut self) -> Result<Self, BatchError> {
+    /// Fails like [`new`](Self::new).
+    pub fn with_short_steps(mut self) -> Result<Self, BatchError> {
         if let Stream::Zstd(zstd) = &mut self.stream {
             zstd.block_bytes = zstd.block_bytes.min(REWRITE_ZSTD_BLOCK_BYTES);
             for table in [CParameter::ChainLog, CParameter::HashLog] {
                 zstd.encoder
                     .set_parameter(table(REWRITE_ZSTD_TABLE_LOG))
-                    .map_err(|error| broken(self.codec, &error))?;
+                    .map_err(|error| codec_error(self.codec, &error))?;
             }
         }
         Ok(self)
     }
 
-    /// Bytes of the buffer so far; what comes of the last input may still be missing.
+    /// Returns the current length of the output buffer, which may not include recent input yet.
     pub fn written_bytes(&self) -> usize {
         match &self.stream {
             Stream::None(out) => out.len(),
@@ -180,33 +181,33 @@ impl Compressor {
         }
     }
 
-    /// Takes the next bytes.
+    /// Compresses the next part of the input.
     ///
     /// # Errors
-    /// [`BatchError::Compressed`]; no codec that is used here is known to fail.
+    /// Returns [`BatchError::Compressed`], although none of the codecs is known to fail here.
     pub fn write(&mut self, input: &[u8]) -> Result<(), BatchError> {
         match &mut self.stream {
             Stream::None(out) => out.extend_from_slice(input),
-            Stream::Gzip(encoder) => encoder.write_all(input).map_err(|e| broken(self.codec, &e))?,
-            Stream::Zstd(zstd) => zstd.write(input).map_err(|e| broken(self.codec, &e))?,
+            Stream::Gzip(encoder) => encoder.write_all(input).map_err(|e| codec_error(self.codec, &e))?,
+            Stream::Zstd(zstd) => zstd.write(input).map_err(|e| codec_error(self.codec, &e))?,
             Stream::Blocks(blocks) => blocks.write(input)?,
         }
         Ok(())
     }
 
-    /// The buffer, with all that was written.
+    /// Finishes the stream and returns the output buffer.
     ///
     /// # Errors
-    /// As [`write`](Self::write).
+    /// Fails like [`write`](Self::write).
     pub fn finish(self) -> Result<Vec<u8>, BatchError> {
         match self.stream {
             Stream::None(out) => Ok(out),
-            Stream::Gzip(encoder) => encoder.finish().map_err(|e| broken(self.codec, &e)),
-            Stream::Zstd(zstd) => zstd.encoder.finish().map_err(|e| broken(self.codec, &e)),
+            Stream::Gzip(encoder) => encoder.finish().map_err(|e| codec_error(self.codec, &e)),
+            Stream::Zstd(zstd) => zstd.encoder.finish().map_err(|e| codec_error(self.codec, &e)),
             Stream::Blocks(blocks) => {
                 let mut out = blocks.finish()?;
                 if self.codec == Codec::Lz4 {
-                    lz4::end(&mut out);
+                    lz4::write_end_mark(&mut out);
                 }
                 Ok(out)
             }

@@ -1,39 +1,41 @@
-//! gzip (RFC 1952), as Java's `GZIPInputStream` reads it: members one after another, and whatever is behind them that begins no
-//! other is passed over.
+//! gzip (RFC 1952) decompression with the semantics of Java's `GZIPInputStream`.
+//!
+//! Members may be concatenated, and trailing bytes that do not start a member are ignored.
 
 use std::io::{self, BufRead, Read};
 
 use flate2::bufread::GzDecoder;
 
-use super::{Codec, broken};
+use super::{Codec, codec_error};
 use crate::kafka::record_batch::BatchError;
-use crate::limits::INPUT_PIECE_BYTES;
+use crate::limits::INPUT_CHUNK_BYTES;
 
-/// What a member begins with: the magic number and deflate, the only method there is.
-const MEMBER: [u8; 3] = [0x1f, 0x8b, 8];
+/// The start of a member: the magic number and the deflate method, which is the only one defined.
+const MEMBER_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
-/// The members of a stream.
+/// A decoder for the members of a gzip stream.
 pub(super) struct Members<'a> {
-    /// The one that is being read; none at the end.
-    member: Option<GzDecoder<Input<'a>>>,
-    /// Something was behind the first.
-    pub(super) has_more: bool,
+    /// The decoder of the current member, or `None` at the end.
+    member: Option<GzDecoder<ChunkedInput<'a>>>,
+    /// Whether any data followed the first member.
+    pub(super) has_trailing_data: bool,
 }
 
-/// Input of which a reader gets a piece, and is then told to come again: it would else go on until something comes out.
-struct Input<'a> {
+/// A reader that returns `WouldBlock` after each chunk of input. The decoder would otherwise keep reading
+/// until it produced output.
+struct ChunkedInput<'a> {
     rest: &'a [u8],
-    /// What is left of the piece.
-    now: usize,
+    /// The bytes that remain of the current chunk.
+    chunk_remaining: usize,
 }
 
-impl<'a> Input<'a> {
+impl<'a> ChunkedInput<'a> {
     fn new(rest: &'a [u8]) -> Self {
-        Self { rest, now: INPUT_PIECE_BYTES }
+        Self { rest, chunk_remaining: INPUT_CHUNK_BYTES }
     }
 }
 
-impl Read for Input<'_> {
+impl Read for ChunkedInput<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let count = self.fill_buf()?.read(out)?;
         self.consume(count);
@@ -41,43 +43,45 @@ impl Read for Input<'_> {
     }
 }
 
-impl BufRead for Input<'_> {
+impl BufRead for ChunkedInput<'_> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.now == 0 && !self.rest.is_empty() {
+        if self.chunk_remaining == 0 && !self.rest.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(&self.rest[..self.rest.len().min(self.now)])
+        Ok(&self.rest[..self.rest.len().min(self.chunk_remaining)])
     }
 
     fn consume(&mut self, count: usize) {
         self.rest = &self.rest[count..];
-        self.now -= count;
+        self.chunk_remaining -= count;
     }
 }
 
 impl<'a> Members<'a> {
     pub(super) fn new(input: &'a [u8]) -> Self {
-        Self { member: Some(GzDecoder::new(Input::new(input))), has_more: false }
+        Self { member: Some(GzDecoder::new(ChunkedInput::new(input))), has_trailing_data: false }
     }
 
-    pub(super) fn input_left(&self) -> usize {
+    pub(super) fn remaining_input(&self) -> usize {
         self.member.as_ref().map_or(0, |member| member.get_ref().rest.len())
     }
 
-    /// Fills the start of `room`, which is not empty, and says how far: not at all when some input gave nothing. `None` at the end.
-    pub(super) fn next(&mut self, room: &mut [u8]) -> Result<Option<usize>, BatchError> {
+    /// Decompresses into the non-empty `output` and returns the number of bytes written, which may be 0.
+    /// Returns `None` at the end.
+    pub(super) fn next(&mut self, output: &mut [u8]) -> Result<Option<usize>, BatchError> {
         let Some(member) = &mut self.member else { return Ok(None) };
-        member.get_mut().now = INPUT_PIECE_BYTES;
-        match member.read(room) {
+        member.get_mut().chunk_remaining = INPUT_CHUNK_BYTES;
+        match member.read(output) {
             Ok(0) => {
                 let rest = self.member.take().map_or(&[][..], |member| member.into_inner().rest);
-                self.has_more |= !rest.is_empty();
-                self.member = rest.starts_with(&MEMBER).then(|| GzDecoder::new(Input::new(rest)));
+                self.has_trailing_data |= !rest.is_empty();
+                self.member =
+                    rest.starts_with(&MEMBER_MAGIC).then(|| GzDecoder::new(ChunkedInput::new(rest)));
                 Ok(Some(0))
             }
             Ok(count) => Ok(Some(count)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Some(0)),
-            Err(error) => Err(broken(Codec::Gzip, &error)),
+            Err(error) => Err(codec_error(Codec::Gzip, &error)),
         }
     }
 }

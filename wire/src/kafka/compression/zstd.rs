@@ -1,8 +1,10 @@
-//! zstd, on decompression contexts that the thread keeps: making one costs more than a small batch does.
+//! zstd decompression. Each thread caches a context, because creating one costs more than decompressing a
+//! small batch.
 //!
-//! The kernel takes back the pages of a context in one go, and for 128 MiB that holds the core for 15 ms and more. So of a context with
-//! a large window no more than [`ZSTD_FILLED_BYTES_MAX`] are filled. A frame that gives more is *wide*: it begins again, and all that
-//! it gives lies in one buffer of ours, which is its window. That is freed as any other (decision 0018).
+//! A context's memory is freed in one call, which stalls the core for 15 ms or more at 128 MiB. A context
+//! with a large window is therefore filled only up to [`ZSTD_WINDOW_FILL_BYTES_MAX`]. A frame that produces
+//! more is restarted with a [`LargeWindowDecoder`], which uses our own output buffer as its window. That
+//! buffer is freed like any other allocation (decision 0018).
 
 use std::cell::RefCell;
 
@@ -12,86 +14,88 @@ use ::zstd::zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer, ResetDirective, g
 use super::Codec;
 use crate::kafka::record_batch::BatchError;
 use crate::limits::{
-    INPUT_PIECE_BYTES, ZSTD_CONTEXT_BYTES_KEPT_MAX, ZSTD_FILLED_BYTES_MAX, ZSTD_WIDE_BYTES_MAX,
-    ZSTD_WINDOW_LOG_MAX,
+    INPUT_CHUNK_BYTES, ZSTD_CACHED_CONTEXT_BYTES_MAX, ZSTD_LARGE_WINDOW_OUTPUT_BYTES_MAX,
+    ZSTD_WINDOW_FILL_BYTES_MAX, ZSTD_WINDOW_LOG_MAX,
 };
 
 type Context = DCtx<'static>;
 
 thread_local! {
-    /// The context of the last stream of this thread.
-    static IDLE: RefCell<Option<Context>> = const { RefCell::new(None) };
+    /// The context that this thread's last stream used.
+    static CACHED_CONTEXT: RefCell<Option<Context>> = const { RefCell::new(None) };
 }
 
-fn broken(reason: &'static str) -> BatchError {
+fn codec_error(reason: &'static str) -> BatchError {
     BatchError::Compressed { codec: Codec::Zstd, reason }
 }
 
-/// A context at the start of a stream.
-fn ready(idle: Option<Context>) -> Result<Context, BatchError> {
-    let mut context = idle.or_else(DCtx::try_create).ok_or(broken("no memory for a context"))?;
+/// Resets the given context for a new stream, or creates one.
+fn prepare_context(cached: Option<Context>) -> Result<Context, BatchError> {
+    let mut context = cached.or_else(DCtx::try_create).ok_or(codec_error("failed to allocate a context"))?;
     context
         .reset(ResetDirective::SessionOnly)
         .and_then(|_| context.set_parameter(DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX)))
-        .map_err(|_| broken("its context cannot be set"))?;
+        .map_err(|_| codec_error("failed to configure the context"))?;
     Ok(context)
 }
 
-/// The frames of a stream.
+/// A decoder for the frames of a zstd stream.
 pub(super) struct Frames<'a> {
-    /// Always there until it is dropped.
+    /// Always `Some` until the decoder is dropped.
     context: Option<Context>,
-    /// Has the frame instead, when that gives much.
-    wide: Option<Wide>,
+    /// The decoder that has taken over the current frame, if it has a large window and a large output.
+    large_window: Option<LargeWindowDecoder>,
     rest: &'a [u8],
-    /// The most that all frames may give.
+    /// The maximum total output of all frames.
     limit: usize,
-    /// The last frame has not ended, or not all of it was given out.
+    /// Whether the current frame has not ended or still has undelivered output.
     in_frame: bool,
-    /// What was left when it began.
+    /// The input from the start of the current frame.
     frame: &'a [u8],
-    /// Bytes that it has given.
-    given: usize,
-    /// Those that were made again since it began anew, and nobody has taken account of.
+    /// The output bytes delivered for the current frame.
+    frame_output: usize,
+    /// Bytes decompressed a second time after a restart, and not yet charged as work.
     repeated: usize,
-    /// Bytes of input that nobody has gone through.
-    input_left: usize,
-    /// Something was behind the first.
-    has_more: bool,
-    /// Of the first.
-    blocks: Blocks,
+    /// The input bytes that have never been consumed. A restart does not increase this.
+    remaining_input: usize,
+    /// Whether any data followed the first frame.
+    has_trailing_data: bool,
+    /// Scans the block headers of the first frame.
+    blocks: BlockScanner,
 }
 
-/// A look at the headers of a frame's blocks, behind the library. As a stream it takes frames that it refuses in one go, as librdkafka
-/// unpacks them: it passes over a block without bytes, whatever that says it is, and after such a last one compares no sizes.
+/// Scans a frame's block headers for constructs that are not portable.
+///
+/// The streaming API accepts frames that the one-shot API, which librdkafka uses, rejects. It skips an empty
+/// block of any type, and does not check the content size if such a block comes last.
 #[derive(Default)]
-struct Blocks {
-    /// Where in the frame the next one begins, once that is known.
+struct BlockScanner {
+    /// The position of the next block header in the frame, once known.
     next: Option<usize>,
-    is_over: bool,
-    /// No encoder writes such a frame.
-    is_odd: bool,
+    is_finished: bool,
+    /// Whether the frame contains a block that no encoder writes.
+    is_nonstandard: bool,
 }
 
-impl Blocks {
-    /// Goes on over the part of a frame that the library has taken (RFC 8878, 3.1.1).
-    fn follow(&mut self, taken: &[u8]) {
+impl BlockScanner {
+    /// Scans the part of the frame that the library has consumed (RFC 8878, section 3.1.1).
+    fn scan(&mut self, consumed: &[u8]) {
         const COMPRESSED: u32 = 2;
-        const ONE_BYTE_REPEATED: u32 = 1;
+        const RLE: u32 = 1;
         let header_bytes = |descriptor: &u8| {
-            let is_one_segment = usize::from(descriptor >> 5 & 1);
+            let single_segment = usize::from(descriptor >> 5 & 1);
             let dictionary = [0, 1, 2, 4][usize::from(descriptor & 3)];
-            6 - is_one_segment + dictionary + [is_one_segment, 2, 4, 8][usize::from(descriptor >> 6)]
+            6 - single_segment + dictionary + [single_segment, 2, 4, 8][usize::from(descriptor >> 6)]
         };
-        self.next = self.next.or(taken.get(4).map(header_bytes));
-        while let Some(at) = self.next.filter(|_| !self.is_over)
-            && let Some(&[low, middle, high]) = taken.get(at..at + 3)
+        self.next = self.next.or(consumed.get(4).map(header_bytes));
+        while let Some(at) = self.next.filter(|_| !self.is_finished)
+            && let Some(&[low, middle, high]) = consumed.get(at..at + 3)
         {
             let header = u32::from_le_bytes([low, middle, high, 0]);
             let (kind, size) = (header >> 1 & 3, header as usize >> 3);
-            self.is_over = header & 1 == 1;
-            self.is_odd |= kind == COMPRESSED && size == 0;
-            self.next = Some(at + 3 + if kind == ONE_BYTE_REPEATED { 1 } else { size });
+            self.is_finished = header & 1 == 1;
+            self.is_nonstandard |= kind == COMPRESSED && size == 0;
+            self.next = Some(at + 3 + if kind == RLE { 1 } else { size });
         }
     }
 }
@@ -99,98 +103,105 @@ impl Blocks {
 impl<'a> Frames<'a> {
     pub(super) fn new(input: &'a [u8], limit: usize) -> Result<Self, BatchError> {
         Ok(Self {
-            context: Some(ready(IDLE.with_borrow_mut(Option::take))?),
-            wide: None,
+            context: Some(prepare_context(CACHED_CONTEXT.with_borrow_mut(Option::take))?),
+            large_window: None,
             rest: input,
             limit,
             in_frame: false,
             frame: input,
-            given: 0,
+            frame_output: 0,
             repeated: 0,
-            input_left: input.len(),
-            has_more: false,
-            blocks: Blocks::default(),
+            remaining_input: input.len(),
+            has_trailing_data: false,
+            blocks: BlockScanner::default(),
         })
     }
 
-    /// At the end: whether it was one frame, and one that is read in one go as it was here.
-    pub(super) fn is_plain(&self) -> bool {
-        let said = get_frame_content_size(self.frame).ok().flatten();
-        !self.has_more && !self.blocks.is_odd && said.is_none_or(|bytes| bytes == self.given as u64)
+    /// Returns `true` if the finished stream was a single frame that the one-shot API decodes identically.
+    pub(super) fn is_portable(&self) -> bool {
+        let declared_size = get_frame_content_size(self.frame).ok().flatten();
+        !self.has_trailing_data
+            && !self.blocks.is_nonstandard
+            && declared_size.is_none_or(|bytes| bytes == self.frame_output as u64)
     }
 
-    pub(super) fn input_left(&self) -> usize {
-        self.input_left
+    pub(super) fn remaining_input(&self) -> usize {
+        self.remaining_input
     }
 
-    /// Bytes of output that were made a second time since this was last asked.
+    /// Returns the bytes that were decompressed a second time since the last call.
     pub(super) fn take_repeated(&mut self) -> usize {
         std::mem::take(&mut self.repeated)
     }
 
-    /// Fills the start of `room` and says how far: not at all when some input gave nothing, or what it gave before. `None` at the end.
-    pub(super) fn next(&mut self, room: &mut [u8]) -> Result<Option<usize>, BatchError> {
+    /// Decompresses into `dest` and returns the number of bytes written, which is 0 if the step produced no
+    /// new output. Returns `None` at the end.
+    pub(super) fn next(&mut self, dest: &mut [u8]) -> Result<Option<usize>, BatchError> {
         if !self.in_frame {
             if self.rest.is_empty() {
                 return Ok(None);
             }
-            self.has_more |= self.rest.len() < self.frame.len();
-            (self.frame, self.given) = (self.rest, 0);
-        } else if self.is_too_much() {
-            self.wide = Some(Wide::new(self.limit)?);
-            // The next frame may be its own again.
-            self.context = Some(ready(self.context.take())?);
+            self.has_trailing_data |= self.rest.len() < self.frame.len();
+            (self.frame, self.frame_output) = (self.rest, 0);
+        } else if self.needs_large_window_decoder() {
+            self.large_window = Some(LargeWindowDecoder::new(self.limit)?);
+            // Reset the context, so that the next frame can use it.
+            self.context = Some(prepare_context(self.context.take())?);
             self.rest = self.frame;
         }
-        let count = match self.wide.take() {
-            Some(wide) => self.next_of_wide(wide, room)?,
-            None => self.decompress(room)?,
+        let count = match self.large_window.take() {
+            Some(large_window) => self.next_large_window(large_window, dest)?,
+            None => self.decompress(dest)?,
         };
-        self.given += count;
-        if !self.has_more {
-            self.blocks.follow(&self.frame[..self.frame.len() - self.rest.len()]);
+        self.frame_output += count;
+        if !self.has_trailing_data {
+            self.blocks.scan(&self.frame[..self.frame.len() - self.rest.len()]);
         }
-        self.input_left = self.input_left.min(self.rest.len());
+        self.remaining_input = self.remaining_input.min(self.rest.len());
         Ok(Some(count))
     }
 
-    /// Whether the frame has filled as much of its window as can be given back at a time, and could fill more. Who lets it give more
-    /// than any window has is better served by the window.
-    fn is_too_much(&self) -> bool {
-        let is_large = |context: &Context| context.sizeof() > ZSTD_CONTEXT_BYTES_KEPT_MAX;
-        self.wide.is_none()
-            && self.given >= ZSTD_FILLED_BYTES_MAX
-            && self.limit <= ZSTD_WIDE_BYTES_MAX
+    /// Returns `true` if the frame has filled as much of a large window as can be freed at once.
+    ///
+    /// If the output limit exceeds the largest window, staying with the library's window uses less memory.
+    fn needs_large_window_decoder(&self) -> bool {
+        let is_large = |context: &Context| context.sizeof() > ZSTD_CACHED_CONTEXT_BYTES_MAX;
+        self.large_window.is_none()
+            && self.frame_output >= ZSTD_WINDOW_FILL_BYTES_MAX
+            && self.limit <= ZSTD_LARGE_WINDOW_OUTPUT_BYTES_MAX
             && self.context.as_ref().is_some_and(is_large)
     }
 
-    fn decompress(&mut self, room: &mut [u8]) -> Result<usize, BatchError> {
-        let context = self.context.as_mut().ok_or(broken("it has no context"))?;
-        let mut output = OutBuffer::around(room);
-        let mut input = InBuffer::around(&self.rest[..self.rest.len().min(INPUT_PIECE_BYTES)]);
-        let hint = context
-            .decompress_stream(&mut output, &mut input)
-            .map_err(|_| broken("its bytes are corrupt"))?;
+    fn decompress(&mut self, dest: &mut [u8]) -> Result<usize, BatchError> {
+        let context = self.context.as_mut().ok_or(codec_error("missing decompression context"))?;
+        let mut output = OutBuffer::around(dest);
+        let mut input = InBuffer::around(&self.rest[..self.rest.len().min(INPUT_CHUNK_BYTES)]);
+        let hint =
+            context.decompress_stream(&mut output, &mut input).map_err(|_| codec_error("corrupt data"))?;
         let (consumed, count) = (input.pos(), output.pos());
         self.rest = &self.rest[consumed..];
         self.in_frame = hint != 0;
         if count == 0 && consumed == 0 && (self.in_frame || !self.rest.is_empty()) {
-            return Err(broken("it ends early"));
+            return Err(codec_error("unexpected end of input"));
         }
         Ok(count)
     }
 
-    fn next_of_wide(&mut self, mut wide: Wide, room: &mut [u8]) -> Result<usize, BatchError> {
-        let before = wide.output.len();
-        if before <= self.given && !wide.is_whole() {
-            self.rest = &self.rest[wide.go_on(self.rest, self.limit)?..];
-            self.repeated += wide.output.len().min(self.given) - before;
+    fn next_large_window(
+        &mut self,
+        mut large_window: LargeWindowDecoder,
+        dest: &mut [u8],
+    ) -> Result<usize, BatchError> {
+        let before = large_window.output.len();
+        if before <= self.frame_output && !large_window.is_finished() {
+            self.rest = &self.rest[large_window.advance(self.rest, self.limit)?..];
+            self.repeated += large_window.output.len().min(self.frame_output) - before;
         }
-        let new = wide.output.get(self.given..).unwrap_or_default();
-        let count = new.len().min(room.len());
-        room[..count].copy_from_slice(&new[..count]);
-        self.in_frame = count < new.len() || !wide.is_whole();
-        self.wide = self.in_frame.then_some(wide);
+        let new = large_window.output.get(self.frame_output..).unwrap_or_default();
+        let count = new.len().min(dest.len());
+        dest[..count].copy_from_slice(&new[..count]);
+        self.in_frame = count < new.len() || !large_window.is_finished();
+        self.large_window = self.in_frame.then_some(large_window);
         Ok(count)
     }
 }
@@ -198,58 +209,60 @@ impl<'a> Frames<'a> {
 impl Drop for Frames<'_> {
     fn drop(&mut self) {
         if let Some(context) =
-            self.context.take().filter(|context| context.sizeof() <= ZSTD_CONTEXT_BYTES_KEPT_MAX)
+            self.context.take().filter(|context| context.sizeof() <= ZSTD_CACHED_CONTEXT_BYTES_MAX)
         {
-            // While a thread ends there is nowhere to keep it.
-            let _ = IDLE.try_with(|idle| idle.replace(Some(context)));
+            // The thread-local may already be destroyed if the thread is exiting.
+            let _ = CACHED_CONTEXT.try_with(|idle| idle.replace(Some(context)));
         }
     }
 }
 
-/// One frame whose window is its output (`ZSTD_d_stableOutBuffer`).
-struct Wide {
+/// Decodes one frame using the output buffer as its window (`ZSTD_d_stableOutBuffer`).
+struct LargeWindowDecoder {
     context: Context,
-    /// Never moves: the library refuses any other. It has pages only as far as it is filled.
+    /// The output, which the library requires never to move. Only the filled part is resident.
     output: Vec<u8>,
-    /// Bytes of input up to the end of the next block's header; none at the end of the frame.
-    wants: usize,
+    /// The input bytes up to the end of the next block header, or 0 at the end of the frame.
+    next_input_hint: usize,
 }
 
-impl Wide {
-    /// For a frame that may give so many bytes.
+impl LargeWindowDecoder {
+    /// Creates a decoder for a frame of at most `limit` output bytes.
     fn new(limit: usize) -> Result<Self, BatchError> {
-        let mut context = ready(None)?;
+        let mut context = prepare_context(None)?;
         let stable = context.set_parameter(DParameter::StableOutBuffer(true));
-        stable.map_err(|_| broken("its context cannot be set"))?;
+        stable.map_err(|_| codec_error("failed to configure the context"))?;
         let mut output = Vec::new();
-        output.try_reserve_exact(limit).map_err(|_| broken("no memory for its window"))?;
-        Ok(Self { context, output, wants: 1 })
+        output.try_reserve_exact(limit).map_err(|_| codec_error("failed to allocate the window"))?;
+        Ok(Self { context, output, next_input_hint: 1 })
     }
 
-    fn is_whole(&self) -> bool {
-        self.wants == 0
+    fn is_finished(&self) -> bool {
+        self.next_input_hint == 0
     }
 
-    /// Goes on by a block at most, and says how much of `input` that took. With more input the library would fill all of the output.
-    fn go_on(&mut self, input: &[u8], limit: usize) -> Result<usize, BatchError> {
-        let mut input = InBuffer::around(&input[..input.len().min(self.wants).min(INPUT_PIECE_BYTES)]);
+    /// Decodes at most one block and returns the input bytes consumed. Given more input, the library would
+    /// fill the whole output in one call.
+    fn advance(&mut self, input: &[u8], limit: usize) -> Result<usize, BatchError> {
+        let mut input =
+            InBuffer::around(&input[..input.len().min(self.next_input_hint).min(INPUT_CHUNK_BYTES)]);
         let filled = self.output.len();
         let mut output = OutBuffer::around_pos(&mut self.output, filled);
-        self.wants = self.context.decompress_stream(&mut output, &mut input).map_err(|code| {
-            // The library's errors are its codes, negated.
+        self.next_input_hint = self.context.decompress_stream(&mut output, &mut input).map_err(|code| {
+            // The library returns negated error codes.
             if code.wrapping_neg() == ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize {
                 BatchError::TooLarge { limit }
             } else {
-                broken("its bytes are corrupt")
+                codec_error("corrupt data")
             }
         })?;
-        if input.pos() == 0 { Err(broken("it ends early")) } else { Ok(input.pos()) }
+        if input.pos() == 0 { Err(codec_error("unexpected end of input")) } else { Ok(input.pos()) }
     }
 }
 
-impl Drop for Wide {
+impl Drop for LargeWindowDecoder {
     fn drop(&mut self) {
-        // What waits to be given back is counted by its size, filled or not.
+        // The allocator's deferred-free limit counts capacity, whether or not it is resident.
         self.output.shrink_to_fit();
     }
 }
@@ -258,9 +271,9 @@ impl Drop for Wide {
 mod tests {
     use super::*;
     use crate::kafka::compression::{Decompressor, decompress};
-    use crate::limits::{DECOMPRESSED_PIECE_BYTES, ZSTD_BLOCK_BYTES_MAX};
+    use crate::limits::{OUTPUT_CHUNK_BYTES, ZSTD_BLOCK_BYTES_MAX};
 
-    /// A frame with a window of so many bytes, as a power of two, of blocks that are as they are or of one byte many times.
+    /// Builds a frame with a window of `2^window_log` bytes from raw blocks (`times` is 1) and RLE blocks.
     fn frame(window_log: u8, blocks: &[(usize, &[u8])]) -> Vec<u8> {
         let mut frame = vec![0x28, 0xb5, 0x2f, 0xfd, 0, (window_log - 10) << 3];
         for (number, (times, bytes)) in blocks.iter().enumerate() {
@@ -272,18 +285,18 @@ mod tests {
         frame
     }
 
-    /// What a stream gives, if it is taken and kept as it is.
-    fn kept(stream: &[u8]) -> Option<Vec<u8>> {
+    /// Returns the output of a stream if it is valid and portable.
+    fn decode_if_portable(stream: &[u8]) -> Option<Vec<u8>> {
         let mut frames = Frames::new(stream, MIB).ok()?;
-        let (mut given, mut room) = (Vec::new(), [0; 7]);
-        while let Some(count) = frames.next(&mut room).ok()? {
-            given.extend_from_slice(&room[..count]);
+        let (mut output, mut dest) = (Vec::new(), [0; 7]);
+        while let Some(count) = frames.next(&mut dest).ok()? {
+            output.extend_from_slice(&dest[..count]);
         }
-        frames.is_plain().then_some(given)
+        frames.is_portable().then_some(output)
     }
 
     #[test]
-    fn what_is_kept_as_it_is_gives_the_same_in_one_go() {
+    fn portable_frames_decode_identically_in_one_shot() {
         let headers: [&[u8]; 7] = [
             &[0, 0x50],
             &[0x20, 8],
@@ -293,7 +306,7 @@ mod tests {
             &[0x21, 0, 8],
             &[0x40, 0, 0, 0],
         ];
-        // Kind, size, bytes: as they are, one byte many times, and compressed, with and without any.
+        // Type, size and contents of raw, RLE and compressed blocks, both empty and non-empty.
         let blocks: [(u32, u32, &[u8]); 7] = [
             (0, 8, b"12345678"),
             (0, 0, b""),
@@ -303,12 +316,12 @@ mod tests {
             (2, 2, &[0, 0]),
             (2, 3, &[8, b'y', 0]),
         ];
-        let (mut taken, mut refused_in_one_go) = (0, 0);
+        let (mut portable, mut streaming_only) = (0, 0);
         for (header, choice) in
             headers.iter().flat_map(|header| (1..8_usize.pow(3)).map(move |choice| (header, choice)))
         {
             let chosen: Vec<_> =
-                (0..3).filter_map(|place| blocks.get((choice >> (3 * place) & 7).wrapping_sub(1))).collect();
+                (0..3).filter_map(|slot| blocks.get((choice >> (3 * slot) & 7).wrapping_sub(1))).collect();
             let mut frame = [&[0x28, 0xb5, 0x2f, 0xfd], *header].concat();
             for (number, (kind, size, bytes)) in chosen.iter().enumerate() {
                 frame.extend_from_slice(
@@ -317,22 +330,27 @@ mod tests {
                 frame.extend_from_slice(bytes);
             }
             let at_once = ::zstd::bulk::decompress(&frame, 2 * MIB).ok();
-            refused_in_one_go +=
-                usize::from(at_once.is_none() && decompress(Codec::Zstd, &frame, MIB).is_ok());
-            if let Some(given) = kept(&frame) {
-                assert_eq!(at_once, Some(given), "{frame:x?}");
-                taken += 1;
+            streaming_only += usize::from(at_once.is_none() && decompress(Codec::Zstd, &frame, MIB).is_ok());
+            if let Some(output) = decode_if_portable(&frame) {
+                assert_eq!(at_once, Some(output), "{frame:x?}");
+                portable += 1;
             }
         }
-        assert!(taken > 100 && refused_in_one_go > 100, "{taken} and {refused_in_one_go}");
+        assert!(portable > 100 && streaming_only > 100, "{portable} and {streaming_only}");
         let plain = b"what an encoder writes is kept".repeat(20_000);
-        assert!(kept(&::zstd::bulk::compress(&plain, 3).unwrap()).is_some_and(|given| given == plain));
-        assert!(kept(&::zstd::encode_all(&plain[..], 3).unwrap()).is_some_and(|given| given == plain));
+        assert!(
+            decode_if_portable(&::zstd::bulk::compress(&plain, 3).unwrap())
+                .is_some_and(|output| output == plain)
+        );
+        assert!(
+            decode_if_portable(&::zstd::encode_all(&plain[..], 3).unwrap())
+                .is_some_and(|output| output == plain)
+        );
     }
 
     const MIB: usize = 1 << 20;
 
-    /// 128 KiB of each of these bytes, and what they are in a frame.
+    /// Returns `bytes` of data in runs of 128 KiB, and the value of each run.
     fn runs(bytes: usize) -> (Vec<u8>, Vec<[u8; 1]>) {
         let run = 128 << 10;
         let values: Vec<[u8; 1]> = (0..bytes / run).map(|run| [run as u8]).collect();
@@ -340,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_fills_a_large_window_gives_what_it_should() {
+    fn large_window_frame_decodes_correctly() {
         let (plain, values) = runs(9 * MIB);
         let blocks: Vec<(usize, &[u8])> = values.iter().map(|value| (128 << 10, &value[..])).collect();
         for window_logs in [&[27_u8][..], &[24, 27, 23], &[27, 20, 26]] {
@@ -353,13 +371,13 @@ mod tests {
             assert_eq!(decompress(Codec::Zstd, &stream, limit), Err(BatchError::TooLarge { limit }));
             assert_eq!(
                 decompress(Codec::Zstd, &stream[..stream.len() - 1], all.len()),
-                Err(broken("it ends early"))
+                Err(codec_error("unexpected end of input"))
             );
         }
     }
 
     #[test]
-    fn a_wide_frame_of_the_library_reaches_far_back_and_has_its_checksum_checked() {
+    fn large_window_frame_supports_long_matches_and_checksum() {
         use ::zstd::zstd_safe::CParameter;
         let mut state = 1_u64;
         let mut letter = || {
@@ -367,13 +385,13 @@ mod tests {
             (state >> 60) as u8
         };
         let plain = (0..3 * MIB).map(|_| letter()).collect::<Vec<u8>>().repeat(2);
-        for says_its_size in [false, true] {
+        for has_content_size in [false, true] {
             let mut compressor = ::zstd::bulk::Compressor::new(1).unwrap();
             for parameter in [
                 CParameter::WindowLog(27),
                 CParameter::EnableLongDistanceMatching(true),
                 CParameter::ChecksumFlag(true),
-                CParameter::ContentSizeFlag(says_its_size),
+                CParameter::ContentSizeFlag(has_content_size),
             ] {
                 compressor.set_parameter(parameter).unwrap();
             }
@@ -383,43 +401,46 @@ mod tests {
             let limit = plain.len() - 1;
             assert_eq!(decompress(Codec::Zstd, &stream, limit), Err(BatchError::TooLarge { limit }));
             *stream.last_mut().unwrap() ^= 1;
-            assert_eq!(decompress(Codec::Zstd, &stream, plain.len()), Err(broken("its bytes are corrupt")));
+            assert_eq!(decompress(Codec::Zstd, &stream, plain.len()), Err(codec_error("corrupt data")));
         }
     }
 
     #[test]
-    fn the_librarys_window_is_hardly_filled_and_a_step_makes_a_block_at_most() {
+    fn window_fill_and_step_size_are_bounded() {
         let (_, values) = runs(9 * MIB);
         let blocks: Vec<(usize, &[u8])> = values.iter().map(|value| (128 << 10, &value[..])).collect();
         let stream = frame(27, &blocks);
-        let mut frames = Frames::new(&stream, ZSTD_WIDE_BYTES_MAX).unwrap();
-        let mut room = vec![0; DECOMPRESSED_PIECE_BYTES];
-        let (mut in_first, mut made) = (0, 0);
-        while let Some(count) = frames.next(&mut room).unwrap() {
-            in_first += if frames.wide.is_none() && frames.in_frame { count } else { 0 };
-            let now = frames.wide.as_ref().map_or(made, |wide| wide.output.len());
-            assert!(now - made <= ZSTD_BLOCK_BYTES_MAX, "from {made} to {now}");
-            made = now;
+        let mut frames = Frames::new(&stream, ZSTD_LARGE_WINDOW_OUTPUT_BYTES_MAX).unwrap();
+        let mut dest = vec![0; OUTPUT_CHUNK_BYTES];
+        let (mut before_restart, mut produced) = (0, 0);
+        while let Some(count) = frames.next(&mut dest).unwrap() {
+            before_restart += if frames.large_window.is_none() && frames.in_frame { count } else { 0 };
+            let now = frames.large_window.as_ref().map_or(produced, |large_window| large_window.output.len());
+            assert!(now - produced <= ZSTD_BLOCK_BYTES_MAX, "from {produced} to {now}");
+            produced = now;
         }
-        assert!(in_first < ZSTD_FILLED_BYTES_MAX + DECOMPRESSED_PIECE_BYTES, "{in_first}");
-        assert_eq!(frames.take_repeated(), in_first, "what is made twice counts twice");
-        assert!(made == 9 * MIB && frames.wide.is_none(), "nothing is kept of it");
+        assert!(before_restart < ZSTD_WINDOW_FILL_BYTES_MAX + OUTPUT_CHUNK_BYTES, "{before_restart}");
+        assert_eq!(frames.take_repeated(), before_restart, "repeated output is charged again");
+        assert!(
+            produced == 9 * MIB && frames.large_window.is_none(),
+            "the large-window decoder must be dropped"
+        );
     }
 
     #[test]
-    fn what_comes_again_is_counted_as_work() {
+    fn repeated_output_is_charged_as_work() {
         let (_, values) = runs(4 * MIB);
         let blocks: Vec<(usize, &[u8])> = values.iter().map(|value| (128 << 10, &value[..])).collect();
         let stream = frame(27, &blocks);
-        let mut work = Decompressor::new(Codec::Zstd, &stream, 4 * MIB).unwrap();
+        let mut decompressor = Decompressor::new(Codec::Zstd, &stream, 4 * MIB).unwrap();
         let mut counted = 0;
-        while work.advance().unwrap() {
-            let mut left = usize::MAX / 2;
-            work.count_effort(&mut left);
-            counted += (usize::MAX / 2).saturating_sub(left);
-            let count = work.ready().len();
-            work.consume(count);
+        while decompressor.advance().unwrap() {
+            let mut budget = usize::MAX / 2;
+            decompressor.charge_work(&mut budget);
+            counted += (usize::MAX / 2).saturating_sub(budget);
+            let count = decompressor.buffered().len();
+            decompressor.consume(count);
         }
-        assert!(counted >= ZSTD_FILLED_BYTES_MAX, "{counted}");
+        assert!(counted >= ZSTD_WINDOW_FILL_BYTES_MAX, "{counted}");
     }
 }

@@ -1,8 +1,11 @@
-//! Does a glommio executor ever sleep through a wake-up? Two pinned executors each wait on an eventfd; a thread for each writes
-//! to it, after pauses of random length, and waits until the executor has seen it. Nothing else is armed.
+//! Reproduces lost wake-ups in the glommio executor.
 //!
-//! `PRE=500 SECS=25 cargo run --release`: PRE is the preempt timer in microseconds. A shard that has not moved for two seconds
-//! is reported as stuck. The same on a plain ring: `../rawwake.c`; on our reactor: `reactor/tests/soak.rs`.
+//! Two pinned executors each wait on an eventfd and on nothing else. One thread per executor writes to the
+//! eventfd at random intervals and waits until the executor has seen the write. A shard that makes no
+//! progress for two seconds is reported as stuck.
+//!
+//! Run with `PRE=500 SECS=25 cargo run --release`, where `PRE` is the preemption timer in microseconds. See
+//! `../rawwake.c` for the same test on raw `io_uring`, and `reactor/tests/soak.rs` for our reactor.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -21,8 +24,8 @@ fn spin(time: Duration) {
     while start.elapsed() < time {}
 }
 
-/// Waits on the eventfd and counts, for ever.
-async fn take_signals(event: i32, seen: Arc<AtomicU64>) {
+/// Waits on the eventfd in an endless loop and counts the signals in `seen`.
+async fn receive_signals(event: i32, seen: Arc<AtomicU64>) {
     let event_fd = PollableFd::new(event).unwrap();
     let mut count = 0u64;
     loop {
@@ -33,7 +36,7 @@ async fn take_signals(event: i32, seen: Arc<AtomicU64>) {
     }
 }
 
-/// Signals, and waits for each signal to have been seen.
+/// Signals the eventfd repeatedly, waiting each time until the executor has seen the signal.
 fn signal(shard: usize, event: i32, seen: &AtomicU64, time: Duration) {
     let start = Instant::now();
     let (mut count, mut random) = (0u64, 88_172_645_463_325_252u64);
@@ -74,7 +77,7 @@ fn main() {
         let taken = seen.clone();
         LocalExecutorBuilder::new(Placement::Fixed(shard))
             .preempt_timer(preempt)
-            .spawn(move || take_signals(event, taken))
+            .spawn(move || receive_signals(event, taken))
             .unwrap();
         threads.push(thread::spawn(move || signal(shard, event, &seen, time)));
     }

@@ -1,0 +1,591 @@
+//! Command-line arguments of `corelane`. Without a subcommand, the binary starts the broker.
+
+pub mod acl;
+pub mod groups;
+pub mod host;
+pub mod security;
+pub mod settings;
+
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+use broker_model::config::Sources;
+use broker_model::config::node_roles::NEWEST;
+use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+
+use security::{SecurityArgs, UserCommand};
+
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "{} (data format {}), metadata version {NEWEST}",
+        env!("CARGO_PKG_VERSION"),
+        storage::FORMAT_VERSION
+    )
+});
+
+const EXAMPLES: &str = "\
+Examples:
+  corelane                                     start a broker on 127.0.0.1:9092 with data in ./data
+  corelane --data /var/lib/corelane --config server.properties
+  corelane topic create orders --partitions 6
+  echo hello | corelane produce orders
+  corelane consume orders
+  corelane group list
+  corelane status
+
+The web console is at http://127.0.0.1:9644. Any Kafka client can connect to the broker.
+For all settings, see docs/configuration.md or run `corelane config-docs`.";
+
+/// A Kafka-compatible message broker that syncs every record to disk before acknowledging it.
+#[derive(Debug, Parser)]
+#[command(name = "corelane", version, long_version = VERSION.as_str(), after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+pub struct Args {
+    /// The subcommand; `None` starts the broker.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+    /// Broker options, used when there is no subcommand.
+    #[command(flatten)]
+    pub serve: ServeArgs,
+    /// Print output as JSON, one value per line
+    #[arg(long, global = true)]
+    pub json: bool,
+}
+
+/// The top-level subcommands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Start the broker (default)
+    Serve(ServeArgs),
+    /// Create, list, describe, alter, trim and delete topics
+    Topic(CommandGroup<TopicCommand>),
+    /// Produce records from standard input or files, one record per line
+    Produce(ProduceArgs),
+    /// Consume records from a topic and print them
+    Consume(ConsumeArgs),
+    /// List, describe and delete consumer groups, and reset their offsets
+    Group(CommandGroup<groups::GroupCommand>),
+    /// List, describe and abort transactions
+    #[command(alias = "transaction")]
+    Transactions(CommandGroup<groups::TransactionCommand>),
+    /// Show and change broker, topic and group settings
+    Config(CommandGroup<settings::ConfigCommand>),
+    /// Manage produce and consume quotas for users and clients
+    Quota(CommandGroup<settings::QuotaCommand>),
+    /// List client connections
+    Connection(CommandGroup<ConnectionCommand>),
+    /// Show a summary of brokers, topics, groups, disk usage and storage problems
+    Status(ServerArgs),
+    /// Check cluster health, and balance, remove or replace nodes
+    Cluster(CommandGroup<ClusterCommand>),
+    /// Manage SCRAM users and their passwords
+    User(CommandGroup<UserCommand>),
+    /// Manage access control lists (ACLs)
+    Acl(CommandGroup<acl::AclCommand>),
+    /// Check broker liveness or readiness through the admin port
+    Health(HealthArgs),
+    /// Save connection settings as named contexts and switch between them
+    #[command(subcommand)]
+    Context(host::ContextCommand),
+    /// Create, verify and restore online backups of a standalone broker
+    #[command(subcommand)]
+    Backup(host::BackupCommand),
+    /// Collect logs, metrics, settings and host information into a support bundle, without secrets or records
+    Debug(host::DebugArgs),
+    /// Generate a shell completion script
+    #[command(after_help = "Example:\n  source <(corelane completions bash)")]
+    Completions {
+        /// The shell to generate completions for
+        shell: clap_complete::Shell,
+    },
+    /// Generate man pages
+    Man {
+        /// Output directory, created if it does not exist
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
+    /// Print the configuration reference (docs/configuration.md)
+    #[command(hide = true)]
+    ConfigDocs,
+    /// Run a web console command read from standard input
+    #[command(hide = true)]
+    ConsoleCall,
+}
+
+/// A group of subcommands that connect to a cluster, with their shared connection options.
+#[derive(Debug, ClapArgs)]
+pub struct CommandGroup<Action: Subcommand> {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub verb: Action,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+impl Command {
+    /// Returns the connection options, or `None` if the command does not connect to a cluster.
+    pub fn server(&self) -> Option<&ServerArgs> {
+        match self {
+            Self::Serve(_)
+            | Self::Health(_)
+            | Self::Context(_)
+            | Self::Backup(_)
+            | Self::Completions { .. }
+            | Self::Man { .. }
+            | Self::ConfigDocs
+            | Self::ConsoleCall
+            | Self::Cluster(CommandGroup { verb: ClusterCommand::Recover { .. }, .. }) => None,
+            Self::Produce(ProduceArgs { server, .. })
+            | Self::Consume(ConsumeArgs { server, .. })
+            | Self::Debug(host::DebugArgs { server, .. })
+            | Self::Status(server)
+            | Self::Topic(CommandGroup { server, .. })
+            | Self::Group(CommandGroup { server, .. })
+            | Self::Transactions(CommandGroup { server, .. })
+            | Self::Config(CommandGroup { server, .. })
+            | Self::Quota(CommandGroup { server, .. })
+            | Self::Connection(CommandGroup { server, .. })
+            | Self::Cluster(CommandGroup { server, .. })
+            | Self::User(CommandGroup { server, .. })
+            | Self::Acl(CommandGroup { server, .. }) => Some(server),
+        }
+    }
+}
+
+/// Subcommands of `corelane connection`.
+#[derive(Debug, Subcommand)]
+pub enum ConnectionCommand {
+    /// List the client connections on all nodes
+    #[command(visible_alias = "ls")]
+    List,
+}
+
+/// Options for starting the broker.
+#[derive(Debug, Clone, Default, ClapArgs)]
+pub struct ServeArgs {
+    /// Configuration file in Kafka's server.properties format
+    #[arg(long, value_name = "FILE", env = "CORELANE_CONFIG")]
+    pub config: Option<PathBuf>,
+    /// Set a configuration property, overriding the file and the environment (repeatable)
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+    /// Number of CPU cores to use [default: all]
+    #[arg(long, value_name = "N")]
+    pub cores: Option<u32>,
+    /// Data directory [default: ./data]
+    #[arg(long, value_name = "DIR")]
+    pub data: Option<PathBuf>,
+    /// Address to listen on; prefix it with SSL:// for TLS, or SASL_SSL:// for TLS and SASL [default:
+    /// 127.0.0.1:9092]
+    #[arg(long, value_name = "HOST:PORT")]
+    #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
+    pub listen: Option<String>,
+    /// All nodes of the cluster, including this one; use the same list on every node
+    #[arg(long, value_name = "HOST[:PORT],...")]
+    pub cluster: Option<String>,
+    /// If the data directory is empty, rejoin the cluster as the replacement for this node's lost disk
+    #[arg(long)]
+    pub replace_lost_disk: bool,
+    /// Validate the configuration and exit without starting the broker
+    #[arg(long)]
+    pub check: bool,
+}
+
+impl ServeArgs {
+    /// Returns the configuration sources: the file, the process environment, `--set` and the dedicated flags.
+    pub fn sources(&self) -> Sources {
+        let text = |variable: std::ffi::OsString| variable.to_string_lossy().into_owned();
+        let mut flags = Vec::new();
+        if let Some(cores) = self.cores {
+            flags.push(("--cores", "cores", cores.to_string()));
+        }
+        if let Some(data) = &self.data {
+            flags.push(("--data", "log.dirs", data.display().to_string()));
+        }
+        if let Some(cluster) = &self.cluster {
+            flags.push(("--cluster", "cluster", cluster.clone()));
+        }
+        if self.replace_lost_disk {
+            flags.push(("--replace-lost-disk", "cluster.replace.lost.disk", "true".to_owned()));
+        }
+        if let Some(listen) = &self.listen {
+            let with_name =
+                if listen.contains("://") { listen.clone() } else { format!("PLAINTEXT://{listen}") };
+            flags.push(("--listen", "listeners", with_name));
+        }
+        Sources {
+            file: self.config.clone(),
+            environment: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
+            set: self.set.clone(),
+            flags,
+        }
+    }
+}
+
+/// Options for connecting to a cluster.
+#[derive(Debug, Clone, ClapArgs)]
+pub struct ServerArgs {
+    /// Bootstrap server (Corelane or Kafka); a comma-separated list is tried in order [default: from the
+    /// current context, or 127.0.0.1:9092]
+    #[arg(long, short = 's', global = true, value_name = "HOST:PORT", env = "CORELANE_BOOTSTRAP")]
+    #[arg(visible_alias = "bootstrap-server", help_heading = "Server")]
+    pub server: Option<String>,
+    /// Use the server and credentials saved in this context
+    #[arg(long, global = true, value_name = "NAME", env = "CORELANE_CONTEXT", help_heading = "Server")]
+    pub context: Option<String>,
+    /// TLS and SASL options.
+    #[command(flatten)]
+    pub security: SecurityArgs,
+}
+
+/// Options of `corelane health`.
+#[derive(Debug, Clone, ClapArgs)]
+#[command(after_help = "\
+Exits with 0 if the check passes, and with 1 if it fails or the broker does not respond.
+In containers and under supervisors, restart a broker that fails the liveness check, but not one that is merely not ready.")]
+pub struct HealthArgs {
+    /// Check readiness (the broker is serving clients) instead of liveness
+    #[arg(long)]
+    pub ready: bool,
+    /// Address of the broker's admin port (admin.listener)
+    #[arg(
+        long,
+        short,
+        value_name = "HOST:PORT",
+        env = "CORELANE_ADMIN_LISTENER",
+        default_value = "127.0.0.1:9644"
+    )]
+    pub admin: String,
+}
+
+/// Subcommands of `corelane cluster`.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show node and replication status; exits with 1 unless all nodes are up and all replicas are in sync
+    Status,
+    /// Check whether a node can be stopped safely; exits with 1 if the quorum or a partition would become
+    /// unavailable
+    MayStop {
+        /// Node ID
+        node: i32,
+    },
+    /// Wait until all nodes are up, all replicas are in sync and no reassignments are in progress
+    Wait {
+        /// Exit with 1 after this many seconds
+        #[arg(long = "timeout", value_name = "SECONDS", default_value_t = 600)]
+        timeout_seconds: u64,
+    },
+    /// Balance replicas and leaders across nodes with few reassignments, for example after adding a node
+    Balance {
+        /// Show the planned reassignments without starting them
+        #[arg(long)]
+        dry_run: bool,
+        /// Also increase the replication factor of every partition to at least N
+        #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true)]
+        replicas: usize,
+    },
+    /// Decommission a node, up or down: move its replicas and voter role to other nodes, then unregister it
+    Remove {
+        /// Node ID
+        node: i32,
+        /// Cancel a removal that is still in progress
+        #[arg(long)]
+        cancel: bool,
+    },
+    /// Declare a node's disk lost, so that the node can rejoin with an empty data directory and rebuild its
+    /// replicas
+    Replace {
+        /// Node ID
+        node: i32,
+        /// Proceed even if this loses records that no other node has
+        #[arg(long)]
+        lose_them: bool,
+    },
+    /// Upgrade the cluster to the newest metadata version that its nodes support; older binaries cannot be
+    /// used afterwards
+    Upgrade,
+    /// Add a node to the metadata quorum as an additional voter
+    Vote {
+        /// Node ID
+        node: i32,
+        /// Remove the node from the voters instead, until it is added again
+        #[arg(long)]
+        stop: bool,
+    },
+    /// Recover from the permanent loss of a majority of voters by making a stopped, surviving node the only
+    /// voter
+    #[command(after_help = "\
+Steps:
+  1. Stop all surviving nodes.
+  2. Run this command on each of them to see its metadata log position.
+  3. Run it with --yes and --others on the node with the highest position.
+  4. Start the surviving nodes, and start empty nodes to replace the lost ones.
+
+Records and recent changes to topics and settings may be lost. See docs/cluster.md.")]
+    Recover {
+        /// Data directory of the surviving node
+        #[arg(long, value_name = "DIR", default_value = "./data")]
+        data: PathBuf,
+        /// IDs of all nodes whose disks are lost
+        #[arg(long, value_name = "NODE,...", value_delimiter = ',', required = true)]
+        lost: Vec<i32>,
+        /// The metadata log positions that this command reported on the other surviving nodes
+        #[arg(long, value_name = "POSITION,...", value_delimiter = ',')]
+        others: Vec<String>,
+        /// Perform the recovery; without this flag, only report what would be lost
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Subcommands of `corelane topic`.
+#[derive(Debug, Subcommand)]
+pub enum TopicCommand {
+    /// Create a topic
+    #[command(
+        after_help = "Example:\n  corelane topic create orders --partitions 6 --config retention.ms=86400000"
+    )]
+    Create {
+        /// Topic name
+        name: String,
+        /// Number of partitions [default: the broker's num.partitions]
+        #[arg(long, short, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
+        partitions: i32,
+        /// Replication factor [default: the broker's default.replication.factor]
+        #[arg(long, short, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
+        replicas: i16,
+        /// Topic setting, such as retention.ms=86400000 (repeatable)
+        #[arg(long = "config", short, value_name = "KEY=VALUE")]
+        configs: Vec<String>,
+    },
+    /// List topics with their partitions, record counts and sizes; prints only names when piped
+    #[command(visible_alias = "ls")]
+    List {
+        /// List only topics whose name contains this text
+        text: Option<String>,
+        /// List at most N topics
+        #[arg(long, short = 'n', value_name = "N")]
+        count: Option<usize>,
+        /// Include internal topics
+        #[arg(long)]
+        internal: bool,
+        /// Print all columns even when piped
+        #[arg(long, short)]
+        long: bool,
+    },
+    /// Show a topic's partitions, offsets and setting overrides
+    Describe {
+        /// Topic name
+        name: String,
+    },
+    /// Change a topic's settings
+    #[command(
+        after_help = "Example:\n  corelane topic alter orders --config retention.ms=3600000 --unset retention.bytes"
+    )]
+    Alter {
+        /// Topic name
+        name: String,
+        /// Setting to change (repeatable)
+        #[arg(long = "config", short, value_name = "KEY=VALUE", required_unless_present = "unset")]
+        configs: Vec<String>,
+        /// Setting to reset to its default (repeatable)
+        #[arg(long, value_name = "KEY")]
+        unset: Vec<String>,
+    },
+    /// Add partitions to a topic; this changes which partition each key maps to
+    AddPartitions {
+        /// Topic name
+        name: String,
+        /// Number of partitions to add
+        #[arg(value_parser = clap::value_parser!(i32).range(1..))]
+        count: i32,
+    },
+    /// Delete the oldest records of a topic
+    #[command(
+        after_help = "Examples:\n  corelane topic trim orders --before 7d --dry-run\n  corelane topic trim orders --before end --yes"
+    )]
+    Trim {
+        /// Topic name
+        name: String,
+        /// Delete records before this position: an offset, -N to keep the last N per partition, a time (see
+        /// consume --help), or end
+        #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
+        before: String,
+        /// Trim only this partition
+        #[arg(long, short)]
+        partition: Option<i32>,
+        /// Proceed only if the topic has this ID, to guard against a recreated topic
+        #[arg(long, allow_hyphen_values = true)]
+        id: Option<String>,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
+    },
+    /// Delete topics and all their records
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Topic names
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Skip the confirmation prompt
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+/// Confirmation options for commands that preview their changes.
+#[derive(Debug, Clone, Copy, ClapArgs)]
+pub struct ConfirmArgs {
+    /// Show what would change without changing it
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(long, short, conflicts_with = "dry_run")]
+    pub yes: bool,
+}
+
+/// The acknowledgement level of produce requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Acks {
+    /// Wait until the record is committed: on disk on a majority of the ISR and on at least
+    /// min.insync.replicas replicas (Kafka waits for the entire ISR)
+    All,
+    /// Wait for the leader only
+    #[value(name = "1")]
+    Leader,
+    /// Do not wait for an acknowledgement
+    #[value(name = "0")]
+    None,
+}
+
+/// Options of `corelane produce`.
+#[derive(Debug, Clone, ClapArgs)]
+#[command(after_help = "Examples:
+  echo hello | corelane produce orders
+  corelane produce orders --key-separator : < pairs.txt      parse lines such as customer-7:{\"total\":12}
+  corelane produce scans --whole --header type=pdf *.pdf     send each file as one record
+  corelane consume a --exit --committed --json | corelane produce b --json-lines")]
+pub struct ProduceArgs {
+    /// Topic name; the topic is created if the broker allows automatic creation
+    pub topic: String,
+    /// Files to read instead of standard input
+    #[arg(value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// Parse each line as a JSON object with value and optional key, headers and timestamp, as printed by
+    /// consume --json
+    #[arg(long, conflicts_with_all = ["key_separator", "whole", "key"])]
+    pub json_lines: bool,
+    /// Use this key for all records
+    #[arg(long, group = "keyed")]
+    pub key: Option<String>,
+    /// Split each line into key and value at this separator; to set a fixed key, use --key
+    #[arg(long, short, value_name = "TEXT", group = "keyed")]
+    pub key_separator: Option<String>,
+    /// Send empty values as null (tombstones), which delete their key in a compacted topic
+    #[arg(long, requires = "keyed")]
+    pub tombstones: bool,
+    /// Send all of standard input, or each file, as a single record
+    #[arg(long, conflicts_with = "key_separator")]
+    pub whole: bool,
+    /// Add a header to every record (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE")]
+    pub headers: Vec<String>,
+    /// Send all records to this partition [default: by key hash, or round-robin without a key]
+    #[arg(long, short)]
+    pub partition: Option<i32>,
+    /// Acknowledgement level
+    #[arg(long, value_enum, default_value = "all")]
+    pub acks: Acks,
+    /// Compression codec: none, gzip, snappy, lz4 or zstd
+    #[arg(long, short = 'z', default_value = "none", value_name = "CODEC")]
+    pub compression: String,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Options of `corelane consume`.
+#[derive(Debug, Clone, ClapArgs)]
+#[command(after_help = "\
+Format: %v value, %k key, %t topic, %p partition, %o offset, %T timestamp in ms, %h headers, \\n \\t \\\\ %%
+
+Times are relative (90s, 30m, 2h or 3d ago) or absolute in UTC (today, yesterday, 2026-01-31 or 2026-01-31T08:30).
+
+Examples:
+  corelane consume orders                          print all records, then wait for new ones
+  corelane consume orders --from end               print only new records
+  corelane consume orders --from 2h                print the last two hours, then wait for new records
+  corelane consume orders --exit                   print all records, then exit
+  corelane consume orders --group billing          join a group and resume from its committed offsets
+  corelane consume orders --count 10 --format '%p/%o %k = %v\\n'")]
+pub struct ConsumeArgs {
+    /// Topic name
+    pub topic: String,
+    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time
+    #[arg(long, short, default_value = "beginning", allow_hyphen_values = true)]
+    pub from: String,
+    /// Same as --from beginning, for compatibility with kafka-console-consumer
+    #[arg(long, hide = true, conflicts_with = "from")]
+    pub from_beginning: bool,
+    /// Consume only this partition
+    #[arg(long, short, conflicts_with = "group")]
+    pub partition: Option<i32>,
+    /// Print only records with this key (filtered on the client, so all records are fetched)
+    #[arg(long, conflicts_with = "group")]
+    pub key: Option<String>,
+    /// Use the read_committed isolation level: skip records of open and aborted transactions
+    #[arg(long)]
+    pub committed: bool,
+    /// Exit after N records
+    #[arg(long, short = 'n', value_name = "N")]
+    pub count: Option<u64>,
+    /// Exit after reaching the current end of each partition
+    #[arg(long, short)]
+    pub exit: bool,
+    /// Consume as a member of this group; --from applies to partitions without a committed offset
+    #[arg(long, short)]
+    pub group: Option<String>,
+    /// Output format for each record
+    #[arg(long, default_value = "%v\\n", hide_default_value = true)]
+    pub format: String,
+    /// Text to print for a null key or value [default: empty]
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    pub null: String,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn clap_definition_is_valid() {
+        Args::command().debug_assert();
+    }
+
+    #[test]
+    fn serves_by_default_and_maps_flags_to_settings() {
+        let args =
+            Args::try_parse_from(["corelane", "--cores", "2", "--data", "/d", "--listen", "1.2.3.4:5"])
+                .unwrap();
+        assert!(args.command.is_none());
+        let flags = args.serve.sources().flags;
+        assert_eq!(flags[0], ("--cores", "cores", "2".to_owned()));
+        assert_eq!(flags[1], ("--data", "log.dirs", "/d".to_owned()));
+        assert_eq!(flags[2], ("--listen", "listeners", "PLAINTEXT://1.2.3.4:5".to_owned()));
+        let args = Args::try_parse_from(["corelane", "serve", "--set", "a=b", "--set", "c=d"]).unwrap();
+        assert!(matches!(args.command, Some(Command::Serve(serve)) if serve.set == ["a=b", "c=d"]));
+    }
+
+    #[test]
+    fn consume_accepts_negative_from_and_from_beginning() {
+        let args = Args::try_parse_from(["corelane", "consume", "t", "--from", "-5", "-n", "2"]).unwrap();
+        assert!(matches!(args.command, Some(Command::Consume(consume)) if consume.from == "-5"));
+        let args = Args::try_parse_from(["corelane", "consume", "t", "--from-beginning"]).unwrap();
+        assert!(matches!(args.command, Some(Command::Consume(consume)) if consume.from == "beginning"));
+    }
+}

@@ -1,0 +1,110 @@
+//! Arguments of `corelane config` and `corelane quota`.
+
+use clap::{Args, Subcommand};
+
+/// Subcommands of `corelane config`.
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Show settings and the source of each value
+    #[command(visible_alias = "list")]
+    Get {
+        /// Settings to show [default: all that are set explicitly]
+        keys: Vec<String>,
+        /// Include settings that have their default value
+        #[arg(long, short)]
+        all: bool,
+        /// The resource whose settings are shown.
+        #[command(flatten)]
+        of: ConfigTarget,
+    },
+    /// Change settings dynamically and persistently; applies to all brokers unless a broker, topic or group
+    /// is given
+    #[command(after_help = "Example:\n  corelane config set log.retention.ms=86400000")]
+    Set {
+        /// Settings to change
+        #[arg(required = true, value_name = "KEY=VALUE")]
+        pairs: Vec<String>,
+        /// The resource whose settings are changed.
+        #[command(flatten)]
+        of: ConfigTarget,
+    },
+    /// Remove overrides made with `set`
+    Unset {
+        /// Settings to reset
+        #[arg(required = true)]
+        keys: Vec<String>,
+        /// The resource whose settings are reset.
+        #[command(flatten)]
+        of: ConfigTarget,
+    },
+}
+
+/// Selects the resource to configure. With no option, the target is all brokers.
+#[derive(Debug, Default, Args)]
+#[group(multiple = false)]
+pub struct ConfigTarget {
+    /// Target one broker
+    #[arg(long, value_name = "ID", visible_alias = "node")]
+    pub broker: Option<i32>,
+    /// Target a topic
+    #[arg(long, value_name = "NAME")]
+    pub topic: Option<String>,
+    /// Target a consumer group
+    #[arg(long, value_name = "ID")]
+    pub group: Option<String>,
+}
+
+/// Subcommands of `corelane quota`.
+#[derive(Debug, Subcommand)]
+pub enum QuotaCommand {
+    /// List quotas
+    #[command(visible_alias = "ls")]
+    List,
+    /// Set byte rate quotas for a user, a client ID or a combination of both; enforced per node
+    #[command(after_help = "Example:\n  corelane quota set --client-id importer --produce 10MB/s")]
+    Set {
+        /// The entity that the quota applies to.
+        #[command(flatten)]
+        of: QuotaEntityArgs,
+        /// Produce quota in bytes per second, such as 500000, 10MB/s or 1GiB/s
+        #[arg(long, value_name = "RATE", value_parser = parse_rate, required_unless_present = "consume")]
+        produce: Option<f64>,
+        /// Consume quota in bytes per second
+        #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+        consume: Option<f64>,
+    },
+    /// Delete both the produce and the consume quota
+    #[command(visible_alias = "rm")]
+    Delete(QuotaEntityArgs),
+}
+
+/// The entity that a quota applies to.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub struct QuotaEntityArgs {
+    /// User name; '*' is the default for users without their own quota
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// Client ID; '*' is the default for clients without their own quota
+    #[arg(long, value_name = "ID")]
+    pub client_id: Option<String>,
+}
+
+/// Parses a rate with an optional unit into whole bytes per second.
+fn parse_rate(text: &str) -> Result<f64, &'static str> {
+    const INVALID_RATE: &str = "expected a rate such as 500000, 10MB/s or 1GiB/s";
+    let text = text.strip_suffix("/s").unwrap_or(text);
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let unit: u32 = match unit {
+        "" | "B" => 1,
+        "kB" | "KB" => 1_000,
+        "MB" => 1_000_000,
+        "GB" => 1_000_000_000,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "GiB" => 1 << 30,
+        _ => return Err(INVALID_RATE),
+    };
+    let rate = number.trim().parse().map(|number: f64| (number * f64::from(unit)).round());
+    rate.ok().filter(|rate| *rate >= 1.0).ok_or(INVALID_RATE)
+}

@@ -1,0 +1,186 @@
+//! The process-wide connection settings of a command: bootstrap server, TLS configuration and SASL
+//! credentials.
+
+use std::io::{self, BufRead as _, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use broker_security::auth::pem;
+use rustls::client::WantsClientCert;
+use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, ClientConnection, ConfigBuilder, StreamOwned};
+use wire::trust::{self, HostnameVerification, TrustStore};
+
+use super::error::CliError;
+use crate::args::ServerArgs;
+use crate::args::security::SecurityArgs;
+
+const DEFAULT_SERVER: &str = "127.0.0.1:9092";
+
+static CLIENT_SETTINGS: OnceLock<ClientSettings> = OnceLock::new();
+
+/// Settings shared by all connections of a command.
+pub(super) struct ClientSettings {
+    pub(super) server: String,
+    pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(super) credentials: Option<Credentials>,
+    /// Pairs of an advertised address and the address to connect to in its place.
+    pub(super) address_overrides: Vec<(String, String)>,
+}
+
+pub(super) struct Credentials {
+    pub(super) mechanism: String,
+    pub(super) user: String,
+    pub(super) password: String,
+}
+
+/// A broker connection, either plaintext or TLS.
+#[derive(Debug)]
+pub(super) enum Stream {
+    Plain(TcpStream),
+    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
+}
+
+/// Resolves the connection options, reads the certificate and password files, and installs the result. Must
+/// be called before the first connection.
+pub(super) fn init(args: &ServerArgs) -> Result<(), CliError> {
+    let (server, security) = super::context::resolve(args)?;
+    install(load(server.as_deref().unwrap_or(DEFAULT_SERVER), &security)?);
+    Ok(())
+}
+
+/// Builds the connection settings, reading the files that `args` names.
+pub(super) fn load(server: &str, args: &SecurityArgs) -> Result<ClientSettings, CliError> {
+    if args.tls_key.is_some() && args.tls_cert.is_none() {
+        return Err(CliError::Usage("--tls-key requires --tls-cert".to_owned()));
+    }
+    let tls = (args.tls || args.tls_ca.is_some() || args.tls_cert.is_some())
+        .then(|| tls_config(args))
+        .transpose()?;
+    let credentials = match (&args.sasl_user, &args.sasl_password_file) {
+        (Some(user), Some(file)) => Some(Credentials {
+            mechanism: args.sasl_mechanism.as_deref().unwrap_or(wire::scram::Hash::Sha256.name()).to_owned(),
+            user: user.clone(),
+            password: read_password(file)?,
+        }),
+        (None, None) => None,
+        _ => {
+            return Err(CliError::Usage(
+                "--sasl-user and --sasl-password-file must be used together".to_owned(),
+            ));
+        }
+    };
+    Ok(ClientSettings { server: server.to_owned(), tls, credentials, address_overrides: Vec::new() })
+}
+
+pub(super) fn install(settings: ClientSettings) {
+    CLIENT_SETTINGS.get_or_init(|| settings);
+}
+
+pub(super) fn server() -> &'static str {
+    CLIENT_SETTINGS.get().map_or(DEFAULT_SERVER, |settings| &settings.server)
+}
+
+/// Returns the address to connect to for an advertised address.
+pub(super) fn connect_address(address: &str) -> &str {
+    let entry = CLIENT_SETTINGS
+        .get()
+        .and_then(|settings| settings.address_overrides.iter().find(|(advertised, _)| advertised == address));
+    entry.map_or(address, |(_, bound)| bound)
+}
+
+/// Starts a TLS client configuration that trusts the given certificates, or the system trust store if `None`.
+pub(super) fn tls_builder(
+    trusted: Option<Vec<CertificateDer<'static>>>,
+) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+    let builder = ClientConfig::builder_with_provider(trust::provider().into());
+    let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(TrustStore::new(
+        trusted.unwrap_or_else(pem::system_roots),
+        HostnameVerification::Enabled,
+    )))
+}
+
+pub(super) fn credentials() -> Option<&'static Credentials> {
+    CLIENT_SETTINGS.get()?.credentials.as_ref()
+}
+
+/// Reads a password from the first line of a file.
+pub(super) fn read_password(file: &Path) -> Result<String, CliError> {
+    let first = std::fs::File::open(file)
+        .and_then(|file| io::BufReader::new(file.take(1 << 16)).lines().next().transpose());
+    let first = first.map_err(|error| cannot_use(file, &error.to_string()))?;
+    first
+        .filter(|line| !line.is_empty())
+        .ok_or_else(|| cannot_use(file, "the first line must contain the password"))
+}
+
+fn tls_config(args: &SecurityArgs) -> Result<Arc<ClientConfig>, CliError> {
+    let trusted = args.tls_ca.as_deref().map(|file| parse_pem_file(file, pem::certificates)).transpose()?;
+    let builder = tls_builder(trusted)?;
+    let Some(cert_file) = &args.tls_cert else { return Ok(builder.with_no_client_auth().into()) };
+    let (chain, key) = (
+        parse_pem_file(cert_file, pem::certificates)?,
+        parse_pem_file(args.tls_key.as_ref().unwrap_or(cert_file), pem::key)?,
+    );
+    builder
+        .with_client_auth_cert(chain, key)
+        .map(Arc::new)
+        .map_err(|error| cannot_use(cert_file, &pem::explain(&error)))
+}
+
+fn parse_pem_file<T>(file: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<T, CliError> {
+    pem::read(file).and_then(|text| parse(&text)).map_err(|reason| cannot_use(file, &reason))
+}
+
+fn cannot_use(file: &Path, reason: &str) -> CliError {
+    CliError::Usage(format!("cannot use {}: {reason}", file.display()))
+}
+
+impl Stream {
+    /// Wraps the socket in TLS if TLS is configured. The handshake runs on the first write.
+    pub(super) fn new(socket: TcpStream, address: &str) -> io::Result<Self> {
+        let Some(config) = CLIENT_SETTINGS.get().and_then(|settings| settings.tls.clone()) else {
+            return Ok(Self::Plain(socket));
+        };
+        let connection =
+            ClientConnection::new(config, trust::server_name(address)?).map_err(io::Error::other)?;
+        Ok(Self::Tls(Box::new(StreamOwned::new(connection, socket))))
+    }
+
+    pub(super) fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => &stream.sock,
+        }
+    }
+
+    pub(super) fn is_handshaking(&self) -> bool {
+        matches!(self, Self::Tls(stream) if stream.conn.is_handshaking())
+    }
+
+    /// Blocks until data or end of stream is available, without consuming anything.
+    pub(super) fn peek(&mut self) -> io::Result<()> {
+        match self {
+            Self::Plain(socket) => socket.peek(&mut [0]).map(drop),
+            Self::Tls(stream) => stream.fill_buf().map(drop),
+        }
+    }
+
+    pub(super) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Plain(socket) => socket.write_all(bytes),
+            Self::Tls(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
+        }
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(socket) => socket.read(buffer),
+            Self::Tls(stream) => stream.read(buffer),
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! A blocking connection to one broker. It sends one request at a time, using the highest API version that
+//! both sides support.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _};
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::time::{Duration, Instant};
+
+use broker_security::auth::pem;
+use bytes::Bytes;
+use wire::kafka::api_versions::ApiVersionsRequest;
+use wire::kafka::frame;
+use wire::kafka::header::ResponseHeader;
+use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
+use wire::kafka::sasl_handshake::SaslHandshakeRequest;
+use wire::kafka::{ErrorCode, Message as _, Reader, Request, Str};
+use wire::scram::client::ScramClient;
+use wire::scram::{Hash, to_alphanumeric};
+
+use super::client_settings::{self, Credentials, Stream};
+use super::error::CliError;
+use super::{interrupt, note};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default response timeout. It exceeds every server-side wait that the commands request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often to check for an interrupt while waiting for a response.
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to wait for a response before printing the reason for the delay, if one was given.
+const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(500);
+/// Maximum response size. It covers the largest fetch that the commands request plus one more batch.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// Responses are read in steps of this size, so that memory grows with the bytes received rather than with
+/// the declared length.
+const READ_STEP: u64 = 1 << 20;
+
+/// An open connection to a broker.
+#[derive(Debug)]
+pub(super) struct Connection {
+    address: String,
+    stream: Stream,
+    /// When to re-authenticate, if the SASL session has a limited lifetime.
+    reauthenticate_at: Option<Instant>,
+    correlation_id: i32,
+    /// Whether a request other than `ApiVersions` has succeeded, which shows that the broker does not require
+    /// further authentication.
+    is_admitted: bool,
+    /// The broker's minimum and maximum version for each API key.
+    versions: BTreeMap<i16, (i16, i16)>,
+    /// The message to print if the next response is slow.
+    slow_notice: Option<String>,
+    /// How long to wait for the first byte of a response.
+    timeout: Duration,
+}
+
+impl Connection {
+    /// Connects, negotiates API versions, and authenticates if credentials are configured.
+    pub(super) fn open(address: &str) -> Result<Self, CliError> {
+        Self::open_with_timeout(address, RESPONSE_TIMEOUT)
+    }
+
+    /// Like [`Self::open`], with a custom response timeout. A comma-separated list of addresses is tried in
+    /// order.
+    pub(super) fn open_with_timeout(address: &str, timeout: Duration) -> Result<Self, CliError> {
+        if let Some((first, rest)) = address.split_once(',') {
+            return Self::open_with_timeout(first, timeout)
+                .or_else(|_| Self::open_with_timeout(rest, timeout));
+        }
+        if !address.contains(':') {
+            return Err(CliError::Usage(format!(
+                "{address} has no port; use host:port, for example {address}:9092"
+            )));
+        }
+        let unreachable = |error| CliError::Unreachable { address: address.to_owned(), error };
+        let resolved: Vec<_> =
+            client_settings::connect_address(address).to_socket_addrs().map_err(unreachable)?.collect();
+        let mut failure =
+            io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
+        for socket_address in resolved {
+            match TcpStream::connect_timeout(&socket_address, CONNECT_TIMEOUT.min(timeout)) {
+                Ok(stream) => return Self::handshake(address, stream, timeout),
+                Err(error) => failure = error,
+            }
+        }
+        Err(unreachable(failure))
+    }
+
+    fn handshake(address: &str, stream: TcpStream, timeout: Duration) -> Result<Self, CliError> {
+        let unreachable = |error| CliError::Unreachable { address: address.to_owned(), error };
+        stream.set_nodelay(true).map_err(unreachable)?;
+        stream.set_read_timeout(Some(timeout)).map_err(unreachable)?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT)).map_err(unreachable)?;
+        let (stream, address) = (Stream::new(stream, address).map_err(unreachable)?, address.to_owned());
+        let mut connection = Self {
+            address,
+            stream,
+            reauthenticate_at: None,
+            correlation_id: 0,
+            is_admitted: false,
+            versions: BTreeMap::new(),
+            slow_notice: None,
+            timeout,
+        };
+        // Every broker supports version 0.
+        let response = connection.exchange(&ApiVersionsRequest::default(), 0)?;
+        CliError::check(|| "cannot negotiate API versions".to_owned(), response.error_code, None)?;
+        let versions = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
+        connection.versions = versions.collect();
+        connection.authenticate()?;
+        Ok(connection)
+    }
+
+    /// Authenticates with SASL if credentials are configured.
+    fn authenticate(&mut self) -> Result<(), CliError> {
+        let Some(Credentials { mechanism, user, password }) = client_settings::credentials() else {
+            return Ok(());
+        };
+        let context = format!("cannot authenticate as {user} at {}", self.address);
+        let offered = self.exchange(&SaslHandshakeRequest { mechanism: mechanism.as_str().into() }, 1)?;
+        let hint = if offered.error_code == ErrorCode::IllegalSaslState.code() {
+            "this listener does not use SASL; omit --sasl-user".to_owned()
+        } else {
+            format!(
+                "--sasl-mechanism must be one of {}",
+                offered.mechanisms.iter().map(Str::as_str).collect::<Vec<_>>().join(", ")
+            )
+        };
+        CliError::check(|| context.clone(), offered.error_code, Some(&hint))?;
+        let nonce = to_alphanumeric(&reactor::blocking::random_bytes::<32>()?);
+        let mut scram = Hash::from_name(mechanism).map(|hash| ScramClient::new(hash, user, nonce));
+        let mut next = Some(match &scram {
+            Some(scram) => scram.first_message(),
+            None if mechanism == "PLAIN" => format!("\0{user}\0{password}"),
+            None => format!("n,,\x01auth=Bearer {password}\x01\x01"),
+        });
+        while let Some(message) = next {
+            let response = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() })?;
+            CliError::check(|| context.clone(), response.error_code, response.error_message.as_deref())?;
+            let step = match &mut scram {
+                Some(scram) => scram.respond(&response.auth_bytes, password),
+                None if response.auth_bytes.is_empty() => Ok(None),
+                None => Err("the token was rejected; see the broker log for the reason".to_owned()),
+            };
+            next = step.map_err(|reason| CliError::AccessDenied(format!("{context}: {reason}")))?;
+            let lifetime =
+                u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0 && next.is_none());
+            self.reauthenticate_at =
+                lifetime.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms / 2)));
+        }
+        Ok(())
+    }
+
+    /// Probes whether the listener requires SASL, after the broker closed the connection on the first
+    /// request. A listener without SASL offers no mechanisms in its handshake response.
+    fn requires_sasl(&self) -> bool {
+        let request = SaslHandshakeRequest { mechanism: Hash::Sha256.name().into() };
+        let response = Self::open_with_timeout(&self.address, SLOW_NOTICE_DELAY * 4)
+            .and_then(|mut probe| probe.exchange(&request, 1));
+        response.is_ok_and(|response| !response.mechanisms.is_empty())
+    }
+
+    /// Returns the broker's `host:port`.
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the highest version of an API that both sides support, at most `max`.
+    pub(super) fn version<R: Request>(&self, max: i16) -> Result<i16, CliError> {
+        let known = self.versions.get(&R::API_KEY.key()).copied();
+        let (oldest, newest) = known.unwrap_or((0, -1));
+        let version = newest.min(*R::VERSIONS.end()).min(max);
+        if version < oldest.max(*R::VERSIONS.start()) {
+            return Err(CliError::Protocol(format!("{} does not support {:?}", self.address, R::API_KEY)));
+        }
+        Ok(version)
+    }
+
+    /// Returns whether the broker supports an API.
+    pub(super) fn supports<R: Request>(&self) -> bool {
+        self.version::<R>(i16::MAX).is_ok()
+    }
+
+    /// Sends a request and waits for its response.
+    pub(super) fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, CliError> {
+        self.call_with_max_version(request, i16::MAX)
+    }
+
+    /// Like [`Self::call`], but uses at most version `max`, for requests that fill in only the fields of
+    /// older versions.
+    pub(super) fn call_with_max_version<R: Request>(
+        &mut self,
+        request: &R,
+        max: i16,
+    ) -> Result<R::Response, CliError> {
+        let version = self.version::<R>(max)?;
+        self.exchange(request, version).map_err(|error| {
+            let is_first = !self.is_admitted && client_settings::credentials().is_none();
+            if is_first && error.is_transient() && self.requires_sasl() {
+                return CliError::AccessDenied(format!(
+                    "{} requires authentication; pass --sasl-user and --sasl-password-file",
+                    self.address
+                ));
+            }
+            error
+        })
+    }
+
+    /// Like [`Self::call`], but prints `notice` if the response is slow.
+    pub(super) fn call_with_notice<R: Request>(
+        &mut self,
+        request: &R,
+        notice: &str,
+    ) -> Result<R::Response, CliError> {
+        self.slow_notice = Some(notice.to_owned());
+        let response = self.call(request);
+        self.slow_notice = None;
+        response
+    }
+
+    fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response, CliError> {
+        self.send(request, version)?;
+        let mut reader = Reader::new(self.receive()?);
+        let header = ResponseHeader::decode(&mut reader, R::API_KEY, version)?;
+        if header.correlation_id != self.correlation_id {
+            return Err(CliError::Protocol("correlation ID mismatch".to_owned()));
+        }
+        self.is_admitted |= R::API_KEY != ApiVersionsRequest::API_KEY;
+        Ok(R::Response::decode(&mut reader, version)?)
+    }
+
+    /// Sends a request without waiting for a response. Re-authenticates first if the session is due for
+    /// renewal.
+    pub(super) fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<(), CliError> {
+        if self.reauthenticate_at.take_if(|deadline| *deadline <= Instant::now()).is_some() {
+            self.authenticate()?;
+        }
+        self.correlation_id = self.correlation_id.wrapping_add(1);
+        let client_id = Str::from_static("corelane-cli");
+        let frame = frame::request(version, self.correlation_id, Some(&client_id), request).into_contiguous();
+        self.stream.write_all(&frame).map_err(|error| self.connection_error(error))
+    }
+
+    fn receive(&mut self) -> Result<Bytes, CliError> {
+        self.wait_for_response()?;
+        let mut prefix = [0; frame::LENGTH_BYTES];
+        self.stream.read_exact(&mut prefix).map_err(|error| self.connection_error(error))?;
+        let length = frame::body_len(prefix, RESPONSE_BYTES_MAX)
+            .map_err(|_| CliError::NotKafka { address: self.address.clone(), http: &prefix == b"HTTP" })?;
+        let mut body = Vec::new();
+        while body.len() < length {
+            let step = READ_STEP.min((length - body.len()) as u64);
+            let read = (&mut self.stream).take(step).read_to_end(&mut body);
+            if read.map_err(|error| self.connection_error(error))? == 0 {
+                return Err(self.connection_error(io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
+        Ok(Bytes::from(body))
+    }
+
+    /// Blocks until response data or end of stream is available, checking for interrupts meanwhile.
+    fn wait_for_response(&mut self) -> Result<(), CliError> {
+        let start = Instant::now();
+        let mut notice = self.slow_notice.as_deref();
+        self.stream
+            .socket()
+            .set_read_timeout(Some(INTERRUPT_POLL_INTERVAL))
+            .map_err(|error| self.connection_error(error))?;
+        while let Err(error) = self.stream.peek() {
+            let waited = start.elapsed();
+            match error.kind() {
+                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut if waited < self.timeout => {}
+                io::ErrorKind::Interrupted => {}
+                _ => return Err(self.connection_error(error)),
+            }
+            if interrupt::is_interrupted() && waited >= interrupt::RESPONSE_GRACE_PERIOD {
+                return Err(CliError::Interrupted);
+            }
+            if waited >= SLOW_NOTICE_DELAY
+                && let Some(notice) = notice.take()
+            {
+                note(notice);
+            }
+        }
+        self.stream
+            .socket()
+            .set_read_timeout(Some(RESPONSE_TIMEOUT))
+            .map_err(|error| self.connection_error(error))
+    }
+
+    fn connection_error(&self, error: io::Error) -> CliError {
+        let error = match error.kind() {
+            io::ErrorKind::InvalidData => {
+                return CliError::AccessDenied(format!(
+                    "TLS error with {}: {}",
+                    self.address,
+                    pem::explain_io_error(error)
+                ));
+            }
+            io::ErrorKind::UnexpectedEof if self.stream.is_handshaking() => io::Error::new(
+                error.kind(),
+                "connection closed during the TLS handshake; does this listener use TLS?",
+            ),
+            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "connection closed by the broker"),
+            io::ErrorKind::WouldBlock => {
+                io::Error::new(error.kind(), "connected, but timed out waiting for a response")
+            }
+            _ => error,
+        };
+        CliError::Unreachable { address: self.address.clone(), error }
+    }
+}

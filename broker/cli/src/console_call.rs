@@ -1,0 +1,97 @@
+//! Runs one web console command in a child process (`control/admin/console.rs`, decision 0030).
+//!
+//! The first line of standard input is a JSON object. Its `way` field comes from the broker and says how to
+//! connect to it. Its `call` field comes from the browser and is untrusted until the broker has authenticated
+//! its credentials. For that reason, only commands that name no local file are allowed, and their connection
+//! options are ignored. The rest of standard input is the command's input.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use clap::Parser as _;
+use serde_json::Value;
+
+use super::client_settings::{self, ClientSettings, Credentials};
+use super::error::CliError;
+use super::output::{self, OutputFormat};
+use crate::args::security::UserCommand;
+use crate::args::{Args, ClusterCommand, Command};
+
+pub(super) fn run() -> Result<(), CliError> {
+    // Make the OOM killer choose this process rather than the broker.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    // This fails only if the limit is already lower.
+    let _ = reactor::process::limit_memory(broker_controller::limits::CONSOLE_MEMORY_BYTES_MAX);
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    let header: Value = serde_json::from_str(&line).map_err(|error| CliError::Usage(error.to_string()))?;
+    let (endpoint, call) = (&header["way"], &header["call"]);
+    let args = Args::try_parse_from(["corelane"].into_iter().chain(strings(&call["words"])));
+    let args = args.map_err(|error| {
+        let text = error.to_string();
+        CliError::Usage(
+            text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ").to_owned(),
+        )
+    })?;
+    let command = args
+        .command
+        .filter(is_allowed_in_console)
+        .ok_or_else(|| CliError::Usage("this command is not available in the console".to_owned()))?;
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let login = call.get("login").filter(|login| login.is_object());
+    let trusted = strings(&endpoint["trusted"])
+        .filter_map(|certificate| BASE64_STANDARD.decode(certificate).ok())
+        .map(Into::into);
+    let tls = endpoint["trusted"]
+        .is_array()
+        .then(|| client_settings::tls_builder(Some(trusted.collect())))
+        .transpose()?;
+    let address_overrides = endpoint["detours"].as_array().into_iter().flatten();
+    client_settings::install(ClientSettings {
+        server: text(&endpoint["detours"][0][0]),
+        tls: tls.map(|tls| tls.with_no_client_auth().into()),
+        credentials: login.map(|login| Credentials {
+            mechanism: text(&login["mechanism"]),
+            user: text(&login["user"]),
+            password: text(&login["password"]),
+        }),
+        address_overrides: address_overrides.map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
+    });
+    output::set_format(OutputFormat::Json);
+    super::execute(&command)
+}
+
+fn strings(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+fn is_allowed_in_console(command: &Command) -> bool {
+    use Command as C;
+    match command {
+        C::Topic(_)
+        | C::Group(_)
+        | C::Transactions(_)
+        | C::Config(_)
+        | C::Quota(_)
+        | C::Connection(_)
+        | C::Acl(_)
+        | C::Status(_) => true,
+        C::Cluster(noun) => matches!(
+            noun.verb,
+            ClusterCommand::Status | ClusterCommand::MayStop { .. } | ClusterCommand::Balance { .. }
+        ),
+        C::Produce(args) => args.files.is_empty(),
+        C::Consume(args) => args.exit && args.group.is_none(),
+        C::User(noun) => match &noun.verb {
+            UserCommand::Create(args) | UserCommand::Password(args) => args.password_file.is_none(),
+            UserCommand::List | UserCommand::Delete { .. } => true,
+        },
+        C::Serve(_)
+        | C::Health(_)
+        | C::Context(_)
+        | C::Backup(_)
+        | C::Debug(_)
+        | C::Completions { .. }
+        | C::Man { .. }
+        | C::ConfigDocs
+        | C::ConsoleCall => false,
+    }
+}

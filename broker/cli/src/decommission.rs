@@ -1,0 +1,130 @@
+//! `corelane cluster remove`, `replace` and `recover`: decommissioning nodes and recovering from lost disks.
+
+use std::path::Path;
+
+use broker_controller::recovery::{self, RecoveryPlan};
+use broker_model::ids::NodeId;
+use broker_model::metadata::topic_name::OFFSETS_TOPIC;
+use broker_model::quorum::LogPosition;
+use wire::kafka::unregister_broker::{KEEP, REMOVE, REPLACE, REPLACE_AND_LOSE, UnregisterBrokerRequest};
+
+use super::cluster_state::ClusterState;
+use super::connection::Connection;
+use super::error::CliError;
+use super::output;
+use super::topic::pluralize;
+
+/// Starts removing a node. Returns the addresses of the other live nodes, which can be polled until the
+/// removal completes.
+pub(super) fn remove(server: &str, node: i32) -> Result<String, CliError> {
+    let state = unregister(server, (node, REMOVE), "cannot be removed")?;
+    let others = state.nodes.into_iter().filter(|(id, other)| *id != node && other.is_up);
+    Ok(others.filter_map(|(_, other)| other.address).chain([server.to_owned()]).collect::<Vec<_>>().join(","))
+}
+
+pub(super) fn cancel_removal(server: &str, node: i32) -> Result<String, CliError> {
+    unregister(server, (node, KEEP), "cannot be restored to the cluster")?;
+    Ok(format!(
+        "canceled the removal of node {node}; reassignments that have already started will continue. \
+         Run `corelane cluster balance` to give it replicas again"
+    ))
+}
+
+pub(super) fn replace(server: &str, node: i32, allow_data_loss: bool) -> Result<String, CliError> {
+    unregister(
+        server,
+        (node, if allow_data_loss { REPLACE_AND_LOSE } else { REPLACE }),
+        "cannot be replaced",
+    )?;
+    Ok(format!(
+        "marked the disk of node {node} as lost; start a node with an empty data directory at the \
+         same address or with node.id={node}, then run `corelane cluster wait`"
+    ))
+}
+
+fn unregister(server: &str, (node, retirement): (i32, i8), failure: &str) -> Result<ClusterState, CliError> {
+    let state = ClusterState::fetch(server)?;
+    state.check_node(node)?;
+    let broker_id = state.broker(node);
+    let response = Connection::open(server)?
+        .call(&UnregisterBrokerRequest { broker_id, decommission_mode: retirement })?;
+    CliError::check(
+        || format!("node {node} {failure}"),
+        response.error_code,
+        response.error_message.as_deref(),
+    )?;
+    Ok(state)
+}
+
+pub(super) fn recover(
+    data: &Path,
+    (lost, others, is_confirmed): (&[i32], &[String], bool),
+) -> Result<String, CliError> {
+    if !data.join("metadata").is_dir() {
+        return Err(CliError::Usage(format!(
+            "{} is not a data directory; pass the surviving node's directory with --data",
+            data.display()
+        )));
+    }
+    let (data, lost) = (data.to_path_buf(), lost.iter().copied().map(NodeId).collect::<Vec<_>>());
+    let position = |text: &String| {
+        let point = text.split_once(':').and_then(|(term, index)| {
+            Some(LogPosition { term: term.parse().ok()?, index: index.parse().ok()? })
+        });
+        point.ok_or_else(|| {
+            CliError::Usage(format!(
+                "--others {text}: expected a position of the form term:index, such as 3:1207"
+            ))
+        })
+    };
+    let other_positions = others.iter().map(position).collect::<Result<Vec<_>, _>>()?;
+    let locked = move || async move {
+        let dir = storage::DataDir::open(&data).await.map_err(|error| error.to_string())?;
+        recovery::recover(&dir.path().join("metadata"), &lost, is_confirmed.then_some(&other_positions))
+            .map_err(|error| error.to_string())
+    };
+    let result = reactor::Builder::new("recover")
+        .run(locked)
+        .map_err(|error| error.to_string())
+        .and_then(|result| result);
+    let RecoveryPlan { node, last, others, at_risk: short, empty } = result.map_err(CliError::Failed)?;
+    for (partitions, outcome) in [(&short, "may be missing its newest records"), (&empty, "restarts empty")] {
+        let is_offsets_partition =
+            |name: &&String| name.rsplit_once('-').is_some_and(|(topic, _)| topic == OFFSETS_TOPIC);
+        let (offsets_partitions, user_partitions): (Vec<_>, Vec<_>) =
+            partitions.iter().partition(is_offsets_partition);
+        user_partitions
+            .iter()
+            .try_for_each(|partition| output::print_message(&format!("{partition} {outcome}")))?;
+        if !offsets_partitions.is_empty() {
+            output::print_message(&format!(
+                "{OFFSETS_TOPIC} (committed offsets) {outcome} in {}",
+                pluralize(offsets_partitions.len(), "partition")
+            ))?;
+        }
+    }
+    let loss = format!(
+        "{} may be missing records and {} will be empty",
+        pluralize(short.len(), "partition"),
+        empty.len()
+    );
+    output::print_message(&format!(
+        "node {node} has metadata up to position {}:{}; any later changes are missing on this node",
+        last.term, last.index
+    ))?;
+    if !is_confirmed {
+        if !others.is_empty() {
+            output::print_message(
+                "other nodes survive: run this command on each of them, then run it with --yes \
+                 --others POSITION,... on the node with the highest position",
+            )?;
+        }
+        return Err(CliError::Failed(format!(
+            "no changes were made; with --yes, node {node} becomes the only voter; {loss}"
+        )));
+    }
+    Ok(format!(
+        "node {node} is now the only voter; {loss}. Start it and the other surviving nodes, and start \
+         empty nodes to replace the lost ones"
+    ))
+}

@@ -1,0 +1,176 @@
+//! The error type of the client commands, with its messages and exit codes.
+
+use std::fmt;
+use std::io;
+
+use wire::kafka::{DecodeError, ErrorCode};
+
+use super::interrupt;
+
+/// The reason why a command failed.
+#[derive(Debug)]
+pub enum CliError {
+    /// The connection could not be established, or it broke.
+    Unreachable {
+        /// The broker's address.
+        address: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// A broker cannot be reached at its advertised address.
+    Advertised {
+        /// The bootstrap server that advertised the address.
+        server: String,
+        /// The advertised address.
+        address: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// The server does not speak the Kafka protocol.
+    NotKafka {
+        /// The server's address.
+        address: String,
+        /// Whether the server responded with HTTP.
+        http: bool,
+    },
+    /// TLS, authentication or authorization failed.
+    AccessDenied(String),
+    /// The broker returned an error code.
+    Rejected {
+        /// The failed operation or its subject, used as the prefix of the message.
+        context: String,
+        /// The Kafka error code.
+        code: i16,
+        /// The broker's error message, if any.
+        message: Option<String>,
+    },
+    /// The broker's response violates the protocol.
+    Protocol(String),
+    /// The operation failed, or a check found a problem.
+    Failed(String),
+    /// The command was interrupted by Ctrl-C or SIGTERM.
+    Interrupted,
+    /// A command-line argument is invalid.
+    Usage(String),
+    /// Local I/O failed.
+    Io(io::Error),
+    /// The reader of standard output closed the pipe.
+    OutputClosed,
+}
+
+impl CliError {
+    /// Returns the process exit code for this error.
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            Self::Rejected { .. }
+            | Self::Protocol(_)
+            | Self::Failed(_)
+            | Self::AccessDenied(_)
+            | Self::Io(_) => 1,
+            Self::Usage(_) => 2,
+            Self::Unreachable { .. } | Self::Advertised { .. } | Self::NotKafka { .. } => 3,
+            Self::Interrupted => interrupt::exit_code(),
+            Self::OutputClosed => 0,
+        }
+    }
+
+    /// Returns whether a retry may succeed: the broker is unreachable or returned a retriable error. An
+    /// unknown topic is treated as permanent.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } => true,
+            Self::Rejected { code, .. } => {
+                is_retriable(*code) && *code != ErrorCode::UnknownTopicOrPartition as i16
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the error message without troubleshooting advice.
+    pub(super) fn cause(&self) -> String {
+        match self {
+            Self::Unreachable { address, error } => format!("cannot reach a broker at {address} ({error})"),
+            other => other.to_string(),
+        }
+    }
+
+    /// Returns a function that converts an I/O error and adds `path` to its message.
+    pub(super) fn for_file(path: &std::path::Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |error| Self::Io(io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    }
+
+    /// Extracts the result from the response to a request for a single resource.
+    pub(super) fn single_result<T>(mut results: Vec<T>) -> Result<T, Self> {
+        results.pop().ok_or_else(|| Self::Protocol("the response contains no result".to_owned()))
+    }
+
+    /// Converts a nonzero Kafka error code into an error.
+    pub fn check(context: impl FnOnce() -> String, code: i16, message: Option<&str>) -> Result<(), Self> {
+        if code == 0 {
+            return Ok(());
+        }
+        Err(Self::Rejected { context: context(), code, message: message.map(str::to_owned) })
+    }
+}
+
+/// Returns whether Kafka clients treat the error code as retriable.
+pub(super) fn is_retriable(code: i16) -> bool {
+    ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable)
+}
+
+impl fmt::Display for CliError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable { .. } => {
+                write!(f, "{}; check that the broker is running and that --server is correct", self.cause())
+            }
+            Self::Advertised { server, address, error } => write!(
+                f,
+                "the broker at {server} advertises {address}, which is not reachable from this host \
+                 ({error}); check its advertised.listeners setting"
+            ),
+            Self::NotKafka { address, http: true } => write!(
+                f,
+                "{address} responded with HTTP instead of the Kafka protocol and may be the admin \
+                 port; set --server to an address from listeners (default: 127.0.0.1:9092)"
+            ),
+            Self::NotKafka { address, http: false } => {
+                write!(
+                    f,
+                    "{address} did not respond with the plaintext Kafka protocol; if it uses TLS, \
+                     pass --tls-ca"
+                )
+            }
+            Self::Rejected { context, code, message } => {
+                let known = ErrorCode::from_code(*code);
+                let text = known.map_or_else(|| format!("error {code}"), |known| known.text().to_owned());
+                match message.as_deref().filter(|message| !message.is_empty()) {
+                    Some(message) => write!(f, "{context}: {message}"),
+                    None => write!(f, "{context}: {text}"),
+                }
+            }
+            Self::Protocol(detail) => write!(f, "unexpected response from the broker: {detail}"),
+            Self::Failed(message) | Self::AccessDenied(message) | Self::Usage(message) => {
+                f.write_str(message)
+            }
+            Self::Interrupted => f.write_str("interrupted"),
+            Self::Io(error) => error.fmt(f),
+            Self::OutputClosed => f.write_str("standard output is closed"),
+        }
+    }
+}
+
+impl std::error::Error for CliError {}
+
+/// Converts local I/O errors. Connection errors are converted separately, so that they include the address.
+impl From<io::Error> for CliError {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe { Self::OutputClosed } else { Self::Io(error) }
+    }
+}
+
+impl From<DecodeError> for CliError {
+    fn from(error: DecodeError) -> Self {
+        Self::Protocol(error.to_string())
+    }
+}

@@ -1,0 +1,409 @@
+//! `corelane group`: lists, describes, resets and deletes groups of both the classic and the consumer
+//! protocol.
+//!
+//! Lag is the number of offsets from the committed offset, or from the log start offset if that is higher, to
+//! the high watermark.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use broker_model::metadata::topic_name;
+use serde_json::{Value, json};
+use wire::kafka::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedConsumerGroup};
+use wire::kafka::consumer_protocol::{self, Assignment};
+use wire::kafka::delete_groups::DeleteGroupsRequest;
+use wire::kafka::describe_groups::{DescribeGroupsRequest, DescribedGroup};
+use wire::kafka::list_groups::ListGroupsRequest;
+use wire::kafka::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use wire::kafka::{ErrorCode, Str};
+
+use super::cluster::{Cluster, CoordinatorType, IfMissing};
+use super::connection::Connection;
+use super::error::CliError;
+use super::offsets::{Bounds, Offsets, TOPICS_PER_REQUEST};
+use super::position::Target;
+use super::retry::with_retries;
+use super::topic::pluralize;
+use super::{note, output, progress};
+use crate::args::groups::{GroupCommand, ResetArgs};
+
+const GROUPS_PER_REQUEST: usize = 50;
+const OFFSETS_PER_REQUEST: usize = 1_000;
+const ASSIGNMENT_BYTES_MAX: usize = 16 << 20;
+/// The last `OffsetCommit` and `OffsetFetch` version that identifies topics by name.
+const VERSION_WITH_NAMES: i16 = 9;
+/// The first `OffsetFetch` version that accepts multiple groups (KIP-709).
+const VERSION_WITH_GROUPS: i16 = 8;
+
+struct Group {
+    id: Str,
+    protocol: &'static str,
+    state: Str,
+    members: Vec<Member>,
+    committed: Offsets,
+}
+
+struct Member {
+    id: Str,
+    instance_id: Option<Str>,
+    client_id: Str,
+    host: Str,
+    /// The assignment as the coordinator reported it, which may list millions of partitions.
+    reported_assignment: Vec<(Str, Vec<i32>)>,
+    /// The assigned partitions that actually exist. Populated by [`fetch_bounds`].
+    partitions: BTreeSet<(Str, i32)>,
+}
+
+pub(super) fn run(command: &GroupCommand) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect_default()?;
+    match command {
+        GroupCommand::List => list(&mut cluster),
+        GroupCommand::Describe { group } => describe(&mut cluster, group),
+        GroupCommand::Reset(args) => reset(&mut cluster, args),
+        GroupCommand::Delete { groups, yes } => {
+            output::confirm(*yes, &format!("Delete {} and all committed offsets?", groups.join(", ")))?;
+            groups.iter().try_for_each(|group| delete(&mut cluster, group))
+        }
+    }
+}
+
+/// Prints the groups of all brokers that respond, then returns the first broker error.
+fn list(cluster: &mut Cluster) -> Result<(), CliError> {
+    let (mut groups, mut outcome) = (Vec::new(), Ok(()));
+    for broker in cluster.brokers()? {
+        progress::set_status(format!("listing groups on broker {broker}"));
+        let found = with_retries(|| {
+            let connection = cluster.connection_to(broker)?;
+            let listed = connection.call(&ListGroupsRequest::default())?;
+            CliError::check(
+                || format!("cannot list the groups of broker {broker}"),
+                listed.error_code,
+                None,
+            )?;
+            let ids: Vec<Str> = listed.groups.into_iter().map(|group| group.group_id).collect();
+            ids.chunks(GROUPS_PER_REQUEST)
+                .map(|ids| describe_groups(connection, ids))
+                .collect::<Result<Vec<_>, _>>()
+        });
+        outcome = outcome.and(found.map(|found| groups.extend(found.into_iter().flatten())));
+    }
+    groups.sort_by(|a, b| a.id.cmp(&b.id));
+    let bounds = fetch_bounds(cluster, &mut groups)?;
+    let rows = groups.iter().map(|group| group.summary(&bounds));
+    output::list(rows.collect(), &["group", "state", "protocol", "members", "lag", "topics"]).and(outcome)
+}
+
+fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    let mut group = find(cluster, id)?.ok_or_else(|| not_found(id))?;
+    let bounds = fetch_bounds(cluster, std::slice::from_mut(&mut group))?;
+    let mut description = group.summary(&bounds);
+    let summary = output::table(&json!([description]), &["group", "state", "protocol", "members", "lag"]);
+    let partitions = group.partitions().into_iter().map(|(partition, member)| {
+        let position = group.committed.get(partition);
+        json!({
+            "topic": &*partition.0,
+            "partition": partition.1,
+            "position": position,
+            "end": bounds.ends.get(partition),
+            "lag": position.and_then(|position| bounds.lag(partition, *position)),
+            "member": member.map(|member| &*member.id),
+        })
+    });
+    let members = group.members.iter().map(|member| {
+        json!({
+            "member": &*member.id,
+            "instance_id": member.instance_id.as_deref(),
+            "client_id": &*member.client_id,
+            "host": member.host.trim_start_matches('/'),
+            "partitions": member.partitions.len(),
+        })
+    });
+    (description["partitions"], description["members"]) = (partitions.collect(), members.collect());
+    output::print(&description, |description| {
+        output::sections([
+            summary,
+            output::table(
+                &description["partitions"],
+                &["topic", "partition", "position", "end", "lag", "member"],
+            ),
+            output::table(
+                &description["members"],
+                &["member", "instance_id", "client_id", "host", "partitions"],
+            ),
+        ])
+    })
+}
+
+fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
+    let (id, to) = (args.group.as_str(), Target::parse(&args.to)?);
+    let (members, committed) = match find(cluster, id)? {
+        Some(group) => (group.members.len(), group.committed),
+        None if args.topic.is_empty() => return Err(not_found(id)),
+        None => {
+            note(&format!("group {id} does not exist; resetting its offsets creates it"));
+            (0, Offsets::new())
+        }
+    };
+    let mut topics: BTreeSet<Str> = args.topic.iter().map(|name| name.as_str().into()).collect();
+    match &to {
+        _ if !topics.is_empty() => {}
+        Target::Explicit(offsets) => topics.extend(offsets.keys().map(|name| name.as_str().into())),
+        Target::Uniform(_) => topics.extend(committed.keys().map(|(topic, _)| topic.clone())),
+    }
+    if topics.is_empty() {
+        return Err(CliError::Usage(format!("group {id} has no committed offsets; specify a --topic")));
+    }
+    let mut new_offsets = Vec::new();
+    for name in topics {
+        let topic = cluster.topic(&name, IfMissing::Fail)?;
+        let positions = to.resolve(cluster, &topic, args.partition)?;
+        new_offsets.extend(positions.into_iter().map(|(index, offset)| ((name.clone(), index), offset)));
+    }
+    let rows = new_offsets.iter().map(|(partition, offset)| {
+        let position = committed.get(partition);
+        let change = position.map(|position| offset - position);
+        json!({ "topic": &*partition.0, "partition": partition.1, "position": position, "new_position": offset, "change": change })
+    });
+    output::list(rows.collect(), &["topic", "partition", "position", "new_position", "change"])?;
+    if members > 0 {
+        return Err(CliError::Failed(format!(
+            "group {id} is active with {}; stop its consumers first",
+            pluralize(members, "member")
+        )));
+    }
+    let subject = format!("{} of group {id}", pluralize(new_offsets.len(), "offset"));
+    if !output::should_apply(args.consent, &format!("Reset {subject}?"))? {
+        return Ok(());
+    }
+    new_offsets
+        .chunks(OFFSETS_PER_REQUEST)
+        .try_for_each(|chunk| with_retries(|| commit(cluster, id, chunk)))?;
+    output::print_message(&format!("reset {subject}"))
+}
+
+/// Commits offsets without being a group member, which the coordinator rejects unless the group is empty.
+fn commit(cluster: &mut Cluster, id: &str, offsets: &[((Str, i32), i64)]) -> Result<(), CliError> {
+    let partition = |((_, index), offset): &((Str, i32), i64)| OffsetCommitRequestPartition {
+        partition_index: *index,
+        committed_offset: *offset,
+        ..Default::default()
+    };
+    let topics =
+        offsets.chunk_by(|((one, _), _), ((next, _), _)| one == next).map(|group| OffsetCommitRequestTopic {
+            name: group[0].0.0.clone(),
+            partitions: group.iter().map(partition).collect(),
+            ..Default::default()
+        });
+    let request = OffsetCommitRequest { group_id: id.into(), topics: topics.collect(), ..Default::default() };
+    for topic in coordinator(cluster, id)?.call_with_max_version(&request, VERSION_WITH_NAMES)?.topics {
+        for result in topic.partitions {
+            let context = || {
+                format!("not all offsets were reset: partition {} of {}", result.partition_index, topic.name)
+            };
+            CliError::check(context, result.error_code, None)?;
+        }
+    }
+    Ok(())
+}
+
+fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    with_retries(|| {
+        let response =
+            coordinator(cluster, id)?.call(&DeleteGroupsRequest { groups_names: vec![id.into()] })?;
+        let code = CliError::single_result(response.results)?.error_code;
+        let hint = (code == ErrorCode::NonEmptyGroup.code()).then_some(
+            "the group has active members (stop its consumers first) or offsets in an open \
+             transaction (see `corelane transactions list --open`)",
+        );
+        CliError::check(|| format!("cannot delete group {id}"), code, hint)
+    })?;
+    output::print_message(&format!("deleted group {id}"))
+}
+
+fn not_found(id: &str) -> CliError {
+    CliError::Failed(format!("group {id} does not exist; see `corelane group list`"))
+}
+
+fn coordinator<'a>(cluster: &'a mut Cluster, id: &str) -> Result<&'a mut Connection, CliError> {
+    let broker = cluster.coordinator(CoordinatorType::Group, id)?;
+    cluster.connection_to(broker)
+}
+
+fn find(cluster: &mut Cluster, id: &str) -> Result<Option<Group>, CliError> {
+    with_retries(|| Ok(describe_groups(coordinator(cluster, id)?, &[id.into()])?.pop()))
+}
+
+/// Fetches the members and committed offsets of the given groups. Skips groups that do not exist or that the
+/// user may not describe.
+fn describe_groups(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Group>, CliError> {
+    let exists = |id: &Str, code| match ErrorCode::from_code(code) {
+        Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion) => Ok(false),
+        Some(ErrorCode::GroupAuthorizationFailed | ErrorCode::TopicAuthorizationFailed) => {
+            note(&format!("not authorized to describe group {} or one of its topics", output::sanitize(id)));
+            Ok(false)
+        }
+        _ => CliError::check(|| format!("group {}", output::sanitize(id)), code, None).map(|()| true),
+    };
+    let (mut groups, mut others) = (Vec::new(), Vec::new());
+    for described in
+        coordinator.call(&DescribeGroupsRequest { groups: ids.to_vec(), ..Default::default() })?.groups
+    {
+        if exists(&described.group_id, described.error_code)? && *described.group_state != *"Dead" {
+            groups.push(Group::classic(described));
+        } else if described.error_code != ErrorCode::GroupAuthorizationFailed.code()
+            && !described.group_id.is_empty()
+        {
+            others.push(described.group_id);
+        }
+    }
+    if !others.is_empty() && coordinator.supports::<ConsumerGroupDescribeRequest>() {
+        for described in coordinator
+            .call(&ConsumerGroupDescribeRequest { group_ids: others, ..Default::default() })?
+            .groups
+        {
+            groups.extend(
+                exists(&described.group_id, described.error_code)?.then(|| Group::consumer(described)),
+            );
+        }
+    }
+    if groups.is_empty() {
+        return Ok(groups);
+    }
+    if coordinator.version::<OffsetFetchRequest>(VERSION_WITH_NAMES)? < VERSION_WITH_GROUPS {
+        return Err(CliError::Failed("describing groups requires Kafka 3.0 or later".to_owned()));
+    }
+    let requested = groups.iter().map(|group| OffsetFetchRequestGroup {
+        group_id: group.id.clone(),
+        topics: None,
+        ..Default::default()
+    });
+    let request = OffsetFetchRequest { groups: requested.collect(), ..Default::default() };
+    for fetched in coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?.groups {
+        exists(&fetched.group_id, fetched.error_code)?;
+        let Some(group) = groups.iter_mut().find(|group| group.id == fetched.group_id) else { continue };
+        for topic in fetched.topics {
+            let committed = topic.partitions.iter().filter(|partition| partition.committed_offset >= 0);
+            group.committed.extend(committed.map(|partition| {
+                ((topic.name.clone(), partition.partition_index), partition.committed_offset)
+            }));
+        }
+    }
+    Ok(groups)
+}
+
+/// Fetches the start and end offsets of the groups' topics, and fills each member's `partitions` with the
+/// assigned partitions that exist.
+fn fetch_bounds(cluster: &mut Cluster, groups: &mut [Group]) -> Result<Bounds, CliError> {
+    let names = Vec::from_iter(groups.iter().flat_map(Group::topics).collect::<BTreeSet<_>>());
+    let mut topics = Vec::new();
+    for names in names.chunks(TOPICS_PER_REQUEST) {
+        topics.extend(cluster.metadata(Some(names), IfMissing::Fail)?.topics);
+    }
+    let counts: BTreeMap<_, _> = topics
+        .iter()
+        .filter_map(|topic| Some((topic.name.clone()?, topic.partitions.len() as i32)))
+        .collect();
+    for member in groups.iter_mut().flat_map(|group| &mut group.members) {
+        for (topic, indexes) in std::mem::take(&mut member.reported_assignment) {
+            let existing = 0..counts.get(&topic).copied().unwrap_or(0);
+            member.partitions.extend(
+                indexes
+                    .into_iter()
+                    .filter(|index| existing.contains(index))
+                    .map(|index| (topic.clone(), index)),
+            );
+        }
+    }
+    Ok(Bounds::fetch(cluster, &topics))
+}
+
+impl Group {
+    fn classic(described: DescribedGroup) -> Self {
+        let members = described.members.into_iter().map(|member| {
+            // The group leader writes these bytes, so they cannot be trusted.
+            let assignment =
+                consumer_protocol::decode::<Assignment>(member.member_assignment, ASSIGNMENT_BYTES_MAX).ok();
+            let mut topics =
+                assignment.filter(|_| *described.protocol_type == *"consumer").unwrap_or_default().topics;
+            topics.retain(|entry| topic_name::check(&entry.topic).is_ok());
+            Member {
+                id: member.member_id,
+                instance_id: member.group_instance_id,
+                client_id: member.client_id,
+                host: member.client_host,
+                reported_assignment: topics
+                    .into_iter()
+                    .map(|entry| (entry.topic, entry.partitions))
+                    .collect(),
+                partitions: BTreeSet::new(),
+            }
+        });
+        Self {
+            id: described.group_id,
+            protocol: "classic",
+            state: described.group_state,
+            members: members.collect(),
+            committed: Offsets::new(),
+        }
+    }
+
+    fn consumer(described: DescribedConsumerGroup) -> Self {
+        let members = described.members.into_iter().map(|member| {
+            let topics = member.assignment.topic_partitions;
+            Member {
+                id: member.member_id,
+                instance_id: member.instance_id,
+                client_id: member.client_id,
+                host: member.client_host,
+                reported_assignment: topics
+                    .into_iter()
+                    .map(|entry| (entry.topic_name, entry.partitions))
+                    .collect(),
+                partitions: BTreeSet::new(),
+            }
+        });
+        Self {
+            id: described.group_id,
+            protocol: "consumer",
+            state: described.group_state,
+            members: members.collect(),
+            committed: Offsets::new(),
+        }
+    }
+
+    /// Returns the partitions that have a committed offset or an assigned member, each with its member.
+    fn partitions(&self) -> BTreeMap<&(Str, i32), Option<&Member>> {
+        let mut partitions: BTreeMap<_, _> =
+            self.committed.keys().map(|partition| (partition, None)).collect();
+        partitions.extend(
+            self.members
+                .iter()
+                .flat_map(|member| member.partitions.iter().map(move |partition| (partition, Some(member)))),
+        );
+        partitions
+    }
+
+    fn topics(&self) -> BTreeSet<&str> {
+        let assigned = self
+            .members
+            .iter()
+            .flat_map(|member| &member.reported_assignment)
+            .map(|(topic, _)| topic.as_str());
+        self.partitions().into_keys().map(|(topic, _)| topic.as_str()).chain(assigned).collect()
+    }
+
+    fn summary(&self, bounds: &Bounds) -> Value {
+        let lag: Option<i64> =
+            self.committed.iter().map(|(partition, offset)| bounds.lag(partition, *offset)).sum();
+        json!({
+            "group": &*self.id,
+            "state": &*self.state,
+            "protocol": self.protocol,
+            "members": self.members.len(),
+            "lag": lag.filter(|_| !self.committed.is_empty()),
+            "topics": self.topics(),
+        })
+    }
+}

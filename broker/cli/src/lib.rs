@@ -1,0 +1,121 @@
+//! The client commands: everything except `serve`, with one module per command group. The web console runs
+//! the same commands through `console_call`.
+//!
+//! The commands use the Kafka protocol over blocking sockets, so they also work against Kafka and show
+//! exactly what a client sees.
+//!
+//! Exit codes: 0 success, 1 error from the broker or the system, 2 usage error, 3 no broker reachable, 130
+//! after Ctrl-C, and 143 after SIGTERM.
+#![forbid(unsafe_code)]
+
+mod acl;
+pub mod args;
+mod assignment;
+pub mod backup;
+mod balance;
+mod client_settings;
+mod clients;
+mod cluster;
+mod cluster_state;
+mod config;
+mod connection;
+mod console_call;
+mod consume;
+mod context;
+mod corruption;
+mod debug;
+mod decommission;
+mod error;
+mod format;
+mod group;
+mod group_member;
+mod health;
+mod input;
+mod interrupt;
+mod json_record;
+mod nodes;
+mod offsets;
+mod output;
+mod partitioner;
+mod permissions;
+mod position;
+mod produce;
+mod progress;
+mod quota;
+mod retry;
+mod status;
+mod topic;
+mod transactions;
+mod user;
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use clap::CommandFactory as _;
+
+use crate::args::{Args, Command};
+pub use error::CliError;
+pub use output::OutputFormat;
+
+/// Runs a client command, prints any error, and returns the exit code.
+pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
+    output::set_format(format);
+    // `produce` and `consume` must set up signal handling before any thread is started.
+    if !matches!(command, Command::Produce(_) | Command::Consume(_)) {
+        progress::start();
+    }
+    let outcome = command.server().map_or(Ok(()), client_settings::init).and_then(|()| execute(command));
+    progress::stop();
+    match outcome {
+        // A closed standard output (as with `| head`) is not an error.
+        Ok(()) | Err(CliError::OutputClosed) => ExitCode::SUCCESS,
+        Err(error) => {
+            if !matches!(error, CliError::Interrupted) {
+                note(&error.to_string());
+            }
+            ExitCode::from(error.exit_code())
+        }
+    }
+}
+
+fn execute(command: &Command) -> Result<(), CliError> {
+    match command {
+        Command::Serve(_) => Ok(()),
+        Command::Topic(args) => topic::run(&args.verb),
+        Command::Group(args) => group::run(&args.verb),
+        Command::Transactions(args) => transactions::run(&args.verb),
+        Command::Config(args) => config::run(&args.verb),
+        Command::Quota(args) => quota::run(&args.verb),
+        Command::Connection(_) => clients::list(),
+        Command::User(args) => user::run(&args.verb),
+        Command::Acl(args) => acl::run(&args.verb),
+        Command::Cluster(args) => nodes::run(&args.verb),
+        Command::Produce(args) => produce::run(args),
+        Command::Consume(args) => consume::run(args),
+        Command::Status(_) => status::run(),
+        Command::Health(args) => health::run(args),
+        Command::Context(subcommand) => context::run(subcommand),
+        Command::Backup(subcommand) => backup::run(subcommand),
+        Command::Debug(args) => debug::run(args),
+        Command::ConsoleCall => console_call::run(),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(*shell, &mut Args::command(), "corelane", &mut script);
+            output::print_message(String::from_utf8_lossy(&script).trim_end())
+        }
+        Command::Man { folder: dir } => {
+            let written =
+                std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Args::command(), dir));
+            written.map_err(CliError::for_file(dir))?;
+            output::print_message(&format!("wrote man pages to {}", dir.display()))
+        }
+        Command::ConfigDocs => output::write(broker_model::config::document::markdown().as_bytes()),
+    }
+}
+
+/// Prints a message to standard error, keeping standard output clean for scripts.
+fn note(message: &str) {
+    let _line = progress::clear();
+    // There is nowhere to report a failure to write to standard error.
+    let _ = writeln!(std::io::stderr(), "corelane: {message}");
+}

@@ -1,0 +1,304 @@
+//! `corelane topic`: the `create`, `list`, `describe`, `alter`, `add-partitions`, `trim` and `delete`
+//! subcommands.
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use wire::kafka::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
+use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::{ErrorCode, Request as _, Str};
+
+use super::cluster::{Cluster, IfMissing};
+use super::error::CliError;
+use super::offsets::{Bounds, TOPICS_PER_REQUEST};
+use super::position::{self, Position, Target};
+use super::{config, note, output};
+use crate::args::settings::ConfigTarget;
+use crate::args::{ConfirmArgs, TopicCommand};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RESOURCE_TOPIC: i8 = 2;
+pub(super) const SOURCE_TOPIC: i8 = 1;
+
+/// Runs a `corelane topic` subcommand.
+pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
+    match command {
+        TopicCommand::Create { name, partitions, replicas, configs } => {
+            create(name, (*partitions, *replicas), configs)
+        }
+        TopicCommand::List { text, count, internal, long } => {
+            let mut cluster = Cluster::connect_default()?;
+            let mut topics = cluster.metadata(None, IfMissing::Fail)?.topics;
+            topics.retain(|topic| {
+                (*internal || !topic.is_internal)
+                    && name_of(topic).contains(text.as_deref().unwrap_or_default())
+            });
+            topics.sort_by(|a, b| a.name.cmp(&b.name));
+            topics.truncate(count.unwrap_or(usize::MAX));
+            if *long || output::is_json() || std::io::stdout().is_terminal() {
+                return list(&mut cluster, &topics);
+            }
+            topics.iter().try_for_each(|topic| output::print_message(&name_of(topic)))
+        }
+        TopicCommand::Describe { name } => describe(name),
+        TopicCommand::Alter { name, configs, unset } => config::alter(&config_target(name), configs, unset),
+        TopicCommand::AddPartitions { name, count } => add_partitions(name, *count),
+        TopicCommand::Trim { name, before, partition, id, consent } => {
+            trim(name, id.as_deref(), &Target::parse(before)?, *partition, *consent)
+        }
+        TopicCommand::Delete { names, yes } => {
+            output::confirm(*yes, &format!("Delete {} and all records?", names.join(", ")))?;
+            delete(names)
+        }
+    }
+}
+
+fn create(name: &str, (partitions, replicas): (i32, i16), configs: &[String]) -> Result<(), CliError> {
+    let config = |text: &String| {
+        let (key, value) = config::parse_key_value(text)?;
+        Ok(CreatableTopicConfig { name: Str::from(key), value: Some(Str::from(value)) })
+    };
+    let topic = CreatableTopic {
+        name: Str::from(name),
+        num_partitions: partitions,
+        replication_factor: replicas,
+        configs: configs.iter().map(config).collect::<Result<_, CliError>>()?,
+        ..Default::default()
+    };
+    let request = CreateTopicsRequest {
+        topics: vec![topic],
+        timeout_ms: TIMEOUT.as_millis() as i32,
+        ..Default::default()
+    };
+    let response = Cluster::connect_default()?.bootstrap().call(&request)?;
+    let result = response
+        .topics
+        .first()
+        .ok_or_else(|| CliError::Protocol("the response contains no result".to_owned()))?;
+    CliError::check(
+        || format!("cannot create topic {name}"),
+        result.error_code,
+        result.error_message.as_deref(),
+    )?;
+    output::print_message(&match result.num_partitions {
+        count @ 1.. => format!("created {name} with {}", pluralize(count as usize, "partition")),
+        _ => format!("created {name}"),
+    })
+}
+
+fn name_of(topic: &MetadataResponseTopic) -> Str {
+    topic.name.clone().unwrap_or_default()
+}
+
+fn config_target(name: &str) -> ConfigTarget {
+    ConfigTarget { topic: Some(name.to_owned()), ..ConfigTarget::default() }
+}
+
+fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), CliError> {
+    let (bounds, sizes) = (Bounds::fetch(cluster, topics), sizes(cluster, topics)?);
+    let row = |topic: &MetadataResponseTopic| {
+        let keys = || topic.partitions.iter().map(|partition| (name_of(topic), partition.partition_index));
+        json!({
+            "topic": &*name_of(topic),
+            "partitions": topic.partitions.len(),
+            "replicas": topic.partitions.first().map(|first| first.replica_nodes.len()),
+            "records": keys().map(|key| bounds.lag(&key, 0)).sum::<Option<i64>>(),
+            "size_bytes": keys().map(|key| sizes.get(&key)).sum::<Option<i64>>(),
+        })
+    };
+    output::list(
+        topics.iter().map(row).collect(),
+        &["topic", "partitions", "replicas", "records", "size_bytes"],
+    )
+}
+
+/// Returns the size in bytes of each partition's largest replica, as far as the brokers report it to this
+/// user.
+fn sizes(
+    cluster: &mut Cluster,
+    topics: &[MetadataResponseTopic],
+) -> Result<BTreeMap<(Str, i32), i64>, CliError> {
+    let requested = topics.iter().map(|topic| DescribableLogDirTopic {
+        topic: name_of(topic),
+        partitions: topic.partitions.iter().map(|partition| partition.partition_index).collect(),
+    });
+    let request =
+        DescribeLogDirsRequest { topics: (topics.len() <= TOPICS_PER_REQUEST).then(|| requested.collect()) };
+    let mut sizes = BTreeMap::new();
+    for broker in cluster.brokers()? {
+        let dirs = cluster
+            .connection_to(broker)
+            .and_then(|broker| broker.call(&request))
+            .unwrap_or_default()
+            .results;
+        for topic in dirs.into_iter().flat_map(|dir| dir.topics) {
+            for partition in topic.partitions {
+                let bytes = sizes.entry((topic.name.clone(), partition.partition_index)).or_insert(0);
+                *bytes = partition.partition_size.max(*bytes);
+            }
+        }
+    }
+    Ok(sizes)
+}
+
+fn describe(name: &str) -> Result<(), CliError> {
+    const COLUMNS: [&str; 8] =
+        ["partition", "start", "end", "size_bytes", "leader", "epoch", "replicas", "in_sync"];
+    let mut cluster = Cluster::connect_default()?;
+    let found =
+        cluster.metadata(Some(&[name]), IfMissing::Fail)?.topics.pop().filter(|topic| topic.error_code == 0);
+    let mut topic = found.map_or_else(|| cluster.topic(name, IfMissing::Fail), Ok)?;
+    topic.partitions.sort_by_key(|partition| partition.partition_index);
+    let topics = std::slice::from_ref(&topic);
+    let (bounds, sizes) = (Bounds::fetch(&mut cluster, topics), sizes(&mut cluster, topics)?);
+    let partitions = topic.partitions.iter().map(|partition| {
+        let key = (name_of(&topic), partition.partition_index);
+        json!({
+            "partition": key.1,
+            "start": bounds.starts.get(&key),
+            "end": bounds.ends.get(&key),
+            "size_bytes": sizes.get(&key),
+            "leader": (partition.leader_id >= 0).then_some(partition.leader_id),
+            "epoch": partition.leader_epoch,
+            "replicas": partition.replica_nodes,
+            "in_sync": partition.isr_nodes,
+        })
+    });
+    let settings = match config::describe(&mut cluster, &config_target(name)) {
+        Err(CliError::Rejected { code, .. }) if code == ErrorCode::TopicAuthorizationFailed.code() => {
+            note("not authorized to describe the topic's settings");
+            Vec::new()
+        }
+        settings => settings?,
+    };
+    let description = json!({
+        "topic": name,
+        "id": topic.topic_id.to_string(),
+        "partitions": partitions.collect::<Value>(),
+        "settings": settings.iter().filter(|setting| setting.config_source == SOURCE_TOPIC).map(config::row).collect::<Value>(),
+    });
+    let factor = topic.partitions.first().map_or(0, |first| first.replica_nodes.len());
+    let is_uniform = topic.partitions.iter().all(|partition| partition.replica_nodes.len() == factor);
+    let summary = format!(
+        "topic {name}, id {}\n{}, {} {}\n",
+        topic.topic_id,
+        pluralize(topic.partitions.len(), "partition"),
+        pluralize(factor, "replica"),
+        if is_uniform { "each" } else { "for the first partition" }
+    );
+    output::print(&description, |description| {
+        output::sections([
+            summary,
+            output::table(&description["partitions"], &COLUMNS),
+            output::table(&description["settings"], &["setting", "value"]),
+        ])
+    })
+}
+
+fn add_partitions(name: &str, added: i32) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect_default()?;
+    let count = added.saturating_add(cluster.topic(name, IfMissing::Fail)?.partitions.len() as i32);
+    let request = CreatePartitionsRequest {
+        topics: vec![CreatePartitionsTopic { name: name.into(), count, assignments: None }],
+        timeout_ms: TIMEOUT.as_millis() as i32,
+        validate_only: false,
+    };
+    let result = CliError::single_result(cluster.bootstrap().call(&request)?.results)?;
+    CliError::check(
+        || format!("cannot add partitions to topic {name}"),
+        result.error_code,
+        result.error_message.as_deref(),
+    )?;
+    output::print_message(&format!("{name} now has {count} partitions"))
+}
+
+fn trim(
+    name: &str,
+    id: Option<&str>,
+    before: &Target,
+    only: Option<i32>,
+    confirm: ConfirmArgs,
+) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect_default()?;
+    let topic = cluster.topic(name, IfMissing::Fail)?;
+    let topic_id = topic.topic_id.to_string();
+    let recreated = || CliError::Failed(format!("no records were deleted: topic {name} has been recreated"));
+    if id.is_some_and(|id| id != topic_id) {
+        return Err(recreated());
+    }
+    let partitions = position::partitions(&topic, only)?;
+    let starts = Position::Beginning.resolve(&mut cluster, &topic, &partitions)?;
+    let new_starts = before.resolve(&mut cluster, &topic, only)?;
+    let deleted_count = |index: &i32| new_starts[index] - starts[index];
+    let rows = new_starts.iter().map(|(index, offset)| json!({ "topic_id": topic_id, "partition": index, "start": starts[index], "new_start": offset, "records_deleted": deleted_count(index) }));
+    output::list(rows.collect(), &["partition", "start", "new_start", "records_deleted"])?;
+    let records = pluralize(new_starts.keys().map(deleted_count).sum::<i64>() as usize, "record");
+    if !output::should_apply(confirm, &format!("Delete {records} from {name}?"))? {
+        return Ok(());
+    }
+    let topic = cluster.topic(name, IfMissing::Fail)?;
+    if topic.topic_id.to_string() != topic_id {
+        return Err(recreated());
+    }
+    let mut by_leader = BTreeMap::<i32, Vec<_>>::new();
+    for partition in &topic.partitions {
+        let partition_index = partition.partition_index;
+        if let Some(&offset) = new_starts.get(&partition_index) {
+            by_leader
+                .entry(partition.leader_id)
+                .or_default()
+                .push(DeleteRecordsPartition { partition_index, offset });
+        }
+    }
+    for (leader, partitions) in by_leader {
+        let topics = vec![DeleteRecordsTopic { name: name.into(), partitions }];
+        let response = cluster
+            .connection_to(leader)?
+            .call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT.as_millis() as i32 })?;
+        for result in CliError::single_result(response.topics)?.partitions {
+            let hint = (result.error_code == ErrorCode::PolicyViolation.code())
+                .then_some("the topic's cleanup.policy does not include delete");
+            CliError::check(
+                || format!("cannot trim partition {}", result.partition_index),
+                result.error_code,
+                hint,
+            )?;
+        }
+    }
+    output::print_message(&format!("deleted {records} from {name}"))
+}
+
+fn delete(names: &[String]) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect_default()?;
+    let names: Vec<_> = names.iter().map(|name| Str::from(name.as_str())).collect();
+    let mut request = DeleteTopicsRequest { timeout_ms: TIMEOUT.as_millis() as i32, ..Default::default() };
+    if cluster.bootstrap().version::<DeleteTopicsRequest>(*DeleteTopicsRequest::VERSIONS.end())? >= 6 {
+        let state = |name: &Str| DeleteTopicState { name: Some(name.clone()), ..Default::default() };
+        request.topics = names.iter().map(state).collect();
+    } else {
+        request.topic_names = names;
+    }
+    let response = cluster.bootstrap().call(&request)?;
+    let mut failure = Ok(());
+    for result in &response.responses {
+        let name = result.name.as_deref().unwrap_or_default();
+        let unknown = (result.error_code == 3).then_some("the topic does not exist");
+        let context = || format!("cannot delete topic {name}");
+        match CliError::check(context, result.error_code, unknown.or(result.error_message.as_deref())) {
+            Ok(()) => output::print_message(&format!("deleted {name}"))?,
+            Err(error) => failure = failure.and(Err(error)),
+        }
+    }
+    failure
+}
+
+/// Formats a count with its noun, such as "1 partition" or "2 partitions".
+pub(super) fn pluralize(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}

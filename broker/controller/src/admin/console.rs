@@ -1,0 +1,271 @@
+//! The web console: its static files and one endpoint that runs a `corelane` command (decision 0030).
+//!
+//! Each command runs in its own process as an ordinary client, so the console has no privileges, keeps no
+//! session and cannot crash the broker. `cli/console_call.rs` decides which commands may run. This module
+//! controls who may call, and limits time and output size.
+//!
+//! `POST /console/call` takes `{"words":[…],"login":{"mechanism","user","password"},"input":"…","id":7}`. The
+//! response is one line `{"code":0,"said":"…"}` with the exit code (null if the command was aborted) and
+//! standard error, followed by the command's standard output.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::process::Stdio;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker_model::config::listener::Addresses;
+use broker_model::config::operation::ConsoleAccess;
+use broker_model::config::security::SecuritySettings;
+use broker_model::config::{BrokerConfig, ConfigError};
+use broker_security::auth::certificates::trusted_for_listener;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::listener::PeerInfo;
+use crate::limits::{
+    CONSOLE_CALL_TIMEOUT, CONSOLE_CALLS_MAX, CONSOLE_INPUT_BYTES_MAX, CONSOLE_OUTPUT_BYTES_MAX,
+};
+
+macro_rules! files {
+    ($($kind:literal: $($name:literal),+;)+) => {
+        &[$($((concat!("/console/", $name), $kind, include_str!(concat!("../../../console/", $name))),)+)+]
+    };
+}
+
+const PAGE: &str = include_str!("../../../console/index.html");
+const FILES: &[(&str, &str, &str)] = files! {
+    "image/svg+xml": "icon.svg";
+    "text/css": "style.css";
+    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "groups.js", "nodes.js", "clients.js";
+};
+const SECURITY_HEADERS: [(&str, &str); 3] = [
+    (
+        "content-security-policy",
+        "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("cache-control", "no-store"),
+];
+const RECENT_IDS_MAX: usize = 1024;
+/// The output size up to which a response holds no permit, and the limit on the standard error that is
+/// returned.
+const SMALL_OUTPUT_BYTES: usize = 32 << 10;
+const OTHER_ENDPOINTS_HINT: &str = "This port also serves /metrics, /health/live and /health/ready.";
+
+/// The console's state, including how its commands reach the broker's listener.
+#[derive(Debug)]
+pub struct Console {
+    access: ConsoleAccess,
+    /// Maps each advertised address to the address that is reachable locally. They differ in a container.
+    address_map: Vec<(String, String)>,
+    tls: Option<SecuritySettings>,
+    mechanisms: Vec<String>,
+    permits: Arc<Semaphore>,
+    /// The ids of recent calls, for deduplication: a browser resends a request when its connection breaks.
+    recent_ids: Mutex<VecDeque<u64>>,
+}
+
+/// A response body. A large one holds its concurrency permit until it is sent. Unauthenticated clients can
+/// only produce small ones.
+struct ResponseBody {
+    bytes: Vec<u8>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for ResponseBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Console {
+    /// Creates the console. `addresses` holds the bound addresses of each listener.
+    pub fn new(config: &BrokerConfig, addresses: &[Addresses]) -> Result<Self, ConfigError> {
+        let listeners = &config.listeners;
+        let index = match &config.operation.console_listener {
+            None => listeners.iter().position(|listener| listener.protocol.has_sasl()).unwrap_or(0),
+            Some(name) => listeners
+                .iter()
+                .position(|listener| listener.name.eq_ignore_ascii_case(name))
+                .ok_or_else(|| {
+                    config
+                        .settings
+                        .for_listener(name, None)
+                        .config_error(("console.listener.name", "no listener has this name".to_owned()))
+                })?,
+        };
+        let (listener, Addresses { shared, per_shard: of_shards }) = (&listeners[index], &addresses[index]);
+        let mapping = |(port_offset, bound): (u32, &SocketAddr)| {
+            let port = if listener.advertised_port == 0 {
+                bound.port().into()
+            } else {
+                u32::from(listener.advertised_port) + port_offset
+            };
+            let host = if bound.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bound.ip() };
+            (format!("{}:{port}", listener.advertised_host), SocketAddr::new(host, bound.port()).to_string())
+        };
+        let settings = config.settings.for_listener(&listener.name, None).read()?;
+        Ok(Self {
+            access: config.operation.console,
+            address_map: (0..).zip([shared].into_iter().chain(of_shards)).map(mapping).collect(),
+            mechanisms: settings
+                .mechanisms
+                .iter()
+                .filter(|_| listener.protocol.has_sasl())
+                .cloned()
+                .collect(),
+            tls: listener.protocol.has_tls().then_some(settings),
+            recent_ids: Mutex::default(),
+            permits: Arc::new(Semaphore::new(CONSOLE_CALLS_MAX)),
+        })
+    }
+
+    pub(super) fn routes(self) -> Router {
+        let about = json!({ "server": self.address_map[0].0, "mechanisms": self.mechanisms, "version": env!("CARGO_PKG_VERSION") });
+        let (console, about) = (Arc::new(self), about.to_string());
+        let file = |router: Router<_>, &(path, kind, text): &(&'static str, &'static str, &'static str)| {
+            router.route(path, get(async move || ([(header::CONTENT_TYPE, kind)], text)))
+        };
+        let files = FILES.iter().chain(&[("/", "text/html; charset=utf-8", PAGE)]).fold(Router::new(), file);
+        files
+            .route("/console/about", get(move || std::future::ready(about.clone())))
+            .route("/console/call", post(call).layer(DefaultBodyLimit::max(CONSOLE_INPUT_BYTES_MAX)))
+            .route_layer(from_fn_with_state(Arc::clone(&console), guard))
+            .with_state(console)
+    }
+
+    /// Runs a command and returns its exit code, or `None` if it printed too much.
+    async fn run(
+        &self,
+        call: &Value,
+        (stdout_bytes, stderr_bytes): (&mut Vec<u8>, &mut Vec<u8>),
+    ) -> io::Result<Option<i32>> {
+        let trusted = match self.tls.clone() {
+            Some(settings) => {
+                let certificates =
+                    tokio::task::spawn_blocking(move || trusted_for_listener(&settings)).await?;
+                let certificates =
+                    certificates.map_err(|(setting, _)| io::Error::other(format!("cannot use {setting}")))?;
+                certificates.iter().map(|certificate| BASE64_STANDARD.encode(certificate)).collect()
+            }
+            None => Value::Null,
+        };
+        let header_line = json!({ "way": { "detours": self.address_map, "trusted": trusted }, "call": call });
+        let input = format!("{header_line}\n{}", call["input"].as_str().unwrap_or_default());
+        // Run this same binary, even if its file has been replaced.
+        let mut command = tokio::process::Command::new("/proc/self/exe");
+        command.arg0("corelane").arg("console-call").env_clear().kill_on_drop(true);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let (Some(mut stdin), Some(stdout), Some(stderr)) =
+            (child.stdin.take(), child.stdout.take(), child.stderr.take())
+        else {
+            unreachable!("stdin, stdout and stderr are piped");
+        };
+        // Ignore write errors: a command that does not read its input reports why. Each pipe is closed when
+        // finished, which terminates a command that keeps printing.
+        let (_, stdout_len, _) = futures_util::future::join3(
+            async move { stdin.write_all(input.as_bytes()).await },
+            async move { stdout.take(CONSOLE_OUTPUT_BYTES_MAX).read_to_end(stdout_bytes).await },
+            async move { stderr.take(CONSOLE_INPUT_BYTES_MAX as u64).read_to_end(stderr_bytes).await },
+        )
+        .await;
+        if stdout_len? as u64 == CONSOLE_OUTPUT_BYTES_MAX { Ok(None) } else { Ok(child.wait().await?.code()) }
+    }
+}
+
+async fn guard(
+    State(console): State<Arc<Console>>,
+    ConnectInfo(PeerInfo { from, .. }): ConnectInfo<PeerInfo>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let headers = request.headers();
+    let why = match console.access {
+        ConsoleAccess::Off => "The console is disabled (console=off).",
+        ConsoleAccess::Loopback if !is_local_request(from, headers) => {
+            "The console is available only to browsers on this machine, at localhost: use ssh -L \
+             9644:localhost:9644, or see console=open in docs/console.md."
+        }
+        ConsoleAccess::Open if console.mechanisms.is_empty() && host_ip(headers).is_none() => {
+            "Without authentication, the console accepts only localhost or an IP address as the host, \
+             to prevent DNS rebinding."
+        }
+        // A cross-origin page cannot send this content type without a CORS preflight, which is never granted.
+        _ if request.method() == Method::POST
+            && headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/json") =>
+        {
+            "The content type must be application/json."
+        }
+        _ => return (SECURITY_HEADERS, next.run(request).await).into_response(),
+    };
+    (StatusCode::FORBIDDEN, format!("{why} {OTHER_ENDPOINTS_HINT}\n")).into_response()
+}
+
+/// Returns whether a request is local: not forwarded by a proxy, and not addressed to a DNS name that
+/// resolves here (DNS rebinding).
+fn is_local_request(from: SocketAddr, headers: &HeaderMap) -> bool {
+    from.ip().to_canonical().is_loopback()
+        && host_ip(headers).is_some_and(|ip| ip.is_loopback())
+        && !["forwarded", "x-forwarded-for", "x-forwarded-proto", "x-real-ip"]
+            .into_iter()
+            .any(|name| headers.contains_key(name))
+}
+
+/// Returns the IP address in the `Host` header, or `None` if it is a DNS name other than localhost.
+fn host_ip(headers: &HeaderMap) -> Option<IpAddr> {
+    match Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok()?.host() {
+        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+        other => other.trim_matches(['[', ']']).parse().ok(),
+    }
+}
+
+async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
+    let deadline = Instant::now() + CONSOLE_CALL_TIMEOUT;
+    let Ok(Ok(permit)) =
+        timeout(CONSOLE_CALL_TIMEOUT / 2, Arc::clone(&console.permits).acquire_owned()).await
+    else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "The console is busy; the command was not run.\n")
+            .into_response();
+    };
+    let Ok(call) = serde_json::from_slice::<Value>(&body) else {
+        return (StatusCode::BAD_REQUEST, "The request body is not valid JSON.\n").into_response();
+    };
+    if let Some(id) = call["id"].as_u64() {
+        let mut recent_ids = console.recent_ids.lock().await;
+        if recent_ids.contains(&id) {
+            return (
+                StatusCode::CONFLICT,
+                "The connection broke while the command was running; check whether it took effect.\n",
+            )
+                .into_response();
+        }
+        recent_ids.truncate(RECENT_IDS_MAX);
+        recent_ids.push_front(id);
+    }
+    let (mut bytes, mut stderr_bytes) = (Vec::new(), Vec::new());
+    match timeout_at(deadline, console.run(&call, (&mut bytes, &mut stderr_bytes))).await.unwrap_or(Ok(None))
+    {
+        Ok(code) => {
+            stderr_bytes.truncate(SMALL_OUTPUT_BYTES);
+            let permit = (bytes.len() > SMALL_OUTPUT_BYTES).then_some(permit);
+            let header_line = json!({ "code": code, "said": String::from_utf8_lossy(&stderr_bytes) });
+            bytes.splice(..0, format!("{header_line}\n").into_bytes());
+            Bytes::from_owner(ResponseBody { bytes, _permit: permit }).into_response()
+        }
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("Failed to run the command: {error}\n"))
+            .into_response(),
+    }
+}

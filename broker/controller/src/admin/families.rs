@@ -1,0 +1,606 @@
+//! Metrics that are not a plain per-shard number: node and process metrics, histograms, and series with extra
+//! labels. All others are declared where they are counted (see [`reactor::metrics`](mod@reactor::metrics)).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::partition::Partition;
+use broker_model::metrics::{
+    CloseReason, ConsumerLags, CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, MemoryUse,
+    ShardSnapshot,
+};
+use reactor::LongPolls;
+use reactor::metrics::{Metric, Section};
+use storage::CommitStats;
+use wire::kafka::{ApiKey, ErrorCode};
+
+use super::PublishedState;
+use super::observer::ShardView;
+use super::process::ProcessStats;
+
+/// The data collected for one scrape.
+#[derive(Debug)]
+pub(super) struct Scrape {
+    pub(super) uptime: Duration,
+    pub(super) shards: Vec<ShardView>,
+    pub(super) published: PublishedState,
+    pub(super) is_ready: bool,
+    pub(super) process: ProcessStats,
+    pub(super) lags: ConsumerLags,
+}
+
+pub(super) type Labels = Vec<(&'static str, String)>;
+
+/// The labeled series of one metric family.
+pub(super) type Series<V> = Vec<(Labels, V)>;
+
+/// A metric family and the function that reads its series.
+pub(super) struct Family {
+    pub(super) metric: Metric,
+    pub(super) read: Reader,
+}
+
+/// Reads a family's series from a scrape. For `_seconds` metrics, integers and histograms are in
+/// microseconds.
+pub(super) enum Reader {
+    Integer(fn(&Scrape) -> Series<u64>),
+    Float(fn(&Scrape) -> Series<f64>),
+    Histogram(fn(&Scrape) -> Series<HistogramSnapshot>),
+    Info(fn() -> Labels),
+}
+
+pub(super) const FAMILIES: &[Family] = &[
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_ready",
+            help: "1 while `/health/ready` returns 200",
+            alert_hint: "0 for a minute: page the on-call engineer",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.is_ready.into())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_build_info",
+            help: "broker version",
+            alert_hint: "",
+        },
+        read: Reader::Info(|| vec![("version", env!("CARGO_PKG_VERSION").to_owned())]),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_uptime_seconds",
+            help: "time since the broker started",
+            alert_hint: "decreases: the broker restarted",
+        },
+        read: Reader::Float(|scrape| unlabeled(scrape.uptime.as_secs_f64())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_topics",
+            help: "number of topics",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.published.image.topic_count() as u64)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_partitions",
+            help: "number of partitions",
+            alert_hint: "near `shard.partitions.max` per shard, or 1000000: further partitions are rejected with \
+             POLICY_VIOLATION; see [too many topics](#too-many-topics)",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.published.image.partition_count() as u64)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_nodes_fenced",
+            help: "cluster nodes that are fenced (considered down)",
+            alert_hint: "above 0 for longer than a restart takes: run `corelane cluster status`",
+        },
+        read: Reader::Integer(|scrape| {
+            unlabeled(scrape.published.image.nodes().filter(|node| node.is_fenced).count() as u64)
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_partitions_under_replicated",
+            help: "partitions in the cluster with a replica that is down or out of sync",
+            alert_hint: "above 0 while no node is down or has just returned: a disk or the network is slow",
+        },
+        read: Reader::Integer(|scrape| {
+            count_partitions(scrape, |image, partition| {
+                !partition
+                    .replicas
+                    .iter()
+                    .all(|replica| replica.is_adding || (replica.in_sync && image.is_live(replica.node)))
+            })
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_partitions_leaderless",
+            help: "partitions in the cluster without a live leader",
+            alert_hint: "above 0 for ten seconds: page the on-call engineer and start the nodes that are down",
+        },
+        read: Reader::Integer(|scrape| {
+            count_partitions(scrape, |image, partition| image.live_leader(partition).is_none())
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_metadata_bytes",
+            help: "memory charged for topic names, topic and group configuration, and quotas: four times \
+             each string, plus 1,200 bytes per topic with overrides",
+            alert_hint: "near 268435456 (256 MiB): further changes are rejected with POLICY_VIOLATION. A client \
+             is creating topics with large configurations; see [too many topics](#too-many-topics)",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.published.image.accounted_bytes())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_groups",
+            help: "number of consumer groups",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| unlabeled(sum(scrape, |shard| shard.groups))),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_group_lag_records",
+            help: "consumer lag by `group` and `topic`, reported by the group's coordinator and a few \
+             seconds old; only the largest `metrics.lag.series.max` series",
+            alert_hint: "keeps growing: run `corelane group describe`",
+        },
+        read: Reader::Integer(|scrape| {
+            let escaped = |text: &str| text.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
+            let largest = scrape.lags.largest.iter();
+            // A group that is moving may be reported by two shards.
+            let series = largest.map(|(lag, group, topic)| {
+                (vec![("group", escaped(group)), ("topic", escaped(topic))], *lag)
+            });
+            series.collect::<BTreeMap<_, _>>().into_iter().collect()
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_group_lag_series_omitted",
+            help: "group and topic pairs without a lag series: over the series limit, with an unresponsive \
+             partition leader, or with an id longer than 255 bytes",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.lags.omitted)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_metadata_version",
+            help: "version of the metadata image; increases with every change",
+            alert_hint: "grows steadily: a client is creating topics in a loop",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.published.image.version())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_metadata_log_failed",
+            help: "1 if the last metadata change could not be persisted",
+            alert_hint: "1",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.published.log_failed.into())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_shard_up",
+            help: "1 if the shard responded to this scrape within a second; otherwise its metrics are from \
+             an earlier scrape",
+            alert_hint: "0 twice in a row",
+        },
+        read: Reader::Integer(|scrape| by_shard(scrape, |shard| shard.responded.into())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_shard_scrape_timeouts_total",
+            help: "scrapes and health checks that the shard did not respond to in time",
+            alert_hint: "grows",
+        },
+        read: Reader::Integer(|scrape| by_shard(scrape, |shard| shard.timeouts)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Requests,
+            name: "corelane_request_latency_seconds",
+            help: "histogram by `api` of the time from a request's last byte to its response. Produce \
+             includes the disk sync; Fetch includes waiting for records, up to the client's \
+             `fetch.max.wait.ms`; JoinGroup includes waiting for the rebalance",
+            alert_hint: "Produce p99 exceeds the disk's sync time (`corelane_commit_latency_seconds`)",
+        },
+        read: Reader::Histogram(latencies),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Requests,
+            name: "corelane_request_errors_total",
+            help: "error codes in responses, by `api` and `error`",
+            alert_hint: "any KAFKA_STORAGE_ERROR; persistent NOT_LEADER_OR_FOLLOWER or UNKNOWN_TOPIC_OR_PARTITION",
+        },
+        read: Reader::Integer(errors),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Requests,
+            name: "corelane_mesh_queued",
+            help: "cross-shard calls queued at this shard",
+            alert_hint: "in the hundreds: this core is the bottleneck",
+        },
+        read: Reader::Integer(|scrape| by_shard(scrape, |shard| shard.last.mesh_queued)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Connections,
+            name: "corelane_connections",
+            help: "open connections",
+            alert_hint: "approaches `max.connections` or LimitNOFILE",
+        },
+        read: Reader::Integer(|scrape| by_shard(scrape, |shard| shard.last.connections)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Connections,
+            name: "corelane_connections_closed_total",
+            help: "connections closed by the broker, by `reason`: `max_connections_per_ip`; `idle` (no \
+             traffic for `connections.max.idle.ms`); `stuck` (a partial request made no progress for \
+             a minute); `malformed` (invalid Kafka protocol); `tls`, `login`, `login_expired` (the \
+             log gives the reason); `crowd` (file descriptors ran low, and its address held the most, \
+             at least an eighth); `backlog` (too many of its batches were waiting for replicas)",
+            alert_hint: "`backlog` grows: look for a slow node. `crowd` grows: raise LimitNOFILE or set \
+             `max.connections.per.ip`. `malformed` or `stuck` grows: find the peer in the log, which \
+             has at most ten such lines per second and shard and counts the suppressed ones",
+        },
+        read: Reader::Integer(closed),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Connections,
+            name: "corelane_memory_limit_bytes",
+            help: "limit on the memory that a `shard` holds for clients, by `kind`",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| memory(scrape, |usage| usage.limit_bytes)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Connections,
+            name: "corelane_memory_used_bytes",
+            help: "memory that a `shard` holds for clients, by `kind`",
+            alert_hint: "at the limit for several seconds: see [memory by kind](#memory-by-kind)",
+        },
+        read: Reader::Integer(|scrape| memory(scrape, |usage| usage.used_bytes)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Connections,
+            name: "corelane_request_memory_waiters",
+            help: "connections whose reads are paused until memory is available",
+            alert_hint: "above 0 for several seconds: producers send faster than the disk can write",
+        },
+        read: Reader::Integer(|scrape| by_shard(scrape, |shard| shard.last.requests.waiters)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Connections,
+            name: "corelane_request_memory_evictions_total",
+            help: "connections closed because of a stalled partial request or unread responses while others \
+             were waiting for memory",
+            alert_hint: "grows: slow networks or a hostile client; the log names the peers. Multi-megabyte \
+             requests over slow links are evicted first: lower `max.request.size` on those clients",
+        },
+        read: Reader::Integer(|scrape| by_shard(scrape, |shard| shard.last.requests.evicted)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Traffic,
+            name: "corelane_fetch_reads_total",
+            help: "fetch reads by `source`: `memory` (the tail cache) or `file`",
+            alert_hint: "the proportion of `file` grows: consumers are falling behind, or `tail.bytes` is too low",
+        },
+        read: Reader::Integer(|scrape| {
+            by_source(scrape, |counters| [counters.reads_memory, counters.reads_file])
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Traffic,
+            name: "corelane_fetch_read_bytes_total",
+            help: "bytes returned to fetch requests, by `source`",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| {
+            by_source(scrape, |counters| [counters.read_memory_bytes, counters.read_file_bytes])
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::CommitLog,
+            name: "corelane_commit_latency_seconds",
+            help: "histogram of the time from writing a commit until it is durable",
+            alert_hint: "p99 rises: the disk is slow, which delays every acks=all produce",
+        },
+        read: Reader::Histogram(|scrape| {
+            commits(scrape, |commits| (commits.latency_us_sum, commits.latency_us_log2))
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::CommitLog,
+            name: "corelane_commit_size_bytes",
+            help: "histogram of commit sizes; the count is the number of commits and the sum is the bytes \
+             written",
+            alert_hint: "",
+        },
+        read: Reader::Histogram(|scrape| commits(scrape, |commits| (commits.bytes, commits.bytes_log2))),
+    },
+    Family {
+        metric: Metric {
+            section: Section::CommitLog,
+            name: "corelane_commit_entries_total",
+            help: "appends in commits; entries per commit shows how well group commit batches them",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| by_shard(scrape, |shard| shard.last.store.commits.entries)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Storage,
+            name: "corelane_disk_size_bytes",
+            help: "total size of the data directory's file system",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| {
+            unlabeled(scrape.shards.iter().map(|shard| shard.last.store.disk_bytes).max().unwrap_or(0))
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Storage,
+            name: "corelane_disk_free_bytes",
+            help: "free space on the data directory's file system",
+            alert_hint: "near `free.bytes.min`: the disk is almost full; see [A disk that is \
+             full](#a-disk-that-is-full)",
+        },
+        read: Reader::Integer(disk_free),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Cores,
+            name: "corelane_reactor_long_polls_total",
+            help: "polls that used more than 1 ms of the thread's CPU time and so stalled the shard, by \
+             `task`. `ring` is kernel time in io_uring, `timers` is timeouts that expire together, \
+             `memory` is returning large buffers to the kernel",
+            alert_hint: "grows steadily: report a bug with the task name",
+        },
+        read: Reader::Integer(|scrape| by_task(scrape, |polls| polls.count)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Cores,
+            name: "corelane_reactor_preempted_polls_total",
+            help: "polls that took more than 1 ms of wall time but less CPU time, because the thread was \
+             preempted",
+            alert_hint: "grows: another process is using the cores; see deploy/tune.sh",
+        },
+        read: Reader::Integer(|scrape| by_task(scrape, |polls| polls.preempted)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Cores,
+            name: "corelane_reactor_longest_poll_seconds",
+            help: "CPU time of the longest poll since startup, by `task`",
+            alert_hint: "above 0.005",
+        },
+        read: Reader::Float(|scrape| by_task(scrape, |polls| polls.longest.as_secs_f64())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Cores,
+            name: "corelane_reactor_queue_overflows_total",
+            help: "times that an io_uring queue was full",
+            alert_hint: "grows",
+        },
+        read: Reader::Integer(overflows),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Process,
+            name: "process_cpu_seconds_total",
+            help: "CPU time of all threads",
+            alert_hint: "its rate approaches the number of shards",
+        },
+        read: Reader::Float(|scrape| unlabeled(scrape.process.cpu_seconds)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Process,
+            name: "process_threads",
+            help: "threads: shards, control and signal handling, plus one each on demand for syncing file \
+             systems, creating files and reading directories",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.process.threads)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Process,
+            name: "process_resident_memory_bytes",
+            help: "resident memory",
+            alert_hint: "above [the limit that follows from the configuration](#how-much-memory)",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.process.resident_bytes)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Process,
+            name: "process_virtual_memory_bytes",
+            help: "virtual address space",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.process.virtual_bytes)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Process,
+            name: "process_open_fds",
+            help: "open file descriptors",
+            alert_hint: "approaches `process_max_fds`",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.process.open_files)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Process,
+            name: "process_max_fds",
+            help: "limit on open file descriptors",
+            alert_hint: "below 100,000 in production",
+        },
+        read: Reader::Integer(|scrape| unlabeled(scrape.process.open_files_max)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Process,
+            name: "process_start_time_seconds",
+            help: "start time of the process since the Unix epoch",
+            alert_hint: "changes: the broker restarted",
+        },
+        read: Reader::Float(|scrape| unlabeled(scrape.process.started_at)),
+    },
+];
+
+/// Counts the partitions that match `predicate`. A single node reports 0 without scanning them.
+fn count_partitions(scrape: &Scrape, predicate: fn(&MetadataImage, &Partition) -> bool) -> Series<u64> {
+    let image = &scrape.published.image;
+    if image.nodes().len() < 2 {
+        return unlabeled(0);
+    }
+    unlabeled(
+        image
+            .topics()
+            .flat_map(|topic| &topic.partitions)
+            .filter(|partition| predicate(image, partition))
+            .count() as u64,
+    )
+}
+
+/// Returns a single series without labels.
+pub(super) fn unlabeled<V>(value: V) -> Series<V> {
+    vec![(Labels::new(), value)]
+}
+
+pub(super) fn by_shard<V>(scrape: &Scrape, value: impl Fn(&ShardView) -> V) -> Series<V> {
+    scrape.shards.iter().map(|shard| (vec![label(shard)], value(shard))).collect()
+}
+
+pub(super) fn sum(scrape: &Scrape, value: impl Fn(&ShardSnapshot) -> u64) -> u64 {
+    scrape.shards.iter().map(|shard| value(&shard.last)).fold(0, u64::wrapping_add)
+}
+
+fn label(shard: &ShardView) -> (&'static str, String) {
+    ("shard", shard.index.to_string())
+}
+
+fn latencies(scrape: &Scrape) -> Series<HistogramSnapshot> {
+    let mut merged: BTreeMap<ApiKey, HistogramSnapshot> = BTreeMap::new();
+    for (key, latency) in scrape.shards.iter().flat_map(|shard| &shard.last.counters.latencies) {
+        merged.entry(*key).or_default().add(latency);
+    }
+    merged.into_iter().map(|(key, latency)| (vec![("api", key.name().to_owned())], latency)).collect()
+}
+
+fn errors(scrape: &Scrape) -> Series<u64> {
+    let mut totals: BTreeMap<(ApiKey, i16), u64> = BTreeMap::new();
+    for (key, code, count) in scrape.shards.iter().flat_map(|shard| &shard.last.counters.errors) {
+        *totals.entry((*key, *code)).or_default() += count;
+    }
+    let labels =
+        |(key, code): (ApiKey, i16)| vec![("api", key.name().to_owned()), ("error", error_name(code))];
+    totals.into_iter().map(|(key, count)| (labels(key), count)).collect()
+}
+
+/// Returns Kafka's name for an error code, such as `NOT_LEADER_OR_FOLLOWER`.
+fn error_name(code: i16) -> String {
+    let Some(error) = ErrorCode::from_code(code) else { return code.to_string() };
+    let mut name = String::new();
+    for char in format!("{error:?}").chars() {
+        if char.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(char.to_ascii_uppercase());
+    }
+    name
+}
+
+fn closed(scrape: &Scrape) -> Series<u64> {
+    let count = |reason: CloseReason| sum(scrape, |shard| shard.counters.closed[reason as usize]);
+    CloseReason::ALL.map(|reason| (vec![("reason", reason.name().to_owned())], count(reason))).into()
+}
+
+/// Returns one series per shard and memory kind.
+fn memory(scrape: &Scrape, value: fn(&MemoryUse) -> u64) -> Series<u64> {
+    let usages =
+        scrape.shards.iter().flat_map(|shard| shard.last.memory.iter().map(move |usage| (shard, usage)));
+    usages.map(|(shard, usage)| (vec![label(shard), ("kind", usage.kind.to_owned())], value(usage))).collect()
+}
+
+/// Returns the `memory` and `file` series from a pair of counters.
+fn by_source(scrape: &Scrape, values: fn(&CountersSnapshot) -> [u64; 2]) -> Series<u64> {
+    let count = |index: usize| sum(scrape, |shard| values(&shard.counters)[index]);
+    let sources = ["memory", "file"].into_iter().enumerate();
+    sources.map(|(index, source)| (vec![("source", source.to_owned())], count(index))).collect()
+}
+
+/// Returns one histogram per shard, built from a sum and its buckets.
+fn commits(
+    scrape: &Scrape,
+    parts: fn(&CommitStats) -> (u64, [u64; HISTOGRAM_BUCKETS]),
+) -> Series<HistogramSnapshot> {
+    by_shard(scrape, |shard| {
+        let (sum, buckets) = parts(&shard.last.store.commits);
+        HistogramSnapshot { sum, buckets }
+    })
+}
+
+/// All shards share one disk, so use any shard's value, preferably a fresh one.
+fn disk_free(scrape: &Scrape) -> Series<u64> {
+    let fresh = scrape.shards.iter().find(|shard| shard.responded).or(scrape.shards.first());
+    fresh.map(|shard| unlabeled(shard.last.store.disk_free_bytes)).unwrap_or_default()
+}
+
+/// Returns one series per shard and task name for polls longer than a millisecond.
+fn by_task<V>(scrape: &Scrape, value: fn(&LongPolls) -> V) -> Series<V> {
+    let long_polls = scrape
+        .shards
+        .iter()
+        .flat_map(|shard| shard.last.reactor.long_polls.iter().map(move |polls| (shard, polls)));
+    long_polls
+        .map(|(shard, polls)| (vec![label(shard), ("task", polls.name.to_owned())], value(polls)))
+        .collect()
+}
+
+fn overflows(scrape: &Scrape) -> Series<u64> {
+    by_shard(scrape, |shard| {
+        shard.last.reactor.submit_queue_full + shard.last.reactor.completion_queue_overflows
+    })
+}

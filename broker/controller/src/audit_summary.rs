@@ -1,0 +1,78 @@
+//! Describes a client's metadata changes for the audit log.
+//!
+//! The descriptions are derived from the records, so no command can omit them. They name changed settings and
+//! credentials but never include their values.
+
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::records::Record;
+use wire::kafka::Uuid;
+
+/// Returns one description per audit line for `records`, which are about to be applied to `image`.
+pub(super) fn describe_changes(image: &MetadataImage, records: &[Record]) -> Vec<String> {
+    let mut descriptions: Vec<String> =
+        records.iter().filter_map(|record| describe_record(image, record)).collect();
+    descriptions.dedup();
+    descriptions
+}
+
+/// Describes one record. Returns `None` for records that only accompany another, such as the partitions of a
+/// new topic.
+fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
+    let topic_name = |id: &[u8; 16]| image.topic_by_id(&Uuid(*id)).map(|topic| &topic.name);
+    let verb = |is_set: bool| if is_set { "set" } else { "deleted" };
+    let or_default = |name: &Option<String>| name.as_deref().unwrap_or("<default>").to_owned();
+    Some(match record {
+        Record::Acl(acl) => format!("created ACL: {acl}"),
+        Record::RemoveAcl(acl) => format!("deleted ACL: {acl}"),
+        Record::User(user) => format!("{} a password of user {}", verb(user.credential.is_some()), user.name),
+        Record::Topic { name, .. } => format!("created topic {name}"),
+        Record::RemoveTopic { topic } => format!("deleted topic {}", topic_name(topic)?),
+        Record::Partition { topic, .. } | Record::Reassignment { topic, .. } => {
+            format!("changed partitions of topic {}", topic_name(topic)?)
+        }
+        Record::TopicConfig { topic, name, value } => {
+            format!("{} {name} of topic {}", verb(value.is_some()), topic_name(topic)?)
+        }
+        Record::GroupConfig { group, name, value } => {
+            format!("{} {name} of group {group}", verb(value.is_some()))
+        }
+        Record::BrokerConfig { node, name, value } => format!(
+            "{} {name} of node {}",
+            verb(value.is_some()),
+            or_default(&node.map(|node| node.to_string()))
+        ),
+        Record::ClientQuota { client_id, name, value_bits } => {
+            format!("{} {name} of client {}", verb(value_bits.is_some()), or_default(client_id))
+        }
+        Record::UserQuota(quota) => format!(
+            "{} {} of user {}",
+            verb(quota.value_bits.is_some()),
+            quota.name,
+            or_default(&quota.user.0)
+        ),
+        Record::Version { version } => format!("raised the cluster version to {version}"),
+        Record::Roles { node, .. } => format!("changed the vote of node {node}"),
+        Record::Registration(registration) => {
+            format!(
+                "node {} {}",
+                registration.node,
+                if registration.is_decommissioning {
+                    "is being decommissioned"
+                } else {
+                    "is no longer being decommissioned"
+                }
+            )
+        }
+        Record::LostDisk { node } => format!("declared the disk of node {node} lost"),
+        Record::RemoveNode { node } => format!("removed node {node}"),
+        Record::Cluster { .. }
+        | Record::Node { .. }
+        | Record::Shards { .. }
+        | Record::NextLogId { .. }
+        | Record::Slot { .. }
+        | Record::ProducerIds { .. }
+        | Record::Liveness { .. }
+        | Record::LogStart { .. }
+        | Record::Local(_) => return None,
+    })
+}

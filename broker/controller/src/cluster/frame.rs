@@ -1,0 +1,109 @@
+//! Framing for peer connections. A frame has a head, which is an rkyv archive that is validated before use,
+//! and an opaque body.
+//!
+//! ```text
+//! head length 4 | body length 4 | CRC-32C of both lengths and the head 4 | head | body
+//! ```
+//!
+//! Integers are little-endian. Bodies carry their own checksums. Receiving never reads past the end of a
+//! frame, so a connection can move to another reactor between frames.
+
+use std::io;
+use std::time::Duration;
+
+use broker_security::transport::Transport;
+use bytes::{Bytes, BytesMut};
+use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
+use rkyv::bytecheck::CheckBytes;
+use rkyv::rancor::Error;
+use rkyv::ser::allocator::ArenaHandle;
+use rkyv::util::AlignedVec;
+use rkyv::{Archive, Deserialize, Serialize};
+
+const PREFIX_BYTES: usize = 12;
+/// The size of one read, small enough to complete promptly on a slow link.
+const READ_CHUNK_BYTES: usize = 32 << 10;
+/// The interval between progress callbacks, longer than a typical replication frame takes.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Sends one frame.
+pub async fn send<T>(stream: &Transport, head: &T, mut body: Vec<Bytes>) -> io::Result<()>
+where
+    T: for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Error>>,
+{
+    let head = rkyv::to_bytes::<Error>(head).map_err(malformed)?;
+    let mut prefix = Vec::with_capacity(PREFIX_BYTES + head.len());
+    for length in [head.len(), body.iter().map(Bytes::len).sum()] {
+        prefix.extend(u32::try_from(length).map_err(malformed)?.to_le_bytes());
+    }
+    prefix.extend(crc32c::crc32c_append(crc32c::crc32c(&prefix), &head).to_le_bytes());
+    prefix.extend_from_slice(&head);
+    body.insert(0, prefix.into());
+    stream.send(body).await
+}
+
+/// Receives the next frame, which may be at most `bytes_max` bytes long.
+///
+/// # Errors
+/// Returns `InvalidData` for a malformed or oversized frame. The connection is unusable after any error.
+pub async fn receive<T>(stream: &Transport, bytes_max: usize) -> io::Result<(T, Bytes)>
+where
+    T: Archive,
+    T::Archived: for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
+{
+    receive_with_progress(stream, bytes_max, || {}).await
+}
+
+/// Like [`receive`], but calls `on_progress` periodically while a slow frame is arriving.
+pub async fn receive_with_progress<T>(
+    stream: &Transport,
+    bytes_max: usize,
+    on_progress: impl Fn(),
+) -> io::Result<(T, Bytes)>
+where
+    T: Archive,
+    T::Archived: for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
+{
+    let prefix = read_exact(stream, PREFIX_BYTES).await?;
+    let [head_bytes, body_bytes, crc] =
+        [0, 4, 8].map(|at| bytes::Buf::get_u32_le(&mut &prefix[at..]) as usize);
+    if head_bytes == 0 || head_bytes + body_bytes > bytes_max {
+        return Err(malformed(format!(
+            "invalid frame size: head {head_bytes} bytes, body {body_bytes} bytes"
+        )));
+    }
+    let (mut body, total) = (BytesMut::with_capacity(head_bytes + body_bytes), head_bytes + body_bytes);
+    let mut last_progress = reactor::now();
+    loop {
+        let wanted = (total - body.len()).min(READ_CHUNK_BYTES);
+        let received;
+        (received, body) = stream.recv_into(body, wanted).await;
+        if received? < wanted {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if body.len() == total {
+            break;
+        }
+        if last_progress.elapsed() >= PROGRESS_INTERVAL {
+            last_progress = reactor::now();
+            on_progress();
+        }
+    }
+    let mut body = body.freeze();
+    let mut head = AlignedVec::<16>::with_capacity(head_bytes);
+    head.extend_from_slice(&body.split_to(head_bytes));
+    if crc32c::crc32c_append(crc32c::crc32c(&prefix[..8]), &head) as usize != crc {
+        return Err(malformed("frame checksum mismatch"));
+    }
+    Ok((rkyv::from_bytes::<T, Error>(&head).map_err(malformed)?, body))
+}
+
+pub(super) async fn read_exact(stream: &Transport, count: usize) -> io::Result<Bytes> {
+    let (received, bytes) = stream.recv_into(BytesMut::with_capacity(count), count).await;
+    if received? == count { Ok(bytes.freeze()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+}
+
+/// Returns an `InvalidData` error for something that a correct peer never sends.
+pub fn malformed(reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
+}

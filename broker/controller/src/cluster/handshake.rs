@@ -1,0 +1,469 @@
+//! The handshake that authenticates connections between nodes. An accepted peer can vote, append and
+//! truncate.
+//!
+//! 1. The initiator sends [`MAGIC`] to the Kafka client port.
+//! 2. The acceptor sends a challenge.
+//! 3. The initiator sends its identity, the connection's purpose, its own challenge and its proof.
+//! 4. The acceptor sends its identity and proof, or the reason for rejection.
+//!
+//! A proof is the HMAC-SHA-256 (RFC 2104) of the role and both challenges, keyed with the cluster secret.
+//! Without a secret, the initiator must connect from an address in the seed list or in a node registration.
+//!
+//! On a TLS listener the handshake runs inside TLS, and the proofs are bound to that session. Otherwise
+//! nothing is encrypted, and an attacker who can answer at a node's address can relay the handshake to
+//! another node and take over the connection.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::config::cluster::ClusterConfig;
+use broker_model::ids::NodeId;
+use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo};
+use broker_model::metadata::records::registration::{DiskProgress, NodeRegistration, Registrations};
+use broker_model::metadata::version;
+use broker_model::quorum::{Index, Member};
+use broker_security::auth::certificates::Certificates;
+use broker_security::auth::crypto_pool::CryptoPool;
+use broker_security::auth::listener_security::ListenerSecurity;
+use broker_security::auth::pem::explain_io_error;
+use broker_security::transport::Transport;
+use broker_security::transport::handshake::tls_handshake;
+use bytes::Bytes;
+use hmac::{Hmac, Mac as _};
+use reactor::{Instant, Priority, TcpStream};
+use rkyv::{Archive, Deserialize, Serialize};
+use sha2::Sha256;
+use tracing::error;
+
+use super::frame::{self, malformed};
+use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, PEER_ERROR_LOG_INTERVAL};
+
+/// Sent in place of the length of a Kafka frame, which is never negative.
+pub const MAGIC: i32 = i32::from_be_bytes(*b"\xc0\x1aPR");
+/// The version of the handshake and framing, sent outside any archive. The cluster [`version`] is exchanged
+/// in [`Capabilities`].
+const PROTOCOL_VERSION: u8 = 2;
+
+type Challenge = [u8; 16];
+
+/// What a node reports about itself in the handshake.
+#[derive(Debug, Clone, Archive, Serialize, Deserialize)]
+pub(super) struct Identity {
+    pub(super) disk: DiskInfo,
+    /// A random id generated at each startup.
+    pub(super) incarnation: u64,
+    /// The configured node id, if any.
+    pub(super) node: Option<NodeId>,
+    pub(super) seeds: Vec<String>,
+    pub(super) origin: DataDirOrigin,
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(super) capabilities: Capabilities,
+}
+
+/// The part of a node's identity that travels in the frame body, which newer programs can extend and older
+/// ones ignore.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Capabilities {
+    /// The highest cluster version that the node supports.
+    pub(super) version: u8,
+    pub(super) is_vote_only: bool,
+}
+
+impl Capabilities {
+    fn encode(self) -> Vec<Bytes> {
+        vec![vec![self.version, self.is_vote_only.into()].into()]
+    }
+
+    fn decode(body: &[u8]) -> Self {
+        Self {
+            version: body.first().copied().unwrap_or(version::OLDEST),
+            is_vote_only: body.get(1) == Some(&1),
+        }
+    }
+}
+
+/// How a data directory was used before this startup.
+#[derive(Debug, Clone, Archive, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "rkyv's derive macros generate undocumented types")]
+pub enum DataDirOrigin {
+    /// The directory is new.
+    Empty,
+    /// It belonged to a standalone broker.
+    Standalone { cluster_id: String, node: NodeId },
+    /// It belongs to a member of this cluster. The registrations are the newest that the node knows.
+    Member(Registrations, ClusterBootstrap),
+}
+
+impl DataDirOrigin {
+    pub(super) fn cluster_id(&self) -> Option<&str> {
+        match self {
+            Self::Empty => None,
+            Self::Standalone { cluster_id, .. } | Self::Member(_, ClusterBootstrap { cluster_id, .. }) => {
+                Some(cluster_id)
+            }
+        }
+    }
+}
+
+/// The reason why a data directory can no longer be used in its cluster.
+#[derive(Debug, Clone, Copy)]
+pub enum EvictionReason {
+    /// The cluster has no registration for this disk.
+    NotRegistered,
+    /// The directory contains less than it did earlier.
+    StaleCopy,
+}
+
+/// Logs the reason and terminates the process. Nothing in the data directory is deleted.
+pub async fn exit_evicted(why: EvictionReason) {
+    let reason = match why {
+        EvictionReason::NotRegistered => {
+            "the node was removed or its disk was declared lost; it needs an empty data directory to \
+             rejoin"
+        }
+        EvictionReason::StaleCopy => {
+            "the directory is a stale copy and lacks data that the node has acknowledged; start the \
+             node with an empty data directory and run `corelane cluster replace`"
+        }
+    };
+    error!(reason, "this data directory is no longer valid in its cluster; exiting");
+    reactor::process::exit_fatal().await;
+}
+
+/// The purpose of a peer connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(super) enum Purpose {
+    /// Learn the peer's identity.
+    Probe,
+    /// Learn the peer's identity and request a registration. `position` is the initiator's index in its own
+    /// seed list.
+    Join { position: u32, replaces_disk: bool },
+    /// Send quorum messages.
+    Quorum,
+    /// Replicate records to one of the peer's shards.
+    Replication { from: u32, to: u32 },
+    /// Send transaction RPCs to one of the peer's shards. Requires cluster version 5.
+    Rpc { from: u32, to: u32 },
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct Hello {
+    identity: Identity,
+    purpose: Purpose,
+    challenge: Challenge,
+    proof: Vec<u8>,
+}
+
+type Welcome = Result<(Identity, Vec<u8>), String>;
+
+/// The local node's identity and handshake state.
+pub(super) struct LocalNode {
+    pub(super) config: Arc<ClusterConfig>,
+    security: Arc<ListenerSecurity>,
+    blocking_pool: CryptoPool,
+    pub(super) identity: RefCell<Identity>,
+    /// The last index of the Raft log at startup.
+    last_index: Index,
+    /// Set when the registrations change, and cleared by the quorum driver.
+    pub(super) registrations_changed: Cell<bool>,
+    is_exiting: Cell<bool>,
+    /// The cluster version in this node's metadata image.
+    pub(super) version: Cell<u8>,
+    /// The most recently resolved addresses of each seed and registered node.
+    addresses: RefCell<BTreeMap<String, Vec<SocketAddr>>>,
+    /// When a problem was last logged for each key.
+    last_logged: RefCell<BTreeMap<String, Instant>>,
+}
+
+impl LocalNode {
+    pub(super) fn new(
+        config: Arc<ClusterConfig>,
+        security: Arc<ListenerSecurity>,
+        identity: RefCell<Identity>,
+        last_index: Index,
+    ) -> Self {
+        let literal = |entry: &String| Some((entry.clone(), vec![entry.parse().ok()?]));
+        let addresses = RefCell::new(config.nodes.iter().filter_map(literal).collect());
+        Self {
+            config,
+            security,
+            blocking_pool: CryptoPool::for_cluster(),
+            identity,
+            last_index,
+            registrations_changed: Cell::new(true),
+            is_exiting: Cell::new(false),
+            version: Cell::new(version::OLDEST),
+            addresses,
+            last_logged: RefCell::default(),
+        }
+    }
+
+    /// Rate-limits log lines about peers. Returns whether a line for `key` may be logged now.
+    pub(super) fn should_log(&self, key: &str) -> bool {
+        let mut logged = self.last_logged.borrow_mut();
+        logged.retain(|_, at| at.elapsed() < PEER_ERROR_LOG_INTERVAL);
+        logged.len() < HANDSHAKES_MAX
+            && !logged.contains_key(key)
+            && logged.insert(key.to_owned(), reactor::now()).is_none()
+    }
+
+    /// Returns the newest known registrations, or `None` before the node has joined a cluster.
+    pub(super) fn registrations(&self) -> Option<Ref<'_, Registrations>> {
+        Ref::filter_map(self.identity.borrow(), |identity| {
+            if let DataDirOrigin::Member(registrations, _) = &identity.origin {
+                Some(registrations)
+            } else {
+                None
+            }
+        })
+        .ok()
+    }
+
+    /// Merges a peer's registrations with the local ones and returns the peer's member identity, or `None` if
+    /// it is not registered.
+    ///
+    /// # Errors
+    /// Returns the reason if the two nodes do not belong to the same cluster.
+    pub(super) fn resolve_member(&self, other: &Identity) -> Result<Option<Member>, String> {
+        let theirs = match (&self.identity.borrow().origin, &other.origin) {
+            (DataDirOrigin::Member(_, ours), DataDirOrigin::Member(registrations, theirs))
+                if ours == theirs =>
+            {
+                registrations
+            }
+            (ours, theirs) => {
+                return Err(match ours.cluster_id().zip(theirs.cluster_id()) {
+                    Some((ours, theirs)) => format!(
+                        "the nodes belong to different clusters: {ours} and {}",
+                        theirs.escape_debug()
+                    ),
+                    None => "one of the two nodes has not joined a cluster yet".to_owned(),
+                });
+            }
+        };
+        self.merge_registrations(theirs);
+        if self.is_exiting.get() {
+            return Err("the data directory is no longer valid in its cluster".to_owned());
+        }
+        Ok(self.registrations().and_then(|registrations| registrations.by_disk(other.disk.id)?.member()))
+    }
+
+    /// Merges newer information from `received`. Terminates the process if that shows the local data
+    /// directory to be unregistered or stale.
+    pub(super) fn merge_registrations(&self, received: &Registrations) {
+        let Identity { origin: DataDirOrigin::Member(registrations, _), disk, incarnation, .. } =
+            &mut *self.identity.borrow_mut()
+        else {
+            return;
+        };
+        if !received.is_valid() {
+            return;
+        }
+        let older = if received.version > registrations.version {
+            self.registrations_changed.set(true);
+            &std::mem::replace(registrations, received.clone())
+        } else {
+            received
+        };
+        for registration in &mut registrations.nodes {
+            registration.progress = registration
+                .disk
+                .and_then(|disk| older.by_disk(disk))
+                .map_or(registration.progress, |other| other.progress.max(registration.progress));
+        }
+        let why = match registrations.by_disk(disk.id) {
+            None => EvictionReason::NotRegistered,
+            Some(NodeRegistration { progress, .. })
+                if progress.incarnation != *incarnation && progress.index > self.last_index =>
+            {
+                EvictionReason::StaleCopy
+            }
+            Some(_) => return,
+        };
+        if !self.is_exiting.replace(true) {
+            reactor::spawn(Priority::Latency, "unseated", exit_evicted(why)).detach();
+        }
+    }
+
+    /// Records how much of the Raft log a member has reported to have on disk.
+    pub(super) fn record_progress(&self, member: Member, progress: DiskProgress) {
+        if let DataDirOrigin::Member(registrations, _) = &mut self.identity.borrow_mut().origin {
+            let matching =
+                registrations.nodes.iter_mut().filter(|registration| registration.member() == Some(member));
+            matching.for_each(|registration| registration.progress = registration.progress.max(progress));
+        }
+    }
+
+    /// Returns whether the node has been evicted and is about to exit.
+    pub(super) fn is_exiting(&self) -> bool {
+        self.is_exiting.get()
+    }
+
+    /// Connects to the address `entry` and performs the handshake.
+    ///
+    /// # Errors
+    /// Returns `ConnectionRefused` if nothing listens there, and `PermissionDenied` if either side rejects
+    /// the other.
+    pub(super) async fn connect(&self, entry: &str, purpose: Purpose) -> io::Result<(Transport, Identity)> {
+        let addresses = self.resolve(entry).await?;
+        let connecting = async {
+            let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
+            for address in addresses {
+                connected = TcpStream::connect(address).await;
+                if connected.is_ok() {
+                    break;
+                }
+            }
+            let stream = self
+                .wrap_transport(Rc::new(connected?), |certificates| certificates.client_connection(entry))
+                .await?;
+            let other = self.initiate_handshake(&stream, purpose).await.map_err(explain_io_error)?;
+            Ok((stream, other))
+        };
+        reactor::timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(|_| io::ErrorKind::TimedOut)?
+    }
+
+    /// Wraps a fresh socket in the peer transport, performing the TLS handshake if the listener uses TLS.
+    pub(super) async fn wrap_transport(
+        &self,
+        socket: Rc<TcpStream>,
+        start_tls: impl FnOnce(&Certificates) -> io::Result<rustls::Connection>,
+    ) -> io::Result<Transport> {
+        socket.set_nodelay(true)?;
+        let Some(certificates) = &self.security.certificates else { return Ok(Transport::plain(socket)) };
+        Ok(tls_handshake(socket, start_tls(certificates)?, &self.blocking_pool).await?.0)
+    }
+
+    async fn initiate_handshake(&self, stream: &Transport, purpose: Purpose) -> io::Result<Identity> {
+        stream.send(vec![Bytes::copy_from_slice(&MAGIC.to_be_bytes())]).await?;
+        let greeting = frame::read_exact(stream, 1 + size_of::<Challenge>()).await?;
+        if greeting[0] != PROTOCOL_VERSION {
+            return Err(denied(format!(
+                "the peer uses protocol version {}, but this node uses {PROTOCOL_VERSION}",
+                greeting[0]
+            )));
+        }
+        let (theirs, challenge) =
+            (&[&greeting[1..], &stream.channel_binding()?].concat(), reactor::blocking::random_bytes()?);
+        let proof =
+            self.proof(b"hello", theirs, &challenge).map(|proof| proof.finalize().into_bytes().to_vec());
+        let hello = Hello {
+            identity: self.identity.borrow().clone(),
+            purpose,
+            challenge,
+            proof: proof.unwrap_or_default(),
+        };
+        frame::send(stream, &hello, hello.identity.capabilities.encode()).await?;
+        let (welcome, body) = frame::receive::<Welcome>(stream, HANDSHAKE_BYTES_MAX).await?;
+        let ((other, proof), capabilities) = (welcome.map_err(denied)?, Capabilities::decode(&body));
+        verify_proof(self.proof(b"welcome", theirs, &challenge), &proof)
+            .and_then(|()| self.check_version(capabilities))
+            .map_err(denied)?;
+        Ok(Identity { capabilities, ..other })
+    }
+
+    fn check_version(&self, capabilities: Capabilities) -> Result<(), String> {
+        if capabilities.version < self.version.get() {
+            Err(version::unsupported_version_message(self.version.get(), capabilities.version))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Performs the acceptor's side of the handshake after [`MAGIC`] was read. If the initiator is
+    /// authenticated, `authorize` decides whether its purpose is granted.
+    pub(super) async fn accept_handshake<T>(
+        &self,
+        stream: &Transport,
+        authorize: impl FnOnce(&Identity, Purpose) -> Result<T, String>,
+    ) -> io::Result<T> {
+        let challenge: Challenge = reactor::blocking::random_bytes()?;
+        stream.send(vec![[&[PROTOCOL_VERSION], &challenge[..]].concat().into()]).await?;
+        let challenge = [&challenge[..], &stream.channel_binding()?].concat();
+        let (mut hello, body) = frame::receive::<Hello>(stream, HANDSHAKE_BYTES_MAX).await?;
+        hello.identity.capabilities = Capabilities::decode(&body);
+        let from = stream.socket().peer_addr()?.ip().to_canonical();
+        let verdict = verify_proof(self.proof(b"hello", &challenge, &hello.challenge), &hello.proof)
+            .and_then(|()| self.check_address(from))
+            .and_then(|()| self.check_version(hello.identity.capabilities))
+            .and_then(|()| authorize(&hello.identity, hello.purpose));
+        let proof = self
+            .proof(b"welcome", &challenge, &hello.challenge)
+            .map(|proof| proof.finalize().into_bytes().to_vec());
+        let welcome: Welcome = match &verdict {
+            Ok(_) => Ok((self.identity.borrow().clone(), proof.unwrap_or_default())),
+            Err(reason) => Err(reason.clone()),
+        };
+        let body = self.identity.borrow().capabilities.encode();
+        frame::send(stream, &welcome, body).await?;
+        verdict.map_err(denied)
+    }
+
+    /// Drops the resolved addresses of an entry that no longer belongs to a node.
+    pub(super) fn forget(&self, entry: &str) {
+        self.addresses.borrow_mut().remove(entry);
+    }
+
+    pub(super) fn is_listed(&self, from: IpAddr) -> bool {
+        // A connection to a loopback address can come from any loopback address.
+        let matches =
+            |listed: &SocketAddr| listed.ip() == from || listed.ip().is_loopback() && from.is_loopback();
+        self.addresses.borrow().values().flatten().any(matches)
+    }
+
+    fn check_address(&self, from: IpAddr) -> Result<(), String> {
+        if self.config.secret.is_some() || self.is_listed(from) {
+            return Ok(());
+        }
+        Err(format!(
+            "{from} is not an address in the cluster list; set cluster.secret.file to accept nodes from \
+         other addresses"
+        ))
+    }
+
+    fn proof(&self, role: &[u8], first: &[u8], second: &[u8]) -> Option<Hmac<Sha256>> {
+        let proof = Hmac::<Sha256>::new_from_slice(&self.config.secret.as_ref()?.0).ok()?;
+        Some(proof.chain_update(role).chain_update(first).chain_update(second))
+    }
+
+    /// Resolves `entry` on every connection attempt, because containers change their addresses. The resolver
+    /// can block for seconds, so it runs on its own thread.
+    async fn resolve(&self, entry: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(address) = entry.parse() {
+            self.addresses.borrow_mut().entry(entry.to_owned()).or_insert_with(|| vec![address]);
+            return Ok(vec![address]);
+        }
+        let (name, (reply, response)) = (entry.to_owned(), futures_channel::oneshot::channel());
+        let lookup = move || drop(reply.send(name.to_socket_addrs().map(Vec::from_iter)));
+        std::thread::Builder::new().name("look-up".to_owned()).spawn(lookup)?;
+        match response.await.map_err(malformed)? {
+            Ok(found) => {
+                self.addresses.borrow_mut().insert(entry.to_owned(), found.clone());
+                Ok(found)
+            }
+            // Fall back to the cached addresses, so that the cluster survives a DNS outage.
+            Err(error) => self.addresses.borrow().get(entry).cloned().ok_or(error),
+        }
+    }
+}
+
+fn verify_proof(expected: Option<Hmac<Sha256>>, proof: &[u8]) -> Result<(), String> {
+    match expected {
+        None if proof.is_empty() => Ok(()),
+        Some(expected) if !proof.is_empty() => {
+            expected.verify_slice(proof).map_err(|_| "the cluster secrets differ".to_owned())
+        }
+        _ => Err("only one of the two nodes has cluster.secret.file".to_owned()),
+    }
+}
+
+/// Returns a `PermissionDenied` error. The reason is sanitized, because it may come from an unauthenticated
+/// peer.
+fn denied(reason: String) -> io::Error {
+    let sanitized: String = reason.chars().filter(|char| !char.is_control()).take(300).collect();
+    io::Error::new(io::ErrorKind::PermissionDenied, sanitized)
+}

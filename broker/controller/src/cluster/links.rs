@@ -1,0 +1,493 @@
+//! Quorum connections to and from the other nodes.
+//!
+//! A node connects to every seed and every registered address, learns who is there, and sends its messages
+//! over that connection. It receives a peer's messages over the connection that the peer opened. Addresses
+//! can therefore change, and an unreachable node can be distinguished from a silent one.
+//!
+//! Connections between shards are also established here and then handed to the shards.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::rc::Rc;
+
+use async_channel::{Receiver, Sender};
+use broker_model::config::cluster::normalize_address;
+use broker_model::ids::{NodeId, ShardId};
+use broker_model::metadata::records::registration::NodeJoinRequest;
+use broker_model::quorum::Member;
+use broker_security::auth::certificates::Certificates;
+use broker_security::transport::{DetachedTransport, Transport};
+use bytes::Bytes;
+use futures_channel::oneshot;
+use futures_util::future::{Either, select};
+use reactor::{Instant, Priority, SchedulingGroup, Shutdown, TcpListener};
+use tracing::{info, warn};
+
+use super::handshake::{Identity, LocalNode, MAGIC, Purpose};
+use super::messages::{ClusterEvent, ClusterRequest, ConnectionKind, PeerMessage};
+use super::{ClusterClient, InboundConnection, frame};
+use crate::limits::{
+    DIAL_BACKOFF, DIAL_FAST_RETRIES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX,
+    LINK_KEEPALIVE_INTERVAL, LINK_MESSAGES_MAX, NODE_HEARTBEAT_TIMEOUT, PEER_FRAME_BYTES_MAX,
+};
+
+/// The set of quorum connections of this node.
+pub(super) struct PeerLinks {
+    local: Rc<LocalNode>,
+    /// The local member identity. `None` until the cluster bootstrap is durable.
+    member: Cell<Option<Member>>,
+    client: ClusterClient,
+    inbound: Vec<Sender<InboundConnection>>,
+    /// The addresses for which a connection task is running.
+    entries: RefCell<BTreeSet<String>>,
+    outgoing: RefCell<BTreeMap<NodeId, Link>>,
+    /// See [`Self::version_of`].
+    versions: RefCell<BTreeMap<NodeId, (u8, Instant)>>,
+    /// The newest incoming connection from each member.
+    incoming: RefCell<BTreeMap<Member, Rc<Transport>>>,
+    /// The handshakes in progress by source address, oldest first. Dropping a sender aborts its handshake.
+    handshakes: RefCell<BTreeMap<IpAddr, VecDeque<oneshot::Sender<()>>>>,
+}
+
+/// An outgoing connection.
+struct Link {
+    entry: String,
+    disk: u64,
+    /// The incarnation of the peer's process.
+    incarnation: u64,
+    messages: Sender<(PeerMessage, Bytes)>,
+    /// When the last heartbeat arrived.
+    last_heartbeat: Rc<Cell<Instant>>,
+}
+
+impl PeerLinks {
+    pub(super) fn new(
+        local: Rc<LocalNode>,
+        client: ClusterClient,
+        inbound: Vec<Sender<InboundConnection>>,
+    ) -> Self {
+        let (member, handshakes) = (Cell::new(None), RefCell::default());
+        Self {
+            local,
+            member,
+            client,
+            inbound,
+            entries: RefCell::default(),
+            outgoing: RefCell::default(),
+            versions: RefCell::default(),
+            incoming: RefCell::default(),
+            handshakes,
+        }
+    }
+
+    /// Sets the local member identity once the node has joined the cluster.
+    pub(super) fn activate(&self, member: Member) {
+        self.member.set(Some(member));
+        self.versions.borrow_mut().insert(member.node, (self.local.config.version, reactor::now()));
+    }
+
+    /// Connects to all registered nodes and closes connections with nodes that are no longer registered.
+    pub(super) fn sync_with_registrations(self: &Rc<Self>) {
+        let Some(registrations) = self.local.registrations() else { return };
+        let addresses = registrations
+            .nodes
+            .iter()
+            .filter(|registration| registration.disk.is_some())
+            .map(|registration| &registration.address);
+        for entry in self.local.config.nodes.iter().chain(addresses).filter(|entry| !entry.is_empty()) {
+            if self.entries.borrow_mut().insert(entry.clone()) {
+                reactor::spawn(Priority::Latency, "peer-link", Rc::clone(self).maintain_link(entry.clone()))
+                    .detach();
+            }
+        }
+        self.versions.borrow_mut().retain(|node, _| {
+            registrations.nodes.iter().any(|registration| registration.node == *node)
+                || self.member.get().is_some_and(|local| local.node == *node)
+        });
+        for (_, link) in
+            self.outgoing.borrow().iter().filter(|(_, link)| registrations.by_disk(link.disk).is_none())
+        {
+            link.messages.close();
+        }
+        for (_, stream) in
+            self.incoming.borrow().iter().filter(|(member, _)| !registrations.contains(**member))
+        {
+            let _ = stream.socket().shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Queues a message. Returns `false` if there is no connection or its queue is full.
+    pub(super) fn send(&self, to: NodeId, message: PeerMessage, body: Bytes) -> bool {
+        self.outgoing.borrow().get(&to).is_some_and(|link| link.messages.try_send((message, body)).is_ok())
+    }
+
+    fn is_wanted(&self, entry: &String) -> bool {
+        self.local.config.nodes.contains(entry)
+            || self.local.registrations().is_some_and(|registrations| {
+                registrations
+                    .nodes
+                    .iter()
+                    .any(|registration| registration.disk.is_some() && registration.address == *entry)
+            })
+    }
+
+    /// Keeps a connection to `entry` open, reconnecting as needed. Returns if the entry leads to this node or
+    /// is no longer wanted.
+    async fn maintain_link(self: Rc<Self>, entry: String) {
+        let (mut last_peer, mut resets) = (None, 0);
+        while self.is_wanted(&entry) {
+            let connected = self.local.connect(&entry, Purpose::Quorum).await.and_then(|(stream, other)| {
+                let member = self.local.resolve_member(&other).and_then(|member| {
+                    member.ok_or_else(|| "the peer's disk is not registered in the cluster".to_owned())
+                });
+                Ok((
+                    stream,
+                    member.map_err(frame::malformed)?,
+                    (other.incarnation, other.capabilities.version),
+                ))
+            });
+            let is_reset =
+                connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset);
+            resets = if is_reset { resets + 1 } else { 0 };
+            let incarnation_of = |node| self.outgoing.borrow().get(&node).map(|link| link.incarnation);
+            match connected {
+                Ok((_, _, (incarnation, _))) if incarnation == self.local.identity.borrow().incarnation => {
+                    if self.local.config.nodes.contains(&entry) {
+                        self.client.request(ClusterRequest::Forward(ClusterEvent::LocalAddress(entry)));
+                    }
+                    return;
+                }
+                Ok((stream, to, (incarnation, version)))
+                    if Some(to) != self.member.get() && incarnation_of(to.node).is_none() =>
+                {
+                    let started = reactor::now();
+                    last_peer = Some(to);
+                    self.run_link(&entry, &stream, to, (incarnation, version)).await;
+                    // Reconnect at once: a refused connection shows that the peer's process is gone.
+                    if started.elapsed() >= DIAL_BACKOFF {
+                        continue;
+                    }
+                }
+                // This entry is an alias of a node that is already connected.
+                Ok((stream, to, (incarnation, _))) if incarnation_of(to.node) == Some(incarnation) => {
+                    drop(stream);
+                    while incarnation_of(to.node) == Some(incarnation) {
+                        reactor::sleep(DIAL_BACKOFF).await;
+                    }
+                }
+                Ok((_, to, _)) => self.log_unreachable(
+                    &entry,
+                    &format!("the peer claims to be node {}, which is at another address", to.node),
+                ),
+                Err(error) => {
+                    // The node may have moved to another address.
+                    last_peer.take_if(|to| {
+                        incarnation_of(to.node).is_some()
+                            || self
+                                .local
+                                .registrations()
+                                .is_none_or(|registrations| !registrations.contains(*to))
+                    });
+                    if let Some(to) = last_peer.filter(|_| error.kind() == io::ErrorKind::ConnectionRefused) {
+                        self.client.request(ClusterRequest::LinkChanged { to, is_rejected: true });
+                    }
+                    // The port of a killed process resets connections briefly before it refuses them.
+                    if is_reset && resets <= DIAL_FAST_RETRIES_MAX {
+                        reactor::sleep(DIAL_BACKOFF / 10).await;
+                        continue;
+                    }
+                    self.log_unreachable(&entry, &error.to_string());
+                }
+            }
+            reactor::sleep(DIAL_BACKOFF).await;
+        }
+        self.local.forget(&entry);
+        self.entries.borrow_mut().remove(&entry);
+    }
+
+    /// Sends queued messages to a peer until the connection ends.
+    async fn run_link(&self, entry: &str, stream: &Transport, to: Member, (incarnation, version): (u64, u8)) {
+        let ((messages, queue), last_heartbeat) =
+            (async_channel::bounded(LINK_MESSAGES_MAX), Rc::new(Cell::new(reactor::now())));
+        self.outgoing.borrow_mut().insert(
+            to.node,
+            Link {
+                entry: entry.to_owned(),
+                disk: to.disk,
+                incarnation,
+                messages,
+                last_heartbeat: Rc::clone(&last_heartbeat),
+            },
+        );
+        self.versions.borrow_mut().retain(|node, (previous, _)| *node != to.node || *previous == version);
+        self.versions.borrow_mut().entry(to.node).or_insert((version, reactor::now()));
+        self.client.record_reconnect(to.node);
+        self.client.request(ClusterRequest::LinkChanged { to, is_rejected: false });
+        select(pin!(send_all(stream, &queue)), pin!(watch_heartbeats(stream, &last_heartbeat))).await;
+        self.client.record_disconnect(to.node);
+        self.outgoing.borrow_mut().remove(&to.node);
+    }
+
+    /// Returns the highest cluster version that a node supports and since when, or `None` if the node is
+    /// unreachable.
+    pub(super) fn version_of(&self, node: NodeId) -> Option<(u8, Instant)> {
+        let is_reachable = self
+            .outgoing
+            .borrow()
+            .get(&node)
+            .is_some_and(|link| link.last_heartbeat.get().elapsed() < NODE_HEARTBEAT_TIMEOUT)
+            || self.member.get()?.node == node;
+        self.versions.borrow().get(&node).copied().filter(|_| is_reachable)
+    }
+
+    fn log_unreachable(&self, entry: &str, reason: &str) {
+        if self.local.should_log(entry) {
+            info!(address = entry, reason, "cannot reach node");
+        }
+    }
+
+    /// See [`ClusterClient::dial`].
+    pub(super) fn dial(
+        self: &Rc<Self>,
+        from: ShardId,
+        (node, to): (NodeId, ShardId),
+        kind: ConnectionKind,
+        reply: oneshot::Sender<DetachedTransport>,
+    ) {
+        let Some(entry) = self.outgoing.borrow().get(&node).map(|link| link.entry.clone()) else { return };
+        let local = Rc::clone(&self.local);
+        let (from, to) = (from.0, to.0);
+        let purpose = if kind == ConnectionKind::Rpc {
+            Purpose::Rpc { from, to }
+        } else {
+            Purpose::Replication { from, to }
+        };
+        let connecting = async move {
+            if let Ok((stream, other)) = local.connect(&entry, purpose).await
+                && local
+                    .resolve_member(&other)
+                    .is_ok_and(|member| member.is_some_and(|member| member.node == node))
+                && let Ok(stream) = stream.detach()
+            {
+                let _ = reply.send(stream);
+            }
+        };
+        reactor::spawn(Priority::Latency, "peer-dial", connecting).detach();
+    }
+
+    /// Accepts connections until the listener is closed. Kafka clients that connect this early are reset.
+    pub(super) async fn accept(self: Rc<Self>, listener: Rc<TcpListener>) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => self.admit(Transport::plain(stream.into()), false),
+                Err(error) if error.kind() == io::ErrorKind::NotConnected => return,
+                Err(_) => reactor::sleep(DIAL_BACKOFF).await,
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    /// Starts the handshake on an incoming connection. `has_magic` says whether [`MAGIC`] was already read.
+    pub(super) fn admit(self: &Rc<Self>, mut stream: Transport, has_magic: bool) {
+        let Some(from) = stream
+            .socket()
+            .peer_addr()
+            .ok()
+            .map(|address| address.ip().to_canonical())
+            .filter(|from| self.has_capacity_for(*from))
+        else {
+            return;
+        };
+        let evicted = self.begin_handshake(from);
+        let links = Rc::clone(self);
+        let serve = async move {
+            let handshake = reactor::timeout(HANDSHAKE_TIMEOUT, links.handshake(&mut stream, has_magic));
+            let outcome = match select(pin!(handshake), evicted).await {
+                Either::Left((outcome, _)) => outcome,
+                Either::Right(_) => return,
+            };
+            links.handshakes.borrow_mut().retain(|_, pending| {
+                pending.retain(|handshake| !handshake.is_canceled());
+                !pending.is_empty()
+            });
+            match outcome {
+                Ok(Ok(Some((from, Purpose::Quorum)))) => links.serve_incoming(from, Rc::new(stream)).await,
+                Ok(Ok(Some((
+                    member,
+                    purpose @ (Purpose::Replication { from, to } | Purpose::Rpc { from, to }),
+                )))) => {
+                    let kind = if matches!(purpose, Purpose::Rpc { .. }) {
+                        ConnectionKind::Rpc
+                    } else {
+                        ConnectionKind::Replication
+                    };
+                    if let (Some(shard), Ok(stream)) = (links.inbound.get(to as usize), stream.detach()) {
+                        let _ = shard.try_send(InboundConnection {
+                            from: (member.node, ShardId(from)),
+                            stream,
+                            kind,
+                        });
+                    }
+                }
+                Ok(Err(error))
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData
+                    ) && links.member.get().is_some()
+                        && links.local.should_log(&from.to_string()) =>
+                {
+                    warn!(%from, reason = %error, "rejected peer connection");
+                }
+                _ => {}
+            }
+        };
+        // On the thread that signs TLS handshakes, all unlisted addresses share one scheduling group, so they
+        // cannot crowd out the listed ones.
+        let group = if has_magic || self.local.is_listed(from) {
+            reactor::scheduling_group()
+        } else {
+            SchedulingGroup::for_client(1, 1)
+        };
+        reactor::spawn_in_group(group, Priority::Latency, "peer", serve).detach();
+    }
+
+    /// Returns whether another handshake may start. Only unlisted addresses are subject to the global limit.
+    fn has_capacity_for(&self, from: IpAddr) -> bool {
+        let handshakes = self.handshakes.borrow();
+        self.local.is_listed(from) || handshakes.values().map(VecDeque::len).sum::<usize>() < HANDSHAKES_MAX
+    }
+
+    /// Registers a handshake and returns a receiver that fires if it is evicted.
+    ///
+    /// At the per-address limit the oldest handshake is evicted. A real node finishes quickly, and another
+    /// process at its address must not be able to lock it out by stalling.
+    fn begin_handshake(&self, from: IpAddr) -> oneshot::Receiver<()> {
+        let ((keep_alive, evicted), mut handshakes) = (oneshot::channel(), self.handshakes.borrow_mut());
+        let pending = handshakes.entry(from).or_default();
+        if pending.len() == HANDSHAKES_PER_ADDRESS_MAX {
+            pending.pop_front();
+        }
+        pending.push_back(keep_alive);
+        evicted
+    }
+
+    /// Performs the handshake. Returns the member and its purpose, or `None` for a probe, a join request or a
+    /// non-member.
+    async fn handshake(
+        &self,
+        stream: &mut Transport,
+        has_magic: bool,
+    ) -> io::Result<Option<(Member, Purpose)>> {
+        if !has_magic {
+            *stream =
+                self.local.wrap_transport(stream.socket().clone(), Certificates::server_connection).await?;
+            let first = frame::read_exact(stream, size_of::<i32>()).await?;
+            if first != MAGIC.to_be_bytes()[..] {
+                // Kafka clients take an orderly close for a misconfiguration. A client that starts with a
+                // request length is configured correctly, so reset it.
+                if first.starts_with(&[0]) {
+                    stream.socket().reset()?;
+                }
+                return Ok(None);
+            }
+        }
+        self.local.accept_handshake(stream, |other, purpose| self.authorize(other, purpose)).await
+    }
+
+    fn authorize(&self, other: &Identity, purpose: Purpose) -> Result<Option<(Member, Purpose)>, String> {
+        if purpose == Purpose::Probe || other.incarnation == self.local.identity.borrow().incarnation {
+            return Ok(None);
+        }
+        if let Purpose::Join { position, replaces_disk } = purpose {
+            let address = other
+                .seeds
+                .get(position as usize)
+                .and_then(|entry| normalize_address(entry, 0))
+                .ok_or("the joining node has no valid address")?;
+            if self.member.get().is_some() && other.node.is_none_or(|node| node.0 >= 0) {
+                self.client.request(ClusterRequest::Forward(ClusterEvent::JoinRequest(NodeJoinRequest {
+                    disk: other.disk.id,
+                    node: other.node,
+                    address,
+                    replaces_disk,
+                    is_vote_only: other.capabilities.is_vote_only,
+                })));
+            }
+            return Ok(None);
+        }
+        let (member, local) =
+            (self.local.resolve_member(other)?, self.member.get().ok_or("the node is still starting")?);
+        // The registrations in the handshake response tell the peer that it was removed.
+        let Some(member) = member else { return Ok(None) };
+        // A cloned machine must not compete with its original. After a real restart, the connection to the
+        // previous process soon ends.
+        if member == local
+            || self
+                .outgoing
+                .borrow()
+                .get(&member.node)
+                .is_some_and(|link| link.disk == member.disk && link.incarnation != other.incarnation)
+        {
+            return Err(format!(
+                "another process is already running as node {}; is this a copy of its data directory?",
+                member.node
+            ));
+        }
+        Ok(Some((member, purpose)))
+    }
+
+    /// Receives a member's messages and sends it heartbeats until the connection ends or is replaced.
+    async fn serve_incoming(&self, from: Member, stream: Rc<Transport>) {
+        // Replace the previous connection only once this one is used: a peer that knows two addresses of this
+        // node connects to both.
+        let first =
+            reactor::timeout(HANDSHAKE_TIMEOUT, frame::receive::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX))
+                .await;
+        let Ok(Ok((message, body))) = first else { return };
+        self.client.request(ClusterRequest::Received { from, message, body });
+        if let Some(previous) = self.incoming.borrow_mut().insert(from, Rc::clone(&stream)) {
+            let _ = previous.socket().shutdown(Shutdown::Both);
+        }
+        let is_newest =
+            || self.incoming.borrow().get(&from).is_some_and(|newest| Rc::ptr_eq(newest, &stream));
+        let listen = async {
+            while let Ok((message, body)) = frame::receive::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX).await
+                && is_newest()
+            {
+                self.client.request(ClusterRequest::Received { from, message, body });
+                // Let the driver process the message before reading the next.
+                reactor::yield_now().await;
+            }
+        };
+        let heartbeat = async {
+            while stream.send(vec![Bytes::from_static(b".")]).await.is_ok() {
+                reactor::sleep(LINK_KEEPALIVE_INTERVAL).await;
+            }
+        };
+        select(pin!(listen), pin!(heartbeat)).await;
+        if is_newest() {
+            self.incoming.borrow_mut().remove(&from);
+        }
+    }
+}
+
+async fn send_all(stream: &Transport, queue: &Receiver<(PeerMessage, Bytes)>) {
+    while let Ok((message, body)) = queue.recv().await {
+        if frame::send(stream, &message, Vec::from_iter((!body.is_empty()).then_some(body))).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns when heartbeats stop arriving. TCP alone would take minutes to notice.
+async fn watch_heartbeats(stream: &Transport, last: &Cell<Instant>) {
+    while reactor::timeout(4 * LINK_KEEPALIVE_INTERVAL, stream.recv(|_| {}))
+        .await
+        .is_ok_and(|received| received.is_ok_and(|bytes| bytes > 0))
+    {
+        last.set(reactor::now());
+    }
+}

@@ -1,0 +1,205 @@
+//! The messages of the cluster reactor: requests from the node's other threads, events for the control
+//! thread, and messages to peers.
+
+// rkyv's derive macros generate undocumented types.
+#![allow(missing_docs)]
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use broker_model::ids::{NodeId, ShardId};
+use broker_model::metadata::records::registration::{DiskProgress, NodeJoinRequest, Registrations};
+use broker_model::metadata::version::NodeRoles;
+use broker_model::quorum::{Entry, Index, LogPosition, Member, Message, PersistentState, RaftWrite, Term};
+use broker_security::transport::DetachedTransport;
+use bytes::Bytes;
+use futures_channel::oneshot;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// A request to the cluster reactor.
+#[derive(Debug)]
+pub enum ClusterRequest {
+    /// Starts the quorum once the cluster bootstrap is durable. This is always the first request.
+    Start(Box<QuorumInit>),
+    /// The shards have started listening.
+    Listening,
+    /// See [`ClusterClient::admit_peer`](super::ClusterClient::admit_peer).
+    AdmitPeer { stream: DetachedTransport, has_magic: bool },
+    /// See [`ClusterClient::dial`](super::ClusterClient::dial).
+    Dial {
+        from: ShardId,
+        to: (NodeId, ShardId),
+        kind: ConnectionKind,
+        reply: oneshot::Sender<DetachedTransport>,
+    },
+    /// See [`ClusterClient::send_election_reports`](super::ClusterClient::send_election_reports).
+    ElectionReports(Vec<ReplicaReport>),
+    /// See [`ClusterClient::status`](super::ClusterClient::status).
+    Status(oneshot::Sender<QuorumStatus>),
+    /// The last [`ClusterEvent::Write`] is durable.
+    Synced,
+    /// Requests the proposal lease in order to change metadata. Repeat it until
+    /// [`ClusterEvent::LeaseGranted`] arrives.
+    RequestLease,
+    /// Returns the lease with the records decided under it, if any. They are appended only if the log still
+    /// ends at `after`.
+    Propose { after: LogPosition, batches: Option<Bytes> },
+    /// Compacts the Raft log up to this index. The control thread holds the image as of that entry and
+    /// snapshots it with the next write.
+    Compact(Index),
+    /// The response to [`ClusterEvent::EncodeSnapshot`]. `state` is `None` if a newer snapshot has replaced
+    /// the requested one.
+    SnapshotEncoded { to: Member, message: Message, state: Option<Bytes> },
+    /// Updates the node information from the newest image.
+    UpdateNodes(NodeSummary),
+    /// All local shards have applied image `version`. `response` runs once the other nodes have applied it
+    /// too.
+    ImageApplied { version: u64, response: Option<DeferredResponse> },
+    /// Registrations from the control thread or a peer. They may be older than the known ones.
+    UpdateRegistrations(Registrations),
+    /// An event to forward to the control thread.
+    Forward(ClusterEvent),
+    /// A message has arrived from a peer.
+    Received { from: Member, message: PeerMessage, body: Bytes },
+    /// An outgoing connection to a member was established or refused.
+    LinkChanged { to: Member, is_rejected: bool },
+}
+
+/// The purpose of a connection between two shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConnectionKind {
+    /// Carries records from a leader to its followers.
+    Replication,
+    /// Carries RPCs, which must not queue behind records.
+    Rpc,
+}
+
+/// A callback that sends responses once they are due.
+pub struct DeferredResponse(pub Box<dyn FnOnce() + Send>);
+
+impl fmt::Debug for DeferredResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DeferredResponse")
+    }
+}
+
+/// What the cluster reactor needs from the metadata image, apart from the registrations.
+#[derive(Debug, Default)]
+pub struct NodeSummary {
+    /// The nodes that are being decommissioned and have no replicas left.
+    pub drained: Vec<NodeId>,
+    /// The nodes that are not fenced.
+    pub live: Vec<NodeId>,
+    pub roles: BTreeMap<NodeId, NodeRoles>,
+    /// The cluster version.
+    pub version: u8,
+}
+
+/// The initial state of the quorum driver.
+#[derive(Debug)]
+pub struct QuorumInit {
+    pub member: Member,
+    /// The registrations according to the local metadata log.
+    pub registrations: Registrations,
+    pub stored: PersistentState,
+}
+
+/// One node's view of the quorum.
+#[derive(Debug, Clone)]
+pub struct QuorumStatus {
+    pub controller: Option<NodeId>,
+    /// Whether this node has been running with a known controller long enough to have learned of a
+    /// replacement, and its clock is not far ahead.
+    pub is_stable: bool,
+    /// How far the local clock is ahead of the others' (negative if behind), or 0 unless the skew is
+    /// excessive.
+    pub clock_skew_ms: i64,
+    /// Whether the local metadata has stalled, because the disk does not complete writes or the node receives
+    /// none of the entries that others have.
+    pub is_stalled: bool,
+    pub term: Term,
+    pub version: u64,
+    pub nodes: Vec<NodeStatus>,
+}
+
+/// The status of one node, as seen by the local node.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeStatus {
+    pub id: NodeId,
+    pub is_voter: bool,
+    /// The version of the image that the node's shards have applied.
+    pub applied_version: u64,
+    /// The highest cluster version that the node supports, or `None` if it is unreachable.
+    pub supported_version: Option<u8>,
+    /// Whether a status message from the node arrived recently.
+    pub recently_heard: bool,
+}
+
+/// State that only the active controller has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ControllerState {
+    /// The unresponsive nodes that should be fenced.
+    pub to_fence: Vec<NodeId>,
+    /// The nodes that have been down long enough to be replaced.
+    pub long_down: Vec<NodeId>,
+    pub voters: Vec<NodeId>,
+    /// The highest cluster version that all nodes have supported for long enough. `None` unless all are
+    /// reachable.
+    pub upgrade_version: Option<u8>,
+}
+
+/// An event from the cluster reactor to the control thread.
+#[derive(Debug)]
+pub enum ClusterEvent {
+    /// Persist this write and then send [`ClusterRequest::Synced`]. The bytes are the snapshot state, if that
+    /// came from another node.
+    Write(RaftWrite, Option<Bytes>),
+    /// Committed and locally durable entries, starting at this index. They follow the previous entries or the
+    /// snapshot of the last write.
+    Committed(Index, Vec<Entry>),
+    /// This node holds the proposal lease: for now, no other node appends after this entry.
+    LeaseGranted { after: LogPosition, controller_state: Option<ControllerState> },
+    /// A node with an empty data directory asks to join.
+    JoinRequest(NodeJoinRequest),
+    /// This entry of the seed list is the local node's address.
+    LocalAddress(String),
+    /// Replica reports for partition leader elections.
+    ElectionReports(Vec<ReplicaReport>),
+    /// Encode the state of the snapshot in `message`, which member `to` needs.
+    EncodeSnapshot { to: Member, message: Message },
+    /// The shards have started and created their files.
+    ShardsStarted,
+    /// A periodic tick. It carries the controller state if this node is the active controller.
+    Tick(Option<ControllerState>),
+}
+
+/// A replica's report after the leader epoch of its partition was bumped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    pub log: u64,
+    /// The image version of the epoch bump that the replica has applied.
+    pub epoch_bump_version: u64,
+    /// The marker epoch, log start offset and log end offset. `None` if the replica is stopping or corrupt,
+    /// and the election should not wait for it.
+    pub log_state: Option<(i32, i64, i64)>,
+}
+
+/// A message between nodes. Any message may be lost.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub enum PeerMessage {
+    /// A Raft message. For a snapshot, the frame body carries the state.
+    Raft(Message),
+    /// Forwards [`ClusterRequest::RequestLease`] to the controller.
+    RequestLease,
+    /// Grants the proposal lease, with the position of the last log entry.
+    LeaseGranted(LogPosition),
+    /// Forwards [`ClusterRequest::Propose`] to the controller.
+    Propose { after: LogPosition, batches: Option<Bytes> },
+    /// Forwards election reports to the controller.
+    ElectionReports(Vec<ReplicaReport>),
+    /// The image version that the sender's shards have applied, and the progress of its disk. The frame body
+    /// carries its wall clock.
+    Status(u64, DiskProgress),
+    /// Announces changed registrations.
+    Registrations(Registrations),
+}

@@ -1,0 +1,250 @@
+//! The cluster reactor: an extra reactor on each cluster node that communicates with the other nodes
+//! (decision 0023).
+//!
+//! It discovers the cluster ([`bootstrap`]), authenticates peers ([`handshake`]), maintains a connection to
+//! each ([`links`]) and drives the Raft quorum ([`driver`]). It never touches files or metadata images, so
+//! nothing delays its heartbeats. It sends [`ClusterEvent`]s to the control thread, which does that work on
+//! its behalf. A standalone node has no cluster reactor.
+
+mod bootstrap;
+mod clocks;
+mod driver;
+pub mod frame;
+mod handshake;
+mod links;
+pub mod messages;
+#[cfg(feature = "simulator")]
+pub mod vote_checker;
+mod voters;
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
+
+use async_channel::{Receiver, Sender};
+use broker_model::config::cluster::ClusterConfig;
+use broker_model::ids::{NodeId, ShardId};
+use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo};
+use broker_model::metadata::records::registration::Registrations;
+use broker_model::quorum::Index;
+use broker_security::auth::listener_security::ListenerSecurity;
+use broker_security::transport::DetachedTransport;
+use futures_channel::oneshot;
+use reactor::{Priority, TcpListener};
+
+use crate::limits;
+use driver::QuorumDriver;
+use handshake::{Capabilities, Identity, LocalNode};
+pub use handshake::{DataDirOrigin, EvictionReason, MAGIC, exit_evicted};
+use links::PeerLinks;
+use messages::{ClusterEvent, ClusterRequest, ConnectionKind, QuorumStatus, ReplicaReport};
+
+/// An incoming connection from a shard of another node that has completed its handshake.
+#[derive(Debug)]
+pub struct InboundConnection {
+    /// The connecting node and shard.
+    pub from: (NodeId, ShardId),
+    /// The transport, ready to be adopted by the receiving shard.
+    pub stream: DetachedTransport,
+    /// The purpose of the connection.
+    pub kind: ConnectionKind,
+}
+
+/// The cluster-related state found in a node's data directory.
+#[derive(Debug)]
+pub struct DataDirState {
+    /// The identity of the directory.
+    pub disk: DiskInfo,
+    /// How the directory was used before.
+    pub origin: DataDirOrigin,
+    /// The index of the last Raft entry that it contains.
+    pub last_index: Index,
+}
+
+/// Everything that the cluster reactor needs to run.
+#[derive(Debug)]
+pub struct ClusterSetup {
+    config: ClusterConfig,
+    identity: Identity,
+    last_index: Index,
+    /// The address on which the reactor listens until the shards take over.
+    address: SocketAddr,
+    security: Arc<ListenerSecurity>,
+    requests: Receiver<ClusterRequest>,
+    client: ClusterClient,
+    events: Sender<ClusterEvent>,
+    inbound: Vec<Sender<InboundConnection>>,
+    bootstrapped: oneshot::Sender<Result<(Registrations, ClusterBootstrap), String>>,
+}
+
+/// The other threads' ends of the cluster reactor's channels.
+#[derive(Debug)]
+pub struct ClusterHandles {
+    /// Sends requests to the cluster reactor.
+    pub client: ClusterClient,
+    /// Events for the control thread. The queue stays short, because further events depend on the control
+    /// thread's progress.
+    pub events: Receiver<ClusterEvent>,
+    /// The incoming peer connections of each shard.
+    pub inbound: Vec<Receiver<InboundConnection>>,
+    /// Resolves to the cluster that this node belongs to, or to the reason why it cannot join one.
+    pub bootstrapped: oneshot::Receiver<Result<(Registrations, ClusterBootstrap), String>>,
+}
+
+/// A handle for sending requests to the cluster reactor from any thread.
+#[derive(Debug, Clone)]
+pub struct ClusterClient(Sender<ClusterRequest>, Arc<LastDisconnect>);
+
+/// The node whose connection was lost most recently, and when. Shards read this on every `Metadata` request;
+/// writes are rare.
+#[derive(Debug, Default)]
+struct LastDisconnect {
+    node: AtomicI32,
+    /// The time of the disconnect, or 0 once the node has reconnected.
+    at_ns: AtomicU64,
+}
+
+impl ClusterSetup {
+    /// Creates the setup and the channel handles. `node` is the configured node id, if any, and `incarnation`
+    /// is a random id generated at each startup.
+    pub fn new(
+        config: ClusterConfig,
+        (address, security): (SocketAddr, Arc<ListenerSecurity>),
+        DataDirState { disk, origin, last_index }: DataDirState,
+        (node, shards, incarnation): (Option<NodeId>, u32, u64),
+    ) -> (Self, ClusterHandles) {
+        let ((client, requests), (events, event_receiver)) =
+            (async_channel::unbounded(), async_channel::unbounded());
+        let (inbound, inbound_receivers) =
+            (0..shards).map(|_| async_channel::bounded(limits::HANDSHAKES_MAX)).unzip();
+        let ((bootstrapped, bootstrap_receiver), client) =
+            (oneshot::channel(), ClusterClient(client, Arc::default()));
+        let capabilities =
+            Capabilities { version: config.version, is_vote_only: config.traits.is_voter_only };
+        let identity =
+            Identity { disk, incarnation, node, seeds: config.nodes.clone(), origin, capabilities };
+        let handles = ClusterHandles {
+            client: client.clone(),
+            events: event_receiver,
+            inbound: inbound_receivers,
+            bootstrapped: bootstrap_receiver,
+        };
+        (
+            Self {
+                config,
+                identity,
+                last_index,
+                address,
+                security,
+                requests,
+                client,
+                events,
+                inbound,
+                bootstrapped,
+            },
+            handles,
+        )
+    }
+}
+
+impl ClusterClient {
+    /// Sends a request, which is dropped if the node is stopping.
+    ///
+    /// The queue is unbounded, so callers must wait for a response before sending again, or send rarely.
+    pub fn request(&self, request: ClusterRequest) {
+        let _ = self.0.try_send(request);
+    }
+
+    /// Hands an accepted connection to the cluster reactor for the peer handshake.
+    ///
+    /// If `has_magic` is set, [`MAGIC`] and nothing else has been read. Otherwise nothing has been read, and
+    /// the listener has capacity left only for peers.
+    pub fn admit_peer(&self, stream: DetachedTransport, has_magic: bool) {
+        if self.0.len() < limits::HANDSHAKES_MAX {
+            self.request(ClusterRequest::AdmitPeer { stream, has_magic });
+        }
+    }
+
+    /// Connects a shard of this node to a shard of another node. Returns `None` on failure.
+    pub async fn dial(
+        &self,
+        from: ShardId,
+        to: (NodeId, ShardId),
+        kind: ConnectionKind,
+    ) -> Option<DetachedTransport> {
+        let (reply, response) = oneshot::channel();
+        self.request(ClusterRequest::Dial { from, to, kind, reply });
+        response.await.ok()
+    }
+
+    /// Sends election reports to the controller. They are dropped if there is none.
+    pub fn send_election_reports(&self, reports: Vec<ReplicaReport>) {
+        self.request(ClusterRequest::ElectionReports(reports));
+    }
+
+    /// Returns this node's view of the quorum, or `None` if the reactor has stopped.
+    pub async fn status(&self) -> Option<QuorumStatus> {
+        let (reply, response) = oneshot::channel();
+        self.request(ClusterRequest::Status(reply));
+        response.await.ok()
+    }
+
+    /// Returns a node whose connection was lost a moment ago. It may have been killed, but it is not yet
+    /// known everywhere whether it will be fenced.
+    pub fn recently_disconnected(&self) -> Option<NodeId> {
+        let at_ns = self.1.at_ns.load(Ordering::Acquire);
+        let is_recent = u128::from(reactor::now().as_ns().saturating_sub(at_ns))
+            < limits::FAILOVER_WAIT_TIMEOUT.as_nanos();
+        (at_ns > 0 && is_recent).then(|| NodeId(self.1.node.load(Ordering::Relaxed)))
+    }
+
+    fn record_disconnect(&self, node: NodeId) {
+        self.1.node.store(node.0, Ordering::Relaxed);
+        self.1.at_ns.store(reactor::now().as_ns(), Ordering::Release);
+    }
+
+    fn record_reconnect(&self, node: NodeId) {
+        if self.recently_disconnected() == Some(node) {
+            self.1.at_ns.store(0, Ordering::Release);
+        }
+    }
+
+    /// Stops the cluster reactor.
+    pub fn close(&self) {
+        self.0.close();
+    }
+}
+
+/// Runs the cluster reactor until [`ClusterClient::close`] is called.
+pub async fn run(setup: ClusterSetup) {
+    let ClusterSetup {
+        config,
+        identity,
+        last_index,
+        address,
+        security,
+        requests,
+        client,
+        events,
+        inbound,
+        bootstrapped,
+    } = setup;
+    let options = reactor::ListenOptions { reuse_port: true, backlog: limits::LISTEN_BACKLOG };
+    let listener = match TcpListener::bind(address, &options) {
+        Ok(listener) => Rc::new(listener),
+        Err(error) => return drop(bootstrapped.send(Err(format!("cannot listen on {address}: {error}")))),
+    };
+    let local = Rc::new(LocalNode::new(Arc::new(config), security, RefCell::new(identity), last_index));
+    let links = Rc::new(PeerLinks::new(Rc::clone(&local), client, inbound));
+    reactor::spawn(Priority::Latency, "peers-accept", Rc::clone(&links).accept(Rc::clone(&listener)))
+        .detach();
+    let bootstrap_node = Rc::clone(&local);
+    let bootstrap_task =
+        async move { drop(bootstrapped.send(bootstrap::bootstrap_or_join(&bootstrap_node).await)) };
+    reactor::spawn(Priority::Latency, "founding", bootstrap_task).detach();
+    let Ok(ClusterRequest::Start(init)) = requests.recv().await else { return };
+    links.activate(init.member);
+    QuorumDriver::new(*init, (local, links), events, listener).run(&requests).await;
+}

@@ -1,0 +1,135 @@
+//! Creates and deletes ACLs (`CreateAcls`, `DeleteAcls`).
+//!
+//! The client is authorized once for the whole request. Otherwise the request's first ACL could lock the
+//! client out of the remaining ones.
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use broker_model::metadata::acls::filter::AclFilter;
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource};
+use broker_model::metadata::version::WITH_ACLS;
+use wire::kafka::ErrorCode;
+use wire::kafka::create_acls::AclCreation;
+use wire::kafka::delete_acls::DeleteAclsFilter;
+
+use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+use crate::limits::{
+    ACL_TEXT_BYTES_MAX, ACLS_BYTES_MAX, ACLS_DELETED_BYTES_MAX, ACLS_FILTERED_PER_UNIT, ACLS_PER_PATTERN_MAX,
+    ELEMENT_WORK, TEXT_BYTES_PER_UNIT,
+};
+
+/// Creates an ACL unless it already exists.
+#[derive(Debug)]
+pub struct CreateAcl(pub AclCreation);
+
+/// Deletes all ACLs that match a filter.
+#[derive(Debug)]
+pub struct DeleteAcls(pub DeleteAclsFilter);
+
+impl Command for CreateAcl {
+    type Response = ();
+
+    fn key(&self) -> impl Hash + Eq {}
+
+    fn duplicate_error(&self) -> Option<CommandError> {
+        None
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
+        let acl =
+            validate_acl(&self.0).map_err(|message| CommandError::new(ErrorCode::InvalidRequest, message))?;
+        let (acls, mut records) = (context.image.acls(), Vec::new());
+        let siblings = acls.siblings(&acl).count();
+        context.work +=
+            siblings as u64 / ACLS_FILTERED_PER_UNIT + (acl.text_bytes() / TEXT_BYTES_PER_UNIT) as u64;
+        if acls.siblings(&acl).any(|existing| *existing == acl) {
+            return Ok(Decision { records, response: () });
+        }
+        if siblings >= ACLS_PER_PATTERN_MAX {
+            return Err(policy_violation(format!(
+                "This principal already has {ACLS_PER_PATTERN_MAX} ACLs on this resource, which is the limit."
+            )));
+        }
+        if acls.bytes() + acl.bytes() > ACLS_BYTES_MAX {
+            return Err(policy_violation(format!(
+                "ACLs are limited to {ACLS_BYTES_MAX} bytes in total. Delete some, or use prefixed ACLs."
+            )));
+        }
+        if context.image.cluster_version() < WITH_ACLS {
+            if context.config.cluster.is_some() {
+                let message = format!(
+                    "ACLs require cluster version {WITH_ACLS}. Run `corelane cluster upgrade` first."
+                );
+                return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
+            }
+            records.push(Record::Version { version: WITH_ACLS });
+        }
+        records.push(Record::Acl(Box::new(acl)));
+        Ok(Decision { records, response: () })
+    }
+}
+
+impl Command for DeleteAcls {
+    type Response = Vec<Arc<Acl>>;
+
+    fn key(&self) -> impl Hash + Eq {}
+
+    fn duplicate_error(&self) -> Option<CommandError> {
+        None
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
+        let filter = AclFilter::new(&self.0)
+            .map_err(|message| CommandError::new(ErrorCode::InvalidRequest, message))?;
+        let mut scanned = 0;
+        let candidates =
+            context.image.acls().list(self.0.principal_filter.as_deref()).inspect(|_| scanned += 1);
+        let deleted: Vec<_> = candidates.filter(|acl| filter.matches(acl)).cloned().collect();
+        context.work += scanned / ACLS_FILTERED_PER_UNIT + deleted.len() as u64 * ELEMENT_WORK;
+        if deleted.iter().map(|acl| acl.bytes()).sum::<usize>() > ACLS_DELETED_BYTES_MAX {
+            return Err(policy_violation(format!(
+                "The filter matches {} ACLs, which is too many to delete at once. Use narrower filters.",
+                deleted.len()
+            )));
+        }
+        let records = deleted.iter().map(|acl| Record::RemoveAcl(Box::new(Acl::clone(acl)))).collect();
+        Ok(Decision { records, response: deleted })
+    }
+}
+
+fn validate_acl(creation: &AclCreation) -> Result<Acl, String> {
+    let AclCreation { resource_name: name, principal, host, .. } = creation;
+    if name.len() + principal.len() + host.len() > ACL_TEXT_BYTES_MAX {
+        return Err(format!(
+            "The resource name, principal and host of an ACL may total at most {ACL_TEXT_BYTES_MAX} bytes."
+        ));
+    }
+    let resource =
+        Resource::of_code(creation.resource_type).ok_or("An ACL requires a specific resource type.")?;
+    if resource == Resource::Cluster && *name != CLUSTER {
+        return Err(format!("The only valid name for the cluster resource is {CLUSTER}."));
+    }
+    if name.is_empty() {
+        return Err("An ACL requires a resource name. Use * to match all resources.".to_owned());
+    }
+    if !principal.contains(':') {
+        return Err("The principal must have the form User:NAME.".to_owned());
+    }
+    Ok(Acl {
+        principal: principal.to_string(),
+        resource,
+        name: name.to_string(),
+        pattern: Pattern::of_code(creation.resource_pattern_type)
+            .ok_or("The pattern type of an ACL must be LITERAL or PREFIXED.")?,
+        host: host.to_string(),
+        access: Access::of_code(creation.operation).ok_or("An ACL requires a specific operation.")?,
+        permission: Permission::of_code(creation.permission_type)
+            .ok_or("The permission type of an ACL must be ALLOW or DENY.")?,
+    })
+}
+
+fn policy_violation(message: String) -> CommandError {
+    CommandError::new(ErrorCode::PolicyViolation, message)
+}

@@ -1,0 +1,355 @@
+//! Changes the configuration of a topic, broker or group (`IncrementalAlterConfigs`, `AlterConfigs`).
+
+use std::collections::HashSet;
+use std::hash::Hash;
+
+use broker_model::config::definition::{Definition, Kind, Scope};
+use broker_model::config::resource::ResourceType;
+use broker_model::config::topic_config::{self, Overrides};
+use broker_model::config::{self, definition, group_config};
+use broker_model::ids::NodeId;
+use broker_model::metadata::image::{MetadataImage, Topic};
+use broker_model::metadata::records::Record;
+use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
+use wire::kafka::{ErrorCode, Str};
+
+use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
+use crate::limits::{
+    CONFIG_VALUE_BYTES_MAX, CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX, LIST_ELEMENTS_MAX,
+    TOPIC_REFRESH_WORK,
+};
+
+/// The protocol code of the topic resource type.
+pub const RESOURCE_TOPIC: i8 = ResourceType::Topic as i8;
+/// The protocol code of the broker resource type.
+pub const RESOURCE_BROKER: i8 = ResourceType::Broker as i8;
+
+/// Changes the configuration of one resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlterConfigs {
+    /// The protocol code of the [`ResourceType`].
+    pub resource_type: i8,
+    /// The topic name, group id or broker id. An empty broker id means the cluster-wide default.
+    pub resource_name: Str,
+    /// The requested change.
+    pub change: ConfigChange,
+}
+
+/// A change to a resource's configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ConfigChange {
+    /// One operation per setting (`IncrementalAlterConfigs`, KIP-339).
+    Incremental(Vec<ConfigOperation>),
+    /// Replaces all overrides (`AlterConfigs`).
+    Replace(Vec<(Str, Option<Str>)>),
+}
+
+/// An incremental change to one setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigOperation {
+    /// The configuration name.
+    pub name: Str,
+    /// The operation: 0 to set, 1 to delete, 2 to append to a list, 3 to subtract from a list.
+    pub operation: i8,
+    /// The value, or `None` for a delete.
+    pub value: Option<Str>,
+}
+
+impl Command for AlterConfigs {
+    type Response = ();
+
+    fn key(&self) -> impl Hash + Eq {
+        (self.resource_type, &self.resource_name)
+    }
+
+    fn duplicate_error(&self) -> Option<CommandError> {
+        Some(CommandError::new(ErrorCode::InvalidRequest, "Each resource must appear at most once."))
+    }
+
+    /// A broker configuration change has to refresh every topic.
+    fn estimated_work(&self, image: &MetadataImage, mode: Mode) -> u64 {
+        let affects_all_topics = self.resource_type == RESOURCE_BROKER && mode == Mode::Apply;
+        if affects_all_topics { image.topic_count() as u64 * TOPIC_REFRESH_WORK } else { 0 }
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
+        match &self.change {
+            ConfigChange::Incremental(operations) => {
+                context.charge_values(operations.iter().map(|operation| &operation.value))
+            }
+            ConfigChange::Replace(configs) => context.charge_values(configs.iter().map(|(_, value)| value)),
+        }
+        let resource = find_resource(context, self)?;
+        let current = resource.overrides(context.image);
+        let updated = match &self.change {
+            ConfigChange::Incremental(operations) => {
+                apply_operations(&resource, context.image, &current, operations)?
+            }
+            ConfigChange::Replace(configs) => replace_all(&resource, configs)?,
+        };
+        for (name, value) in &updated {
+            if current.get(name) != Some(value) {
+                resource.check(name, value)?;
+            }
+        }
+        if matches!(resource, Resource::Group(_)) {
+            let checked = context.config.group.check_timings(|name| updated.get(name)?.trim().parse().ok());
+            checked.map_err(|(name, why)| {
+                CommandError::new(ErrorCode::InvalidConfig, format!("{name} {why}"))
+            })?;
+        }
+        // An invalid combination that an earlier version accepted must not block unrelated changes.
+        if matches!(resource, Resource::Topic(_))
+            && let Err(text) = topic_config::check_consistency(&updated)
+            && topic_config::check_consistency(&current).err().as_ref() != Some(&text)
+        {
+            return Err(CommandError::new(ErrorCode::InvalidConfig, text));
+        }
+        let removed = current
+            .keys()
+            .filter(|name| !updated.contains_key(*name))
+            .map(|name| resource.record(name, None));
+        let set = updated.iter().filter(|(name, value)| current.get(*name) != Some(*value));
+        let records = removed.chain(set.map(|(name, value)| resource.record(name, Some(value)))).collect();
+        Ok(Decision { records, response: () })
+    }
+}
+
+/// The resource whose configuration changes.
+enum Resource<'a> {
+    Topic(&'a Topic),
+    Broker(Option<NodeId>),
+    Group(&'a str),
+}
+
+fn find_resource<'a>(
+    context: &CommandContext<'a>,
+    alter: &'a AlterConfigs,
+) -> Result<Resource<'a>, CommandError> {
+    let name = alter.resource_name.as_str();
+    let invalid = |text: String| Err(CommandError::new(ErrorCode::InvalidRequest, text));
+    let kind = ResourceType::from_code(alter.resource_type);
+    context.view().authorize_config(kind, name, Access::AlterConfigs)?;
+    match kind {
+        Some(ResourceType::Topic) => match context.view().find(TopicRef::Name(name), Operation::AlterConfigs)
+        {
+            Ok(topic) => Ok(Resource::Topic(topic)),
+            Err(AccessError { code: code @ ErrorCode::UnknownTopicOrPartition, .. }) => {
+                Err(CommandError::new(code, format!("The topic '{name}' does not exist.")))
+            }
+            Err(denied) => Err(denied.into()),
+        },
+        Some(ResourceType::Broker) if name.is_empty() => Ok(Resource::Broker(None)),
+        Some(ResourceType::Broker) => match name.parse().map(|id| context.image.locate_broker(id)) {
+            // Accept only the canonical form of a number, so that duplicate detection cannot be bypassed.
+            Ok(_) if !name.starts_with(|first: char| matches!(first, '-' | '1'..='9')) && name != "0" => {
+                invalid(format!("Node id must be an integer, but it is: {name}"))
+            }
+            Ok(Some((node, _))) => Ok(Resource::Broker(Some(node))),
+            Ok(None) => invalid(format!("No broker with id {name} found.")),
+            Err(_) => invalid(format!("Node id must be an integer, but it is: {name}")),
+        },
+        Some(ResourceType::Group) => check_group(context.image, name).map(|()| Resource::Group(name)),
+        Some(ResourceType::BrokerLogger) => {
+            invalid("Log levels cannot be changed at run time: log.level is read at startup.".to_owned())
+        }
+        Some(ResourceType::ClientMetrics) => {
+            invalid("Client metrics subscriptions are not supported.".to_owned())
+        }
+        None => invalid(format!("Unknown resource type {}", alter.resource_type)),
+    }
+}
+
+/// Checks that the group may have configuration overrides.
+fn check_group(image: &MetadataImage, id: &str) -> Result<(), CommandError> {
+    if id.is_empty() {
+        return Err(CommandError::new(ErrorCode::InvalidRequest, "Default group resources are not allowed."));
+    }
+    if id.len() > CONFIGURED_GROUP_ID_BYTES_MAX {
+        let text = format!("A group id may be at most {CONFIGURED_GROUP_ID_BYTES_MAX} bytes long.");
+        return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+    }
+    if image.group_overrides(id).is_none() && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
+        let text = format!(
+            "The limit of {CONFIGURED_GROUPS_MAX} groups with configuration overrides has been reached."
+        );
+        return Err(CommandError::new(ErrorCode::PolicyViolation, text));
+    }
+    Ok(())
+}
+
+impl Resource<'_> {
+    fn overrides(&self, image: &MetadataImage) -> Overrides {
+        match self {
+            Self::Topic(topic) => topic.overrides.as_ref().clone(),
+            Self::Broker(node) => {
+                image.broker_overrides(*node).map(|overrides| overrides.as_ref().clone()).unwrap_or_default()
+            }
+            Self::Group(id) => image.group_overrides(id).cloned().unwrap_or_default(),
+        }
+    }
+
+    fn definition(&self, name: &str) -> Result<&'static Definition, CommandError> {
+        if matches!(self, Self::Broker(_)) && name.starts_with("listener.name.") {
+            let text = format!(
+                "Cannot update these configs dynamically: [{name}]. To rotate certificates, replace \
+                 their files."
+            );
+            return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+        }
+        let (kind, found) = match self {
+            Self::Topic(_) => ("topic", topic_config::find(name)),
+            Self::Broker(_) => ("broker", config::find(name)),
+            Self::Group(_) => ("group", group_config::find(name)),
+        };
+        found.ok_or_else(|| {
+            CommandError::new(ErrorCode::InvalidConfig, format!("Unknown {kind} config name: {name}"))
+        })
+    }
+
+    fn check(&self, name: &str, value: &str) -> Result<(), CommandError> {
+        let definition = self.definition(name)?;
+        if definition.scope == Scope::ReadOnly {
+            let text = format!("Cannot update these configs dynamically: [{name}]");
+            return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+        }
+        check_size(definition, value)?;
+        let (checked, code) = match self {
+            Self::Topic(_) => (definition.check(value), ErrorCode::InvalidConfig),
+            Self::Broker(_) => (definition.check(value), ErrorCode::InvalidRequest),
+            Self::Group(_) => (group_config::check(definition, value), ErrorCode::InvalidConfig),
+        };
+        checked.map_err(|invalid| CommandError::new(code, invalid.to_string()))
+    }
+
+    fn record(&self, name: &str, value: Option<&str>) -> Record {
+        let (name, value) = (name.to_owned(), value.map(str::to_owned));
+        match self {
+            Self::Topic(topic) => Record::TopicConfig { topic: topic.id.0, name, value },
+            Self::Broker(node) => Record::BrokerConfig { node: node.map(|node| node.0), name, value },
+            Self::Group(id) => Record::GroupConfig { group: (*id).to_owned(), name, value },
+        }
+    }
+
+    /// Returns the list that an append or subtract starts from: the resource's override, or else the
+    /// effective value.
+    fn current_list(
+        &self,
+        image: &MetadataImage,
+        current: &Overrides,
+        definition: &'static Definition,
+    ) -> Vec<String> {
+        let text = current.get(definition.name).cloned().or_else(|| match self {
+            Self::Topic(_) => image.with_layers(current, |layers| {
+                layers.candidates(definition).into_iter().next().and_then(|first| first.text)
+            }),
+            Self::Broker(_) => {
+                let cluster_value =
+                    image.broker_overrides(None).and_then(|overrides| overrides.get(definition.name));
+                cluster_value.cloned().or_else(|| image.settings().text(definition.name).map(str::to_owned))
+            }
+            Self::Group(_) => definition.default.map(str::to_owned),
+        });
+        definition::elements(text.as_deref().unwrap_or_default()).map(str::to_owned).collect()
+    }
+}
+
+fn apply_operations(
+    resource: &Resource<'_>,
+    image: &MetadataImage,
+    current: &Overrides,
+    operations: &[ConfigOperation],
+) -> Result<Overrides, CommandError> {
+    let mut names = HashSet::new();
+    let duplicates: Vec<_> = operations
+        .iter()
+        .map(|operation| operation.name.as_str())
+        .filter(|name| !names.insert(*name))
+        .collect();
+    if !duplicates.is_empty() {
+        let text = format!("Error due to duplicate config keys : {}", duplicates.join(","));
+        return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+    }
+    let mut updated = current.clone();
+    for operation in operations {
+        let (name, definition) = (operation.name.as_str(), resource.definition(&operation.name));
+        if operation.operation == 1 {
+            updated.remove(name);
+            continue;
+        }
+        let definition = definition?;
+        let Some(value) = operation.value.as_deref() else {
+            let text =
+                format!("Null value not supported for : {}", operation_name(operation.operation, name));
+            return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+        };
+        check_size(definition, value)?;
+        let value = match operation.operation {
+            0 => definition.canonical(value),
+            2 | 3 if definition.kind != Kind::List => {
+                let verb = if operation.operation == 2 { "APPEND" } else { "SUBTRACT" };
+                let text = format!("Can't {verb} to key {name} because its type is not LIST.");
+                return Err(CommandError::new(ErrorCode::InvalidConfig, text));
+            }
+            2 => {
+                let mut list = resource.current_list(image, current, definition);
+                list.extend(definition::elements(value).map(str::to_owned));
+                definition.canonical(&list.join(","))
+            }
+            3 => {
+                let mut list = resource.current_list(image, current, definition);
+                let removed: HashSet<&str> = definition::elements(value).collect();
+                list.retain(|element| !removed.contains(element.as_str()));
+                list.join(",")
+            }
+            other => {
+                let text = format!("Unknown config operation {other} for {name}");
+                return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+            }
+        };
+        updated.insert(name.to_owned(), value);
+    }
+    Ok(updated)
+}
+
+fn operation_name(operation: i8, name: &str) -> String {
+    let verb = match operation {
+        0 => "SET",
+        2 => "APPEND",
+        3 => "SUBTRACT",
+        _ => "UNKNOWN",
+    };
+    format!("{verb} of {name}")
+}
+
+fn replace_all(resource: &Resource<'_>, configs: &[(Str, Option<Str>)]) -> Result<Overrides, CommandError> {
+    let mut updated = Overrides::new();
+    for (name, value) in configs {
+        let definition = resource.definition(name)?;
+        let Some(value) = value else {
+            let text = format!("Null value not supported for : {}", name.as_str());
+            return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+        };
+        check_size(definition, value)?;
+        if updated.insert(name.as_str().to_owned(), definition.canonical(value)).is_some() {
+            let text = format!("Error due to duplicate config keys : {}", name.as_str());
+            return Err(CommandError::new(ErrorCode::InvalidRequest, text));
+        }
+    }
+    Ok(updated)
+}
+
+/// Rejects an oversized value before it is parsed.
+pub(super) fn check_size(definition: &Definition, value: &str) -> Result<(), CommandError> {
+    let text = if value.len() > CONFIG_VALUE_BYTES_MAX {
+        format!(
+            "The configuration value cannot be added because it exceeds the maximum value size of \
+             {CONFIG_VALUE_BYTES_MAX} bytes."
+        )
+    } else if definition.kind == Kind::List && definition::elements(value).nth(LIST_ELEMENTS_MAX).is_some() {
+        format!("The list {} may have at most {LIST_ELEMENTS_MAX} elements.", definition.name)
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::new(ErrorCode::InvalidConfig, text))
+}

@@ -1,0 +1,114 @@
+//! Sets or deletes a user's SCRAM credential (`AlterUserScramCredentials`, KIP-554). The client has already
+//! hashed the password.
+
+use std::num::NonZeroU32;
+
+use broker_model::metadata::records::Record;
+use broker_model::metadata::version::WITH_USERS;
+use bytes::Bytes;
+use wire::kafka::{ErrorCode, Str};
+use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
+
+use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+use crate::limits::USER_BYTES_MAX;
+use crate::limits::USERS_MAX;
+
+/// Sets or deletes a user's credential for one mechanism.
+pub struct AlterUser {
+    /// The user name.
+    pub name: Str,
+    /// Kafka's code for the SCRAM mechanism.
+    pub mechanism: i8,
+    /// The new password, or `None` to delete the credential.
+    pub password: Option<SaltedPassword>,
+}
+
+/// A salted password (RFC 5802, section 3).
+pub struct SaltedPassword {
+    /// The salt, chosen by the client.
+    pub salt: Bytes,
+    /// The PBKDF2 iteration count.
+    pub iterations: i32,
+    /// The output of PBKDF2.
+    pub salted: Bytes,
+}
+
+impl Command for AlterUser {
+    type Response = ();
+
+    fn key(&self) -> impl std::hash::Hash + Eq {
+        &self.name
+    }
+
+    fn duplicate_error(&self) -> Option<CommandError> {
+        Some(CommandError::new(
+            ErrorCode::DuplicateResource,
+            "A user credential cannot be altered twice in the same request",
+        ))
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
+        let (users, mut records) = (context.image.users(), Vec::new());
+        if self.name.is_empty() {
+            return Err(unacceptable("Username must not be empty"));
+        }
+        if self.name.len() > USER_BYTES_MAX || self.name.contains(char::is_control) {
+            return Err(unacceptable(format!(
+                "A username may be at most {USER_BYTES_MAX} bytes long and must not contain control \
+                 characters"
+            )));
+        }
+        let hash = Hash::from_code(self.mechanism).ok_or_else(|| {
+            CommandError::new(ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism")
+        })?;
+        let credential = self.password.as_ref().map(|password| password.credential(hash)).transpose()?;
+        if credential.is_none() && users.credentials(&self.name).all(|existing| existing.hash != hash) {
+            return Err(CommandError::new(
+                ErrorCode::ResourceNotFound,
+                "Attempt to delete a user credential that does not exist",
+            ));
+        }
+        if users.count() >= USERS_MAX && users.credentials(&self.name).next().is_none() {
+            return Err(CommandError::new(
+                ErrorCode::PolicyViolation,
+                format!("The limit of {USERS_MAX} users has been reached."),
+            ));
+        }
+        if context.image.cluster_version() < WITH_USERS {
+            if context.config.cluster.is_some() {
+                let message = format!(
+                    "SCRAM users require cluster version {WITH_USERS}. Run `corelane cluster upgrade` \
+                     first."
+                );
+                return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
+            }
+            records.push(Record::Version { version: WITH_USERS });
+        }
+        let random_secret = reactor::blocking::random_bytes()
+            .map_err(|error| CommandError::new(ErrorCode::UnknownServerError, error.to_string()))?;
+        records.push(users.record((&self.name, hash), credential, random_secret));
+        Ok(Decision { records, response: () })
+    }
+}
+
+impl SaltedPassword {
+    fn credential(&self, hash: Hash) -> Result<Credential, CommandError> {
+        let iterations =
+            NonZeroU32::new(self.iterations.max(0) as u32).filter(|count| *count >= ITERATIONS_MIN);
+        let iterations = iterations.ok_or_else(|| unacceptable("Too few iterations"))?;
+        if iterations > ITERATIONS_MAX {
+            return Err(unacceptable("Too many iterations"));
+        }
+        if !(1..=SALT_BYTES_MAX).contains(&self.salt.len()) || self.salted.len() != hash.output_len() {
+            return Err(unacceptable(format!(
+                "The salt must be 1 to {SALT_BYTES_MAX} bytes long, and the salted password {} bytes",
+                hash.output_len()
+            )));
+        }
+        Ok(Credential::new(hash, (&self.salt, iterations), &self.salted))
+    }
+}
+
+fn unacceptable(message: impl Into<String>) -> CommandError {
+    CommandError::new(ErrorCode::UnacceptableCredential, message)
+}

@@ -1,0 +1,56 @@
+//! Creates a topic automatically on first use, including the internal topics.
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use broker_model::config::BrokerConfig;
+use broker_model::metadata::image::Topic;
+use broker_model::metadata::internal_topic;
+use broker_model::metadata::view::{Operation, TopicRef};
+use wire::kafka::Str;
+
+use super::create_topic::{CreateTopic, CreatedTopic, create};
+use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+
+/// Creates the topic with this name unless it exists.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnsureTopic(pub Str);
+
+impl Command for EnsureTopic {
+    type Response = CreatedTopic;
+
+    fn key(&self) -> impl Hash + Eq {
+        &self.0
+    }
+
+    fn duplicate_error(&self) -> Option<CommandError> {
+        None
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<CreatedTopic> {
+        if let Ok(topic) = context.view().find(TopicRef::Name(&self.0), Operation::Describe) {
+            return Ok(Decision { records: Vec::new(), response: existing(topic) });
+        }
+        context.view().authorize_topic(&self.0, Operation::AutoCreate)?;
+        create(context, &auto_create_spec(context.config, &self.0))
+    }
+}
+
+/// Returns the specification of an auto-created topic: the broker defaults, or the configured layout of an
+/// internal topic.
+fn auto_create_spec(config: &BrokerConfig, name: &Str) -> CreateTopic {
+    let (partitions, replication_factor) =
+        internal_topic::configured_layout(name, config).unwrap_or((-1, -1));
+    CreateTopic { name: name.detached(), partitions, replication_factor, ..CreateTopic::default() }
+}
+
+/// Returns the response for a topic that already exists.
+fn existing(topic: &Topic) -> CreatedTopic {
+    CreatedTopic {
+        id: topic.id,
+        name: topic.name.clone(),
+        partitions: topic.partitions.len() as i32,
+        replication_factor: topic.partitions.first().map_or(0, |first| first.replicas.len()) as i16,
+        overrides: Arc::clone(&topic.overrides),
+    }
+}

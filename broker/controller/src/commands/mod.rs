@@ -1,0 +1,16 @@
+//! The control plane's [commands](super::command), one per file. Error codes and messages follow Kafka's
+//! controller.
+
+pub mod alter_acls;
+pub mod alter_client_quotas;
+pub mod alter_configs;
+pub mod alter_partitions;
+pub mod alter_user;
+pub mod change_cluster;
+pub mod create_partitions;
+pub mod create_topic;
+pub mod decommission_node;
+pub mod delete_topic;
+pub mod ensure_topic;
+pub mod new_partitions;
+pub mod reassign_partitions;

@@ -1,0 +1,181 @@
+//! Limits of the control plane.
+
+use std::time::Duration;
+
+pub(crate) use broker_model::limits::{
+    QUORUM_ELECTION_TIMEOUT, QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX, USER_BYTES_MAX,
+};
+use reactor::Knob;
+
+/// The capacity of the control thread's request channel. Further requests wait on their shard.
+pub const REQUESTS_MAX: usize = 1024;
+/// The number of requests that the control thread schedules among. Each connection has at most one, and this
+/// exceeds the number of connections, so no request waits in FIFO order. Their memory is charged to their
+/// shards.
+pub const JOBS_MAX: usize = 1_000_000;
+/// The work units that one round decides, writes and syncs before yielding. One unit is creating or visiting
+/// one partition, about a microsecond.
+pub const ROUND_WORK_MAX: Knob = Knob::new("TURN_WORK_MAX", 10_000, 1..100);
+/// The encoded size at which a round ends on a cluster node. The controller's heartbeats queue behind these
+/// bytes.
+pub const ROUND_BYTES_MAX: usize = 128 << 10;
+/// The work units charged for each element of a request, regardless of its outcome.
+pub const ELEMENT_WORK: u64 = 10;
+/// The number of elements that the initial duplicate scan covers per work unit.
+pub const ELEMENTS_SCANNED_PER_UNIT: usize = 5;
+/// The number of elements whose work is estimated when a request is queued. That many elements fill a whole
+/// round.
+pub const ELEMENTS_ESTIMATED_MAX: usize = 1_000;
+/// The work units for re-resolving one topic's configuration after a broker configuration change.
+pub const TOPIC_REFRESH_WORK: u64 = 10;
+/// The number of topics whose configuration is refreshed in one step.
+pub const TOPICS_PER_REFRESH_STEP: Knob = Knob::new("TOPICS_RENEWED_A_STEP", 100, 1..4);
+/// The string bytes that count as one work unit.
+pub const TEXT_BYTES_PER_UNIT: usize = 256;
+/// The number of image updates that can be queued for one shard.
+pub const UPDATES_MAX: usize = 64;
+/// The maximum number of partitions in one topic. librdkafka rejects any metadata response with a larger
+/// topic, which would also stall its consumers of other topics.
+pub const TOPIC_PARTITIONS_MAX: usize = 100_000;
+/// The maximum number of partitions that one request may create, as in Kafka's controller.
+pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
+/// The maximum number of partitions in a cluster. Internal topics are exempt.
+pub const PARTITIONS_MAX: usize = 1_000_000;
+/// When the shard count changes, partitions keep their slots unless a shard would exceed its even share by
+/// more than that share divided by this number.
+pub const IMBALANCE_TOLERANCE_DIVISOR: usize = 8;
+/// The maximum length of a configuration value in bytes, as in Kafka's metadata.
+pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
+/// The maximum number of elements in a list setting, which is about as many partition replicas as fit in a
+/// value.
+pub const LIST_ELEMENTS_MAX: usize = 4_096;
+/// The memory limit for names, configuration overrides and quotas, as counted by `metadata/accounting.rs`.
+/// Internal topics are exempt.
+pub const METADATA_BYTES_MAX: u64 = 256 << 20;
+/// The maximum number of groups with configuration overrides.
+pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
+/// The maximum id length of a group with configuration overrides, in bytes. No group can have a longer id.
+pub const CONFIGURED_GROUP_ID_BYTES_MAX: usize = 1 << 10;
+/// The maximum length of a client id or user name in a quota entity, in bytes. One response lists all
+/// entities, and longer names have no practical use.
+pub const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
+/// The maximum number of entities with quotas.
+pub const QUOTA_ENTITIES_MAX: usize = 10_000;
+/// The maximum number of SCRAM users, which together take at most 16 MiB.
+pub const USERS_MAX: usize = 10_000;
+/// The total size limit for ACLs, as counted by `Acl::bytes`. It allows 100,000 ACLs with 39 bytes of strings
+/// each. One response can list them all.
+pub const ACLS_BYTES_MAX: usize = 16 << 20;
+/// The maximum total size of the ACLs that one filter deletes, which form one batch of records.
+pub const ACLS_DELETED_BYTES_MAX: usize = 2 << 20;
+/// The maximum combined length of an ACL's resource name, principal and host, in bytes.
+pub const ACL_TEXT_BYTES_MAX: usize = 4 << 10;
+/// The maximum number of ACLs for one principal and resource pattern. They differ by host and operation, and
+/// a lookup scans them all.
+pub const ACLS_PER_PATTERN_MAX: usize = 1_000;
+/// The number of ACLs that are matched against a filter per work unit.
+pub const ACLS_FILTERED_PER_UNIT: u64 = 10;
+/// The maximum payload size of a metadata log frame.
+pub const FRAME_BYTES_MAX: usize = 256 << 20;
+/// The maximum number of records in a snapshot frame.
+pub const SNAPSHOT_FRAME_RECORDS: usize = 10_000;
+/// The maximum string bytes in a snapshot frame that holds more than one record.
+pub const SNAPSHOT_FRAME_TEXT_BYTES: usize = 4 << 20;
+/// The disk space preallocated past the end of the metadata log, for changes on a full disk.
+pub const RESERVE_BYTES: u64 = 1 << 20;
+/// The additional reserve per partition on a cluster node. A node restart writes a few records for each
+/// partition.
+pub const RESERVE_BYTES_PER_PARTITION: u64 = 4 << 10;
+/// The maximum number of connections to the admin port.
+pub const ADMIN_CONNECTIONS_MAX: usize = 64;
+/// How long an admin connection may take for its first request.
+pub const ADMIN_FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum lifetime of an admin connection.
+pub const ADMIN_CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
+/// How long the admin port waits for a shard's metrics.
+pub const ADMIN_SHARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of console commands that run concurrently.
+pub const CONSOLE_CALLS_MAX: usize = 4;
+/// The time limit for a console command, including its wait for a permit. It is shorter than
+/// [`ADMIN_FIRST_REQUEST_TIMEOUT`].
+pub const CONSOLE_CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// The memory limit of a console command.
+pub const CONSOLE_MEMORY_BYTES_MAX: u64 = 256 << 20;
+/// The limit on a console command's standard output.
+pub const CONSOLE_OUTPUT_BYTES_MAX: u64 = 16 << 20;
+/// The limit on a console request's body, and on its command's standard error.
+pub const CONSOLE_INPUT_BYTES_MAX: usize = 256 << 10;
+/// The number of admin port requests that can be queued at a shard.
+pub const ADMIN_SCRAPES_QUEUED_MAX: usize = 1;
+/// How long a shard may be unresponsive before the liveness check fails.
+pub const SHARD_LIVENESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The size that the metadata log must exceed before it is snapshotted.
+pub const LOG_BYTES_BEFORE_SNAPSHOT: Knob = Knob::new("LOG_BYTES_BEFORE_SNAPSHOT", 4 << 20, 1..8_000);
+/// The maximum number of replaced images that the control thread holds until no request references them.
+pub const REPLACED_IMAGES_MAX: usize = 8;
+
+/// The accept backlog of each shard's listener.
+pub const LISTEN_BACKLOG: u32 = 1024;
+/// The controller fences a node that it has not heard from for this long.
+pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node stops sending heartbeats if a write to its metadata log has been pending for this long.
+pub const METADATA_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for the handshake in which two nodes identify each other.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of concurrent inter-node handshakes above which addresses outside the configured node list are
+/// rejected.
+pub const HANDSHAKES_MAX: usize = 256;
+/// The maximum number of concurrent inter-node handshakes from one address.
+pub const HANDSHAKES_PER_ADDRESS_MAX: usize = 32;
+/// The maximum size of an inter-node handshake message.
+pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a frame between nodes. A metadata snapshot is sent as a single frame.
+pub const PEER_FRAME_BYTES_MAX: usize = 1 << 30;
+/// The delay between attempts to connect to an unreachable node.
+pub const DIAL_BACKOFF: Duration = Duration::from_millis(100);
+/// The number of consecutive connection resets that are retried with a shorter delay and without logging.
+pub const DIAL_FAST_RETRIES_MAX: u64 = 50;
+/// The interval at which the accepting side of a quorum connection sends keepalives. The dialing side gives
+/// up after four intervals.
+pub const LINK_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of messages queued for one node. Further messages are dropped.
+pub const LINK_MESSAGES_MAX: usize = 256;
+/// The time after which a replaced controller, and the nodes that follow it, have learned of the replacement.
+pub const CONTROLLER_STEADY_AFTER: Duration = Duration::from_millis(1_500);
+/// The minimum interval between log messages about the same problem with a peer.
+pub const PEER_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum rate at which a possibly lost metadata change is retransmitted, in bytes per millisecond.
+pub const RETRANSMIT_BYTES_PER_MS: usize = 250;
+/// How long a node may keep the exclusive right to change metadata while other nodes are waiting for it.
+pub const METADATA_LOCK_HOLD_MAX: Duration = Duration::from_millis(500);
+/// How long a metadata change waits for the right to propose, and then again for its commit.
+pub const METADATA_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the response to a metadata change waits for every node to apply it.
+pub const METADATA_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a partition leader election that has enough responses waits for the remaining live ISR members.
+pub const ELECTION_GRACE_PERIOD: Duration = Duration::from_millis(50);
+/// The grace period of an election while at most half of the ISR members have responded.
+pub const ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY: Duration = Duration::from_secs(3);
+/// How long after a node failure or a leader epoch bump a request for the leader waits for the new one.
+pub const FAILOVER_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
+/// The smallest number of voters that tolerates a failure.
+pub const VOTERS_FOR_FAILOVER: usize = 3;
+/// How often nodes exchange their wall clock time and metadata version.
+pub const CLOCK_REPORT_INTERVAL: Duration = Duration::from_millis(400);
+/// A node counts as isolated if it receives no metadata for this long while another node is ahead of it.
+pub const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(1);
+/// Clock skew between nodes above this many milliseconds is logged.
+pub const CLOCK_SKEW_WARNING_MS: i64 = 1_000;
+/// A node whose clock is ahead of the others by more than this many milliseconds deletes nothing.
+pub const CLOCK_SKEW_MAX_MS: i64 = 600_000;
+/// How long an election may lack responses before an unclean election is held, for topics that allow one.
+pub const UNCLEAN_ELECTION_DELAY: Duration = Duration::from_secs(30);
+/// How often the controller reconciles all partitions while anything is changing.
+pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of other in-sync replicas required before a corrupt replica is rebuilt. A single one might be
+/// corrupt at another offset.
+pub const REBUILD_SOURCE_REPLICAS_MIN: usize = 2;
+/// How often a replica repeats its report to a pending election.
+pub const ELECTION_REPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum number of partitions whose leader or ISR changes in one batch of metadata records.
+pub const PARTITIONS_PER_CHANGE: Knob = Knob::new("PARTITIONS_A_CHANGE", 10_000, 1..4);

@@ -1,0 +1,177 @@
+//! Assigns each partition a slot on its nodes, which determines its shard ([`Place::shard`]). See decision
+//! 0020.
+//!
+//! Slots are numbered consecutively per leader node, so they spread evenly over any number of cores. Numbers
+//! are skipped where that balances the current shards: first within the topic, then by total load, which
+//! deletions change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use broker_model::ids::{NodeId, ShardId, ShardSlot};
+use broker_model::metadata::image::{MetadataImage, Topic};
+use broker_model::metadata::records::Record;
+
+use crate::limits::IMBALANCE_TOLERANCE_DIVISOR;
+
+/// Assigns slots to the new partitions of one topic.
+pub struct Placer<'a> {
+    image: &'a MetadataImage,
+    topic: Option<&'a Topic>,
+    by_leader: BTreeMap<NodeId, Vec<ShardLoad>>,
+}
+
+/// The load of one shard of a leader node.
+struct ShardLoad {
+    topic_partitions: u32,
+    total: u32,
+    next: ShardSlot,
+}
+
+impl<'a> Placer<'a> {
+    /// Creates a placer. `topic` is the existing topic if partitions are being added to one.
+    pub fn new(image: &'a MetadataImage, topic: Option<&'a Topic>) -> Self {
+        Self { image, topic, by_leader: BTreeMap::new() }
+    }
+
+    /// Returns the slot for a new partition led by `leader`: on the `wanted` shard, or else on the least
+    /// loaded one.
+    pub fn next(&mut self, leader: NodeId, wanted: Option<ShardId>) -> ShardSlot {
+        let loads =
+            self.by_leader.entry(leader).or_insert_with(|| shard_loads(self.image, self.topic, leader));
+        let shards = loads.len();
+        let least_loaded =
+            || (0..shards).min_by_key(|&shard| (loads[shard].topic_partitions, loads[shard].total, shard));
+        let shard = wanted.map(ShardId::index).or_else(least_loaded).unwrap_or(0);
+        let load = &mut loads[shard];
+        let slot = load.next;
+        *load = ShardLoad {
+            topic_partitions: load.topic_partitions + 1,
+            total: load.total + 1,
+            next: ShardSlot(slot.0 + shards as u64),
+        };
+        assert!(slot.shard(shards as u32).index() == shard);
+        slot
+    }
+}
+
+fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Vec<ShardLoad> {
+    let shards = u64::from(image.node(node).map_or(1, |node| node.shards.max(1)));
+    let from = image.next_slot(node).0;
+    let totals = if node == image.local_node() { image.shard_loads() } else { &[] };
+    let load = |shard: u64| ShardLoad {
+        topic_partitions: 0,
+        total: totals.get(shard as usize).copied().unwrap_or(0),
+        next: ShardSlot(from + (shard + shards - from % shards) % shards),
+    };
+    let mut loads: Vec<ShardLoad> = (0..shards).map(load).collect();
+    for replica in
+        topic.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| partition.replica_on(node))
+    {
+        loads[replica.slot.shard(shards as u32).index()].topic_partitions += 1;
+    }
+    loads
+}
+
+/// Returns the records that change the local node's shard count.
+///
+/// Usually that is a single record. The slots are also renumbered if some are shared, as in format version 1
+/// where they were shard numbers, or if the shards would be unbalanced, which deletions can cause.
+pub fn reshard_records(image: &MetadataImage, shards: u32) -> Vec<Record> {
+    let local = image.local_node();
+    let local_replicas = || {
+        let partitions =
+            image.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
+        partitions.filter_map(|(topic, partition)| {
+            Some((topic, partition.index, partition.replica_on(local)?.slot))
+        })
+    };
+    let (mut loads, mut slots) = (vec![0_usize; shards.max(1) as usize], BTreeSet::new());
+    for (_, _, slot) in local_replicas() {
+        loads[slot.shard(shards).index()] += 1;
+        slots.insert(slot);
+    }
+    let total: usize = loads.iter().sum();
+    let even = total.div_ceil(loads.len());
+    let mut records = vec![Record::Shards { node: local.0, count: shards }];
+    if slots.len() < total || loads.iter().any(|load| *load > even + even / IMBALANCE_TOLERANCE_DIVISOR) {
+        let moved = local_replicas().zip(0..).filter(|((_, _, old_slot), slot)| old_slot.0 != *slot);
+        records.extend(moved.map(|((topic, index, _), slot)| Record::Slot {
+            topic: topic.id.0,
+            index,
+            node: Some(local.0),
+            slot,
+        }));
+    }
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use broker_model::config::Settings;
+    use broker_model::metadata::image::LocalContext;
+    use broker_model::metadata::records::PartitionRecord;
+
+    fn node_with_shards(shards: u32) -> MetadataImage {
+        let local = LocalContext { node: NodeId(1), settings: Arc::new(Settings::default()) };
+        let node = Record::Node { node: 1, rack: None, endpoints: Vec::new() };
+        let records = [node, Record::Shards { node: 1, count: shards }];
+        MetadataImage::empty(local).unwrap().apply(&records).unwrap().image
+    }
+
+    fn with_topic(image: &MetadataImage, number: u8, slots: &[u64]) -> MetadataImage {
+        let (topic, first) = ([number; 16], image.next_log().0);
+        let mut records = vec![Record::Topic { topic, name: format!("t{number}") }];
+        records.extend(slots.iter().zip(0..).map(|(slot, index)| {
+            let state = PartitionRecord::new([(1, first + index as u64)], *slot);
+            Record::Partition { topic, index, state: Box::new(state) }
+        }));
+        image.apply(&records).unwrap().image
+    }
+
+    fn with_placed(image: &MetadataImage, number: u8, partitions: usize) -> MetadataImage {
+        let mut placer = Placer::new(image, None);
+        let slots: Vec<u64> = (0..partitions).map(|_| placer.next(NodeId(1), None).0).collect();
+        with_topic(image, number, &slots)
+    }
+
+    fn without(image: &MetadataImage, number: u8) -> MetadataImage {
+        image.apply(&[Record::RemoveTopic { topic: [number; 16] }]).unwrap().image
+    }
+
+    #[test]
+    fn resharding_needs_no_slot_records_even_after_topic_churn() {
+        let mut image = node_with_shards(3);
+        for number in 1..200 {
+            image = with_placed(&image, number, 1 + usize::from(number) % 7);
+            if number > 100 {
+                image = without(&image, number - 100);
+            }
+        }
+        for shards in 1..9 {
+            assert_eq!(reshard_records(&image, shards), [Record::Shards { node: 1, count: shards }]);
+        }
+    }
+
+    #[test]
+    fn short_lived_topics_do_not_unbalance_shards() {
+        let mut image = node_with_shards(2);
+        for number in 1..=20 {
+            image = with_placed(&without(&with_placed(&image, 99, 1), 99), number, 1);
+        }
+        assert_eq!(image.shard_loads(), [10, 10]);
+    }
+
+    #[test]
+    fn legacy_slots_are_renumbered_once() {
+        let old = with_topic(&node_with_shards(2), 1, &[0, 1].repeat(12));
+        let image = old.apply(&reshard_records(&old, 4)).unwrap().image;
+        assert_eq!(image.shard_loads(), [6; 4]);
+        assert!((1..25).all(|shards| reshard_records(&image, shards).len() == 1));
+        // Here no shard would be much above its even share, but one would be empty.
+        let old = with_topic(&node_with_shards(8), 1, &[0, 1, 2, 3, 4, 5, 6, 7].repeat(90));
+        assert_eq!(old.apply(&reshard_records(&old, 9)).unwrap().image.shard_loads(), [80; 9]);
+    }
+}

@@ -1,0 +1,202 @@
+//! The controller's background reconciliation (decision 0024). Without any client request, it:
+//!
+//! - advances reassignments;
+//! - moves replicas off nodes that are being decommissioned or have long been down;
+//! - grows and shrinks the replica sets of internal topics with the cluster;
+//! - starts unclean elections for topics that allow them;
+//! - raises the cluster version once all nodes have supported it for long enough.
+
+use std::collections::BTreeMap;
+
+use broker_model::config::BrokerConfig;
+use broker_model::ids::NodeId;
+use broker_model::metadata::image::{MetadataImage, Node, Topic};
+use broker_model::metadata::internal_topic;
+use broker_model::metadata::partition::Partition;
+use broker_model::metadata::reassignment::PartitionChanges;
+use broker_model::metadata::records::Record;
+use reactor::Instant;
+use tracing::{info, warn};
+
+use super::commands::reassign_partitions::elect_unclean;
+use crate::cluster::messages::ControllerState;
+use crate::limits::{PARTITIONS_PER_CHANGE, RECONCILE_INTERVAL, UNCLEAN_ELECTION_DELAY};
+
+/// The reconciliation state. A pass visits every partition, so passes are rate-limited and run only after
+/// something has changed.
+#[derive(Default)]
+pub(super) struct Reconciler {
+    /// The time of the last pass, and the image version and controller state that it saw.
+    last_pass: Option<(Instant, u64, ControllerState)>,
+    /// When each epoch bump that may lead to an unclean election was first seen, by image version.
+    leaderless_since: BTreeMap<u64, Instant>,
+    is_due: bool,
+}
+
+impl Reconciler {
+    /// Checks whether there is work that needs the proposal lease. `controller_state` is `None` unless this
+    /// node is the controller.
+    pub(super) fn check(
+        &mut self,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        controller_state: Option<ControllerState>,
+    ) {
+        let Some(controller_state) = controller_state else { return *self = Self::default() };
+        let awaits_unclean =
+            self.leaderless_since.values().any(|since| since.elapsed() < 2 * UNCLEAN_ELECTION_DELAY);
+        let needs_pass = |(at, version, before): &(Instant, u64, ControllerState)| {
+            at.elapsed() >= RECONCILE_INTERVAL
+                && (*version != image.version() || *before != controller_state || awaits_unclean)
+        };
+        if !self.is_due && self.last_pass.as_ref().is_none_or(needs_pass) {
+            self.is_due = !self.plan(image, config, &controller_state, false).is_empty();
+            self.last_pass = Some((reactor::now(), image.version(), controller_state));
+        }
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    /// Returns the records of the work that is due. Called while holding the lease.
+    pub(super) fn decide(
+        &mut self,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        controller_state: Option<&ControllerState>,
+    ) -> Vec<Record> {
+        let Some(controller_state) = controller_state.filter(|_| std::mem::take(&mut self.is_due)) else {
+            return Vec::new();
+        };
+        // Check again at the next tick: there may be more work, and these records may never be committed.
+        self.last_pass = None;
+        self.plan(image, config, controller_state, true)
+    }
+
+    fn plan(
+        &mut self,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        controller_state: &ControllerState,
+        should_log: bool,
+    ) -> Vec<Record> {
+        let (mut changes, mut loads) = (PartitionChanges::new(image), replica_counts(image));
+        let mut removable: Vec<NodeId> =
+            image.nodes().filter(|node| node.is_decommissioning()).map(|node| node.id).collect();
+        removable.retain(|node| !loads.contains_key(node) && !controller_state.voters.contains(node));
+        let (before, mut moved, mut forced) = (std::mem::take(&mut self.leaderless_since), 0, Vec::new());
+        for (topic, partition) in image.partitions() {
+            let mut after =
+                corrected_target((image, config, controller_state), (topic, partition), &mut loads)
+                    .map(|to| partition.reassigned_to(to));
+            moved += usize::from(after.is_some());
+            if partition.leader.is_none() && topic.config.unclean_leader_election {
+                let since = before.get(&partition.epoch_bump_version).copied().unwrap_or_else(reactor::now);
+                if self.leaderless_since.entry(partition.epoch_bump_version).or_insert(since).elapsed()
+                    >= UNCLEAN_ELECTION_DELAY
+                    && let Some(elected) =
+                        elect_unclean(&changes, partition).ok().filter(|result| result != partition)
+                {
+                    forced.push((&topic.name, partition.index));
+                    after = Some(elected);
+                }
+            }
+            let after = after.or_else(|| partition.reassignment.as_ref().map(|_| partition.clone()));
+            if let Some(after) = after.or_else(|| partition.recover_diskless_isr(image)) {
+                changes.update(topic.id, partition, after);
+            }
+            if changes.records.len() >= PARTITIONS_PER_CHANGE.count() {
+                break;
+            }
+        }
+        if should_log {
+            if let Some((topic, partition)) = forced.first() {
+                warn!(%topic, partition, partitions = forced.len(), "unclean leader election; records may be lost");
+            }
+            if moved > 0 {
+                info!(partitions = moved, "reassigning replicas to other nodes");
+            }
+            for node in &removable {
+                info!(%node, "removing a decommissioned node");
+            }
+        }
+        if let Some(version) =
+            controller_state.upgrade_version.filter(|version| *version > image.cluster_version())
+        {
+            changes.records.push(Record::Version { version });
+        }
+        changes.records.extend(removable.iter().map(|node| Record::RemoveNode { node: node.0 }));
+        changes.records
+    }
+}
+
+/// Returns the number of current and planned replicas of each node that has any.
+fn replica_counts(image: &MetadataImage) -> BTreeMap<NodeId, usize> {
+    let mut loads = BTreeMap::new();
+    for (_, partition) in image.partitions() {
+        let planned = partition
+            .reassignment
+            .iter()
+            .flat_map(|reassignment| &reassignment.to)
+            .filter(|node| partition.replica_on(**node).is_none());
+        for node in partition.replicas.iter().map(|replica| &replica.node).chain(planned) {
+            *loads.entry(*node).or_default() += 1;
+        }
+    }
+    loads
+}
+
+/// Returns new target nodes for a partition, or `None` if its current target is fine. New replicas prefer
+/// other racks, and then the least loaded nodes.
+fn corrected_target(
+    (image, config, controller_state): (&MetadataImage, &BrokerConfig, &ControllerState),
+    (topic, partition): (&Topic, &Partition),
+    loads: &mut BTreeMap<NodeId, usize>,
+) -> Option<Vec<NodeId>> {
+    let rejects_replicas = |node: &NodeId| !image.node(*node).is_some_and(Node::accepts_replicas);
+    let must_replace = |node: &NodeId| {
+        // Without a leader there is nothing to copy from.
+        let is_long_down = controller_state.long_down.contains(node)
+            && !image.is_live(*node)
+            && image.live_leader(partition).is_some();
+        is_long_down || rejects_replicas(node)
+    };
+    let min_replicas =
+        internal_topic::configured_layout(&topic.name, config).map_or(0, |(_, replicas)| replicas as usize);
+    if partition.reassignment.is_none()
+        && partition.replicas.len() >= min_replicas
+        && !partition.replicas.iter().any(|replica| must_replace(&replica.node))
+    {
+        return None;
+    }
+    let (before, assignable) = (partition.target_nodes(), image.assignable_nodes().count());
+    let mut pick_spare = |kept: &[NodeId]| {
+        let kept: Vec<&Node> =
+            kept.iter().filter(|node| !must_replace(node)).filter_map(|node| image.node(*node)).collect();
+        let free = image
+            .assignable_nodes()
+            .filter(|node| !node.is_fenced && kept.iter().all(|other| other.id != node.id));
+        let best = free.min_by_key(|node| {
+            let in_rack = kept.iter().filter(|other| other.rack == node.rack).count();
+            (partition.replica_on(node.id).is_none(), in_rack, loads.get(&node.id).copied())
+        })?;
+        *loads.entry(best.id).or_default() += 1;
+        Some(best.id)
+    };
+    let mut to = before.clone();
+    for index in (0..to.len()).filter(|index| must_replace(&before[*index])) {
+        to[index] = pick_spare(&to).unwrap_or(to[index]);
+    }
+    while to.len() < min_replicas.min(assignable) {
+        let Some(node) = pick_spare(&to) else { break };
+        to.push(node);
+    }
+    while let Some(index) = to.iter().position(|node| image.node(*node).is_none_or(Node::is_decommissioning))
+        && topic.internal
+        && to.len() > assignable.max(1)
+    {
+        to.remove(index);
+    }
+    (to != before).then_some(to)
+}

@@ -1,0 +1,67 @@
+//! `DescribeGroups`, `ListGroups` and the offset listing used for lag metrics.
+
+use wire::kafka::describe_groups::DescribedGroup;
+use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
+use wire::kafka::{ErrorCode, Str};
+
+use super::classic::GroupState;
+use super::group_coordinator::GroupCoordinator;
+use super::records::OffsetKey;
+
+/// The first `DescribeGroups` version that returns `GROUP_ID_NOT_FOUND` for an unknown group (KIP-1043).
+const DESCRIBE_NOT_FOUND_MIN_VERSION: i16 = 6;
+const CLASSIC_GROUP_TYPE: &str = "classic";
+
+impl<T> GroupCoordinator<T> {
+    /// Describes one group for `DescribeGroups`. The caller fills in the authorized operations.
+    pub fn describe(&self, api_version: i16, group_id: &Str) -> DescribedGroup {
+        let is_classic = !self.consumer_groups.contains(group_id);
+        match self.groups.get(group_id) {
+            Some(group) if is_classic && group.state() != GroupState::Dead => group.describe(),
+            _ => {
+                let not_found = DescribedGroup {
+                    group_id: group_id.clone(),
+                    group_state: GroupState::Dead.name().into(),
+                    ..DescribedGroup::default()
+                };
+                if api_version < DESCRIBE_NOT_FOUND_MIN_VERSION {
+                    return not_found;
+                }
+                let reason = if is_classic { "not found" } else { "is not a classic group" };
+                DescribedGroup {
+                    error_code: ErrorCode::GroupIdNotFound.code(),
+                    error_message: Some(format!("Group {group_id} {reason}.").into()),
+                    ..not_found
+                }
+            }
+        }
+    }
+
+    /// Returns up to `count` committed offsets whose keys follow `last`, in key order.
+    ///
+    /// The offset is `None` if the partition's first commit is not yet durable.
+    pub fn offsets_after(&self, last: Option<&OffsetKey>, count: usize) -> Vec<(OffsetKey, Option<i64>)> {
+        self.offsets.offsets_after(last, count)
+    }
+
+    /// Returns the groups that match the state and type filters of the request. Filters are case-insensitive.
+    pub fn list(&self, request: &ListGroupsRequest) -> Vec<ListedGroup> {
+        let matches_filter = |filter: &[Str], name: &str| {
+            filter.is_empty() || filter.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(name))
+        };
+        let groups = self.groups.values().filter(|group| group.state() != GroupState::Dead);
+        let listed = groups.map(|group| match self.consumer_groups.get(group.id()) {
+            Some(consumer_group) => consumer_group.to_listed_group(),
+            None => ListedGroup {
+                group_id: group.id().clone(),
+                protocol_type: group.protocol_type().cloned().unwrap_or_default(),
+                group_state: Str::from_static(group.state().name()),
+                group_type: Str::from_static(CLASSIC_GROUP_TYPE),
+            },
+        });
+        listed
+            .filter(|group| matches_filter(&request.types_filter, &group.group_type))
+            .filter(|group| matches_filter(&request.states_filter, &group.group_state))
+            .collect()
+    }
+}

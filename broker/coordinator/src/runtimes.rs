@@ -1,0 +1,170 @@
+//! The group runtimes of one shard: one for each `__consumer_offsets` partition that the shard leads.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::image::MetadataImage;
+use broker_shard::partition::Partition;
+use broker_shard::shard::Shard;
+use reactor::resource::FairSemaphore;
+use wire::kafka::{ErrorCode, Uuid};
+
+use super::group::consumer::Catalog;
+use super::group::misplaced::{OffsetsPartition, PartitionsAdded, RelocationBarrier};
+use super::jobs::JobScheduler;
+use super::runtime::GroupRuntime;
+use super::{GroupMemory, GroupPolicy, Record, TopicSource, limits};
+
+/// State shared by the group runtimes of a shard.
+pub struct Shared {
+    pub(super) policy: GroupPolicy,
+    pub(super) memory: Rc<GroupMemory>,
+    pub(super) relocation: RelocationBarrier,
+    pub(super) jobs: JobScheduler,
+    /// Limits the in-flight bytes of heavy writers. See [`GroupRuntime::acquire_commit_permit`].
+    pub(super) heavy_commits: Rc<FairSemaphore>,
+    /// The source of topic metadata. `None` in some tests.
+    pub(super) shard: Option<Rc<Shard>>,
+}
+
+impl TopicSource for Shard {
+    fn topic_exists(&self, name: &str, id: &Uuid) -> bool {
+        self.has_topic(name, id)
+    }
+
+    fn catalog(&self) -> Arc<dyn Catalog> {
+        self.image()
+    }
+}
+
+impl Shared {
+    /// Creates the shared state for one shard of a node with `shards` shards.
+    ///
+    /// Runtimes start serving once [`GroupRuntimes::on_shard_relocated`] has been called `shards` times.
+    /// Without a `shard`, deleted topics are not detected.
+    pub fn new(policy: GroupPolicy, bytes_max: usize, shards: u32, shard: Option<Rc<Shard>>) -> Rc<Shared> {
+        Rc::new(Shared {
+            policy,
+            memory: GroupMemory::new(bytes_max),
+            relocation: RelocationBarrier::new(shards),
+            jobs: JobScheduler::new(),
+            heavy_commits: FairSemaphore::new(limits::HEAVY_COMMIT_BYTES_MAX),
+            shard,
+        })
+    }
+
+    /// Returns the current metadata image, if there is a shard.
+    pub(super) fn topics(&self) -> Option<Arc<MetadataImage>> {
+        self.shard.as_ref().map(|shard| shard.image())
+    }
+}
+
+/// The group runtimes of one shard, by partition index.
+pub struct GroupRuntimes {
+    shared: Rc<Shared>,
+    runtimes: RefCell<BTreeMap<i32, Rc<GroupRuntime>>>,
+}
+
+impl GroupRuntimes {
+    /// Creates an empty set of runtimes.
+    pub fn new(shared: Rc<Shared>) -> GroupRuntimes {
+        GroupRuntimes { shared, runtimes: RefCell::default() }
+    }
+
+    /// Starts a runtime for `partition` unless one is running. `count` is the topic's partition count.
+    ///
+    /// If the log may already contain records, `topics` must be the current metadata.
+    pub fn start(
+        &self,
+        partition: &Rc<Partition>,
+        (count, added): (u32, PartitionsAdded),
+        topics: Option<Arc<MetadataImage>>,
+    ) {
+        let location = OffsetsPartition { index: partition.id.index, count, added };
+        self.runtimes
+            .borrow_mut()
+            .entry(location.index)
+            .or_insert_with(|| GroupRuntime::start(partition.clone(), location, self.shared.clone(), topics));
+    }
+
+    /// Returns the runtime of a partition, if this shard leads it.
+    pub fn get(&self, index: i32) -> Option<Rc<GroupRuntime>> {
+        self.runtimes.borrow().get(&index).cloned()
+    }
+
+    /// Returns all runtimes.
+    pub fn all(&self) -> Vec<Rc<GroupRuntime>> {
+        self.runtimes.borrow().values().cloned().collect()
+    }
+
+    /// Returns the number of groups across all runtimes.
+    pub fn group_count(&self) -> usize {
+        self.runtimes.borrow().values().map(|runtime| runtime.group_count()).sum()
+    }
+
+    /// Returns the scheduler for long-running consumer group work.
+    pub fn jobs(&self) -> &JobScheduler {
+        &self.shared.jobs
+    }
+
+    /// Returns the group memory budget of the shard.
+    pub fn memory(&self) -> &GroupMemory {
+        &self.shared.memory
+    }
+
+    /// Waits for all first loads and returns the records that belong to other partitions.
+    pub async fn misplaced_records(&self) -> Vec<Record> {
+        let mut misplaced = Vec::new();
+        for runtime in self.all() {
+            misplaced.extend(runtime.misplaced_records().await);
+        }
+        misplaced
+    }
+
+    /// Merges misplaced records into their home partition, `index`, on this shard.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the records could not be made durable there.
+    pub async fn adopt(&self, index: i32, misplaced: Vec<Record>) -> Result<(), ErrorCode> {
+        let runtime = self.get(index).ok_or(ErrorCode::NotCoordinator)?;
+        runtime.adopt(misplaced).await
+    }
+
+    /// Deletes this shard's misplaced records after relocation, except those whose home is in
+    /// `unreachable_homes`.
+    pub async fn delete_relocated(&self, unreachable_homes: &BTreeSet<i32>) {
+        for runtime in self.all() {
+            runtime.delete_relocated(unreachable_homes).await;
+        }
+    }
+
+    /// Reports that one more shard has relocated all the misplaced groups that it could.
+    pub fn on_shard_relocated(&self) {
+        self.shared.relocation.arrive();
+    }
+
+    /// Schedules the removal of offsets after topics were deleted from the shard's metadata image.
+    pub fn on_topics_deleted(&self) {
+        for runtime in self.runtimes.borrow().values() {
+            runtime.on_topics_deleted();
+        }
+    }
+
+    /// Stops the runtime of a partition, if there is one, after leadership loss.
+    pub fn stop(&self, index: i32) {
+        let runtime = self.runtimes.borrow_mut().remove(&index);
+        if let Some(runtime) = runtime {
+            runtime.stop();
+        }
+    }
+
+    /// Stops all runtimes when the shard shuts down.
+    pub fn stop_all(&self) {
+        for runtime in self.runtimes.take().into_values() {
+            runtime.stop();
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests of the consumer group protocol. `broker/tests/programs` also compares its responses with a live
+//! Kafka.
+
+mod assignors;
+mod cases;
+mod harness;
+mod random;

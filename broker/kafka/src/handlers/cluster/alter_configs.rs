@@ -1,0 +1,99 @@
+//! `IncrementalAlterConfigs` (KIP-339) and its predecessor, `AlterConfigs`.
+
+use std::rc::Rc;
+
+use broker_controller::command::Mode;
+use broker_controller::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation};
+use wire::kafka::Str;
+use wire::kafka::alter_configs::{self, AlterConfigsRequest, AlterConfigsResponse};
+use wire::kafka::incremental_alter_configs::{
+    AlterConfigsResourceResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
+
+use crate::handlers::response::{Response, respond_yielding};
+use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
+
+/// Handles an `IncrementalAlterConfigs` request.
+pub async fn handle_incremental(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    body: IncrementalAlterConfigsRequest,
+) -> Result<Response, RequestError> {
+    let changes = body.resources.into_iter().map(|resource| AlterConfigs {
+        resource_type: resource.resource_type,
+        resource_name: resource.resource_name,
+        change: ConfigChange::Incremental(
+            resource
+                .configs
+                .into_iter()
+                .map(|config| ConfigOperation {
+                    name: config.name,
+                    operation: config.config_operation,
+                    value: config.value,
+                })
+                .collect(),
+        ),
+    });
+    let changes = yielding::collect(changes).await;
+    let outcomes = alter(context, request, changes, body.validate_only).await?;
+    let responses = outcomes.into_iter().map(|outcome| AlterConfigsResourceResponse {
+        error_code: outcome.error_code,
+        error_message: outcome.error_message,
+        resource_type: outcome.resource_type,
+        resource_name: outcome.resource_name,
+    });
+    let responses = yielding::collect(responses).await;
+    respond_yielding(request, IncrementalAlterConfigsResponse { responses, ..Default::default() }).await
+}
+
+/// Handles an `AlterConfigs` request, which replaces all overrides of each resource.
+pub async fn handle(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    body: AlterConfigsRequest,
+) -> Result<Response, RequestError> {
+    let changes = body.resources.into_iter().map(|resource| AlterConfigs {
+        resource_type: resource.resource_type,
+        resource_name: resource.resource_name,
+        change: ConfigChange::Replace(resource.configs.into_iter().map(|c| (c.name, c.value)).collect()),
+    });
+    let changes = yielding::collect(changes).await;
+    let outcomes = alter(context, request, changes, body.validate_only).await?;
+    let responses = outcomes.into_iter().map(|outcome| alter_configs::AlterConfigsResourceResponse {
+        error_code: outcome.error_code,
+        error_message: outcome.error_message,
+        resource_type: outcome.resource_type,
+        resource_name: outcome.resource_name,
+    });
+    let responses = yielding::collect(responses).await;
+    respond_yielding(request, AlterConfigsResponse { responses, ..Default::default() }).await
+}
+
+struct ResourceResult {
+    error_code: i16,
+    error_message: Option<Str>,
+    resource_type: i8,
+    resource_name: Str,
+}
+
+async fn alter(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    changes: Vec<AlterConfigs>,
+    validate_only: bool,
+) -> Result<Vec<ResourceResult>, RequestError> {
+    let mode = if validate_only { Mode::ValidateOnly } else { Mode::Apply };
+    let resources: Vec<(i8, Str)> =
+        yielding::collect(changes.iter().map(|change| (change.resource_type, change.resource_name.clone())))
+            .await;
+    let outcomes = request.control(context).propose(changes, mode).await;
+    let outcomes = outcomes.map_err(|_| RequestError::Stopping)?;
+    let altered = resources.into_iter().zip(outcomes).map(|((resource_type, resource_name), outcome)| {
+        let (error_code, error_message) = match outcome {
+            Ok(()) => (0, None),
+            Err(error) => (error.code.code(), Some(Str::from(error.message))),
+        };
+        ResourceResult { error_code, error_message, resource_type, resource_name }
+    });
+    Ok(yielding::collect(altered).await)
+}

@@ -1,0 +1,66 @@
+//! `AlterReplicaLogDirs` (KIP-113). A node has a single data directory, so nothing is ever moved: a replica
+//! is already in that directory, and any other directory is unknown.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use wire::kafka::ErrorCode;
+use wire::kafka::alter_replica_log_dirs::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+};
+
+use crate::handlers::response::{Response, respond_large};
+use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
+use crate::limits;
+
+/// Handles an `AlterReplicaLogDirs` request.
+pub async fn handle(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    body: AlterReplicaLogDirsRequest,
+) -> Result<Response, RequestError> {
+    let _permit = request
+        .acquire_response_permit(context, request.frame_bytes / limits::REQUEST_ITEM_BYTES_MIN)
+        .await?;
+    let data_dir = context.config.absolute_data_dir();
+    let mut results = Vec::new();
+    for dir in body.dirs {
+        let is_data_dir = Path::new(dir.path.as_str()) == data_dir;
+        for topic in dir.topics {
+            let outcome = |index: &i32| {
+                let requested = PartitionAccess {
+                    topic: TopicRef::Name(&topic.name),
+                    index: *index,
+                    operation: Operation::Describe,
+                };
+                let code = if is_data_dir {
+                    check_local_replica(context, requested)
+                } else {
+                    ErrorCode::LogDirNotFound
+                };
+                AlterReplicaLogDirPartitionResult { partition_index: *index, error_code: code.code() }
+            };
+            let partitions = yielding::collect(topic.partitions.iter().map(outcome)).await;
+            if !partitions.is_empty() {
+                results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name, partitions });
+            }
+            reactor::yield_if_needed().await;
+        }
+        reactor::yield_if_needed().await;
+    }
+    respond_large(context, request, AlterReplicaLogDirsResponse { results, ..Default::default() }).await
+}
+
+/// Returns `ErrorCode::None` if this broker has a replica of the partition, or else the error to report.
+fn check_local_replica(context: &Context, requested: PartitionAccess<'_>) -> ErrorCode {
+    let image = context.shard.image();
+    match image.operator_view().find_partition(requested) {
+        Ok((_, partition)) => match partition.replica_on(image.local_node()) {
+            Some(replica) if context.can_serve(image.shard_of(replica)) => ErrorCode::None,
+            _ => ErrorCode::ReplicaNotAvailable,
+        },
+        Err(denied) => denied.code,
+    }
+}

@@ -1,0 +1,130 @@
+//! `DescribeLogDirs` (KIP-113): reports the size of each partition, collected from every shard of the broker.
+//!
+//! If the disk is full or has failed, so that appends are rejected, the data directory is reported with
+//! `KAFKA_STORAGE_ERROR`, like an offline log directory in Kafka. The following are reported with the same
+//! error, each as a log directory of its own:
+//!
+//! - the directory of each offline partition;
+//! - each file that recently could not be read;
+//! - the `topics` directory, with no partitions, while no new files can be created in it.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::Path;
+use std::rc::Rc;
+
+use broker_model::config::absolute_path;
+use broker_model::metadata::view::{Operation, TopicRef};
+use broker_shard::PartitionId;
+use futures_util::future::join_all;
+use reactor::YieldBudget;
+use wire::kafka::describe_log_dirs::{
+    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
+    DescribeLogDirsTopic,
+};
+use wire::kafka::{ErrorCode, Str};
+
+use crate::handlers::response::{Response, respond_large};
+use crate::handlers::{Context, IncomingRequest, RequestError};
+use crate::limits;
+
+/// Handles a `DescribeLogDirs` request.
+pub async fn handle(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    body: DescribeLogDirsRequest,
+) -> Result<Response, RequestError> {
+    let requested = requested_partitions(context, &body).await;
+    let item_count = context.shard.image().partition_count();
+    let _permit = request.acquire_response_permit(context, item_count).await?;
+    let calls = context.shards_of_broker().map(|shard| {
+        context.on_shard(shard, |owner| async move {
+            let store = &owner.shard.store;
+            let stats = store.stats();
+            let rejects_appends = stats.no_space || store.poisoned().is_some();
+            let partitions = (owner.shard.log_sizes().await, owner.shard.failed_files().await);
+            ((rejects_appends, stats.low_inodes), partitions)
+        })
+    });
+    let (states, partitions): (Vec<_>, Vec<_>) = join_all(calls).await.into_iter().flatten().unzip();
+    let (rejects_appends, few_inodes): (Vec<_>, Vec<_>) = states.into_iter().unzip();
+    let (sizes, failed): (Vec<_>, Vec<_>) = partitions.into_iter().unzip();
+    let mut topics: BTreeMap<Str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
+    let image = context.shard.image();
+    let find = |id: PartitionId| image.operator_view().find(TopicRef::Id(id.topic), Operation::Describe).ok();
+    let is_requested = |id: &PartitionId| requested.as_ref().is_none_or(|requested| requested.contains(id));
+    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for (id, bytes) in sizes.into_iter().flatten() {
+        pace.step().await;
+        let Some(topic) = find(id) else { continue };
+        if is_requested(&id) {
+            topics.entry(topic.name.clone()).or_default().push(partition_result(id.index, bytes));
+        }
+    }
+    let mut described = Vec::with_capacity(topics.len());
+    for (name, mut partitions) in topics {
+        partitions.sort_unstable_by_key(|partition| partition.partition_index);
+        described.push(DescribeLogDirsTopic { name, partitions });
+        pace.step().await;
+    }
+    let dir = context.config.data_dir();
+    let space = reactor::fs::space(dir).ok();
+    let result = DescribeLogDirsResult {
+        error_code: if rejects_appends.contains(&true) { ErrorCode::KafkaStorageError as i16 } else { 0 },
+        log_dir: Str::from(context.config.absolute_data_dir().display().to_string()),
+        topics: described,
+        total_bytes: space.map_or(-1, |space| space.total_bytes as i64),
+        usable_bytes: space.map_or(-1, |space| space.free_bytes as i64),
+        is_cordoned: false,
+    };
+    let failed = failed.into_iter().flatten().filter(|(id, _)| is_requested(id)).filter_map(|(id, file)| {
+        let name = find(id)?.name.clone();
+        let topic = DescribeLogDirsTopic { name, partitions: vec![partition_result(id.index, 0)] };
+        Some(failed_log_dir(&file, vec![topic]))
+    });
+    let without_inodes = few_inodes.contains(&true).then(|| failed_log_dir(&dir.join("topics"), Vec::new()));
+    let results = std::iter::once(result).chain(without_inodes).chain(failed).collect();
+    respond_large(context, request, DescribeLogDirsResponse { results, ..Default::default() }).await
+}
+
+fn partition_result(index: i32, bytes: u64) -> DescribeLogDirsPartition {
+    DescribeLogDirsPartition {
+        partition_index: index,
+        partition_size: bytes as i64,
+        offset_lag: 0,
+        is_future_key: false,
+    }
+}
+
+/// Reports a failed file or directory as an offline log directory.
+fn failed_log_dir(file: &Path, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsResult {
+    DescribeLogDirsResult {
+        error_code: ErrorCode::KafkaStorageError as i16,
+        log_dir: Str::from(absolute_path(file).display().to_string()),
+        topics,
+        total_bytes: -1,
+        usable_bytes: -1,
+        is_cordoned: false,
+    }
+}
+
+/// Returns the requested partitions of existing topics, or `None` if the request covers all partitions.
+async fn requested_partitions(
+    context: &Context,
+    body: &DescribeLogDirsRequest,
+) -> Option<HashSet<PartitionId>> {
+    let topics = body.topics.as_ref()?;
+    let image = context.shard.image();
+    let view = image.operator_view();
+    // Preallocate, because rehashing a large table would stall the shard.
+    let mut partitions = HashSet::with_capacity(topics.iter().map(|topic| topic.partitions.len()).sum());
+    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for requested in topics {
+        pace.step().await;
+        let Ok(topic) = view.find(TopicRef::Name(&requested.topic), Operation::Describe) else { continue };
+        for index in &requested.partitions {
+            partitions.insert(PartitionId { topic: topic.id, index: *index });
+            pace.step().await;
+        }
+    }
+    Some(partitions)
+}

@@ -1,0 +1,174 @@
+//! Handlers for `ConsumerGroupHeartbeat` and `ConsumerGroupDescribe` (KIP-848).
+
+use std::rc::Rc;
+
+use broker_coordinator::group::consumer::{GroupError, check_heartbeat};
+use broker_coordinator::runtime::Token;
+use broker_coordinator::{GroupCoordinator, Reply};
+use broker_model::metadata::version::WITH_CONSUMER_GROUPS;
+use broker_model::metadata::view::{Access, Operation, Resource, View};
+use broker_model::session::Session;
+use broker_shard::codec_yield::CodecYield;
+use reactor::YieldBudget;
+use tracing::info;
+use wire::kafka::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedConsumerGroup,
+};
+use wire::kafka::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use wire::kafka::{ErrorCode, Message as _, Str};
+
+use super::{call_and_park, caller, dedup_ids, query_coordinators, respond_to_member, with_runtime};
+use crate::handlers::response::{Response, respond_large};
+use crate::handlers::{Context, IncomingRequest, RequestError};
+use crate::limits;
+
+/// Checks that the consumer protocol is enabled. Fails with `UNSUPPORTED_VERSION`, as Kafka does.
+pub fn check_protocol_enabled(context: &Context) -> Result<(), GroupError> {
+    let reason = if !context.config.group.is_consumer_protocol_enabled() {
+        "The consumer protocol is not enabled in group.coordinator.rebalance.protocols. Set \
+         group.protocol=classic on the client."
+    } else if context.replica_manager.is_some()
+        && context.shard.image().cluster_version() < WITH_CONSUMER_GROUPS
+    {
+        "The consumer protocol requires a newer cluster version. Run `corelane cluster upgrade` first."
+    } else {
+        return Ok(());
+    };
+    Err(GroupError::new(ErrorCode::UnsupportedVersion, Str::from_static(reason)))
+}
+
+/// Handles a `ConsumerGroupHeartbeat` request.
+pub async fn heartbeat(
+    context: &Rc<Context>,
+    request: &mut IncomingRequest,
+    body: ConsumerGroupHeartbeatRequest,
+) -> Result<Response, RequestError> {
+    // Boxed to keep every connection's future small.
+    let response = Box::pin(forward_heartbeat(context, request, body)).await.unwrap_or_else(GroupError::into);
+    // Log the message: librdkafka does not show it, and silently retries on some errors.
+    if let Some(reason) = response.error_message.as_ref().filter(|_| context.shard.log_limiter.allows()) {
+        info!(peer = %request.session.address, ?reason, "rejected consumer group heartbeat");
+    }
+    let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
+    let response_bytes = topics.map(|topic| size_of_val(topic) + size_of_val(&*topic.partitions)).sum();
+    respond_to_member(context, request, (response, response_bytes), |code| GroupError::from(code).into())
+        .await
+}
+
+async fn forward_heartbeat(
+    context: &Rc<Context>,
+    request: &mut IncomingRequest,
+    body: ConsumerGroupHeartbeatRequest,
+) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
+    if let Err(error) = validate_heartbeat(context, request, &body).await {
+        body.drop_paced(&mut |_| {}, &mut CodecYield::default()).await;
+        return Err(error);
+    }
+    let (caller, session, group) =
+        (caller(context, request), request.session.clone(), body.group_id.detached());
+    let step = move |groups: &mut GroupCoordinator<Token>, token, now| {
+        groups.consumer_heartbeat((&caller, &session), &body, token, now)
+    };
+    // Bound the wait, because replicas may never return. The client retries and stays a member.
+    let call = reactor::timeout(limits::OFFSET_COMMIT_TIMEOUT, call_and_park(context, request, &group, step));
+    match call.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?? {
+        Reply::ConsumerHeartbeat(response) => Ok(response),
+        _ => Err(ErrorCode::UnknownServerError.into()),
+    }
+}
+
+async fn validate_heartbeat(
+    context: &Context,
+    request: &mut IncomingRequest,
+    body: &ConsumerGroupHeartbeatRequest,
+) -> Result<(), GroupError> {
+    check_protocol_enabled(context)?;
+    let image = context.shard.image();
+    let view = image.view_for(&request.session);
+    view.authorize_group(&body.group_id, Access::Read).map_err(|denied| denied.code)?;
+    check_heartbeat(request.header.api_version, body)?;
+    check_topics(view, body.subscribed_topic_names.iter().flatten()).await?;
+    let Some(regex) = body.subscribed_topic_regex.clone().filter(|regex| !regex.is_empty()) else {
+        return Ok(());
+    };
+    // Validating the regex waits in a queue, so first release the resources that other requests need.
+    let (client_key, busy) = (request.client_key(context), ErrorCode::CoordinatorLoadInProgress);
+    let _parked = request.park(context, request.frame_bytes + request.body.heap_bytes()).ok_or(busy)?;
+    request
+        .wait_while_connected(context.groups.jobs().validate_regex(client_key, regex))
+        .await
+        .map_err(|_| busy)?
+}
+
+async fn check_topics(view: View<'_>, names: impl Iterator<Item = &Str>) -> Result<(), ErrorCode> {
+    let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for name in names {
+        view.authorize_topic(name, Operation::Describe).map_err(|denied| denied.code)?;
+        budget.step().await;
+    }
+    Ok(())
+}
+
+/// Handles a `ConsumerGroupDescribe` request.
+pub async fn describe(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    body: ConsumerGroupDescribeRequest,
+) -> Result<Response, RequestError> {
+    let _permit = request.acquire_response_permit(context, body.group_ids.len()).await?;
+    let (session, with_operations) = (request.session.clone(), body.include_authorized_operations);
+    let describe = move |context: Rc<Context>, group_id: Str| {
+        let session = session.clone();
+        async move {
+            match describe_group(&context, &session, &group_id).await {
+                Ok(group) if with_operations => {
+                    let authorized_operations = context
+                        .shard
+                        .with_view(&session, |view| view.authorized_operations(Resource::Group, &group_id));
+                    DescribedConsumerGroup { authorized_operations, ..group }
+                }
+                Ok(group) => group,
+                Err(GroupError { code, message }) => DescribedConsumerGroup {
+                    group_id,
+                    error_code: code.code(),
+                    error_message: message,
+                    ..Default::default()
+                },
+            }
+        }
+    };
+    let groups = Box::pin(query_coordinators(
+        context,
+        dedup_ids(body.group_ids).await,
+        super::coordinator_shard,
+        describe,
+    ))
+    .await?;
+    respond_large(context, request, ConsumerGroupDescribeResponse { groups, ..Default::default() }).await
+}
+
+/// Describes one group. Fails if its assignments include a topic that the client may not describe.
+async fn describe_group(
+    context: &Rc<Context>,
+    session: &Session,
+    id: &Str,
+) -> Result<DescribedConsumerGroup, GroupError> {
+    check_protocol_enabled(context)?;
+    let (image, group_id) = (context.shard.image(), id.clone());
+    let view = image.view_for(session);
+    view.authorize_group(id, Access::Describe).map_err(|denied| denied.code)?;
+    let call = with_runtime(context, id, move |runtime| async move {
+        Ok(match runtime.with_coordinator(|groups, _| groups.describe_consumer_group(&group_id))? {
+            Ok(description) => Ok(description.into_response(&mut CodecYield::default()).await),
+            Err(error) => Err(error),
+        })
+    });
+    let group = call.await??;
+    let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+    check_topics(
+        view,
+        assignments.flat_map(|assignment| &assignment.topic_partitions).map(|topic| &topic.topic_name),
+    )
+    .await?;
+    Ok(group)
+}

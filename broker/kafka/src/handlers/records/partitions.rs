@@ -1,0 +1,125 @@
+//! Helpers for APIs that query many partitions. Each query is routed to the owning shard, and the results are
+//! returned in request order.
+
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::future::Future;
+use std::rc::Rc;
+
+use broker_model::ids::ShardId;
+use broker_model::metadata::view::PartitionAccess;
+use broker_model::session::Session;
+use broker_shard::PartitionId;
+use broker_shard::partition::Partition;
+use broker_shard::shard::ResolvedPartition;
+use futures_util::future::join_all;
+use reactor::YieldBudget;
+use wire::kafka::Uuid;
+use wire::kafka::error_code::ErrorCode;
+
+use crate::handlers::Context;
+use crate::limits;
+
+/// Authorizes the operation and runs `work` on the shard that owns the partition.
+pub async fn on_partition<T, F, Fut>(
+    context: &Rc<Context>,
+    session: &Session,
+    requested: PartitionAccess<'_>,
+    work: F,
+) -> Result<T, ErrorCode>
+where
+    T: Send + 'static,
+    F: FnOnce(Rc<Partition>) -> Fut + Send + 'static,
+    Fut: Future<Output = Result<T, ErrorCode>> + 'static,
+{
+    let target = context.resolve(session, requested).map_err(|error| error.code)?;
+    context
+        .on_shard(target.shard, move |owner| async move {
+            let partition = owner.shard.partition(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+            work(partition).await
+        })
+        .await
+        .unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
+}
+
+/// Runs the non-blocking `query` on many partitions, with one call per owning shard. Returns the results in
+/// the order of `requested`.
+pub async fn query_partitions<A, T>(
+    context: &Rc<Context>,
+    requested: impl Iterator<Item = Result<(ResolvedPartition, A), ErrorCode>>,
+    query: fn(&Partition, A) -> Result<T, ErrorCode>,
+) -> Vec<Result<T, ErrorCode>>
+where
+    A: Send + 'static,
+    T: Send + 'static,
+{
+    let mut results = Vec::with_capacity(requested.size_hint().0);
+    let mut by_owner: BTreeMap<ShardId, Vec<(usize, PartitionId, A)>> = BTreeMap::new();
+    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for item in requested {
+        let index = results.len();
+        results.push(Err(match item {
+            Ok((target, argument)) => {
+                by_owner.entry(target.shard).or_default().push((index, target.id, argument));
+                ErrorCode::NotLeaderOrFollower
+            }
+            Err(code) => code,
+        }));
+        pace.step().await;
+    }
+    let calls = by_owner.into_iter().map(|(shard, requested)| {
+        context.on_shard(shard, move |owner| async move {
+            let mut found = Vec::with_capacity(requested.len());
+            let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+            for (index, id, argument) in requested {
+                let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower);
+                found.push((index, partition.and_then(|partition| query(&partition, argument))));
+                pace.step().await;
+            }
+            found
+        })
+    });
+    // Partitions of a stopped shard keep their `NOT_LEADER_OR_FOLLOWER` placeholder.
+    for (index, result) in join_all(calls).await.into_iter().flatten().flatten() {
+        results[index] = result;
+        pace.step().await;
+    }
+    results
+}
+
+/// Detects duplicate partitions in a request.
+///
+/// Topics are mapped to numeric keys, so that a long name is hashed only once for all of its partitions. The
+/// tables are preallocated, because rehashing a large table would stall the shard.
+pub struct SeenPartitions<'a> {
+    topics: HashMap<(&'a str, Uuid), u32>,
+    partitions: HashMap<(u32, i32), usize>,
+}
+
+impl<'a> SeenPartitions<'a> {
+    /// Creates an empty set with capacity for the given numbers of topics and partitions.
+    pub fn new(topics: usize, partitions: usize) -> SeenPartitions<'a> {
+        SeenPartitions {
+            topics: HashMap::with_capacity(topics),
+            partitions: HashMap::with_capacity(partitions),
+        }
+    }
+
+    /// Returns the numeric key of a topic, assigning one if the topic is new.
+    pub fn topic_key(&mut self, name: &'a str, id: Uuid) -> u32 {
+        let next = self.topics.len() as u32;
+        *self.topics.entry((name, id)).or_insert(next)
+    }
+
+    /// Records a partition, given as topic key and partition index, at `position`. Returns its earlier
+    /// position if it is a duplicate.
+    pub fn insert(&mut self, partition: (u32, i32), position: usize) -> Option<usize> {
+        match self.partitions.entry(partition) {
+            Entry::Occupied(entry) => Some(*entry.get()),
+            Entry::Vacant(entry) => {
+                entry.insert(position);
+                None
+            }
+        }
+    }
+}

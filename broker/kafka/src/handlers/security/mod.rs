@@ -1,0 +1,7 @@
+//! Handlers for authentication, user credentials and ACLs.
+
+pub mod acls;
+pub mod cluster_authorization;
+mod exchange;
+pub mod sasl;
+pub mod scram_credentials;

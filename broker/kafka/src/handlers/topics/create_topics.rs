@@ -1,0 +1,113 @@
+//! `CreateTopics`. The response is sent after every shard has applied the new metadata image, so the client
+//! can produce immediately.
+
+use std::rc::Rc;
+
+use broker_controller::command::{self, Mode};
+use broker_controller::commands::create_topic::{Assignment, CreateTopic, CreatedTopic};
+use broker_model::metadata::describe;
+use broker_model::metadata::view::Operation;
+use wire::kafka::Str;
+use wire::kafka::create_topics::{
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
+};
+
+use crate::handlers::response::{Response, respond, respond_large};
+use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
+use crate::limits;
+
+/// Handles a `CreateTopics` request.
+pub async fn handle(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    body: CreateTopicsRequest,
+) -> Result<Response, RequestError> {
+    let mode = if body.validate_only { Mode::ValidateOnly } else { Mode::Apply };
+    let names: Vec<Str> = yielding::collect(body.topics.iter().map(|topic| topic.name.clone())).await;
+    let mut commands = Vec::with_capacity(names.len());
+    for topic in body.topics {
+        commands.push(new_topic(topic));
+        reactor::yield_if_needed().await;
+    }
+    let outcomes =
+        request.control(context).propose(commands, mode).await.map_err(|_| RequestError::Stopping)?;
+    // The response lists all settings of each topic, so it can be large.
+    let is_large = names.len() > limits::SMALL_CREATE_TOPICS_MAX;
+    let _permit = if is_large { request.acquire_response_permit(context, names.len()).await? } else { None };
+    let mut topics = Vec::with_capacity(names.len());
+    for (name, outcome) in names.into_iter().zip(outcomes) {
+        topics.push(match outcome {
+            Ok(created) => created_result(context, request, created),
+            Err(error) => error_result(name, error),
+        });
+        // A small response is built without yielding. Otherwise thousands of half-built responses could
+        // coexist without being charged.
+        if is_large {
+            reactor::yield_if_needed().await;
+        }
+    }
+    let response = CreateTopicsResponse { topics, ..Default::default() };
+    if is_large { respond_large(context, request, response).await } else { respond(request, &response) }
+}
+
+fn new_topic(topic: CreatableTopic) -> CreateTopic {
+    let assignment = |assigned: wire::kafka::create_topics::CreatableReplicaAssignment| Assignment {
+        partition: assigned.partition_index,
+        brokers: assigned.broker_ids,
+    };
+    CreateTopic {
+        name: topic.name.detached(),
+        partitions: topic.num_partitions,
+        replication_factor: topic.replication_factor,
+        assignments: topic.assignments.into_iter().map(assignment).collect(),
+        configs: topic.configs.into_iter().map(|config| (config.name, config.value)).collect(),
+    }
+}
+
+fn created_result(
+    context: &Context,
+    request: &IncomingRequest,
+    created: CreatedTopic,
+) -> CreatableTopicResult {
+    let image = context.shard.image();
+    if let Err(denied) = image
+        .view_for(&request.session)
+        .unaudited()
+        .authorize_topic(&created.name, Operation::DescribeConfigs)
+    {
+        return CreatableTopicResult {
+            name: created.name,
+            topic_id: created.id,
+            topic_config_error_code: denied.code.code(),
+            configs: Some(Vec::new()),
+            ..Default::default()
+        };
+    }
+    let mut entries = describe::topic(&image, &created.overrides);
+    entries.sort_unstable_by_key(|entry| entry.name);
+    let configs = entries.into_iter().map(|entry| CreatableTopicConfigs {
+        name: Str::from_static(entry.name),
+        value: entry.value.map(Str::from),
+        read_only: entry.read_only,
+        config_source: entry.source as i8,
+        is_sensitive: entry.sensitive,
+    });
+    CreatableTopicResult {
+        name: created.name,
+        topic_id: created.id,
+        num_partitions: created.partitions,
+        replication_factor: created.replication_factor,
+        configs: Some(configs.collect()),
+        ..Default::default()
+    }
+}
+
+fn error_result(name: Str, error: command::CommandError) -> CreatableTopicResult {
+    CreatableTopicResult {
+        name,
+        error_code: error.code.code(),
+        error_message: Some(Str::from(error.message)),
+        configs: Some(Vec::new()),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,78 @@
+//! Handlers for the transaction APIs.
+//!
+//! [`producer`] forwards a producer's requests to the shard that leads its `__transaction_state` partition.
+//! Partition leaders check with that coordinator before a transaction's first batch ([`verification`]) and
+//! receive [`markers`] from it, both through [`calls`]. [`describe`] and [`write_markers`] serve admin
+//! clients.
+
+pub mod calls;
+pub mod describe;
+pub mod markers;
+pub mod offsets;
+pub mod producer;
+pub mod verification;
+pub mod write_markers;
+
+use std::rc::Rc;
+
+use broker_coordinator::partition_for;
+use broker_coordinator::transaction::limits::ID_BYTES_MAX;
+use broker_coordinator::transaction::runtime::TransactionRuntime;
+use broker_model::metadata::image::{MetadataImage, Owner};
+use broker_model::metadata::partition::Partition;
+use broker_model::metadata::view::Access;
+use wire::kafka::ErrorCode;
+
+use super::{Context, IncomingRequest};
+use crate::limits::OFFSET_COMMIT_TIMEOUT;
+
+/// Checks that the client has `access` to the transactional ID and that its length is valid.
+pub fn check_transactional_id(
+    context: &Context,
+    request: &IncomingRequest,
+    id: &str,
+    access: Access,
+) -> Result<(), ErrorCode> {
+    context
+        .shard
+        .with_view(&request.session, |view| view.authorize_transactional_id(id, access))
+        .map_err(|denied| denied.code)?;
+    if (1..=ID_BYTES_MAX).contains(&id.len()) { Ok(()) } else { Err(ErrorCode::InvalidRequest) }
+}
+
+/// Returns the `__transaction_state` partition that stores a transactional ID.
+fn coordinator_partition<'a>(image: &'a MetadataImage, id: &str) -> Option<&'a Partition> {
+    let topic = image.transactions_topic()?;
+    topic.partition(partition_for(id, topic.partitions.len() as u32) as i32)
+}
+
+/// Runs `work` with the coordinator of a transactional ID, once its shard's metadata is at least as new as
+/// this one's.
+///
+/// Fails with `NOT_COORDINATOR` if the client contacted the wrong broker.
+async fn with_coordinator<T, F, Fut>(context: &Rc<Context>, id: &str, work: F) -> Result<T, ErrorCode>
+where
+    T: Send + 'static,
+    F: FnOnce(Rc<TransactionRuntime>) -> Fut + Send + 'static,
+    Fut: Future<Output = Result<T, ErrorCode>> + 'static,
+{
+    let (shard, index, version) = {
+        let image = context.shard.image();
+        let partition = coordinator_partition(&image, id).ok_or(ErrorCode::NotCoordinator)?;
+        match image.owner_of(partition) {
+            Owner::Shard(shard) if context.can_serve(shard) && !context.may_be_replaced(partition) => {
+                (shard, partition.index, image.version())
+            }
+            _ => return Err(ErrorCode::NotCoordinator),
+        }
+    };
+    let work = move |owner: Rc<Context>| async move {
+        owner.shard.wait_for_image(version).await;
+        let runtime = owner.transactions.get(index).ok_or(ErrorCode::NotCoordinator)?;
+        reactor::timeout(OFFSET_COMMIT_TIMEOUT, work(runtime))
+            .await
+            .unwrap_or(Err(ErrorCode::CoordinatorNotAvailable))
+    };
+    // Boxed to keep every connection's future small.
+    Box::pin(context.on_shard(shard, work)).await.unwrap_or(Err(ErrorCode::NotCoordinator))
+}

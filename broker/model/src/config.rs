@@ -1,0 +1,447 @@
+//! Broker configuration: Kafka's properties plus Corelane-specific ones.
+//!
+//! Sources in increasing order of precedence: defaults, the `--config` file, environment variables, `--set`,
+//! and dedicated flags such as `--cores`. As in Kafka, an unknown key only causes a warning. An invalid value
+//! aborts startup with an error that names the key, the value, its source and the allowed values. Values that
+//! select an unimplemented feature are rejected explicitly, so that operators never rely on a guarantee that
+//! the broker does not provide.
+//!
+//! [`Settings`] stores the raw strings and their sources, for `DescribeConfigs` and for topic defaults.
+//! [`BrokerConfig`] holds the typed startup values, and [`running`] holds the values that can be updated
+//! dynamically.
+
+pub mod authorizer;
+pub mod broker_ids;
+pub mod cluster;
+pub mod definition;
+pub mod document;
+pub mod group;
+pub mod group_config;
+pub mod listener;
+pub mod load;
+pub mod log;
+pub mod network;
+pub mod node_roles;
+pub mod operation;
+pub mod properties;
+pub mod resource;
+pub mod running;
+pub mod security;
+pub mod server;
+pub mod store;
+pub mod topic_config;
+pub mod transaction;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use broker_ids::DIRECT_NODE_MAX;
+use definition::{Definition, InvalidValue};
+use group::GroupSettings;
+use listener::{Listener, ListenerId, Protocol};
+use log::LogSettings;
+use network::NetworkSettings;
+use operation::OperationSettings;
+use server::{ListenMode, ServerSettings};
+use store::StoreSettings;
+use transaction::TransactionSettings;
+
+pub use load::{LoadedConfig, Sources};
+
+/// Returns the broker setting tables with their titles, in documentation order.
+pub fn sections() -> [(&'static str, &'static [Definition]); 9] {
+    [
+        ("Node", server::SERVER),
+        ("Connections, requests and fetches", network::NETWORK),
+        ("TLS and authentication", security::SECURITY),
+        ("Authorization (ACLs)", authorizer::AUTHORIZER),
+        ("Topic creation and topic defaults", log::LOG),
+        ("Consumer groups", group::GROUP),
+        ("Transactions", transaction::TRANSACTION),
+        ("Storage", store::STORE),
+        ("Monitoring, console and logging", operation::OPERATION),
+    ]
+}
+
+/// Looks up the definition of a broker setting by name.
+pub fn find(name: &str) -> Option<&'static Definition> {
+    sections().into_iter().flat_map(|(_, table)| table).find(|definition| definition.name == name)
+}
+
+/// The origin of a configured value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    /// A line of a properties file.
+    File {
+        /// Path of the properties file.
+        path: PathBuf,
+        /// One-based line number.
+        line: usize,
+    },
+    /// An environment variable.
+    Environment(String),
+    /// The `--set` option.
+    Set,
+    /// A dedicated flag, such as `--cores`.
+    Flag(&'static str),
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File { path, line } => write!(f, "{} line {line}", path.display()),
+            Self::Environment(name) => write!(f, "environment variable {name}"),
+            Self::Set => f.write_str("--set"),
+            Self::Flag(flag) => f.write_str(flag),
+        }
+    }
+}
+
+/// The settings given explicitly at startup, stored as validated strings.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    values: BTreeMap<&'static str, (String, Option<Source>)>,
+    /// Per-listener overrides, keyed by the prefix (the part between `listener.name.` and the setting name)
+    /// and the setting name.
+    listener_overrides: BTreeMap<(String, &'static str), (String, Option<Source>)>,
+}
+
+/// Prints only the keys, because some values are secrets.
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.values.keys()).entries(self.listener_overrides.keys()).finish()
+    }
+}
+
+impl Settings {
+    /// Returns the value of a setting if it was set explicitly at startup.
+    pub fn explicit(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(|(text, _)| text.as_str())
+    }
+
+    /// Returns the effective startup value of a setting: the explicit value, or else the default.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.explicit(name).or_else(|| find(name).and_then(|definition| definition.default))
+    }
+
+    /// Returns the source of a setting that was set explicitly at startup.
+    pub fn source(&self, name: &str) -> Option<&Source> {
+        self.values.get(name).and_then(|(_, source)| source.as_ref())
+    }
+
+    /// Validates and stores a value. Unknown keys are silently ignored. Used by tests and flags;
+    /// configuration files go through [`load`].
+    ///
+    /// # Errors
+    /// Fails if the value is invalid for the setting.
+    pub fn set(&mut self, name: &str, text: &str, source: Option<Source>) -> Result<(), InvalidValue> {
+        if let Some(definition) = find(name) {
+            definition.check(text)?;
+            self.values.insert(definition.name, (text.trim().to_owned(), source));
+        } else if let Some((prefix, definition)) = security::parse_listener_override(name) {
+            definition.check(text)?;
+            self.listener_overrides.insert((prefix, definition.name), (text.trim().to_owned(), source));
+        }
+        Ok(())
+    }
+}
+
+/// A configuration error that prevents startup. The message names the key, the value, its source and the
+/// allowed values.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigError(pub String);
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for ConfigError {}
+
+/// The validated, typed broker configuration.
+#[derive(Debug, Clone, PartialEq)]
+pub struct BrokerConfig {
+    /// Node identity, listeners and data directory.
+    pub server: ServerSettings,
+    /// Connection, request and fetch limits.
+    pub network: NetworkSettings,
+    /// Topic creation and topic defaults.
+    pub log: LogSettings,
+    /// Consumer group settings.
+    pub group: GroupSettings,
+    /// Transaction settings.
+    pub transaction: TransactionSettings,
+    /// Storage engine settings.
+    pub store: StoreSettings,
+    /// Admin port, console and logging settings.
+    pub operation: OperationSettings,
+    /// Address of the admin port that serves metrics and health checks, or `None` if it is disabled.
+    pub admin_address: Option<SocketAddr>,
+    /// Per-address connection limits from `max.connections.per.ip.overrides`.
+    connections_max_by_address: BTreeMap<IpAddr, i32>,
+    /// The listeners with their bind and advertised addresses. Never empty.
+    pub listeners: Vec<Listener>,
+    /// Cluster membership settings, or `None` for a standalone node.
+    pub cluster: Option<cluster::ClusterConfig>,
+    /// `false` from a node's first start in a cluster until its shards have created their files. The cluster
+    /// may already have topics during that time.
+    pub has_served: bool,
+    /// The raw strings that the typed values were parsed from, with their sources.
+    pub settings: Arc<Settings>,
+}
+
+impl BrokerConfig {
+    /// Parses the typed values and validates constraints that span several settings.
+    ///
+    /// # Errors
+    /// Fails with a message that names the invalid setting.
+    pub fn new(settings: Settings) -> Result<Self, ConfigError> {
+        let lookup = |name: &'static str| settings.text(name).map(Cow::Borrowed);
+        let to_error =
+            |invalid: InvalidValue| invalid_setting(&settings, invalid.name, &invalid.value, &invalid.reason);
+        let server = ServerSettings::read(lookup).map_err(to_error)?;
+        let network = NetworkSettings::read(lookup).map_err(to_error)?;
+        let mut log = LogSettings::read(lookup).map_err(to_error)?;
+        // A standalone node ignores the configured replication factor, so that topic creation still works
+        // with a configuration copied from a cluster. `load` warns about this.
+        let configured = settings
+            .explicit("default.replication.factor")
+            .map_or(log::CLUSTER_REPLICATION_FACTOR, |_| log.default_replication_factor);
+        log.default_replication_factor = if server.cluster.is_empty() { 1 } else { configured };
+        let transaction = TransactionSettings::read(lookup).map_err(to_error)?;
+        let group = GroupSettings::read(lookup).map_err(to_error)?;
+        let store = StoreSettings::read(lookup).map_err(to_error)?;
+        let operation = OperationSettings::read(lookup).map_err(to_error)?;
+        let admin_address = operation.admin_address().map_err(|reason| {
+            invalid_setting(&settings, "admin.listener", &operation.admin_listener, &reason)
+        })?;
+        if let [_, _, ..] = server.data_dirs.as_slice() {
+            let value = server.data_dirs.join(",");
+            return Err(invalid_setting(
+                &settings,
+                "log.dirs",
+                &value,
+                "multiple data directories are not supported; use a single directory, for example on a \
+             RAID 0 volume",
+            ));
+        }
+        if group.min_session_timeout_ms > group.max_session_timeout_ms {
+            let value = group.min_session_timeout_ms.to_string();
+            let reason = "must not exceed group.max.session.timeout.ms";
+            return Err(invalid_setting(&settings, "group.min.session.timeout.ms", &value, reason));
+        }
+        if let Err((name, reason)) = group.check_consumer_protocol() {
+            let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
+            return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
+        }
+        if !group.protocols.iter().any(|protocol| protocol == group::CLASSIC) {
+            let reason = "the classic protocol must be enabled";
+            return Err(invalid_setting(&settings, "group.coordinator.rebalance.protocols", "", reason));
+        }
+        let overrides = &network.max_connections_per_ip_overrides;
+        let connections_max_by_address =
+            network::resolve_connection_overrides(overrides).map_err(|(value, reason)| {
+                invalid_setting(&settings, "max.connections.per.ip.overrides", &value, &reason)
+            })?;
+        let listeners = listener::listeners(&server)
+            .map_err(|bad| invalid_setting(&settings, bad.setting, &bad.value, &bad.reason))?;
+        settings.check_prefixes(
+            listeners.iter().map(|listener| &listener.name).chain(&server.controller_listener_names),
+        )?;
+        if server.listen == ListenMode::Direct && server.node_id > DIRECT_NODE_MAX {
+            let reason = format!(
+                "must be at most {DIRECT_NODE_MAX} with listen=direct, which derives broker IDs from the \
+             node ID"
+            );
+            return Err(invalid_setting(&settings, "node.id", &server.node_id.to_string(), &reason));
+        }
+        authorizer::Authorizer::from_settings(&settings).map_err(|(name, reason)| {
+            invalid_setting(&settings, name, settings.text(name).unwrap_or(""), &reason)
+        })?;
+        let cluster =
+            cluster::ClusterConfig::from_settings(&server, &listeners).map_err(|(name, reason)| {
+                invalid_setting(&settings, name, settings.text(name).unwrap_or(""), &reason)
+            })?;
+        Ok(Self {
+            cluster,
+            has_served: true,
+            server,
+            network,
+            log,
+            group,
+            transaction,
+            store,
+            operation,
+            admin_address,
+            connections_max_by_address,
+            listeners,
+            settings: Arc::new(settings),
+        })
+    }
+
+    /// Returns the default configuration.
+    ///
+    /// # Errors
+    /// Does not fail in practice, because the defaults in this crate's tables are valid.
+    pub fn defaults() -> Result<Self, ConfigError> {
+        Self::new(Settings::default())
+    }
+
+    /// Returns the maximum number of open connections allowed from `address`.
+    pub fn max_connections_for(&self, address: IpAddr) -> i32 {
+        let overridden = self.connections_max_by_address.get(&address).copied();
+        overridden.unwrap_or(self.network.max_connections_per_ip)
+    }
+
+    /// Returns whether other cluster nodes may connect on the given listener. If either that listener or the
+    /// inter-broker listener uses TLS or SASL, only the inter-broker listener is allowed.
+    pub fn accepts_peers_on(&self, listener: ListenerId) -> bool {
+        let is_plain = |id: ListenerId| self.listeners[id.0].protocol == Protocol::Plaintext;
+        self.cluster.as_ref().is_some_and(|cluster| {
+            cluster.listener == listener || is_plain(cluster.listener) && is_plain(listener)
+        })
+    }
+
+    /// Returns the data directory as configured.
+    pub fn data_dir(&self) -> &Path {
+        Path::new(self.server.data_dirs.first().map_or("./data", String::as_str))
+    }
+
+    /// Returns the absolute path of the data directory, for use in messages where `./data` would be
+    /// ambiguous.
+    pub fn absolute_data_dir(&self) -> PathBuf {
+        absolute_path(self.data_dir())
+    }
+
+    /// Returns the directory that holds the commit logs.
+    pub fn commit_log_dir(&self) -> &Path {
+        self.store.commit_log_dir.as_deref().map_or(self.data_dir(), Path::new)
+    }
+}
+
+/// Makes `path` absolute using the working directory, without accessing the file system. Returns `path`
+/// unchanged on failure.
+pub fn absolute_path(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Builds the error for an invalid setting, including where its value came from.
+fn invalid_setting(settings: &Settings, name: &str, value: &str, reason: &str) -> ConfigError {
+    let source = settings.source(name).map_or_else(|| "default".to_owned(), ToString::to_string);
+    ConfigError(format!("{name}={value} (from {source}): {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config_with(pairs: &[(&str, &str)]) -> Result<BrokerConfig, ConfigError> {
+        let mut settings = Settings::default();
+        for (name, text) in pairs {
+            settings
+                .set(name, text, Some(Source::Set))
+                .map_err(|invalid| ConfigError(invalid.to_string()))?;
+        }
+        BrokerConfig::new(settings)
+    }
+
+    #[test]
+    fn all_defaults_are_valid() {
+        for definition in sections().into_iter().flat_map(|(_, table)| table) {
+            definition.default.map_or(Ok(()), |text| definition.check(text)).unwrap();
+            assert!(
+                definition.doc.trim().ends_with('.'),
+                "the description of {} must end with a period",
+                definition.name
+            );
+        }
+        let config = BrokerConfig::defaults().unwrap();
+        assert_eq!(config.listeners[0].address.to_string(), "127.0.0.1:9092");
+        assert_eq!(config.data_dir(), Path::new("./data"));
+        assert_eq!(config.commit_log_dir(), Path::new("./data"));
+    }
+
+    #[test]
+    fn setting_names_are_unique() {
+        let mut names: Vec<_> =
+            sections().into_iter().flat_map(|(_, t)| t).map(|definition| definition.name).collect();
+        let total = names.len();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), total);
+    }
+
+    #[test]
+    fn mechanism_override_beats_listener_override_and_global_value() {
+        let config = config_with(&[
+            ("listeners", "SASL_SSL://127.0.0.1:9093,SSL://127.0.0.1:9094"),
+            ("connections.max.reauth.ms", "1"),
+            ("listener.name.sasl_ssl.connections.max.reauth.ms", "2"),
+            ("listener.name.sasl_ssl.scram-sha-256.connections.max.reauth.ms", "3"),
+        ]);
+        let settings = config.unwrap().settings;
+        let reauth_ms = |(name, mechanism)| settings.for_listener(name, mechanism).read().unwrap().reauth_ms;
+        assert_eq!(
+            [("SSL", None), ("SASL_SSL", Some("PLAIN")), ("SASL_SSL", Some("SCRAM-SHA-256"))].map(reauth_ms),
+            [1, 2, 3]
+        );
+        let error =
+            config_with(&[("listener.name.sssl.ssl.client.auth", "required")]).unwrap_err().to_string();
+        assert!(error.ends_with("no listener with this name is defined in listeners"), "{error}");
+    }
+
+    #[test]
+    fn parses_listener_names_and_bind_and_advertised_addresses() {
+        let config = config_with(&[
+            ("listeners", "inside://127.0.0.1:1, OUT://[::1]:2, CONTROLLER://:9093"),
+            ("advertised.listeners", "OUT://broker.example:3,CONTROLLER://h:9093"),
+            ("listener.security.protocol.map", "INSIDE:PLAINTEXT,OUT:PLAINTEXT,CONTROLLER:PLAINTEXT"),
+            ("controller.listener.names", "controller"),
+        ])
+        .unwrap();
+        let advertised: Vec<_> = config
+            .listeners
+            .iter()
+            .map(|listener| (listener.advertised_host.as_str(), listener.advertised_port))
+            .collect();
+        assert_eq!(advertised, [("127.0.0.1", 1), ("broker.example", 3)]);
+        assert_eq!(config.listeners[1].address.to_string(), "[::1]:2");
+        for bad in ["x", "A://h", "A://h:99999", "://h:1", "A://::1:9", "PLAINTEXT://0.0.0.0:9092"] {
+            assert!(config_with(&[("listeners", bad)]).is_err(), "{bad}");
+        }
+        let unmatched = config_with(&[("advertised.listeners", "OTHER://h:1")]).unwrap_err();
+        assert!(unmatched.to_string().contains("no listener with this name"));
+        // An empty host binds to all interfaces and is advertised as the machine's host name.
+        let config =
+            config_with(&[("advertised.listeners", "PLAINTEXT://:7"), ("admin.listener", ":9644")]).unwrap();
+        assert!(!config.listeners[0].advertised_host.is_empty());
+        assert_eq!(config.admin_address.unwrap().to_string(), "[::]:9644");
+        let unroutable =
+            config_with(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:7")]).unwrap_err().to_string();
+        assert!(
+            unroutable.starts_with("advertised.listeners=PLAINTEXT://0.0.0.0:7 (from --set): "),
+            "{unroutable}"
+        );
+    }
+
+    #[test]
+    fn classic_group_protocol_is_required() {
+        let error = config_with(&[("group.coordinator.rebalance.protocols", "")]).unwrap_err().to_string();
+        assert!(error.ends_with("the classic protocol must be enabled"), "{error}");
+    }
+
+    #[test]
+    fn multiple_data_directories_are_rejected() {
+        let error = config_with(&[("log.dirs", "/a,/b")]).unwrap_err().to_string();
+        assert_eq!(
+            error,
+            "log.dirs=/a,/b (from --set): multiple data directories are not supported; use a single \
+         directory, for example on a RAID 0 volume"
+        );
+    }
+}

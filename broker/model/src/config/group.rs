@@ -1,0 +1,185 @@
+//! Consumer group and committed offset settings.
+
+use crate::config::definition::{Check, Unsupported, settings};
+
+/// The classic rebalance protocol, which every group client supports.
+pub(super) const CLASSIC: &str = "classic";
+
+/// The consumer rebalance protocol (KIP-848).
+const CONSUMER: &str = "consumer";
+const PROTOCOLS: &[&str] = &[CLASSIC, CONSUMER, "streams", "share"];
+
+const MIGRATION_POLICIES: [&str; 4] = ["bidirectional", "upgrade", "downgrade", "disabled"];
+
+settings! {
+    /// Consumer group and committed offset settings.
+    pub struct GroupSettings in GROUP {
+        /// The minimum session timeout that a member of a classic group may request.
+        "group.min.session.timeout.ms" => min_session_timeout_ms: i32 = Some("6000"), check: Check::AtLeast(0);
+        /// The maximum session timeout that a member of a classic group may request.
+        "group.max.session.timeout.ms" => max_session_timeout_ms: i32 = Some("1800000"), check: Check::AtLeast(0);
+        /// How long the coordinator waits for more members to join before the first rebalance of an empty
+        /// group.
+        "group.initial.rebalance.delay.ms" => initial_rebalance_delay_ms: i32 = Some("3000"),
+            check: Check::AtLeast(0);
+        /// The maximum number of members in a group.
+        "group.max.size" => max_size: i32 = Some("2147483647"), check: Check::AtLeast(1);
+        /// The memory limit per shard for group state: IDs, members and committed offsets. A client cannot
+        /// create more groups once its groups use as much memory as remains free. State that a group already
+        /// holds is never rejected.
+        "groups.bytes" => bytes_max: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
+        /// The enabled rebalance protocols. Must include classic.
+        "group.coordinator.rebalance.protocols" => protocols: Vec<String> = Some("classic,consumer"),
+            check: Check::EachOf(PROTOCOLS), unsupported: &[
+                Unsupported { value: "streams", reason: "only the classic and consumer protocols are implemented" },
+                Unsupported { value: "share", reason: "only the classic and consumer protocols are implemented" },
+            ];
+        /// The session timeout for groups that use the consumer protocol. A member that sends no heartbeat
+        /// for this long is removed.
+        "group.consumer.session.timeout.ms" => consumer_session_ms: i32 = Some("45000"),
+            check: Check::AtLeast(1);
+        /// The minimum session timeout for the consumer protocol, including per-group overrides.
+        "group.consumer.min.session.timeout.ms" => consumer_min_session_ms: i32 = Some("45000"),
+            check: Check::AtLeast(1);
+        /// The maximum session timeout for the consumer protocol, including per-group overrides.
+        "group.consumer.max.session.timeout.ms" => consumer_max_session_ms: i32 = Some("60000"),
+            check: Check::AtLeast(1);
+        /// The heartbeat interval given to members that use the consumer protocol. A member that is waiting
+        /// for partitions is asked to send a heartbeat every 500 ms.
+        "group.consumer.heartbeat.interval.ms" => consumer_heartbeat_ms: i32 = Some("5000"),
+            check: Check::AtLeast(1);
+        /// The minimum heartbeat interval for the consumer protocol, including per-group overrides.
+        "group.consumer.min.heartbeat.interval.ms" => consumer_min_heartbeat_ms: i32 = Some("5000"),
+            check: Check::AtLeast(1);
+        /// The maximum heartbeat interval for the consumer protocol, including per-group overrides.
+        "group.consumer.max.heartbeat.interval.ms" => consumer_max_heartbeat_ms: i32 = Some("15000"),
+            check: Check::AtLeast(1);
+        /// The minimum time between two assignment computations for a group that uses the consumer protocol.
+        "group.consumer.assignment.interval.ms" => consumer_assignment_ms: i32 = Some("1000"),
+            check: Check::AtLeast(0);
+        /// The lower bound for the assignment interval, including per-group overrides.
+        "group.consumer.min.assignment.interval.ms" => consumer_min_assignment_ms: i32 = Some("0"),
+            check: Check::AtLeast(0);
+        /// The upper bound for the assignment interval, including per-group overrides.
+        "group.consumer.max.assignment.interval.ms" => consumer_max_assignment_ms: i32 = Some("15000"),
+            check: Check::AtLeast(0);
+        /// The maximum number of members in a group that uses the consumer protocol.
+        "group.consumer.max.size" => consumer_max_size: i32 = Some("2147483647"), check: Check::AtLeast(1);
+        /// The server-side assignors that members may request: uniform, range or both. The first is the
+        /// default.
+        "group.consumer.assignors" => assignors: Vec<String> = Some("uniform,range");
+        /// Whether a non-empty group may switch between the classic and consumer protocols: upgrade (classic
+        /// to consumer), downgrade, bidirectional or disabled.
+        "group.consumer.migration.policy" => migration_policy: String = Some("bidirectional");
+        /// How long committed offsets are retained after a group becomes empty.
+        "offsets.retention.minutes" => offsets_retention_minutes: i32 = Some("10080"), check: Check::AtLeast(1);
+        /// How often the coordinator checks for expired offsets.
+        "offsets.retention.check.interval.ms" => offsets_retention_check_interval_ms: i64 = Some("600000"),
+            check: Check::AtLeast(1);
+        /// The maximum size of the metadata string in an offset commit.
+        "offset.metadata.max.bytes" => offset_metadata_max_bytes: i32 = Some("4096"), check: Check::AtLeast(0);
+        /// The number of partitions of the internal offsets topic. Cannot be changed after the topic is
+        /// created.
+        "offsets.topic.num.partitions" => offsets_topic_partitions: i32 = Some("50"), check: Check::AtLeast(1);
+        /// The replication factor of the internal offsets topic, capped at the number of nodes.
+        "offsets.topic.replication.factor" => offsets_topic_replication_factor: i16 = Some("3"),
+            check: Check::AtLeast(1);
+        /// The segment size of the internal offsets topic.
+        "offsets.topic.segment.bytes" => offsets_topic_segment_bytes: i32 = Some("104857600"),
+            check: Check::AtLeast(1_048_576);
+    }
+}
+
+/// The default and bounds, in milliseconds, of a timeout or interval that can be overridden per group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// Name of the group setting. The broker setting has the same name with the prefix `group.`.
+    pub name: &'static str,
+    /// The minimum allowed value.
+    pub min: i32,
+    /// The value for groups without an override.
+    pub default: i32,
+    /// The maximum allowed value.
+    pub max: i32,
+}
+
+impl Timing {
+    /// Builds the session timeout, heartbeat interval and assignment interval, each from `[min, default,
+    /// max]`.
+    pub fn all([session, heartbeat, assignment]: [[i32; 3]; 3]) -> [Self; 3] {
+        let timing = |name, [min, default, max]: [i32; 3]| Self { name, min, default, max };
+        [
+            timing("consumer.session.timeout.ms", session),
+            timing("consumer.heartbeat.interval.ms", heartbeat),
+            timing("consumer.assignment.interval.ms", assignment),
+        ]
+    }
+
+    /// Checks that `value` is within the bounds. The error uses Kafka's wording.
+    fn check(self, value: i32) -> Result<(), String> {
+        let (side, bound) = match value {
+            _ if value < self.min => ("greater", "consumer.min."),
+            _ if value > self.max => ("less", "consumer.max."),
+            _ => return Ok(()),
+        };
+        Err(format!("must be {side} than or equal to group.{}", self.name.replace("consumer.", bound)))
+    }
+}
+
+impl GroupSettings {
+    /// Returns whether the consumer protocol (KIP-848) is enabled.
+    pub fn is_consumer_protocol_enabled(&self) -> bool {
+        self.protocols.iter().any(|protocol| protocol == CONSUMER)
+    }
+
+    /// Returns the session timeout, heartbeat interval and assignment interval of the consumer protocol.
+    pub fn timings(&self) -> [Timing; 3] {
+        Timing::all([
+            [self.consumer_min_session_ms, self.consumer_session_ms, self.consumer_max_session_ms],
+            [self.consumer_min_heartbeat_ms, self.consumer_heartbeat_ms, self.consumer_max_heartbeat_ms],
+            [self.consumer_min_assignment_ms, self.consumer_assignment_ms, self.consumer_max_assignment_ms],
+        ])
+    }
+
+    /// Validates the timings of a group. `group_override` returns the group's value for a setting, if it has
+    /// one. The error holds the name of the invalid setting and the reason.
+    pub fn check_timings(
+        &self,
+        group_override: impl Fn(&str) -> Option<i32>,
+    ) -> Result<(), (&'static str, String)> {
+        let all @ [session, heartbeat, _] = self.timings();
+        let value = |timing: Timing| group_override(timing.name).unwrap_or(timing.default);
+        for timing in all {
+            timing.check(value(timing)).map_err(|reason| (timing.name, reason))?;
+        }
+        if value(session) <= value(heartbeat) {
+            return Err((session.name, format!("must be greater than {}", heartbeat.name)));
+        }
+        Ok(())
+    }
+
+    /// Validates the `group.consumer.*` settings. The error holds the name of the first invalid setting,
+    /// without the `group.` prefix, and the reason.
+    pub(super) fn check_consumer_protocol(&self) -> Result<(), (&'static str, String)> {
+        if self.assignors.is_empty() || !self.assignors.iter().all(|name| assignor_name(name).is_some()) {
+            return Err(("consumer.assignors", "must be uniform, range, or both".to_owned()));
+        }
+        if !MIGRATION_POLICIES.iter().any(|policy| self.migration_policy.eq_ignore_ascii_case(policy)) {
+            return Err((
+                "consumer.migration.policy",
+                format!("must be one of {}", MIGRATION_POLICIES.join(", ")),
+            ));
+        }
+        self.check_timings(|_| None)
+    }
+}
+
+/// Resolves a configured assignor, given by short name or by Kafka class name, to the name that members use.
+/// Returns `None` for an unknown assignor.
+pub fn assignor_name(name: &str) -> Option<&'static str> {
+    match name.trim_start_matches("org.apache.kafka.coordinator.group.assignor.") {
+        "uniform" | "UniformAssignor" => Some("uniform"),
+        "range" | "RangeAssignor" => Some("range"),
+        _ => None,
+    }
+}

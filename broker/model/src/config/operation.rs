@@ -1,0 +1,74 @@
+//! Operational settings: the admin port, the web console and logging.
+
+use std::fmt;
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs as _};
+
+use crate::config::definition::{Check, choice, settings};
+
+choice! {
+    /// The format of log output.
+    pub enum LogFormat {
+        /// Human-readable text.
+        Text = "text",
+        /// One JSON object per line, for log collectors.
+        Json = "json",
+    }
+}
+
+choice! {
+    /// Who can access the web console.
+    pub enum ConsoleAccess {
+        /// Only browsers that connect from this machine.
+        Loopback = "loopback",
+        /// Anyone who can reach the admin port.
+        Open = "open",
+        /// The console is disabled.
+        Off = "off",
+    }
+}
+
+settings! {
+    /// Admin port, console and logging settings.
+    pub struct OperationSettings in OPERATION {
+        /// The host:port of the HTTP admin port, which serves metrics and health checks. An empty host binds
+        /// to all interfaces, port 0 picks a free port, and none disables the admin port. Metrics and health
+        /// checks require no authentication.
+        "admin.listener" => admin_listener: String = Some("127.0.0.1:9644"), check: Check::NotEmpty;
+        /// Who can access the web console on the admin port. loopback: only browsers on this machine or
+        /// tunneled to it. open: anyone who can reach the port; they act as a local client, with the
+        /// permissions of the authenticated user if the listener requires authentication. off: the console is
+        /// disabled.
+        "console" => console: ConsoleAccess = Some("loopback"), check: Check::OneOf(ConsoleAccess::WORDS);
+        /// The listener that the console connects to. Defaults to the first SASL listener, or else the first
+        /// listener.
+        "console.listener.name" => console_listener: Option<String> = None;
+        /// The maximum number of group and topic pairs exported as consumer lag metrics; 0 disables them.
+        /// These metrics expose group and topic names regardless of ACLs.
+        "metrics.lag.series.max" => lag_series_max: u32 = Some("1000"), check: Check::Between(0, 10_000);
+        /// The log format: text for human-readable lines, or json for one JSON object per line.
+        "log.format" => log_format: LogFormat = Some("text"), check: Check::OneOf(LogFormat::WORDS);
+        /// The log level: error, warn, info, debug or trace. Levels can be set per module, as in
+        /// info,broker::net=debug. The RUST_LOG environment variable takes precedence.
+        "log.level" => log_level: String = Some("info"), check: Check::NotEmpty;
+    }
+}
+
+impl OperationSettings {
+    /// Resolves the address of the admin port. Returns `None` if the port is disabled.
+    ///
+    /// # Errors
+    /// Returns the reason why `admin.listener` is invalid.
+    pub fn admin_address(&self) -> Result<Option<SocketAddr>, String> {
+        if self.admin_listener.eq_ignore_ascii_case("none") {
+            return Ok(None);
+        }
+        let invalid = |error: &dyn fmt::Display| format!("{error}; expected host:port or none");
+        if let Some(port) = self.admin_listener.strip_prefix(':') {
+            let port = port.parse::<u16>().map_err(|error| invalid(&error))?;
+            return Ok(Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)));
+        }
+        let found = self.admin_listener.to_socket_addrs();
+        let address = found.map_err(|error| invalid(&error))?.next();
+        address.map(Some).ok_or_else(|| "cannot resolve this host".to_owned())
+    }
+}

@@ -1,0 +1,99 @@
+//! Node settings: identity, cluster membership, listeners, data directory and CPU cores.
+
+use super::node_roles::{NEWEST, OLDEST};
+use crate::config::definition::{Check, choice, settings};
+
+choice! {
+    /// How clients reach the shards of a node.
+    pub enum ListenMode {
+        /// All shards share one port, and clients see the node as one broker.
+        Shared = "shared",
+        /// Each shard also has a dedicated port, and clients see it as a separate broker.
+        Direct = "direct",
+    }
+}
+
+choice! {
+    /// Whether a cluster node hosts partition replicas.
+    pub enum ReplicaHosting {
+        /// The node hosts its share of the replicas.
+        Any = "any",
+        /// The node hosts no replicas and only votes in the metadata quorum.
+        None = "none",
+    }
+}
+
+settings! {
+    /// Node identity, cluster membership, listeners and data directory.
+    pub struct ServerSettings in SERVER {
+        /// The ID of this node; broker.id is an alias. If not set in a cluster, an initial node uses its
+        /// position in the sorted node list, and a node that joins later gets the next ID.
+        "node.id" => node_id: i32 = Some("1"), check: Check::AtLeast(0);
+        /// All nodes of the cluster, including this one, as a comma-separated list of host or host:port. When
+        /// the cluster is bootstrapped, every node must have the same list, in any order. The port defaults
+        /// to that of this node's inter-broker listener. If not set, the node runs standalone. See
+        /// cluster.md.
+        "cluster" => cluster: Vec<String> = None;
+        /// A file with the shared secret that cluster nodes use to authenticate each other. It must be at
+        /// least 16 bytes long and identical on all nodes. If not set, any connection from an address in the
+        /// node list is trusted as a peer.
+        "cluster.secret.file" => cluster_secret_file: Option<String> = None;
+        /// The expected cluster ID, as shown by `corelane cluster status`. When set, the node neither
+        /// bootstraps a new cluster nor joins a different one. Set it after bootstrap, so that nodes that all
+        /// start without their disks wait instead of forming an empty cluster.
+        "cluster.id" => cluster_id: Option<String> = None;
+        /// Whether a node that starts with an empty data directory declares its previous disk lost, like
+        /// `corelane cluster replace`, unless that would lose records. Intended for orchestrators; equivalent
+        /// to --replace-lost-disk.
+        "cluster.replace.lost.disk" => replaces_lost_disk: bool = Some("false");
+        /// The number of voters in the metadata quorum, if the cluster has that many nodes: 3 tolerates one
+        /// failure and 5 tolerates two.
+        "cluster.voters" => cluster_voters: u32 = Some("3"), check: Check::Between(3, 5);
+        /// The highest metadata version that this node advertises; defaults to the highest that the binary
+        /// supports. Set it to keep the cluster from upgrading further.
+        "cluster.version.max" => cluster_version_max: Option<u32> = None, check: Check::Between(OLDEST as i64, NEWEST as i64);
+        /// Whether this cluster node hosts replicas: any or none. With none, it only votes in the metadata
+        /// quorum, so a small third node can provide failover for two data nodes.
+        "replicas" => replicas: ReplicaHosting = Some("any");
+        /// How long a node may be down before its replicas and its voter role are reassigned to other nodes,
+        /// if any are available.
+        "cluster.repair.after.seconds" => repair_after_seconds: u64 = Some("1800"), check: Check::AtLeast(2);
+        /// How long a follower may lag before it is removed from the ISR.
+        "replica.lag.time.max.ms" => replica_lag_ms_max: u64 = Some("30000"), check: Check::AtLeast(100);
+        /// How long a node must be back online before it regains leadership of its preferred partitions.
+        "leader.imbalance.check.interval.seconds" => preferred_leader_delay_seconds: u64 = Some("300"), check: Check::AtLeast(1);
+        /// The rack or availability zone of this node. Replicas are spread across racks, and consumers with a
+        /// matching client.rack fetch from this node.
+        "broker.rack" => rack: Option<String> = None;
+        /// A comma-separated list of listeners, as name://host:port. An empty host binds to all IPv4 and IPv6
+        /// interfaces. The name selects the security protocol (PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL)
+        /// through listener.security.protocol.map.
+        "listeners" => listeners: Vec<String> = Some("PLAINTEXT://127.0.0.1:9092"), check: Check::NotEmpty;
+        /// The addresses advertised to clients, if they differ from listeners. Each listener advertises the
+        /// entry with the same name. An empty host means the machine's host name.
+        "advertised.listeners" => advertised_listeners: Vec<String> = None;
+        /// Maps listener names to security protocols, as a comma-separated list of name:protocol.
+        "listener.security.protocol.map" => protocol_map: Vec<String> =
+            Some("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL");
+        /// The name of the listener used for traffic between cluster nodes. Defaults to the first listener.
+        "inter.broker.listener.name" => inter_broker_listener: Option<String> = None;
+        /// The names of Kafka's controller listeners. Corelane has no separate controller port, so it does
+        /// not open these listeners.
+        "controller.listener.names" => controller_listener_names: Vec<String> = None;
+        /// The data directory; log.dir is an alias. Only one directory is supported. A relative path is
+        /// resolved against the working directory.
+        "log.dirs" => data_dirs: Vec<String> = Some("./data"), check: Check::NotEmpty;
+        /// The number of CPU cores to use; each core runs one shard. Defaults to all cores available to the
+        /// process. The value can be changed between restarts.
+        "cores" => cores: Option<u32> = None, check: Check::Between(1, 1024);
+        /// Whether each shard's thread is pinned to its core.
+        "cores.pin" => pin_cores: bool = Some("true");
+        /// How long an idle shard busy-polls before it sleeps, in microseconds. Values above 0 avoid wake-up
+        /// latency but use more CPU at low load. Use this only on dedicated cores.
+        "idle.spin.us" => idle_spin_us: u64 = Some("0"), check: Check::Between(0, 10_000);
+        /// How clients reach the shards. shared: all shards share each listener's port, and the node appears
+        /// as one broker. direct: each shard also listens on its own port, counting up from the listener's
+        /// port, and appears as a separate broker.
+        "listen" => listen: ListenMode = Some("shared"), check: Check::OneOf(ListenMode::WORDS);
+    }
+}

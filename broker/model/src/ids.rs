@@ -1,0 +1,57 @@
+//! Identifiers for nodes, shards and replica placement.
+
+use std::fmt;
+
+/// Identifies a node: one broker process with its data directory.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    rkyv::Archive,
+    rkyv::Serialize,
+    rkyv::Deserialize,
+)]
+pub struct NodeId(pub i32);
+
+/// The zero-based index of a shard within its node. A shard is one core with its partitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ShardId(pub u32);
+
+/// A replica's placement within its node. It maps to a shard for any shard count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ShardSlot(pub u64);
+
+impl ShardSlot {
+    /// The highest valid slot, chosen so that incrementing a slot never overflows.
+    pub const MAX: ShardSlot = ShardSlot(u64::MAX / 2);
+
+    /// Returns the shard for this slot on a node with `shards` shards. A node that has not reported its shard
+    /// count yet is treated as having one.
+    pub fn shard(self, shards: u32) -> ShardId {
+        ShardId((self.0 % u64::from(shards.max(1))) as u32)
+    }
+}
+
+impl ShardId {
+    /// Returns the shard's index for use with a slice of all shards.
+    pub fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Display for ShardId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

@@ -1,0 +1,11 @@
+//! Identifiers, configuration, cluster metadata and the pure Raft and ISR state machines of the broker.
+#![forbid(unsafe_code)]
+
+pub mod config;
+pub mod ids;
+pub mod isr;
+pub mod limits;
+pub mod metadata;
+pub mod metrics;
+pub mod quorum;
+pub mod session;

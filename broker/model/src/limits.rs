@@ -1,0 +1,34 @@
+//! Named bounds on the queues, buffers, loops and timeouts of this crate.
+
+use std::time::Duration;
+
+use reactor::Knob;
+
+/// The interval at which the metadata quorum's leader sends heartbeats and a candidate repeats its vote
+/// requests.
+pub const QUORUM_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a voter trusts a silent leader. It starts an election after one to two times this timeout, and a
+/// leader that hears no majority resigns after twice this timeout.
+pub const QUORUM_ELECTION_TIMEOUT: Duration = Duration::from_millis(400);
+/// A quorum timer that fires this late is restarted rather than treated as expired.
+pub const QUORUM_TIMER_LAG_MAX: Duration = Duration::from_millis(100);
+/// The delay between successive voters' candidacies when the leader's process is known to have exited. An
+/// election takes two syncs and two round trips.
+pub const QUORUM_CANDIDACY_STAGGER: Duration = Duration::from_millis(40);
+/// How long all nodes must have supported a cluster version before it is enabled automatically. Until then,
+/// the previous release can be restored.
+pub const AUTO_UPGRADE_DELAY: Duration = Duration::from_secs(24 * 3600);
+/// The bytes of log entries at which a quorum append message is full.
+pub const QUORUM_APPEND_BYTES: Knob = Knob::new("QUORUM_APPEND_BYTES", 1 << 20, 1..200);
+/// The maximum length of a user name in bytes.
+pub const USER_BYTES_MAX: usize = 1 << 10;
+/// The number of client and topic pairs whose permissions each thread caches.
+pub const PERMISSION_CACHE_ENTRIES: usize = 2048;
+/// Within this period, the audit log records a repeated event once, followed by the number of repetitions.
+pub const AUDIT_PERIOD: Duration = Duration::from_secs(10);
+/// The maximum number of users that each thread audits per period.
+pub const AUDIT_USERS_MAX: usize = 50;
+/// The maximum number of distinct events that are audited per user and period.
+pub const AUDIT_EVENTS_PER_USER: usize = 20;
+/// The length in bytes to which names are truncated in the audit log.
+pub const AUDIT_NAME_BYTES: usize = 256;

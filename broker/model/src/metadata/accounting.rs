@@ -1,0 +1,44 @@
+//! Estimates the memory that client-supplied metadata takes: names, configuration overrides and quotas.
+//! Partitions are limited by count instead.
+//!
+//! Sizes are computed from string lengths and fixed overheads, not measured.
+
+use crate::config::topic_config::Overrides;
+use crate::metadata::client_quotas::{QuotaEntity, Quotas};
+use crate::metadata::image::Topic;
+
+/// How many copies of a string can be in memory at once: at startup, one each in the log's bytes, the decoded
+/// records and the image, plus one in the previous image while the next is built.
+const STRING_COPIES: u64 = 4;
+/// The overhead of having any overrides: their map and the resolved configuration.
+const OVERRIDES_OVERHEAD_BYTES: u64 = 1_200;
+/// The overhead of one override, excluding its strings.
+const SETTING_OVERHEAD_BYTES: u64 = 64;
+/// The overhead of one quota entity, excluding its names.
+const QUOTA_ENTITY_OVERHEAD_BYTES: u64 = 256;
+
+/// Returns the bytes charged for a topic's name and overrides.
+pub(super) fn topic_bytes(topic: &Topic) -> u64 {
+    string_bytes(&topic.name) + overrides_bytes(&topic.overrides)
+}
+
+/// Returns the bytes charged for a group's overrides, or 0 if it has none.
+pub(super) fn group_bytes(id: &str, overrides: &Overrides) -> u64 {
+    if overrides.is_empty() { 0 } else { string_bytes(id) + overrides_bytes(overrides) }
+}
+
+/// Returns the bytes charged for an entity's quotas, or 0 if it has none.
+pub(super) fn quota_bytes(entity: QuotaEntity<'_>, quotas: Option<&Quotas>) -> u64 {
+    quotas.map_or(0, |_| QUOTA_ENTITY_OVERHEAD_BYTES + entity.name_bytes() as u64 * STRING_COPIES)
+}
+
+fn overrides_bytes(overrides: &Overrides) -> u64 {
+    let setting =
+        |(name, value): (&String, &String)| SETTING_OVERHEAD_BYTES + string_bytes(name) + string_bytes(value);
+    let overhead = if overrides.is_empty() { 0 } else { OVERRIDES_OVERHEAD_BYTES };
+    overhead + overrides.iter().map(setting).sum::<u64>()
+}
+
+fn string_bytes(text: &str) -> u64 {
+    text.len() as u64 * STRING_COPIES
+}

@@ -1,0 +1,249 @@
+//! Builds `DescribeConfigs` entries: value, source, synonyms, type and documentation (KIP-226, KIP-569).
+
+use tracing::level_filters::LevelFilter;
+
+use crate::config;
+use crate::config::definition::{Definition, Kind, Scope, Synonym};
+use crate::config::group_config::GROUP_CONFIG;
+use crate::config::topic_config::{self, Candidate, ConfigSource, Overrides, TOPIC};
+use crate::ids::NodeId;
+use crate::metadata::image::MetadataImage;
+
+/// One configuration entry of a resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DescribedConfig {
+    /// The configuration name.
+    pub name: &'static str,
+    /// The effective value, or `None` for null.
+    pub value: Option<String>,
+    /// The source of the effective value.
+    pub source: ConfigSource,
+    /// Whether the setting cannot be changed at run time.
+    pub read_only: bool,
+    /// Whether the value is a secret, in which case `value` is `None`.
+    pub sensitive: bool,
+    /// Every source that provides a value, in order of precedence.
+    pub synonyms: Vec<DescribedSynonym>,
+    /// The protocol code of the value's type.
+    pub kind: i8,
+    /// The description of the setting.
+    pub documentation: &'static str,
+}
+
+/// A value that one source provides for a setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DescribedSynonym {
+    /// The name under which the source provides the value.
+    pub name: &'static str,
+    /// The value, in the unit that `name` implies.
+    pub value: Option<String>,
+    /// The source of the value.
+    pub source: ConfigSource,
+}
+
+/// Describes all settings of a topic that has these overrides.
+pub fn topic(image: &MetadataImage, overrides: &Overrides) -> Vec<DescribedConfig> {
+    image.with_layers(overrides, |layers| {
+        let describe = |definition: &'static Definition| {
+            let candidates = layers.candidates(definition);
+            let first = candidates.first();
+            let value = first.and_then(Candidate::scaled).map(std::borrow::Cow::into_owned);
+            let source = first.map_or(ConfigSource::Default, |first| first.source);
+            let synonyms = candidates
+                .into_iter()
+                .filter_map(|candidate| {
+                    let name = if candidate.source == ConfigSource::Default {
+                        default_name(definition)?
+                    } else {
+                        candidate.name
+                    };
+                    Some(DescribedSynonym { name, value: candidate.text, source: candidate.source })
+                })
+                .collect();
+            config_entry(definition, value, source, synonyms)
+        };
+        TOPIC.iter().map(describe).collect()
+    })
+}
+
+/// Returns the name under which Kafka reports a topic setting's default: that of the broker setting, and only
+/// if that setting has a default.
+fn default_name(definition: &Definition) -> Option<&'static str> {
+    let name = definition.synonyms.first()?.name;
+    config::find(name)?.default.map(|_| name)
+}
+
+/// Describes all settings of broker `node`. For `None` (the cluster-wide default), describes only the
+/// dynamically set values, as Kafka does.
+pub fn broker(image: &MetadataImage, node: Option<NodeId>) -> Vec<DescribedConfig> {
+    let definitions = config::sections().into_iter().flat_map(|(_, table)| table);
+    let describe = |definition: &'static Definition| {
+        let synonyms = broker_synonyms(image, node, definition);
+        let first = synonyms.first().cloned();
+        if node.is_none() && first.is_none() {
+            return None;
+        }
+        let source = first.as_ref().map_or(ConfigSource::Default, |first| first.source);
+        Some(config_entry(definition, first.and_then(|first| first.value), source, synonyms))
+    };
+    definitions.filter_map(describe).collect()
+}
+
+/// Returns the values of a broker setting in order of precedence, starting with its own and including
+/// equivalent settings in other units. The result is empty if the setting has no value.
+fn broker_synonyms(
+    image: &MetadataImage,
+    node: Option<NodeId>,
+    definition: &'static Definition,
+) -> Vec<DescribedSynonym> {
+    let only_self = [Synonym::same(definition.name)];
+    let lists_setting =
+        |names: &&[Synonym]| names.len() > 1 && names.iter().any(|synonym| synonym.name == definition.name);
+    let names = TOPIC.iter().map(|topic| topic.synonyms).find(lists_setting).unwrap_or(&only_self);
+    let dynamic_value = |node, name: &str| image.broker_overrides(node)?.get(name).cloned();
+    let text = |source, name: &str| match source {
+        ConfigSource::Cluster => dynamic_value(None, name),
+        _ if node.is_none() => None,
+        ConfigSource::Broker => dynamic_value(node, name),
+        ConfigSource::Static => image.settings().explicit(name).map(str::to_owned),
+        // Report the number of cores that "all" resolved to, which is otherwise not visible to clients.
+        _ if name == "cores" && node == Some(image.local_node()) => Some(image.shards().to_string()),
+        _ if name == definition.name => definition.default.map(str::to_owned),
+        _ => config::find(name)?.default.map(str::to_owned),
+    };
+    let sources = [ConfigSource::Broker, ConfigSource::Cluster, ConfigSource::Static, ConfigSource::Default];
+    let candidates =
+        sources.into_iter().flat_map(|source| names.iter().map(move |synonym| (source, synonym.name)));
+    let synonyms = candidates.filter_map(|(source, name)| {
+        Some(DescribedSynonym { name, value: Some(text(source, name)?), source })
+    });
+    synonyms.skip_while(|synonym| synonym.name != definition.name).collect()
+}
+
+/// Describes all settings of a group, whether or not the group exists.
+pub fn group(image: &MetadataImage, id: &str) -> Vec<DescribedConfig> {
+    let overrides = image.group_overrides(id);
+    let describe = |definition: &'static Definition| {
+        let name = definition.name;
+        let synonym = |source, text: &str| DescribedSynonym { name, value: Some(text.to_owned()), source };
+        let group_value =
+            overrides.and_then(|all| all.get(name)).map(|text| synonym(ConfigSource::Group, text));
+        let broker_definition = config::find(&format!("group.{name}")).unwrap_or(definition);
+        let inherited =
+            |source, text| DescribedSynonym { name: broker_definition.name, ..synonym(source, text) };
+        let static_value = image
+            .settings()
+            .explicit(broker_definition.name)
+            .map(|text| inherited(ConfigSource::Static, text));
+        let default = inherited(ConfigSource::Default, definition.default.unwrap_or_default());
+        let first = group_value.as_ref().or(static_value.as_ref()).unwrap_or(&default).clone();
+        config_entry(
+            definition,
+            first.value,
+            first.source,
+            group_value.into_iter().chain(static_value).chain([default]).collect(),
+        )
+    };
+    GROUP_CONFIG.iter().map(describe).collect()
+}
+
+/// Describes the broker's only logger, `root`, with the most verbose level enabled for any module.
+pub fn loggers() -> Vec<DescribedConfig> {
+    const ROOT: Definition = Definition {
+        name: "root",
+        doc: "The most verbose level enabled by log.level, which is read at startup.",
+        ..Definition::BASE
+    };
+    let level = LevelFilter::current().into_level().map_or("OFF", |level| level.as_str());
+    vec![config_entry(&ROOT, Some(level.to_owned()), ConfigSource::Logger, Vec::new())]
+}
+
+/// Returns whether `name` is a broker or topic setting.
+pub fn is_known(name: &str) -> bool {
+    config::find(name).is_some() || topic_config::find(name).is_some()
+}
+
+fn config_entry(
+    definition: &'static Definition,
+    value: Option<String>,
+    source: ConfigSource,
+    mut synonyms: Vec<DescribedSynonym>,
+) -> DescribedConfig {
+    let sensitive = definition.kind == Kind::Password;
+    synonyms.iter_mut().filter(|_| sensitive).for_each(|synonym| synonym.value = None);
+    DescribedConfig {
+        name: definition.name,
+        value: value.filter(|_| !sensitive),
+        source,
+        read_only: definition.scope == Scope::ReadOnly,
+        sensitive,
+        synonyms,
+        kind: definition.kind.code(),
+        documentation: definition.doc.trim(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::config::Settings;
+    use crate::metadata::image::LocalContext;
+    use crate::metadata::records::Record;
+
+    fn image() -> MetadataImage {
+        let mut settings = Settings::default();
+        settings.set("log.retention.hours", "1", None).unwrap();
+        let empty =
+            MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::new(settings) }).unwrap();
+        let change = |node, value: &str| Record::BrokerConfig {
+            node,
+            name: "log.segment.bytes".to_owned(),
+            value: Some(value.to_owned()),
+        };
+        empty.apply(&[change(None, "2097152"), change(Some(1), "1048576")]).unwrap().image
+    }
+
+    fn find_config<'a>(all: &'a [DescribedConfig], name: &str) -> &'a DescribedConfig {
+        all.iter().find(|config| config.name == name).unwrap()
+    }
+
+    #[test]
+    fn topic_config_reports_source_and_synonyms() {
+        let overrides = Overrides::from([("retention.ms".to_owned(), "5".to_owned())]);
+        let all = topic(&image(), &overrides);
+        assert_eq!(all.len(), TOPIC.len());
+        let retention = find_config(&all, "retention.ms");
+        assert_eq!((retention.value.as_deref(), retention.source), (Some("5"), ConfigSource::Topic));
+        let names: Vec<_> =
+            retention.synonyms.iter().map(|synonym| (synonym.name, synonym.value.as_deref())).collect();
+        assert_eq!(names, [("retention.ms", Some("5")), ("log.retention.hours", Some("1"))]);
+        let policy = &find_config(&all, "cleanup.policy").synonyms[0];
+        assert_eq!((policy.name, policy.source), ("log.cleanup.policy", ConfigSource::Default));
+        let all = topic(&image(), &Overrides::new());
+        assert_eq!(find_config(&all, "retention.ms").value.as_deref(), Some("3600000"));
+        assert_eq!(find_config(&all, "retention.ms").source, ConfigSource::Static);
+        assert_eq!(find_config(&all, "segment.bytes").source, ConfigSource::Broker);
+        assert!(!find_config(&all, "segment.bytes").read_only);
+    }
+
+    #[test]
+    fn broker_describes_all_settings_and_cluster_only_dynamic_ones() {
+        let all = broker(&image(), Some(NodeId(1)));
+        let segment = find_config(&all, "log.segment.bytes");
+        assert_eq!((segment.value.as_deref(), segment.source), (Some("1048576"), ConfigSource::Broker));
+        assert_eq!(segment.synonyms.len(), 3);
+        assert_eq!(find_config(&all, "log.retention.hours").source, ConfigSource::Static);
+        assert!(find_config(&all, "node.id").read_only);
+        assert_eq!(
+            find_config(&all, "cores").value.as_deref(),
+            Some("0"),
+            "cores reports the shard count of the image"
+        );
+        assert_eq!(find_config(&all, "broker.rack").value, None);
+        let cluster = broker(&image(), None);
+        assert_eq!(cluster.len(), 1);
+        assert_eq!(find_config(&cluster, "log.segment.bytes").value.as_deref(), Some("2097152"));
+    }
+}

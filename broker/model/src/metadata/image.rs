@@ -1,0 +1,547 @@
+//! The metadata image: the cluster state that results from all records up to one version.
+//!
+//! An image is immutable. Applying a batch of records produces the next image, which shares everything
+//! unchanged through persistent maps, so changing one topic among 100,000 copies only that topic. It also
+//! produces a [`TopicChange`] per changed topic, so shards need not compare images. Images are built on the
+//! control thread and read on every shard.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
+use storage::types::LogId;
+use wire::kafka::{Str, Uuid};
+
+use crate::config::Settings;
+use crate::config::authorizer::Authorizer;
+use crate::config::broker_ids::BrokerIds;
+use crate::config::definition::Setting as _;
+use crate::config::running::DynamicSettings;
+use crate::config::server::ListenMode;
+use crate::config::topic_config::{Layers, Overrides, TopicConfig};
+use crate::ids::{NodeId, ShardId, ShardSlot};
+use crate::metadata::acls::Acls;
+use crate::metadata::client_quotas::ClientQuotas;
+use crate::metadata::partition::{Partition, Replica};
+use crate::metadata::records::EndpointRecord;
+use crate::metadata::records::registration::{NodeRegistration, Registrations};
+use crate::metadata::topic_name;
+use crate::metadata::users::Users;
+use crate::metadata::version::{self, NodeRoles};
+
+/// The metadata of a topic.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Topic {
+    /// The topic id. It is never reused, even for a new topic with the same name.
+    pub id: Uuid,
+    /// The topic name.
+    pub name: Str,
+    /// Whether this is an internal topic such as `__consumer_offsets`.
+    pub internal: bool,
+    /// The partitions, ordered by index.
+    pub partitions: Vec<Partition>,
+    /// The settings that were set explicitly on the topic.
+    pub overrides: Arc<Overrides>,
+    /// The effective configuration, including broker defaults.
+    pub config: Arc<TopicConfig>,
+}
+
+impl Topic {
+    /// Returns the partition with this index, if it exists.
+    pub fn partition(&self, index: i32) -> Option<&Partition> {
+        usize::try_from(index).ok().and_then(|index| self.partitions.get(index))
+    }
+}
+
+/// The metadata of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Node {
+    /// The node id.
+    pub id: NodeId,
+    /// The node's rack or availability zone.
+    pub rack: Option<Str>,
+    /// The advertised endpoint of each listener.
+    pub endpoints: Vec<EndpointRecord>,
+    /// The number of shards, or 0 until the node has reported it.
+    pub shards: u32,
+    /// Whether the node is considered down. A fenced node leads nothing and is not advertised to clients.
+    pub is_fenced: bool,
+    /// The node's registration in the cluster, or `None` for a standalone node.
+    pub registration: Option<NodeRegistration>,
+    /// The node's roles in the cluster.
+    pub roles: NodeRoles,
+}
+
+impl Node {
+    /// Returns whether the node may receive new replicas and keep its existing ones.
+    pub fn accepts_replicas(&self) -> bool {
+        !self.is_decommissioning() && !self.roles.is_voter_only
+    }
+
+    /// Returns whether the node is being decommissioned.
+    pub fn is_decommissioning(&self) -> bool {
+        self.registration.as_ref().is_some_and(|registration| registration.is_decommissioning)
+    }
+}
+
+/// The location of a partition's leader, relative to the local node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// The leader is this shard of the local node.
+    Shard(ShardId),
+    /// The leader is on another node.
+    Node(NodeId),
+    /// No leader is available.
+    Leaderless,
+}
+
+/// A change to one topic between two images.
+#[derive(Debug, Clone)]
+pub enum TopicChange {
+    /// The topic was created.
+    Created(Arc<Topic>),
+    /// The topic gained partitions, its configuration changed, or one of its partitions changed.
+    Changed {
+        /// The topic before the change.
+        before: Arc<Topic>,
+        /// The topic after the change.
+        after: Arc<Topic>,
+    },
+    /// The topic was deleted.
+    Removed(Arc<Topic>),
+}
+
+/// Whether a log id belongs to a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogStatus {
+    /// A partition uses the log.
+    Live,
+    /// The log belonged to a partition or replica that was deleted, so its data may be removed.
+    Deleted,
+    /// The id was never allocated. Data under this id indicates an error and should be investigated.
+    NeverAllocated,
+}
+
+/// The node-local inputs of an image, in addition to the records.
+#[derive(Debug, Clone)]
+pub struct LocalContext {
+    /// The node that uses the image.
+    pub node: NodeId,
+    /// The node's static configuration.
+    pub settings: Arc<Settings>,
+}
+
+/// The cluster metadata at one version.
+#[derive(Debug, Clone)]
+pub struct MetadataImage {
+    pub(super) version: u64,
+    pub(super) local: LocalContext,
+    pub(super) cluster_id: Str,
+    pub(super) cluster_version: u8,
+    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) by_name: HashTrieMapSync<Str, Arc<Topic>>,
+    pub(super) by_id: HashTrieMapSync<Uuid, Arc<Topic>>,
+    pub(super) ordered: RedBlackTreeMapSync<Str, Arc<Topic>>,
+    /// Topic names that contain '.' or '_', keyed by their normalized form, for collision checks.
+    pub(super) by_normalized_name: HashTrieMapSync<String, Str>,
+    pub(super) live_logs: HashTrieMapSync<LogId, (Uuid, i32)>,
+    pub(super) cluster_overrides: Arc<Overrides>,
+    pub(super) node_overrides: BTreeMap<NodeId, Arc<Overrides>>,
+    pub(super) running: Arc<DynamicSettings>,
+    /// Configuration overrides by group id. No entry is empty.
+    pub(super) group_overrides: RedBlackTreeMapSync<Str, Overrides>,
+    pub(super) client_quotas: Arc<ClientQuotas>,
+    pub(super) users: Users,
+    pub(super) acls: Acls,
+    /// The configuration of topics without overrides.
+    pub(super) default_config: Arc<TopicConfig>,
+    /// The first topic, in name order, that may not reflect the latest broker configuration change yet.
+    pub(super) stale_from: Option<Str>,
+    pub(super) next_log: LogId,
+    /// The next producer id for older versions, which allocate ids sequentially. Kept in case of a downgrade.
+    pub(super) next_producer_id: i64,
+    pub(super) partition_count: usize,
+    pub(super) accounted_bytes: u64,
+    /// The number of replicas on each shard of the local node.
+    pub(super) shard_loads: Vec<u32>,
+    /// For each preferred leader, a slot above those of all its partitions.
+    pub(super) next_slots: BTreeMap<NodeId, ShardSlot>,
+}
+
+/// Records that contradict the image, which indicates a bug or a corrupt file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InconsistentMetadata(pub String);
+
+impl fmt::Display for InconsistentMetadata {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "inconsistent metadata records: {}", self.0)
+    }
+}
+
+impl std::error::Error for InconsistentMetadata {}
+
+impl MetadataImage {
+    /// Returns the image that precedes all records.
+    ///
+    /// # Errors
+    /// Fails if a broker setting is not a valid topic default. The configuration tables rule this out.
+    pub fn empty(local: LocalContext) -> Result<Self, InconsistentMetadata> {
+        let no_overrides = Arc::new(Overrides::new());
+        let layers = Layers {
+            topic: &no_overrides,
+            node: &no_overrides,
+            cluster: &no_overrides,
+            startup: &local.settings,
+        };
+        let default_config = layers.resolve().map_err(|invalid| InconsistentMetadata(invalid.to_string()))?;
+        let running =
+            DynamicSettings::resolve(layers).map_err(|invalid| InconsistentMetadata(invalid.to_string()))?;
+        let authorizer =
+            Authorizer::from_settings(&local.settings).map_err(|(_, reason)| InconsistentMetadata(reason))?;
+        Ok(Self {
+            version: 0,
+            local,
+            cluster_id: Str::default(),
+            cluster_version: version::OLDEST,
+            nodes: BTreeMap::new(),
+            by_name: HashTrieMapSync::new_sync(),
+            by_id: HashTrieMapSync::new_sync(),
+            ordered: RedBlackTreeMapSync::new_sync(),
+            by_normalized_name: HashTrieMapSync::new_sync(),
+            live_logs: HashTrieMapSync::new_sync(),
+            cluster_overrides: no_overrides,
+            node_overrides: BTreeMap::new(),
+            running: Arc::new(running),
+            group_overrides: RedBlackTreeMapSync::new_sync(),
+            client_quotas: Arc::default(),
+            users: Users::default(),
+            acls: Acls::new(authorizer),
+            default_config: Arc::new(default_config),
+            stale_from: None,
+            next_log: LogId(1),
+            next_producer_id: 0,
+            partition_count: 0,
+            accounted_bytes: 0,
+            shard_loads: Vec::new(),
+            next_slots: BTreeMap::new(),
+        })
+    }
+
+    /// Returns the number of record batches that have been applied.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns the cluster id, which is empty until the first startup completes.
+    pub fn cluster_id(&self) -> &Str {
+        &self.cluster_id
+    }
+
+    /// Returns the cluster [`version`].
+    pub fn cluster_version(&self) -> u8 {
+        self.cluster_version
+    }
+
+    /// Returns the id of the local node.
+    pub fn local_node(&self) -> NodeId {
+        self.local.node
+    }
+
+    /// Returns the local node's static configuration.
+    pub fn settings(&self) -> &Arc<Settings> {
+        &self.local.settings
+    }
+
+    /// Returns the scheme by which the broker ids of `node` are assigned.
+    pub fn broker_ids(&self, node: NodeId) -> BrokerIds {
+        let mode = if node == self.local.node {
+            ListenMode::read(self.local.settings.text("listen")).ok()
+        } else {
+            self.node(node).filter(|node| node.roles.is_direct).map(|_| ListenMode::Direct)
+        };
+        BrokerIds::new(mode.unwrap_or(ListenMode::Shared))
+    }
+
+    /// Returns the id of the broker that serves `slot` on `node`.
+    pub fn broker_at(&self, node: NodeId, slot: ShardSlot) -> i32 {
+        self.broker_ids(node).broker_id(node, slot.shard(self.node(node).map_or(0, |node| node.shards)))
+    }
+
+    /// Returns the id of the broker that hosts a partition's replica on `node`. The caller must already have
+    /// authorized access to the partition.
+    pub fn broker_of_replica(&self, (topic, index): (&Uuid, i32), node: NodeId) -> Option<i32> {
+        Some(self.broker_at(node, self.topic_by_id(topic)?.partition(index)?.replica_on(node)?.slot))
+    }
+
+    /// Returns the first broker id of a node, which represents the node in the quorum.
+    pub fn first_broker(&self, node: NodeId) -> i32 {
+        self.broker_ids(node).broker_id(node, ShardId(0))
+    }
+
+    /// Resolves a broker id to its node and, with `listen=direct`, its shard. Returns `None` if no such
+    /// broker exists.
+    pub fn locate_broker(&self, id: i32) -> Option<(NodeId, Option<ShardId>)> {
+        [ListenMode::Shared, ListenMode::Direct].map(BrokerIds::new).into_iter().find_map(|ids| {
+            let (node, shard) = ids.locate(id).filter(|(node, _)| self.broker_ids(*node) == ids)?;
+            let shards = self.node(node)?.shards;
+            shard.is_none_or(|shard| shard.0 < shards).then_some((node, shard))
+        })
+    }
+
+    /// Returns all nodes in order of id.
+    pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Node> {
+        self.nodes.values()
+    }
+
+    /// Returns the node with this id.
+    pub fn node(&self, id: NodeId) -> Option<&Node> {
+        self.nodes.get(&id)
+    }
+
+    /// Returns whether the node exists and is not fenced.
+    pub fn is_live(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| !node.is_fenced)
+    }
+
+    /// Returns the incarnation id of the node's most recently registered process.
+    pub fn incarnation_of(&self, id: NodeId) -> Option<u64> {
+        Some(self.node(id)?.registration.as_ref()?.progress.incarnation)
+    }
+
+    /// Returns whether the node exists and its disk has not been declared lost.
+    pub fn has_disk(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| {
+            node.registration.as_ref().is_none_or(|registration| registration.disk.is_some())
+        })
+    }
+
+    /// Returns the nodes that may receive replicas.
+    pub fn assignable_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes().filter(|node| node.accepts_replicas())
+    }
+
+    /// Returns the node registrations, or `None` on a standalone node and before a cluster's first
+    /// registration.
+    pub fn registrations(&self) -> Option<Registrations> {
+        let all: Vec<NodeRegistration> = self.nodes().filter_map(|node| node.registration.clone()).collect();
+        (!all.is_empty()).then_some(Registrations { version: self.version, nodes: all })
+    }
+
+    /// Returns the partitions of all topics, in order of topic name.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Arc<Topic>, &Partition)> {
+        self.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
+    }
+
+    /// Returns the partition's leader if it is available.
+    ///
+    /// The sole replica of an unreplicated partition remains its leader while its node is down, but is not
+    /// returned here.
+    pub fn live_leader<'a>(&self, partition: &'a Partition) -> Option<&'a Replica> {
+        partition
+            .leader_replica()
+            .filter(|leader| leader.node == self.local.node || self.is_live(leader.node))
+    }
+
+    /// Computes the topic changes since `earlier` by comparison. Used when this image was not derived from
+    /// `earlier` by applying records.
+    pub fn changes_since(&self, earlier: &MetadataImage) -> Vec<TopicChange> {
+        let removed =
+            earlier.topics().filter(|topic| !self.has_topic_id(&topic.id)).cloned().map(TopicChange::Removed);
+        let others = self.topics().filter_map(|after| match earlier.topic_by_id(&after.id) {
+            None => Some(TopicChange::Created(Arc::clone(after))),
+            Some(before) if before == after => None,
+            Some(before) => {
+                Some(TopicChange::Changed { before: Arc::clone(before), after: Arc::clone(after) })
+            }
+        });
+        removed.chain(others).collect()
+    }
+
+    /// Returns the local node's shard count.
+    pub fn shards(&self) -> u32 {
+        self.node(self.local.node).map_or(0, |node| node.shards)
+    }
+
+    /// Returns the shard that hosts `replica` on its node.
+    pub fn shard_of(&self, replica: &Replica) -> ShardId {
+        replica.slot.shard(self.node(replica.node).map_or(0, |node| node.shards))
+    }
+
+    /// Returns the location of the partition's leader.
+    pub fn owner_of(&self, partition: &Partition) -> Owner {
+        match self.live_leader(partition) {
+            Some(leader) if leader.node == self.local.node => Owner::Shard(self.shard_of(leader)),
+            Some(leader) => Owner::Node(leader.node),
+            None => Owner::Leaderless,
+        }
+    }
+
+    /// Returns the partition's replica on this shard of the local node, if there is one.
+    pub fn replica_at<'a>(&self, partition: &'a Partition, shard: ShardId) -> Option<&'a Replica> {
+        partition.replica_on(self.local.node).filter(|replica| self.shard_of(replica) == shard)
+    }
+
+    /// Returns the first unused slot for new partitions whose preferred leader is `leader`.
+    pub fn next_slot(&self, leader: NodeId) -> ShardSlot {
+        self.next_slots.get(&leader).copied().unwrap_or_default()
+    }
+
+    /// Looks up a topic by name, without authorization.
+    pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
+        // Avoid hashing oversized names: a request may repeat a 32 KiB name for each of a million partitions.
+        if name.len() > topic_name::TOPIC_NAME_BYTES_MAX { None } else { self.by_name.get(name) }
+    }
+
+    /// Looks up a topic by id, without authorization.
+    pub fn topic_by_id(&self, id: &Uuid) -> Option<&Arc<Topic>> {
+        self.by_id.get(id)
+    }
+
+    /// Returns whether a topic with this name exists, regardless of ACLs.
+    pub fn has_topic(&self, name: &str) -> bool {
+        self.topic(name).is_some()
+    }
+
+    /// Returns whether a topic with this id exists, regardless of ACLs.
+    pub fn has_topic_id(&self, id: &Uuid) -> bool {
+        self.by_id.contains_key(id)
+    }
+
+    /// Returns `__consumer_offsets` for the broker's internal use.
+    pub fn offsets_topic(&self) -> Option<&Arc<Topic>> {
+        self.by_name.get(topic_name::OFFSETS_TOPIC)
+    }
+
+    /// Returns `__transaction_state` if it exists and the cluster version supports transactions.
+    pub fn transactions_topic(&self) -> Option<&Arc<Topic>> {
+        self.by_name.get(topic_name::TRANSACTIONS_TOPIC).filter(|_| self.supports_transactions())
+    }
+
+    /// Returns all topics in name order.
+    pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.ordered.values()
+    }
+
+    /// Returns the topics in name order, starting at `name` (inclusive).
+    pub fn topics_from(&self, name: &str) -> impl Iterator<Item = &Arc<Topic>> + use<'_> {
+        self.ordered.range(Str::from(name)..).map(|(_, topic)| topic)
+    }
+
+    /// Returns the number of topics.
+    pub fn topic_count(&self) -> usize {
+        self.by_id.size()
+    }
+
+    /// Returns the number of partitions.
+    pub fn partition_count(&self) -> usize {
+        self.partition_count
+    }
+
+    /// Returns the estimated memory, in bytes, used by topic names, configuration overrides and quotas.
+    pub fn accounted_bytes(&self) -> u64 {
+        self.accounted_bytes
+    }
+
+    /// Returns the number of replicas on each local shard. Trailing shards without replicas may be omitted.
+    pub fn shard_loads(&self) -> &[u32] {
+        &self.shard_loads
+    }
+
+    /// Overrides the partition count, for testing limits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_partition_count(self, partition_count: usize) -> Self {
+        Self { partition_count, ..self }
+    }
+
+    /// Overrides the version. Used after loading a snapshot, whose batches do not correspond to the batches
+    /// that it replaces.
+    #[must_use]
+    pub fn at_version(self, version: u64) -> Self {
+        Self { version, ..self }
+    }
+
+    /// Returns the name of a different topic that collides with `name` because '.' and '_' are
+    /// interchangeable.
+    pub fn colliding(&self, name: &str) -> Option<&Str> {
+        if !topic_name::may_collide(name) {
+            return None;
+        }
+        self.by_normalized_name
+            .get(&topic_name::normalized(name))
+            .filter(|existing| existing.as_str() != name)
+    }
+
+    /// Returns the topic and partition that a log belongs to.
+    pub fn partition_of(&self, log: LogId) -> Option<(&Arc<Topic>, &Partition)> {
+        let (id, index) = self.live_logs.get(&log)?;
+        let topic = self.by_id.get(id)?;
+        Some((topic, topic.partition(*index)?))
+    }
+
+    /// Returns whether a log id is live, deleted or was never allocated.
+    pub fn log_status(&self, log: LogId) -> LogStatus {
+        if self.live_logs.contains_key(&log) {
+            LogStatus::Live
+        } else if log < self.next_log && log.0 > 0 {
+            LogStatus::Deleted
+        } else {
+            LogStatus::NeverAllocated
+        }
+    }
+
+    /// Returns the next log id to allocate.
+    pub fn next_log(&self) -> LogId {
+        self.next_log
+    }
+
+    /// Returns the dynamic broker configuration of `node`, or the cluster-wide one for `None`.
+    pub fn broker_overrides(&self, node: Option<NodeId>) -> Option<&Arc<Overrides>> {
+        node.map_or(Some(&self.cluster_overrides), |node| self.node_overrides.get(&node))
+    }
+
+    /// Returns the local node's settings with the dynamic configuration applied.
+    pub fn running(&self) -> &Arc<DynamicSettings> {
+        &self.running
+    }
+
+    /// Returns the configuration overrides of a group, if it has any.
+    pub fn group_overrides(&self, group: &str) -> Option<&Overrides> {
+        self.group_overrides.get(group)
+    }
+
+    /// Returns the groups that have overrides, in order of group id.
+    pub fn configured_groups(&self) -> impl ExactSizeIterator<Item = (&Str, &Overrides)> {
+        self.group_overrides.iter()
+    }
+
+    /// Returns the SCRAM users.
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    /// Returns the ACLs.
+    pub fn acls(&self) -> &Acls {
+        &self.acls
+    }
+
+    /// Returns the client quotas.
+    pub fn client_quotas(&self) -> &Arc<ClientQuotas> {
+        &self.client_quotas
+    }
+
+    /// Returns the configuration of topics without overrides.
+    pub fn default_config(&self) -> &Arc<TopicConfig> {
+        &self.default_config
+    }
+
+    /// Calls `f` with the configuration layers, in order of precedence, of a topic that has the overrides
+    /// `topic`.
+    pub fn with_layers<T>(&self, topic: &Overrides, f: impl FnOnce(Layers<'_>) -> T) -> T {
+        let no_overrides = Overrides::new();
+        let node =
+            self.node_overrides.get(&self.local.node).map_or(&no_overrides, |overrides| overrides.as_ref());
+        f(Layers { topic, node, cluster: &self.cluster_overrides, startup: &self.local.settings })
+    }
+}

@@ -1,0 +1,122 @@
+//! Restricts what clients may do with the internal topics in which coordinators store their state. Every
+//! lookup on behalf of a client ([`view`](super::view)) applies these rules; the broker's own accesses do
+//! not.
+//!
+//! Writing to such a topic would change other clients' committed offsets, and deleting its records, adding
+//! partitions or deleting it would lose them. These operations are therefore forbidden for all principals.
+//!
+//! Kafka 4.x rejects writes and record deletion with the same error code, except for writes with client id
+//! `__admin_client`. It does let clients add partitions to these topics and delete them, after which groups
+//! have lost their committed offsets.
+
+use reactor::injected_bugs::{InjectedBug, is_injected};
+
+use super::topic_name::{self, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use super::view::Operation;
+use crate::config::BrokerConfig;
+
+/// Checks whether clients may perform `operation` on `topic`.
+///
+/// # Errors
+/// Returns a message for the client. The error code is always `INVALID_TOPIC_EXCEPTION`.
+pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static str> {
+    if !topic_name::is_internal(topic) {
+        return Ok(());
+    }
+    match operation {
+        // The coordinator retains what it needs regardless of the topic's configuration, and works with any
+        // partition count.
+        Operation::Describe | Operation::DescribeConfigs | Operation::Read | Operation::AlterConfigs => {
+            Ok(())
+        }
+        Operation::Create | Operation::AutoCreate if topic_name::is_coordinator_topic(topic) => Ok(()),
+        Operation::Create | Operation::AutoCreate => {
+            Err("Cannot create this internal topic: its coordinator is not implemented yet.")
+        }
+        // Earlier versions let clients create these topics, and the broker stores nothing in them.
+        Operation::Delete if !topic_name::is_coordinator_topic(topic) => Ok(()),
+        Operation::Write if is_injected(InjectedBug::ClientsWriteOffsets) => Ok(()),
+        Operation::Write => {
+            Err("Cannot append to an internal topic: its coordinator stores its state there.")
+        }
+        Operation::DeleteRecords => {
+            Err("Cannot delete records of an internal topic: its coordinator needs them.")
+        }
+        Operation::CreatePartitions if is_injected(InjectedBug::ClientsGrowOffsets) => Ok(()),
+        Operation::CreatePartitions => {
+            Err("Cannot add partitions to an internal topic: its coordinator would no longer find its state.")
+        }
+        Operation::Delete => Err("Cannot delete an internal topic: its coordinator's state would be lost."),
+    }
+}
+
+/// Returns the configured partition count and replication factor of a coordinator's topic, or `None` for
+/// other topics.
+pub fn configured_layout(topic: &str, config: &BrokerConfig) -> Option<(i32, i16)> {
+    match topic {
+        OFFSETS_TOPIC => {
+            Some((config.group.offsets_topic_partitions, config.group.offsets_topic_replication_factor))
+        }
+        TRANSACTIONS_TOPIC => Some((config.transaction.partitions, config.transaction.replication_factor)),
+        _ => None,
+    }
+}
+
+/// Kafka's default partition count for coordinator topics, which is allowed regardless of the configuration.
+const DEFAULT_COORDINATOR_PARTITIONS: i32 = 50;
+
+/// Checks that a coordinator's topic is not created with more partitions than `configured` or the default.
+///
+/// The choice cannot be undone, and each coordinator partition reserves several megabytes of disk.
+///
+/// # Errors
+/// Returns a message for the client. The error code is `POLICY_VIOLATION`.
+pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Result<(), String> {
+    let max_partitions = configured.max(DEFAULT_COORDINATOR_PARTITIONS);
+    if topic_name::is_coordinator_topic(topic) && partitions > max_partitions as usize {
+        let config_prefix = if topic == OFFSETS_TOPIC { "offsets.topic" } else { "transaction.state.log" };
+        return Err(format!(
+            "{topic} may have at most {max_partitions} partitions; see {config_prefix}.num.partitions."
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_offsets_topic_requires_configuration() {
+        assert!(
+            check_partitions(OFFSETS_TOPIC, 50, 3).is_ok() && check_partitions(OFFSETS_TOPIC, 51, 3).is_err()
+        );
+        assert!(
+            check_partitions(OFFSETS_TOPIC, 200, 200).is_ok() && check_partitions("orders", 200, 3).is_ok()
+        );
+    }
+
+    #[test]
+    fn clients_can_read_but_not_modify_internal_topics() {
+        use Operation::{
+            AlterConfigs, AutoCreate, Create, CreatePartitions, Delete, DeleteRecords, Read, Write,
+        };
+        for topic in ["__consumer_offsets", "__transaction_state", "__share_group_state"] {
+            assert!([Read, AlterConfigs].iter().all(|allowed| check(topic, *allowed).is_ok()));
+            assert!(
+                [Write, DeleteRecords, CreatePartitions]
+                    .iter()
+                    .all(|rejected| check(topic, *rejected).is_err())
+            );
+        }
+        for (topic, is_used) in
+            [("__consumer_offsets", true), ("__transaction_state", true), ("__share_group_state", false)]
+        {
+            assert!([Create, AutoCreate].iter().all(|create| check(topic, *create).is_ok() == is_used));
+            assert_eq!(check(topic, Delete).is_err(), is_used);
+        }
+        assert!(
+            [Write, DeleteRecords, CreatePartitions, Delete].iter().all(|any| check("orders", *any).is_ok())
+        );
+    }
+}

@@ -1,0 +1,21 @@
+//! Cluster metadata shared by the control plane and the shards: topics, partitions, nodes and their
+//! configuration.
+//!
+//! The metadata log is an ordered, durable sequence of [`records`]. An [`image::MetadataImage`] is the result
+//! of applying them up to some version. Shards only read images; the control plane creates new records.
+
+mod accounting;
+pub mod acls;
+pub mod apply;
+pub mod client_quotas;
+pub mod describe;
+pub mod image;
+pub mod internal_topic;
+pub mod partition;
+pub mod reassignment;
+pub mod records;
+pub mod snapshot;
+pub mod topic_name;
+pub mod users;
+pub mod version;
+pub mod view;

@@ -1,0 +1,82 @@
+//! Topic name validation, following Kafka's `org.apache.kafka.common.internals.Topic`.
+
+/// The maximum length of a topic name in bytes.
+pub const TOPIC_NAME_BYTES_MAX: usize = 249;
+
+/// The topic in which group coordinators store committed offsets.
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// The topic in which transaction coordinators store their state.
+pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+/// The topic in which share coordinators store their state.
+pub const SHARE_TOPIC: &str = "__share_group_state";
+
+/// Returns whether `name` is an internal topic.
+pub fn is_internal(name: &str) -> bool {
+    matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_TOPIC)
+}
+
+/// Returns whether `name` is an internal topic in which a coordinator of this broker stores its state.
+pub fn is_coordinator_topic(name: &str) -> bool {
+    matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC)
+}
+
+/// Returns the internal topic that `name` collides with but is not equal to, if any.
+pub fn colliding_internal(name: &str) -> Option<&'static str> {
+    let all = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC];
+    all.into_iter().find(|internal| *internal != name && *internal == normalized(name))
+}
+
+/// Validates a topic name.
+///
+/// # Errors
+/// Returns Kafka's error message for the name.
+pub fn check(name: &str) -> Result<(), String> {
+    let reason = if name.is_empty() {
+        "the empty string is not allowed".to_owned()
+    } else if name == "." || name == ".." {
+        format!("'{name}' is not allowed")
+    } else if name.len() > TOPIC_NAME_BYTES_MAX {
+        // Shorten the name: it can be 32 KB long, and one response can carry thousands of these errors.
+        let end = (0..=2 * TOPIC_NAME_BYTES_MAX).rfind(|end| name.is_char_boundary(*end)).unwrap_or(0);
+        let name = &name[..end];
+        format!("the length of '{name}' is longer than the max allowed length {TOPIC_NAME_BYTES_MAX}")
+    } else if !name.bytes().all(|c| c.is_ascii_alphanumeric() || b"._-".contains(&c)) {
+        format!("'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'")
+    } else {
+        return Ok(());
+    };
+    Err(format!("Topic name is invalid: {reason}"))
+}
+
+/// Returns the form in which colliding names are equal. Names collide because metric names replace '.' with
+/// '_'.
+pub fn normalized(name: &str) -> String {
+    name.replace('.', "_")
+}
+
+/// Returns whether `name` contains a character that can cause a collision.
+pub fn may_collide(name: &str) -> bool {
+    name.contains(['.', '_'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validation_follows_kafka_rules() {
+        for good in ["a", "A.b_c-9", "...", &"x".repeat(249)] {
+            check(good).unwrap();
+        }
+        for bad in ["", ".", "..", "a b", "a/b", "ä", &"x".repeat(250)] {
+            assert!(check(bad).unwrap_err().starts_with("Topic name is invalid: "), "{bad}");
+        }
+    }
+
+    #[test]
+    fn only_dots_and_underscores_collide() {
+        assert_eq!(normalized("a.b_c"), normalized("a_b.c"));
+        assert_ne!(normalized("a-b"), normalized("a_b"));
+        assert!(may_collide("a.b") && !may_collide("a-b"));
+    }
+}

@@ -1,0 +1,176 @@
+//! The cluster version, which determines the record types that nodes may write (decision 0025).
+//!
+//! A node exits when it meets an unknown record type, so the version is raised only once all nodes support
+//! the next one.
+//!
+//! | version | adds |
+//! |---|---|
+//! | 2 | node registrations and reassignments; implied if the metadata names no version |
+//! | 3 | [`Traits`]: vote-only nodes, `listen=direct`, manually chosen voters |
+//! | 4 | SCRAM users; a standalone node adopts it with its first user |
+//! | 5 | ACLs, transactions, consumer groups; a standalone node adopts it with its first ACL |
+
+use super::image::{MetadataImage, Node};
+use super::records::Record;
+use crate::config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
+pub use crate::config::node_roles::{NEWEST, NodeRoles, OLDEST};
+use crate::ids::NodeId;
+
+/// The first version with consumer groups (KIP-848). An older coordinator would lose their members.
+pub const WITH_CONSUMER_GROUPS: u8 = 5;
+/// The first version with [`Traits`].
+pub const WITH_NODE_ROLES: u8 = 3;
+/// The first version with SCRAM users.
+pub const WITH_USERS: u8 = 4;
+/// The first version with ACLs.
+pub const WITH_ACLS: u8 = 5;
+/// The feature name of the cluster version in `ApiVersions` and `UpdateFeatures` (KIP-584).
+pub const FEATURE: &str = "corelane.version";
+/// The first version with transactions. An older replica would expose aborted records.
+pub const WITH_TRANSACTIONS: u8 = 5;
+
+impl Record {
+    /// Returns the lowest cluster version that supports this record type.
+    pub fn min_cluster_version(&self) -> u8 {
+        match self {
+            Self::Roles { .. } => WITH_NODE_ROLES,
+            Self::User(_) => WITH_USERS,
+            Self::Acl(_) | Self::RemoveAcl(_) => WITH_ACLS,
+            _ => OLDEST,
+        }
+    }
+}
+
+impl MetadataImage {
+    /// Returns whether transactions are supported. They always are on a standalone node.
+    pub fn supports_transactions(&self) -> bool {
+        self.cluster_version() >= WITH_TRANSACTIONS || self.nodes().all(|node| node.registration.is_none())
+    }
+
+    /// Returns the first node id at or above `node` that is not reserved as a broker id for another node's
+    /// shards.
+    pub fn next_unreserved_id(&self, mut node: NodeId) -> NodeId {
+        let per_node = IDS_PER_NODE as i32;
+        while self.node(NodeId(node.0 / per_node)).is_some_and(|other| other.roles.is_direct) {
+            node = NodeId((node.0 / per_node + 1) * per_node);
+        }
+        node
+    }
+
+    /// Returns why `node` cannot register with these roles and with support for versions up to `newest`, or
+    /// `None` if it can.
+    pub fn registration_error(&self, node: NodeId, (roles, newest): (NodeRoles, u8)) -> Option<String> {
+        // The first node to register determines the cluster version.
+        let version = if self.registrations().is_some() { self.cluster_version() } else { newest };
+        if version > newest {
+            return Some(unsupported_version_message(version, newest));
+        }
+        if roles != NodeRoles::default() && version < WITH_NODE_ROLES {
+            return Some(format!(
+                "replicas=none and listen=direct require cluster version {WITH_NODE_ROLES}, but the \
+                 cluster is at version {version}: start the node without them until `corelane cluster \
+                 upgrade` has succeeded"
+            ));
+        }
+        if roles.is_direct && node.0 > DIRECT_NODE_MAX {
+            return Some(format!("listen=direct requires a node id of at most {DIRECT_NODE_MAX}"));
+        }
+        // Skip the conflict check if nothing changes. Otherwise a node that never registered could lock out
+        // one that has.
+        let was_direct = |existing: &Node| existing.roles.is_direct && roles.is_direct;
+        if self.node(node).is_some_and(was_direct) {
+            return None;
+        }
+        let is_shard_of = |one: NodeId, direct: NodeId| one.0 / IDS_PER_NODE as i32 == direct.0;
+        let clashes = |other: &&Node| match (roles.is_direct, other.roles.is_direct) {
+            (true, false) => is_shard_of(other.id, node),
+            (false, true) => is_shard_of(node, other.id),
+            _ => false,
+        };
+        let other = self.nodes().filter(|other| other.id != node).find(clashes)?.id;
+        Some(format!(
+            "broker ids may conflict between nodes {node} and {other}, because one of them uses \
+             listen=direct"
+        ))
+    }
+}
+
+/// Returns the error message for a node that supports versions only up to `newest` in a cluster at version
+/// `cluster`.
+pub fn unsupported_version_message(cluster: u8, newest: u8) -> String {
+    format!(
+        "the cluster is at version {cluster}, but the node supports only up to version {newest}: \
+         upgrade the node and unset cluster.version.max"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::ids::ShardId;
+    use crate::metadata::image::LocalContext;
+    use crate::metadata::records::registration::NodeRegistration;
+
+    const DIRECT: NodeRoles = NodeRoles { is_voter_only: false, is_direct: true, voter_override: None };
+
+    fn cluster(nodes: &[i32]) -> MetadataImage {
+        let node = |node: &i32| {
+            [
+                Record::Registration(Box::new(NodeRegistration::new(NodeId(*node), *node as u64))),
+                Record::Shards { node: *node, count: 2 },
+            ]
+        };
+        let records: Vec<Record> = nodes.iter().flat_map(node).collect();
+        let empty = MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap();
+        empty.apply(&records).unwrap().image
+    }
+
+    #[test]
+    fn records_require_their_version_and_version_never_decreases() {
+        let (old, roles) = (cluster(&[1, 2]), Record::Roles { node: 2, roles: DIRECT });
+        assert!(old.apply(std::slice::from_ref(&roles)).is_err());
+        assert!(
+            old.snapshot_records()
+                .iter()
+                .all(|record| !matches!(record, Record::Version { .. } | Record::Roles { .. }))
+        );
+        assert!(old.registration_error(NodeId(2), (DIRECT, NEWEST)).unwrap().contains("upgrade"));
+        let new = old.apply(&[Record::Version { version: 3 }, roles]).unwrap().image;
+        assert!(
+            [2, NEWEST + 1]
+                .iter()
+                .all(|version| new.apply(&[Record::Version { version: *version }]).is_err())
+        );
+        assert!(
+            new.registration_error(NodeId(1), (NodeRoles::default(), 2))
+                .unwrap()
+                .contains("upgrade the node")
+        );
+        let built = cluster(&[]).apply(&new.snapshot_records()).unwrap().image;
+        assert_eq!((built.cluster_version(), built.node(NodeId(2)).unwrap().roles), (3, DIRECT));
+    }
+
+    #[test]
+    fn listen_modes_can_be_mixed_unless_broker_ids_conflict() {
+        let records = [Record::Version { version: 3 }, Record::Roles { node: 2, roles: DIRECT }];
+        let image = cluster(&[1, 2, 3001]).apply(&records).unwrap().image;
+        assert_eq!(
+            [1, 2, 2001, 2002, 3001].map(|id| image.locate_broker(id)),
+            [
+                Some((NodeId(1), None)),
+                None,
+                Some((NodeId(2), Some(ShardId(1)))),
+                None,
+                Some((NodeId(3001), None))
+            ]
+        );
+        assert_eq!([3, 2000, 2999].map(|from| image.next_unreserved_id(NodeId(from)).0), [3, 3000, 3000]);
+        let is_rejected = |node, roles| image.registration_error(NodeId(node), (roles, NEWEST)).is_some();
+        assert!(is_rejected(3, DIRECT) && is_rejected(0, DIRECT) && is_rejected(2005, NodeRoles::default()));
+        assert!(
+            !is_rejected(1, DIRECT) && !is_rejected(2, NodeRoles::default()) && !is_rejected(2005, DIRECT)
+        );
+    }
+}

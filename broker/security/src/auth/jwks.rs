@@ -1,0 +1,167 @@
+//! The public keys that verify OAuth tokens, as a JSON Web Key Set (RFC 7517) from a file or an HTTP
+//! endpoint. The last keys that were loaded stay in use if a refresh fails.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use reactor::BlockingThread;
+use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
+use serde_json::Value;
+use tracing::warn;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+
+use super::pem;
+use crate::limits::{
+    CRYPTO_QUEUE_MAX, JWKS_FETCH_INTERVAL_MIN, JWKS_FETCH_TIMEOUT, KEYS_BYTES_MAX, KEYS_TRIED_MAX,
+};
+
+/// A dedicated thread, so that a slow JWKS endpoint delays nothing else.
+static THREAD: BlockingThread = BlockingThread::new("key-sets", CRYPTO_QUEUE_MAX);
+
+/// A JWKS location and its cached keys.
+pub struct KeySource {
+    url: String,
+    refresh_interval: Duration,
+    keys: Mutex<Arc<KeySet>>,
+    /// When a fetch was last attempted, and whether it succeeded. The lock is held during a fetch.
+    last_attempt: Mutex<Option<(Instant, bool)>>,
+}
+
+/// The keys of a JWKS that may be used to verify signatures.
+#[derive(Default)]
+pub struct KeySet(Vec<Value>);
+
+impl KeySource {
+    /// Opens a key source. A file must exist. An HTTP endpoint is not contacted yet, so the broker can start
+    /// while it is down.
+    pub(super) fn open(url: &str, refresh_interval: Duration) -> Result<Self, String> {
+        let keys = match url.split_once(':') {
+            Some(("file", _)) => fetch(url)?,
+            Some((_, rest)) if rest.contains('@') => {
+                return Err(
+                    "the URL must not contain credentials, because clients can read this setting".to_owned()
+                );
+            }
+            Some(("https" | "http", _)) => KeySet::default(),
+            _ => {
+                return Err(
+                    "OAUTHBEARER requires a JWKS URL that starts with https:, http: or file:".to_owned()
+                );
+            }
+        };
+        Ok(Self {
+            url: url.to_owned(),
+            refresh_interval,
+            keys: Mutex::new(keys.into()),
+            last_attempt: Mutex::default(),
+        })
+    }
+
+    /// Returns the cached keys.
+    pub fn keys(&self) -> Arc<KeySet> {
+        lock(&self.keys).clone()
+    }
+
+    /// Refetches the keys after a token matched none of them, unless they were fetched very recently.
+    pub async fn refresh_on_miss(self: Arc<Self>) {
+        let fetching = THREAD.call(move || {
+            self.fetch_if_older_than(JWKS_FETCH_INTERVAL_MIN);
+            Ok(())
+        });
+        // If the queue is full, a fetch is already pending.
+        let _ = fetching.await;
+    }
+
+    /// Refetches the keys if they are due. Blocks the calling thread.
+    pub(super) fn refresh(&self) {
+        self.fetch_if_older_than(if self.url.starts_with("file:") {
+            Duration::ZERO
+        } else {
+            self.refresh_interval
+        });
+    }
+
+    fn fetch_if_older_than(&self, age: Duration) {
+        let mut last_attempt = lock(&self.last_attempt);
+        if last_attempt.is_some_and(|(at, succeeded)| {
+            at.elapsed() < if succeeded { age } else { JWKS_FETCH_INTERVAL_MIN }
+        }) {
+            return;
+        }
+        let fetched = fetch(&self.url);
+        *last_attempt = Some((Instant::now(), fetched.is_ok()));
+        match fetched {
+            Ok(keys) => *lock(&self.keys) = keys.into(),
+            Err(reason) => warn!(reason, "failed to fetch token signing keys"),
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn fetch(url: &str) -> Result<KeySet, String> {
+    if let Some(path) = url.strip_prefix("file:") {
+        return KeySet::parse(&pem::read(Path::new(path))?);
+    }
+    let roots: Vec<_> =
+        pem::system_roots().iter().map(|certificate| Certificate::from_der(certificate).to_owned()).collect();
+    let provider = Arc::new(wire::trust::provider());
+    let tls = TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .unversioned_rustls_crypto_provider(provider);
+    let config = ureq::Agent::config_builder().tls_config(tls.build()).https_only(url.starts_with("https:"));
+    let response = config.timeout_global(Some(JWKS_FETCH_TIMEOUT)).build().new_agent().get(url).call();
+    let body = response
+        .and_then(|mut response| response.body_mut().with_config().limit(KEYS_BYTES_MAX).read_to_vec());
+    KeySet::parse(&body.map_err(|error| error.to_string())?)
+}
+
+impl KeySet {
+    pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
+        let set: Value = serde_json::from_slice(json).unwrap_or_default();
+        let keys = set["keys"].as_array().ok_or("expected a JSON object with a keys array")?;
+        Ok(Self(keys.iter().filter(|key| key["use"].is_null() || key["use"] == "sig").cloned().collect()))
+    }
+
+    /// Returns whether one of the keys verifies `stamp_record` over `message`, for a token with this header.
+    pub(super) fn verifies(&self, header: &Value, message: &[u8], signature: &[u8]) -> bool {
+        let matches_key_id = |key: &&Value| header["kid"].is_null() || key["kid"] == header["kid"];
+        let mut candidates = self.0.iter().filter(matches_key_id).take(KEYS_TRIED_MAX);
+        let algorithm = header["alg"].as_str().unwrap_or_default();
+        candidates.any(|key| {
+            (key["alg"].is_null() || key["alg"] == algorithm)
+                && verify(key, algorithm, message, signature).is_some()
+        })
+    }
+}
+
+/// Verifies a signature according to RFC 7518 and RFC 8037. The `none` algorithm and shared-secret algorithms
+/// are never accepted.
+fn verify(key: &Value, algorithm: &str, message: &[u8], signed: &[u8]) -> Option<()> {
+    let part = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok();
+    let number = |name| Some(part(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>());
+    let rsa =
+        |kind| RsaPublicKeyComponents { n: number("n")?, e: number("e")? }.verify(kind, message, signed).ok();
+    let curve = |kind| {
+        UnparsedPublicKey::new(kind, [vec![4], part("x")?, part("y")?].concat()).verify(message, signed).ok()
+    };
+    match (algorithm, key["kty"].as_str()?, key["crv"].as_str()) {
+        ("RS256", "RSA", _) => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
+        ("RS384", "RSA", _) => rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
+        ("RS512", "RSA", _) => rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
+        ("PS256", "RSA", _) => rsa(&signature::RSA_PSS_2048_8192_SHA256),
+        ("PS384", "RSA", _) => rsa(&signature::RSA_PSS_2048_8192_SHA384),
+        ("PS512", "RSA", _) => rsa(&signature::RSA_PSS_2048_8192_SHA512),
+        ("ES256", "EC", Some("P-256")) => curve(&signature::ECDSA_P256_SHA256_FIXED),
+        ("ES384", "EC", Some("P-384")) => curve(&signature::ECDSA_P384_SHA384_FIXED),
+        ("EdDSA", "OKP", Some("Ed25519")) => {
+            UnparsedPublicKey::new(&signature::ED25519, part("x")?).verify(message, signed).ok()
+        }
+        _ => None,
+    }
+}

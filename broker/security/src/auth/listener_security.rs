@@ -1,0 +1,232 @@
+//! The security requirements of a listener: TLS, SASL, both or neither. They are built once at startup and
+//! shared by all reactors.
+
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use broker_model::config::listener::{Listener, ListenerId};
+use broker_model::config::security::{ClientAuth, SecuritySettings, SettingError};
+use broker_model::config::{BrokerConfig, ConfigError};
+use tracing::{info, warn};
+use wire::scram::Hash;
+
+use super::certificates::Certificates;
+use super::jwks::KeySource;
+use super::oauth::TokenValidator;
+use super::plain::StaticUsers;
+use crate::limits::CERTIFICATE_RELOAD_INTERVAL;
+
+/// The TLS and SASL configuration of one listener.
+pub struct ListenerSecurity {
+    listener: String,
+    /// The TLS configuration, or `None` for a listener without TLS.
+    pub certificates: Option<Certificates>,
+    /// The enabled SASL mechanisms. Empty for a listener without SASL.
+    pub mechanisms: Vec<EnabledMechanism>,
+    /// How long the response to a failed authentication is delayed.
+    pub failure_delay: Duration,
+    /// Whether the listener accepts unauthenticated connections from other machines.
+    pub is_open: bool,
+    /// Warnings about the listener's configuration for the operator, one sentence each.
+    pub warnings: Vec<String>,
+}
+
+/// A SASL mechanism that is enabled on a listener.
+pub struct EnabledMechanism {
+    /// The SASL mechanism name.
+    pub name: String,
+    /// How the mechanism verifies credentials.
+    pub mechanism: Mechanism,
+    /// The maximum session lifetime before re-authentication is required (KIP-368).
+    pub lifetime: Option<Duration>,
+}
+
+/// A SASL mechanism with its configuration.
+pub enum Mechanism {
+    /// PLAIN. Checks these statically configured users first, then the SCRAM users.
+    Plain(StaticUsers),
+    /// SCRAM. Its users are stored in the cluster metadata.
+    Scram(Hash),
+    /// OAUTHBEARER, with its token validator and signing keys.
+    Bearer(Arc<TokenValidator>, Arc<KeySource>),
+}
+
+impl std::fmt::Debug for ListenerSecurity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "security settings of listener {}", self.listener)
+    }
+}
+
+impl ListenerSecurity {
+    /// Builds the security configuration of every listener. Reads their certificate and key files.
+    pub fn for_all_listeners(config: &BrokerConfig) -> Result<Vec<Arc<Self>>, ConfigError> {
+        (0..config.listeners.len())
+            .map(|index| Self::for_listener(config, ListenerId(index)).map(Arc::new))
+            .collect()
+    }
+
+    fn for_listener(config: &BrokerConfig, id: ListenerId) -> Result<Self, ConfigError> {
+        let Listener { name, protocol, address, .. } = &config.listeners[id.0];
+        let scoped = config.settings.for_listener(name, None);
+        let (mut settings, mut warnings, mut mechanisms) = (scoped.read()?, Vec::new(), Vec::new());
+        if protocol.has_tls()
+            && protocol.has_sasl()
+            && settings.client_auth != ClientAuth::None
+            && !scoped.has_override("ssl.client.auth")
+        {
+            settings.client_auth = ClientAuth::None;
+            let prefix = name.to_ascii_lowercase();
+            warnings.push(format!(
+                "as in Kafka, listener {name} does not request client certificates unless \
+             listener.name.{prefix}.ssl.client.auth is set"
+            ));
+        }
+        for mechanism in settings.mechanisms.iter().filter(|_| protocol.has_sasl()) {
+            let scoped = config.settings.for_listener(name, Some(mechanism));
+            mechanisms.push(
+                EnabledMechanism::from_settings(mechanism, scoped.read()?, &mut warnings)
+                    .map_err(|fault| scoped.config_error(fault))?,
+            );
+        }
+        if protocol.has_sasl() && mechanisms.is_empty() {
+            return Err(scoped
+                .config_error(("sasl.enabled.mechanisms", "at least one mechanism is required".to_owned())));
+        }
+        let is_default = |class: &String| class.ends_with(".DefaultKafkaPrincipalBuilder");
+        if (protocol.has_tls() || protocol.has_sasl())
+            && !settings.principal_builder.as_ref().is_none_or(is_default)
+        {
+            return Err(scoped.config_error(("principal.builder.class", JAVA_CLASS_UNSUPPORTED.to_owned())));
+        }
+        let is_exposed = !address.ip().is_loopback();
+        let is_open = is_exposed
+            && !protocol.has_sasl()
+            && !(protocol.has_tls() && settings.client_auth == ClientAuth::Required);
+        if is_open {
+            let has_acls = config.settings.text("authorizer.class.name").is_some();
+            let exposure = if has_acls {
+                "act with the permissions of User:ANONYMOUS"
+            } else {
+                "read, write and delete everything"
+            };
+            warnings.push(format!(
+                "anyone who can reach {address} can {exposure}; see docs/security.md to enable \
+                 authentication"
+            ));
+        }
+        if is_exposed
+            && !protocol.has_tls()
+            && mechanisms.iter().any(|enabled| !matches!(enabled.mechanism, Mechanism::Scram(_)))
+        {
+            warnings.push(format!("passwords or tokens are sent to {address} unencrypted; use SASL_SSL"));
+        }
+        let failure_delay = Duration::from_millis(settings.failure_delay_ms.into());
+        let is_inter_node = config.cluster.as_ref().is_some_and(|cluster| cluster.listener == id);
+        let certificates =
+            protocol.has_tls().then(|| Certificates::open(settings, is_inter_node)).transpose();
+        let certificates = certificates.map_err(|fault| scoped.config_error(fault))?;
+        if certificates.as_ref().is_some_and(|own| own.seconds_until_expiry() == 0) {
+            warnings.push(format!(
+                "a certificate of listener {name} has expired or is not yet valid; clients will reject it"
+            ));
+        }
+        Ok(Self { listener: name.clone(), certificates, mechanisms, failure_delay, is_open, warnings })
+    }
+
+    /// Starts a thread that reloads the listener's certificates and signing keys, if it has any. The thread
+    /// exits after this value is dropped.
+    pub fn spawn_reloader(self: &Arc<Self>) -> io::Result<()> {
+        if self.certificates.is_none() && self.key_sources().next().is_none() {
+            return Ok(());
+        }
+        let security = Arc::downgrade(self);
+        std::thread::Builder::new()
+            .name("certificates".to_owned())
+            .spawn(move || reload_loop(&security))
+            .map(drop)
+    }
+
+    fn key_sources(&self) -> impl Iterator<Item = &KeySource> {
+        self.mechanisms.iter().filter_map(|enabled| {
+            if let Mechanism::Bearer(_, keys) = &enabled.mechanism { Some(&**keys) } else { None }
+        })
+    }
+}
+
+const JAVA_CLASS_UNSUPPORTED: &str =
+    "custom Java classes are not supported, and ignoring this one could admit clients that it would reject";
+
+impl EnabledMechanism {
+    fn from_settings(
+        name: &str,
+        settings: SecuritySettings,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, SettingError> {
+        if settings
+            .callback_handler
+            .is_some_and(|class| !class.starts_with("org.apache.kafka.common.security."))
+        {
+            return Err(("sasl.server.callback.handler.class", JAVA_CLASS_UNSUPPORTED.to_owned()));
+        }
+        let mechanism = match name {
+            "PLAIN" => {
+                let users =
+                    settings.jaas.map_or(Some(StaticUsers::default()), |jaas| StaticUsers::parse(&jaas.0));
+                Mechanism::Plain(users.ok_or((
+                    "sasl.jaas.config",
+                    "expected the form: PlainLoginModule required user_NAME=\"PASSWORD\" ... ;".to_owned(),
+                ))?)
+            }
+            "OAUTHBEARER" => {
+                let url = settings.keys_url.unwrap_or_default();
+                if url.starts_with("http:") {
+                    warnings.push(
+                        "token signing keys are fetched without TLS; anyone who can modify that traffic \
+                     can authenticate as any user"
+                            .to_owned(),
+                    );
+                }
+                let keys = KeySource::open(&url, Duration::from_millis(settings.keys_refresh_ms));
+                let validator = TokenValidator {
+                    issuer: settings.issuer,
+                    audiences: settings.audiences,
+                    user_claim: settings.user_claim,
+                    skew_seconds: settings.skew_seconds,
+                };
+                Mechanism::Bearer(
+                    validator.into(),
+                    keys.map_err(|reason| ("sasl.oauthbearer.jwks.endpoint.url", reason))?.into(),
+                )
+            }
+            _ => Mechanism::Scram(Hash::from_name(name).ok_or((
+                "sasl.enabled.mechanisms",
+                format!(
+                    "unsupported mechanism {name}: expected PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or \
+                 OAUTHBEARER"
+                ),
+            ))?),
+        };
+        let lifetime = Duration::from_millis(settings.reauth_ms).min(Duration::from_secs(i32::MAX as u64));
+        Ok(Self { name: name.to_owned(), mechanism, lifetime: Some(lifetime).filter(|time| !time.is_zero()) })
+    }
+}
+
+fn reload_loop(security: &Weak<ListenerSecurity>) {
+    let mut last_error = None;
+    while let Some(security) = security.upgrade() {
+        security.key_sources().for_each(KeySource::refresh);
+        let (listener, reloaded) =
+            (&security.listener, security.certificates.as_ref().map_or(Ok(false), Certificates::reload));
+        match &reloaded {
+            Ok(true) => info!(listener, "reloaded certificates"),
+            Err(fault @ (setting, reason)) if last_error.as_ref() != Some(fault) => {
+                warn!(listener, setting, reason, "failed to reload certificates; keeping the previous ones");
+            }
+            _ => {}
+        }
+        last_error = reloaded.err();
+        drop(security);
+        std::thread::sleep(CERTIFICATE_RELOAD_INTERVAL);
+    }
+}

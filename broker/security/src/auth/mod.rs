@@ -1,0 +1,14 @@
+//! Client authentication by certificate, password or token (decision 0026).
+//!
+//! Each listener's requirements are described by a [`listener_security::ListenerSecurity`]. Work that takes
+//! more than microseconds runs on the [`crypto_pool`]. Error messages in this module never contain secrets.
+
+pub mod certificates;
+pub mod crypto_pool;
+mod distinguished_name;
+pub mod jwks;
+pub mod listener_security;
+mod mapping_rules;
+pub mod oauth;
+pub mod pem;
+pub mod plain;

@@ -1,0 +1,154 @@
+//! SASL/OAUTHBEARER (RFC 7628, KIP-768) with signed JSON Web Tokens (RFC 7519). The signature is verified
+//! before any claim is read.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::Value;
+
+use super::jwks::KeySet;
+
+/// The error for a token that no cached key verifies. Refreshing the keys may resolve it.
+pub const UNKNOWN_KEY: &str = "token signature does not match any known key";
+
+/// Validates tokens against the expected issuer, audience and validity period.
+pub struct TokenValidator {
+    pub(super) issuer: Option<String>,
+    /// The accepted audiences, of which a token must name one. If this is empty, a token must name none,
+    /// because it would be meant for another service.
+    pub(super) audiences: Vec<String>,
+    pub(super) user_claim: String,
+    pub(super) skew_seconds: u32,
+}
+
+impl TokenValidator {
+    /// Validates a client's OAUTHBEARER message. Returns the user name and the token's remaining lifetime, or
+    /// the reason for rejecting it.
+    pub fn validate(
+        &self,
+        message: &[u8],
+        keys: &KeySet,
+        now_ms: i64,
+    ) -> Result<(String, Duration), &'static str> {
+        let (authzid, token) = parse(message).ok_or("invalid OAUTHBEARER message")?;
+        let claims = verified_claims(token, keys)?;
+        if self.issuer.as_ref().is_some_and(|issuer| claims["iss"] != *issuer) {
+            return Err("token issuer (iss) does not match sasl.oauthbearer.expected.issuer");
+        }
+        let token_audiences =
+            claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
+        let has_audience =
+            self.audiences.iter().any(|accepted| token_audiences.iter().any(|audience| audience == accepted));
+        if !(has_audience || self.audiences.is_empty() && claims["aud"].is_null()) {
+            return Err("token audience (aud) does not match sasl.oauthbearer.expected.audience");
+        }
+        let (now, skew) = (now_ms as f64 / 1000.0, f64::from(self.skew_seconds));
+        if !claims["nbf"].is_null() && claims["nbf"].as_f64().is_none_or(|not_before| not_before > now + skew)
+        {
+            return Err("token is not yet valid (nbf); check for clock skew");
+        }
+        let lifetime = claims["exp"].as_f64().ok_or("token has no expiration time (exp)")? - now;
+        if lifetime + skew <= 0.0 {
+            return Err("token has expired");
+        }
+        let user = claims[&self.user_claim]
+            .as_str()
+            .ok_or("token lacks the claim named by sasl.oauthbearer.sub.claim.name")?;
+        if authzid.is_some_and(|other| other != user) {
+            return Err("authorization ID does not match the token's user");
+        }
+        let lifetime = if lifetime >= 1.0 { lifetime } else { lifetime + skew };
+        Ok((user.to_owned(), Duration::from_secs_f64(lifetime.min(f64::from(i32::MAX)))))
+    }
+}
+
+/// Extracts the authorization ID and the token from a client message. Extensions (KIP-342) are ignored.
+fn parse(message: &[u8]) -> Option<(Option<&str>, &str)> {
+    let text = std::str::from_utf8(message).ok()?.strip_prefix("n,")?.strip_suffix("\x01\x01")?;
+    let (authzid, pairs) = text.split_once(",\x01")?;
+    let authzid = if authzid.is_empty() { None } else { Some(authzid.strip_prefix("a=")?) };
+    let (scheme, token) = pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some((authzid, token.trim()))
+}
+
+fn verified_claims(token: &str, keys: &KeySet) -> Result<Value, &'static str> {
+    let malformed = "token is not a signed JWT";
+    let bytes = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
+    let json = |part| serde_json::from_slice::<Value>(&bytes(part)?).map_err(|_| malformed);
+    let (signed, signature) = token.rsplit_once('.').ok_or(malformed)?;
+    let (header, claims) = signed.split_once('.').ok_or(malformed)?;
+    let header = json(header)?;
+    if !header["crit"].is_null() || signature.is_empty() {
+        return Err(malformed);
+    }
+    let is_valid = keys.verifies(&header, signed.as_bytes(), &bytes(signature)?);
+    if is_valid { json(claims) } else { Err(UNKNOWN_KEY) }
+}
+
+#[cfg(test)]
+mod tests {
+    use ring::signature::{Ed25519KeyPair, KeyPair as _};
+    use serde_json::json;
+
+    use super::*;
+
+    /// Validates a good token with one field overridden in both its header and its claims. `seed` selects the
+    /// signing key; the trusted key has seed 1.
+    fn validate_with((name, value): (&str, Value), seed: u8) -> Result<(String, Duration), &'static str> {
+        let pair = |seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap();
+        let key = json!({"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": URL_SAFE_NO_PAD.encode(pair(1).public_key())});
+        let keys = KeySet::parse(json!({"keys": [7, key]}).to_string().as_bytes()).unwrap();
+        let parts =
+            [json!({"alg": "EdDSA", "kid": "k"}), json!({"iss": "i", "aud": "a", "sub": "ann", "exp": 1060})];
+        let encode = |mut part: Value| {
+            part[name] = value.clone();
+            URL_SAFE_NO_PAD.encode(part.to_string())
+        };
+        let signed = parts.map(encode).join(".");
+        let signature = URL_SAFE_NO_PAD.encode(pair(seed).sign(signed.as_bytes()));
+        let validator = TokenValidator {
+            issuer: Some("i".into()),
+            audiences: vec!["a".into()],
+            user_claim: "sub".into(),
+            skew_seconds: 30,
+        };
+        validator.validate(
+            format!("n,a=ann,\x01auth=Bearer {signed}.{signature}\x01x=y\x01\x01").as_bytes(),
+            &keys,
+            1_000_000,
+        )
+    }
+
+    #[test]
+    fn token_is_valid_until_it_expires() {
+        let cases = [
+            ("aud", json!(["b", "a"]), 60),
+            ("kid", Value::Null, 60),
+            ("nbf", json!(1029), 60),
+            ("exp", json!(990), 20),
+            ("exp", json!(1e300), i32::MAX as u64),
+        ];
+        for (name, value, seconds) in cases {
+            assert_eq!(
+                validate_with((name, value), 1),
+                Ok(("ann".into(), Duration::from_secs(seconds))),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn token_with_invalid_field_or_unknown_key_is_rejected() {
+        let wrong = json!({
+            "alg": ["none", "HS256", "ES256", null], "kid": ["other"], "crit": [["b64"]], "iss": ["j", null, ["i"]],
+            "aud": ["b", null, []], "exp": [970, null, "9999"], "nbf": [1031, "0"], "sub": [null, 7, "bob"],
+        });
+        for (name, values) in wrong.as_object().unwrap() {
+            for value in values.as_array().unwrap() {
+                assert!(validate_with((name, value.clone()), 1).is_err(), "{name}: {value}");
+            }
+        }
+        assert!(validate_with(("x", Value::Null), 2).unwrap_err().contains("signature"));
+    }
+}

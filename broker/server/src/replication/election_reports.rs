@@ -1,0 +1,86 @@
+//! A shard's side of leader elections. Each local ISR member of a leaderless partition repeatedly reports its
+//! log state to the controller.
+//!
+//! The replica has applied the epoch bump, so it accepts nothing more from the old leader. Everything that it
+//! accepted earlier is durable before it reports.
+
+use std::ops::Bound;
+use std::rc::Rc;
+
+use broker_controller::cluster::messages::ReplicaReport;
+use reactor::YieldBudget;
+use storage::types::LeaderEpoch;
+
+use super::{HostedReplica, ReplicaManager};
+use crate::limits::{
+    ELECTION_ABSTAIN_DURATION, ELECTION_REPORT_INTERVAL, PARTITIONS_PER_CHANGE, PARTITIONS_PER_YIELD,
+};
+
+/// Sends election reports for the lifetime of the shard.
+pub(super) async fn run(manager: Rc<ReplicaManager>) {
+    loop {
+        if manager.leaderless.borrow().is_empty() {
+            manager.election_wakeup.notified().await;
+        } else {
+            let _ = reactor::timeout(ELECTION_REPORT_INTERVAL, manager.election_wakeup.notified()).await;
+        }
+        let (mut reports, mut last, mut budget) =
+            (Vec::new(), Bound::Unbounded, YieldBudget::every(PARTITIONS_PER_YIELD));
+        // Use one deadline for the whole pass, so that a hung disk delays only the reports that depend on it.
+        let deadline = reactor::now() + ELECTION_REPORT_INTERVAL;
+        loop {
+            let next = manager.leaderless.borrow().range((last, Bound::Unbounded)).next().copied();
+            let Some(log) = next else { break };
+            last = Bound::Excluded(log);
+            match manager.replica(log).filter(|replica| replica.metadata.borrow().0.leader.is_none()) {
+                Some(replica) => {
+                    reports.extend(
+                        reactor::timeout(deadline.since(reactor::now()), build_report(&manager, &replica))
+                            .await,
+                    );
+                }
+                None => drop(manager.leaderless.borrow_mut().remove(&log)),
+            }
+            if reports.len() == PARTITIONS_PER_CHANGE.count() {
+                manager.cluster.send_election_reports(std::mem::take(&mut reports));
+            }
+            budget.step().await;
+        }
+        if !reports.is_empty() {
+            manager.cluster.send_election_reports(reports);
+        }
+    }
+}
+
+async fn build_report(manager: &ReplicaManager, replica: &HostedReplica) -> ReplicaReport {
+    // Read this before any await: the report is for this epoch bump, even if another follows.
+    let (epoch_bump_version, log) = (replica.metadata.borrow().0.epoch_bump_version, &replica.partition.log);
+    // Abstain without touching the disk, which may be hung.
+    if replica.stepped_down_within(ELECTION_ABSTAIN_DURATION) || defers_to_healthy_replicas(replica) {
+        return ReplicaReport { log: log.id().0, epoch_bump_version, log_state: None };
+    }
+    let _guard = replica.lock.acquire(1).await;
+    let is_flushed = replica.flush().await.is_ok();
+    // A corrupt log must abstain, because it would merely look short.
+    let is_healthy = is_flushed
+        && !log.is_offline()
+        && !log.is_gone()
+        && !manager.shard.store.is_poisoned()
+        && !manager.is_stopping.get();
+    let log_state = (
+        log.latest_marked_epoch().unwrap_or(LeaderEpoch::NONE).0,
+        log.start_offset().0,
+        log.flushed_offset().0,
+    );
+    ReplicaReport { log: log.id().0, epoch_bump_version, log_state: is_healthy.then_some(log_state) }
+}
+
+/// Returns whether a corrupt replica should abstain so that a healthy one wins. If elected, it would only
+/// step down again, after an ever longer backoff.
+///
+/// This does not apply during a reassignment, which would trigger elections until this replica leads.
+fn defers_to_healthy_replicas(replica: &HostedReplica) -> bool {
+    replica.partition.retains_corrupt_records()
+        && replica.metadata.borrow().0.reassignment.is_none()
+        && replica.leaderless_since.get().is_some_and(|since| since.elapsed() < ELECTION_ABSTAIN_DURATION)
+}

@@ -1,0 +1,495 @@
+//! The follower's end of a replication stream.
+//!
+//! Batches are staged in arrival order. Requests that wait for the disk run concurrently, so the truncations
+//! and markers of many logs share commits. A response reports only durable state.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+
+use async_channel::Receiver;
+use broker_controller::cluster::messages::ConnectionKind;
+use broker_controller::cluster::{InboundConnection, frame};
+use broker_security::transport::Transport;
+use broker_shard::partition::Role;
+use bytes::Bytes;
+use futures_util::future::{Either, select};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::sync::Notify;
+use reactor::{Priority, Shutdown, Task, YieldBudget};
+use storage::types::{LeaderEpoch, LogId, Offset, ProducerId};
+use storage::{Append, AppendSource, Purpose, StageError, StorageError};
+use tracing::warn;
+use wire::kafka::record_batch::Batches;
+
+use super::protocol::{FollowerFrame, Item, LeaderFrame, ReplicaRequest, ReplicaResponse};
+use super::{HostedReplica, ReplicaManager};
+use crate::limits::{
+    COMPACTION_REPORT_INTERVAL, IMAGE_WAIT_TIMEOUT, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
+};
+
+/// One incoming replication stream.
+struct FollowerStream {
+    manager: Rc<ReplicaManager>,
+    connection: Rc<Transport>,
+    id: u64,
+    /// The pending responses of each frame that has been read but not completed. The leader's window bounds
+    /// their number.
+    frames: RefCell<VecDeque<Vec<PendingResponse>>>,
+    /// Responses that are sent outside the order of frames.
+    unsolicited: RefCell<Vec<Item<ReplicaResponse>>>,
+    /// Responses to [`ReplicaRequest::ConfirmLeader`], which do not wait for the disk.
+    confirmed: RefCell<Vec<Item<ReplicaResponse>>>,
+    has_confirmed: Notify,
+    /// Set when more of a long frame has arrived. The leader is told, because it would otherwise time out on
+    /// a frame that takes seconds and resend it.
+    has_progress: Cell<bool>,
+    has_frame: Notify,
+    /// The sessions that wait for a checkpoint of their producer state.
+    awaiting_checkpoint: RefCell<BTreeMap<LogId, FollowerSession>>,
+    checkpoint_requested: Notify,
+    /// The sessions of compacted logs, with the compaction progress that each last reported.
+    cleaned: RefCell<BTreeMap<LogId, (FollowerSession, Option<Offset>)>>,
+}
+
+/// A response, or what it is waiting for.
+enum PendingResponse {
+    Ready(Item<ReplicaResponse>),
+    Batches(FollowerSession, Offset),
+    Task(Task<Item<ReplicaResponse>>),
+}
+
+/// A replica within one replication session.
+#[derive(Clone)]
+struct FollowerSession {
+    replica: Rc<HostedReplica>,
+    key: (u64, u64, LeaderEpoch),
+}
+
+impl FollowerSession {
+    /// Returns whether the session is still the replica's current one. Check this after every await, because
+    /// another leader or session may have taken over.
+    fn is_current(&self) -> bool {
+        self.replica.session.get() == Some(self.key) && self.replica.has_role(Role::Follower, self.key.2)
+    }
+
+    fn response(&self, body: Option<ReplicaResponse>) -> Item<ReplicaResponse> {
+        let body = body.filter(|_| self.is_current()).unwrap_or(ReplicaResponse::Rejected);
+        Item { log: self.replica.partition.log.id().0, session_id: self.key.1, body }
+    }
+
+    /// Executes a request that waits for the disk.
+    async fn execute(&self, request: ReplicaRequest) -> Result<ReplicaResponse, StorageError> {
+        let (_guard, log, epoch) =
+            (self.replica.lock.acquire(1).await, &self.replica.partition.log, self.key.2);
+        self.replica.flush().await?;
+        // A log start offset is valid for the whole epoch, even after the session has ended. It frees space
+        // for the batch whose rejection ended the session.
+        let is_start =
+            matches!(request, ReplicaRequest::LogStart(_)) && self.replica.has_role(Role::Follower, epoch);
+        if !(self.is_current() || is_start) || log.is_offline() {
+            return Ok(ReplicaResponse::Rejected);
+        }
+        match request {
+            ReplicaRequest::Open(_) => {
+                let epochs = log.epochs().into_iter().map(|(epoch, start)| (epoch.0, start.0)).collect();
+                return Ok(ReplicaResponse::LogState {
+                    start: log.start_offset().0,
+                    end: log.end_offset().0,
+                    epochs,
+                });
+            }
+            ReplicaRequest::WriteMarker => {
+                return Ok(log
+                    .write_epoch_marker(epoch)
+                    .await?
+                    .map_or(ReplicaResponse::Rejected, |end| ReplicaResponse::MarkerWritten(end.0)));
+            }
+            ReplicaRequest::LogStart(start) => {
+                // Roll the segment, as the leader does at each snapshot, because only whole segments are
+                // deleted.
+                if self.replica.is_internal {
+                    log.roll_segment().await;
+                }
+                return Ok(ReplicaResponse::LogStart(log.delete_records(Offset(start)).await?.0));
+            }
+            // Only an unclean election truncates below the high watermark. Start over then: compaction may
+            // have removed older records in favor of those being truncated, and the log no longer knows which
+            // transactions their markers ended.
+            ReplicaRequest::Truncate(at)
+                if Offset(at) < log.high_watermark()
+                    && (log.config().compaction.is_some()
+                        || log.cleaned_up_to().0 > 0
+                        || log.has_had_transactions()) =>
+            {
+                log.truncate_fully_and_start_at(log.start_offset().min(Offset(at)), epoch).await?;
+            }
+            ReplicaRequest::Truncate(at) => drop(log.truncate(Offset(at), epoch).await?),
+            ReplicaRequest::Reset(at) => log.truncate_fully_and_start_at(Offset(at), epoch).await?,
+            ReplicaRequest::Batches(_)
+            | ReplicaRequest::HighWatermark(_)
+            | ReplicaRequest::ConfirmLeader(_)
+            | ReplicaRequest::ProducerState(..)
+            | ReplicaRequest::Cleaned(_)
+            | ReplicaRequest::Checkpoint => {
+                unreachable!("these requests do not wait for the disk")
+            }
+        }
+        Ok(ReplicaResponse::Truncated { start: log.start_offset().0, end: log.end_offset().0 })
+    }
+
+    /// Stages the batches and returns the offset after the last one.
+    async fn append(&self, bytes: Bytes) -> Result<Offset, StageError> {
+        let (mut batches, mut end, mut budget) = (Batches::new(bytes), None, YieldBudget::every(1));
+        for batch in batches.by_ref() {
+            let batch = batch
+                .ok()
+                .filter(|batch| batch.header.verify_crc(&batch.bytes).is_ok())
+                .ok_or(StageError::Invalid)?;
+            if !self.is_current() {
+                return Err(StageError::Fenced);
+            }
+            // A transaction must be able to end even on a full disk.
+            let is_open = || {
+                self.replica.partition.log.open_transaction(ProducerId(batch.header.producer_id)).is_some()
+            };
+            let is_coordination =
+                self.replica.is_internal || (batch.header.attributes.is_control() && is_open());
+            let purpose = if is_coordination { Purpose::Coordination } else { Purpose::Data };
+            let source = AppendSource::Follower { base: Offset(batch.header.base_offset), epoch: self.key.2 };
+            self.replica
+                .partition
+                .log
+                .append(Append { purpose, ..Append::new(&batch.bytes, &batch.header) }, source)
+                .await?;
+            end = Some(Offset(batch.header.next_offset()));
+            budget.step().await;
+        }
+        end.filter(|_| batches.rest().is_empty()).ok_or(StageError::Invalid)
+    }
+}
+
+/// Serves the incoming connections of this shard. A new connection from a peer shard replaces the previous
+/// one of the same kind.
+pub(super) async fn accept(manager: Rc<ReplicaManager>, inbound: Receiver<InboundConnection>) {
+    let mut newest: BTreeMap<_, std::rc::Weak<Transport>> = BTreeMap::new();
+    while let Ok(InboundConnection { from, stream, kind }) = inbound.recv().await {
+        let connection = Rc::new(Transport::attach(stream));
+        if let Some(before) =
+            newest.insert((from, kind), Rc::downgrade(&connection)).and_then(|before| before.upgrade())
+        {
+            let _ = before.socket().shutdown(Shutdown::Both);
+        }
+        if kind == ConnectionKind::Rpc {
+            reactor::spawn(Priority::Latency, "calls-serve", Rc::clone(&manager).serve_rpcs(connection))
+                .detach();
+            continue;
+        }
+        let (manager, id) = (Rc::clone(&manager), manager.next_id());
+        let follower_stream = FollowerStream {
+            manager,
+            connection,
+            id,
+            frames: RefCell::default(),
+            unsolicited: RefCell::default(),
+            confirmed: RefCell::default(),
+            has_confirmed: Notify::new(),
+            cleaned: RefCell::default(),
+            awaiting_checkpoint: RefCell::default(),
+            checkpoint_requested: Notify::new(),
+            has_progress: Cell::new(false),
+            has_frame: Notify::new(),
+        };
+        let serve = async move {
+            let (receiving, responding) =
+                (pin!(follower_stream.receive_loop()), pin!(follower_stream.respond_loop()));
+            select(
+                select(receiving, responding),
+                select(
+                    pin!(follower_stream.report_periodically()),
+                    pin!(follower_stream.report_checkpoints()),
+                ),
+            )
+            .await;
+        };
+        reactor::spawn(Priority::Latency, "following", serve).detach();
+    }
+}
+
+impl FollowerStream {
+    async fn receive_loop(&self) -> io::Result<()> {
+        let on_progress = || {
+            self.has_progress.set(true);
+            self.has_frame.notify_one();
+        };
+        loop {
+            let (LeaderFrame { image_version: version, items }, mut body) =
+                frame::receive_with_progress(&self.connection, PEER_FRAME_BYTES_MAX, on_progress).await?;
+            if items.iter().any(|item| matches!(item.body, ReplicaRequest::Open(_))) {
+                let _ =
+                    reactor::timeout(IMAGE_WAIT_TIMEOUT, self.manager.shard.wait_for_image(version)).await;
+            }
+            let (mut pending, mut budget) = (Vec::new(), YieldBudget::every(PARTITIONS_PER_YIELD));
+            for item in items {
+                let bytes = match item.body {
+                    ReplicaRequest::Batches(bytes) | ReplicaRequest::ProducerState(bytes, _)
+                        if bytes as usize > body.len() =>
+                    {
+                        return Err(frame::malformed("the frame body is shorter than its items declare"));
+                    }
+                    ReplicaRequest::Batches(bytes) | ReplicaRequest::ProducerState(bytes, _) => {
+                        body.split_to(bytes as usize)
+                    }
+                    _ => Bytes::new(),
+                };
+                pending.extend(self.handle_request(&item, bytes).await);
+                budget.step().await;
+            }
+            self.frames.borrow_mut().push_back(pending);
+            self.has_frame.notify_one();
+        }
+    }
+
+    async fn handle_request(&self, item: &Item<ReplicaRequest>, bytes: Bytes) -> Option<PendingResponse> {
+        let Some(session) = self.resolve_session(item) else {
+            return Some(PendingResponse::Ready(Item {
+                log: item.log,
+                session_id: item.session_id,
+                body: ReplicaResponse::Rejected,
+            }));
+        };
+        match item.body {
+            ReplicaRequest::HighWatermark(offset) => {
+                session.replica.partition.advance_high_watermark(Offset(offset));
+                None
+            }
+            ReplicaRequest::Cleaned(below) => {
+                session.replica.partition.log.set_cleaned_on_all_replicas(Offset(below));
+                let mut sessions = self.cleaned.borrow_mut();
+                let reported = sessions
+                    .get(&LogId(item.log))
+                    .filter(|(existing, _)| existing.key == session.key)
+                    .and_then(|(_, reported)| *reported);
+                sessions.insert(LogId(item.log), (session, reported));
+                None
+            }
+            // Handled separately, so that no other response waits for the checkpoint.
+            ReplicaRequest::Checkpoint => {
+                session.replica.partition.log.request_checkpoint();
+                self.awaiting_checkpoint.borrow_mut().insert(LogId(item.log), session);
+                self.checkpoint_requested.notify_one();
+                None
+            }
+            ReplicaRequest::ProducerState(_, at) => {
+                let error = session.replica.partition.log.merge_producers(&bytes, Offset(at)).err()?;
+                log_failure(&self.manager, &session, &error);
+                session.replica.session.set(None);
+                Some(PendingResponse::Ready(session.response(None)))
+            }
+            ReplicaRequest::ConfirmLeader(check_id) => {
+                self.confirmed
+                    .borrow_mut()
+                    .push(session.response(Some(ReplicaResponse::Confirmed(check_id))));
+                self.has_confirmed.notify_one();
+                None
+            }
+            ReplicaRequest::Batches(_) => match session.append(bytes).await {
+                Ok(end) => Some(PendingResponse::Batches(session, end)),
+                Err(error) => {
+                    if !matches!(error, StageError::Fenced | StageError::NotAtEnd { .. } | StageError::Gone) {
+                        log_failure(&self.manager, &session, &error);
+                    }
+                    if session.is_current() {
+                        session.replica.session.set(None);
+                    }
+                    let mut reply = session.response(None);
+                    if is_injected(InjectedBug::RejectedBatchReportedSynced)
+                        && !matches!(error, StageError::Fenced)
+                    {
+                        reply.body =
+                            ReplicaResponse::Synced(session.replica.partition.log.end_offset().0 + 1);
+                    }
+                    Some(PendingResponse::Ready(reply))
+                }
+            },
+            ReplicaRequest::Open(_) if self.manager.needs_rebuild(&session.replica) => {
+                Some(PendingResponse::Ready(session.response(Some(ReplicaResponse::Offline))))
+            }
+            request => Some(self.spawn_request(session, request)),
+        }
+    }
+
+    /// Spawns a request that waits for the disk, so that it runs concurrently with the others.
+    fn spawn_request(&self, session: FollowerSession, request: ReplicaRequest) -> PendingResponse {
+        let manager = Rc::clone(&self.manager);
+        let task = async move {
+            let result = session.execute(request).await;
+            if let Some(error) = result
+                .as_ref()
+                .err()
+                .filter(|error| !matches!(error, StorageError::Fenced | StorageError::Gone))
+            {
+                log_failure(&manager, &session, error);
+            }
+            // A replica that cannot truncate because of corruption could never follow again, so ask for a
+            // rebuild.
+            let is_corrupt = matches!((request, &result), (ReplicaRequest::Truncate(_), Err(error)) if error.is_corruption());
+            let needs_rebuild = is_corrupt && manager.may_rebuild(session.replica.partition.log.id());
+            session.response(if needs_rebuild { Some(ReplicaResponse::Offline) } else { result.ok() })
+        };
+        PendingResponse::Task(reactor::spawn(Priority::Latency, "following-order", task))
+    }
+
+    /// Returns the session that `item` belongs to, or `None` if it is not current. An `Open` request starts a
+    /// new one.
+    fn resolve_session(&self, item: &Item<ReplicaRequest>) -> Option<FollowerSession> {
+        let replica = self.manager.replica(LogId(item.log))?;
+        if let ReplicaRequest::Open(epoch) = item.body
+            && replica.has_role(Role::Follower, LeaderEpoch(epoch))
+        {
+            replica.session.set(Some((self.id, item.session_id, LeaderEpoch(epoch))));
+        }
+        let key = replica.session.get().filter(|key| (key.0, key.1) == (self.id, item.session_id))?;
+        Some(FollowerSession { replica, key }).filter(FollowerSession::is_current)
+    }
+
+    async fn report_checkpoints(&self) {
+        loop {
+            self.checkpoint_requested.notified().await;
+            // Only the first waits long. The others are covered by the same checkpoint or the next.
+            for session in self.awaiting_checkpoint.take().into_values() {
+                let recorded = session.replica.partition.log.wait_checkpointed().await;
+                self.unsolicited
+                    .borrow_mut()
+                    .push(session.response(recorded.ok().map(|()| ReplicaResponse::Checkpointed)));
+                self.has_frame.notify_one();
+                reactor::yield_if_needed().await;
+            }
+        }
+    }
+
+    /// Reports replicas that need a rebuild, once per session. Their corruption was found by consumer reads
+    /// or while they were leaders.
+    async fn report_corrupt_replicas(&self) {
+        let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));
+        loop {
+            let Some(log) = self.manager.damaged.borrow().range(from..).next().copied() else { return };
+            if let Some(replica) =
+                self.manager.replica(log).filter(|replica| self.manager.needs_rebuild(replica))
+                && let Some(key) = replica.session.get().filter(|key| key.0 == self.id)
+            {
+                let session = FollowerSession { replica, key };
+                self.unsolicited.borrow_mut().push(session.response(Some(ReplicaResponse::Offline)));
+                session.replica.session.set(None);
+                self.has_frame.notify_one();
+            }
+            from = LogId(log.0.saturating_add(1));
+            budget.step().await;
+        }
+    }
+
+    /// Periodically reports corruption and compaction progress.
+    async fn report_periodically(&self) {
+        loop {
+            reactor::sleep(COMPACTION_REPORT_INTERVAL).await;
+            self.report_corrupt_replicas().await;
+            let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));
+            loop {
+                let next =
+                    self.cleaned.borrow().range(from..).next().map(|(log, entry)| (*log, entry.clone()));
+                let Some((log, (session, reported))) = next else { break };
+                let cleaned = session.replica.cleaned_offset();
+                if !session.is_current() {
+                    self.cleaned.borrow_mut().remove(&log);
+                } else if reported != Some(cleaned)
+                    && self.unsolicited.borrow().len() < self.cleaned.borrow().len()
+                {
+                    self.unsolicited
+                        .borrow_mut()
+                        .push(session.response(Some(ReplicaResponse::Cleaned(cleaned.0))));
+                    self.cleaned.borrow_mut().insert(log, (session, Some(cleaned)));
+                    self.has_frame.notify_one();
+                }
+                from = LogId(log.0.saturating_add(1));
+                budget.step().await;
+            }
+        }
+    }
+
+    /// Waits for a pending response, and sends leadership confirmations in the meantime, because group and
+    /// transaction coordinators wait for those.
+    async fn resolve_while_confirming(&self, pending: PendingResponse) -> io::Result<Item<ReplicaResponse>> {
+        let mut reply = pin!(pending.resolve());
+        loop {
+            if let Either::Left((reply, _)) =
+                select(reply.as_mut(), pin!(self.has_confirmed.notified())).await
+            {
+                return Ok(reply);
+            }
+            if !self.confirmed.borrow().is_empty() && !is_injected(InjectedBug::ConfirmsOnlyAfterSync) {
+                frame::send(
+                    &self.connection,
+                    &FollowerFrame { completed_frames: 0, items: self.confirmed.take() },
+                    Vec::new(),
+                )
+                .await?;
+            }
+        }
+    }
+
+    /// Sends the responses. Consecutive frames that are complete at the same time share one response frame.
+    async fn respond_loop(&self) -> io::Result<()> {
+        let (mut outgoing, mut budget) = (FollowerFrame::default(), YieldBudget::every(PARTITIONS_PER_YIELD));
+        loop {
+            let is_next_done =
+                self.frames.borrow().front().is_some_and(|next| next.iter().all(PendingResponse::is_done));
+            outgoing.items.append(&mut self.unsolicited.borrow_mut());
+            if (self.has_progress.take() || outgoing.completed_frames > 0 || !outgoing.items.is_empty())
+                && !is_next_done
+            {
+                outgoing.items.append(&mut self.confirmed.borrow_mut());
+                frame::send(&self.connection, &std::mem::take(&mut outgoing), Vec::new()).await?;
+            }
+            let Some(next) = self.frames.borrow_mut().pop_front() else {
+                self.has_frame.notified().await;
+                continue;
+            };
+            for pending in next {
+                outgoing.items.push(self.resolve_while_confirming(pending).await?);
+                budget.step().await;
+            }
+            outgoing.completed_frames += 1;
+        }
+    }
+}
+
+impl PendingResponse {
+    fn is_done(&self) -> bool {
+        match self {
+            Self::Ready(_) => true,
+            Self::Batches(session, end) => session.replica.partition.log.flushed_offset() >= *end,
+            Self::Task(_) => false,
+        }
+    }
+
+    async fn resolve(self) -> Item<ReplicaResponse> {
+        match self {
+            Self::Ready(reply) => reply,
+            Self::Batches(session, end) if is_injected(InjectedBug::SyncedBeforeSync) => {
+                session.response(Some(ReplicaResponse::Synced(end.0)))
+            }
+            Self::Batches(session, end) => session.response(
+                session.replica.flush_below(end).await.ok().map(|()| ReplicaResponse::Synced(end.0)),
+            ),
+            Self::Task(task) => task.await,
+        }
+    }
+}
+
+fn log_failure(manager: &ReplicaManager, session: &FollowerSession, error: &dyn std::fmt::Display) {
+    if manager.shard.log_limiter.allows() {
+        warn!(partition = %session.replica.partition.log.name(), %error, "replica failed to follow its leader");
+    }
+}

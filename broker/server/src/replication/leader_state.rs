@@ -1,0 +1,459 @@
+//! The state of one leadership of a replicated partition: the epoch start marker, each follower's progress,
+//! and the offsets that clients see as a result.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_controller::commands::alter_partitions::LeaderRequest;
+use broker_model::isr::divergence::Divergence;
+use broker_model::isr::in_sync::Isr;
+use broker_model::isr::leader::{DurableState, IsrTracker};
+use broker_model::isr::send_cursor::SendCursor;
+use broker_shard::leader_status::{AppendMode, IsrHealth, LeaderStatus};
+use broker_shard::partition::{Leadership, Partition, Role};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{Instant, Priority};
+use storage::types::{LeaderEpoch, LogId, Offset};
+use storage::{Log, ReadError, StorageError};
+use tracing::warn;
+use wire::kafka::record_batch::Batches;
+
+use super::verification::Verification;
+use super::{HostedReplica, Peer, ReplicaManager, leader_stream};
+use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
+
+/// The time limit for reading the uncommitted tail. See [`LeaderState::may_continue_alone`].
+const TAIL_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const TAIL_CHECK_CHUNK_BYTES: usize = 16 << 10;
+
+/// The leader's state for one leader epoch of a replicated partition.
+pub(super) struct LeaderState {
+    pub(super) partition: Rc<Partition>,
+    pub(super) status: Rc<LeaderStatus>,
+    pub(super) tracker: RefCell<IsrTracker>,
+    pub(super) followers: Vec<Rc<FollowerProgress>>,
+    pub(super) preferred: Cell<LogId>,
+    /// Whether a preferred leader election was requested.
+    pub(super) preferred_election_requested: Cell<bool>,
+    /// The replica that the reassignment removes next.
+    pub(super) next_to_remove: Cell<Option<LogId>>,
+    /// The total follower lag in records, as last added to the metric.
+    pub(super) lag: Cell<u64>,
+    /// For a compacted partition, the offset below which every replica has compacted.
+    pub(super) cleaned: Cell<Option<Offset>>,
+    pub(super) min_isr: Cell<usize>,
+    /// The log start offset when this leadership began. Earlier leaders may have acknowledged the deletion of
+    /// the records below it.
+    pub(super) initial_log_start: Offset,
+    /// An offset that the high watermark has yet to reach, and since when. Used to detect stalls.
+    pub(super) commit_target: Cell<(Offset, Instant)>,
+    /// Since when the high watermark has been paused so that a joining follower can reach it, which it never
+    /// would under steady produce traffic.
+    pub(super) paused_for_joiner: Cell<Option<Instant>>,
+    /// Since when appends have been held for a leadership handover.
+    pub(super) handover_since: Cell<Option<Instant>>,
+    pub(super) started_at: Instant,
+    pub(super) verification: Cell<Verification>,
+    /// The result of the tail check, which starts on demand. See [`Self::may_continue_alone`].
+    is_tail_healthy: OnceCell<Rc<Cell<bool>>>,
+    /// The earliest time for the next high watermark pause or handover.
+    pub(super) not_before: Cell<Instant>,
+    /// The last time at which no other leader could have done better.
+    pub(super) blameless_at: Cell<Option<Instant>>,
+    /// The last time at which the other replicas were too few to elect a leader, and the log end offset then.
+    pub(super) last_alone: Cell<Option<(Instant, Offset)>>,
+}
+
+/// The leader's view of one follower.
+pub(super) struct FollowerProgress {
+    pub(super) log: LogId,
+    pub(super) peer: Peer,
+    pub(super) session_id: Cell<u64>,
+    pub(super) state: Cell<SessionState>,
+    /// Whether the follower has synced the epoch start marker in this session.
+    pub(super) has_marker: Cell<bool>,
+    /// The follower's durable end offset. `None` until it has synced the marker.
+    pub(super) end: Cell<Option<Offset>>,
+    pub(super) start: Cell<Offset>,
+    /// Whether the follower's log is empty and may end inside a batch. It would then be reset to the start of
+    /// that batch, so its log start offset does not count yet.
+    pub(super) is_start_tentative: Cell<bool>,
+    /// The log start offset and high watermark that were last sent to the follower.
+    pub(super) sent_offsets: Cell<(Offset, Offset)>,
+    /// A leader end offset that the follower has yet to reach, and since when. Used to measure its lag in
+    /// time.
+    pub(super) catch_up_target: Cell<(Offset, Instant)>,
+    /// The id of the last leadership check that was sent to the follower.
+    pub(super) check_sent: Cell<u64>,
+    /// The id of the last leadership check that the follower confirmed.
+    pub(super) check_confirmed: Cell<u64>,
+    /// The backoff before the session is reopened after a failure.
+    pub(super) backoff: Cell<Duration>,
+    /// Whether a reassignment is adding the replica and it has never been in sync.
+    pub(super) is_adding: Cell<bool>,
+    /// Whether a reassignment removes the replica, now or in a later step.
+    pub(super) is_removing: Cell<bool>,
+    /// Whether the follower has reported that its files have failed, and has not resumed since.
+    pub(super) is_offline: Cell<bool>,
+    /// Since when the follower has not been replicating.
+    pub(super) stalled_since: Cell<Option<Instant>>,
+    pub(super) producers: RefCell<ProducerSync>,
+    /// The offset below which the follower has compacted.
+    pub(super) cleaned: Cell<Offset>,
+    /// The minimum compaction progress that was last sent to the follower in this session.
+    pub(super) sent_cleaned: Cell<Option<Offset>>,
+}
+
+/// The state of the producer state transfer to a follower. A follower derives producer state from batches, so
+/// it needs a transfer only if some batches were removed before it received them.
+pub(super) enum ProducerSync {
+    UpToDate,
+    /// The follower gets the leader's producer state once it has all committed records. It cannot join the
+    /// ISR before that.
+    Required,
+    Sending(Offset, Box<dyn Iterator<Item = Vec<u8>>>),
+    Sent,
+}
+
+/// The phase of a replication session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SessionState {
+    /// There is no session. A new one is opened at this time.
+    Closed(Instant),
+    Opening,
+    Diverged(Divergence),
+    Truncating,
+    Replicating(SendCursor),
+    WritingMarker(SendCursor),
+}
+
+impl SessionState {
+    pub(super) fn has_cursor(self) -> bool {
+        matches!(self, Self::Replicating(_) | Self::WritingMarker(_))
+    }
+}
+
+/// Starts leading in `epoch`. Appends are held until the epoch start marker is durable.
+pub(super) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedReplica>, epoch: LeaderEpoch) {
+    let min_start_offset = replica.metadata.borrow().0.min_start_offset;
+    let status = Rc::new(LeaderStatus {
+        changed_logs: Rc::clone(&manager.grown),
+        append_mode: Cell::new(AppendMode::Paused),
+        is_hidden: Cell::new(replica.partition.log.start_offset() < min_start_offset),
+        is_established: Cell::new(false),
+        is_isolated: Cell::new(false),
+        isr_health: Cell::new(IsrHealth::Healthy),
+        replicated_log_start: Cell::new(Offset::ZERO),
+        checks_requested: Cell::new(0),
+        checks_confirmed: Cell::new(0),
+        checks_awaited: Cell::new(0),
+        last_check_was_slow: Cell::new(false),
+        caught_up_nodes: RefCell::default(),
+        was_only_replica: replica
+            .metadata
+            .borrow()
+            .0
+            .replicas
+            .iter()
+            .all(|assigned| assigned.is_adding || assigned.log == replica.partition.log.id()),
+        has_follower_readers: Cell::new(false),
+    });
+    replica.partition.set_leader_status(Rc::clone(&status));
+    manager.shard.metrics.leader_elections.add(u64::from(epoch.0 > 0));
+    let (manager, replica) = (Rc::clone(manager), Rc::clone(replica));
+    let task = async move {
+        let step_down = || {
+            let has_others = replica.metadata.borrow().0.isr().is_some_and(|isr| isr.members().len() > 1);
+            if replica.has_role(Role::Leader, epoch) && has_others && replica.try_step_down() {
+                manager.request_from_controller(replica.partition.log.id(), LeaderRequest::Resign(epoch));
+            }
+        };
+        loop {
+            let mut write = pin!(write_epoch_marker(&replica, epoch, min_start_offset));
+            let result = loop {
+                if let Ok(result) = reactor::timeout(HIGH_WATERMARK_STALL_TIMEOUT, write.as_mut()).await {
+                    break result;
+                }
+                // The disk is hung, and ISR maintenance does not cover a leader without a marker.
+                step_down();
+            };
+            if !replica.has_role(Role::Leader, epoch) {
+                return;
+            }
+            status.append_mode.set(if result.is_ok() {
+                AppendMode::Accepting
+            } else {
+                AppendMode::Rejecting
+            });
+            replica.partition.notify_status_changed();
+            match result {
+                Ok(epoch_start) => {
+                    return start_replication(&manager, &replica, status, (epoch, epoch_start));
+                }
+                Err(error) if manager.shard.log_limiter.allows() => {
+                    warn!(partition = %replica.partition.log.name(), %error, "replica failed to become leader");
+                }
+                Err(_) => {}
+            }
+            reactor::sleep(UNREACHABLE_FOLLOWER_TIMEOUT).await;
+            step_down();
+        }
+    };
+    reactor::spawn(Priority::Latency, "mark", task).detach();
+}
+
+async fn write_epoch_marker(
+    replica: &HostedReplica,
+    epoch: LeaderEpoch,
+    min_start_offset: Offset,
+) -> Result<Offset, StorageError> {
+    let (_guard, log) = (replica.lock.acquire(1).await, &replica.partition.log);
+    if replica.has_role(Role::Leader, epoch) && log.start_offset() < min_start_offset {
+        log.delete_records(min_start_offset.min(log.flushed_offset())).await?;
+    }
+    log.write_epoch_marker(epoch).await?.ok_or(StorageError::Fenced)
+}
+
+/// Reads the log from the high watermark to `end`, and returns whether it is corrupt. The reads are small,
+/// because thousands of partitions may do this at once.
+async fn is_tail_corrupt(log: &Log, end: Offset) -> bool {
+    let mut offset = log.high_watermark().max(log.start_offset());
+    while offset < end {
+        let bytes = match log.with_uncommitted().read(offset, TAIL_CHECK_CHUNK_BYTES, end).await {
+            Ok(read) => read.into_bytes().await.unwrap_or_default(),
+            Err(error) => return matches!(error, ReadError::Storage(error) if error.is_corruption()),
+        };
+        let last = Batches::new(bytes).map_while(Result::ok).last();
+        offset =
+            last.map(|batch| Offset(batch.header.next_offset())).filter(|next| *next > offset).unwrap_or(end);
+        reactor::yield_if_needed().await;
+    }
+    false
+}
+
+/// Creates the leader state and starts replicating, once the marker is durable.
+fn start_replication(
+    manager: &Rc<ReplicaManager>,
+    replica: &HostedReplica,
+    status: Rc<LeaderStatus>,
+    (epoch, epoch_start): (LeaderEpoch, Offset),
+) {
+    let (metadata, peers) = replica.metadata.borrow().clone();
+    let (local_log, now, min_isr) = (replica.partition.log.id(), reactor::now(), replica.min_isr.get());
+    let Some(isr) = metadata.isr() else { unreachable!("the leader is in the ISR") };
+    let follower = |(log, peer)| FollowerProgress {
+        log,
+        peer,
+        session_id: Cell::new(0),
+        state: Cell::new(SessionState::Closed(now)),
+        has_marker: Cell::new(false),
+        end: Cell::new(None),
+        start: Cell::new(Offset::ZERO),
+        is_start_tentative: Cell::new(false),
+        sent_offsets: Cell::new((Offset::ZERO, Offset::ZERO)),
+        catch_up_target: Cell::new((epoch_start, now)),
+        check_sent: Cell::new(0),
+        check_confirmed: Cell::new(0),
+        backoff: Cell::new(Duration::ZERO),
+        is_adding: Cell::new(false),
+        is_removing: Cell::new(false),
+        is_offline: Cell::new(false),
+        stalled_since: Cell::new(None),
+        producers: RefCell::new(ProducerSync::UpToDate),
+        cleaned: Cell::new(Offset::ZERO),
+        sent_cleaned: Cell::new(None),
+    };
+    let others =
+        metadata.replicas.iter().map(|replica| replica.log).zip(peers).filter(|(log, _)| *log != local_log);
+    status.is_hidden.set(false);
+    let leader = Rc::new(LeaderState {
+        partition: Rc::clone(&replica.partition),
+        status,
+        tracker: RefCell::new(IsrTracker::new(local_log, (epoch, epoch_start), isr, min_isr)),
+        followers: others.map(follower).map(Rc::new).collect(),
+        preferred: Cell::new(local_log),
+        preferred_election_requested: Cell::new(false),
+        next_to_remove: Cell::new(None),
+        lag: Cell::new(0),
+        cleaned: Cell::new(None),
+        min_isr: Cell::new(min_isr),
+        initial_log_start: replica.partition.log.start_offset(),
+        commit_target: Cell::new((epoch_start, now)),
+        paused_for_joiner: Cell::new(None),
+        handover_since: Cell::new(None),
+        started_at: now,
+        verification: Cell::new(Verification::NotNeeded),
+        is_tail_healthy: OnceCell::new(),
+        not_before: Cell::new(now),
+        blameless_at: Cell::new(None),
+        last_alone: Cell::new(None),
+    });
+    replica.leader.replace(Some(Rc::clone(&leader)));
+    for follower in &leader.followers {
+        leader_stream::stream_to(manager, follower.peer).add(&leader, follower);
+    }
+    leader.update_metadata(replica);
+    manager.check_now(local_log);
+}
+
+impl LeaderState {
+    /// Returns whether this leadership is still in effect. Once it is not, nothing may be done on its behalf,
+    /// because the log may be truncated.
+    pub(super) fn is_current(&self) -> bool {
+        self.partition.leadership()
+            == (Leadership { role: Role::Leader, epoch: self.tracker.borrow().epoch() })
+    }
+
+    /// Applies a changed ISR, reassignment or configuration. The replica set is fixed within an epoch.
+    pub(super) fn update_metadata(&self, replica: &HostedReplica) {
+        let metadata = replica.metadata.borrow().0.clone();
+        self.preferred.set(metadata.replicas[0].log);
+        self.next_to_remove.set(metadata.next_to_remove().map(|removed| removed.log));
+        let becomes_sole_replica = metadata.reassignment.as_ref().zip(metadata.leader_replica()).is_some_and(
+            |(reassignment, leader)| {
+                reassignment.to == [leader.node] && reassignment.from.contains(&leader.node)
+            },
+        );
+        if becomes_sole_replica == (self.verification.get() == Verification::NotNeeded) {
+            self.verification.set(if becomes_sole_replica {
+                Verification::Required
+            } else {
+                Verification::NotNeeded
+            });
+        }
+        let is_requested =
+            metadata.reassignment.as_ref().is_some_and(|reassignment| reassignment.from == reassignment.to);
+        if !self.preferred_election_requested.replace(is_requested) && is_requested {
+            self.not_before.set(reactor::now());
+        }
+        for (follower, assigned) in self
+            .followers
+            .iter()
+            .filter_map(|follower| Some((follower, metadata.replica_on(follower.peer.0)?)))
+        {
+            follower.is_adding.set(assigned.is_adding);
+            follower.is_removing.set(metadata.is_removing(assigned));
+        }
+        self.min_isr.set(replica.min_isr.get());
+        self.tracker.borrow_mut().set_min_isr(replica.min_isr.get());
+        if let Some(isr) = metadata.isr() {
+            self.tracker.borrow_mut().update_isr(&isr);
+        }
+        self.advance();
+    }
+
+    /// Returns whether the ISR may shrink to the leader alone.
+    ///
+    /// That would commit records that only the leader has. If they are corrupt, no follower could ever catch
+    /// up again, even though the last other ISR member has every acknowledged record. The uncommitted tail is
+    /// therefore read first, with a time limit.
+    pub(super) fn may_continue_alone(&self) -> bool {
+        let (partition, epoch_start) = (Rc::clone(&self.partition), self.tracker.borrow().epoch_start());
+        if self.status.is_established.get()
+            || partition.log.high_watermark() >= epoch_start
+            || partition.config().unclean_leader_election
+        {
+            return true;
+        }
+        let is_healthy = self.is_tail_healthy.get_or_init(|| {
+            let is_healthy = Rc::new(Cell::new(false));
+            let done = Rc::clone(&is_healthy);
+            let reading = async move {
+                if reactor::timeout(TAIL_CHECK_TIMEOUT, is_tail_corrupt(&partition.log, epoch_start))
+                    .await
+                    .unwrap_or(false)
+                {
+                    warn!(partition = %partition.log.name(), "the leader's newest records are corrupt; waiting for another replica");
+                    return partition.record_corruption();
+                }
+                done.set(true);
+            };
+            reactor::spawn(Priority::Latency, "tail-check", reading).detach();
+            is_healthy
+        });
+        is_healthy.get()
+    }
+
+    /// Records that a follower that has the marker has synced up to `end`.
+    pub(super) fn record_synced(&self, follower: &FollowerProgress, end: Offset) {
+        follower.end.set(follower.end.get().max(Some(end)));
+        let marker_epoch = self.tracker.borrow().epoch();
+        self.tracker.borrow_mut().record_durable(follower.log, DurableState { marker_epoch, end });
+        self.advance();
+    }
+
+    /// Advances the high watermark, the replicated log start offset and the confirmed leadership check as far
+    /// as the followers' progress allows.
+    pub(super) fn advance(&self) {
+        if !self.is_current() {
+            return;
+        }
+        let (log, mut tracker) = (&self.partition.log, self.tracker.borrow_mut());
+        if self.paused_for_joiner.get().is_none() {
+            let marker_epoch = tracker.epoch();
+            tracker.record_durable(log.id(), DurableState { marker_epoch, end: log.flushed_offset() });
+        }
+        if let Some(committed) = tracker.high_watermark() {
+            self.status.is_established.set(true);
+            if committed > log.high_watermark() {
+                self.partition.advance_high_watermark(committed);
+            }
+        }
+        let pending_isr =
+            || tracker.pending_request().and_then(|request| tracker.isr().with_change(request.change));
+        if self.status.replicated_log_start.get() < log.start_offset() {
+            let quorum_start = |isr: &Isr| self.quorum_log_start(isr, isr.commit_quorum(self.min_isr.get()));
+            let start = pending_isr().iter().map(quorum_start).fold(quorum_start(tracker.isr()), Offset::min);
+            let start =
+                if is_injected(InjectedBug::LogStartOnLeaderOnly) { log.start_offset() } else { start };
+            if start > self.status.replicated_log_start.get() {
+                self.status.replicated_log_start.set(start);
+                self.partition.notify_status_changed();
+            }
+        }
+        if self.status.checks_confirmed.get() < self.status.checks_requested.get() {
+            let quorum_confirmed = |isr: &Isr| {
+                let count = isr.commit_quorum(self.min_isr.get());
+                self.quorum_value(isr, count, self.status.checks_requested.get(), |follower| {
+                    follower.check_confirmed.get()
+                })
+                .unwrap_or(0)
+            };
+            let confirmed =
+                pending_isr().iter().map(quorum_confirmed).fold(quorum_confirmed(tracker.isr()), u64::min);
+            if confirmed > self.status.checks_confirmed.get() {
+                self.status.checks_confirmed.set(confirmed);
+                self.partition.notify_status_changed();
+            }
+        }
+    }
+
+    /// Returns the highest log start offset that at least `count` members of `isr` have reached.
+    pub(super) fn quorum_log_start(&self, isr: &Isr, count: usize) -> Offset {
+        self.quorum_value(isr, count, self.partition.log.start_offset(), |follower| {
+            if follower.is_start_tentative.get() { Offset::ZERO } else { follower.start.get() }
+        })
+        .unwrap_or(Offset::ZERO)
+    }
+
+    /// Returns the highest value that at least `count` members of `isr` have reached, or `None` if it has
+    /// fewer members.
+    fn quorum_value<T: Ord>(
+        &self,
+        isr: &Isr,
+        count: usize,
+        leader_value: T,
+        value_of: impl Fn(&FollowerProgress) -> T,
+    ) -> Option<T> {
+        let others = self
+            .followers
+            .iter()
+            .filter(|follower| isr.contains(follower.log))
+            .map(|follower| value_of(follower));
+        let mut values: Vec<T> = others.chain([leader_value]).collect();
+        values.sort_unstable();
+        values.into_iter().nth_back(count - 1)
+    }
+}

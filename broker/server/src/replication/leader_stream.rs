@@ -1,0 +1,345 @@
+//! The leader's end of a replication stream. There is one per follower shard, connected while that shard's
+//! node is live.
+//!
+//! The stream buffers no records. It reads what a follower lacks from the log when the window has capacity,
+//! so a slow follower costs no memory and does not delay the others. Segment reads run concurrently, use only
+//! a small part of the window, and are sent after the live records.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_controller::cluster::frame;
+use broker_controller::cluster::messages;
+use broker_security::transport::Transport;
+use futures_util::future::select;
+use indexmap::IndexSet;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::sync::Notify;
+use reactor::{Instant, Priority, YieldBudget};
+use storage::types::{LogId, Offset};
+
+use super::leader_state::{FollowerProgress, LeaderState, SessionState};
+use super::protocol::{FollowerFrame, ReplicaResponse};
+use super::session::{self, Backlog, ColdRead, FrameBuilder};
+use super::{Peer, ReplicaManager};
+use crate::limits::{
+    DIAL_BACKOFF, FOLLOWER_STARTUP_GRACE_PERIOD, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
+    STREAM_COLD_WINDOW_DIVISOR, STREAM_WINDOW_BYTES,
+};
+
+type FollowerEntry = (Rc<LeaderState>, Rc<FollowerProgress>);
+
+/// The replication stream to one follower shard.
+#[derive(Default)]
+pub(super) struct LeaderStream {
+    /// The followers on this stream, by their log id.
+    followers: RefCell<BTreeMap<LogId, FollowerEntry>>,
+    /// The followers that may have something pending, served round-robin.
+    ready: RefCell<UniqueQueue>,
+    /// The followers that wait for a segment read.
+    cold: RefCell<UniqueQueue>,
+    /// The completed segment read. The next one starts once this has been sent.
+    cold_read: RefCell<Option<(FollowerEntry, ColdRead)>>,
+    read_wakeup: Notify,
+    send_wakeup: Notify,
+    /// The size and send time of each unacknowledged frame.
+    in_flight: RefCell<VecDeque<(usize, Instant)>>,
+    in_flight_bytes: Cell<usize>,
+    /// Since when the stream has been waiting to hear from the follower.
+    pub(super) waiting_since: Cell<Option<Instant>>,
+    /// When the local segment read in progress started.
+    reading_since: Cell<Option<Instant>>,
+    pub(super) open_since: Cell<Option<Instant>>,
+    /// Whether the last connection attempt succeeded.
+    pub(super) is_reachable: Cell<bool>,
+    pub(super) fenced_since: Cell<Option<Instant>>,
+    /// The follower's incarnation at connect time. An idle stream has no other way to notice that the
+    /// follower's machine has restarted.
+    pub(super) incarnation: Cell<Option<u64>>,
+    /// When the follower was last seen fenced or restarted, unless it has responded since. A node accepts
+    /// connections long before it has recovered its logs.
+    last_down: Cell<Option<Instant>>,
+    /// Closes the connection when notified.
+    pub(super) disconnect: Notify,
+}
+
+/// A FIFO queue of log ids without duplicates.
+#[derive(Default)]
+struct UniqueQueue {
+    order: VecDeque<LogId>,
+    members: BTreeSet<LogId>,
+}
+
+impl UniqueQueue {
+    fn push(&mut self, log: LogId) {
+        if self.members.insert(log) {
+            self.order.push_back(log);
+        }
+    }
+
+    fn pop(&mut self) -> Option<LogId> {
+        let log = self.order.pop_front()?;
+        self.members.remove(&log);
+        Some(log)
+    }
+}
+
+/// Returns the stream to `peer`, creating it if necessary.
+pub(super) fn stream_to(manager: &Rc<ReplicaManager>, peer: Peer) -> Rc<LeaderStream> {
+    let create = || {
+        let stream = Rc::new(LeaderStream::default());
+        reactor::spawn(
+            Priority::Latency,
+            "stream",
+            maintain_stream(Rc::clone(manager), Rc::clone(&stream), peer),
+        )
+        .detach();
+        stream
+    };
+    Rc::clone(manager.outgoing.borrow_mut().entry(peer).or_insert_with(create))
+}
+
+impl LeaderStream {
+    pub(super) fn read_stalled_for(&self, duration: Duration) -> bool {
+        self.reading_since.get().is_some_and(|since| since.elapsed() >= duration)
+            && !is_injected(InjectedBug::HungReadCountsAsProgress)
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        self.last_down.get().is_some_and(|at| at.elapsed() < FOLLOWER_STARTUP_GRACE_PERIOD)
+            && self.is_reachable.get()
+            && !is_injected(InjectedBug::ResignsToStartingFollower)
+    }
+
+    pub(super) fn add(&self, leader: &Rc<LeaderState>, follower: &Rc<FollowerProgress>) {
+        self.followers.borrow_mut().insert(follower.log, (Rc::clone(leader), Rc::clone(follower)));
+        self.schedule(follower.log);
+    }
+
+    pub(super) fn remove(&self, log: LogId) {
+        self.followers.borrow_mut().remove(&log);
+    }
+
+    /// Schedules a follower that may have something pending.
+    pub(super) fn schedule(&self, log: LogId) {
+        self.ready.borrow_mut().push(log);
+        self.send_wakeup.notify_one();
+    }
+
+    /// Calls `visit` for every follower on this stream, yielding periodically.
+    pub(super) async fn for_each(&self, visit: impl Fn(&LeaderState, &FollowerProgress)) {
+        let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));
+        loop {
+            let next = self.followers.borrow().range(from..).next().map(|(_, entry)| entry.clone());
+            let Some((leader, follower)) = next else { return };
+            visit(&leader, &follower);
+            from = LogId(follower.log.0 + 1);
+            budget.step().await;
+        }
+    }
+
+    fn follower(&self, log: LogId) -> Option<FollowerEntry> {
+        self.followers.borrow().get(&log).cloned()
+    }
+
+    async fn send_loop(&self, manager: &ReplicaManager, connection: &Transport) -> io::Result<()> {
+        loop {
+            let has_capacity = self.in_flight_bytes.get() < STREAM_WINDOW_BYTES.count();
+            if !has_capacity || (self.ready.borrow().order.is_empty() && !self.may_send_cold()) {
+                self.send_wakeup.notified().await;
+                continue;
+            }
+            let FrameBuilder { mut head, body, bytes } = self.next_frame(manager).await;
+            if !head.items.is_empty() {
+                head.image_version = manager.shard.image().version();
+                let bytes = bytes + size_of_val(&head.items[..]);
+                self.in_flight.borrow_mut().push_back((bytes, reactor::now()));
+                self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
+                manager
+                    .shard
+                    .metrics
+                    .replication_waits
+                    .add((self.in_flight_bytes.get() >= STREAM_WINDOW_BYTES.count()).into());
+                if self.waiting_since.get().is_none() {
+                    self.waiting_since.set(Some(reactor::now()));
+                }
+                frame::send(connection, &head, body).await?;
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    async fn next_frame(&self, manager: &ReplicaManager) -> FrameBuilder {
+        let (mut frame, mut budget) = (FrameBuilder::default(), YieldBudget::every(PARTITIONS_PER_YIELD));
+        while !frame.is_full() {
+            let Some(log) = self.ready.borrow_mut().pop() else { break };
+            match self
+                .follower(log)
+                .map(|(leader, follower)| session::fill_frame(manager, &leader, &follower, &mut frame))
+            {
+                Some(Backlog::More) => self.ready.borrow_mut().push(log),
+                Some(Backlog::Cold) => {
+                    self.cold.borrow_mut().push(log);
+                    self.read_wakeup.notify_one();
+                }
+                Some(Backlog::Empty) | None => {}
+            }
+            budget.step().await;
+        }
+        if let Some(((leader, follower), read)) =
+            self.may_send_cold().then(|| self.cold_read.take()).flatten()
+        {
+            session::push_cold_read(manager, (&leader, &follower), read, &mut frame);
+            self.ready.borrow_mut().push(follower.log);
+            self.read_wakeup.notify_one();
+        }
+        frame
+    }
+
+    fn may_send_cold(&self) -> bool {
+        self.cold_read.borrow().is_some()
+            && self.in_flight_bytes.get() <= STREAM_WINDOW_BYTES.count() / STREAM_COLD_WINDOW_DIVISOR
+    }
+
+    async fn cold_read_loop(&self, manager: &ReplicaManager) {
+        loop {
+            let next = self.cold_read.borrow().is_none().then(|| self.cold.borrow_mut().pop()).flatten();
+            let Some(log) = next else {
+                self.read_wakeup.notified().await;
+                continue;
+            };
+            if let Some((leader, follower)) = self.follower(log) {
+                self.reading_since.set(Some(reactor::now()));
+                let read = session::read_cold(manager, &leader, &follower).await;
+                self.reading_since.set(None);
+                match read {
+                    Some(read) => drop(self.cold_read.replace(Some(((leader, follower), read)))),
+                    None => self.ready.borrow_mut().push(log),
+                }
+                self.send_wakeup.notify_one();
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    async fn receive_loop(&self, manager: &ReplicaManager, connection: &Transport) -> io::Result<()> {
+        loop {
+            let (FollowerFrame { completed_frames, items }, _) =
+                frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
+            // Confirmations are no sign of progress: a follower with a hung disk sends them too.
+            let only_confirms = completed_frames == 0
+                && !items.is_empty()
+                && items.iter().all(|item| matches!(item.body, ReplicaResponse::Confirmed(_)));
+            let mut budget = YieldBudget::every(PARTITIONS_PER_YIELD);
+            for item in items {
+                if let Some((leader, follower)) = self.follower(LogId(item.log)) {
+                    if follower.session_id.get() == item.session_id {
+                        if session::handle_response(manager, &leader, &follower, item.body)? {
+                            self.schedule(follower.log);
+                        }
+                    } else if let (ReplicaResponse::Synced(end), true) =
+                        (item.body, is_injected(InjectedBug::StaleSessionCounts))
+                    {
+                        leader.record_synced(&follower, Offset(end));
+                    }
+                }
+                budget.step().await;
+            }
+            let was_full = self.in_flight_bytes.get() >= STREAM_WINDOW_BYTES.count();
+            for _ in 0..completed_frames {
+                let (bytes, sent) = self.in_flight.borrow_mut().pop_front().ok_or_else(|| {
+                    frame::malformed("the follower acknowledged more frames than were sent")
+                })?;
+                self.in_flight_bytes.set(self.in_flight_bytes.get() - bytes);
+                manager.shard.metrics.frames_acknowledged.add(1);
+                manager.shard.metrics.frames_waited_us.add(sent.elapsed().as_micros() as u64);
+            }
+            if !only_confirms {
+                self.last_down.set(None);
+                self.waiting_since.set((!self.in_flight.borrow().is_empty()).then(reactor::now));
+            }
+            if was_full || self.may_send_cold() {
+                self.send_wakeup.notify_one();
+            }
+        }
+    }
+}
+
+/// Keeps the stream connected, reconnecting as needed, until it has no followers left.
+async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, peer: Peer) {
+    while !stream.followers.borrow().is_empty() {
+        let is_live = manager.shard.image().is_live(peer.0);
+        let incarnation = manager.shard.image().incarnation_of(peer.0);
+        if stream.incarnation.replace(incarnation).is_some_and(|before| Some(before) != incarnation)
+            || !is_live
+        {
+            stream.last_down.set(Some(reactor::now()));
+        }
+        if let Some(connection) = if is_live {
+            manager.cluster.dial(manager.shard.index, peer, messages::ConnectionKind::Replication).await
+        } else {
+            None
+        } {
+            let connection = Transport::attach(connection);
+            stream.open_since.set(Some(reactor::now()));
+            stream.is_reachable.set(true);
+            stream.for_each(|_, follower| stream.schedule(follower.log)).await;
+            let (sending, receiving) = (
+                pin!(stream.send_loop(&manager, &connection)),
+                pin!(stream.receive_loop(&manager, &connection)),
+            );
+            let (reading, disconnected) =
+                (pin!(stream.cold_read_loop(&manager)), pin!(stream.disconnect.notified()));
+            select(select(receiving, sending), select(reading, disconnected)).await;
+        }
+        stream.is_reachable.set(stream.open_since.get().is_some());
+        if stream.open_since.take().is_some() {
+            stream.in_flight.take();
+            stream.cold_read.take();
+            stream.in_flight_bytes.set(0);
+            stream.waiting_since.set(None);
+            stream.reading_since.set(None);
+            let close = |leader: &LeaderState, follower: &FollowerProgress| {
+                follower.state.set(SessionState::Closed(reactor::now()));
+                manager.check_now(leader.partition.log.id());
+            };
+            stream.for_each(close).await;
+        }
+        reactor::sleep(DIAL_BACKOFF).await;
+    }
+    manager.outgoing.borrow_mut().remove(&peer);
+}
+
+/// Schedules newly appended records for the followers once they are sealed, and counts them for the leader
+/// itself once they are durable.
+pub(super) async fn watch_appends(manager: Rc<ReplicaManager>) {
+    let mut pending: IndexSet<LogId> = IndexSet::new();
+    loop {
+        if pending.is_empty() {
+            manager.grown.notify.notified().await;
+        } else {
+            select(pin!(manager.shard.store.wait_commit_progress()), pin!(manager.grown.notify.notified()))
+                .await;
+        }
+        pending.extend(manager.grown.logs.take());
+        let (mut index, mut budget) = (0, YieldBudget::every(PARTITIONS_PER_YIELD));
+        while let Some(&log) = pending.get_index(index) {
+            let is_unflushed = manager.leader(log).is_some_and(|leader| {
+                leader.advance();
+                manager.watch(log);
+                manager.schedule_followers(&leader);
+                leader.partition.log.flushed_offset() < leader.partition.log.end_offset()
+            });
+            if is_unflushed {
+                index += 1;
+            } else {
+                pending.swap_remove_index(index);
+            }
+            budget.step().await;
+        }
+    }
+}

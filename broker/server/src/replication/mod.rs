@@ -1,0 +1,474 @@
+//! Partition replication on one shard: pushes the partitions that it leads to their followers, and appends
+//! those that it follows (decision 0023). The safety rules are in [`broker_model::isr`].
+//!
+//! Each leader shard has one connection, a *stream*, to each shard that follows it. The leader sends a
+//! commit's batches as soon as the commit is sealed, so all disks write in parallel. An idle partition costs
+//! nothing.
+//!
+//! - [`leader_stream`] and [`follower_stream`] are the two ends of a stream, and [`protocol`] defines their
+//!   messages.
+//! - [`leader_state`] holds the state of one leadership.
+//! - [`isr_maintenance`] checks the leaders that are not idle.
+//! - [`election_reports`] takes part in leader elections.
+//! - [`compaction_progress`] tracks how far each replica has compacted.
+
+mod compaction_progress;
+mod election_reports;
+mod failover;
+mod follower_stream;
+mod isolation;
+mod isr_maintenance;
+mod leader_state;
+mod leader_stream;
+mod protocol;
+pub mod rpc;
+mod session;
+mod verification;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_channel::Receiver;
+use broker_controller::ControlClient;
+use broker_controller::cluster::{self, InboundConnection};
+use broker_controller::commands::alter_partitions::LeaderRequest;
+use broker_model::config::BrokerConfig;
+use broker_model::ids::{NodeId, ShardId};
+use broker_model::metadata::image::{MetadataImage, Topic};
+use broker_model::metadata::partition as described;
+use broker_model::metadata::topic_name::{OFFSETS_TOPIC, is_coordinator_topic};
+use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
+use broker_shard::partition::{Leadership, Partition, Role};
+use broker_shard::shard::Shard;
+use reactor::sync::{Notify, Semaphore};
+use reactor::{Instant, Priority};
+use storage::StorageError;
+use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
+
+use crate::limits::{
+    CORRUPT_GROUPS_FAILOVER_TIMEOUT, ELECTION_ABSTAIN_DURATION, ISR_CHECK_INTERVAL, METADATA_CHECK_INTERVAL,
+    METADATA_LEASE_DURATION, REASSIGNMENT_THROTTLE_MAX, REBUILD_SOURCE_REPLICAS_MIN, STEP_DOWN_BACKOFF_MAX,
+};
+use leader_state::LeaderState;
+use leader_stream::LeaderStream;
+
+/// A shard of another node.
+type Peer = (NodeId, ShardId);
+
+/// The replication state of one shard.
+pub struct ReplicaManager {
+    shard: Rc<Shard>,
+    cluster: cluster::ClusterClient,
+    control: ControlClient,
+    lag_max: Duration,
+    leaders_return_after: Duration,
+    /// The first log id that was allocated after this process started.
+    first_new_log: LogId,
+    /// This shard's replicas of replicated partitions, by log id.
+    replicas: RefCell<BTreeMap<LogId, Rc<HostedReplica>>>,
+    outgoing: RefCell<BTreeMap<Peer, Rc<LeaderStream>>>,
+    grown: Rc<ChangedLogs>,
+    damaged: Rc<CorruptLogs>,
+    /// Held while a chunk of a replica is verified, so that only one is read at a time.
+    verify_permit: Semaphore,
+    /// The leaders that are not idle, which are checked periodically. Those in `urgent` are checked at once.
+    watched: RefCell<BTreeSet<LogId>>,
+    urgent: RefCell<BTreeSet<LogId>>,
+    maintenance_wakeup: Notify,
+    /// The leaders' pending requests to the controller.
+    controller_requests: RefCell<BTreeMap<LogId, LeaderRequest>>,
+    controller_wakeup: Notify,
+    /// The local ISR members of partitions that have no leader.
+    leaderless: RefCell<BTreeSet<LogId>>,
+    election_wakeup: Notify,
+    /// The last id assigned to a connection, replication session or RPC.
+    last_id: Cell<u64>,
+    is_stopping: Cell<bool>,
+    /// The replicas of compacted topics.
+    compacted: RefCell<BTreeSet<LogId>>,
+    /// The time until which replicas that a reassignment is adding are throttled.
+    throttled_until: Cell<Instant>,
+    /// The time until which the local metadata counts as current.
+    trusted_until: Cell<Instant>,
+    /// Triggers an early quorum status check, so that the shard knows its clock skew before it first leads.
+    status_wakeup: Notify,
+    controller: Cell<Option<NodeId>>,
+    recent_images: failover::RecentImages,
+    isolation: isolation::Isolation,
+    rpc: rpc::RpcState,
+}
+
+/// A replica of a replicated partition that this shard hosts.
+struct HostedReplica {
+    partition: Rc<Partition>,
+    /// The partition's metadata in the newest image, and the shard of each of its replicas.
+    metadata: RefCell<(described::Partition, Vec<Peer>)>,
+    /// `min.insync.replicas`, capped at the number of replicas.
+    min_isr: Cell<usize>,
+    /// Whether the partition belongs to a coordinator's topic.
+    is_internal: bool,
+    /// The log's `uncleanable_until` when it was last checked, used to detect new compaction failures.
+    uncleanable_until: Cell<Option<Instant>>,
+    /// Serializes truncation, marker writes, log start changes and reports of the log's state.
+    lock: Semaphore,
+    /// The replication session that the replica accepts requests from: connection id, session id and leader
+    /// epoch.
+    session: Cell<Option<(u64, u64, LeaderEpoch)>>,
+    /// The last epoch in which the replica started to lead.
+    led_epoch: Cell<Option<LeaderEpoch>>,
+    /// Since when the partition has been known to have no leader.
+    leaderless_since: Cell<Option<Instant>>,
+    /// When the replica last stepped down as an unhealthy leader, and the backoff before it may do so again.
+    last_step_down: Cell<Option<(Instant, Duration)>>,
+    /// The offset below which the log is compacted, according to a durable checkpoint.
+    cleaned: Cell<Offset>,
+    /// The leader state, present once the epoch start marker is durable.
+    leader: RefCell<Option<Rc<LeaderState>>>,
+}
+
+impl HostedReplica {
+    fn has_role(&self, role: Role, epoch: LeaderEpoch) -> bool {
+        self.partition.leadership() == (Leadership { role, epoch })
+    }
+
+    /// Records a step-down unless the backoff forbids it. Returns whether the replica has stepped down just
+    /// now or very recently.
+    fn try_step_down(&self) -> bool {
+        match self.last_step_down.get() {
+            Some((at, backoff)) if at.elapsed() < backoff => {}
+            Some((at, backoff)) if at.elapsed() >= 2 * backoff + CORRUPT_GROUPS_FAILOVER_TIMEOUT => {
+                self.last_step_down.set(Some((reactor::now(), 2 * ELECTION_ABSTAIN_DURATION)));
+            }
+            before => {
+                let backoff = 2 * before.map_or(ELECTION_ABSTAIN_DURATION, |(_, backoff)| backoff);
+                self.last_step_down.set(Some((reactor::now(), backoff.min(STEP_DOWN_BACKOFF_MAX))));
+            }
+        }
+        self.stepped_down_within(ELECTION_ABSTAIN_DURATION / 2)
+    }
+
+    fn stepped_down_within(&self, window: Duration) -> bool {
+        self.last_step_down.get().is_some_and(|(at, _)| at.elapsed() < window)
+    }
+
+    /// Waits until all staged records are durable.
+    async fn flush(&self) -> Result<(), StorageError> {
+        self.flush_below(self.partition.log.end_offset()).await
+    }
+
+    async fn flush_below(&self, end: Offset) -> Result<(), StorageError> {
+        self.partition.log.wait_flushed_above(Offset(end.0 - 1)).await
+    }
+}
+
+impl ReplicaManager {
+    /// Creates the manager and spawns its tasks on the current reactor.
+    pub fn start(
+        shard: Rc<Shard>,
+        config: &BrokerConfig,
+        control: ControlClient,
+        (cluster, inbound): (cluster::ClusterClient, Receiver<InboundConnection>),
+    ) -> Rc<Self> {
+        let manager = Rc::new(Self {
+            first_new_log: shard.image().next_log(),
+            shard,
+            cluster,
+            control,
+            lag_max: Duration::from_millis(config.server.replica_lag_ms_max),
+            leaders_return_after: Duration::from_secs(config.server.preferred_leader_delay_seconds),
+            replicas: RefCell::default(),
+            outgoing: RefCell::default(),
+            grown: Rc::default(),
+            damaged: Rc::default(),
+            verify_permit: Semaphore::new(1),
+            watched: RefCell::default(),
+            urgent: RefCell::default(),
+            maintenance_wakeup: Notify::new(),
+            controller_requests: RefCell::default(),
+            controller_wakeup: Notify::new(),
+            leaderless: RefCell::default(),
+            election_wakeup: Notify::new(),
+            last_id: Cell::new(0),
+            is_stopping: Cell::new(false),
+            compacted: RefCell::default(),
+            throttled_until: Cell::new(reactor::now()),
+            trusted_until: Cell::new(reactor::now()),
+            status_wakeup: Notify::new(),
+            controller: Cell::new(None),
+            recent_images: failover::RecentImages::default(),
+            isolation: isolation::Isolation::default(),
+            rpc: rpc::RpcState::default(),
+        });
+        manager.recent_images.record(manager.shard.image().version());
+        reactor::spawn(
+            Priority::Latency,
+            "streams-accept",
+            follower_stream::accept(Rc::clone(&manager), inbound),
+        )
+        .detach();
+        reactor::spawn(Priority::Latency, "streams-offer", leader_stream::watch_appends(Rc::clone(&manager)))
+            .detach();
+        reactor::spawn(Priority::Latency, "streams-tend", isr_maintenance::maintain_isr(Rc::clone(&manager)))
+            .detach();
+        reactor::spawn(
+            Priority::Latency,
+            "streams-ask",
+            isr_maintenance::forward_requests(Rc::clone(&manager)),
+        )
+        .detach();
+        reactor::spawn(Priority::Latency, "streams-answer", election_reports::run(Rc::clone(&manager)))
+            .detach();
+        reactor::spawn(
+            Priority::Background,
+            "streams-cleaned",
+            compaction_progress::run(Rc::clone(&manager)),
+        )
+        .detach();
+        manager.shard.store.set_config_lease((reactor::now(), Timestamp::NONE));
+        reactor::spawn(Priority::Latency, "streams-trust", Rc::clone(&manager).renew_config_lease()).detach();
+        manager
+    }
+
+    /// Renews the lease under which retention and compaction may delete records.
+    ///
+    /// A paused or partitioned node may have missed a longer retention setting. The lease is therefore
+    /// renewed only while the node has a stable controller and this shard has applied the newest image that
+    /// any node had at the previous check.
+    async fn renew_config_lease(self: Rc<Self>) {
+        let (mut newest, mut stale_gauge) = (u64::MAX, None);
+        loop {
+            let (checked_at, checked_at_ms) = (reactor::now(), reactor::wall_clock_ms());
+            let Some(status) = self.cluster.status().await else { return };
+            if status.is_stable && self.shard.image().version() >= newest {
+                self.trusted_until.set(checked_at + METADATA_LEASE_DURATION);
+                let until = Timestamp(checked_at_ms + METADATA_LEASE_DURATION.as_millis() as i64);
+                self.shard.store.set_config_lease((self.trusted_until.get(), until));
+            }
+            self.controller.set(status.controller);
+            self.shard.store.age_clock().set_cluster_lag(status.clock_skew_ms.saturating_neg());
+            self.update_isolation(&status).await;
+            drop(std::mem::replace(
+                &mut stale_gauge,
+                (!self.is_metadata_current()).then(|| self.shard.metrics.metadata_stale.enter()),
+            ));
+            newest = status.nodes.iter().map(|node| node.applied_version).max().unwrap_or(0);
+            let _ = reactor::timeout(METADATA_CHECK_INTERVAL, self.status_wakeup.notified()).await;
+        }
+    }
+
+    /// Returns whether this shard's metadata is known to be current, so that it would have learned of any
+    /// change.
+    pub fn is_metadata_current(&self) -> bool {
+        reactor::now() < self.trusted_until.get()
+    }
+
+    /// Returns the controller as of the last status check, unless the connection to it was just lost.
+    pub fn controller(&self) -> Option<NodeId> {
+        self.controller.get().filter(|node| self.cluster.recently_disconnected() != Some(*node))
+    }
+
+    /// Charges bytes sent to a replica that a reassignment is adding. `leader.replication.throttled.rate` is
+    /// divided evenly among the shards.
+    fn charge_throttle(&self, bytes: usize) {
+        let Some(rate) = self.shard.dynamic_settings().network.leader_throttled_rate else { return };
+        let cost_secs = bytes as f64 * f64::from(self.shard.image().shards()) / rate.max(1) as f64;
+        // The throttle is polled at intervals, so credit up to one interval of unused time.
+        let debt = self.throttled_until.get().since(reactor::now())
+            + Duration::from_secs_f64(cost_secs).min(REASSIGNMENT_THROTTLE_MAX);
+        let credit = reactor::now().since(self.throttled_until.get()).min(ISR_CHECK_INTERVAL);
+        self.throttled_until.set(reactor::now() + debt.saturating_sub(credit));
+    }
+
+    fn throttle_allows(&self) -> bool {
+        reactor::now() >= self.throttled_until.get()
+            || self.shard.dynamic_settings().network.leader_throttled_rate.is_none()
+    }
+
+    /// Returns the client of the cluster reactor.
+    pub fn cluster(&self) -> &cluster::ClusterClient {
+        &self.cluster
+    }
+
+    /// Updates replication for a local replica. Call this in the same poll in which the replica got its role
+    /// and configuration from `image`.
+    pub fn update_replica(
+        self: &Rc<Self>,
+        partition: &Rc<Partition>,
+        image: &MetadataImage,
+        (topic, metadata): (&Topic, &described::Partition),
+    ) {
+        let (log, is_internal) = (partition.log.id(), is_coordinator_topic(&topic.name));
+        // `__consumer_offsets` ignores the broker's default for `min.insync.replicas`. With a default of 2
+        // and one replica left, no group could load and no consumer could make progress.
+        let enforces_min_isr =
+            *topic.name != *OFFSETS_TOPIC || topic.overrides.contains_key("min.insync.replicas");
+        let min_isr = if enforces_min_isr { topic.config.min_insync_replicas.max(1) as usize } else { 1 }
+            .min(metadata.effective_replica_count());
+        let existing = self.replica(log);
+        if metadata.is_unreplicated() {
+            return self.remove_replica(log);
+        }
+        if partition.log.config().compaction.is_some() {
+            self.compacted.borrow_mut().insert(log);
+        }
+        if existing.as_ref().is_some_and(|existing| {
+            existing.metadata.borrow().0 == *metadata && existing.min_isr.get() == min_isr
+        }) {
+            return;
+        }
+        let current = (
+            metadata.clone(),
+            metadata
+                .replicas
+                .iter()
+                .map(|replica| (replica.node, image.shard_of(replica)))
+                .collect::<Vec<_>>(),
+        );
+        let replica = existing.unwrap_or_else(|| {
+            let (metadata, lock) = (RefCell::new(current.clone()), Semaphore::new(1));
+            let (min_isr, session, led_epoch, leaderless_since, last_step_down, cleaned, leader) =
+                Default::default();
+            let replica = Rc::new(HostedReplica {
+                partition: Rc::clone(partition),
+                metadata,
+                min_isr,
+                is_internal,
+                uncleanable_until: Cell::new(None),
+                lock,
+                session,
+                led_epoch,
+                leaderless_since,
+                last_step_down,
+                cleaned,
+                leader,
+            });
+            self.replicas.borrow_mut().insert(log, Rc::clone(&replica));
+            partition.report_corruption_to(&self.damaged);
+            replica
+        });
+        let (before, _) = replica.metadata.replace(current);
+        if before.reassignment.is_some()
+            && metadata.reassignment.is_none()
+            && !replica.stepped_down_within(ELECTION_ABSTAIN_DURATION)
+        {
+            // Reset the backoff: it was the reassignment that kept returning the leadership to this replica.
+            replica.last_step_down.set(None);
+        }
+        replica.min_isr.set(min_isr);
+        self.drop_stale_leadership(&replica);
+        let Leadership { role, epoch } = partition.leadership();
+        let leaderless_since = replica.leaderless_since.replace(
+            metadata.leader.is_none().then(|| replica.leaderless_since.get().unwrap_or_else(reactor::now)),
+        );
+        if role == Role::Leader && replica.led_epoch.replace(Some(epoch)) != Some(epoch) {
+            self.shard
+                .metrics
+                .elections_us
+                .add(leaderless_since.map_or(0, |at| at.elapsed().as_micros() as u64));
+            leader_state::become_leader(self, &replica, epoch);
+        } else if let Some(leader) = self.leader(log) {
+            leader.update_metadata(&replica);
+            self.check_now(log);
+        }
+        if metadata.leader.is_none()
+            && metadata.replicas.iter().any(|replica| replica.log == log && replica.in_sync)
+        {
+            self.leaderless.borrow_mut().insert(log);
+            self.election_wakeup.notify_one();
+        } else {
+            self.leaderless.borrow_mut().remove(&log);
+        }
+    }
+
+    /// Stops replicating a log that has left this shard or has become its partition's only replica.
+    pub fn remove_replica(&self, log: LogId) {
+        let replica = self.replicas.borrow_mut().remove(&log);
+        self.compacted.borrow_mut().remove(&log);
+        self.damaged.borrow_mut().remove(&log);
+        replica.inspect(|replica| self.drop_stale_leadership(replica));
+    }
+
+    /// Notifies the manager that the shard has a new image, in which node liveness may have changed.
+    pub fn on_new_image(&self) {
+        if !self.is_metadata_current() {
+            self.status_wakeup.notify_one();
+        }
+        self.recent_images.record(self.shard.image().version());
+        self.maintenance_wakeup.notify_one();
+    }
+
+    /// Hands this shard's leaderships over to caught-up replicas at shutdown, as far as that is possible in a
+    /// short time.
+    pub async fn hand_over(&self) {
+        self.is_stopping.set(true);
+        isr_maintenance::hand_over_all(self).await;
+    }
+
+    /// Drops the replica's leader state if its leadership has ended.
+    fn drop_stale_leadership(&self, replica: &HostedReplica) {
+        let Some(leader) = replica.leader.borrow_mut().take_if(|leader| !leader.is_current()) else { return };
+        self.shard.metrics.followers_lag.change(leader.lag.take(), 0);
+        for follower in &leader.followers {
+            self.stream(follower.peer).inspect(|stream| stream.remove(follower.log));
+        }
+    }
+
+    fn replica(&self, log: LogId) -> Option<Rc<HostedReplica>> {
+        self.replicas.borrow().get(&log).cloned()
+    }
+
+    fn leader(&self, log: LogId) -> Option<Rc<LeaderState>> {
+        self.replicas.borrow().get(&log)?.leader.borrow().clone()
+    }
+
+    fn stream(&self, to: Peer) -> Option<Rc<LeaderStream>> {
+        self.outgoing.borrow().get(&to).cloned()
+    }
+
+    /// Schedules each follower that has something pending on its stream.
+    fn schedule_followers(&self, leader: &LeaderState) {
+        for follower in leader.followers.iter().filter(|follower| session::has_pending(leader, follower)) {
+            self.stream(follower.peer).inspect(|stream| stream.schedule(follower.log));
+        }
+    }
+
+    /// Adds a leader to those that ISR maintenance checks periodically.
+    fn watch(&self, log: LogId) {
+        let mut watched = self.watched.borrow_mut();
+        if watched.insert(log) && watched.len() == 1 {
+            self.maintenance_wakeup.notify_one();
+        }
+    }
+
+    /// Has ISR maintenance check a leader immediately.
+    fn check_now(&self, log: LogId) {
+        self.urgent.borrow_mut().insert(log);
+        self.maintenance_wakeup.notify_one();
+    }
+
+    /// Returns whether a follower should be rebuilt. One that is corrupt but still online is kept for as long
+    /// as too few other replicas are in sync.
+    fn needs_rebuild(&self, replica: &HostedReplica) -> bool {
+        let log = &replica.partition.log;
+        let has_others = || {
+            let (image, metadata) = (self.shard.image(), replica.metadata.borrow());
+            let others =
+                metadata.0.replicas.iter().filter(|replica| replica.log != log.id() && replica.in_sync);
+            others.filter(|replica| image.is_live(replica.node)).count() >= REBUILD_SOURCE_REPLICAS_MIN
+        };
+        (log.is_offline() && self.may_rebuild(log.id())) || (replica.partition.is_corrupt() && has_others())
+    }
+
+    /// Returns whether a log may be rebuilt. Logs created by this process may not, because a failing disk
+    /// would cause an endless series of rebuilds.
+    fn may_rebuild(&self, log: LogId) -> bool {
+        log < self.first_new_log
+    }
+
+    fn next_id(&self) -> u64 {
+        self.last_id.set(self.last_id.get() + 1);
+        self.last_id.get()
+    }
+}

@@ -1,0 +1,85 @@
+//! The messages of a replication stream, which are sent in [frames](broker_controller::cluster::frame).
+//!
+//! Each item belongs to one *replication session* of one replica. The leader opens the session, learns the
+//! follower's log state, has it truncate, and then sends records. After any failure it opens a new session
+//! with a new id, and everything from the previous one is ignored.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The head of a frame from the leader. The frame body holds the payloads of the items, in order.
+#[derive(Debug, Default, Archive, Serialize, Deserialize)]
+pub(super) struct LeaderFrame {
+    /// The version of the leader's metadata image.
+    pub(super) image_version: u64,
+    pub(super) items: Vec<Item<ReplicaRequest>>,
+}
+
+/// The head of a frame from the follower.
+#[derive(Debug, Default, Archive, Serialize, Deserialize)]
+pub(super) struct FollowerFrame {
+    /// The number of further leader frames that have been durably processed.
+    pub(super) completed_frames: u32,
+    pub(super) items: Vec<Item<ReplicaResponse>>,
+}
+
+/// A request or response, addressed to one session of one replica.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(super) struct Item<T> {
+    /// The follower's log id.
+    pub(super) log: u64,
+    pub(super) session_id: u64,
+    pub(super) body: T,
+}
+
+/// A request from the leader. After each of the first four, the leader waits for the response.
+#[derive(Debug, Clone, Copy, Archive, Serialize, Deserialize)]
+pub(super) enum ReplicaRequest {
+    /// Opens a session for the leader of this epoch.
+    Open(i32),
+    /// Truncates the log to this divergence point.
+    Truncate(i64),
+    /// Discards the log and restarts it at this offset.
+    Reset(i64),
+    /// Writes the epoch start marker at the end of the log.
+    WriteMarker,
+    /// Appends this many bytes of whole batches, exactly as they are in the leader's log.
+    Batches(u32),
+    /// Advances the log start offset.
+    LogStart(i64),
+    /// Advances the high watermark.
+    HighWatermark(i64),
+    /// Asks whether the replica still follows this leader. Carries the id of the leadership check.
+    ConfirmLeader(u64),
+    /// Carries this many bytes of the leader's producer state, as of the given offset.
+    ProducerState(u32, i64),
+    /// Ends the producer state and requests that it be made durable.
+    Checkpoint,
+    /// Every replica has compacted below this offset. After the first such request, the follower reports its
+    /// own progress.
+    Cleaned(i64),
+}
+
+/// A response from the follower. It reports only durable state.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(super) enum ReplicaResponse {
+    /// The response to `Open`: the log's bounds, and each epoch with its start offset.
+    LogState { start: i64, end: i64, epochs: Vec<(i32, i64)> },
+    /// The response to `Truncate` and `Reset`: the log's new bounds.
+    Truncated { start: i64, end: i64 },
+    /// The response to `WriteMarker`, with the log end offset.
+    MarkerWritten(i64),
+    /// The response to `Batches`, with the offset after the last batch.
+    Synced(i64),
+    /// The response to `LogStart`, with the new log start offset.
+    LogStart(i64),
+    /// The response to `ConfirmLeader`, with the id of the check.
+    Confirmed(u64),
+    /// The response to `Checkpoint`.
+    Checkpointed,
+    /// The follower's compaction progress, sent whenever it changes.
+    Cleaned(i64),
+    /// The session has ended.
+    Rejected,
+    /// The session has ended, and a new one would fail too, because the replica's files have failed.
+    Offline,
+}

@@ -1,0 +1,279 @@
+//! RPCs between this shard and the shards of other nodes (see [`broker_shard::transactions`]).
+//!
+//! There is one connection per peer shard, opened on first use. Many requests can be in flight, and responses
+//! arrive in any order. A request may be lost, or be served after its caller has given up. The server sends
+//! heartbeats while it owes a response, and the caller drops the connection if they stop.
+//!
+//! Until the connection is reestablished, requests are relayed through a third node. If only the link between
+//! two nodes fails, neither is fenced and both keep leading their partitions.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_controller::cluster::frame;
+use broker_controller::cluster::messages::ConnectionKind;
+use broker_model::ids::{NodeId, ShardId};
+use broker_security::transport::Transport;
+use broker_shard::transactions::{ShardRequest, ShardResponse};
+use futures_channel::oneshot;
+use futures_util::future::select;
+use reactor::Priority;
+use reactor::sync::{Notify, Queue};
+
+use super::{Peer, ReplicaManager};
+use crate::limits::PEER_FRAME_BYTES_MAX;
+
+/// The limit on requests in flight per connection, and on requests that a shard serves concurrently. Further
+/// requests fail without a result.
+const RPCS_IN_FLIGHT_MAX: usize = 4_096;
+/// The maximum number of requests or responses per frame. Each is below a megabyte, and typically 100 bytes.
+const RPCS_PER_FRAME: usize = 16;
+/// The interval between heartbeats while a response is owed.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a caller waits for a heartbeat or response before it drops the connection.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// A request on the wire: its id, the caller's image version, the request and its relay target.
+type RequestEnvelope = (u64, u64, ShardRequest, RelayTarget);
+/// The node and shard that the receiver should relay the request to, if any.
+type RelayTarget = Option<(i32, u32)>;
+
+/// The RPC state of one shard.
+pub(super) struct RpcState {
+    outgoing: RefCell<BTreeMap<Peer, Rc<OutgoingChannel>>>,
+    /// The peers whose last connection failed or ended.
+    unreachable: RefCell<BTreeSet<Peer>>,
+    incoming: Queue<(u64, ShardRequest, RelayTarget, Responder)>,
+    in_service: Rc<Cell<usize>>,
+}
+
+struct OutgoingChannel {
+    unsent: Queue<RequestEnvelope>,
+    in_flight: RefCell<BTreeMap<u64, oneshot::Sender<ShardResponse>>>,
+    has_in_flight: Notify,
+}
+
+/// Sends the response to one incoming request.
+pub struct Responder {
+    id: u64,
+    queue: Rc<ResponseQueue>,
+    in_service: Rc<Cell<usize>>,
+}
+
+#[derive(Default)]
+struct ResponseQueue {
+    unsent: RefCell<Vec<(u64, ShardResponse)>>,
+    /// The number of responses that are owed, including those in `unsent`.
+    outstanding: Cell<usize>,
+    changed: Notify,
+}
+
+impl Default for RpcState {
+    fn default() -> Self {
+        Self {
+            outgoing: RefCell::default(),
+            unreachable: RefCell::default(),
+            incoming: Queue::new(RPCS_IN_FLIGHT_MAX),
+            in_service: Rc::default(),
+        }
+    }
+}
+
+impl Responder {
+    /// Queues the response. It is dropped if the connection has closed.
+    pub fn respond(self, response: ShardResponse) {
+        self.in_service.set(self.in_service.get() - 1);
+        self.queue.unsent.borrow_mut().push((self.id, response));
+        self.queue.changed.notify_all();
+    }
+}
+
+impl ReplicaManager {
+    /// Sends a request to a shard of another node, which serves it once it has this shard's image version.
+    pub async fn call(self: &Rc<Self>, to: Peer, call: ShardRequest) -> ShardResponse {
+        let version = self.shard.image().version();
+        let Some(relay) = self.choose_relay(to) else { return self.send_rpc(to, version, call, None).await };
+        self.channel_to(to);
+        self.send_rpc(relay, version, call, Some((to.0.0, to.1.0))).await
+    }
+
+    /// Returns the next request from another node, with the caller's image version. Every request must get a
+    /// response.
+    pub async fn next_rpc(self: &Rc<Self>) -> Option<(u64, ShardRequest, Responder)> {
+        loop {
+            let (version, call, relay_to, responder) = self.rpc.incoming.pop().await?;
+            let Some((node, shard)) = relay_to else { return Some((version, call, responder)) };
+            let (manager, to) = (Rc::clone(self), (NodeId(node), ShardId(shard)));
+            let relay = async move { responder.respond(manager.send_rpc(to, version, call, None).await) };
+            reactor::spawn(Priority::Latency, "call", relay).detach();
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    /// Picks a relay if `to` is unreachable. The choice is random, because the relay may be partitioned too
+    /// and the caller will retry.
+    fn choose_relay(&self, to: Peer) -> Option<Peer> {
+        let image = self.rpc.unreachable.borrow().contains(&to).then(|| self.shard.image())?;
+        let others =
+            image.nodes().filter(|node| !node.is_fenced && ![to.0, image.local_node()].contains(&node.id));
+        others.map(|node| (node.id, ShardId(0))).min_by_key(|_| reactor::random_u64())
+    }
+
+    async fn send_rpc(
+        self: &Rc<Self>,
+        to: Peer,
+        version: u64,
+        call: ShardRequest,
+        relay_to: RelayTarget,
+    ) -> ShardResponse {
+        let (id, (sender, receiver), channel) = (self.next_id(), oneshot::channel(), self.channel_to(to));
+        if channel.in_flight.borrow().len() >= RPCS_IN_FLIGHT_MAX
+            || channel.unsent.try_push((id, version, call, relay_to)).is_err()
+        {
+            return ShardResponse::Retry;
+        }
+        channel.in_flight.borrow_mut().insert(id, sender);
+        channel.has_in_flight.notify_all();
+        // Drop this reference, so that closing the channel drops the sender and ends the wait.
+        drop(channel);
+        receiver.await.unwrap_or(ShardResponse::Retry)
+    }
+
+    /// Returns the channel to `to`, and starts connecting if there is none.
+    fn channel_to(self: &Rc<Self>, to: Peer) -> Rc<OutgoingChannel> {
+        Rc::clone(self.rpc.outgoing.borrow_mut().entry(to).or_insert_with(|| {
+            let channel = Rc::new(OutgoingChannel {
+                unsent: Queue::new(RPCS_IN_FLIGHT_MAX),
+                in_flight: RefCell::default(),
+                has_in_flight: Notify::new(),
+            });
+            // The connection serves all clients, so it is not charged to the one that happens to need it
+            // first.
+            reactor::spawn_in_group(
+                reactor::SchedulingGroup::SYSTEM,
+                Priority::Latency,
+                "calls",
+                Rc::clone(self).run_channel(to, Rc::clone(&channel)),
+            )
+            .detach();
+            channel
+        }))
+    }
+
+    /// Serves an incoming RPC connection until it ends.
+    pub(super) async fn serve_rpcs(self: Rc<Self>, connection: Rc<Transport>) {
+        let (queue, RpcState { incoming, in_service, .. }) = (Rc::new(ResponseQueue::default()), &self.rpc);
+        let receive = async {
+            while queue.outstanding.get() <= RPCS_IN_FLIGHT_MAX
+                && let Ok((requests, _)) =
+                    frame::receive::<Vec<RequestEnvelope>>(&connection, PEER_FRAME_BYTES_MAX).await
+            {
+                for (id, version, call, relay_to) in requests.into_iter().take(RPCS_PER_FRAME) {
+                    queue.outstanding.set(queue.outstanding.get() + 1);
+                    let next = (
+                        version,
+                        call,
+                        relay_to,
+                        Responder { id, queue: Rc::clone(&queue), in_service: Rc::clone(in_service) },
+                    );
+                    let accepted = if in_service.replace(in_service.get() + 1) < RPCS_IN_FLIGHT_MAX {
+                        incoming.try_push(next)
+                    } else {
+                        Err(next)
+                    };
+                    accepted.unwrap_or_else(|(.., responder)| responder.respond(ShardResponse::Retry));
+                }
+                queue.changed.notify_all();
+                reactor::yield_if_needed().await;
+            }
+        };
+        select(pin!(receive), pin!(queue.send_all(&connection))).await;
+    }
+
+    async fn run_channel(self: Rc<Self>, to: Peer, channel: Rc<OutgoingChannel>) {
+        if let Ok(Some(stream)) =
+            reactor::timeout(HEARTBEAT_TIMEOUT, self.cluster.dial(self.shard.index, to, ConnectionKind::Rpc))
+                .await
+        {
+            self.rpc.unreachable.borrow_mut().remove(&to);
+            let (connection, heard) = (Transport::attach(stream), Cell::new(false));
+            let receive = async {
+                let on_progress = || heard.set(true);
+                while let Ok((responses, _)) = frame::receive_with_progress::<Vec<(u64, ShardResponse)>>(
+                    &connection,
+                    PEER_FRAME_BYTES_MAX,
+                    on_progress,
+                )
+                .await
+                {
+                    heard.set(true);
+                    for (id, response) in responses {
+                        let _ =
+                            channel.in_flight.borrow_mut().remove(&id).map(|caller| caller.send(response));
+                    }
+                    reactor::yield_if_needed().await;
+                }
+            };
+            select(
+                select(pin!(receive), pin!(channel.send_all(&connection))),
+                pin!(channel.wait_for_timeout(&heard)),
+            )
+            .await;
+        }
+        self.rpc.outgoing.borrow_mut().remove(&to);
+        self.rpc.unreachable.borrow_mut().insert(to);
+    }
+}
+
+impl OutgoingChannel {
+    async fn send_all(&self, connection: &Transport) -> io::Result<()> {
+        while let Some(first) = self.unsent.pop().await {
+            let requests: Vec<_> = std::iter::once(first)
+                .chain(std::iter::from_fn(|| self.unsent.try_pop()))
+                .take(RPCS_PER_FRAME)
+                .collect();
+            frame::send(connection, &requests, Vec::new()).await?;
+            reactor::yield_if_needed().await;
+        }
+        Ok(())
+    }
+
+    /// Returns once a response has been outstanding for the heartbeat timeout without `heard` being set.
+    async fn wait_for_timeout(&self, heard: &Cell<bool>) {
+        loop {
+            while self.in_flight.borrow().is_empty() {
+                self.has_in_flight.notified().await;
+            }
+            heard.set(false);
+            reactor::sleep(HEARTBEAT_TIMEOUT).await;
+            if !heard.get() {
+                return;
+            }
+        }
+    }
+}
+
+impl ResponseQueue {
+    async fn send_all(&self, connection: &Transport) -> io::Result<()> {
+        loop {
+            while self.outstanding.get() == 0 {
+                self.changed.notified().await;
+            }
+            let has_unsent = async {
+                while self.unsent.borrow().is_empty() {
+                    self.changed.notified().await;
+                }
+            };
+            let _ = reactor::timeout(HEARTBEAT_INTERVAL, has_unsent).await;
+            let count = self.unsent.borrow().len().min(RPCS_PER_FRAME);
+            let responses: Vec<_> = self.unsent.borrow_mut().drain(..count).collect();
+            self.outstanding.set(self.outstanding.get() - count);
+            frame::send(connection, &responses, Vec::new()).await?;
+            reactor::yield_if_needed().await;
+        }
+    }
+}

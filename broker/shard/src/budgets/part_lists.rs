@@ -1,0 +1,157 @@
+//! Accounts for the memory of the part lists that reads return.
+//!
+//! Records are not copied into a fetch response. The response holds a list of parts instead, one for each
+//! in-memory batch. For tiny batches the list is nearly as large as the data, and thousands of responses can
+//! be in flight. A list that exceeds the per-connection allowance is therefore charged to the shard that read
+//! it, until its last part is sent or dropped on any shard.
+//!
+//! Tasks never wait for this memory. A client that has used its [fair share](ClientUsage) gets fewer batches, and
+//! receives the rest with its next fetch.
+
+use async_channel::{Receiver, Sender};
+use broker_model::metrics::MemoryUse;
+use bytes::Bytes;
+use reactor::resource::{ClientKey, ClientUsage};
+use storage::ReadPart;
+
+/// A shard's memory account for part lists.
+pub struct PartLists {
+    usage: ClientUsage,
+    /// Returns charges from any shard. Each message corresponds to an outstanding charge, so the account's
+    /// limit bounds the channel.
+    release_tx: Sender<(ClientKey, usize)>,
+    release_rx: Receiver<(ClientKey, usize)>,
+}
+
+/// The prefix of a part list that is kept even if the account is full.
+#[derive(Debug, Clone, Copy)]
+pub struct MinimumRead {
+    /// The number of parts that need no charge. Must be at least 1.
+    pub parts: usize,
+    /// The number of leading bytes that must stay together, because a consumer needs one whole batch to make
+    /// progress.
+    pub bytes: usize,
+}
+
+/// The last in-memory part of a list. Dropping it releases the charge for the whole list.
+struct ChargedPart {
+    bytes: Bytes,
+    charge: (ClientKey, usize),
+    release_tx: Sender<(ClientKey, usize)>,
+}
+
+impl PartLists {
+    /// Creates an empty account with the given limit.
+    pub fn new(limit_bytes: u64) -> PartLists {
+        let (release_tx, release_rx) = async_channel::unbounded();
+        PartLists { usage: ClientUsage::new(limit_bytes as usize), release_tx, release_rx }
+    }
+
+    /// Charges `parts` to `reader`, truncating the list as far as needed to fit. Returns the number of record
+    /// bytes removed.
+    pub fn charge_or_truncate(
+        &self,
+        reader: ClientKey,
+        parts: &mut Vec<ReadPart>,
+        minimum: MinimumRead,
+    ) -> usize {
+        assert!(minimum.parts > 0, "a reader must be able to make progress");
+        if parts.len() <= minimum.parts {
+            return 0;
+        }
+        self.apply_releases();
+        let uncharged = minimum.parts.max(parts_covering(parts, minimum.bytes));
+        let mut count = parts.len();
+        while count > uncharged
+            && !self.usage.allows(reader, size_of_val(&parts[..count]), self.usage.limit())
+        {
+            count = uncharged.max(count / 2);
+        }
+        let truncated_bytes = parts.drain(count..).map(|part| part.len()).sum();
+        parts.shrink_to_fit();
+        if count > uncharged {
+            self.charge(reader, parts);
+        }
+        truncated_bytes
+    }
+
+    /// Returns the current usage and the limit.
+    pub fn snapshot(&self) -> MemoryUse {
+        self.apply_releases();
+        let (used_bytes, limit_bytes) = (self.usage.used() as u64, self.usage.limit() as u64);
+        MemoryUse { kind: "reads", used_bytes, limit_bytes }
+    }
+
+    fn charge(&self, reader: ClientKey, parts: &mut [ReadPart]) {
+        let charge = (reader, size_of_val(parts));
+        let last = parts.iter_mut().rfind(|part| matches!(part, ReadPart::Memory(_)));
+        if let Some(ReadPart::Memory(bytes)) = last {
+            self.usage.charge(charge.0, charge.1);
+            *bytes = Bytes::from_owner(ChargedPart {
+                bytes: std::mem::take(bytes),
+                charge,
+                release_tx: self.release_tx.clone(),
+            });
+        }
+    }
+
+    fn apply_releases(&self) {
+        while let Ok((reader, bytes)) = self.release_rx.try_recv() {
+            self.usage.release(reader, bytes);
+        }
+    }
+}
+
+/// Returns how many leading parts are needed to cover `bytes` bytes.
+fn parts_covering(parts: &[ReadPart], bytes: usize) -> usize {
+    let starts =
+        parts.iter().scan(0, |position, part| Some(std::mem::replace(position, *position + part.len())));
+    starts.take_while(|start| *start < bytes).count()
+}
+
+impl AsRef<[u8]> for ChargedPart {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for ChargedPart {
+    fn drop(&mut self) {
+        // The send fails only if the owning shard has stopped, and then its account no longer matters.
+        let _ = self.release_tx.try_send(self.charge);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINIMUM: MinimumRead = MinimumRead { parts: 2, bytes: 0 };
+
+    /// Charges a list of 100 parts of 10 bytes each, and returns the parts that were kept.
+    fn read(lists: &PartLists, address: u64, minimum: MinimumRead) -> Vec<ReadPart> {
+        let mut parts = vec![ReadPart::Memory(Bytes::from_static(&[7; 10])); 100];
+        let truncated_bytes = lists.charge_or_truncate(ClientKey::new([address; 3]), &mut parts, minimum);
+        assert_eq!(parts.iter().map(ReadPart::len).sum::<usize>() + truncated_bytes, 1000);
+        parts
+    }
+
+    #[test]
+    fn lists_are_truncated_only_for_the_client_over_its_share() {
+        let lists = PartLists::new(1000 * size_of::<ReadPart>() as u64);
+        let backlog: Vec<_> = (0..50).map(|_| read(&lists, 1, MINIMUM)).collect();
+        assert_eq!((backlog[0].len(), backlog[49].capacity()), (100, MINIMUM.parts));
+        assert_eq!(read(&lists, 2, MINIMUM).len(), 100);
+        assert_eq!(lists.snapshot().used_bytes, lists.snapshot().limit_bytes / 2);
+        std::thread::spawn(move || drop(backlog)).join().unwrap();
+        assert_eq!(lists.snapshot().used_bytes, 0);
+    }
+
+    #[test]
+    fn first_batch_is_kept_when_account_is_full() {
+        let lists = PartLists::new(0);
+        for (bytes, parts) in [(1, 2), (50, 5), (51, 6), (1000, 100)] {
+            assert_eq!(read(&lists, 1, MinimumRead { bytes, ..MINIMUM }).len(), parts);
+        }
+    }
+}

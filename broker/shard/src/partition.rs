@@ -1,0 +1,641 @@
+//! A partition replica on its owning shard: its role and leader epoch, its offsets, and the tasks that wait
+//! on them.
+//!
+//! Tasks that wait for an acknowledgement, for new records or for a commit wait here rather than in storage.
+//! They wait on the high watermark, which equals the flushed offset if there is only one replica. A wait
+//! never outlasts the leader epoch in which it began.
+
+mod corruption;
+mod offsets;
+mod reads;
+mod verification;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker_model::config::topic_config::TopicConfig;
+use futures_util::future::{Either, select};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
+use reactor::sync::Notify;
+use storage::types::{LeaderEpoch, Offset, Timestamp};
+use storage::{
+    Append, AppendSource, DurabilityTicket, Log, LogConfig, Purpose, StageError, StagedAppend, Store, Watch,
+    Weight,
+};
+use wire::kafka::error_code::ErrorCode;
+
+use super::error_codes::{AppendError, storage_error_code};
+use super::leader_status::{AppendMode, IsrHealth, LeaderStatus};
+use super::transactions::TxnProducer;
+use super::validate::PreparedBatch;
+use super::{Acks, PartitionId};
+use crate::limits;
+pub use offsets::{LogBoundary, OffsetQuery, TimestampAndOffset};
+pub use reads::{Isolation, RackReplica, ReadOutcome, ReadSpec};
+pub use verification::{IdDigest, PendingVerification};
+
+/// A partition replica that this shard owns.
+pub struct Partition {
+    /// The topic ID and partition index.
+    pub id: PartitionId,
+    /// The partition's log.
+    pub log: Log,
+    store: Store,
+    config: RefCell<Arc<TopicConfig>>,
+    leadership: Cell<Leadership>,
+    /// When the role or leader epoch last changed.
+    leadership_changed_at: Cell<Option<reactor::Instant>>,
+    /// The replication status. `Some` only while this shard leads the partition and there are other replicas.
+    leader_status: RefCell<Option<Rc<LeaderStatus>>>,
+    /// Notified when the high watermark, the leader status or the leadership changes.
+    state_changed: Notify,
+    /// The transaction verification state, keyed by producer ID.
+    verifications: RefCell<BTreeMap<i64, verification::VerificationState>>,
+    /// When a disk error was last logged for this partition.
+    error_logged_at: Cell<Option<reactor::Instant>>,
+    corruption: corruption::CorruptionState,
+}
+
+/// A shard's role for a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// The shard assigns offsets and serves clients.
+    Leader,
+    /// The shard has a replica, but another replica is the leader or there is no leader.
+    Follower,
+    /// The shard no longer has a replica.
+    Removed,
+}
+
+/// A role in a leader epoch. A leader keeps its role until the epoch increases or its replica is removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leadership {
+    /// This shard's role.
+    pub role: Role,
+    /// The partition's leader epoch.
+    pub epoch: LeaderEpoch,
+}
+
+/// The offsets of a partition. Each field is greater than or equal to the one before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    /// The log start offset.
+    pub log_start: Offset,
+    /// The last stable offset. No transaction is open below it.
+    pub last_stable: Offset,
+    /// The high watermark. Records below it are committed and visible to consumers.
+    pub high_watermark: Offset,
+    /// The flushed offset. Records below it are durable on this node.
+    pub flushed: Offset,
+    /// The log end offset, which is assigned to the next record.
+    pub end: Offset,
+}
+
+/// The client on whose behalf a leader appends a batch, and the guarantees that it needs.
+#[derive(Debug, Clone, Copy)]
+pub struct AppendOptions {
+    /// The client to which scheduling and memory are charged.
+    pub origin: ClientKey,
+    /// Whether the client is a light or a heavy producer.
+    pub weight: Weight,
+    /// The acknowledgement level requested by the producer.
+    pub acks: Acks,
+    /// The purpose of the append, which determines whether it is accepted on a full disk.
+    pub purpose: Purpose,
+}
+
+/// A batch that has been assigned offsets and staged, but may not be durable yet.
+#[derive(Debug, Clone, Copy)]
+pub struct AppendHandle {
+    /// The offset of the batch's first record.
+    pub base_offset: Offset,
+    /// The log append time if the topic uses `LogAppendTime`, otherwise -1. For a duplicate, this is the
+    /// maximum timestamp of the original batch.
+    pub append_time_ms: i64,
+    /// Whether the batch is a retry of one that is already in the log.
+    pub is_duplicate: bool,
+    last_offset: Offset,
+    ticket: DurabilityTicket,
+    acks: Acks,
+    /// The purpose of the append. Coordinator appends keep waiting for as long as this shard is the leader.
+    purpose: Purpose,
+    /// The leader epoch of the append. In another epoch, the same offsets may hold different records.
+    epoch: LeaderEpoch,
+}
+
+impl AppendHandle {
+    /// Returns a copy with `acks=1`, to wait for the local disk only.
+    #[must_use]
+    pub fn with_leader_acks(self) -> Self {
+        Self { acks: Acks::Leader, ..self }
+    }
+}
+
+impl Partition {
+    /// Creates a partition on top of `log`, and fences the log at the given leader epoch.
+    pub fn new(
+        id: PartitionId,
+        store: Store,
+        log: Log,
+        config: Arc<TopicConfig>,
+        leadership: Leadership,
+    ) -> Partition {
+        log.fence(leadership.epoch);
+        Partition {
+            id,
+            log,
+            store,
+            config: RefCell::new(config),
+            leadership: Cell::new(leadership),
+            leadership_changed_at: Cell::new(None),
+            leader_status: RefCell::new(None),
+            state_changed: Notify::new(),
+            verifications: RefCell::default(),
+            error_logged_at: Cell::new(None),
+            corruption: corruption::CorruptionState::default(),
+        }
+    }
+
+    /// Returns the current topic configuration.
+    pub fn config(&self) -> Arc<TopicConfig> {
+        self.config.borrow().clone()
+    }
+
+    /// Applies a new topic configuration and the log configuration derived from it. The latter also says
+    /// whether the partition is replicated.
+    pub fn set_config(&self, config: Arc<TopicConfig>, log_config: LogConfig) {
+        *self.config.borrow_mut() = config;
+        self.log.set_config(log_config);
+        self.state_changed.notify_all();
+    }
+
+    /// Returns the current role and leader epoch.
+    pub fn leadership(&self) -> Leadership {
+        self.leadership.get()
+    }
+
+    /// Returns when the role or leader epoch last changed, or `None` if it never has.
+    pub fn leadership_changed(&self) -> Option<reactor::Instant> {
+        self.leadership_changed_at.get()
+    }
+
+    /// Applies a new role or leader epoch, and returns whether anything changed.
+    ///
+    /// Waiters from the previous leadership fail, and none of its batches can be staged afterwards, so the
+    /// log may now be truncated.
+    pub fn set_leadership(&self, new: Leadership) -> bool {
+        let old = self.leadership.replace(new);
+        if old == new {
+            return false;
+        }
+        assert!(
+            old.role != Role::Removed && old.epoch <= new.epoch,
+            "invalid leadership transition to {new:?} from {old:?}"
+        );
+        assert!(
+            old.role != Role::Leader || old.epoch < new.epoch || new.role == Role::Removed,
+            "invalid leadership transition to {new:?} from {old:?}"
+        );
+        self.log.fence(LeaderEpoch(new.epoch.0.saturating_add(i32::from(new.role == Role::Removed))));
+        self.leader_status.take();
+        self.verifications.take();
+        self.leadership_changed_at.set(Some(reactor::now()));
+        self.state_changed.notify_all();
+        true
+    }
+
+    /// Attaches the replication status for the leader epoch that has just begun.
+    pub fn set_leader_status(&self, status: Rc<LeaderStatus>) {
+        assert!(self.leadership().role == Role::Leader && self.log.is_replicated());
+        self.leader_status.replace(Some(status));
+    }
+
+    /// Wakes waiters so that they recheck the leader status.
+    pub fn notify_status_changed(&self) {
+        self.state_changed.notify_all();
+    }
+
+    /// Schedules replication of the log's start and end offsets to the followers, if there are any.
+    pub fn notify_followers(&self) {
+        if let Some(status) = &*self.leader_status.borrow()
+            && status.changed_logs.logs.borrow_mut().insert(self.log.id())
+        {
+            status.changed_logs.notify.notify_one();
+        }
+    }
+
+    /// Returns whether there is a leader status and it satisfies `predicate`.
+    fn status_is(&self, predicate: impl FnOnce(&LeaderStatus) -> bool) -> bool {
+        self.leader_status.borrow().as_deref().is_some_and(predicate)
+    }
+
+    /// Returns an error if a client should not wait for the followers in their current state.
+    fn check_followers(&self, is_appended: bool) -> Result<(), AppendError> {
+        match self.leader_status.borrow().as_ref().map(|status| status.isr_health.get()) {
+            _ if self.status_is(|status| status.is_isolated.get()) => Err(AppendError::NotLeader),
+            None | Some(IsrHealth::Healthy) => Ok(()),
+            Some(IsrHealth::BelowMinIsr) => Err(AppendError::NotEnoughReplicas { is_appended }),
+            // This error makes the client refresh its metadata.
+            Some(IsrHealth::Unresponsive) => Err(AppendError::NotLeader),
+        }
+    }
+
+    /// Returns `OFFSET_NOT_AVAILABLE` while the high watermark may be lower than one that clients have
+    /// already seen (KIP-207).
+    pub fn check_established(&self) -> Result<(), ErrorCode> {
+        if self.status_is(|status| !status.is_established.get()) {
+            Err(ErrorCode::OffsetNotAvailable)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns a snapshot of the partition's offsets.
+    pub fn bounds(&self) -> Bounds {
+        let (log, high_watermark) = (&self.log, self.log.high_watermark());
+        let (log_start, flushed, end) = (log.start_offset(), log.flushed_offset(), log.end_offset());
+        assert!(log_start <= high_watermark && high_watermark <= flushed && flushed <= end);
+        Bounds { log_start, last_stable: log.last_stable_offset(), high_watermark, flushed, end }
+    }
+
+    /// Returns the log start offset.
+    pub fn log_start_offset(&self) -> i64 {
+        self.log.start_offset().0
+    }
+
+    /// Returns the high watermark, the first offset that consumers cannot see. With a single replica, it
+    /// equals the flushed offset.
+    pub fn high_watermark(&self) -> i64 {
+        self.log.high_watermark().0
+    }
+
+    /// Advances the high watermark after enough replicas have stored everything below `to`. This call is not
+    /// needed with a single replica.
+    pub fn advance_high_watermark(&self, to: Offset) {
+        self.log.advance_high_watermark(to);
+        self.state_changed.notify_all();
+    }
+
+    /// Registers `watch` to be marked with `token` when the readable range changes or the leadership ends.
+    /// The caller must check for earlier changes after registering.
+    pub fn watch(&self, watch: &Watch, token: u32) {
+        self.log.watch(watch, token);
+    }
+
+    /// Appends a batch as the leader. Waits for buffer space, then assigns offsets and stages the batch for
+    /// the next commit.
+    pub fn append(
+        &self,
+        batch: &PreparedBatch,
+        options: AppendOptions,
+    ) -> impl Future<Output = Result<AppendHandle, AppendError>> {
+        self.append_if(batch, options, move || {
+            TxnProducer::from_header(&batch.header).is_none_or(|writer| self.is_verified(writer))
+        })
+    }
+
+    /// Appends a batch as the leader, provided that `precondition` holds at the moment when it is staged.
+    async fn append_if(
+        &self,
+        batch: &PreparedBatch,
+        options: AppendOptions,
+        precondition: impl Fn() -> bool,
+    ) -> Result<AppendHandle, AppendError> {
+        while self.appends_paused() {
+            self.state_changed.notified().await;
+        }
+        let (Leadership { role: Role::Leader, epoch }, false) =
+            (self.leadership(), self.status_is(|status| status.append_mode.get() == AppendMode::Rejecting))
+        else {
+            return Err(AppendError::NotLeader);
+        };
+        let AppendOptions { origin, weight, acks, purpose } = options;
+        if acks == Acks::All || self.status_is(|status| status.is_isolated.get()) {
+            self.check_followers(false)?;
+        }
+        let append = Append {
+            bytes: &batch.bytes,
+            header: &batch.header,
+            client_header: &batch.original_header,
+            purpose,
+            client: origin,
+            weight,
+        };
+        let staged = self
+            .while_leading(
+                (epoch, purpose),
+                pin!(self.log.append_if(append, AppendSource::Leader { epoch }, precondition)),
+            )
+            .await;
+        // Notify after a rejection too, because another replica may be better able to lead.
+        self.notify_followers();
+        let staged = staged?;
+        // The coordinator has verified this transaction, so the previous one has ended. Its marker must have
+        // gone to a newer leader.
+        if matches!(staged, Err(StageError::ConflictingTransaction))
+            && batch.header.attributes.is_transactional()
+            && self.log.is_replicated()
+        {
+            return Err(AppendError::NotLeader);
+        }
+        if let Err(StageError::OutOfOrderSequence { expected }) = staged {
+            // The missing batch may just have been rejected during the leader change, and may be about to be
+            // retried. On an out-of-order error, librdkafka assigns new sequence numbers to all failed
+            // batches, including any that were in fact stored.
+            if self
+                .leadership_changed_at
+                .get()
+                .is_some_and(|changed_at| changed_at.elapsed() < limits::SEQUENCE_GAP_GRACE_PERIOD)
+            {
+                return Err(AppendError::NotLeader);
+            }
+            if self.log.is_replicated() {
+                return Err(AppendError::UnconfirmedGap { epoch, expected });
+            }
+        }
+        let StagedAppend { base_offset, last_offset, duplicate_timestamp: repeated, ticket } =
+            staged.map_err(|error| self.classify_stage_error(error))?;
+        // Kafka 4.3 returns the original's maximum timestamp for a duplicate, regardless of the topic's
+        // timestamp type.
+        let append_time_ms = repeated.map_or(batch.append_time_ms, Timestamp::get);
+        Ok(AppendHandle {
+            base_offset,
+            append_time_ms,
+            is_duplicate: repeated.is_some(),
+            last_offset,
+            ticket,
+            acks,
+            purpose,
+            epoch,
+        })
+    }
+
+    /// Returns whether appends are paused, so that [`Self::append`] would wait for more than buffer space.
+    pub fn appends_paused(&self) -> bool {
+        self.status_is(|status| status.append_mode.get() == AppendMode::Paused)
+    }
+
+    /// Converts an append error into the error to report to the client, confirming leadership first if it is
+    /// a sequence gap.
+    ///
+    /// This may wait for the followers, so other clients' appends must not be queued behind the call.
+    /// `checks_left` is the number of leadership checks that the request may still trigger.
+    pub async fn resolve_error(&self, error: AppendError, checks_left: &mut usize) -> AppendError {
+        let (&AppendError::UnconfirmedGap { epoch, expected }, 1..) = (&error, *checks_left) else {
+            return error;
+        };
+        *checks_left -= 1;
+        // Boxed to keep the future of every connection small.
+        if Box::pin(self.confirm_leadership(epoch)).await {
+            AppendError::Stage(StageError::OutOfOrderSequence { expected })
+        } else {
+            AppendError::NotLeader
+        }
+    }
+
+    /// Checks with the followers that no other leader has been elected, and returns whether they confirmed
+    /// it.
+    ///
+    /// A stale leader lacks the records that its successor has accepted. It must not report a sequence gap to
+    /// a producer or a missing offset to a consumer, because clients fail or reset on those errors.
+    pub async fn confirm_leadership(&self, epoch: LeaderEpoch) -> bool {
+        self.confirm_leadership_within(epoch, Duration::ZERO).await
+    }
+
+    /// Like [`Self::confirm_leadership`], for callers that cannot proceed without a confirmation. Waits up to
+    /// `slow_timeout` if the followers were slow on the previous check but have responded since.
+    pub async fn confirm_leadership_within(&self, epoch: LeaderEpoch, slow_timeout: Duration) -> bool {
+        let is_leader = || self.leadership() == (Leadership { role: Role::Leader, epoch });
+        let Some(status) = self.leader_status.borrow().clone().filter(|_| is_leader()) else {
+            return is_leader();
+        };
+        let check_id = status.checks_requested.get() + 1;
+        status.checks_requested.set(check_id);
+        self.notify_followers();
+        // Fail fast while an earlier check is overdue. Otherwise every caller would wait for the full
+        // timeout, and one request can trigger many checks.
+        if status.checks_confirmed.get() < status.checks_awaited.get() {
+            return false;
+        }
+        let confirmed = async {
+            while is_leader() && status.checks_confirmed.get() < check_id {
+                self.state_changed.notified().await;
+            }
+        };
+        let (started, allow_slow) = (
+            reactor::now(),
+            status.last_check_was_slow.get() && !is_injected(InjectedBug::NoGraceForSlowFollowers),
+        );
+        let timeout =
+            if allow_slow { slow_timeout.max(limits::APPEND_PAUSE_MAX) } else { limits::APPEND_PAUSE_MAX };
+        let _ = reactor::timeout(timeout, confirmed).await;
+        status.last_check_was_slow.set(started.elapsed() >= limits::APPEND_PAUSE_MAX);
+        status.checks_awaited.set(status.checks_awaited.get().max(check_id));
+        status.checks_confirmed.get() >= check_id
+    }
+
+    /// Waits until buffer space is reserved for a coordinator batch of `bytes` bytes that has not been built
+    /// yet. Returns `None` if the append would be rejected.
+    pub async fn reserve_append(
+        &self,
+        bytes: usize,
+        origin: ClientKey,
+    ) -> Option<storage::AppendReservation> {
+        self.log.reserve(bytes, Purpose::Coordination, origin).await.ok()
+    }
+
+    /// Converts a staging error. The log reports both a full disk and a lack of inodes as `NoSpace`, so this
+    /// tells the two apart.
+    fn classify_stage_error(&self, error: StageError) -> AppendError {
+        if error == StageError::NoSpace {
+            let stats = self.store.stats();
+            if stats.low_inodes && !stats.no_space {
+                return AppendError::LowInodes;
+            }
+        }
+        AppendError::Stage(error)
+    }
+
+    /// Waits until an append satisfies its `acks` setting: until it is durable locally and, for `acks=all`,
+    /// below the high watermark. A duplicate waits for its original.
+    pub async fn wait_for_acks(&self, appended: AppendHandle) -> Result<(), AppendError> {
+        let durable = self
+            .while_leading((appended.epoch, appended.purpose), pin!(self.log.wait_durable(appended.ticket)))
+            .await?;
+        if self.leadership() != (Leadership { role: Role::Leader, epoch: appended.epoch }) {
+            return Err(AppendError::NotLeader);
+        }
+        durable.map_err(AppendError::Storage)?;
+        if appended.acks == Acks::All && self.log.is_replicated() {
+            // Boxed to keep the future of every connection small.
+            return Box::pin(self.wait_for_commit_as(
+                appended.purpose,
+                Offset(appended.last_offset.0 + 1),
+                appended.epoch,
+            ))
+            .await;
+        }
+        Ok(())
+    }
+
+    /// Awaits a disk operation, which may hang. Fails if the leadership ends first or, for a producer's
+    /// append, if this node becomes isolated.
+    async fn while_leading<T>(
+        &self,
+        (epoch, purpose): (LeaderEpoch, Purpose),
+        operation: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<T, AppendError> {
+        if !self.log.is_replicated() {
+            return Ok(operation.await);
+        }
+        let ended = async {
+            let is_isolated =
+                || purpose == Purpose::Data && self.status_is(|status| status.is_isolated.get());
+            while self.leadership() == (Leadership { role: Role::Leader, epoch }) && !is_isolated() {
+                self.state_changed.notified().await;
+            }
+        };
+        match select(operation, pin!(ended)).await {
+            Either::Left((output, _)) => Ok(output),
+            Either::Right(_) => Err(AppendError::NotLeader),
+        }
+    }
+
+    /// Returns whether the append has already reached its acknowledgement level, so that
+    /// [`Self::wait_for_acks`] would not block.
+    pub fn is_acknowledged(&self, appended: AppendHandle) -> bool {
+        let reached =
+            if appended.acks == Acks::All { self.log.high_watermark() } else { self.log.flushed_offset() };
+        reached > appended.last_offset
+    }
+
+    /// Waits until the high watermark reaches `end`, which must already be flushed. Fails if this shard stops
+    /// being the leader in `epoch`.
+    pub async fn wait_for_commit(&self, end: Offset, epoch: LeaderEpoch) -> Result<(), AppendError> {
+        self.wait_for_commit_as(Purpose::Coordination, end, epoch).await
+    }
+
+    async fn wait_for_commit_as(
+        &self,
+        purpose: Purpose,
+        end: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<(), AppendError> {
+        while self.leadership() == (Leadership { role: Role::Leader, epoch })
+            || is_injected(InjectedBug::AckAfterTruncation)
+        {
+            if self.log.high_watermark() >= end {
+                return Ok(());
+            }
+            if purpose == Purpose::Data {
+                self.check_followers(true)?;
+            }
+            self.state_changed.notified().await;
+        }
+        Err(AppendError::NotLeader)
+    }
+
+    /// Validates the leader epoch that a client sent (-1 if unknown), and checks that this shard is the
+    /// leader and is serving clients.
+    pub fn check_epoch(&self, epoch: i32) -> Result<(), ErrorCode> {
+        let current = self.leadership();
+        match epoch {
+            older if older != -1 && older < current.epoch.0 => Err(ErrorCode::FencedLeaderEpoch),
+            newer if newer > current.epoch.0 => Err(ErrorCode::UnknownLeaderEpoch),
+            _ if current.role != Role::Leader || self.status_is(|status| status.is_hidden.get()) => {
+                Err(ErrorCode::NotLeaderOrFollower)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether a disk error should be logged now. Clients retry continuously, so these messages are
+    /// rate-limited.
+    fn should_log_error(&self) -> bool {
+        let due = self
+            .error_logged_at
+            .get()
+            .is_none_or(|logged| logged.elapsed() >= limits::READ_ERROR_LOG_INTERVAL);
+        if due {
+            self.error_logged_at.set(Some(reactor::now()));
+        }
+        due
+    }
+
+    /// Advances the log start offset to `offset`, or to the high watermark if `offset` is -1. Returns the new
+    /// log start offset once it is durable.
+    pub async fn delete_records(&self, offset: i64) -> Result<i64, ErrorCode> {
+        self.check_epoch(-1)?;
+        // As in Kafka, reject this on a compact-only topic, where it would delete the latest value of some
+        // keys. A coordinator's topic is only nominally compacted, so it is not affected.
+        if self.log.config().compaction.is_some() && !self.config().has_delete_policy() {
+            return Err(ErrorCode::PolicyViolation);
+        }
+        // A newer leader may have a higher high watermark.
+        if !(0..=self.high_watermark()).contains(&offset)
+            && !is_injected(InjectedBug::DeleteWithoutLeadershipCheck)
+            && !self.confirm_leadership(self.leadership().epoch).await
+        {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        let high_watermark = self.high_watermark();
+        let before = if offset == -1 { high_watermark } else { offset };
+        if offset == -1 || before > high_watermark {
+            self.check_established().map_err(|_| ErrorCode::LeaderNotAvailable)?;
+        }
+        if before < 0 || before > high_watermark {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        let leadership = self.leadership();
+        match self.log.delete_records(Offset(before)).await {
+            Ok(start) => {
+                // Wait for the followers, or the next leader might expose the deleted records again.
+                self.notify_followers();
+                while self.status_is(|status| status.replicated_log_start.get() < start)
+                    && self.leadership() == leadership
+                {
+                    self.check_followers(false).map_err(|error| error.code())?;
+                    self.state_changed.notified().await;
+                }
+                if self.leadership() == leadership {
+                    Ok(start.0)
+                } else {
+                    Err(ErrorCode::NotLeaderOrFollower)
+                }
+            }
+            Err(error) => {
+                if self.should_log_error() {
+                    tracing::error!(partition = %self.log.name(), %error, "failed to delete records");
+                }
+                Err(storage_error_code(&error))
+            }
+        }
+    }
+
+    /// Returns the largest leader epoch that is not above `epoch`, and its end offset. Returns `(-1, -1)` if
+    /// there is none.
+    pub fn epoch_end(&self, epoch: i32) -> (i32, i64) {
+        // Do not use the high watermark. On a new leader it can be behind offsets that consumers read from
+        // the previous leader.
+        let flushed = self.log.flushed_offset().0;
+        // The log only learns of an epoch with the epoch's first record.
+        let current_epoch = self.leadership().epoch.0;
+        if epoch == current_epoch {
+            return (epoch, flushed);
+        }
+        let end = self.log.epoch_end(LeaderEpoch(epoch));
+        if end.epoch == LeaderEpoch::NONE && (0..current_epoch).contains(&epoch) {
+            // The log has no records from this epoch or a later one.
+            return (self.log.epochs().last().map_or(epoch, |newest| newest.0.0), flushed);
+        }
+        (end.epoch.0, end.end.0.min(flushed))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,273 @@
+//! Reads from a single partition for a fetch.
+
+use broker_model::ids::NodeId;
+use reactor::Priority;
+use reactor::resource::ClientKey;
+use storage::types::Offset;
+use storage::{Log, LogRead, ReadError, ReadPart, ReadPosition, StorageError};
+use wire::kafka::error_code::ErrorCode;
+use wire::kafka::fetch::AbortedTransaction;
+
+use super::{Bounds, Leadership, Partition, Role};
+use crate::PartitionId;
+use crate::error_codes::storage_error_code;
+
+/// The parameters of a fetch for one partition.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadSpec {
+    /// The partition to read.
+    pub id: PartitionId,
+    /// The first offset to read.
+    pub fetch_offset: i64,
+    /// The leader epoch known to the client, or -1.
+    pub current_leader_epoch: i32,
+    /// The leader epoch of the last record that the client fetched, or -1.
+    pub last_fetched_epoch: i32,
+    /// The maximum number of bytes to return for this partition.
+    pub bytes_max: usize,
+    /// The client to which the read is charged.
+    pub reader: ClientKey,
+    /// Whether a follower in the consumer's rack should serve the read.
+    pub rack_replica: RackReplica,
+    /// The consumer's isolation level.
+    pub isolation: Isolation,
+}
+
+/// A consumer's `isolation.level` (KIP-98).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Isolation {
+    /// `read_uncommitted`: returns all records below the high watermark.
+    Uncommitted,
+    /// `read_committed`: returns records below the last stable offset, with a list of the aborted
+    /// transactions among them.
+    Committed,
+}
+
+impl Isolation {
+    /// Converts the `isolation_level` field of a request.
+    pub fn from_wire(level: i8) -> Isolation {
+        if level == 1 { Isolation::Committed } else { Isolation::Uncommitted }
+    }
+}
+
+/// The follower replica in a consumer's rack, if there is one (KIP-392).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RackReplica {
+    /// There is no such follower, or the leader is in the same rack.
+    None,
+    /// The follower is on this other node. The consumer is redirected there unless the follower is lagging.
+    Remote(NodeId),
+    /// The follower is the local replica.
+    Local,
+}
+
+/// The result of reading one partition.
+#[derive(Debug, Clone)]
+pub struct ReadOutcome {
+    /// The partition's error. The other fields are meaningful only if this is `ErrorCode::None`.
+    pub error: ErrorCode,
+    /// The partition's high watermark.
+    pub high_watermark: i64,
+    /// The partition's last stable offset.
+    pub last_stable_offset: i64,
+    /// The aborted transactions that overlap the records. Empty unless the read is `read_committed`.
+    pub aborted: Box<[AbortedTransaction]>,
+    /// The partition's log start offset.
+    pub log_start_offset: i64,
+    /// The epoch and end offset at which the client's log diverges from this one, if it does (KIP-595).
+    pub diverging: Option<(i32, i64)>,
+    /// The node to which the consumer is redirected (KIP-392).
+    pub preferred_replica: Option<NodeId>,
+    /// The record data.
+    pub parts: Vec<ReadPart>,
+    /// The total size of the record data in bytes.
+    pub bytes: usize,
+    /// The size of the first batch in bytes.
+    pub first_batch_bytes: usize,
+    /// The position of the records in the log.
+    pub position: Option<ReadPosition>,
+    /// Whether available records were omitted because of limits shared with other partitions.
+    pub is_truncated: bool,
+}
+
+impl ReadOutcome {
+    /// Returns an outcome with `error` and no data.
+    pub fn failed(error: ErrorCode) -> ReadOutcome {
+        ReadOutcome {
+            error,
+            high_watermark: -1,
+            last_stable_offset: -1,
+            aborted: Box::default(),
+            log_start_offset: -1,
+            diverging: None,
+            preferred_replica: None,
+            parts: Vec::new(),
+            bytes: 0,
+            first_batch_bytes: 0,
+            position: None,
+            is_truncated: false,
+        }
+    }
+
+    /// Drops the record data but keeps its size, so that it can be read again later. This releases the shared
+    /// buffers that the records pin.
+    pub fn release_records(&mut self) {
+        if self.bytes > 0 {
+            (self.parts, self.aborted) = Default::default();
+        }
+    }
+
+    /// Returns whether the records were released and must be read again.
+    pub fn needs_reread(&self) -> bool {
+        self.bytes > 0 && self.parts.is_empty()
+    }
+
+    /// Removes the records from the outcome because they do not fit in the response.
+    pub fn omit_records(&mut self) {
+        (self.parts, self.aborted) = Default::default();
+        (self.bytes, self.position, self.is_truncated) = (0, None, true);
+    }
+}
+
+impl Partition {
+    /// Reads up to `bytes_max` bytes from `spec.fetch_offset`, stopping at the high watermark or the last
+    /// stable offset.
+    pub async fn read(&self, spec: &ReadSpec, bytes_max: usize) -> ReadOutcome {
+        let Leadership { role, epoch } = self.leadership();
+        // A follower that has the current epoch start marker has all records of earlier epochs. Any other
+        // problem with the request is left for the leader to report.
+        let is_follower_read = (spec.rack_replica, role) == (RackReplica::Local, Role::Follower)
+            && self.log.latest_marked_epoch() == Some(epoch);
+        match self.check_epoch(spec.current_leader_epoch) {
+            Err(ErrorCode::NotLeaderOrFollower) if is_follower_read => {}
+            Err(code) => return ReadOutcome::failed(code),
+            Ok(()) => {}
+        }
+        let (empty, Bounds { log_start, high_watermark, end, .. }) = (self.empty_outcome(), self.bounds());
+        let (diverging, is_out_of_range) =
+            (self.diverging(spec), !(log_start..=end).contains(&Offset(spec.fetch_offset)));
+        let may_be_stale = self.status_is(|status| status.is_isolated.get())
+            && spec.fetch_offset >= self.visible_end(spec.isolation).0;
+        // An offset below a follower's log start is below the leader's too, so the follower reports it as out
+        // of range. If it sent a redirect instead, librdkafka 2.0 would keep fetching here for five minutes.
+        if may_be_stale || (is_follower_read && (diverging.is_some() || spec.fetch_offset > end.0)) {
+            return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
+        }
+        if diverging.is_some() {
+            return ReadOutcome { diverging, ..empty };
+        }
+        if is_out_of_range {
+            // Boxed to keep the future of every connection small.
+            let is_confirmed = spec.fetch_offset <= end.0 || Box::pin(self.confirm_leadership(epoch)).await;
+            return ReadOutcome::failed(if is_confirmed {
+                ErrorCode::OffsetOutOfRange
+            } else {
+                ErrorCode::NotLeaderOrFollower
+            });
+        }
+        if let RackReplica::Remote(node) = spec.rack_replica
+            && self.status_is(|status| status.try_redirect_to(node))
+        {
+            return ReadOutcome { preferred_replica: Some(node), ..empty };
+        }
+        if spec.fetch_offset >= self.visible_end(spec.isolation).0 || bytes_max == 0 {
+            return empty;
+        }
+        let log = self.log.on_behalf_of(spec.reader);
+        let read = if spec.isolation == Isolation::Committed && log.has_had_transactions() {
+            Box::pin(log.read_committed(Offset(spec.fetch_offset), bytes_max)).await
+        } else {
+            log.read(Offset(spec.fetch_offset), bytes_max, high_watermark)
+                .await
+                .map(|read| (read, Vec::new()))
+        };
+        match read {
+            Ok((LogRead { parts, bytes, first_batch_bytes: first_bytes, at, has_more: more }, aborted)) => {
+                let aborted = aborted
+                    .iter()
+                    .map(|transaction| AbortedTransaction {
+                        producer_id: transaction.producer_id,
+                        first_offset: transaction.first_offset,
+                    })
+                    .collect();
+                ReadOutcome {
+                    aborted,
+                    is_truncated: more && bytes < spec.bytes_max,
+                    parts,
+                    bytes,
+                    first_batch_bytes: first_bytes,
+                    position: at,
+                    ..empty
+                }
+            }
+            // File descriptors become available again once other responses are sent.
+            Err(ReadError::Storage(cause)) if cause.is_resource_exhausted() => empty,
+            Err(error) => ReadOutcome::failed(self.handle_read_error(&error, spec.fetch_offset)),
+        }
+    }
+
+    /// Returns the first offset that is not visible at the given isolation level.
+    pub(super) fn visible_end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::Uncommitted => self.log.high_watermark(),
+            Isolation::Committed => self.log.last_stable_offset(),
+        }
+    }
+
+    /// Returns an outcome with the partition's offsets and no records.
+    fn empty_outcome(&self) -> ReadOutcome {
+        ReadOutcome {
+            high_watermark: self.high_watermark(),
+            last_stable_offset: self.log.last_stable_offset().0,
+            log_start_offset: self.log_start_offset(),
+            ..ReadOutcome::failed(ErrorCode::None)
+        }
+    }
+
+    /// Returns an outcome which says that records exist but were omitted, for a read that would take too
+    /// long.
+    pub fn omitted_outcome(&self) -> ReadOutcome {
+        ReadOutcome { is_truncated: true, ..self.empty_outcome() }
+    }
+
+    /// Records and logs a failed read at `offset`, and returns the error code for the client.
+    pub(super) fn handle_read_error(&self, error: &ReadError, offset: i64) -> ErrorCode {
+        match error {
+            ReadError::Gone => ErrorCode::NotLeaderOrFollower,
+            ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+            // A resource shortage does not indicate corruption.
+            ReadError::Storage(cause) if cause.is_resource_exhausted() => storage_error_code(cause),
+            ReadError::Storage(cause) => {
+                self.record_read_failure(cause, offset);
+                if self.should_log_error() {
+                    let logging = log_read_failure(self.log.clone(), self.id.index, offset, cause.clone());
+                    reactor::spawn(Priority::Background, "damage", logging).detach();
+                }
+                storage_error_code(cause)
+            }
+        }
+    }
+
+    fn diverging(&self, spec: &ReadSpec) -> Option<(i32, i64)> {
+        if spec.last_fetched_epoch < 0 {
+            return None;
+        }
+        let (epoch, end) = self.epoch_end(spec.last_fetched_epoch);
+        let has_diverged = end < spec.fetch_offset || epoch < spec.last_fetched_epoch;
+        (epoch >= 0 && has_diverged).then_some((epoch, end))
+    }
+}
+
+/// Logs a failed read, together with the offset at which consumers can resume.
+async fn log_read_failure(log: Log, index: i32, offset: i64, cause: StorageError) {
+    // The lookup fails if no file descriptor is available. The message is repeated for as long as clients
+    // request these records.
+    let next = log.next_readable(Offset(offset)).await.ok();
+    // If the transaction index is unreadable, the records themselves are intact. The cause then names the
+    // range whose transaction status is unknown.
+    let next = next.filter(|_| {
+        cause.path().and_then(|path| path.extension()).is_none_or(|extension| extension != "txnindex")
+    });
+    let resume_with = next.map(|next| format!("--partition {index} --from {next}"));
+    tracing::error!(partition = %log.name(), offset, %cause, resume_with, "failed to read records");
+}

@@ -1,0 +1,160 @@
+//! Tracks client quota usage and computes throttle times.
+//!
+//! A quota applies to the whole node, regardless of which shards serve the client's connections. Each quota
+//! account is therefore tracked on the single shard that its name hashes to. A client may burst up to one
+//! second's worth of its rate. Usage beyond that is a debt, and the client is throttled until the rate has
+//! repaid it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+
+use broker_model::ids::ShardId;
+use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
+use reactor::Instant;
+
+use crate::limits;
+
+/// The token buckets of the quota accounts that hash to this shard.
+#[derive(Debug, Default)]
+pub struct QuotaBuckets {
+    /// The buckets, keyed by a hash of the account name, because clients control the length of the name.
+    buckets: RefCell<HashMap<(Quota, u64), Bucket>>,
+    hasher: RandomState,
+    /// When idle buckets were last evicted.
+    last_eviction: Cell<Option<Instant>>,
+}
+
+/// The minimum interval between eviction scans of a full table.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A token bucket. `bytes` is the remaining burst allowance, or the client's debt if it is negative.
+#[derive(Debug)]
+struct Bucket {
+    bytes: f64,
+    /// The refill rate in bytes per second.
+    rate: f64,
+    refilled_at: Instant,
+}
+
+impl Bucket {
+    fn refill(&mut self, now: Instant) {
+        let earned = now.since(self.refilled_at).as_secs_f64() * self.rate;
+        self.bytes = (self.bytes + earned).min(self.rate);
+        self.refilled_at = now;
+    }
+}
+
+impl QuotaBuckets {
+    /// Returns the name of the account that all clients with this quota share. The encoding is unambiguous,
+    /// so no client ID can map to another account.
+    pub fn account(allowed: &EffectiveQuota<'_>) -> String {
+        match (allowed.user, allowed.client_id) {
+            (Some(user), Some(client_id)) => format!("{} {user}{client_id}", user.len()),
+            (Some(user), None) => ["u", user].concat(),
+            (None, client_id) => ["c", client_id.unwrap_or_default()].concat(),
+        }
+    }
+
+    /// Returns the shard that tracks `account`.
+    pub fn shard_of(account: &str, shards: u32) -> ShardId {
+        ShardId(crc32c::crc32c(account.as_bytes()) % shards)
+    }
+
+    /// Charges `bytes` to an account with a quota of `rate` bytes per second, and returns the throttle time.
+    pub fn charge(&self, quota: Quota, account: &str, rate: f64, bytes: usize, now: Instant) -> Duration {
+        let mut buckets = self.buckets.borrow_mut();
+        let is_due = self
+            .last_eviction
+            .get()
+            .is_none_or(|last_eviction| now.since(last_eviction) >= EVICTION_INTERVAL);
+        if buckets.len() >= limits::QUOTA_CLIENTS_MAX && is_due {
+            self.last_eviction.set(Some(now));
+            // A full bucket is equivalent to a new one, so it can be dropped.
+            buckets.retain(|_, bucket| {
+                bucket.refill(now);
+                bucket.bytes < bucket.rate
+            });
+        }
+        let key = (quota, self.hasher.hash_one(account));
+        if buckets.len() >= limits::QUOTA_CLIENTS_MAX && !buckets.contains_key(&key) {
+            // The table was filled by a client that uses a new ID for each request. Do not throttle other
+            // clients for that.
+            return Duration::ZERO;
+        }
+        let bucket = buckets.entry(key).or_insert(Bucket { bytes: rate, rate, refilled_at: now });
+        bucket.rate = rate;
+        bucket.refill(now);
+        bucket.bytes -= bytes as f64;
+        let owed_seconds = (-bucket.bytes / rate).max(0.0);
+        Duration::from_secs_f64(owed_seconds.min(limits::THROTTLE_MAX.as_secs_f64()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RATE: f64 = 1000.0;
+
+    fn charge(buckets: &QuotaBuckets, client_id: &str, bytes: usize, now: Instant) -> u128 {
+        buckets.charge(Quota::ProducerByteRate, client_id, RATE, bytes, now).as_millis()
+    }
+
+    #[test]
+    fn usage_beyond_one_second_burst_is_throttled() {
+        let (buckets, start) = (QuotaBuckets::default(), reactor::now());
+        let at = |seconds: u64| start + Duration::from_secs(seconds);
+        assert_eq!(charge(&buckets, "a", 1000, at(0)), 0);
+        assert_eq!(charge(&buckets, "a", 500, at(0)), 500);
+        assert_eq!(charge(&buckets, "b", 1000, at(0)), 0, "each client has its own bucket");
+        assert_eq!(charge(&buckets, "a", 1000, at(1)), 500);
+        assert_eq!(charge(&buckets, "a", 1000, at(100)), 0, "the burst is capped at one second");
+        assert_eq!(charge(&buckets, "a", 1000, at(100)), 1000);
+    }
+
+    #[test]
+    fn throttle_time_is_capped_but_debt_is_kept() {
+        let (buckets, start) = (QuotaBuckets::default(), reactor::now());
+        let throttle_max = limits::THROTTLE_MAX.as_millis();
+        assert_eq!(charge(&buckets, "a", 1_001_000, start), throttle_max);
+        assert_eq!(charge(&buckets, "a", 0, start + Duration::from_secs(995)), 5000);
+    }
+
+    #[test]
+    fn connections_of_a_client_share_one_quota() {
+        let (buckets, start) = (QuotaBuckets::default(), reactor::now());
+        // Each connection sends ten seconds' worth of data whenever it is not throttled.
+        let mut free_at = vec![start; 30];
+        let mut sent = 0;
+        for second in 0..300 {
+            let now = start + Duration::from_secs(second);
+            for free_at in free_at.iter_mut().filter(|free_at| **free_at <= now) {
+                let throttle = buckets.charge(Quota::ProducerByteRate, "a", RATE, 10_000, now);
+                *free_at = now + throttle;
+                sent += 10_000;
+            }
+        }
+        // Allow for the initial sends before any throttling, plus the quota rate.
+        assert!(sent <= 300_000 + 300_000, "{sent}");
+    }
+
+    #[test]
+    fn bucket_count_is_bounded() {
+        let (buckets, start) = (QuotaBuckets::default(), reactor::now());
+        for number in 0..limits::QUOTA_CLIENTS_MAX * 2 {
+            charge(&buckets, &number.to_string(), 5000, start);
+        }
+        assert!(buckets.buckets.borrow().len() <= limits::QUOTA_CLIENTS_MAX + 1);
+        for _ in 0..10 {
+            assert_eq!(
+                charge(&buckets, "new", 1, start),
+                0,
+                "a new client must not be throttled when the table is full"
+            );
+        }
+        charge(&buckets, "later", 1, start + Duration::from_secs(3600));
+        assert_eq!(buckets.buckets.borrow().len(), 1, "buckets without debt must be evicted");
+    }
+}

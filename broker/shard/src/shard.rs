@@ -1,0 +1,266 @@
+//! The state of one shard: its partitions, its resource limits and the current metadata image.
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::config::running::DynamicSettings;
+use broker_model::config::topic_config::TopicConfig;
+use broker_model::ids::ShardId;
+use broker_model::metadata::acls::AclGeneration;
+use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
+use broker_model::metadata::image::{MetadataImage, Owner};
+use broker_model::metadata::view::{PartitionAccess, View};
+use broker_model::metrics::Metrics;
+use broker_model::session::Session;
+use indexmap::IndexMap;
+use reactor::BufferPool;
+use reactor::sync::{Notify, Semaphore};
+use storage::Store;
+use storage::types::LeaderEpoch;
+use wire::kafka::error_code::ErrorCode;
+use wire::kafka::types::Uuid;
+
+use super::PartitionId;
+use super::budgets::bulk::BulkLimiter;
+use super::budgets::fetch_backoff::FetchBackoff;
+use super::budgets::large_mutations::LargeMutationLimiter;
+use super::budgets::large_responses::LargeResponseLimiter;
+use super::budgets::log_rate_limiter::LogRateLimiter;
+use super::budgets::memory::ShardMemory;
+use super::budgets::requests::RequestBudget;
+use super::budgets::response_budget::ResponseBudget;
+use super::budgets::validation_limiter::ValidationLimiter;
+use super::partition::{Leadership, Partition, Role};
+use super::rejected_batches::RejectedBatches;
+use crate::limits::{self, Budgets};
+
+/// The data plane of one core.
+pub struct Shard {
+    /// The shard's index within the node.
+    pub index: ShardId,
+    /// The shard's commit log and partition logs.
+    pub store: Store,
+    /// The shard's metrics.
+    pub metrics: Metrics,
+    /// The memory budget for in-flight request frames.
+    pub request_budget: Rc<RequestBudget>,
+    /// The accounts for all other memory that is held on behalf of clients.
+    pub memory: ShardMemory,
+    /// Pooled receive buffers for large frames.
+    pub frame_buffers: Rc<BufferPool>,
+    /// Limits expensive validation of produced batches. See [`super::validate`].
+    pub validation_limiter: ValidationLimiter,
+    /// Limits how many large responses are built concurrently.
+    pub large_responses: LargeResponseLimiter,
+    /// Limits each client to one large metadata mutation at a time.
+    pub large_mutations: LargeMutationLimiter,
+    /// Bounds the memory of large responses from when they are built until they are sent or counted as
+    /// unread.
+    pub response_budget: ResponseBudget,
+    /// Limits large socket writes per event loop iteration.
+    pub bulk_sends: Rc<BulkLimiter>,
+    /// Bounds the in-memory record bytes that are pinned by responses being sent.
+    pub pinned_records: Semaphore,
+    /// Limits large socket reads per event loop iteration.
+    pub bulk_receives: Rc<BulkLimiter>,
+    /// Computes the backoff of parked fetches that were woken but still have too few records.
+    pub fetch_backoff: FetchBackoff,
+    /// Rate-limits log messages that clients can trigger.
+    pub log_limiter: LogRateLimiter,
+    /// The rejected batches of idempotent producers, which later batches must not overtake.
+    pub rejected_batches: RejectedBatches,
+    image: RefCell<Arc<MetadataImage>>,
+    image_changed: Notify,
+    partitions: RefCell<IndexMap<PartitionId, Rc<Partition>>>,
+}
+
+/// A partition that this node leads, as resolved from the metadata image.
+pub struct ResolvedPartition {
+    /// The topic ID and partition index.
+    pub id: PartitionId,
+    /// The shard that owns the partition.
+    pub shard: ShardId,
+    /// The current leader epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// The topic's configuration.
+    pub config: Arc<TopicConfig>,
+}
+
+impl Shard {
+    /// Creates a shard with no partitions, using the metadata image that the node started with.
+    /// `frame_bytes_max` is `socket.request.max.bytes`.
+    pub fn new(index: ShardId, store: Store, image: Arc<MetadataImage>, frame_bytes_max: u64) -> Shard {
+        let budgets = &Budgets::default();
+        Shard {
+            index,
+            metrics: Metrics::default(),
+            request_budget: Rc::new(RequestBudget::new(budgets, frame_bytes_max)),
+            memory: ShardMemory::new(budgets),
+            frame_buffers: BufferPool::new(
+                limits::FRAME_BUFFER_BYTES,
+                limits::FRAME_BUFFERS_BYTES_MAX,
+                limits::FRAME_BUFFERS_READY,
+            ),
+            validation_limiter: ValidationLimiter::new(
+                store.large_decompression(),
+                [
+                    budgets.light_produce_bytes.min(budgets.small_produce_bytes),
+                    budgets.medium_produce_bytes,
+                    budgets.large_pool_bytes(frame_bytes_max),
+                ],
+            ),
+            large_responses: LargeResponseLimiter::default(),
+            large_mutations: LargeMutationLimiter::default(),
+            response_budget: ResponseBudget::default(),
+            bulk_sends: Rc::default(),
+            pinned_records: Semaphore::new(limits::PINNED_RECORDS_BYTES_MAX.get()),
+            bulk_receives: Rc::default(),
+            fetch_backoff: FetchBackoff::default(),
+            log_limiter: LogRateLimiter::default(),
+            rejected_batches: RejectedBatches::default(),
+            image: RefCell::new(image),
+            image_changed: Notify::new(),
+            partitions: RefCell::default(),
+            store,
+        }
+    }
+
+    /// Returns the most recently applied metadata image.
+    pub fn image(&self) -> Arc<MetadataImage> {
+        self.image.borrow().clone()
+    }
+
+    /// Calls `f` with the client's view of the current image. Unlike [`Self::image`], this does not touch the
+    /// reference count that all shards share.
+    pub fn with_view<T>(&self, session: &Session, f: impl FnOnce(View<'_>) -> T) -> T {
+        f(self.image.borrow().view_for(session))
+    }
+
+    /// Returns the edition of the current image's ACLs, which can be compared to detect changes.
+    pub fn acl_edition(&self) -> AclGeneration {
+        self.image.borrow().acls().generation()
+    }
+
+    /// Returns whether a topic exists. Looks it up by `id`, or by `name` if `id` is zero.
+    pub fn has_topic(&self, name: &str, id: &Uuid) -> bool {
+        let image = self.image.borrow();
+        if id.is_zero() { image.topic(name).is_some() } else { image.topic_by_id(id).is_some() }
+    }
+
+    /// Applies the next metadata image.
+    pub fn set_image(&self, image: Arc<MetadataImage>) {
+        let previous = self.image.replace(image);
+        assert!(
+            previous.version() <= self.image.borrow().version(),
+            "metadata images must be applied in order"
+        );
+        self.image_changed.notify_all();
+    }
+
+    /// Waits until this shard has applied the image with `version` or a later one.
+    pub async fn wait_for_image(&self, version: u64) {
+        while self.image.borrow().version() < version {
+            self.image_changed.notified().await;
+        }
+    }
+
+    /// Returns the current broker settings, including dynamic changes.
+    pub fn dynamic_settings(&self) -> Arc<DynamicSettings> {
+        self.image.borrow().running().clone()
+    }
+
+    /// Returns the quota that applies to a client, if any.
+    pub fn client_quota<'a>(
+        &self,
+        session: &'a Session,
+        client_id: &'a str,
+        quota: Quota,
+    ) -> Option<EffectiveQuota<'a>> {
+        self.image.borrow().client_quotas().for_client(session.principal.user()?, client_id, quota)
+    }
+
+    /// Returns the partition with this ID, if the shard has a replica of it.
+    pub fn partition(&self, id: PartitionId) -> Option<Rc<Partition>> {
+        self.partitions.borrow().get(&id).cloned()
+    }
+
+    /// Returns the number of partitions on this shard.
+    pub fn partition_count(&self) -> usize {
+        self.partitions.borrow().len()
+    }
+
+    /// Returns all partitions of this shard without yielding. Code that runs while clients are being served
+    /// should iterate with [`Self::partition_at`] instead.
+    pub fn partitions(&self) -> Vec<Rc<Partition>> {
+        self.partitions.borrow().values().cloned().collect()
+    }
+
+    /// Returns the partition at `index`, for iteration with yields in between. Indexes change when partitions
+    /// are removed.
+    pub fn partition_at(&self, index: usize) -> Option<Rc<Partition>> {
+        self.partitions.borrow().get_index(index).map(|(_, partition)| partition.clone())
+    }
+
+    /// Removes a partition from the shard. Tasks that wait for its high watermark fail.
+    pub fn remove(&self, id: PartitionId) {
+        let removed = self.partitions.borrow_mut().swap_remove(&id);
+        if let Some(partition) = removed {
+            partition.set_leadership(Leadership { role: Role::Removed, ..partition.leadership() });
+        }
+    }
+
+    /// Returns the log size of every partition on this shard, in bytes.
+    pub async fn log_sizes(&self) -> Vec<(PartitionId, u64)> {
+        let mut sizes = Vec::with_capacity(self.partition_count());
+        while let Some(partition) = self.partition_at(sizes.len()) {
+            sizes.push((partition.id, partition.log.size_bytes()));
+            reactor::yield_if_needed().await;
+        }
+        sizes
+    }
+
+    /// Returns the partitions with storage failures, each with the affected file or directory. The length of
+    /// the list is capped.
+    pub async fn failed_files(&self) -> Vec<(PartitionId, PathBuf)> {
+        let (mut failed, mut next) = (Vec::new(), 0);
+        while let Some(partition) =
+            self.partition_at(next).filter(|_| failed.len() < limits::FAILED_FILES_REPORTED_MAX)
+        {
+            next += 1;
+            failed.extend(partition.failed_file().map(|file| (partition.id, file)));
+            reactor::yield_if_needed().await;
+        }
+        failed
+    }
+
+    /// Adds a partition to the shard.
+    pub fn insert(&self, partition: Rc<Partition>) {
+        let previous = self.partitions.borrow_mut().insert(partition.id, partition);
+        assert!(previous.is_none(), "a shard has at most one replica of a partition");
+    }
+
+    /// Looks up a partition in the metadata image and authorizes the requested operation.
+    ///
+    /// # Errors
+    /// Fails if the partition does not exist, the client is not authorized, or this node is not the leader.
+    pub fn resolve(
+        &self,
+        session: &Session,
+        requested: PartitionAccess<'_>,
+    ) -> Result<ResolvedPartition, ErrorCode> {
+        let image = self.image.borrow();
+        let (topic, partition) =
+            image.view_for(session).find_partition(requested).map_err(|denied| denied.code)?;
+        let Owner::Shard(shard) = image.owner_of(partition) else {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        };
+        Ok(ResolvedPartition {
+            id: PartitionId { topic: topic.id, index: requested.index },
+            shard,
+            leader_epoch: partition.leader_epoch,
+            config: topic.config.clone(),
+        })
+    }
+}

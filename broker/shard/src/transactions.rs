@@ -1,0 +1,130 @@
+//! Messages between transaction coordinators and partition leaders, across shards and across nodes (decision
+//! 0027).
+//!
+//! A leader sends a [`VerifyRequest`] before it appends the first batch of a transaction. A coordinator sends
+//! a [`MarkerRequest`] when the transaction ends. Either message can be delayed or duplicated. Every message
+//! from a coordinator therefore carries a [`Stamp`], which lets the leader order the marker of one
+//! transaction relative to the start of the next.
+
+// The rkyv derives generate undocumented types.
+#![allow(missing_docs)]
+
+use rkyv::{Archive, Deserialize, Serialize};
+use wire::kafka::record_batch::BatchHeader;
+
+/// The ID and epoch of a transactional producer.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TxnProducer {
+    pub id: i64,
+    pub epoch: i16,
+}
+
+/// The transaction protocol version (`transaction.version`, KIP-890).
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TxnProtocol {
+    /// The client adds partitions to the transaction, and ending it does not bump the producer epoch.
+    V1,
+    /// The broker adds partitions to the transaction, and ending it bumps the producer epoch.
+    V2,
+}
+
+/// A logical timestamp: a committed offset in the coordinator's log. It increases monotonically across
+/// restarts and elections.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stamp(pub i64);
+
+/// The transaction that a client's request belongs to.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct TxnContext {
+    pub transactional_id: String,
+    pub producer: TxnProducer,
+    pub protocol: TxnProtocol,
+    /// The client to charge if the transaction is not charged to one yet, encoded by
+    /// [`reactor::resource::ClientKey::to_bits`].
+    pub origin: u32,
+}
+
+/// Asks a coordinator whether these partitions are part of the transaction. With [`TxnProtocol::V2`], the
+/// coordinator adds them.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub struct VerifyRequest {
+    pub transaction: TxnContext,
+    pub partitions: Vec<(String, i32)>,
+}
+
+/// A commit or abort marker, which ends a transaction.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub struct Marker {
+    pub producer: TxnProducer,
+    pub is_commit: bool,
+    pub coordinator_epoch: i32,
+    pub stamp: Stamp,
+}
+
+/// A leader's transaction state for one producer. It may belong to a later transaction than the marker that
+/// is being written.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ObservedTxnState {
+    pub leader_epoch: i32,
+    pub first_offset: Option<i64>,
+    pub verified_at: Option<Stamp>,
+}
+
+/// Asks a leader to write a transaction marker.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub struct MarkerRequest {
+    pub marker: Marker,
+    /// The topic ID and index of each partition, with the state, if any, that the leader reported before the
+    /// coordinator ruled out a later transaction.
+    pub partitions: Vec<([u8; 16], i32, Option<ObservedTxnState>)>,
+}
+
+/// The result of writing a marker to one partition.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MarkerResult {
+    Committed,
+    /// The marker was not written because it might end a different transaction.
+    NeedsConfirmation(ObservedTxnState),
+    /// The write failed with this Kafka error code.
+    Failed(i16),
+}
+
+/// A request from one shard to another, which may be on a different node.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub enum ShardRequest {
+    Verify(VerifyRequest),
+    WriteMarker(MarkerRequest),
+    /// Requests consumer lag for metrics. Each entry is a topic ID, a partition index and a group's committed
+    /// offset.
+    Lag(Vec<([u8; 16], i32, i64)>),
+}
+
+/// The response to a [`ShardRequest`].
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub enum ShardResponse {
+    /// The stamp of a successful verification, or a Kafka error code.
+    Verified(Result<Stamp, i16>),
+    /// The marker result for each partition.
+    MarkerResults(Vec<MarkerResult>),
+    /// The request was not served and should be retried.
+    Retry,
+    /// The distance from each committed offset to the high watermark. `Retry` for a partition that the shard
+    /// does not have.
+    Lag(Vec<Option<u64>>),
+}
+
+impl TxnProducer {
+    /// Returns the producer of a transactional data batch, or `Retry` for any other batch.
+    pub fn from_header(header: &BatchHeader) -> Option<Self> {
+        let is_txn_data = header.attributes.is_transactional() && !header.attributes.is_control();
+        is_txn_data.then_some(Self { id: header.producer_id, epoch: header.producer_epoch })
+    }
+}
+
+impl TxnProtocol {
+    /// Returns the protocol that a request implies, given the first version of its API that uses
+    /// [`TxnProtocol::V2`].
+    pub fn for_api_version(api_version: i16, v2_min_version: i16) -> Self {
+        if api_version < v2_min_version { Self::V1 } else { Self::V2 }
+    }
+}

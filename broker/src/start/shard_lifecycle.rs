@@ -1,0 +1,362 @@
+//! The lifecycle of one shard: recover, listen, serve and shut down.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_channel::{Receiver, Sender};
+use broker_controller::cluster::{self, InboundConnection};
+use broker_controller::{ControlClient, ImageUpdate};
+use broker_coordinator::runtimes::{self, GroupRuntimes};
+use broker_coordinator::transaction::runtimes::TransactionRuntimes;
+use broker_coordinator::{GroupPolicy, Record, partition_for};
+use broker_kafka::handlers::brokers::Brokers;
+use broker_kafka::handlers::client_keys::ClientKeyHasher;
+use broker_kafka::handlers::context::{self, Context, MeshCall, ShutdownSignal};
+use broker_kafka::handlers::records::fetch_sessions::FetchSessions;
+use broker_kafka::handlers::records::produce::{self, ProduceCall};
+use broker_kafka::handlers::transactions::{calls, markers};
+use broker_kafka::net::admission::AcceptRateLimiter;
+use broker_kafka::net::connections::{self, Connections};
+use broker_kafka::net::listener;
+use broker_model::config::BrokerConfig;
+use broker_model::config::listener::ListenerId;
+use broker_model::ids::ShardId;
+use broker_model::metadata::acls::audit;
+use broker_model::metadata::image::{MetadataImage, Owner};
+use broker_model::metadata::topic_name::OFFSETS_TOPIC;
+use broker_model::metrics::SnapshotRequest;
+use broker_security::auth::crypto_pool::CryptoPool;
+use broker_security::auth::listener_security::ListenerSecurity;
+use broker_server::replication::ReplicaManager;
+use broker_shard::budgets::connection_counts::ConnectionCounts;
+use broker_shard::mesh::{Mesh, MeshEnd};
+use broker_shard::partition::Role;
+use broker_shard::quota::QuotaBuckets;
+use broker_shard::shard::Shard;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{Instant, Priority, TcpListener};
+use storage::{
+    CommitActivity, DiskClaims, RecoveryReport, RetentionOutcome, StorageError, Store, StoreOptions,
+    SyncProbe,
+};
+use tracing::{error, info, warn};
+
+use super::error::StartError;
+use super::{layout, observe, producer_expiry, replicas};
+use crate::limits;
+
+/// Everything that a shard needs to start.
+pub(super) struct ShardSetup {
+    pub(super) index: ShardId,
+    pub(super) config: Arc<BrokerConfig>,
+    pub(super) data_dir: PathBuf,
+    pub(super) control: ControlClient,
+    pub(super) cluster: Option<(cluster::ClusterClient, Receiver<InboundConnection>)>,
+    pub(super) image: Arc<MetadataImage>,
+    pub(super) updates: Receiver<ImageUpdate>,
+    pub(super) snapshot_requests: Receiver<SnapshotRequest>,
+    pub(super) backups: Option<Receiver<super::backups::BackupBarrier>>,
+    pub(super) produce_lane: MeshEnd<ProduceCall>,
+    pub(super) lane: MeshEnd<MeshCall>,
+    pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
+    /// The brokers to advertise on each listener.
+    pub(super) brokers: Vec<Brokers>,
+    pub(super) gates: Vec<Arc<ListenerSecurity>>,
+    pub(super) commit_marks: Arc<CommitActivity>,
+    pub(super) claims: Arc<DiskClaims>,
+    pub(super) origins: ClientKeyHasher,
+    pub(super) recovered: Sender<(ShardId, Result<ShardRecovery, StartError>)>,
+    pub(super) listen: Receiver<()>,
+    pub(super) listening: Sender<Result<(), StartError>>,
+    pub(super) stop: Receiver<()>,
+}
+
+/// The result of opening a shard's store.
+#[derive(Debug, Clone)]
+pub struct ShardRecovery {
+    /// The commits and bytes that were replayed, and how long that took.
+    pub report: RecoveryReport,
+    /// The sync method in use and its measured latency.
+    pub sync: SyncProbe,
+    /// The current size of the commit log in bytes.
+    pub commit_log_bytes: u64,
+}
+
+/// Runs the shard until it is signaled to stop.
+pub(super) async fn run(setup: ShardSetup) {
+    let ShardSetup { index, recovered, listen, listening, stop, updates, snapshot_requests, .. } = &setup;
+    let context = match recover(&setup).await {
+        Ok((context, recovery)) => {
+            #[cfg(feature = "simulator")]
+            super::simulated::register(&context);
+            let _ = recovered.send((*index, Ok(recovery))).await;
+            context
+        }
+        Err(error) => {
+            let _ = recovered.send((*index, Err(error))).await;
+            return;
+        }
+    };
+    reactor::spawn(
+        Priority::Latency,
+        "image",
+        replicas::apply_image_updates(context.clone(), updates.clone()),
+    )
+    .detach();
+    spawn_mesh_servers(&context);
+    reactor::spawn(Priority::Latency, "groups-settle", relocate_misplaced_groups(context.clone())).detach();
+    let connections = Rc::new(Connections::default());
+    let observing = observe::serve_snapshots(context.clone(), connections.clone(), snapshot_requests.clone());
+    reactor::spawn(Priority::Latency, "observe", observing).detach();
+    reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
+    let idle = Duration::from_millis(context.config.network.connections_max_idle_ms.max(1) as u64);
+    let sweeping = connections::sweep(context.clone(), connections.clone(), idle);
+    reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
+    reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();
+    reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
+    if context.shard.image().acls().are_enforced() {
+        reactor::spawn(
+            Priority::Background,
+            "audit",
+            audit::flush_periodically(reactor::sleep, reactor::yield_if_needed),
+        )
+        .detach();
+    }
+    // If any shard fails, the main thread aborts startup. That closes this channel, and this shard exits too.
+    if listen.recv().await.is_err() {
+        return;
+    }
+    let listeners = match bind_all(&setup.addresses) {
+        Ok(listeners) => listeners,
+        Err(error) => {
+            let _ = listening.send(Err(error)).await;
+            return;
+        }
+    };
+    connections.install_listing(&context);
+    if let Some(backups) = setup.backups.clone() {
+        reactor::spawn(Priority::Latency, "backup", super::backups::run_on_shard(context.clone(), backups))
+            .detach();
+    }
+    listener::install_evictor(&context, &connections);
+    let _ = listening.send(Ok(())).await;
+    let rate = context.config.network.max_connection_creation_rate;
+    let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
+    for (id, listener) in &listeners {
+        let listener = (*id, listener.clone());
+        let accepting =
+            listener::accept(context.clone(), listener, rate_limiter.clone(), connections.clone());
+        reactor::spawn(Priority::Latency, "accept", accepting).detach();
+    }
+    let _ = stop.recv().await;
+    if let Some(streams) = &context.replica_manager {
+        streams.hand_over().await;
+    }
+    shut_down(&context, &listeners, &connections).await;
+    audit::flush_period(reactor::yield_if_needed).await;
+}
+
+type Listeners = Vec<(ListenerId, Rc<TcpListener>)>;
+
+fn bind_all(addresses: &[(ListenerId, SocketAddr)]) -> Result<Listeners, StartError> {
+    let bind = |(id, address): &(ListenerId, SocketAddr)| match listener::bind(*address) {
+        Ok(listener) => Ok((*id, Rc::new(listener))),
+        Err(error) => Err(StartError::Listen { address: *address, error }),
+    };
+    addresses.iter().map(bind).collect()
+}
+
+/// Opens the store, which replays the commit log, and opens the partitions that the image assigns to this
+/// shard.
+async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), StartError> {
+    let image = &setup.image;
+    let config = &setup.config;
+    if setup.index.index() == 0 && image.acls().bytes() > 0 && !image.acls().are_enforced() {
+        tracing::warn!(
+            bytes = image.acls().bytes(),
+            "ACLs exist but are not enforced; set authorizer.class.name"
+        );
+    }
+    let options = StoreOptions {
+        commit_activity: Arc::clone(&setup.commit_marks),
+        claims: Arc::clone(&setup.claims),
+        ..layout::store_options(config, &setup.data_dir, setup.index)
+    };
+    let (store, report) = Store::open(options, &layout::catalog(image).await).await?;
+    let recovery =
+        ShardRecovery { report, sync: store.sync_probe(), commit_log_bytes: store.stats().ring_bytes };
+    let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
+    let shard = Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max));
+    let lane = Mesh::new(&setup.lane);
+    let slots = config.network.fetch_session_slots as usize / lane.shards() as usize;
+    let sessions = FetchSessions::new(slots, shard.memory.sessions.clone());
+    let streams = setup
+        .cluster
+        .clone()
+        .map(|cluster| ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster));
+    let context = Rc::new(Context {
+        replica_manager: streams,
+        transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
+        groups: GroupRuntimes::new(runtimes::Shared::new(
+            GroupPolicy::from(&config.group),
+            config.group.bytes_max as usize,
+            lane.shards(),
+            Some(Rc::clone(&shard)),
+        )),
+        shard,
+        produce_mesh: Mesh::new(&setup.produce_lane),
+        mesh: lane,
+        control: setup.control.clone(),
+        fetch_sessions: RefCell::new(sessions),
+        config: Arc::clone(config),
+        connection_counts: ConnectionCounts::default(),
+        evict_connections: OnceCell::new(),
+        next_connection: OnceCell::new(),
+        advertised_brokers: setup.brokers.clone(),
+        quota_buckets: QuotaBuckets::default(),
+        client_keys: setup.origins,
+        listener_security: setup.gates.clone(),
+        crypto_pool: CryptoPool::for_shard(setup.index),
+        stopping: ShutdownSignal::default(),
+    });
+    replicas::apply_initial_image(&context, image).await;
+    Ok((context, recovery))
+}
+
+/// Moves groups that are stored in the wrong offsets partition to the one that their ID maps to, then
+/// notifies every shard.
+async fn relocate_misplaced_groups(context: Rc<Context>) {
+    let misplaced = context.groups.misplaced_records().await;
+    let topic = context.shard.image().topic(OFFSETS_TOPIC).cloned();
+    if let Some(topic) = topic.filter(|_| !misplaced.is_empty()) {
+        let mut by_partition: BTreeMap<i32, Vec<Record>> = BTreeMap::new();
+        for record in misplaced {
+            let target = partition_for(record.group(), topic.partitions.len() as u32) as i32;
+            by_partition.entry(target).or_default().push(record);
+        }
+        let mut failed = BTreeSet::new();
+        for (target, records) in by_partition {
+            let adopt = move |owner: Rc<Context>| async move { owner.groups.adopt(target, records).await };
+            let owner = topic.partition(target).map(|partition| context.shard.image().owner_of(partition));
+            let is_moved = match owner {
+                Some(Owner::Shard(shard)) => {
+                    matches!(context.on_shard_uncounted(shard, adopt).await, Ok(Ok(())))
+                }
+                _ => false,
+            };
+            if !is_moved {
+                failed.insert(target);
+            }
+        }
+        context.groups.delete_relocated(&failed).await;
+    }
+    for shard in (0..context.mesh.shards()).map(ShardId) {
+        // A shard that has exited serves no groups, so the error can be ignored.
+        let _ =
+            context.on_shard_uncounted(shard, |owner| async move { owner.groups.on_shard_relocated() }).await;
+    }
+}
+
+/// Applies retention every `log.retention.check.interval.ms`. It runs more often while the disk is full,
+/// because shortening retention is how an operator frees space.
+async fn run_retention(context: Rc<Context>) {
+    if !context.config.store.retention {
+        return;
+    }
+    let interval = Duration::from_millis(context.config.log.retention_check_interval_ms.max(1) as u64);
+    let mut last_check = reactor::now();
+    loop {
+        reactor::sleep(interval.min(limits::RETENTION_INTERVAL_DISK_FULL)).await;
+        if last_check.elapsed() < interval && !context.shard.store.stats().no_space {
+            continue;
+        }
+        last_check = reactor::now();
+        let mut next = 0;
+        // A partition that takes over the slot of a deleted one may be skipped until the next round.
+        while let Some(partition) = context.shard.partition_at(next) {
+            next += 1;
+            // Followers take their log start offset from the leader.
+            if partition.leadership().role != Role::Leader && !is_injected(InjectedBug::FollowerRetention) {
+                reactor::yield_if_needed().await;
+                continue;
+            }
+            let now = context.shard.store.age_clock().now_for_records();
+            let start = partition.log_start_offset();
+            let dropped = partition.log.apply_retention(now).await;
+            if partition.log_start_offset() > start {
+                partition.notify_followers();
+            }
+            match dropped {
+                Ok(RetentionOutcome { segments, bytes, start, limit: Some(by) })
+                    if context.shard.log_limiter.allows() =>
+                {
+                    let partition = partition.log.name();
+                    info!(%partition, %by, segments, bytes, log_start = start.0, "retention deleted segments");
+                }
+                // `Gone` means that the topic was deleted in the meantime.
+                Ok(_) | Err(StorageError::Gone) => {}
+                Err(error) => warn!(partition = %partition.log.name(), %error, "retention failed"),
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+}
+
+fn spawn_mesh_servers(context: &Rc<Context>) {
+    reactor::spawn(Priority::Latency, "markers", markers::run_marker_sender(context.clone())).detach();
+    reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
+    for calls in context.produce_mesh.incoming() {
+        reactor::spawn(
+            Priority::Latency,
+            "mesh-produce",
+            produce::serve_produce_calls(context.clone(), calls.clone()),
+        )
+        .detach();
+    }
+    for calls in context.mesh.incoming() {
+        reactor::spawn(Priority::Latency, "mesh", context::serve_mesh_calls(context.clone(), calls.clone()))
+            .detach();
+    }
+}
+
+/// Waits until no other shard needs this shard's partitions to finish its requests. Each shard notifies all
+/// others and stays alive until all have notified it, so no notification is lost.
+async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) {
+    let others = (0..context.mesh.shards()).map(ShardId).filter(|shard| *shard != context.shard.index);
+    let all_done = async {
+        let mut notified = 0;
+        for other in others {
+            let notify = |other: Rc<Context>| async move { other.stopping.shard_drained() };
+            notified += u32::from(context.on_shard_uncounted(other, notify).await.is_ok());
+        }
+        context.stopping.wait_for_drained(notified).await;
+    };
+    // A shard that has failed may never notify.
+    let _ = reactor::timeout(deadline.since(reactor::now()), all_done).await;
+}
+
+/// Stops accepting connections, finishes in-flight requests, and then completes writeback and a checkpoint.
+async fn shut_down(context: &Rc<Context>, listeners: &Listeners, connections: &Connections) {
+    for (_, listener) in listeners {
+        listener.close();
+    }
+    context.stopping.begin();
+    connections.stop_reading();
+    context.groups.stop_all();
+    context.transactions.stop_all();
+    let deadline = reactor::now() + Duration::from_secs(limits::SHUTDOWN_GRACE_SECONDS);
+    connections.finish_authentications().await;
+    while connections.any_active() && reactor::now() < deadline {
+        reactor::sleep(limits::SHUTDOWN_POLL_INTERVAL).await;
+    }
+    connections.close_all();
+    wait_for_other_shards(context, deadline).await;
+    if let Err(error) = context.shard.store.close().await {
+        error!(shard = %context.shard.index, %error, "failed to close the store cleanly; the next start will recover it");
+    }
+}

@@ -1,0 +1,24 @@
+//! Black-box tests of the `corelane` binary. Each test starts its own brokers on free ports.
+//!
+//! The slower suites are separate targets, which `broker/Cargo.toml` lists and `.ci/long` runs.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod cli;
+mod compaction;
+mod cores;
+mod corruption;
+mod data_dirs;
+mod failing_disk;
+mod librdkafka;
+mod listen;
+mod loadgen;
+mod loadgen_commands;
+mod metrics;
+mod no_space;
+mod old_formats;
+mod protocol;
+mod quotas;
+mod shutdown;

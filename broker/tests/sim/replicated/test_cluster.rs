@@ -1,0 +1,191 @@
+//! A simulated cluster for scripted tests, in which the single client task also controls the machines.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_channel::{Receiver, Sender};
+use broker::start::simulated::{self, Broker};
+use broker_controller::recovery;
+use broker_model::ids::NodeId;
+use reactor::injected_bugs::InjectedBug;
+use reactor::sim::{MachineId, Options, Simulation};
+use reactor::{OpenOptions, blocking, sleep};
+
+use super::faults::{NodeOptions, address, config};
+use super::inspect;
+
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+
+type Action = Box<dyn FnOnce(&Simulation, &[MachineId])>;
+
+/// A handle through which the client task manipulates the machines between simulator steps.
+#[derive(Clone)]
+pub(super) struct TestCluster {
+    pub(super) seed: u64,
+    pub(super) nodes: usize,
+    /// The options for nodes that are started from now on.
+    pub(super) options: NodeOptions,
+    pending_action: Rc<RefCell<Option<Action>>>,
+    processes: Rc<RefCell<Vec<Option<Process>>>>,
+}
+
+/// Channels for stopping a broker process. Each signals by being closed.
+struct Process {
+    stop: Sender<()>,
+    ended: Receiver<()>,
+}
+
+impl TestCluster {
+    /// Starts a cluster, runs `case` once it has bootstrapped, and returns the result. Panics after `timeout`
+    /// of virtual time.
+    pub(super) fn run<T: 'static>(
+        (seed, nodes): (u64, usize),
+        injected: Option<InjectedBug>,
+        timeout: Duration,
+        case: impl AsyncFnOnce(TestCluster) -> T + 'static,
+    ) -> T {
+        crate::init_logging();
+        let sim = Simulation::new(Options::new(seed));
+        injected.inspect(|bug| sim.inject_bug(*bug));
+        simulated::reset_votes();
+        let processes = Rc::new(RefCell::new((0..nodes).map(|_| None).collect()));
+        let (cluster, outcome) = (
+            TestCluster {
+                seed,
+                nodes,
+                options: NodeOptions::default(),
+                pending_action: Rc::default(),
+                processes,
+            },
+            Rc::new(RefCell::new(None)),
+        );
+        let start = |node| {
+            let machine = sim.machine(4 << 30, None);
+            sim.set_address(machine, address(node).ip());
+            cluster.spawn(&sim, machine, node);
+            machine
+        };
+        let (machines, client) = ((0..nodes).map(start).collect::<Vec<_>>(), sim.machine(1 << 20, None));
+        sim.set_address(client, [10, 0, 1, 1].into());
+        let (handle, slot) = (cluster.clone(), Rc::clone(&outcome));
+        sim.start(client, move || async move {
+            sleep(5 * SECOND).await;
+            let result = case(handle).await;
+            slot.replace(Some(result));
+        });
+        let deadline = reactor::now() + timeout;
+        while outcome.borrow().is_none() {
+            assert!(sim.step() && reactor::now() < deadline, "seed {seed}: {}", inspect::describe());
+            cluster.pending_action.take().into_iter().for_each(|action| action(&sim, &machines));
+        }
+        outcome.take().unwrap()
+    }
+
+    fn spawn(&self, sim: &Simulation, machine: MachineId, node: usize) {
+        let ((stop, stopping), (end, ended)) = (async_channel::bounded(1), async_channel::bounded(1));
+        self.processes.borrow_mut()[node] = Some(Process { stop, ended });
+        let config = config(self.seed, (node, self.nodes), self.options);
+        sim.start(machine, move || async move {
+            let broker = Broker::start(config, address(node), 2).await.unwrap();
+            let _ = stopping.recv().await;
+            broker.stop().await;
+            end.close();
+            std::future::pending::<()>().await;
+        });
+    }
+
+    /// Runs a closure on the simulation between two steps.
+    pub(super) async fn apply(&self, apply: impl FnOnce(&Simulation, &[MachineId]) + 'static) {
+        self.pending_action.replace(Some(Box::new(apply)));
+        sleep(Duration::from_micros(1)).await;
+    }
+
+    /// Runs `work` on a new client machine with a different address.
+    pub(super) async fn run_on_other_client<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
+        let (sender, receiver) = async_channel::bounded(1);
+        self.apply(move |sim, _| {
+            let machine = sim.machine(1 << 20, None);
+            sim.set_address(machine, [10, 0, 1, 2].into());
+            sim.start(machine, move || async move { sender.send(work.await).await.unwrap() });
+        })
+        .await;
+        receiver.recv().await.unwrap()
+    }
+
+    /// Starts a node, unless it is already running.
+    pub(super) async fn start(&self, node: usize) {
+        if self.processes.borrow()[node].is_none() {
+            let cluster = self.clone();
+            self.apply(move |sim, machines| cluster.spawn(sim, machines[node], node)).await;
+        }
+    }
+
+    pub(super) async fn kill(&self, node: usize) {
+        self.apply(move |sim, machines| sim.kill(machines[node])).await;
+        self.processes.borrow_mut()[node] = None;
+    }
+
+    /// Stops a node gracefully, and kills it if it has not exited after 30 seconds.
+    pub(super) async fn stop(&self, node: usize) {
+        let process = self.processes.borrow_mut()[node].take();
+        if let Some(Process { stop, ended }) = process {
+            stop.close();
+            let _ = reactor::timeout(30 * SECOND, ended.recv()).await;
+            self.kill(node).await;
+        }
+    }
+
+    /// Runs quorum recovery on the first node, wipes the other nodes' disks, and starts all nodes. All nodes
+    /// must be down.
+    pub(super) async fn recover_from_first_node(&self) {
+        let lost: Vec<_> = (2..=self.nodes as i32).map(NodeId).collect();
+        self.apply(move |sim, machines| {
+            machines[1..].iter().for_each(|machine| drop(sim.take_disk(*machine)));
+            sim.start(machines[0], move || async move {
+                recovery::recover(Path::new("/data/metadata"), &lost, Some(&[]))
+                    .expect("quorum recovery failed");
+            });
+        })
+        .await;
+        sleep(SECOND).await;
+        self.kill(0).await;
+        for node in 0..self.nodes {
+            self.start(node).await;
+        }
+    }
+
+    /// Stops a node and corrupts every occurrence of `text` in its segments.
+    pub(super) async fn stop_and_corrupt(&self, node: usize, text: &'static str) {
+        self.stop(node).await;
+        self.corrupt(node, text).await;
+        self.kill(node).await;
+    }
+
+    /// Flips a bit in every occurrence of `text` in a node's segments.
+    pub(super) async fn corrupt(&self, node: usize, text: &'static str) {
+        let flip = move |files: Vec<(String, u64)>| async move {
+            let mut flipped = 0;
+            for path in
+                files.iter().filter(|(path, _)| path.contains("/topics/")).map(|(path, _)| Path::new(path))
+            {
+                let bytes = blocking::read(path).unwrap();
+                let file = blocking::File::open(path, &OpenOptions::new().write(true)).unwrap();
+                for (at, _) in
+                    bytes.windows(text.len()).enumerate().filter(|(_, window)| *window == text.as_bytes())
+                {
+                    file.write_all_at(&[bytes[at] ^ 1], at as u64).and_then(|()| file.sync_all()).unwrap();
+                    flipped += 1;
+                }
+            }
+            assert!(flipped > 0, "no segment contains {text}");
+        };
+        self.apply(move |sim, machines| {
+            let files = sim.files(machines[node]);
+            sim.start(machines[node], move || flip(files));
+        })
+        .await;
+        sleep(SECOND / 10).await;
+    }
+}

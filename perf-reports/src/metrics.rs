@@ -1,0 +1,210 @@
+//! Extracts the metrics of a run: named values, each with the direction in which it improves.
+//!
+//! Metrics are recognized by the unit suffix of their names in the run's results, so a metric added by a
+//! later loadgen is compared without changes here. Means are excluded, because a mean latency hides the tail.
+
+use std::collections::BTreeMap;
+
+use crate::run::{Part, Run};
+
+/// The direction in which a metric improves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Better {
+    Higher,
+    Lower,
+    /// The metric describes the client, not the broker under test.
+    Neither,
+}
+
+/// One metric of one run.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Metric {
+    /// The name from the run file. In a multi-part scenario it has the form `PART/NAME`.
+    pub(crate) name: String,
+    pub(crate) value: f64,
+    pub(crate) better: Better,
+}
+
+/// The recognized name suffixes, in display order.
+const SUFFIXES: [(&str, Better); 14] = [
+    ("_mb_per_s", Better::Higher),
+    ("records_per_s", Better::Higher),
+    ("requests_per_s", Better::Higher),
+    ("_per_s", Better::Higher),
+    ("_cpu_s_per_gb", Better::Lower),
+    ("_cpu_s_per_million_records", Better::Lower),
+    ("_cpu_us_per_request", Better::Lower),
+    ("_p50_ms", Better::Lower),
+    ("_p90_ms", Better::Lower),
+    ("_p99_ms", Better::Lower),
+    ("_p99.9_ms", Better::Lower),
+    ("_max_ms", Better::Lower),
+    ("_resident_mb_max", Better::Lower),
+    ("_written_gb_per_gb", Better::Lower),
+];
+
+/// The index of the first percentile in [`SUFFIXES`].
+const FIRST_PERCENTILE: usize = 7;
+
+/// Bytes written to disk by the broker per payload byte.
+pub(crate) const WRITTEN: &str = "broker_written_gb_per_gb";
+
+/// Bytes read from disk by the broker per payload byte.
+pub(crate) const READ: &str = "broker_read_gb_per_gb";
+
+/// Broker CPU seconds per GB (10⁹ bytes) of payload.
+pub(crate) const CPU: &str = "broker_cpu_s_per_gb";
+
+/// Returns all metrics of `run` in display order.
+pub(crate) fn extract(run: &Run) -> Vec<Metric> {
+    let mut found: BTreeMap<(usize, usize, String, usize), Metric> = BTreeMap::new();
+    for (part, part_index) in run.parts.iter().zip(0..) {
+        let prefix = if run.parts.len() == 1 { String::new() } else { format!("{}/", part.name) };
+        for name in part.results.keys() {
+            let (Some(value), Some((rank, better))) = (part.result(name), classify(name)) else { continue };
+            let metric = Metric { name: format!("{prefix}{name}"), value, better };
+            found.insert(sort_key(part_index, rank, name), metric);
+        }
+    }
+    for (name, value) in broker_metrics(run) {
+        let known = found.values().any(|metric| metric.name == name);
+        if let (false, Some((rank, better))) = (known, classify(name)) {
+            let metric = Metric { name: name.to_owned(), value, better };
+            found.insert(sort_key(run.parts.len(), rank, name), metric);
+        }
+    }
+    found.into_values().collect()
+}
+
+/// Returns a metric's sort key. The percentiles of one latency sort together, and other metrics sort by
+/// suffix.
+fn sort_key(part: usize, rank: usize, name: &str) -> (usize, usize, String, usize) {
+    match SUFFIXES.get(rank) {
+        Some((suffix, _)) if suffix.ends_with("_ms") => {
+            (part, FIRST_PERCENTILE, name.trim_end_matches(suffix).to_owned(), rank)
+        }
+        _ => (part, rank, name.to_owned(), 0),
+    }
+}
+
+/// Returns the value of the metric with the given name.
+pub(crate) fn find(metrics: &[Metric], name: &str) -> Option<f64> {
+    metrics.iter().find(|metric| metric.name == name).map(|metric| metric.value)
+}
+
+/// Computes the broker's resource usage over the whole run, relative to the payload of all parts.
+fn broker_metrics(run: &Run) -> Vec<(&'static str, f64)> {
+    let bytes: f64 = run.parts.iter().filter_map(Part::bytes).sum();
+    let Some(usage) = &run.usage.broker else { return Vec::new() };
+    let mut metrics = Vec::new();
+    if bytes > 0.0 {
+        metrics.extend(usage.cpu_s.map(|cpu| (CPU, cpu * 1e9 / bytes)));
+        metrics.extend(usage.written_bytes.map(|written| (WRITTEN, written / bytes)));
+        metrics.extend(usage.read_bytes.map(|read| (READ, read / bytes)));
+    }
+    metrics.extend(usage.resident_bytes_max.map(|resident| ("broker_resident_mb_max", resident / 1e6)));
+    metrics
+}
+
+/// Returns a metric's display rank and direction, or `None` if the name is not a comparable metric.
+fn classify(name: &str) -> Option<(usize, Better)> {
+    if name == READ {
+        return Some((SUFFIXES.len(), Better::Lower));
+    }
+    let rank = SUFFIXES.iter().position(|(suffix, _)| name.ends_with(suffix))?;
+    let is_client = name.starts_with("client_");
+    Some((rank, if is_client { Better::Neither } else { SUFFIXES[rank].1 }))
+}
+
+/// Converts a metric name into a readable heading that ends with the unit.
+pub(crate) fn heading(name: &str) -> String {
+    let (part, name) = name.rsplit_once('/').map_or((None, name), |(part, name)| (Some(part), name));
+    let units = [
+        ("_mb_per_s", "MB/s"),
+        ("_per_s", "per second"),
+        ("_cpu_s_per_gb", "CPU s/GB"),
+        ("_cpu_s_per_million_records", "CPU s/million records"),
+        ("_cpu_us_per_request", "CPU µs/request"),
+        ("_resident_mb_max", "peak memory, MB"),
+        ("_written_gb_per_gb", "written to disk, GB/GB"),
+        ("_read_gb_per_gb", "read from disk, GB/GB"),
+        ("_ms", "ms"),
+    ];
+    let text = units.iter().find_map(|(suffix, unit)| {
+        let label = name.strip_suffix(suffix)?.replace('_', " ");
+        let space = if *unit == "ms" { ", " } else { " " };
+        Some(format!("{label}{space}{unit}"))
+    });
+    let text = text.unwrap_or_else(|| name.replace('_', " "));
+    part.map_or(text.clone(), |part| format!("{part}: {text}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::run::samples::{RunParams, run, run_from_json, run_json};
+
+    #[test]
+    fn metrics_are_ordered_and_have_a_direction() {
+        let metrics = extract(&run("a", RunParams::default()));
+        let names: Vec<&str> = metrics.iter().map(|metric| metric.name.as_str()).collect();
+        assert_eq!(names[..3], ["value_mb_per_s", "records_per_s", "broker_cpu_s_per_gb"]);
+        let better = |name: &str| metrics.iter().find(|metric| metric.name == name).unwrap().better;
+        assert_eq!(better("value_mb_per_s"), Better::Higher);
+        assert_eq!(better("latency_p99.9_ms"), Better::Lower);
+        assert_eq!(better("client_cpu_s_per_gb"), Better::Neither);
+        assert!(find(&metrics, "latency_mean_ms").is_none(), "means are excluded");
+        assert!(find(&metrics, "records").is_none(), "counts are not metrics");
+    }
+
+    #[test]
+    fn percentiles_of_one_latency_sort_together() {
+        assert_eq!(SUFFIXES[FIRST_PERCENTILE].0, "_p50_ms");
+        let mut two = run_json(RunParams::default());
+        two["parts"][0]["results"]["end_to_end_p50_ms"] = json!(3.0);
+        two["parts"][0]["results"]["end_to_end_p99_ms"] = json!(9.0);
+        let metrics = extract(&run_from_json("a", &two));
+        let names: Vec<&str> =
+            metrics.iter().map(|metric| metric.name.as_str()).filter(|name| name.ends_with("_ms")).collect();
+        assert_eq!(names[..3], ["end_to_end_p50_ms", "end_to_end_p99_ms", "latency_p50_ms"]);
+    }
+
+    #[test]
+    fn disk_bytes_are_relative_to_payload() {
+        let metrics = extract(&run("a", RunParams::default()));
+        assert!((find(&metrics, WRITTEN).unwrap() - 2.0).abs() < 1e-9);
+        assert!(find(&metrics, READ).is_none(), "null must not be treated as zero");
+    }
+
+    #[test]
+    fn scenario_metrics_are_prefixed_and_share_broker_usage() {
+        let mut two = run_json(RunParams::default());
+        let mut reading = two["parts"][0].clone();
+        reading["name"] = json!("backfill");
+        for part in [&mut two["parts"][0], &mut reading] {
+            part["results"].as_object_mut().unwrap().remove("broker_cpu_s_per_gb");
+        }
+        two["parts"].as_array_mut().unwrap().push(reading);
+        let metrics = extract(&run_from_json("a", &two));
+        assert!(find(&metrics, "produce/latency_p99_ms").is_some());
+        assert!(find(&metrics, "backfill/latency_p99_ms").is_some());
+        let cpu = find(&metrics, CPU).unwrap();
+        assert!((cpu - 0.25).abs() < 1e-9, "CPU must be divided by the bytes of both parts: {cpu}");
+    }
+
+    #[test]
+    fn headings_end_with_their_unit() {
+        for (name, text) in [
+            ("value_mb_per_s", "value MB/s"),
+            ("records_per_s", "records per second"),
+            ("latency_p99.9_ms", "latency p99.9, ms"),
+            ("broker_cpu_s_per_gb", "broker CPU s/GB"),
+            ("tail/broker_resident_mb_max", "tail: broker peak memory, MB"),
+            ("other", "other"),
+        ] {
+            assert_eq!(heading(name), text);
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! Deliberate bugs that a simulation can inject to verify that its checks detect them.
+//!
+//! Without the `simulator` feature no bug is ever injected, and the checks compile to nothing.
+
+use bytes::Bytes;
+
+/// A bug that a simulation can inject. Each variant describes the incorrect behavior.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
+pub enum InjectedBug {
+    /// A commit is acknowledged after its write, without waiting for the sync.
+    AckBeforeSync,
+    /// The write and the sync of a commit are submitted without a link.
+    UnlinkedWriteAndSync,
+    /// Recovery replays stale commits from an earlier incarnation of the commit log.
+    StaleSuffix,
+    /// A duplicate batch is acknowledged before the original is flushed.
+    EarlyDuplicate,
+    /// A directory with new entries is not synced.
+    NoDirSync,
+    /// A checkpoint is written before the data that it covers is synced.
+    CheckpointBeforeData,
+    /// Commit log files are reused before the checkpoint that frees them is durable.
+    EarlyReuse,
+    /// A commit buffer is modified while its write is in flight.
+    BufferInFlight,
+    /// Files written as a batch are treated as durable before their file system is synced.
+    DurableBeforeFileSystemSync,
+    /// The device cache is not flushed after a file system sync.
+    NoDeviceFlush,
+    /// Logs move to other shards after a normal shutdown, which leaves the data of idle logs in the commit
+    /// log.
+    IncompleteDrain,
+    /// A parked request remains charged for its frame.
+    ParkedKeepsFrame,
+    /// A request keeps waiting for its timeout after the client has closed the connection.
+    WaitsAfterDisconnect,
+    /// Producer state is evicted when there is no memory for a new producer.
+    ProducerStateEvicted,
+    /// A batch is treated as a duplicate based on its sequence numbers alone, regardless of its records.
+    DuplicateBySequenceOnly,
+    /// Committed offsets with a custom retention are stored by topic name only.
+    OffsetsKeyedByName,
+    /// A timestamp search scans the batch that contains the log start offset from its first record, and skips
+    /// the batch if that record matches.
+    TimeSearchSkipsBatch,
+    /// The max-timestamp search looks among flushed records for a record that is only staged.
+    MaxTimestampIsStaged,
+    /// The batch size is checked only before recompression.
+    SizeCheckedBeforeRecompression,
+    /// Clients can produce to `__consumer_offsets`.
+    ClientsWriteOffsets,
+    /// Clients can add partitions to `__consumer_offsets`.
+    ClientsGrowOffsets,
+    /// The directories of removed shards are deleted in place, before their removal is recorded.
+    RemovedInPlace,
+    /// The commit log directory is neither locked nor marked with its owner.
+    CommitLogDirUnlocked,
+    /// A commit log without valid commits is assumed to be new.
+    EmptyCommitLogTrusted,
+    /// Files of deleted logs that a previous incarnation did not remove are never cleaned up.
+    NoSweep,
+    /// Segment files that are pending deletion do not trigger a checkpoint.
+    PendingDeletionsStay,
+    /// Record timestamps alone can roll segments, without a rate limit.
+    TimestampsRollSegments,
+    /// Expiration trusts the wall clock, even when it jumps.
+    WallClockTrusted,
+    /// Recovery trusts any readable checkpoint, even one that exists only in the page cache.
+    CachedCheckpointTrusted,
+    /// A failed segment sync is retried, and the retry is trusted.
+    FailedSyncRetried,
+    /// Blocks of a segment or of the metadata log are rewritten after their first sync failed.
+    FailedBlocksReused,
+    /// Startup proceeds while writes of the previous process are still in flight.
+    LateWrites,
+    /// A rejected metadata change remains on disk, where the next startup finds it.
+    RejectedChangePersists,
+    /// A log's checkpoint record is taken in the middle of a multi-part append.
+    CheckpointMidAppend,
+    /// Syncs of a commit log run concurrently, even where one may consume the error of another.
+    ConcurrentSyncsHideError,
+    /// Batches from a producer that is new to a partition are accepted after an earlier batch was rejected.
+    RejectedBatchOvertaken,
+    /// A log keeps its segment generation after a truncation.
+    GenerationNotBumped,
+    /// A checkpoint record claims to include a truncation that is only staged.
+    CheckpointSkipsTruncation,
+    /// Batches above the high watermark are recorded as committed in the producer state.
+    ProducerStateCommittedEarly,
+    /// A replicated log exposes flushed records above the high watermark.
+    WatermarkIgnored,
+    /// A compacted segment replaces its source segments before it is synced.
+    SwapBeforeSync,
+    /// A source segment of a compaction is unlinked before a checkpoint records its replacement.
+    UnlinkBeforeCheckpoint,
+    /// Compaction skips the oldest segments but still removes tombstones.
+    CompactionSkipsSegment,
+    /// Compaction leaves an offset gap instead of an empty batch.
+    GapInsteadOfEmptyBatch,
+    /// A read returns only an empty batch, although records follow it.
+    ReaderStuckAtEmptyBatch,
+    /// A replica removes tombstones based only on its own clock.
+    ReplicaDropsTombstonesLocally,
+    /// A vote is sent before it is durable.
+    VoteBeforeSync,
+    /// The leader changes the voter set before it has committed an entry of its own term.
+    VoterChangeBeforeCommit,
+    /// An entry of an older term is committed by counting its replicas.
+    OldTermsCounted,
+    /// Appends are acknowledged at `min.insync.replicas` replicas, but any ISR member may be elected.
+    AnyMemberLeads,
+    /// Replicas that lack the leader's epoch start marker count toward the high watermark.
+    CountsWithoutEpochMarker,
+    /// ISR changes are checked only against the high watermark, which lags on a new leader.
+    IsrChangeBelowEpochMarker,
+    /// A replica is removed from the ISR without checking the log end offsets of the others.
+    IsrShrinkUnchecked,
+    /// A proposed ISR alone determines the high watermark while the old ISR is still in effect.
+    OnlyProposedIsrCounts,
+    /// An election counts the response of a replica that has not applied the leader epoch bump.
+    ResponseBeforeEpochBump,
+    /// A follower discards its whole log if the leader does not know its latest epochs.
+    TruncatesTooFar,
+    /// The leader sends a follower the epoch start marker before the records that it is missing.
+    EpochMarkerFirst,
+    /// A follower reports staged records as synced.
+    SyncedBeforeSync,
+    /// `DeleteRecords` succeeds as soon as the leader's log start offset has advanced.
+    LogStartOnLeaderOnly,
+    /// A rebuilt replica joins the ISR with producer state only for the batches that it received.
+    RebuiltWithoutProducerState,
+    /// An empty replica on a new disk takes the ISR membership of the lost replica.
+    EmptyDiskInSync,
+    /// A replica added by a reassignment joins the ISR immediately.
+    ReassignedInSync,
+    /// A replica accepts records from the previous leader after it has responded to an election.
+    AcceptsAfterElectionResponse,
+    /// A leader keeps its leader epoch across a restart.
+    SameEpochAfterRestart,
+    /// Leadership is transferred without a leader epoch bump and an election.
+    TransferWithoutEpochBump,
+    /// The controller removes a replica whose disk is lost from the ISR.
+    LostDiskDropped,
+    /// A leader abandons a pending ISR change and proposes another.
+    PendingIsrChangeAbandoned,
+    /// A replica loses its latest epoch start marker when the log is truncated at the marker's offset.
+    EpochMarkerTruncated,
+    /// An epoch unknown to the leader stays in a follower's epoch history if no record is truncated.
+    UnknownEpochStays,
+    /// A follower's report from an earlier replication session counts toward the current session.
+    StaleSessionCounts,
+    /// A replica that starts during an election accepts records from the previous leader.
+    EpochBumpForgotten,
+    /// A follower reports a record of a batch that it rejected as synced.
+    RejectedBatchReportedSynced,
+    /// A new coordinator serves loaded state before that state is committed.
+    ServesBeforeCommit,
+    /// A transaction remains complete after its marker is truncated.
+    TruncatedMarkerEndsTransaction,
+    /// The last stable offset advances as soon as a marker is staged.
+    StableAtStaging,
+    /// Compaction lets an aborted record supersede older records with the same key.
+    AbortedKeyCounts,
+    /// Transaction markers are sent before the prepare record is committed.
+    MarkersBeforePrepare,
+    /// A transaction is marked complete after a single attempt to write its markers.
+    CompleteBeforeMarkers,
+    /// The first batch of a transaction is accepted without verification by the coordinator.
+    TransactionUnverified,
+    /// A late marker ends whichever transaction its producer has open.
+    LateMarkerCounts,
+    /// A leader writes no marker for a transaction that only other replicas know about.
+    MarkerOnlyForKnownTransaction,
+    /// A produce request holds its frame and its other resources until the followers have acknowledged.
+    WaitingProduceHoldsMemory,
+    /// A single client address can take all permits for sending transaction markers.
+    MarkerPermitsUnfair,
+    /// A healthy leader resigns in favor of a follower that has a stalled disk and cannot make progress
+    /// without it.
+    ResignsToStalledFollower,
+    /// Follower downtime counts as a failure of the leader.
+    ResignsToReturnedFollower,
+    /// The time that followers spend loading their logs counts as a failure of the leader.
+    ResignsToStartingFollower,
+    /// A leader with a corrupt log resigns before a follower that has returned has caught up.
+    CorruptLeaderResignsEarly,
+    /// A leader with a full disk resigns before the live followers have caught up.
+    FullLeaderResignsEarly,
+    /// A leader whose link carries RPCs but no replication traffic blames its followers indefinitely.
+    BlamesFollowersForever,
+    /// A leader whose replication reads hang assumes that its followers are making progress.
+    HungReadCountsAsProgress,
+    /// A stopping leader does not wait for a follower that is behind the epoch start marker.
+    StopsBeforeEpochMarker,
+    /// A stopping leader accepts appends again at the moment that a slow follower catches up.
+    StoppingLeaderResumesAppends,
+    /// A produce request that waits for its own shard's disk is closed as if it were waiting for followers.
+    ParkedBeforeDurable,
+    /// A follower confirms its leader only after all earlier records are synced.
+    ConfirmsOnlyAfterSync,
+    /// Followers that are known to confirm late get no longer timeout than others.
+    NoGraceForSlowFollowers,
+    /// An offsets log is trimmed past the offsets of an open transaction without rewriting them.
+    TrimDropsTransactionalOffsets,
+    /// A leader with a corrupt log lets a reassignment remove the last other ISR member.
+    ReassignmentDropsHealthyReplica,
+    /// A replica passes its integrity check without being read.
+    CheckReadsNothing,
+    /// A coordinator drops the last other ISR member before it knows that its own replica is readable.
+    SoleReplicaBeforeLoad,
+    /// Corruption at an unknown position is assumed to be in the first record.
+    CorruptionAssumedAtStart,
+    /// A log still counts as corrupt after the corrupt records are deleted.
+    TrimmedCorruptionCounts,
+    /// The snapshot that supersedes corrupt records is not retried.
+    SnapshotNotRetried,
+    /// A leader with a corrupt log waits forever for followers that cannot reach its epoch start marker,
+    /// although the topic allows data loss.
+    CorruptLeaderWaitsForever,
+    /// A producer keeps its ID after its epoch is exhausted.
+    EpochWraps,
+    /// Cluster recovery continues from the survivor's leader epochs, so that epochs are reused.
+    RecoveryReusesEpochs,
+    /// An observer never detects that the controller is gone.
+    ObserverKeepsLeader,
+    /// A node reports a config change as already applied based only on its local metadata image.
+    NoOpDecidedLocally,
+    /// A leader keeps an idle replication stream to a machine that has restarted.
+    StreamOutlivesNode,
+    /// Retention continues for the rest of its lease after a wall clock jump.
+    LeaseOutlivesJump,
+    /// A leader acknowledges a deletion up to the log end without a leadership check.
+    DeleteWithoutLeadershipCheck,
+    /// A coordinator returns committed offsets without a leadership check.
+    OffsetFetchWithoutLeadershipCheck,
+    /// A leader accepts any sequence number from an unknown producer, although an earlier batch may have been
+    /// truncated.
+    AnyFirstSequenceAccepted,
+    /// A compacted segment counts as unflushed because its name sorts after that of the last flushed segment.
+    FlushedByName,
+    /// A produce request keeps waiting after leadership is lost, and is acknowledged for whatever record ends
+    /// up at its offset.
+    AckAfterTruncation,
+    /// A voter forgets its vote on restart.
+    VoteForgotten,
+    /// Shards receive metadata that is durable on their node but not committed.
+    PublishedBeforeCommit,
+    /// A follower applies retention based on its own clock and configuration.
+    FollowerRetention,
+}
+
+impl InjectedBug {
+    /// The storage bugs, which the storage simulation detects.
+    pub const STORAGE: [InjectedBug; 27] = [
+        InjectedBug::AckBeforeSync,
+        InjectedBug::UnlinkedWriteAndSync,
+        InjectedBug::StaleSuffix,
+        InjectedBug::EarlyDuplicate,
+        InjectedBug::NoDirSync,
+        InjectedBug::CheckpointBeforeData,
+        InjectedBug::EarlyReuse,
+        InjectedBug::BufferInFlight,
+        InjectedBug::DurableBeforeFileSystemSync,
+        InjectedBug::NoDeviceFlush,
+        InjectedBug::IncompleteDrain,
+        InjectedBug::RemovedInPlace,
+        InjectedBug::CommitLogDirUnlocked,
+        InjectedBug::EmptyCommitLogTrusted,
+        InjectedBug::NoSweep,
+        InjectedBug::PendingDeletionsStay,
+        InjectedBug::TimestampsRollSegments,
+        InjectedBug::WallClockTrusted,
+        InjectedBug::CachedCheckpointTrusted,
+        InjectedBug::FailedSyncRetried,
+        InjectedBug::FailedBlocksReused,
+        InjectedBug::LateWrites,
+        InjectedBug::CheckpointMidAppend,
+        InjectedBug::GenerationNotBumped,
+        InjectedBug::CheckpointSkipsTruncation,
+        InjectedBug::ProducerStateCommittedEarly,
+        InjectedBug::WatermarkIgnored,
+    ];
+
+    /// The bugs that only runs with compacted logs can trigger.
+    pub const COMPACTION: [InjectedBug; 6] = [
+        InjectedBug::SwapBeforeSync,
+        InjectedBug::UnlinkBeforeCheckpoint,
+        InjectedBug::CompactionSkipsSegment,
+        InjectedBug::GapInsteadOfEmptyBatch,
+        InjectedBug::ReaderStuckAtEmptyBatch,
+        InjectedBug::ReplicaDropsTombstonesLocally,
+    ];
+
+    /// The bugs that clients trigger through the broker's internal topics.
+    pub const INTERNAL_TOPICS: [InjectedBug; 2] =
+        [InjectedBug::ClientsWriteOffsets, InjectedBug::ClientsGrowOffsets];
+
+    /// The bugs in connection handling, which only the broker simulation can trigger.
+    pub const CONNECTIONS: [InjectedBug; 2] =
+        [InjectedBug::ParkedKeepsFrame, InjectedBug::WaitsAfterDisconnect];
+
+    /// The bugs that clients can observe in the broker simulation.
+    pub const CLIENT_VISIBLE: [InjectedBug; 6] = [
+        InjectedBug::ProducerStateEvicted,
+        InjectedBug::DuplicateBySequenceOnly,
+        InjectedBug::TimeSearchSkipsBatch,
+        InjectedBug::MaxTimestampIsStaged,
+        InjectedBug::SizeCheckedBeforeRecompression,
+        InjectedBug::WallClockTrusted,
+    ];
+}
+
+/// Returns `true` if `bug` is injected in the simulation running on this thread.
+#[inline]
+pub fn is_injected(bug: InjectedBug) -> bool {
+    #[cfg(feature = "simulator")]
+    return crate::sim::current().is_some_and(|world| world.is_injected(bug));
+    #[cfg(not(feature = "simulator"))]
+    {
+        let _ = bug;
+        false
+    }
+}
+
+/// Flips a byte of a possibly shared buffer, as if the buffer were reused while a write is in flight. Does
+/// nothing unless [`InjectedBug::BufferInFlight`] is injected.
+#[inline]
+pub fn corrupt_in_flight_buffer(bytes: &Bytes) {
+    if !is_injected(InjectedBug::BufferInFlight) || bytes.is_empty() {
+        return;
+    }
+    let middle = &raw const bytes[bytes.len() / 2];
+    let byte = !bytes[bytes.len() / 2];
+    // SAFETY: This is deliberately unsound, because it is an injected bug. The buffer was written earlier on
+    // this thread through the same allocation, and the simulator reads it only between such calls.
+    unsafe { middle.cast_mut().write_volatile(byte) };
+}

@@ -1,0 +1,89 @@
+//! The compaction workload. In a third of the runs, records have keys, some are tombstones, and most logs are
+//! compacted alongside the rest of the workload.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use reactor::sim::Random;
+use storage::types::Offset;
+use storage::{CleanerConfig, Compaction, Log, LogConfig};
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
+use wire::kafka::compression::Codec;
+
+use crate::model::ModelLog;
+use crate::workload::Shard;
+
+/// A tombstone retention time that exceeds the duration of any run.
+pub(crate) const LONG_RETENTION_MS: u64 = 86_400_000;
+
+/// The compaction settings derived from a seed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CompactionPlan {
+    keys: u64,
+    tombstones_one_in: u64,
+    pub(crate) cleaner: CleanerConfig,
+}
+
+impl CompactionPlan {
+    pub(crate) fn from_seed(seed: u64) -> Option<Self> {
+        let random = Random::new(seed, "tables");
+        random.one_in(3).then(|| Self {
+            keys: *random.pick(&[2, 12, 60, 400]),
+            tombstones_one_in: *random.pick(&[2, 5, 30]),
+            cleaner: CleanerConfig {
+                buffer_bytes: *random.pick(&[400, 2_000, 1 << 20]),
+                bytes_per_second: random.one_in(6).then_some(20 << 20),
+                backoff: Duration::from_millis(random.range(2..30)),
+            },
+        })
+    }
+
+    /// Adapts a log configuration to a run with compaction.
+    pub(crate) fn config(random: &Random, config: LogConfig) -> LogConfig {
+        let compaction = Compaction {
+            dirty_millionths: *random.pick(&[0, 100_000, 500_000]),
+            lag_ms_min: *random.pick(&[0, 0, 0, 10]),
+            lag_ms_max: *random.pick(&[u64::MAX, 40]),
+            delete_retention_ms: *random.pick(&[0, 0, 20, LONG_RETENTION_MS]),
+        };
+        LogConfig {
+            compaction: (!random.one_in(5)).then_some(compaction),
+            segment_bytes: config.segment_bytes / 4,
+            ..config
+        }
+    }
+
+    /// Builds a batch of keyed records with about `bytes` bytes of values.
+    pub(crate) fn batch(self, shard: &Shard, salt: u64, bytes: u64, producer: Option<Producer>) -> Bytes {
+        let random = &shard.random;
+        let mut builder =
+            BatchBuilder::new(if random.one_in(4) { *random.pick(&Codec::ALL) } else { Codec::None });
+        if let Some(producer) = producer {
+            builder = builder.producer(producer);
+        }
+        let records = random.range(1..9);
+        let value: Vec<u8> =
+            salt.to_le_bytes().into_iter().cycle().take((bytes / records) as usize).collect();
+        for index in 0..records {
+            let number = random.below(self.keys);
+            // Keys have various lengths, including zero. A few records have no key, as if they predated
+            // compaction.
+            let key = (!random.one_in(100)).then(|| number.to_string().repeat(number as usize % 23));
+            builder.push(&NewRecord {
+                timestamp: shard.timestamps.at(salt + index),
+                key: key.as_deref().map(str::as_bytes),
+                value: (!random.one_in(self.tombstones_one_in)).then_some(&value),
+                headers: &[("salt", Some(&salt.to_le_bytes()))],
+            });
+        }
+        builder.build().expect("valid batch")
+    }
+}
+
+/// Tells the log that all replicas have compacted up to a random offset, at most as far as this replica.
+pub(crate) fn report_replicas_cleaned(shard: &Shard, log: &Log, model_log: &mut ModelLog) {
+    let cleaned = log.cleaned_up_to().0;
+    let below = if shard.random.one_in(2) { cleaned } else { shard.random.below(cleaned as u64 + 1) as i64 };
+    model_log.replica.cleaned = model_log.replica.cleaned.max(below);
+    log.set_cleaned_on_all_replicas(Offset(below));
+}
