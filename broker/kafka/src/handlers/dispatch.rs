@@ -110,7 +110,7 @@ impl PendingResponse {
             PendingResponse::Produce(reply) => reply.release_memory(),
             PendingResponse::Ready(_) => 0,
             PendingResponse::Serial(SerialRequest { request, uncharged_bytes, .. }) => {
-                if !std::mem::take(&mut request.charge).is_empty() {
+                if !std::mem::take(&mut request.permit.charge).is_empty() {
                     *uncharged_bytes = request.frame_bytes;
                 }
                 *uncharged_bytes

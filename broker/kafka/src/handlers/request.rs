@@ -3,12 +3,12 @@
 
 use std::cell::OnceCell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use broker_controller::ControlClient;
 use broker_model::metadata::view::Access;
 use broker_model::session::Session;
 use broker_shard::budgets::memory::MemoryCharge;
+use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::budgets::requests::{FrameCharge, RequestClass};
 use broker_shard::codec_yield::CodecYield;
 use bytes::Bytes;
@@ -41,10 +41,8 @@ pub struct IncomingRequest {
     pub session: Session,
     /// When the last byte of the request arrived.
     pub arrived: Instant,
-    /// The memory charge for the frame.
-    pub charge: FrameCharge,
-    /// The working memory for the decoded request. `None` for small requests.
-    pub work: Option<FairPermit>,
+    /// The memory that the request holds.
+    pub permit: RequestPermit,
     /// The client's permit for a large metadata mutation, if this request holds it.
     pub mutation_permit: Option<Permit>,
     /// The large-response permit, if it was acquired before the request was decoded.
@@ -65,7 +63,7 @@ impl IncomingRequest {
         let header = RequestHeader::decode(&mut body).map_err(RequestError::Header)?;
         let arrived = reactor::now();
         peer.liveness.record_request(arrived);
-        let (work, mutation_permit, response_permit, client_key) = (None, None, None, OnceCell::new());
+        let (mutation_permit, response_permit, client_key) = (None, None, OnceCell::new());
         let session = peer.session.borrow().clone();
         Ok(IncomingRequest {
             header,
@@ -75,8 +73,7 @@ impl IncomingRequest {
             peer,
             session,
             arrived,
-            charge,
-            work,
+            permit: RequestPermit::new(charge),
             mutation_permit,
             response_permit,
             client_key,
@@ -121,13 +118,13 @@ impl IncomingRequest {
     /// and whether it has working memory.
     pub fn held_resources(&self) -> HoldClass {
         let sizes = [0, limits::FRAME_SMALL_BYTES, limits::FRAME_LARGE_BYTES];
-        let frame = sizes.iter().filter(|bytes| self.charge.bytes() > **bytes).count();
-        HoldClass(2 * frame as u8 + u8::from(self.work.is_some()))
+        let frame = sizes.iter().filter(|bytes| self.permit.charge.bytes() > **bytes).count();
+        HoldClass(2 * frame as u8 + u8::from(self.permit.work.is_some()))
     }
 
     /// Returns whether other requests are waiting for memory that this request holds.
     pub fn blocks_others(&self) -> bool {
-        is_contended(&self.charge, self.work.as_ref())
+        self.permit.blocks_others()
     }
 
     /// Awaits a contended resource, but gives up shortly after the client closes its side. Otherwise the dead
@@ -168,9 +165,9 @@ impl IncomingRequest {
         }
         self.body = Reader::new(Bytes::new());
         if !is_injected(InjectedBug::ParkedKeepsFrame) {
-            self.charge = FrameCharge::default();
+            self.permit.charge = FrameCharge::default();
         }
-        self.work = None;
+        self.permit.work = None;
         Some(charge)
     }
 
@@ -188,11 +185,6 @@ impl IncomingRequest {
     pub fn is_large(&self) -> bool {
         self.frame_bytes > limits::PARKED_UNCHARGED_BYTES
     }
-}
-
-/// Returns whether other requests are waiting for the pool of `frame` or for the working memory.
-pub(super) fn is_contended(frame: &FrameCharge, work: Option<&FairPermit>) -> bool {
-    frame.is_contended() || work.is_some_and(|work| work.should_release(Duration::ZERO))
 }
 
 /// The result of trying to park a request that waits for the disk.
@@ -296,7 +288,7 @@ pub async fn decode<M: Message>(context: &Context, request: &mut IncomingRequest
             }
         }
         let is_uncharged =
-            RequestClass::from(request.key) == RequestClass::Mutation && request.work.is_none();
+            RequestClass::from(request.key) == RequestClass::Mutation && request.permit.work.is_none();
         let undecoded = is_uncharged.then(|| request.body.clone());
         let body = decode_body(request).await?;
         let may_wait =
@@ -304,7 +296,7 @@ pub async fn decode<M: Message>(context: &Context, request: &mut IncomingRequest
         if may_wait && request.frame_bytes < limits::FRAME_TINY_BYTES {
             // Tiny frames are charged to the pool of requests that never block, so release the charge before
             // this one does.
-            request.charge = FrameCharge::default();
+            request.permit.charge = FrameCharge::default();
         }
         let heap_bytes = request.body.heap_bytes();
         let Some(undecoded) = undecoded.filter(|_| heap_bytes >= limits::MUTATION_WORK_THRESHOLD_BYTES)
@@ -321,7 +313,7 @@ pub async fn decode<M: Message>(context: &Context, request: &mut IncomingRequest
     let heap_bytes = request.body.heap_bytes();
     if heap_bytes >= limits::PRODUCE_WORK_THRESHOLD_BYTES {
         let work_bytes = heap_bytes * limits::WORK_PER_HEAP_BYTE;
-        request.work = Some(work.reserve(request.client_key(context), work_bytes).await);
+        request.permit.work = Some(work.reserve(request.client_key(context), work_bytes).await);
     }
     Ok(body)
 }
@@ -347,7 +339,7 @@ pub async fn reserve_working_memory(
         request.mutation_permit =
             Some(request.wait_while_connected(context.shard.large_mutations.acquire(origin)).await?);
     }
-    request.work = Some(
+    request.permit.work = Some(
         request.wait_while_connected(context.shard.memory.work_for(class).reserve(origin, bytes)).await?,
     );
     Ok(())

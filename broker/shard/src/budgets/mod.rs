@@ -11,6 +11,7 @@ pub mod log_rate_limiter;
 pub mod memory;
 pub mod network;
 pub mod part_lists;
+pub mod permit;
 pub mod producer_rate;
 pub mod requests;
 pub mod response_budget;

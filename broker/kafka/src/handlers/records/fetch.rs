@@ -194,7 +194,7 @@ async fn charge_fetch_state(
     // A session can have many more partitions than the request names, so the existing reservation may be too
     // small.
     if let Some(work) =
-        request.work.take().filter(|_| bytes <= request.frame_bytes * limits::WORK_PER_FRAME_BYTE)
+        request.permit.work.take().filter(|_| bytes <= request.frame_bytes * limits::WORK_PER_FRAME_BYTE)
     {
         return Some(FetchCharge::Work(work));
     }

@@ -146,9 +146,9 @@ pub async fn stage_request(
         return finish_without_response(&topics).map(|()| (None, throttle));
     }
     let arrived = request.arrived;
-    let (header, charge) = (std::mem::take(&mut request.header), std::mem::take(&mut request.charge));
+    let (header, permit) = (std::mem::take(&mut request.header), std::mem::take(&mut request.permit));
     let header = RequestHeader { client_id: None, ..header };
-    let in_flight = InFlight::new(calls, charge, request.work.take());
+    let in_flight = InFlight::new(calls, permit);
     let (pins_frame, wait_cursor) = (!is_large, (0, 0));
     let reply = PendingProduce {
         acks,
@@ -210,15 +210,15 @@ impl<'a> Staging<'a> {
             origin,
             connection: request.peer.connection,
             oversize_policy: OversizePolicy::for_client(request.session.software),
-            weight: request.charge.weight,
-            producer_rate: request.charge.producer_rate.clone(),
+            weight: request.permit.charge.weight,
+            producer_rate: request.permit.charge.producer_rate.clone(),
             remote: Vec::new(),
             remote_bytes: 0,
             calls: Vec::new(),
             record_errors_left: limits::PRODUCE_ERROR_DETAILS_MAX,
             checks_left: limits::LEADERSHIP_CHECKS_PER_REQUEST,
             lookups_left: limits::REJECTION_LOOKUPS_MAX,
-            is_awaited: request.work.is_some() || request.frame_bytes > limits::FRAME_LARGE_BYTES,
+            is_awaited: request.permit.work.is_some() || request.frame_bytes > limits::FRAME_LARGE_BYTES,
             verified: TxnVerification::default(),
             validation,
         }

@@ -121,7 +121,7 @@ async fn charge_for_all_partitions(
     context: &Context,
     request: &mut IncomingRequest,
 ) -> Result<(), RequestError> {
-    (request.work, request.mutation_permit) = (None, None);
+    (request.permit.work, request.mutation_permit) = (None, None);
     let bytes = context.shard.image().partition_count() * limits::PARKED_ITEM_BYTES;
     reserve_working_memory(context, request, bytes.max(1)).await
 }

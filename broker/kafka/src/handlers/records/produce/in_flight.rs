@@ -5,16 +5,14 @@
 //! 0033).
 
 use broker_shard::budgets::memory::MemoryCharge;
-use broker_shard::budgets::requests::FrameCharge;
+use broker_shard::budgets::permit::RequestPermit;
 use futures_channel::oneshot::{Canceled, Receiver};
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use reactor::resource::FairPermit;
 use reactor::{Instant, Priority};
 
 use super::errors::PartitionError;
 use super::{AppendFailure, AppendResult, AppendSuccess};
 use crate::handlers::RequestError;
-use crate::handlers::request::is_contended;
 use crate::limits;
 
 /// The outstanding remote calls and memory charges of a produce request. The frame stays charged until the
@@ -22,7 +20,7 @@ use crate::limits;
 pub(super) struct InFlight {
     pub(super) calls: Vec<RemoteCall>,
     /// The charges for the frame and for working memory.
-    pub(super) charges: Option<(FrameCharge, Option<FairPermit>)>,
+    pub(super) charges: Option<RequestPermit>,
     /// The charge that replaces `charges` once the request is parked.
     parked: Option<MemoryCharge>,
     /// When parking first failed for lack of memory.
@@ -38,8 +36,8 @@ pub(super) struct RemoteCall {
 }
 
 impl InFlight {
-    pub(super) fn new(calls: Vec<RemoteCall>, frame: FrameCharge, work: Option<FairPermit>) -> Self {
-        let charges = (!calls.is_empty() || work.is_some()).then_some((frame, work));
+    pub(super) fn new(calls: Vec<RemoteCall>, permit: RequestPermit) -> Self {
+        let charges = (!calls.is_empty() || permit.work.is_some()).then_some(permit);
         Self { calls, charges, parked: None, park_failed_since: None }
     }
 
@@ -63,7 +61,7 @@ impl InFlight {
             self.charges = None;
         } else if self.park_failed_since.get_or_insert_with(reactor::now).elapsed()
             >= limits::PARK_FAILED_PRODUCE_TIMEOUT
-            && self.charges.as_ref().is_some_and(|(frame, work)| is_contended(frame, work.as_ref()))
+            && self.charges.as_ref().is_some_and(RequestPermit::blocks_others)
         {
             return Err(RequestError::Backlog);
         }

@@ -102,8 +102,8 @@ impl PendingProduce {
         if self.acks == Some(Acks::None) {
             return;
         }
-        if let Some((frame, _)) = &mut self.in_flight.charges {
-            drop(std::mem::take(frame));
+        if let Some(permit) = &mut self.in_flight.charges {
+            drop(std::mem::take(&mut permit.charge));
         }
         let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         while let Some(topic) = self.topics.get_mut(self.wait_cursor.0) {
