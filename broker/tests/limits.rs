@@ -194,7 +194,7 @@ fn cold_fetch_of_many_partitions_does_not_exhaust_descriptors() {
         let before = std::mem::replace(&mut unread, remaining.collect()).len();
         assert!(unread.len() < before, "the fetch returned no records for any of {before} partitions");
     }
-    assert!(!broker.log().contains("wait for descriptors"));
+    assert!(!broker.log().contains("too few file descriptors"));
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn idle_connection_is_closed_but_long_poll_is_not() {
     let idle: f64 = idle.iter().filter(|(labels, _)| labels.contains("\"idle\"")).map(|(_, n)| n).sum();
     // The connections of the harness and its admin client may have been closed too.
     assert!(idle >= 1.0, "{idle}");
-    assert!(broker.log().contains("idle connection closed"));
+    assert!(broker.log().contains("closed idle connection"));
 }
 
 /// Opens a connection, sends the first `sent_bytes` of a 1 MiB request, and stalls.
@@ -305,7 +305,7 @@ fn client_is_served_despite_500_stalled_requests() {
         assert!(worst < Duration::from_secs(5), "{worst:?}");
         drop(hostile);
     }
-    assert!(broker.log().contains("its request stood still while others waited for memory"));
+    assert!(broker.log().contains("client stalled in the middle of a request"));
 }
 
 #[test]
@@ -374,7 +374,10 @@ fn length_prefix_alone_reserves_no_request_memory() {
         let response = call(&mut healthy, 9, &request).unwrap();
         assert!(response.responses[0].partition_responses.iter().all(|partition| partition.error_code == 0));
     }
-    assert!(!broker.log().contains("stood still"), "a request had to wait for memory");
+    assert!(
+        !broker.log().contains("client stalled in the middle of a request"),
+        "a request had to wait for memory"
+    );
     drop(announced);
 }
 
@@ -391,7 +394,10 @@ fn stalled_small_requests_hold_no_memory() {
     assert!((0..10).all(|_| is_served(&mut healthy)));
     metrics::wait_for(&broker, "corelane_connections", 700.0);
     assert!(metrics::sum(&broker, "corelane_memory_used_bytes") < 1.0);
-    assert!(!broker.log().contains("stood still"), "a request had to wait for memory");
+    assert!(
+        !broker.log().contains("client stalled in the middle of a request"),
+        "a request had to wait for memory"
+    );
 }
 
 #[test]
@@ -407,7 +413,7 @@ fn logging_of_rejected_connections_is_rate_limited() {
     }
     let shards = 2;
     let seconds = started.elapsed().as_secs() as usize + 2;
-    let lines = broker.log().lines().filter(|line| line.contains("frame length refused")).count();
+    let lines = broker.log().lines().filter(|line| line.contains("invalid frame length")).count();
     let max_lines = shards * seconds * broker_shard::limits::CLIENT_LOGS_PER_SECOND as usize;
     println!("{lines} lines for {rejected} connections, at most {max_lines}");
     assert!((1..=max_lines.min(rejected - 1)).contains(&lines), "{lines} lines");
@@ -427,7 +433,10 @@ fn valid_requests_exceeding_memory_all_complete() {
             });
         }
     });
-    assert!(!broker.log().contains("stood still"), "a well-behaved client was disconnected");
+    assert!(
+        !broker.log().contains("client stalled in the middle of a request"),
+        "a well-behaved client was disconnected"
+    );
 }
 
 /// Encodes a fetch that waits indefinitely on an empty partition, and lists that partition `times` times.

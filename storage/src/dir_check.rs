@@ -84,8 +84,8 @@ mod tests {
         assert!(matches!(check(&path("data"), &path("logs")), Ok(None)));
 
         let error = |data: &str, logs: &str| check(&path(data), &path(logs)).unwrap_err().to_string();
-        assert!(error("data", "data").contains("is its disk mounted?"));
-        assert!(error("data", "elsewhere").contains("is its disk mounted?"));
+        assert!(error("data", "data").contains("check that its disk is mounted"));
+        assert!(error("data", "elsewhere").contains("check that its disk is mounted"));
         assert!(error("logs", "logs").contains("it holds the commit logs of data directory"));
         assert!(error("other", "logs").contains("it holds the commit logs of data directory"));
         assert!(error("other", "data").contains("it is a broker's data directory"));

@@ -176,5 +176,5 @@ fn saturated_network_delays_replication_without_elections() {
         send_all(nodes[0].bootstrap(), TOPIC, &settings, record);
     }
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, 1, &sent);
-    assert_eq!(nodes.each_ref().map(|node| sum(node, "corelane_leaderships_begun_total") as u32), [0; 3]);
+    assert_eq!(nodes.each_ref().map(|node| sum(node, "corelane_leader_elections_total") as u32), [0; 3]);
 }

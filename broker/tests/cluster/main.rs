@@ -248,7 +248,7 @@ fn paused_node_does_not_apply_stale_retention_setting() {
     let [first, second, _third] = &nodes;
     let topic = NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[1]])).set("retention.ms", "5000");
     Admin::new(second).try_create(&topic).unwrap();
-    let stale_shards = || support::metrics::sum(first, "corelane_shards_out_of_touch") as u32;
+    let stale_shards = || support::metrics::sum(first, "corelane_shards_stale") as u32;
     eventually("no shard is stale, so retention is active", || stale_shards() == 0);
     let mut sent = vec![Record::new(0, Random::new(1).bytes(10))];
     support::records::send_all(first.bootstrap(), TOPIC, &[], &mut sent);
@@ -261,7 +261,7 @@ fn paused_node_does_not_apply_stale_retention_setting() {
     assert_eq!(cluster_command(second, &["wait"]).0, 0);
     assert_topic_contains(first.bootstrap(), TOPIC, 1, &sent);
     set_retention("1");
-    eventually("retention resumes", || first.log().contains("retention has deleted records"));
+    eventually("retention resumes", || first.log().contains("retention deleted segments"));
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn mismatched_secret_is_rejected_and_blocks_bootstrap() {
         vec![format!("cluster.secret.file={}", file.display())]
     };
     let [first, mut second] = Broker::launch_cluster(secret);
-    first.await_log("the secrets differ");
+    first.await_log("the cluster secrets differ");
     assert!(!first.log().contains("is ready") && !first.log().contains("the secret of"));
     second.kill();
     second.set(&secret(0)[0]);
@@ -316,20 +316,20 @@ fn invalid_peer_and_empty_or_mismatched_data_dir_are_rejected_with_reason() {
     invalid_peer.read_exact(&mut [0; 17]).unwrap();
     invalid_peer.write_all(&[0xff; 12]).unwrap();
     assert_eq!(invalid_peer.read(&mut [0]).unwrap(), 0);
-    first.await_log("a peer is refused");
+    first.await_log("rejected peer connection");
 
     third.stop();
     let (data, saved) = (third.data_dir(), third.data_dir().with_extension("aside"));
     std::fs::rename(&data, &saved).unwrap();
     third.relaunch(Duration::ZERO);
-    third.await_log("node 3 had another data folder");
+    third.await_log("node 3 is registered with a different data directory");
     third.kill();
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&saved, &data).unwrap();
     third.restart();
     third.stop();
     third.unset("cluster");
-    assert!(third.try_restart().unwrap_err().contains("is of a node of a cluster: start it with --cluster"));
+    assert!(third.try_restart().unwrap_err().contains("belongs to a cluster node: start it with --cluster"));
 
     let mut standalone = Broker::spawn(&[]);
     standalone.stop();

@@ -103,7 +103,7 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
     });
     let status = cluster_command_ok(&others[0], &["status"]);
     assert!(
-        status.matches("in sync in 4").count() == 2 && status.matches("in sync in 5").count() == 2,
+        status.matches("in ISR of 4").count() == 2 && status.matches("in ISR of 5").count() == 2,
         "{status}"
     );
     assert!(!status.contains("leads 0") && status.matches("observer").count() == 1, "{status}");
@@ -144,7 +144,7 @@ fn every_disk_can_be_replaced_and_replaced_disk_is_rejected() {
     first.stop();
     let new = data.with_extension("new");
     std::fs::rename(&data, &new).and_then(|()| std::fs::rename(&old, &data)).unwrap();
-    assert!(first.try_restart().unwrap_err().contains("this disk was given up"));
+    assert!(first.try_restart().unwrap_err().contains("its disk was declared lost"));
     std::fs::rename(&data, &old).and_then(|()| std::fs::rename(&new, &data)).unwrap();
     first.restart();
 
@@ -170,7 +170,7 @@ fn stale_data_dir_is_rejected_and_last_node_recovers_cluster() {
     let mut sent = create_and_fill_topic(&first);
     wipe(&mut second);
     copy(&backup, &second.data_dir());
-    assert!(second.try_restart().unwrap_err().contains("it is an older copy"));
+    assert!(second.try_restart().unwrap_err().contains("the directory is a stale copy"));
 
     std::fs::remove_dir_all(second.data_dir()).unwrap();
     produce(&first, TOPIC, (PARTITIONS, 60), &mut sent);
@@ -179,8 +179,8 @@ fn stale_data_dir_is_rejected_and_last_node_recovers_cluster() {
     let recover = |args: &[&str]| recover(&data, args);
     assert!(!recover(&["--lost", "1,2", "--yes"]).0, "recovery must fail while the node is running");
     third.stop();
-    assert!(recover(&["--lost", "1", "--yes"]).1.contains("most voters are left"));
-    assert!(recover(&["--lost", "1,2"]).1.contains("nothing is changed"));
+    assert!(recover(&["--lost", "1", "--yes"]).1.contains("a majority of the voters has survived"));
+    assert!(recover(&["--lost", "1,2"]).1.contains("no changes were made"));
     assert!(recover(&["--lost", "1,2", "--yes"]).0);
     third.restart();
     produce(&third, TOPIC, (PARTITIONS, 60), &mut sent);
@@ -235,7 +235,7 @@ fn recovery_requires_newest_surviving_metadata() {
     let recover_on = |node: usize, others: &[&str]| {
         recover(&nodes[node].data_dir(), &[&["--lost", "1,2", "--yes"], others].concat())
     };
-    assert!(recover_on(2, &[]).1.contains("other nodes are left (4)"));
+    assert!(recover_on(2, &[]).1.contains("other nodes have survived (4)"));
     assert!(recover_on(2, &["--others", &position(&nodes[3])]).1.contains("has newer metadata"));
     assert!(recover_on(3, &["--others", &position(&nodes[2])]).0);
     nodes[3].restart();
@@ -280,7 +280,7 @@ fn corrupt_replica_is_rebuilt() {
     };
     eventually("node 1 is the leader again", || cluster_command(&second, &["wait"]).0 == 0 && is_leader());
     assert_topic_contains(second.bootstrap(), TOPIC, 1, &sent);
-    first.await_log("a damaged replica is given up");
+    first.await_log("discarding a corrupt replica");
     eventually("node 1 is the leader again", || cluster_command(&second, &["wait"]).0 == 0 && is_leader());
     assert_topic_contains(second.bootstrap(), TOPIC, 1, &sent);
     assert!(!Path::new(&segment).exists());
@@ -300,7 +300,7 @@ fn corrupt_committed_offset_is_served_by_another_replica() {
         start_cluster(&["offsets.topic.num.partitions=1", "leader.imbalance.check.interval.seconds=1"]);
     corrupt_committed_offset(&mut first, 7..=7);
     first.restart();
-    first.await_log("a damaged replica is given up");
+    first.await_log("discarding a corrupt replica");
     await_committed_offset(&second, 7);
 }
 
@@ -311,14 +311,14 @@ fn known_corrupt_replica_is_not_reelected_over_healthy_one() {
     corrupt_committed_offset(&mut first, 7..=7);
     third.kill();
     first.restart();
-    first.await_log("group records that cannot be read");
+    first.await_log("skipping unreadable coordinator records");
     await_committed_offset(&second, 7);
-    let elections = |node| sum(node, "corelane_leaderships_begun_total");
+    let elections = |node| sum(node, "corelane_leader_elections_total");
     let before = elections(&second);
     eventually("the healthy replica has repeatedly offered to hand over leadership", || {
         elections(&second) >= before + 4.0
     });
-    assert_eq!(first.log().matches("group records that cannot be read").count(), 1);
+    assert_eq!(first.log().matches("skipping unreadable coordinator records").count(), 1);
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn only_healthy_replica_is_not_removed() {
     ]);
     corrupt_committed_offset(&mut first, 7..=7);
     first.restart();
-    first.await_log("group records that cannot be read");
+    first.await_log("skipping unreadable coordinator records");
     await_committed_offset(&second, 7);
     let remove = ["5", env!("CARGO_BIN_EXE_corelane"), "cluster", "remove", "2", "-s", first.bootstrap()];
     assert_eq!(
@@ -354,7 +354,7 @@ fn standalone_node_with_superseded_corrupt_offset_can_expand() {
     standalone.restart();
     second.wait_ready();
     eventually("the offsets partition is replicated", || {
-        cluster_command(&standalone, &["status"]).1.contains("in sync in 1")
+        cluster_command(&standalone, &["status"]).1.contains("in ISR of 1")
     });
     await_committed_offset(&second, 7);
 }
@@ -363,7 +363,7 @@ fn consumer_with_offset(node: &Broker, offset: i64) -> (BaseConsumer, TopicParti
     let mut offsets = TopicPartitionList::new();
     offsets.add_partition_offset(TOPIC, 0, Offset::Offset(offset)).unwrap();
     (
-        client_config(node.bootstrap(), &[&FAST_RETRY[..], &[("group.id", "damaged")]].concat())
+        client_config(node.bootstrap(), &[&FAST_RETRY[..], &[("group.id", "corrupt")]].concat())
             .create()
             .unwrap(),
         offsets,
@@ -380,7 +380,7 @@ fn corrupt_committed_offset(node: &mut Broker, offsets: std::ops::RangeInclusive
     node.stop();
     let segment = segment_of(node, "*consumer_offsets*");
     let mut bytes = std::fs::read(&segment).unwrap();
-    let at = bytes.windows(7).position(|window| window == b"damaged").unwrap();
+    let at = bytes.windows(7).position(|window| window == b"corrupt").unwrap();
     bytes[at] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
 }
@@ -400,9 +400,7 @@ fn consumer_fetches_from_replica_in_its_rack() {
     let nodes: [Broker; 3] = Broker::launch_cluster(|node| vec![format!("broker.rack=rack-{node}")]);
     nodes.iter().for_each(Broker::wait_ready);
     let sent = create_and_fill_topic(&nodes[0]);
-    eventually("no shard is stale", || {
-        nodes.iter().all(|node| sum(node, "corelane_shards_out_of_touch") < 1.0)
-    });
+    eventually("no shard is stale", || nodes.iter().all(|node| sum(node, "corelane_shards_stale") < 1.0));
     let read = || nodes.each_ref().map(|node| sum(node, "corelane_fetch_read_bytes_total") > 0.0);
     let consumer: BaseConsumer =
         client_config(nodes[0].bootstrap(), &[("group.id", "near"), ("client.rack", "rack-1")])

@@ -38,7 +38,7 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
         }
         if step == 7 {
             let (code, output) = cluster_command(&nodes[1], &["upgrade"]);
-            assert!(code == 1 && output.contains("Node 1 knows no version above 2"), "{output}");
+            assert!(code == 1 && output.contains("Node 1 only supports versions up to 2"), "{output}");
             assert!(
                 cluster_command(&nodes[1], &["vote", "3", "--stop"]).1.contains("corelane cluster upgrade")
             );
@@ -51,16 +51,16 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
     }
     let status = cluster_command_ok(&nodes[0], &["status"]);
     assert!(
-        status.contains("nodes, version 2") && status.matches("knows version 5").count() == 3,
+        status.contains("nodes, version 2") && status.matches("supports metadata version 5").count() == 3,
         "{status}"
     );
-    assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("has version 5"));
-    assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to do"));
+    assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("metadata version 5"));
+    assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
     let error = install(&mut nodes[1], true).unwrap_err();
-    assert!(old_binary.is_some() || error.contains("needs a newer program"), "{error}");
+    assert!(old_binary.is_some() || error.contains("upgrade the node"), "{error}");
     let new_node = Broker::launch_joining(&[&nodes[0]], &["cluster.version.max=2"]);
-    nodes[0].await_log("needs a newer program");
-    new_node.await_log("needs a newer program");
+    nodes[0].await_log("upgrade the node");
+    new_node.await_log("upgrade the node");
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &sent);
 }
 
@@ -68,7 +68,7 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
 fn witness_node_enables_failover_between_two_data_nodes() {
     let [mut first, second, witness] = ready_with([&[], &[], &["replicas=none"]]);
     let mut sent = create_and_fill_topic(&witness);
-    assert!(cluster_command_ok(&first, &["status"]).contains("leads 0, in sync in 0; gets no replicas"));
+    assert!(cluster_command_ok(&first, &["status"]).contains("leader of 0, in ISR of 0; voter only"));
     assert!(cluster_command_ok(&first, &["balance", "--dry-run"]).contains("0 partitions"));
     assert!(Admin::new(&first).try_create(&NewTopic::new("three", 1, TopicReplication::Fixed(3))).is_err());
 
@@ -97,7 +97,7 @@ fn direct_and_shared_listen_modes_can_be_mixed() {
     };
     let mut sent = create_and_fill_topic(&second);
     assert_eq!([brokers(&first), brokers(&second)], [[2, 1000, 1001, 3000, 3001]; 2]);
-    assert_eq!(cluster_command_ok(&third, &["status"]).matches("leads 2, in sync in 6").count(), 3);
+    assert_eq!(cluster_command_ok(&third, &["status"]).matches("leader of 2, in ISR of 6").count(), 3);
     first.kill();
     produce(&second, TOPIC, (PARTITIONS, 60), &mut sent);
     first.unset("listen");
@@ -125,7 +125,7 @@ fn follower_ignores_its_own_retention_setting() {
     produce(&first, TOPIC, (1, 10), &mut sent);
     produce(&first, "own", (1, 1), &mut Vec::new());
     eventually("retention runs on the partition that node 3 leads", || {
-        third.log().contains("retention has deleted records")
+        third.log().contains("retention deleted segments")
     });
     cluster_command_ok(&first, &["wait"]);
     // Node 3 takes over, and node 2, the last in the replica list, follows it.

@@ -65,10 +65,10 @@ fn data_unreadable_on_leader_is_served_by_another_replica() {
     eventually("node 1 is the leader again", || cluster_command(&nodes[1], &["wait"]).0 == 0 && is_leader());
     disks[0].set(&[&format!("read {} EIO", first_segment(&nodes[0]))]);
     assert_topic_contains(nodes[1].bootstrap(), TOPIC, 1, &sent);
-    nodes[0].await_log("a damaged replica is given up");
+    nodes[0].await_log("discarding a corrupt replica");
     let mean =
         |time, count| nodes.iter().map(|node| sum(node, time) / sum(node, count).max(1.0)).sum::<f64>();
-    let election = mean("corelane_elections_seconds_total", "corelane_leaderships_begun_total");
+    let election = mean("corelane_elections_seconds_total", "corelane_leader_elections_total");
     let frame = mean("corelane_replication_frames_seconds_total", "corelane_replication_frames_total");
     assert!([election, frame].iter().all(|seconds| (1e-5..20.0).contains(seconds)), "{election} {frame}");
 }
@@ -87,9 +87,7 @@ fn follower_is_rebuilt_when_follower_fetch_finds_corruption() {
     std::fs::write(&segment, bytes).unwrap();
     nodes[1].restart();
     cluster_command_ok(&nodes[0], &["wait"]);
-    eventually("no shard is stale", || {
-        nodes.iter().all(|node| sum(node, "corelane_shards_out_of_touch") < 1.0)
-    });
+    eventually("no shard is stale", || nodes.iter().all(|node| sum(node, "corelane_shards_stale") < 1.0));
     let settings = [("group.id", "near"), ("enable.auto.commit", "false"), ("client.rack", "rack-1")];
     let consumer: BaseConsumer = client_config(nodes[0].bootstrap(), &settings).create().unwrap();
     let mut all = TopicPartitionList::new();
@@ -152,7 +150,7 @@ fn delete_records_frees_space_on_follower_with_full_disk() {
     third.set("free.bytes.min=1000000000000000");
     third.restart();
     produce(&first, TOPIC, (1, 1), &mut sent);
-    third.await_log("a replica cannot follow its leader");
+    third.await_log("replica failed to follow its leader");
     Admin::new(&first).delete_records(TOPIC, 0, 3_900).unwrap();
     eventually("the follower has deleted segments", || stored_bytes(&third) < 2.5e6);
 }

@@ -392,7 +392,7 @@ fn check_and_start_report_the_same_errors() {
         (vec![format!("commit.log.dir={file}")], "is not a directory"),
         (vec!["log.dirs=/proc/corelane".to_owned()], "cannot store files"),
         (vec![format!("log.dirs={used}"), "node.id=2".to_owned()], "belongs to node 1"),
-        (vec![format!("commit.log.dir={used}")], "it is the data folder of a broker"),
+        (vec![format!("commit.log.dir={used}")], "it is a broker's data directory"),
         (vec!["admin.listener=127.0.0.1:25999".to_owned()], "both need 127.0.0.1:25999"),
         (vec!["listeners=PLAINTEXT://192.0.2.1:25999".to_owned()], "does not have that address"),
     ];
@@ -519,7 +519,7 @@ fn wait_for_address_ends_on_live_broker_or_signal() {
     let mut waiting = start(&silent.local_addr().unwrap().to_string());
     let mut line = String::new();
     BufReader::new(waiting.stderr.take().unwrap()).read_line(&mut line).unwrap();
-    assert!(line.contains("address in use, waiting for it"), "{line}");
+    assert!(line.contains("listener address is in use; waiting for it"), "{line}");
     send_signal("TERM", &waiting);
     assert!(waiting.wait().unwrap().success());
 }

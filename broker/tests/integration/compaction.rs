@@ -108,7 +108,7 @@ fn enabling_compaction_compacts_topic_and_rejects_null_keys() {
         sum(&broker, REMOVED_RECORDS_METRIC) as usize >= sent.len() - retained.len()
     });
     assert!(read(&broker).iter().eq(retained));
-    broker.await_log("compaction has removed records");
+    broker.await_log("compaction removed records");
 }
 
 #[test]

@@ -161,7 +161,8 @@ impl AckedData {
                 None => {}
             }
             let output = broker.log();
-            let has_failed = output.contains("read failed") || output.contains("log not created");
+            let has_failed = output.contains("failed to read records")
+                || output.contains("failed to create the partition log");
             let timeout = if has_failed { Duration::from_millis(700) } else { TIMEOUT };
             if last_progress.elapsed() > timeout {
                 break;
@@ -188,13 +189,13 @@ impl AckedData {
         }
         let mut list = TopicPartitionList::new();
         list.add_partition(TOPIC, 0);
-        if broker.log().contains("groups not loaded") {
+        if broker.log().contains("failed to load groups") {
             return false;
         }
         let committed = consumer.committed_offsets(list, TIMEOUT).unwrap();
         let committed = committed.elements()[0].offset();
         // The broker logs the corrupt record, and the group falls back to its previous committed offset.
-        let skipped = broker.log().contains("group records that cannot be read are passed over");
+        let skipped = broker.log().contains("skipping unreadable coordinator records");
         let expected = skipped && committed == Offset::Offset(PREVIOUSLY_COMMITTED);
         assert!(
             expected || committed == Offset::Offset(COMMITTED),
@@ -223,7 +224,7 @@ fn names_of(path: &Path, data: &Path) -> Vec<String> {
     let dir = relative.parent().map(|dir| dir.to_string_lossy().into_owned());
     let mut names = vec![relative.to_string_lossy().into_owned()];
     if relative.starts_with("metadata") {
-        names.push("the metadata log has never issued it".to_owned());
+        names.push("is unknown to the metadata log".to_owned());
     }
     names.extend(dir.filter(|dir| !dir.is_empty()));
     names
@@ -386,14 +387,14 @@ fn partition_is_offline_until_missing_segment_is_restored() {
     let broker = &mut snapshots.broker;
     broker.restart();
     assert_reported(&broker.log(), "removal", &[&*path.to_string_lossy()]);
-    assert!(broker.log().contains("partition offline: its files have failed"));
+    assert!(broker.log().contains("partition is offline because its files have failed"));
     assert!(!produce_one(broker, 0) && produce_one(broker, 1), "only partition 0 should be offline");
     assert!((sum(broker, "corelane_logs_offline") - 1.0).abs() < 0.1);
     let health =
         corelane(broker, &["health", "--ready", "--admin", &broker.admin_address()]).output().unwrap();
     let output = String::from_utf8(health.stdout).unwrap();
     assert!(
-        health.status.success() && output.contains("partitions offline, their files have failed: 1"),
+        health.status.success() && output.contains("partitions offline after file errors: 1"),
         "{output}"
     );
     let status = corelane(broker, &["status"]).output().unwrap();
@@ -402,12 +403,12 @@ fn partition_is_offline_until_missing_segment_is_restored() {
     // A read that failed on the missing file must not keep `status` failing after the repair.
     let mut consumer = corelane(broker, &["consume", TOPIC, "--partition", "0", "--exit"]);
     let mut consumer = consumer.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    broker.await_log("read failed");
+    broker.await_log("failed to read records");
     consumer.kill().unwrap();
     consumer.wait().unwrap();
 
     fs::copy(snapshots.dirs[1].1.join(&path), snapshots.data.join(&path)).unwrap();
-    broker.await_log("the files of a partition are back, it serves again");
+    broker.await_log("partition is back online");
     assert!(produce_one(broker, 0));
     let status = corelane(broker, &["status"]).output().unwrap();
     assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
@@ -446,7 +447,7 @@ fn consume_reports_offset_to_resume_from_after_corruption() {
     );
     // A batch holds at most seven records.
     assert!(bad < next && next <= bad + 7, "{message}");
-    broker.await_log("read failed");
+    broker.await_log("failed to read records");
     assert!(broker.log().contains(&format!("--partition 0 --from {next}")), "{}", broker.log_tail());
     let end = snapshots.expected_data.records.range((0, 0)..(1, 0)).count() as i64;
     let from = next.to_string();
@@ -504,8 +505,11 @@ fn unmounted_commit_log_dir_fails_startup() {
     broker.kill();
     fs::rename(&log_dir, &moved).unwrap();
     let output = broker.try_restart().unwrap_err();
-    assert!(output.contains("commits/shard-0 is damaged: the commit log is missing"), "{output}");
-    assert!(output.contains("is its disk mounted?"), "{output}");
+    assert!(
+        output.contains("commits/shard-0 is corrupt: the checkpoint refers to a commit log that is missing"),
+        "{output}"
+    );
+    assert!(output.contains("check that its disk is mounted"), "{output}");
     fs::remove_dir_all(&log_dir).unwrap();
     fs::rename(&moved, &log_dir).unwrap();
     assert_eq!(expected_data.verify(&mut broker, "no corruption", &[]), Outcome::Identical);

@@ -66,7 +66,7 @@ fn commit_log_dir_belongs_to_one_broker() {
     broker.kill();
     let output = startup_error(&other, &settings_for(&link));
     assert!(
-        output.contains("it has the commit logs of the data folder") && output.contains("data;"),
+        output.contains("it holds the commit logs of data directory") && output.contains("data;"),
         "{output}"
     );
     let data_copy = dir.path().join("twin");
@@ -95,7 +95,7 @@ fn kafka_data_dir_is_rejected_and_left_untouched() {
     let dir = temp_dir();
     fs::write(dir.path().join("meta.properties"), "version=1\n").unwrap();
     let output = startup_error(dir.path(), &[]);
-    assert!(output.contains("is a data folder of Kafka"), "{output}");
+    assert!(output.contains("is a Kafka data directory"), "{output}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
@@ -170,7 +170,7 @@ fn broker_exits_without_writing_to_replaced_subdirectory() {
         // The broker writes back its remaining data on exit, which must not go to the new directory.
         broker.await_failure_exit();
         let output = format!("{}: the directory was moved", path.display());
-        assert!(broker.log().contains("a disk mounted over it"), "{output}: {}", broker.log());
+        assert!(broker.log().contains("moved or mounted over"), "{output}: {}", broker.log());
         assert_eq!(
             fs::read_dir(&path).unwrap().count(),
             0,
@@ -200,7 +200,7 @@ fn broker_exits_without_writing_to_replaced_data_dir() {
     fs::rename(&path, &moved).unwrap();
     fs::rename(&original, &path).unwrap();
     broker.await_failure_exit();
-    assert!(broker.log().contains("the folder was moved, or a disk mounted over it"), "{}", broker.log());
+    assert!(broker.log().contains("storage directory was moved or mounted over"), "{}", broker.log());
     let diff = Command::new("diff").arg("-r").args([&dir.path().join("before"), &path]).status().unwrap();
     assert!(diff.success(), "the broker wrote to the directory that replaced its own");
 
@@ -252,7 +252,7 @@ fn file_owned_by_another_user_fails_check_and_startup() {
         let output = String::from_utf8_lossy(&result.stderr);
         assert_eq!(result.status.code(), Some(78), "{output}");
         assert!(
-            output.contains("shard-0/checkpoint-0, which belongs to uid") && output.contains("chown -R"),
+            output.contains("shard-0/checkpoint-0, which is owned by uid") && output.contains("chown -R"),
             "{output}"
         );
     }

@@ -93,8 +93,8 @@ fn check_segment_failure(rule: &str) {
 
     setup.faults.set(&[&rule.replace("PARTITION_DIR", &dir)]);
     bad.extend(setup.produce_until_rejected(&topic, 0));
-    setup.broker.await_log("partition offline: its files have failed");
-    setup.broker.await_log("what only the commit log held is salvaged");
+    setup.broker.await_log("partition is offline because its files have failed");
+    setup.broker.await_log("unwritten records to a salvage file");
     let shard = setup.broker.data_dir().join("shard-0");
     assert_eq!(salvage_files(&shard).len(), 1);
     let log = setup.broker.log();
@@ -112,7 +112,7 @@ fn check_segment_failure(rule: &str) {
     let all: Vec<Record> = bad.iter().chain(&good).cloned().collect();
     assert_topic_contains(setup.broker.bootstrap(), &topic, 2, &all);
     assert_eq!(
-        setup.broker.log().matches("partition offline").count(),
+        setup.broker.log().matches("partition is offline").count(),
         1,
         "the failure should be logged once"
     );
@@ -121,7 +121,7 @@ fn check_segment_failure(rule: &str) {
     setup.broker.kill();
     setup.faults.set(&[]);
     setup.broker.restart();
-    setup.broker.await_log("salvaged records are taken in again");
+    setup.broker.await_log("restoring salvaged records");
     assert_topic_contains(setup.broker.bootstrap(), &topic, 2, &all);
     let (more, rejected) = setup.produce(&topic, 0, 50, 20_000);
     assert_eq!(rejected, 0, "the partition should accept writes again");
@@ -237,8 +237,10 @@ fn unwritable_partition_does_not_block_startup_with_any_core_count() {
     for cores in [2, 1, 3] {
         setup.broker.kill();
         setup.broker.restart_with_cores(cores);
-        let kept_core_count =
-            setup.broker.log().contains("partitions cannot be handed over, the number of cores stays");
+        let kept_core_count = setup
+            .broker
+            .log()
+            .contains("failed to redistribute partitions; keeping the previous number of cores");
         assert_eq!(kept_core_count, cores > 1, "{}", setup.broker.log_tail());
         let (more, rejected) = setup.produce(&topic, 1, 5, 100);
         assert_eq!(rejected, 0, "the healthy partition should accept writes");
@@ -248,7 +250,7 @@ fn unwritable_partition_does_not_block_startup_with_any_core_count() {
     setup.broker.kill();
     setup.faults.set(&[]);
     setup.broker.restart();
-    assert!(!setup.broker.log().contains("cannot be handed over"), "{}", setup.broker.log_tail());
+    assert!(!setup.broker.log().contains("redistribute partitions"), "{}", setup.broker.log_tail());
     assert_topic_contains(setup.broker.bootstrap(), &topic, 2, &all);
     assert_eq!(setup.produce(&topic, 0, 5, 100).1, 0);
 }
@@ -411,7 +413,7 @@ fn broker_exits_when_metadata_rollback_fails() {
     let result = admin.wait(admin.client.delete_topics(&[&topic], &admin.options));
     assert!(result.is_err(), "expected no response, got {result:?}");
     setup.broker.await_failure_exit();
-    setup.broker.await_log("the metadata on disk are not known any more");
+    setup.broker.await_log("the state of the metadata on disk is unknown");
     setup.faults.set(&[]);
     setup.broker.restart();
     assert_topic_contains(setup.broker.bootstrap(), &other, 1, &all);

@@ -402,5 +402,5 @@ fn disabled_group_protocol_fails_fast_and_is_logged() {
         assert!(started.elapsed() < TIMEOUT, "the consumer received no error");
     };
     assert!(started.elapsed() < Duration::from_secs(5), "{message} after {:?}", started.elapsed());
-    broker.await_log("leaves out the consumer protocol");
+    broker.await_log("The consumer protocol is not enabled");
 }

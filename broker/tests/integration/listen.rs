@@ -421,7 +421,7 @@ fn invalid_shard_ports_fail_startup() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let text = start(&["listeners=PLAINTEXT://127.0.0.1:65534"]);
-    assert!(text.contains("listen=direct gives each of 2 shards the ports that follow 65534"), "{text}");
+    assert!(text.contains("listen=direct needs 2 consecutive ports after port 65534"), "{text}");
     let advertised = "advertised.listeners=PLAINTEXT://broker.example:65535";
     let text = start(&["listeners=PLAINTEXT://127.0.0.1:0", advertised]);
     assert!(text.contains("use a lower port"), "{text}");

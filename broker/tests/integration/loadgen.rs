@@ -126,6 +126,6 @@ fn profile_rejects_pid_that_stays_idle_under_load() {
     idle.kill().unwrap();
     idle.wait().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", output_text(&output));
-    assert!(output_text(&output).contains("it is not that broker (--pid)"), "{}", output_text(&output));
+    assert!(output_text(&output).contains("check that --pid is that broker"), "{}", output_text(&output));
     assert!(!topics(&broker).contains("loadgen-profile"), "{}", topics(&broker));
 }

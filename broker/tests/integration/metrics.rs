@@ -161,8 +161,8 @@ fn retention_and_delete_records_are_logged_and_counted() {
 
     let change = AlterConfig::new(ResourceSpecifier::Topic(&old)).set("retention.bytes", "1");
     admin.wait(admin.client.alter_configs([&change], &admin.options)).unwrap();
-    broker.await_log("retention has deleted records");
-    let line = broker.log().lines().find(|line| line.contains("retention has deleted")).unwrap().to_owned();
+    broker.await_log("retention deleted segments");
+    let line = broker.log().lines().find(|line| line.contains("retention deleted")).unwrap().to_owned();
     for expected in [&format!("{old}-0"), "retention.bytes", "log_start", "bytes"] {
         assert!(line.contains(expected), "{line}");
     }
@@ -173,7 +173,7 @@ fn retention_and_delete_records_are_logged_and_counted() {
     assert_eq!(after.sum("corelane_delete_records_deleted_bytes_total"), 0.0);
 
     admin.delete_records(&trimmed, 0, 2_500).unwrap();
-    broker.await_log("a client has deleted records");
+    broker.await_log("deleted records at a client's request");
     let deleted_by_client = Scrape::fetch(&broker).sum("corelane_delete_records_deleted_bytes_total");
     assert!((1e6..3.5e6).contains(&deleted_by_client), "{deleted_by_client}");
 }
@@ -222,7 +222,7 @@ fn commit_log_failure_fails_readiness_until_restart() {
     // Fail only the shard that owns the first partition. The other shard may write for unrelated reasons.
     faults.set(&["write */shard-0/ring-* EIO"]);
     assert_eq!(produce(&broker, &topic, 1).1, 1, "the write should be rejected");
-    await_readiness(&broker, 503, "the commit log has failed, produce is refused");
+    await_readiness(&broker, 503, "the commit log has failed and produce requests are rejected");
     assert_eq!(
         get(&broker, "/health/live"),
         (200, "ok\n".to_owned()),
@@ -246,7 +246,7 @@ fn admin_port_in_use_fails_startup_and_none_disables_it() {
     let output = run_to_exit(command.args(["--set", &format!("admin.listener={address}")]));
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(text.contains(&format!("cannot serve metrics and health on {address}")), "{text}");
+    assert!(text.contains(&format!("cannot open the admin port on {address}")), "{text}");
     assert!(text.contains("admin.listener=host:port"), "{text}");
     assert!(!data.path().join("format").exists(), "the data directory should be untouched");
     let broker = Broker::spawn(&["admin.listener=none"]);
@@ -294,7 +294,7 @@ fn full_disk_fails_readiness_until_space_is_freed() {
     await_readiness(
         &broker,
         503,
-        "free space is below the reserve, or the file system refuses writes: produce is refused",
+        "free space is below the reserve or the file system rejects writes; produce requests are rejected",
     );
     assert_eq!(Scrape::fetch(&broker).sum("corelane_no_space"), 1.0);
     assert_eq!(get(&broker, "/health/live").0, 200);
@@ -324,11 +324,11 @@ fn reactor_stall_is_counted_and_logged_with_task_name() {
     };
     let count = page.value("corelane_reactor_long_polls_total{shard=\"0\",task=\"commit-log\"}");
     assert!(count >= 1.0, "{count}");
-    while !broker.log().contains("a task held the core") {
+    while !broker.log().contains("task stalled the reactor") {
         assert!(Instant::now() < deadline, "the stall was not logged: {}", broker.log());
         std::thread::sleep(Duration::from_millis(100));
     }
     let log = broker.log();
-    let line = log.lines().find(|line| line.contains("a task held the core")).unwrap();
+    let line = log.lines().find(|line| line.contains("task stalled the reactor")).unwrap();
     assert!(line.contains("commit-log") && line.contains("ms="), "{line}");
 }

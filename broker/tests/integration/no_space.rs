@@ -110,7 +110,7 @@ fn produce_fails_on_enospc_or_edquot_and_then_resumes() {
     faults.set(&["write */topics/* EDQUOT", "allocate * EDQUOT", "write */checkpoint-* ENOSPC"]);
     fill(&broker, &topic, &mut acknowledged, &mut random);
     acknowledged.assert_stored(&broker, &topic);
-    assert!(!broker.log().contains("partition offline"), "{}", broker.log_tail());
+    assert!(!broker.log().contains("partition is offline"), "{}", broker.log_tail());
 
     faults.set(&[]);
     await_resumed(&broker, &topic, &mut acknowledged, &mut random);
@@ -325,7 +325,7 @@ fn disabled_retention_deletes_nothing_even_on_full_disk() {
     broker.stop();
     broker.set("storage.retention=true");
     broker.restart();
-    broker.await_log("retention has deleted records");
+    broker.await_log("retention deleted segments");
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn incremental_segment_freeing_spares_linked_and_open_files() {
     fs::hard_link(&segments[0], &link).unwrap();
     let mut reader = File::open(&segments[1]).unwrap();
     Admin::new(&broker).delete_records(&topic, 0, 599).unwrap();
-    broker.await_log("a client has deleted records");
+    broker.await_log("deleted records at a client's request");
     eventually("the unreferenced segment is freed", || {
         sum(&broker, FREED_BYTES) as usize >= unreferenced.len()
     });
@@ -554,12 +554,11 @@ fn inode_exhaustion_is_reported_and_broker_stays_ready() {
     let output = String::from_utf8(status.stderr).unwrap();
     assert_eq!(status.status.code(), Some(1), "{output}");
     assert!(
-        output.contains("refuses records that need a new file") && !output.contains("takes no records"),
+        output.contains("is rejecting writes that need a new file") && !output.contains("takes no records"),
         "{output}"
     );
     let health = corelane(&["health", "--ready", "--admin", &broker.admin_address()]).output().unwrap();
     let output = String::from_utf8(health.stdout).unwrap();
-    let expected =
-        "ready: clients are served; few inodes are left: records that need a new file are refused\n";
+    let expected = "ready: serving clients; few inodes are left: records that need a new file are rejected\n";
     assert_eq!((health.status.code(), &*output), (Some(0), expected));
 }

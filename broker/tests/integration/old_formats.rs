@@ -160,7 +160,7 @@ fn check_fixture(name: &str) {
         .unwrap()
         .stderr;
     assert!(
-        String::from_utf8_lossy(&output).contains("the commit log is missing"),
+        String::from_utf8_lossy(&output).contains("a commit log that is missing"),
         "{}",
         String::from_utf8_lossy(&output)
     );

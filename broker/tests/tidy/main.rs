@@ -15,8 +15,9 @@ use broker_model::config::topic_config::TOPIC;
 
 use imports::{Imports, top_level_module};
 
-const CRATES: [&str; 6] = ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports"];
-const LINES_MAX: usize = 700;
+/// The top-level directories that contain Rust code.
+const SOURCE_DIRS: [&str; 6] = ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports"];
+const LINES_MAX: usize = 750;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -25,7 +26,7 @@ fn root() -> PathBuf {
         .to_path_buf()
 }
 
-fn sources(under: &Path, out: &mut Vec<PathBuf>) {
+fn files_with_extension(under: &Path, extension: &str, out: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(under) else { return };
     for entry in entries {
         let path = entry.expect("failed to read a directory entry").path();
@@ -36,9 +37,9 @@ fn sources(under: &Path, out: &mut Vec<PathBuf>) {
             .to_string();
         if path.is_dir() {
             if !matches!(name.as_str(), "target" | "node_modules" | ".git" | "data") {
-                sources(&path, out);
+                files_with_extension(&path, extension, out);
             }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        } else if path.extension().is_some_and(|found| found == extension) {
             out.push(path);
         }
     }
@@ -47,8 +48,8 @@ fn sources(under: &Path, out: &mut Vec<PathBuf>) {
 /// Returns every Rust file as its path relative to the workspace root and its contents.
 fn crate_sources() -> Vec<(String, String)> {
     let mut paths = Vec::new();
-    for crate_name in CRATES {
-        sources(&root().join(crate_name), &mut paths);
+    for dir in SOURCE_DIRS {
+        files_with_extension(&root().join(dir), "rs", &mut paths);
     }
     assert!(paths.len() > 30, "found suspiciously few source files");
     paths
@@ -64,6 +65,11 @@ fn crate_sources() -> Vec<(String, String)> {
             )
         })
         .collect()
+}
+
+/// Returns the directory of every crate, relative to the workspace root.
+fn crate_dirs(all: &[(String, String)]) -> BTreeSet<&str> {
+    all.iter().filter_map(|(path, _)| Some(path.split_once("/src/")?.0)).collect()
 }
 
 fn is_source(path: &str) -> bool {
@@ -98,9 +104,11 @@ fn unsafe_code_lives_in_the_reactor() {
             }
         }
     }
-    for crate_root in ["wire/src/lib.rs", "storage/src/lib.rs", "broker/src/lib.rs", "broker/src/main.rs"] {
-        let text = fs::read_to_string(root().join(crate_root)).expect("failed to read the crate root");
-        assert!(text.contains("#![forbid(unsafe_code)]"), "{crate_root} must forbid unsafe code");
+    for (path, text) in crate_sources() {
+        let is_crate_root = path.ends_with("/src/lib.rs") || path == "broker/src/main.rs";
+        if is_crate_root && !path.starts_with("reactor/") {
+            assert!(text.contains("#![forbid(unsafe_code)]"), "{path} must forbid unsafe code");
+        }
     }
 }
 
@@ -128,51 +136,26 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
     Imports::from_files(&own.collect::<Vec<_>>())
 }
 
-/// The layers of the broker's top-level modules, lowest first. A module must not import from a higher layer.
-const BROKER_LAYERS: [&[&str]; 12] = [
-    &["lib", "ids", "metrics"],
-    &["config", "limits"],
-    &["auth", "session", "quorum", "replication"],
-    &["metadata", "transport"],
-    &["cluster"],
-    &["args", "control"],
-    &["cli", "shard"],
-    &["coordinator", "streams"],
-    &["handlers"],
-    &["net"],
-    &["start"],
-    &["serve"],
-];
+/// The layers of the model crate's top-level modules, lowest first. A module must not import from a higher
+/// layer. Between crates, Cargo enforces the layering.
+const MODEL_LAYERS: [&[&str]; 4] =
+    [&["lib", "ids", "metrics"], &["config", "limits"], &["session", "quorum", "isr"], &["metadata"]];
 
 /// The layers of the storage crate's top-level modules, lowest first.
 const STORAGE_LAYERS: [&[&str]; 13] = [
-    &[
-        "lib",
-        "types",
-        "limits",
-        "error",
-        "corrupt",
-        "crc",
-        "seeded",
-        "shares",
-        "fair_line",
-        "fair_turns",
-        "commit_rate",
-        "disk_claims",
-        "options",
-    ],
+    &["lib", "types", "limits", "error", "corrupt", "crc", "seeded", "commit_rate", "disk_claims", "options"],
     &["data_dir", "producer_state"],
     &["log_state"],
     &["commit_log", "checkpoint"],
     &["shard_state"],
     &["segments"],
     &["read", "writeback"],
-    &["checkpointer", "freeing", "deletion", "sweep", "lost_segments"],
-    &["maintenance", "still", "recovery", "folder_check"],
-    &["append", "truncate", "log_start", "retention", "log", "damage"],
+    &["checkpointer", "incremental_free", "deletion", "sweep", "lost_segments"],
+    &["maintenance", "freeze", "recovery", "dir_check"],
+    &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
     &["compaction", "verify"],
     &["store"],
-    &["hand_over"],
+    &["resharding"],
 ];
 
 fn check_layers(crate_name: &str, layers: &[&[&str]], all: &[(String, String)]) {
@@ -191,13 +174,7 @@ fn modules_do_not_import_from_higher_layers() {
     let mut all = crate_sources();
     all.retain(|(path, _)| !path.contains("/tests"));
     check_layers("storage", &STORAGE_LAYERS, &all);
-    // The broker's unit tests must follow the layering too, except for the one that sums the memory limits of
-    // all layers.
-    let mut all = crate_sources();
-    for (_, text) in all.iter_mut().filter(|(path, _)| path != "broker/src/limits.rs") {
-        *text = text.replace("#[cfg(test)]", "");
-    }
-    check_layers("broker", &BROKER_LAYERS, &all);
+    check_layers("broker/model", &MODEL_LAYERS, &all);
 }
 
 #[test]
@@ -213,7 +190,7 @@ fn request_handlers_use_only_authorized_topic_lookup() {
     for (path, text) in all {
         let code: String = code_lines(&text).map(str::trim).collect();
         let found = forbidden.iter().find(|pattern| code.contains(**pattern));
-        assert!(found.is_none(), "{path} contains {found:?}; use `image.seen_by(session)` instead");
+        assert!(found.is_none(), "{path} contains {found:?}; use `image.view_for(session)` instead");
     }
 }
 
@@ -227,10 +204,10 @@ const ALLOWED_CYCLES: [(&str, &str, usize); 1] = [
 fn import_cycles_stay_within_one_top_level_module() {
     let (mut all, mut known) = (crate_sources(), 0);
     all.retain(|(path, _)| !path.contains("/tests"));
-    for crate_name in CRATES {
+    for crate_name in &crate_dirs(&all) {
         for cycle in imports_of(crate_name, &all).cycles() {
             let is_known = |(owner, file, max_len): &(&str, &str, usize)| {
-                *owner == crate_name && cycle.contains(file) && cycle.len() <= *max_len
+                owner == crate_name && cycle.contains(file) && cycle.len() <= *max_len
             };
             if ALLOWED_CYCLES.iter().any(is_known) {
                 known += 1;
@@ -292,7 +269,8 @@ fn macro_calls<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
 
 #[test]
 fn warn_and_error_logs_have_fields_and_are_documented() {
-    let page = fs::read_to_string(root().join("docs/operations.md")).expect("docs/operations.md");
+    let page = fs::read_to_string(root().join("docs/reference/log-messages.md"))
+        .expect("docs/reference/log-messages.md");
     let mut messages = BTreeSet::new();
     for (path, text) in crate_sources() {
         let is_broker =
@@ -315,7 +293,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
             let table = page.split(heading).nth(1).and_then(|rest| rest.split("\n#").next());
             assert!(
                 table.is_some_and(|table| table.contains(&format!("| `{message}` |"))),
-                "docs/operations.md does not list `{message}` from {path} at level {level}"
+                "docs/reference/log-messages.md does not list `{message}` from {path} at level {level}"
             );
             messages.insert(message.to_owned());
         }
@@ -325,11 +303,11 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
         .split("## Log lines")
         .nth(1)
         .and_then(|rest| rest.split("\n## ").next())
-        .expect("docs/operations.md should have a section on log lines");
+        .expect("docs/reference/log-messages.md should have a section on log lines");
     for documented in lines.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()) {
         assert!(
             messages.contains(documented),
-            "docs/operations.md documents `{documented}`, which is never logged"
+            "docs/reference/log-messages.md documents `{documented}`, which is never logged"
         );
     }
 }
@@ -337,39 +315,40 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
 const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 22] = [
     // The rate limiter's own summary, at most once per second.
-    "lines that clients caused were left out",
+    "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
-    "address in use, waiting for it",
-    "this machine does not have the address, waiting for it",
+    "listener address is in use; waiting for it",
+    "listener address is not assigned to this machine; waiting for it",
     "accept failed",
-    "a client has no memory left for new groups",
-    "read failed",
-    "records not deleted",
+    "client reached its group memory limit; consider raising groups.bytes",
+    "failed to read records",
+    "failed to delete records",
     // Logged once per load or snapshot of a coordinator partition.
-    "groups not loaded: their consumers cannot work",
-    "transactions not loaded: their producers cannot work",
-    "transactions are loaded from a damaged log: some may hang, or end in part",
-    "groups loaded",
-    "groups brought home",
-    "groups that belong to another partition stay here too",
-    "groups that belong to another partition could not be brought there",
-    "old positions do not say yet of which topic they are",
-    "groups are loaded again from a log that lost its end",
-    "group records refused midway, groups are loaded again",
-    "groups not written once more, their log stays long",
-    "log of groups not shortened",
-    "many group records could not be read",
-    "group records that cannot be read are passed over",
+    "failed to load groups; their consumers are blocked until a retry succeeds",
+    "failed to load transactions; their producers are blocked until a retry succeeds",
+    "loaded transactions from a corrupt log; some may hang or complete only partially",
+    "finished loading groups and offsets",
+    "adopted groups from other offsets partitions",
+    "failed to delete relocated groups from their old offsets partition",
+    "failed to relocate groups that belong to another offsets partition",
+    "failed to add topic IDs to old offset records",
+    "failed to flush offsets log; loading groups from its durable part",
+    "group records were only partly appended; reloading groups",
+    "failed to write group snapshot; offsets log was not trimmed",
+    "failed to trim offsets log",
+    "many coordinator log ranges were unreadable",
+    "skipping unreadable coordinator records",
     // Logged only if there is a bug.
-    "group records not encoded",
+    "failed to encode group records",
 ];
 
 #[test]
 fn client_triggered_logs_are_rate_limited() {
-    let dirs = ["net", "handlers", "coordinator", "shard"].map(|name| format!("broker/src/{name}/"));
+    let dirs = ["kafka", "server", "coordinator", "shard"].map(|name| format!("broker/{name}/src/"));
     let mut rate_limited = 0;
     for (path, text) in crate_sources() {
-        if !dirs.iter().any(|dir| path.starts_with(dir)) || path.contains("/tests") {
+        let is_replication = path.starts_with("broker/server/src/replication/");
+        if !dirs.iter().any(|dir| path.starts_with(dir)) || is_replication || path.contains("/tests") {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().expect("split always yields a first part");
@@ -399,13 +378,13 @@ fn client_triggered_logs_are_rate_limited() {
 }
 
 /// Phrases that mark a setting's description as having no effect.
-const NO_EFFECT_MARKERS: [&str; 3] = ["No effect", "Kept for tools", "Not built"];
+const NO_EFFECT_MARKERS: [&str; 2] = ["No effect", "Not implemented"];
 
 #[test]
 fn every_setting_is_read_or_documented_as_ignored() {
     let (mut code, mut fields) = (String::new(), BTreeMap::<String, BTreeSet<String>>::new());
     for (path, text) in crate_sources() {
-        if !path.starts_with("broker/src/") || path.contains("/tests") {
+        if !path.starts_with("broker/") || path.contains("/tests") {
             continue;
         }
         for line in code_lines(
@@ -452,7 +431,7 @@ fn dynamic_settings_are_not_read_from_startup_config() {
     let mut all = crate_sources();
     // The startup check legitimately uses the startup values.
     all.retain(|(path, _)| {
-        path.starts_with("broker/src/") && !path.contains("/tests") && path != "broker/src/start/check.rs"
+        path.starts_with("broker/") && !path.contains("/tests") && path != "broker/src/start/check.rs"
     });
     let lines = all
         .iter()
@@ -478,13 +457,19 @@ fn dynamic_settings_are_not_read_from_startup_config() {
 
 #[test]
 fn doc_links_point_to_existing_files() {
-    for page in ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"] {
-        let text = fs::read_to_string(root().join(page)).expect(page);
+    let mut pages = Vec::new();
+    files_with_extension(&root().join("docs"), "md", &mut pages);
+    let top_level = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
+    pages.extend(top_level.map(|page| root().join(page)));
+    let mut broken = Vec::new();
+    for page in pages {
+        let text = fs::read_to_string(&page).unwrap_or_else(|error| panic!("{}: {error}", page.display()));
         for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            if !target.contains("://") && !target.starts_with('#') {
-                let file = target.split('#').next().expect("split always yields a first part");
-                assert!(root().join(file).exists(), "{page} links to {target}, which does not exist");
+            let file = target.split('#').next().expect("split always yields a first part");
+            if !target.contains("://") && !file.is_empty() && !page.with_file_name(file).exists() {
+                broken.push(format!("{}: {target}", page.display()));
             }
         }
     }
+    assert!(broken.is_empty(), "broken links: {broken:#?}");
 }

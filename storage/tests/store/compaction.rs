@@ -390,7 +390,7 @@ fn corrupt_checkpoints_after_pass_fail_startup() {
             }
             match try_open(sim_options(), &[compacted_spec(1, EAGER)]).await {
                 Err(error) => {
-                    assert!(error.to_string().contains("is named in the commit log"), "{error}");
+                    assert!(error.to_string().contains("the commit log refers to checkpoint"), "{error}");
                 }
                 Ok(_) => panic!("startup should fail"),
             }

@@ -377,7 +377,7 @@ fn stale_or_zeroed_commit_log_fails_startup() {
     assert!(startup_error().contains("an older copy of the one"), "{}", startup_error());
     std::fs::write(&commit_log, vec![0; length as usize]).unwrap();
     assert!(
-        startup_error().contains("not the commit log that the data folder was used with"),
+        startup_error().contains("not the commit log that was used with the data directory"),
         "{}",
         startup_error()
     );

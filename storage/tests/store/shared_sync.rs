@@ -181,7 +181,7 @@ fn failed_file_system_sync_poisons_shard_without_data_loss() {
             let (store, _) = open(sim_options(), &specs(8)).await;
             append_all(&store, &specs(8), 1).await;
             store.checkpoint().await.unwrap_err();
-            assert!(store.poisoned().unwrap().contains("segments are not durable"));
+            assert!(store.poisoned().unwrap().contains("failed to sync segment"));
             assert_eq!(store.stats().offline_logs, 0);
         });
         simulation.power_cut(machine);

@@ -154,7 +154,7 @@ pub(super) async fn unregister(shared: Shared, broker_id: i32, mode: i8) -> bool
         match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None | ErrorCode::BrokerIdNotRegistered) => return true,
             Some(ErrorCode::InvalidRequest)
-                if response.error_message.is_some_and(|text| !text.contains("is up")) =>
+                if response.error_message.is_some_and(|text| !text.contains("is still running")) =>
             {
                 return false;
             }
