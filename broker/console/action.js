@@ -1,71 +1,79 @@
-// Whatever changes something asks first, and shows the command that does the same.
+// Confirmation dialogs. Every change is confirmed first, and the dialog shows the equivalent CLI command.
 
-import { attempt, commandLine } from "./call.js";
-import { field, h, table, valuesOf } from "./view.js";
+import { runCommand, commandLine } from "./call.js";
+import { field, h, table, formValues } from "./view.js";
 
+/** Opens a modal dialog, which is removed from the DOM when it closes. */
 export function dialog(title, ...children) {
-  const form = h("form", {}, h("h2", { id: "asked" }, title), ...children);
-  const node = h("dialog", { "aria-labelledby": "asked" }, form);
+  const form = h("form", {}, h("h2", { id: "dialog-title" }, title), ...children);
+  const node = h("dialog", { "aria-labelledby": "dialog-title" }, form);
   node.addEventListener("close", () => node.remove());
   document.body.append(node);
   node.showModal();
   return node;
 }
 
-export const closer = (name) => h("button", { type: "button", onclick: ({ target }) => target.closest("dialog").close() }, name);
+export const closeButton = (name) => h("button", { type: "button", onclick: ({ target }) => target.closest("dialog").close() }, name);
 
 /**
- * A button. `words(values, shown)` and `input(values)` make the command of its `fields`. With `preview`, the columns of a dry run,
- * that comes first, and its rows are `shown`. `warning` says what cannot be undone; `then` is where to go afterwards.
+ * Returns a button that opens a confirmation dialog for a CLI command. `spec` has these properties:
+ *
+ * - `fields`: the form fields, or a function that returns them.
+ * - `args(values, previewRows)`: builds the command's arguments from the form values.
+ * - `input(values)`: builds the command's standard input.
+ * - `preview`: columns for the result of a dry run. If set, the first submit runs `args` without
+ *   `previewRows` and displays the result, and the second submit passes the displayed rows.
+ * - `warning`: describes effects that cannot be undone.
+ * - `redirect`: the route to open after success.
  */
-export function action(name, title, what) {
-  return h("button", { type: "button", class: what.warning && "grave", "aria-label": title.startsWith(name) && title, onclick: () => ask(name, title, what) }, name);
+export function action(name, title, spec) {
+  return h("button", { type: "button", class: spec.warning && "danger", "aria-label": title.startsWith(name) && title, onclick: () => confirmAction(name, title, spec) }, name);
 }
 
-function ask(name, title, { fields = [], words, input, preview, warning, then }) {
-  const [line, problem, outcome] = [h("pre"), h("p", { class: "problem", role: "alert" }), h("div", { class: "stack", role: "status" })];
-  const [submit, close] = [h("button", { type: "submit", class: warning && "grave" }), closer("Cancel")];
-  const asked = h("div", { class: "stack" }, warning && h("p", {}, warning), (fields.call?.() ?? fields).map(field));
-  const node = dialog(title, asked, h("small", {}, "The same in a terminal:"), line, outcome, problem, h("div", { class: "bar" }, close, submit));
+function confirmAction(name, title, { fields = [], args, input, preview, warning, redirect }) {
+  const [commandText, errorBox, outcome] = [h("pre"), h("p", { class: "error", role: "alert" }), h("div", { class: "stack", role: "status" })];
+  const [submit, close] = [h("button", { type: "submit", class: warning && "danger" }), closeButton("Cancel")];
+  const inputs = h("div", { class: "stack" }, warning && h("p", {}, warning), (fields.call?.() ?? fields).map(field));
+  const node = dialog(title, inputs, h("small", {}, "Equivalent command:"), commandText, outcome, errorBox, h("div", { class: "bar" }, close, submit));
   const form = node.firstChild;
-  let shown;
-  const isDry = () => preview && !shown;
-  function prepare(rows) {
-    shown = rows;
-    submit.textContent = isDry() ? "Show what would change" : name;
-    line.textContent = commandLine(words(valuesOf(form), shown), input?.(valuesOf(form)));
+  let previewRows;
+  const isDryRun = () => preview && !previewRows;
+  function updateCommand(rows) {
+    previewRows = rows;
+    submit.textContent = isDryRun() ? "Preview changes" : name;
+    commandText.textContent = commandLine(args(formValues(form), previewRows), input?.(formValues(form)));
   }
-  asked.oninput = () => {
+  inputs.oninput = () => {
     outcome.replaceChildren();
-    prepare(null);
+    updateCommand(null);
   };
-  asked.oninput();
+  inputs.oninput();
   form.onsubmit = async (event) => {
     event.preventDefault();
-    submit.disabled = asked.inert = true;
-    const run = attempt(words(valuesOf(form), shown), { input: input?.(valuesOf(form)), id: Math.floor(Math.random() * 2 ** 53) });
-    const { code, said, values } = await run.catch((error) => ({ said: error.message }));
-    submit.disabled = asked.inert = false;
-    problem.textContent = code === 0 ? "" : said;
+    submit.disabled = inputs.inert = true;
+    const run = runCommand(args(formValues(form), previewRows), { input: input?.(formValues(form)), id: Math.floor(Math.random() * 2 ** 53) });
+    const { code, stderr, values } = await run.catch((error) => ({ stderr: error.message }));
+    submit.disabled = inputs.inert = false;
+    errorBox.textContent = code === 0 ? "" : stderr;
     queueMicrotask(() => close.scrollIntoView({ block: "nearest" }));
-    // A key that is held must not answer the next question.
+    // Move the focus away from the submit button, so that a held key cannot confirm the next step.
     close.focus();
     if (code !== 0) return;
-    if (isDry()) {
-      const changes = table("What would change", preview, { empty: "Nothing." });
-      prepare(values.flat().filter((each) => !each.message));
-      changes.show(shown);
+    if (isDryRun()) {
+      const changes = table("Planned changes", preview, { empty: "No changes." });
+      updateCommand(values.flat().filter((item) => !item.message));
+      changes.show(previewRows);
       return outcome.replaceChildren(changes);
     }
-    outcome.replaceChildren(...values.flatMap(told));
-    asked.remove();
+    outcome.replaceChildren(...values.flatMap(renderResult));
+    inputs.remove();
     submit.remove();
     close.textContent = "Close";
-    node.addEventListener("close", () => (then ? (location.hash = then) : dispatchEvent(new Event("changed"))));
+    node.addEventListener("close", () => (redirect ? (location.hash = redirect) : dispatchEvent(new Event("changed"))));
   };
 }
 
-function told({ message, password, sent }) {
-  if (password) return [h("p", {}, "The password, which is shown only now:"), h("pre", {}, password)];
-  return message || sent ? [h("p", { class: "good" }, `Done: ${message ?? "the record is stored"}.`)] : [];
+function renderResult({ message, password, sent }) {
+  if (password) return [h("p", {}, "Copy the password now. It will not be shown again:"), h("pre", {}, password)];
+  return message || sent ? [h("p", { class: "good" }, `Done: ${message ?? "record produced"}.`)] : [];
 }

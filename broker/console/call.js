@@ -1,34 +1,43 @@
-// All that the console shows or does is a command of `corelane`, which the admin port runs with --json.
+// Runs CLI commands through the admin port. The console reads and changes cluster state by running `corelane`
+// commands with --json.
 
-export const PLACES = "beginning, end, an offset, -10, 2h, yesterday, 2026-01-31T08:30";
+/** Examples of the positions that --from, --to and --before accept. */
+export const POSITION_HINT = "beginning, end, an offset, -10, 2h, yesterday, 2026-01-31T08:30";
 
-/** The login lives here and nowhere else: it ends with the page. */
+/**
+ * Server information and the user's credentials. Credentials are kept only in memory, so a reload logs out.
+ */
 export const session = { about: null, login: null };
 
-/** Never throws for a command that fails: gives its exit code (null: cut off), what it has said, and the values that it has printed. */
-export async function attempt(words, { input, id, signal } = {}) {
-  const body = JSON.stringify({ words: words.map(String), login: session.login, input, id });
-  const answer = await fetch("console/call", { method: "POST", headers: { "content-type": "application/json" }, body, signal }).catch(() => {
-    throw new Error("The broker does not answer.");
+/**
+ * Runs a command and returns its exit code (null if it exceeded a limit), its standard error and the JSON
+ * values that it printed. Throws if the HTTP request fails, but not if the command fails.
+ */
+export async function runCommand(args, { input, id, signal } = {}) {
+  const body = JSON.stringify({ words: args.map(String), login: session.login, input, id });
+  const response = await fetch("console/call", { method: "POST", headers: { "content-type": "application/json" }, body, signal }).catch(() => {
+    throw new Error("Cannot reach the broker.");
   });
-  const text = await answer.text();
-  if (!answer.ok) throw new Error(text);
+  const text = await response.text();
+  if (!response.ok) throw new Error(text);
   const [{ code, said }, ...values] = text.split("\n").slice(0, -1).map((line) => JSON.parse(line));
-  const cut = code === null ? "The command was cut off: it takes too long, or is too large, for the console. Run it in a terminal." : "";
-  return { code, values, said: (said.replace(/^corelane: /gm, "") + cut).trim() };
+  const limitNotice = code === null ? "The command exceeded the console's time or size limit. Run it in a terminal instead." : "";
+  return { code, values, stderr: (said.replace(/^corelane: /gm, "") + limitNotice).trim() };
 }
 
-/** An option, unless it is empty. */
+/** Returns the arguments for a command-line option, or none if its value is empty or false. */
 export const option = (name, value) => (value === "" || value == null || value === false ? [] : value === true ? [name] : /^-/.test(value) ? [`${name}=${value}`] : [name, value]);
 
-/** Names are chosen by clients, and one that looks like an option must not be taken for one. */
+/**
+ * Builds an argument list. Clients choose the names, so names that start with a dash are placed after `--`.
+ */
 export const command = (verb, names = [], ...options) =>
   names.some((name) => /^-/.test(name)) ? [...verb.split(" "), ...options.flat(), "--", ...names] : [...verb.split(" "), ...names, ...options.flat()];
 
-/** As a shell takes it. */
-export function commandLine(words, input) {
-  const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`);
-  const end = words.includes("--") ? words.indexOf("--") : words.length;
-  const all = ["corelane", ...words.toSpliced(end, 0, "-s", session.about.server)].map(quoted).join(" ");
-  return input === undefined ? all : `printf %s ${quoted(input)} | ${all}`;
+/** Formats a command so that it can be pasted into a shell. */
+export function commandLine(args, input) {
+  const shellQuote = (arg) => (/^[\w@%+=:,./-]+$/.test(arg) ? arg : `'${String(arg).replaceAll("'", "'\\''")}'`);
+  const end = args.includes("--") ? args.indexOf("--") : args.length;
+  const line = ["corelane", ...args.toSpliced(end, 0, "-s", session.about.server)].map(shellQuote).join(" ");
+  return input === undefined ? line : `printf %s ${shellQuote(input)} | ${line}`;
 }

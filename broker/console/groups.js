@@ -1,63 +1,63 @@
-// What coordinators keep: groups with their lag, and transactions.
+// The consumer group and transaction pages.
 
 import { action } from "./action.js";
-import { PLACES, command, option } from "./call.js";
-import { address, chart, count, link, note, table, tiles } from "./view.js";
+import { POSITION_HINT, command, option } from "./call.js";
+import { route, chart, count, link, addSample, table, tiles } from "./view.js";
 
-/** Of so many groups the list remembers the lag. */
-const HISTORIES_MAX = 200;
-const histories = new Map();
-const historyOf = (id) => histories.get(id) ?? histories.set(id, []).get(id);
+/** Maximum number of groups for which the group list records lag history. */
+const LAG_HISTORIES_MAX = 200;
+const lagHistories = new Map();
+const lagHistory = (id) => lagHistories.get(id) ?? lagHistories.set(id, []).get(id);
 
 export function groups(id) {
   if (id !== undefined) return group(id);
-  const all = table("All groups", [{ key: "group", show: (row) => link("groups", row.group) }, { key: "lag", bar: true }, "state", "members", "protocol", "topics"]);
+  const list = table("Consumer groups", [{ key: "group", show: (row) => link("groups", row.group) }, { key: "lag", bar: true }, "state", "members", "protocol", "topics"]);
   async function refresh(read) {
     const [rows] = await read(["group", "list"]);
     rows.sort((a, b) => b.lag - a.lag);
-    for (const { group, lag } of rows) if (histories.size < HISTORIES_MAX || histories.has(group)) note(historyOf(group), [lag]);
-    all.show(rows);
+    for (const { group, lag } of rows) if (lagHistories.size < LAG_HISTORIES_MAX || lagHistories.has(group)) addSample(lagHistory(group), [lag]);
+    list.show(rows);
   }
-  return { title: "Groups", parts: [all], refresh };
+  return { title: "Groups", parts: [list], refresh };
 }
 
 function group(id) {
-  const [figures, lag] = [tiles(), chart("Lag", ["records"], count, historyOf(id))];
+  const [summary, lag] = [tiles(), chart("Consumer lag", ["records"], count, lagHistory(id))];
   const partitions = table("Partitions", [{ key: "topic", show: (row) => link("topics", row.topic) }, "partition", "position", "end", { key: "lag", bar: true }, "member"]);
   const members = table("Members", ["member", "instance_id", "client_id", "host", "partitions"]);
   const tools = [
-    action("Reset", `Reset the positions of ${id}`, {
-      warning: "Its consumers must be stopped. They will read records again, or leave some out.",
+    action("Reset offsets", `Reset offsets of ${id}`, {
+      warning: "Stop the group's consumers first. After the reset they may reprocess or skip records.",
       fields: [
-        { name: "place", label: "Go on at", placeholder: PLACES, required: true },
-        { name: "topic", label: "Topic", placeholder: "all of the group" },
+        { name: "position", label: "Reset to", placeholder: POSITION_HINT, required: true },
+        { name: "topic", label: "Topic", placeholder: "all topics of the group" },
         { name: "partition", label: "Partition", type: "number", min: 0, placeholder: "all" },
       ],
-      words: (to, shown) =>
-        shown
-          ? command("group reset", [id], option("--to", shown.map((row) => `${row.topic}/${row.partition}=${row.new_position}`).join()), "--yes")
-          : command("group reset", [id], option("--to", to.place), option("--topic", to.topic), option("--partition", to.partition), "--dry-run"),
+      args: (form, previewRows) =>
+        previewRows
+          ? command("group reset", [id], option("--to", previewRows.map((row) => `${row.topic}/${row.partition}=${row.new_position}`).join()), "--yes")
+          : command("group reset", [id], option("--to", form.position), option("--topic", form.topic), option("--partition", form.partition), "--dry-run"),
       preview: ["topic", "partition", "position", "new_position", "change"],
     }),
-    action("Delete", `Delete ${id}`, { warning: "Its positions are gone for good.", words: () => command("group delete", [id]), then: address("groups") }),
+    action("Delete", `Delete ${id}`, { warning: "The group's committed offsets are deleted permanently.", args: () => command("group delete", [id]), redirect: route("groups") }),
   ];
   async function refresh(read) {
-    const [told] = await read(command("group describe", [id]));
-    figures.show({ State: told.state, Lag: count(told.lag), Members: count(told.members.length), Protocol: told.protocol });
-    lag.add(told.lag);
-    partitions.show(told.partitions);
-    members.show(told.members);
+    const [description] = await read(command("group describe", [id]));
+    summary.show({ State: description.state, Lag: count(description.lag), Members: count(description.members.length), Protocol: description.protocol });
+    lag.add(description.lag);
+    partitions.show(description.partitions);
+    members.show(description.members);
   }
-  return { title: id, tools, parts: [figures, lag, partitions, members], refresh };
+  return { title: id, tools, parts: [summary, lag, partitions, members], refresh };
 }
 
 export function transactions() {
-  const warning = "What it has written is never shown as committed, and its producer must begin anew.";
-  const abort = ({ id, state }) => state === "Ongoing" && action("Abort", `Abort the transaction of ${id}`, { warning, words: () => command("transactions abort", [id]) });
-  const all = table("Transactional ids", ["id", "state", { key: "open_for_ms", bar: true }, "timeout_ms", "topics", { title: "Actions", show: abort }]);
+  const warning = "The transaction's records will never be visible to read_committed consumers, and its producer must be reinitialized.";
+  const abort = ({ id, state }) => state === "Ongoing" && action("Abort", `Abort the transaction of ${id}`, { warning, args: () => command("transactions abort", [id]) });
+  const list = table("Transactional IDs", [{ key: "id", title: "Transactional ID" }, "state", { key: "open_for_ms", bar: true }, "timeout_ms", "topics", { title: "Actions", show: abort }]);
   async function refresh(read) {
     const [rows] = await read(["transactions", "list"]);
-    all.show(rows.map((row) => ({ ...row, topics: row.topics.map((each) => each.topic) })).sort((a, b) => b.open_for_ms - a.open_for_ms));
+    list.show(rows.map((row) => ({ ...row, topics: row.topics.map((item) => item.topic) })).sort((a, b) => b.open_for_ms - a.open_for_ms));
   }
-  return { title: "Transactions", parts: [all], refresh };
+  return { title: "Transactions", parts: [list], refresh };
 }

@@ -1,65 +1,66 @@
-// Which page is shown, and when it asks again.
+// Routing, login and periodic refresh.
 //
-// A page is a function of the rest of its address that gives `{title, tools, parts, refresh(read)}`; `read(words)` gives the values
-// that a command prints, and sees to it that what it complains of is shown.
+// A page is a function that takes the remaining segments of the route and returns `{title, tools, parts,
+// refresh(read), isPaused()}`. `read(args)` runs a command, returns the JSON values that it printed, and
+// displays its errors and warnings above the page.
 
-import { attempt, session } from "./call.js";
+import { runCommand, session } from "./call.js";
 import { connections, quotas, users } from "./clients.js";
 import { groups, transactions } from "./groups.js";
 import { nodes, settings } from "./nodes.js";
 import { overview } from "./overview.js";
 import { topics } from "./topics.js";
-import { address, field, h, valuesOf } from "./view.js";
+import { route, field, h, formValues } from "./view.js";
 
 const REFRESH_MS = 2000;
 const PAGES = { overview, topics, groups, transactions, connections, users, quotas, nodes, settings };
-const [main, nav, pause, theme, leave, about] = ["main", "nav", "#pause", "#theme", "#leave", "#about"].map((each) => document.querySelector(each));
-let [running, timer, shown] = [];
+const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) => document.querySelector(item));
+let [inFlight, timer, current] = [];
 
-function show() {
+function showPage() {
   document.querySelector("dialog")?.remove();
-  const [asked, ...rest] = location.hash.slice(2).split("/").map((part) => new URLSearchParams(`part=${part}`).get("part"));
-  const name = Object.hasOwn(PAGES, asked) ? asked : "overview";
-  const isOut = session.about.mechanisms.length > 0 && !session.login;
-  const page = isOut ? login() : PAGES[name](...rest);
+  const [requested, ...rest] = location.hash.slice(2).split("/").map((part) => new URLSearchParams(`part=${part}`).get("part"));
+  const name = Object.hasOwn(PAGES, requested) ? requested : "overview";
+  const needsLogin = session.about.mechanisms.length > 0 && !session.login;
+  const page = needsLogin ? login() : PAGES[name](...rest);
   const heading = h("h1", { tabindex: -1 }, page.title);
-  shown = { page, problem: h("p", { class: "problem", role: "alert" }), remark: h("p", { class: "remark" }) };
-  [nav.hidden, leave.hidden, document.title] = [isOut, !session.login, `${page.title} · Corelane`];
+  current = { page, errorBox: h("p", { class: "error", role: "alert" }), noticeBox: h("p", { class: "notice" }) };
+  [nav.hidden, logout.hidden, document.title] = [needsLogin, !session.login, `${page.title} · Corelane`];
   about.textContent = [session.login?.user, session.about.server, session.about.version].filter(Boolean).join(" · ");
-  for (const each of nav.children) each.ariaCurrent = each.hash === address(name) ? "page" : null;
-  main.replaceChildren(h("div", { class: "bar" }, heading, page.tools ?? []), shown.problem, shown.remark, ...page.parts);
-  (isOut ? main.querySelector("input") : heading).focus();
-  changed();
+  for (const item of nav.children) item.ariaCurrent = item.hash === route(name) ? "page" : null;
+  main.replaceChildren(h("div", { class: "bar" }, heading, page.tools ?? []), current.errorBox, current.noticeBox, ...page.parts);
+  (needsLogin ? main.querySelector("input") : heading).focus();
+  refreshNow();
 }
 
-function changed() {
+function refreshNow() {
   main.ariaBusy = "true";
   refresh();
 }
 
 async function refresh() {
-  running?.abort();
+  inFlight?.abort();
   clearTimeout(timer);
-  const [{ signal }, { page, problem, remark }, began] = [(running = new AbortController()), shown, performance.now()];
-  const [problems, remarks] = [new Set(), new Set()];
-  async function read(words) {
-    const { code, said, values } = await attempt(words, { signal });
-    if (code !== 0 && !values.length) throw new Error(said);
-    (code === 0 ? remarks : problems).add(said);
+  const [{ signal }, { page, errorBox, noticeBox }, startedAt] = [(inFlight = new AbortController()), current, performance.now()];
+  const [errors, notices] = [new Set(), new Set()];
+  async function read(args) {
+    const { code, stderr, values } = await runCommand(args, { signal });
+    if (code !== 0 && !values.length) throw new Error(stderr);
+    (code === 0 ? notices : errors).add(stderr);
     return values;
   }
-  await page.refresh?.(read).catch((error) => problems.add(error.message));
+  await page.refresh?.(read).catch((error) => errors.add(error.message));
   if (signal.aborted) return;
-  for (const [node, all] of [[problem, problems], [remark, remarks]]) {
-    const text = [...all].join("\n").trim();
+  for (const [node, messages] of [[errorBox, errors], [noticeBox, notices]]) {
+    const text = [...messages].join("\n").trim();
     if (node.textContent !== text) node.textContent = text;
   }
   main.ariaBusy = null;
-  // A page that is dear asks less often.
-  const wait = Math.max(REFRESH_MS, Math.min(10 * (performance.now() - began), 10 * REFRESH_MS));
-  const rests = () => document.hidden || pause.ariaPressed === "true" || document.querySelector("dialog") || page.rests?.();
-  const again = () => (timer = setTimeout(() => (rests() ? again() : refresh()), wait));
-  again();
+  // Pages that are slow to load refresh less often.
+  const delayMs = Math.max(REFRESH_MS, Math.min(10 * (performance.now() - startedAt), 10 * REFRESH_MS));
+  const isPaused = () => document.hidden || pause.ariaPressed === "true" || document.querySelector("dialog") || page.isPaused?.();
+  const schedule = () => (timer = setTimeout(() => (isPaused() ? schedule() : refresh()), delayMs));
+  schedule();
 }
 
 function login() {
@@ -71,16 +72,17 @@ function login() {
   const form = h("form", { class: "stack" }, fields.map(field), h("button", { type: "submit" }, "Log in"));
   form.onsubmit = async (event) => {
     event.preventDefault();
-    session.login = valuesOf(form);
-    const trial = attempt(["topic", "list", "--count", 0]).catch((error) => ({ said: error.message }));
-    const tried = session.login;
+    session.login = formValues(form);
+    // Validate the credentials with a cheap command. The session keeps them only if it succeeds.
+    const check = runCommand(["topic", "list", "--count", 0]).catch((error) => ({ stderr: error.message }));
+    const credentials = session.login;
     session.login = null;
-    const { code, said } = await trial;
-    if (code !== 0) return void (shown.problem.textContent = said);
-    session.login = tried;
-    show();
+    const { code, stderr } = await check;
+    if (code !== 0) return void (current.errorBox.textContent = stderr);
+    session.login = credentials;
+    showPage();
   };
-  return { title: "Log in", parts: [h("section", { class: "login" }, form)], rests: () => true };
+  return { title: "Log in", parts: [h("section", { class: "login" }, form)], isPaused: () => true };
 }
 
 const { style } = document.documentElement;
@@ -90,9 +92,9 @@ theme.onclick = () => {
   localStorage.theme = style.colorScheme = isDark ? "light" : "dark";
 };
 pause.onclick = () => (pause.ariaPressed = pause.ariaPressed !== "true");
-leave.onclick = () => location.reload();
-nav.append(...Object.keys(PAGES).map((name) => h("a", { href: address(name) }, name === "users" ? "Users and ACLs" : name[0].toUpperCase() + name.slice(1))));
+logout.onclick = () => location.reload();
+nav.append(...Object.keys(PAGES).map((name) => h("a", { href: route(name) }, name === "users" ? "Users and ACLs" : name[0].toUpperCase() + name.slice(1))));
 session.about = await (await fetch("console/about")).json();
-addEventListener("hashchange", show);
-addEventListener("changed", changed);
-show();
+addEventListener("hashchange", showPage);
+addEventListener("changed", refreshNow);
+showPage();

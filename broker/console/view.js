@@ -1,10 +1,25 @@
-// The parts of which pages are made. Texts are only ever nodes of text: no name or record becomes markup.
+// UI components shared by the pages. Strings are always inserted as text nodes, so names and records cannot
+// inject markup.
 
-const ROWS_A_PAGE = 50;
+const PAGE_SIZE = 50;
 const SAMPLES_MAX = 900;
-const numbers = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
-const order = new Intl.Collator("en", { numeric: true }).compare;
+/** Column titles for JSON keys whose default title would not be Kafka's term. */
+const COLUMN_TITLES = {
+  client_id: "Client ID",
+  end: "End offset",
+  from: "Source",
+  in_sync: "In-sync replicas",
+  instance_id: "Instance ID",
+  leads: "Leader partitions",
+  new_position: "New offset",
+  new_start: "New start offset",
+  position: "Committed offset",
+  start: "Start offset",
+};
+const numberFormat = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
+/** Creates an element. Attributes that start with "on" become handlers; null and false values are skipped. */
 export function h(tag, attributes = {}, ...children) {
   const node = document.createElementNS(["svg", "polyline"].includes(tag) ? "http://www.w3.org/2000/svg" : "http://www.w3.org/1999/xhtml", tag);
   for (const [name, value] of Object.entries(attributes)) {
@@ -15,11 +30,11 @@ export function h(tag, attributes = {}, ...children) {
   return node;
 }
 
-export const count = (number) => (number == null ? "–" : numbers.format(number));
-export const sum = (rows, of) => rows.reduce((all, row) => all + (of(row) ?? 0), 0);
-export const address = (...parts) => "#/" + parts.map(encodeURIComponent).join("/");
-export const link = (page, name) => h("a", { href: address(page, name), title: name }, name);
-export const verdict = (isGood, text) => h("span", { class: isGood ? "good" : "bad" }, text);
+export const count = (number) => (number == null ? "–" : numberFormat.format(number));
+export const sum = (rows, select) => rows.reduce((total, row) => total + (select(row) ?? 0), 0);
+export const route = (...parts) => "#/" + parts.map(encodeURIComponent).join("/");
+export const link = (page, name) => h("a", { href: route(page, name), title: name }, name);
+export const statusLabel = (isGood, text) => h("span", { class: isGood ? "good" : "bad" }, text);
 
 export function size(bytes) {
   if (bytes == null) return "–";
@@ -32,16 +47,16 @@ export function duration(ms) {
   return ms == null ? "–" : `${count(ms / unit)} ${name}`;
 }
 
-export function share(part, whole) {
-  const bar = h("span", { class: "share" });
-  bar.style.setProperty("--share", `${whole ? Math.round((100 * part) / whole) : 0}%`);
+export function usageBar(part, total) {
+  const bar = h("span", { class: "usage-bar" });
+  bar.style.setProperty("--usage", `${total ? Math.round((100 * part) / total) : 0}%`);
   return bar;
 }
 
-/** Changes only the children that differ, so that focus and selection outlive a refresh. */
+/** Replaces only the children that changed, so that focus and text selection survive a refresh. */
 export function patch(parent, children) {
-  children.forEach((child, at) => {
-    const old = parent.children[at];
+  children.forEach((child, index) => {
+    const old = parent.children[index];
     if (!old) parent.append(child);
     else if (child.tagName === "TR") patch(old, [...child.children]);
     else if (!old.isEqualNode(child)) old.replaceWith(child);
@@ -49,13 +64,17 @@ export function patch(parent, children) {
   while (parent.children.length > children.length) parent.lastChild.remove();
 }
 
+/** Returns a row of summary tiles. `show(values)` updates it from an object of labels and values. */
 export function tiles() {
   const node = h("dl", { class: "tiles" });
-  node.show = (all) => patch(node, Object.entries(all).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+  node.show = (values) => patch(node, Object.entries(values).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
   return node;
 }
 
-/** A label with its control. `choices` makes it a list, `lines` a larger one. */
+/**
+ * Returns a labeled form control: a select if `choices` is set, a text area if `lines` is set, otherwise an
+ * input.
+ */
 export function field({ label, choices, lines, value, ...rest }) {
   const options = (choices ?? []).map((choice) => h("option", {}, choice));
   const control = h(choices ? "select" : lines ? "textarea" : "input", { autocomplete: "off", autocapitalize: "off", spellcheck: "false", rows: lines, ...rest }, options);
@@ -63,93 +82,98 @@ export function field({ label, choices, lines, value, ...rest }) {
   return h("label", {}, rest.type === "checkbox" ? [control, label] : [label, control]);
 }
 
-export const valuesOf = (form) => Object.fromEntries([...form.elements].map((each) => [each.name, each.type === "checkbox" ? each.checked : each.value]));
+export const formValues = (form) => Object.fromEntries([...form.elements].map((item) => [item.name, item.type === "checkbox" ? item.checked : item.value]));
 
-function cell({ key, show, bar }, row, most) {
+function cell({ key, show, bar }, row, max) {
   const value = row[key];
   if (show) return show(row);
   if (typeof value !== "number") return (Array.isArray(value) ? value.join(", ") : value) || "–";
   const text = /_bytes$/.test(key) ? size(value) : /_rate$/.test(key) ? `${size(value)}/s` : /_ms$/.test(key) ? duration(value) : count(value);
-  return [text, bar && share(value, most)];
+  return [text, bar && usageBar(value, max)];
 }
 
 /**
- * Rows that are filtered, sorted and paged here; `show(rows)` gives it others. A column is a key, whose end is its unit, or
- * `{key, title, show(row), bar}`. `onfilter` is for who has more rows than he gives.
+ * Returns a table with client-side filtering, sorting and paging. `show(rows)` replaces its rows.
+ *
+ * A column is either a key or `{key, title, show(row), bar}`. The key's suffix (`_bytes`, `_rate`, `_ms`)
+ * selects the number format. `onfilter` lets a caller that has loaded only some rows filter on the server.
  */
-export function table(title, columns, { empty = "There are none.", tools = [], onfilter } = {}) {
-  columns = columns.map((each) => (typeof each === "string" ? { key: each } : each));
-  let [rows, page, sorted, way] = [[], 0, null, 1];
-  const changing = (change) => () => {
+export function table(title, columns, { empty = "No entries.", tools = [], onfilter } = {}) {
+  columns = columns.map((item) => (typeof item === "string" ? { key: item } : item));
+  let [rows, page, sortKey, direction] = [[], 0, null, 1];
+  const withRedraw = (change) => () => {
     change();
     draw();
   };
-  const sortBy = (key) => changing(() => ([page, sorted, way] = [0, key, sorted === key ? -way : typeof rows[0]?.[key] === "number" ? -1 : 1]));
-  const heads = columns.map(({ key, title }) => {
-    const name = title ?? key[0].toUpperCase() + key.slice(1).replace(/_(bytes|ms)$/, "").replaceAll("_", " ");
+  const sortBy = (key) => withRedraw(() => ([page, sortKey, direction] = [0, key, sortKey === key ? -direction : typeof rows[0]?.[key] === "number" ? -1 : 1]));
+  const headers = columns.map(({ key, title }) => {
+    const name = title ?? COLUMN_TITLES[key] ?? key[0].toUpperCase() + key.slice(1).replace(/_(bytes|ms)$/, "").replaceAll("_", " ");
     return h("th", { scope: "col" }, key ? h("button", { type: "button", onclick: sortBy(key) }, name) : name);
   });
   const filter = h("input", { type: "search", placeholder: "Filter", "aria-label": `Filter ${title}`, hidden: true });
-  filter.oninput = changing(() => {
+  filter.oninput = withRedraw(() => {
     page = 0;
     onfilter?.(filter.value);
   });
-  const [back, next] = [["Previous", -1], ["Next", 1]].map(([name, step]) => h("button", { type: "button", hidden: true, onclick: changing(() => (page += step)) }, name));
-  const [body, told] = [h("tbody"), h("small")];
-  const all = h("div", { class: "rows", tabindex: 0, role: "group", "aria-label": title, hidden: true }, h("table", {}, h("thead", {}, h("tr", {}, heads)), body));
+  const [previous, next] = [["Previous", -1], ["Next", 1]].map(([name, step]) => h("button", { type: "button", hidden: true, onclick: withRedraw(() => (page += step)) }, name));
+  const [body, pageInfo] = [h("tbody"), h("small")];
+  const container = h("div", { class: "rows", tabindex: 0, role: "group", "aria-label": title, hidden: true }, h("table", {}, h("thead", {}, h("tr", {}, headers)), body));
 
   function draw() {
-    const wanted = filter.value.toLowerCase();
-    const kept = rows.filter((row) => !wanted || columns.some(({ key }) => String(row[key] ?? "").toLowerCase().includes(wanted)));
-    if (sorted) kept.sort(({ [sorted]: a }, { [sorted]: b }) => way * (typeof (a ?? b) === "number" ? a - b : order(a ?? "", b ?? "")));
-    page = Math.max(0, Math.min(page, Math.ceil(kept.length / ROWS_A_PAGE) - 1));
-    const [first, end] = [page * ROWS_A_PAGE, Math.min(kept.length, (page + 1) * ROWS_A_PAGE)];
-    const kinds = columns.map(({ key }) => (kept.some((row) => typeof row[key] === "number") ? "number" : ""));
-    const most = columns.map(({ key, bar }) => bar && rows.reduce((most, row) => Math.max(most, row[key] ?? 0), 0));
-    const whole = (value) => typeof value === "string" && value.length > 24 && value.slice(0, 1000);
-    const line = (row) => columns.map((column, at) => h("td", { class: kinds[at], title: whole(row[column.key]) }, cell(column, row, most[at])));
-    patch(body, kept.slice(first, end).map((row) => h("tr", {}, line(row))));
-    heads.forEach((head, at) => Object.assign(head, { className: kinds[at], ariaSort: columns[at].key !== sorted ? null : way > 0 ? "ascending" : "descending" }));
-    [all.hidden, back.disabled, next.disabled] = [!kept.length, !page, end === kept.length];
+    const query = filter.value.toLowerCase();
+    const matching = rows.filter((row) => !query || columns.some(({ key }) => String(row[key] ?? "").toLowerCase().includes(query)));
+    if (sortKey) matching.sort(({ [sortKey]: a }, { [sortKey]: b }) => direction * (typeof (a ?? b) === "number" ? a - b : compareText(a ?? "", b ?? "")));
+    page = Math.max(0, Math.min(page, Math.ceil(matching.length / PAGE_SIZE) - 1));
+    const [first, end] = [page * PAGE_SIZE, Math.min(matching.length, (page + 1) * PAGE_SIZE)];
+    const cellClasses = columns.map(({ key }) => (matching.some((row) => typeof row[key] === "number") ? "number" : ""));
+    const maxima = columns.map(({ key, bar }) => bar && rows.reduce((max, row) => Math.max(max, row[key] ?? 0), 0));
+    const tooltip = (value) => typeof value === "string" && value.length > 24 && value.slice(0, 1000);
+    const cells = (row) => columns.map((column, index) => h("td", { class: cellClasses[index], title: tooltip(row[column.key]) }, cell(column, row, maxima[index])));
+    patch(body, matching.slice(first, end).map((row) => h("tr", {}, line(row))));
+    headers.forEach((head, index) => Object.assign(head, { className: cellClasses[index], ariaSort: columns[index].key !== sortKey ? null : direction > 0 ? "ascending" : "descending" }));
+    [container.hidden, previous.disabled, next.disabled] = [!matching.length, !page, end === matching.length];
     filter.hidden &&= rows.length < 10;
-    back.hidden = next.hidden = kept.length <= ROWS_A_PAGE;
-    told.textContent = !kept.length ? (wanted ? "None matches." : empty) : next.hidden ? "" : `${count(first + 1)} to ${count(end)} of ${count(kept.length)}`;
+    previous.hidden = next.hidden = matching.length <= PAGE_SIZE;
+    pageInfo.textContent = !matching.length ? (query ? "No matches among the loaded rows." : empty) : next.hidden ? "" : `${count(first + 1)} to ${count(end)} of ${count(matching.length)}`;
   }
 
-  const node = h("section", {}, h("div", { class: "bar" }, h("h2", {}, title), filter, tools), all, h("div", { class: "bar" }, back, next, told));
-  node.show = (others) => changing(() => (rows = others))();
+  const node = h("section", {}, h("div", { class: "bar" }, h("h2", {}, title), filter, tools), container, h("div", { class: "bar" }, previous, next, pageInfo));
+  node.show = (newRows) => withRedraw(() => (rows = newRows))();
   return node;
 }
 
-/** One or two lines over time. `add(...values)` is what they are now, null for nothing; `samples` outlive the page. */
+/**
+ * Returns a time series chart with one or two lines. `add(...values)` appends a sample, with null for a
+ * missing value. The caller owns `samples`, so that the history survives navigation.
+ */
 export function chart(title, names, format, samples) {
-  const [now, plot] = [h("div", { class: "bar" }), h("div")];
+  const [header, plot] = [h("div", { class: "bar" }), h("div")];
   function draw() {
-    const last = samples.at(-1) ?? { at: 0, values: [] };
+    const last = samples.at(-1) ?? { index: 0, values: [] };
     const span = Math.max(2000, last.at - (samples[0]?.at ?? 0));
-    const top = Math.max(0, ...samples.flatMap((each) => each.values));
+    const top = Math.max(0, ...samples.flatMap((sample) => sample.values));
     const line = (_, series) => {
       const known = samples.filter(({ values }) => values[series] != null);
-      const points = known.map(({ at, values }) => `${100 - (100 * (last.at - at)) / span},${100 - (100 * values[series]) / (top || 1)}`);
+      const points = known.map(({ index, values }) => `${100 - (100 * (last.at - index)) / span},${100 - (100 * values[series]) / (top || 1)}`);
       return h("polyline", { class: `series-${series}`, points: [samples.length > 1 ? points[0] : points[0]?.replace("100", "0"), ...points].join(" ") });
     };
-    const legend = (name, at) => h("b", { class: `series-${at}` }, `${["━", "┅"][at]} ${name} ${last.values[at] == null ? "–" : format(last.values[at])}`);
-    patch(now, [h("h2", {}, title), ...names.map(legend)]);
+    const legend = (name, index) => h("b", { class: `series-${index}` }, `${["━", "┅"][index]} ${name} ${last.values[index] == null ? "–" : format(last.values[index])}`);
+    patch(header, [h("h2", {}, title), ...names.map(legend)]);
     plot.replaceChildren(
       h("small", {}, format(top)),
-      h("svg", { class: "plot", viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title}: ${format(top)} at most` }, names.map(line)),
+      h("svg", { class: "plot", viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title}: maximum ${format(top)}` }, names.map(line)),
       h("small", { class: "axis" }, h("span", {}, `${duration(span)} ago`), h("span", {}, "now")),
     );
   }
-  const node = h("section", {}, now, plot);
+  const node = h("section", {}, header, plot);
   node.add = (...values) => {
-    note(samples, values);
+    addSample(samples, values);
     draw();
   };
   draw();
   return node;
 }
 
-export function note(samples, values) {
-  if (samples.push({ at: Date.now(), values }) > SAMPLES_MAX) samples.shift();
+export function addSample(samples, values) {
+  if (samples.push({ index: Date.now(), values }) > SAMPLES_MAX) samples.shift();
 }
