@@ -1,6 +1,6 @@
-"""Reads a running broker's metrics with a parser that others wrote, before and after traffic.
+"""Parses a running broker's metrics with Prometheus' own OpenMetrics parser, before and after traffic.
 
-open_metrics.py URL LOADGEN HOST:PORT
+Usage: open_metrics.py URL LOADGEN HOST:PORT
 """
 
 import subprocess
@@ -13,10 +13,10 @@ RECORDS = 20000
 
 
 def scrape(url):
-    with urllib.request.urlopen(urllib.request.Request(url, headers={"Accept": "application/openmetrics-text"})) as answer:
-        kind = answer.headers["content-type"]
-        assert kind.startswith("application/openmetrics-text; version=1.0.0"), kind
-        families = list(text_string_to_metric_families(answer.read().decode()))
+    with urllib.request.urlopen(urllib.request.Request(url, headers={"Accept": "application/openmetrics-text"})) as response:
+        content_type = response.headers["content-type"]
+        assert content_type.startswith("application/openmetrics-text; version=1.0.0"), content_type
+        families = list(text_string_to_metric_families(response.read().decode()))
     for family in families:
         assert family.documentation, f"{family.name} has no help"
         assert not family.unit or family.name.endswith("_" + family.unit), family.name
@@ -31,8 +31,8 @@ def main():
     after = scrape(url)
     records = ("corelane_appended_records_total", ())
     assert after[records] - before[records] == RECORDS, (before[records], after[records])
-    fallen = [key for key, value in before.items() if key[0].endswith("_total") and after[key] < value]
-    assert not fallen, fallen
+    decreased = [key for key, value in before.items() if key[0].endswith("_total") and after[key] < value]
+    assert not decreased, decreased
     print(f"{len(after)} samples read, {len(before)} before traffic")
 
 

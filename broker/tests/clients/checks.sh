@@ -1,4 +1,5 @@
-# Sourced by the suites in shell: a line per check, and the first that fails ends the program with its output.
+# Helpers for test suites written in shell. Each check prints one line. The first failing check prints its
+# output and exits.
 # shellcheck shell=bash
 
 BOOTSTRAP=${1:-${BOOTSTRAP:-127.0.0.1:9092}}
@@ -12,7 +13,7 @@ check() {
     local name=$1 start
     shift
     start=$(date +%s%3N)
-    # Not in a condition: that would switch errexit off inside the function.
+    # Run the function outside a condition, because bash disables errexit inside conditions.
     set +e
     (set -euo pipefail; "$@") >"$WORK/check.log" 2>&1
     local code=$?
@@ -38,17 +39,17 @@ same() {
 # contains TEXT FILE
 contains() {
     grep -qF -- "$1" "$2" && return
-    echo "'$1' is not in:"; head -c 3000 "$2"
+    echo "'$1' not found in:"; head -c 3000 "$2"
     return 1
 }
 
-# Runs the command until it succeeds, for 20 s.
+# Retries a command until it succeeds, for up to 20 seconds.
 eventually() {
     local _
     for _ in $(seq 100); do
         "$@" && return
         sleep 0.2
     done
-    echo "not in time: $*"
+    echo "timed out waiting for: $*"
     return 1
 }

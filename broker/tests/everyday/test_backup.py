@@ -1,4 +1,4 @@
-"""Backups of a broker under load, restored and read."""
+"""Takes backups of a broker under load, restores them and verifies their contents."""
 
 import os
 import shutil
@@ -6,130 +6,135 @@ import subprocess
 import tempfile
 import time
 
-from bed import BINARY, WORK, Case, Node, command, eventually
+from harness import BINARY, WORK, BrokerTestCase, Node, run_cli, eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
-from traffic import Repeated, await_ready, transactional, value, values
+from helpers import BackgroundLoop, await_ready, transactional, cli_json, cli_json_lines
 
 PARTITIONS = 4
 SMALL = {"commit.log.bytes": 32 << 20, "log.segment.bytes": 1 << 20, "log.retention.check.interval.ms": 200, "log.cleaner.backoff.ms": 200}
 
 
-def text(number):
+def payload(number):
     return f"{number:08}" * 128
 
 
-class Backups(Case):
-    def load(self, node):
-        """Each step of each begins when the one before is acknowledged, by whatever shard."""
+class Backups(BrokerTestCase):
+    def start_load(self, node):
+        """Starts three background workloads: a chain of writes, transactions, and topic churn.
+
+        Each write of the chain is sent after the previous one is acknowledged, and goes to the next
+        partition. A point-in-time backup therefore contains a prefix of the chain, whichever shards own the
+        partitions.
+        """
         for topic in ("chain", "whole", "short -c retention.bytes=2000000", "compact -c cleanup.policy=compact"):
-            values(node, f"topic create {topic} -p {PARTITIONS}")
-        server = {"bootstrap.servers": node.at("PLAINTEXT"), "log_level": 0}
-        plain, bulk, within = Producer(server | {"linger.ms": 0}), Producer(server), transactional(node, "t")
+            cli_json_lines(node, f"topic create {topic} -p {PARTITIONS}")
+        server = {"bootstrap.servers": node.address("PLAINTEXT"), "log_level": 0}
+        plain, bulk, txn_producer = Producer(server | {"linger.ms": 0}), Producer(server), transactional(node, "t")
         group = Consumer(server | {"group.id": "g"}).consumer_group_metadata()
 
         def link(number):
-            plain.produce("chain", text(number), partition=number % PARTITIONS)
+            plain.produce("chain", payload(number), partition=number % PARTITIONS)
             assert plain.flush(60) == 0
 
         def transact(number):
-            within.begin_transaction()
+            txn_producer.begin_transaction()
             for partition in range(PARTITIONS):
-                within.produce("whole", text(number), partition=partition)
-            within.send_offsets_to_transaction([TopicPartition("chain", 0, number + 1)], group, 60)
-            within.commit_transaction(60)
+                txn_producer.produce("whole", payload(number), partition=partition)
+            txn_producer.send_offsets_to_transaction([TopicPartition("chain", 0, number + 1)], group, 60)
+            txn_producer.commit_transaction(60)
 
         def churn(number):
             for topic in ("short", "compact", f"passing-{number}"):
                 for key in range(8):
-                    bulk.produce(topic, text(number) * 100, str(key))
+                    bulk.produce(topic, payload(number) * 100, str(key))
             assert bulk.flush(60) == 0
-            values(node, f"topic delete passing-{number}")
+            cli_json_lines(node, f"topic delete passing-{number}")
 
-        return Repeated(self, link, 0.001), Repeated(self, transact), Repeated(self, churn, 0.05)
+        return BackgroundLoop(self, link, 0.001), BackgroundLoop(self, transact), BackgroundLoop(self, churn, 0.05)
 
-    def check(self, backup, links, transactions):
+    def restore_and_verify(self, backup, links, transactions):
         node = Node(SMALL)
-        self.addCleanup(node.end)
-        self.assertEqual(command("backup", "restore", backup, "--data", node.broker.data)[0], 0)
+        self.addCleanup(node.destroy)
+        self.assertEqual(run_cli("backup", "restore", backup, "--data", node.broker.data)[0], 0)
         node.broker.spawn()
         await_ready([node])
-        # As its next producer would: what was open is aborted.
+        # Initializing the transactional ID aborts any transaction that was open at the time of the backup.
         transactional(node, "t")
-        found = sorted(node.do("consume", "chain", "--exit").split())
-        self.assertTrue(len(found) >= links and found == [text(number) for number in range(len(found))], "no link without the one before")
-        position = value(node, "group describe g")["partitions"][0]["position"]
-        found = sorted(node.do("consume", "whole", "--exit", "--committed").split())
-        self.assertTrue(position >= transactions and found == sorted([text(number) for number in range(position)] * PARTITIONS), "all or nothing")
-        for topic in node.do("topic", "list").split():
-            values(node, f"produce {topic} --key k", "more")
-            self.assertIn("more", node.do("consume", topic, "--exit"))
-        self.assertEqual((value(node, "status")["problems"], value(node, "user list")[0]["user"]), ([], "ann"))
+        found = sorted(node.cli("consume", "chain", "--exit").split())
+        self.assertTrue(len(found) >= links and found == [payload(number) for number in range(len(found))], "the chain has a gap or lacks acknowledged writes")
+        committed = cli_json(node, "group describe g")["partitions"][0]["position"]
+        found = sorted(node.cli("consume", "whole", "--exit", "--committed").split())
+        self.assertTrue(committed >= transactions and found == sorted([payload(number) for number in range(committed)] * PARTITIONS), "transactions were not restored atomically")
+        for topic in node.cli("topic", "list").split():
+            cli_json_lines(node, f"produce {topic} --key k", "more")
+            self.assertIn("more", node.cli("consume", topic, "--exit"))
+        self.assertEqual((cli_json(node, "status")["problems"], cli_json(node, "user list")[0]["user"]), ([], "ann"))
         node.broker.stop()
         shutil.rmtree(backup)
         shutil.rmtree(node.broker.data)
 
-    def test_a_backup_is_of_one_moment_and_has_all_that_was_acknowledged_before(self):
-        node = self.started(SMALL | {"commit.log.dir": WORK / "rings"})
-        loads, made = self.load(node), []
+    def test_backup_is_point_in_time_and_contains_all_acknowledged_writes(self):
+        node = self.start_node(SMALL | {"commit.log.dir": WORK / "rings"})
+        loads, backups = self.start_load(node), []
         for number in range(int(os.environ.get("BACKUPS", 3))):
-            before = [each.done for each in loads]
-            eventually(lambda: all(each.done > was for each, was in zip(loads, before)))
-            made.append((WORK / f"backup-{number}", loads[0].done, loads[1].done))
-            code, said = command("backup", "create", made[-1][0], "--data", node.broker.data)
-            self.assertEqual(code, 0, said)
-        for each in loads:
-            each.end()
-        print(*(line for line in node.said().splitlines() if "held still" in line), sep="\n")
-        for each in made:
-            self.check(*each)
+            before = [item.done for item in loads]
+            eventually(lambda: all(item.done > previous for item, previous in zip(loads, before)))
+            backups.append((WORK / f"backup-{number}", loads[0].done, loads[1].done))
+            code, output = run_cli("backup", "create", backups[-1][0], "--data", node.broker.data)
+            self.assertEqual(code, 0, output)
+        for item in loads:
+            item.stop()
+        print(*(line for line in node.log_text().splitlines() if "froze storage" in line), sep="\n")
+        for item in backups:
+            self.restore_and_verify(*item)
 
-    def test_nothing_is_written_over_and_no_broker_starts_on_what_is_damaged(self):
-        node, backup = self.started(SMALL), WORK / "damaged"
-        values(node, "produce t", "a")
+    def test_backup_never_overwrites_and_a_corrupt_restore_does_not_start(self):
+        node, backup = self.start_node(SMALL), WORK / "damaged"
+        cli_json_lines(node, "produce t", "a")
         data = ["--data", node.broker.data]
-        self.assertEqual([command("backup", *words)[0] for words in (["create", backup, *data], ["check", backup])], [0, 0])
+        self.assertEqual([run_cli("backup", *args)[0] for args in (["create", backup, *data], ["check", backup])], [0, 0])
         for verb in ("create", "restore"):
-            self.assertIn("not empty", command("backup", verb, backup, *data)[1])
+            self.assertIn("not empty", run_cli("backup", verb, backup, *data)[1])
         with open(next(backup.glob("files/topics/t-0*/*.log")), "r+b") as segment:
             segment.write(b"x")
-        for words in (["check", backup], ["restore", backup, "--data", "half"]):
-            self.assertIn(".log is not as it was written", command("backup", *words)[1])
-        code, said = command("--data", "half", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--set", "storage.volatile=true")
-        self.assertTrue(code != 0 and "format" in said, said)
+        for args in (["check", backup], ["restore", backup, "--data", "half"]):
+            self.assertIn(".log is corrupt", run_cli("backup", *args)[1])
+        code, output = run_cli("--data", "half", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--set", "storage.volatile=true")
+        self.assertTrue(code != 0 and "format" in output, output)
 
-    def test_what_no_start_would_take_is_not_called_a_backup(self):
-        node = self.started(SMALL)
-        values(node, "produce needle", "a")
+    def test_backup_of_a_corrupt_data_directory_fails(self):
+        node = self.start_node(SMALL)
+        cli_json_lines(node, "produce needle", "a")
         data = node.broker.data
-        self.assertEqual(command("backup", "create", "sound", "--data", data)[0], 0)
-        for files, damaged in (("metadata/*.log", lambda was: was.replace(b"needle", b"noodle")), ("topics/needle*/*.log", lambda was: was[:9])):
+        self.assertEqual(run_cli("backup", "create", "healthy", "--data", data)[0], 0)
+        for files, corrupt in (("metadata/*.log", lambda previous: previous.replace(b"needle", b"noodle")), ("topics/needle*/*.log", lambda previous: previous[:9])):
             path = next(data.glob(files))
-            path.write_bytes(damaged(was := path.read_bytes()))
-            code, said = command("backup", "create", "unsound", "--data", data)
-            self.assertEqual((code, path.name in said, os.listdir(WORK / "unsound")), (1, True, []), said)
-            path.write_bytes(was)
+            path.write_bytes(corrupt(previous := path.read_bytes()))
+            code, output = run_cli("backup", "create", "corrupt", "--data", data)
+            self.assertEqual((code, path.name in output, os.listdir(WORK / "corrupt")), (1, True, []), output)
+            path.write_bytes(previous)
 
-    def test_what_root_restores_into_new_folders_is_read_by_the_owner_of_the_one_above(self):
-        node, home = self.started(SMALL), tempfile.mkdtemp()
+    def test_restore_as_root_gives_new_directories_the_parents_owner(self):
+        node, home = self.start_node(SMALL), tempfile.mkdtemp()
         self.addCleanup(shutil.rmtree, home)
         os.chown(home, 9092, 9092)
-        self.assertEqual(command("backup", "create", "deep", "--data", node.broker.data)[0], 0)
+        self.assertEqual(run_cli("backup", "create", "deep", "--data", node.broker.data)[0], 0)
         subprocess.run([BINARY, "backup", "restore", WORK / "deep", "--data", f"{home}/new/newer/data"], check=True, capture_output=True, umask=0o077)
         found = subprocess.run(["find", "new/newer/data", "!", "-writable"], user=9092, group=9092, cwd=home, capture_output=True)
         self.assertEqual(found.stdout + found.stderr, b"")
 
-    def test_damage_that_is_trimmed_away_hinders_no_backup(self):
-        node = self.started(SMALL)
-        values(node, "topic create t -p 1")
-        values(node, "produce t", "\n".join(["x" * 100_000] * 40))
+    def test_backup_succeeds_after_a_corrupt_segment_is_trimmed(self):
+        node = self.start_node(SMALL)
+        cli_json_lines(node, "topic create t -p 1")
+        cli_json_lines(node, "produce t", "\n".join(["x" * 100_000] * 40))
         node.broker.stop()
         node.broker.start()
-        # The second time the kernel sends it.
-        node.do("consume", "t", "--exit")
+        # Read the segment once, so that the next read uses the zero-copy path.
+        node.cli("consume", "t", "--exit")
         os.truncate(min(node.broker.data.glob("topics/t-0*/*.log")), 50_000)
-        with subprocess.Popen([BINARY, "consume", "t", "-s", node.at("PLAINTEXT")], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as reader:
+        with subprocess.Popen([BINARY, "consume", "t", "-s", node.address("PLAINTEXT")], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as reader:
             time.sleep(1)
             reader.kill()
-        values(node, "topic trim t --before 25 --yes")
-        code, said = command("backup", "create", "trimmed", "--data", node.broker.data)
-        self.assertEqual(code, 0, said)
+        cli_json_lines(node, "topic trim t --before 25 --yes")
+        code, output = run_cli("backup", "create", "trimmed", "--data", node.broker.data)
+        self.assertEqual(code, 0, output)

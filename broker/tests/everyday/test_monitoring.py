@@ -1,4 +1,6 @@
-"""deploy/monitoring in a real Prometheus, with brokers to which all happens that it warns of. Only its waits are shortened."""
+"""Runs deploy/monitoring in a real Prometheus and provokes every alert. Only the time intervals are
+shortened.
+"""
 
 import contextlib
 import json
@@ -11,20 +13,20 @@ import time
 import urllib.parse
 import urllib.request
 
-from bed import WORK, Case, command, eventually, file, free_port, openssl
-from traffic import admin, await_ready, leave_open, run, small_disk, transactional, values
+from harness import WORK, BrokerTestCase, run_cli, eventually, write_file, free_port, openssl
+from helpers import admin_address, await_ready, leave_open, run, small_disk, transactional, cli_json_lines
 
-FOLDER = pathlib.Path("../../../deploy/monitoring")
-RULES = (FOLDER / "alerts.yml").read_text()
+MONITORING_DIR = pathlib.Path("../../../deploy/monitoring")
+RULES = (MONITORING_DIR / "alerts.yml").read_text()
 
 
-class Monitoring(Case):
-    def watch(self, nodes):
+class Monitoring(BrokerTestCase):
+    def start_prometheus(self, nodes):
         self.prometheus = f"127.0.0.1:{free_port()}"
-        file("alerts.yml", re.sub(r"for: \w+", "for: 0s", RULES))
-        settings = (FOLDER / "prometheus.yml").read_text().replace("15s", "500ms").replace('["127.0.0.1:9644"]', json.dumps(list(map(admin, nodes))))
-        words = ["--config.file", file("prometheus.yml", settings), "--storage.tsdb.path", WORK / "series", "--web.listen-address", self.prometheus]
-        server = subprocess.Popen(["prometheus", *words], stderr=subprocess.DEVNULL)
+        write_file("alerts.yml", re.sub(r"for: \w+", "for: 0s", RULES))
+        settings = (MONITORING_DIR / "prometheus.yml").read_text().replace("15s", "500ms").replace('["127.0.0.1:9644"]', json.dumps(list(map(admin_address, nodes))))
+        args = ["--config.file", write_file("prometheus.yml", settings), "--storage.tsdb.path", WORK / "series", "--web.listen-address", self.prometheus]
+        server = subprocess.Popen(["prometheus", *args], stderr=subprocess.DEVNULL)
         self.addCleanup(lambda: (server.kill(), server.wait()))
         eventually(lambda: len(self.query("corelane_ready == 1")) == len(nodes))
 
@@ -35,61 +37,61 @@ class Monitoring(Case):
             return []
 
     def fired(self):
-        return {each["metric"]["alertname"].removeprefix("Corelane") for each in self.query('max_over_time(ALERTS{alertstate="firing"}[1h])')}
+        return {item["metric"]["alertname"].removeprefix("Corelane") for item in self.query('max_over_time(ALERTS{alertstate="firing"}[1h])')}
 
     def await_alerts(self, *names):
         with contextlib.suppress(AssertionError):
             eventually(lambda: self.fired() >= set(names))
         self.assertEqual(set(names) - self.fired(), set())
 
-    def test_each_alert_fires_and_each_panel_has_something_to_show(self):
+    def test_every_alert_fires_and_every_dashboard_panel_has_data(self):
         disk, pem = small_disk(self), WORK / "expiring.pem"
         shutil.copy(WORK / "broker.pem", pem)
-        alone = self.started({"log.dirs": disk / "data", "commit.log.bytes": 32 << 20, "cores": 1, "ssl.keystore.location": pem})
-        nodes = self.three({"cores": 1}, {})
+        standalone = self.start_node({"log.dirs": disk / "data", "commit.log.bytes": 32 << 20, "cores": 1, "ssl.keystore.location": pem})
+        nodes = self.spawn_cluster({"cores": 1}, {})
         await_ready(nodes)
-        self.watch([alone, *nodes])
-        # These the machine of the test may cause by itself.
+        self.start_prometheus([standalone, *nodes])
+        # The state of the test machine alone can trigger these alerts.
         self.assertLessEqual(self.fired(), {"DiskFilling", "DiskSlow", "Down", "NodeFenced"})
 
-        values(nodes[0], "topic create wide -p 3")
-        values(nodes[0], "topic create single -p 3 -r 1")
-        values(nodes[0], "group reset g -t wide --to 0 -y")
+        cli_json_lines(nodes[0], "topic create wide -p 3")
+        cli_json_lines(nodes[0], "topic create single -p 3 -r 1")
+        cli_json_lines(nodes[0], "group reset g -t wide --to 0 -y")
         eventually(lambda: self.query("corelane_group_lag_records == 0"))
-        values(nodes[0], "produce wide -k :", "".join(f"{key}:x\n" for key in range(2000)))
+        cli_json_lines(nodes[0], "produce wide -k :", "".join(f"{key}:x\n" for key in range(2000)))
         leave_open(transactional(nodes[0], "late", 3000), "single", "x")
-        file(pem.name, openssl("req", "-x509", "-key", "broker.key", "-days", 3, "-subj", "/CN=x").decode() + (WORK / "broker.key").read_text())
-        values(alone, "produce t", "a")
+        write_file(pem.name, openssl("req", "-x509", "-key", "broker.key", "-days", 3, "-subj", "/CN=x").decode() + (WORK / "broker.key").read_text())
+        cli_json_lines(standalone, "produce t", "a")
         run("fsfreeze", "--freeze", disk)
         threading.Timer(2, run, ["fsfreeze", "--unfreeze", disk]).start()
-        values(alone, "produce t", "b")
+        cli_json_lines(standalone, "produce t", "b")
         self.await_alerts("GroupFallsBehind", "TransactionsTimeOut", "CertificateExpires", "DiskSlow")
         eventually(lambda: self.query('corelane_group_lag_records{group="g",topic="wide"} == 2000'))
-        self.assertIn("node of a cluster", command("backup", "create", "none", "--data", nodes[0].broker.data)[1])
-        for panel in json.loads((FOLDER / "dashboard.json").read_text())["panels"]:
+        self.assertIn("not supported on cluster nodes", run_cli("backup", "create", "none", "--data", nodes[0].broker.data)[1])
+        for panel in json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]:
             for target in panel["targets"]:
                 self.assertTrue(self.query(target["expr"].replace("$job", "corelane").replace("$instance", ".*").replace("$__rate_interval", "5m")), target)
 
         nodes[2].broker.stop()
         while "Restarts" not in self.fired():
-            self.assertLess(alone.said().count("is ready"), 20)
-            alone.broker.stop()
+            self.assertLess(standalone.log_text().count("is ready"), 20)
+            standalone.broker.stop()
             for segment in disk.glob("data/topics/t-0*/*.log"):
                 segment.unlink()
-            alone.broker.spawn()
+            standalone.broker.spawn()
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         self.await_alerts(*re.findall(r"alert: Corelane(\w+)", RULES))
-        eventually(lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin(alone)}"}}'))
+        eventually(lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin_address(standalone)}"}}'))
 
-    def test_promtool_takes_the_page_with_the_largest_lags_whatever_groups_are_called(self):
-        node = self.started({"metrics.lag.series.max": 2})
-        values(node, "topic create t -p 300")
+    def test_lag_metrics_keep_the_largest_series_and_pass_promtool_for_any_group_name(self):
+        node = self.start_node({"metrics.lag.series.max": 2})
+        cli_json_lines(node, "topic create t -p 300")
         for partition in (0, 299):
-            values(node, f"produce t -p {partition}", "a\nb\nc\n")
-        for group, place in (('a"\\\nb', "-3"), ("small", "-1"), ("next", "-2"), ("x" * 300, "-3")):
-            node.do("group", "reset", group, "-t", "t", "--to", place, "-y")
-        eventually(lambda: (node.metric("corelane_group_lags_left_out"), node.metric("corelane_group_lag_records")) == (2, 10))
-        page = urllib.request.urlopen(f"http://{admin(node)}/metrics").read()
-        done = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True)
-        self.assertEqual((done.returncode, done.stderr), (0, b""))
+            cli_json_lines(node, f"produce t -p {partition}", "a\nb\nc\n")
+        for group, position in (('a"\\\nb', "-3"), ("small", "-1"), ("next", "-2"), ("x" * 300, "-3")):
+            node.cli("group", "reset", group, "-t", "t", "--to", position, "-y")
+        eventually(lambda: (node.metric("corelane_group_lag_series_omitted"), node.metric("corelane_group_lag_records")) == (2, 10))
+        page = urllib.request.urlopen(f"http://{admin_address(node)}/metrics").read()
+        result = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True)
+        self.assertEqual((result.returncode, result.stderr), (0, b""))

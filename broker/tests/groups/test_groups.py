@@ -1,4 +1,8 @@
-"""In every test: no partition has two owners, no member loses its own, and each record is read once."""
+"""Consumer group rebalancing with librdkafka.
+
+Every test also checks that no partition has two owners, that no member loses its partitions, and that each
+record is read exactly once.
+"""
 
 import itertools
 import os
@@ -24,7 +28,7 @@ SETTINGS = (
     "group.consumer.heartbeat.interval.ms=200",
     "group.consumer.assignment.interval.ms=100",
 )
-NEWER = {"group.protocol": "consumer"}
+CONSUMER_PROTOCOL = {"group.protocol": "consumer"}
 
 
 def classic(assignor):
@@ -40,7 +44,7 @@ def free_port():
             continue
 
 
-class Case(unittest.TestCase):
+class GroupTestCase(unittest.TestCase):
     deleted = ()
 
     def start(self, count, *settings):
@@ -48,7 +52,7 @@ class Case(unittest.TestCase):
         self.addCleanup(work.cleanup)
         ports = [free_port() for _ in range(count)]
         servers = ",".join(f"127.0.0.1:{port}" for port in ports)
-        options = [word for line in (*SETTINGS, *settings) for word in ("--set", line)] + ["--cluster", servers] * (count > 1)
+        options = [arg for line in (*SETTINGS, *settings) for arg in ("--set", line)] + ["--cluster", servers] * (count > 1)
         self.nodes = {port: Corelane(work.name, port, BINARY, options) for port in ports}
         for node in self.nodes.values():
             self.addCleanup(node.wipe)
@@ -56,7 +60,7 @@ class Case(unittest.TestCase):
         self.wait(node)
         self.client = {"bootstrap.servers": servers, "log_level": 0, "reconnect.backoff.max.ms": 200}
         self.admin, self.producer = AdminClient(self.client), Producer(self.client | {"enable.idempotence": True})
-        self.members, self.owners, self.moves, self.faults, self.read, self.written = {}, {}, [], [], [], 0
+        self.members, self.owners, self.moves, self.errors, self.read, self.written = {}, {}, [], [], [], 0
         self.addCleanup(lambda: self.leave(*self.members))
         self.create("orders", 6)
 
@@ -70,166 +74,173 @@ class Case(unittest.TestCase):
 
     def join(self, name, settings, topic="orders"):
         def assigned(_, partitions):
-            for each in partitions:
+            for partition in partitions:
                 self.moves.append(name)
-                if self.owners.setdefault((each.topic, each.partition), name) != name:
-                    self.faults.append(f"{each} has two owners")
+                if self.owners.setdefault((partition.topic, partition.partition), name) != name:
+                    self.errors.append(f"{partition} has two owners")
 
         def revoked(_, partitions):
-            for each in partitions:
-                del self.owners[each.topic, each.partition]
+            for partition in partitions:
+                del self.owners[partition.topic, partition.partition]
 
         def lost(_, partitions):
-            self.faults.append(f"{name} has lost {partitions}")
+            self.errors.append(f"{name} lost {partitions}")
 
-        own = {"group.id": "shop", "client.id": name, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 100, "fetch.wait.max.ms": 50}
-        self.members[name] = Consumer(self.client | own | settings)
+        defaults = {"group.id": "shop", "client.id": name, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 100, "fetch.wait.max.ms": 50}
+        self.members[name] = Consumer(self.client | defaults | settings)
         self.members[name].subscribe([topic], assigned, revoked, lost)
 
     def leave(self, *names):
         for name in names:
             self.members.pop(name).close()
 
-    def described(self):
-        """None while its coordinator moves. By a new client: one that knows a coordinator asks it for ever, also when it is dead."""
+    def describe_group(self):
+        """Describes the group, or returns None while its coordinator is moving.
+
+        Uses a new client each time, because librdkafka keeps retrying a cached coordinator even if it is
+        down.
+        """
         admin = AdminClient(self.client)
         try:
             return admin.describe_consumer_groups(["shop"], request_timeout=5)["shop"].result()
         except KafkaException:
             return None
 
-    def until(self, holds):
-        end = time.monotonic() + 40
-        while not holds():
-            self.assertTrue(not self.faults and time.monotonic() < end, (self.faults, self.owners, len(self.read), self.written))
+    def poll_until(self, condition):
+        deadline = time.monotonic() + 40
+        while not condition():
+            self.assertTrue(not self.errors and time.monotonic() < deadline, (self.errors, self.owners, len(self.read), self.written))
             for member in self.members.values():
                 for record in member.consume(100, 0.01):
-                    # Who reads a topic is told when it is deleted.
+                    # Consumers of a deleted topic receive an error for it, which is expected.
                     if record.topic() in self.deleted:
                         continue
-                    (self.faults if record.error() else self.read).append(record.error() or int(record.value()))
+                    (self.errors if record.error() else self.read).append(record.error() or int(record.value()))
 
-    def settles(self, kind, *counts):
-        """With so many partitions for each; then all of them are worked on."""
+    def assert_stable(self, group_type, *counts):
+        """Waits until the members own `counts` partitions, then produces to all partitions and consumes them.
+        """
         has_counts = lambda: sorted(map(list(self.owners.values()).count, self.members)) == sorted(counts)
-        self.until(lambda: has_counts() and (group := self.described()) and (group.type.name, group.state.name) == (kind, "STABLE"))
+        self.poll_until(lambda: has_counts() and (group := self.describe_group()) and (group.type.name, group.state.name) == (group_type, "STABLE"))
         for partition in list(range(6)) * 5:
             self.producer.produce("orders", str(self.written), partition=partition)
             self.written += 1
-        self.until(lambda: len(self.read) >= self.written)
-        self.assertEqual((sorted(self.read), self.faults), (list(range(self.written)), []))
+        self.poll_until(lambda: len(self.read) >= self.written)
+        self.assertEqual((sorted(self.read), self.errors), (list(range(self.written)), []))
 
-    def refusal(self, settings):
-        self.join("refused", settings)
-        self.until(lambda: self.faults)
-        self.leave("refused")
-        faults, self.faults = self.faults, []
-        return faults[0].str()
+    def join_error(self, settings):
+        """Joins with `settings`, expects the join to fail and returns the error message."""
+        self.join("rejected", settings)
+        self.poll_until(lambda: self.errors)
+        self.leave("rejected")
+        errors, self.errors = self.errors, []
+        return errors[0].str()
 
 
-class OneNode(Case):
-    def test_only_what_must_move_does_also_over_a_kill(self):
+class OneNode(GroupTestCase):
+    def test_rebalances_move_minimal_partitions_even_across_a_broker_kill(self):
         self.start(1)
-        self.join("a", NEWER)
-        self.join("b", NEWER)
-        self.settles("CONSUMER", 3, 3)
+        self.join("a", CONSUMER_PROTOCOL)
+        self.join("b", CONSUMER_PROTOCOL)
+        self.assert_stable("CONSUMER", 3, 3)
         self.moves.clear()
         for node in self.nodes.values():
             node.kill9()
             node.start()
-        self.join("c", NEWER)
-        self.settles("CONSUMER", 2, 2, 2)
+        self.join("c", CONSUMER_PROTOCOL)
+        self.assert_stable("CONSUMER", 2, 2, 2)
         self.leave("a")
-        self.settles("CONSUMER", 3, 3)
+        self.assert_stable("CONSUMER", 3, 3)
         self.assertEqual(sorted(self.moves), ["b", "c", "c", "c"])
 
-    def test_a_static_member_comes_back_and_nobody_notices(self):
+    def test_static_member_rejoins_without_a_rebalance(self):
         self.start(1)
-        static = NEWER | {"group.instance.id": "i"}
-        self.join("a", NEWER)
+        static = CONSUMER_PROTOCOL | {"group.instance.id": "i"}
+        self.join("a", CONSUMER_PROTOCOL)
         self.join("b", static)
-        self.settles("CONSUMER", 3, 3)
+        self.assert_stable("CONSUMER", 3, 3)
         self.moves.clear()
-        self.assertIn("instance", self.refusal(static))
+        self.assertIn("instance", self.join_error(static))
         self.leave("b")
         self.join("b", static)
-        self.settles("CONSUMER", 3, 3)
+        self.assert_stable("CONSUMER", 3, 3)
         self.assertEqual(self.moves, ["b"] * 3)
 
-    def test_an_expression_follows_the_topics_that_one_may_know_of(self):
+    def test_regex_subscription_tracks_authorized_topics(self):
         self.start(1, "authorizer.class.name=StandardAuthorizer", "allow.everyone.if.no.acl.found=true")
         self.create("orders-of-others", 1)
         only_ann = ["acl", "allow", "ann", "read", "--topic", "orders-of-others", "-s", self.client["bootstrap.servers"]]
         subprocess.run([BINARY, *only_ann], check=True, capture_output=True)
-        # No nested repetitions: librdkafka compiles the expression too, and would take all memory of the machine.
-        self.join("refused", NEWER, "^" + "a" * 9_000)
-        self.until(lambda: any("expression is not valid" in node.log.read_text() for node in self.nodes.values()))
-        self.leave("refused")
-        self.join("a", NEWER, "^ord.*s")
-        self.settles("CONSUMER", 6)
+        # Avoid nested repetitions: librdkafka also compiles the regex, and would exhaust the machine's
+        # memory.
+        self.join("rejected", CONSUMER_PROTOCOL, "^" + "a" * 9_000)
+        self.poll_until(lambda: any("expression is invalid" in node.log.read_text() for node in self.nodes.values()))
+        self.leave("rejected")
+        self.join("a", CONSUMER_PROTOCOL, "^ord.*s")
+        self.assert_stable("CONSUMER", 6)
         self.create("orders-not", 1)
         self.create("ordinals", 2_000)
         self.admin.create_partitions([NewPartitions("orders", 8)])["orders"].result()
-        self.settles("CONSUMER", 2_008)
+        self.assert_stable("CONSUMER", 2_008)
         self.deleted = ["ordinals"]
         self.admin.delete_topics(self.deleted)["ordinals"].result()
-        self.settles("CONSUMER", 8)
+        self.assert_stable("CONSUMER", 8)
 
-    def test_a_transaction_commits_by_an_old_epoch_only_what_the_member_has_kept(self):
+    def test_transactional_commit_with_an_old_epoch_is_accepted_only_for_retained_partitions(self):
         self.start(1)
-        self.join("a", NEWER | {"enable.auto.commit": False})
-        self.until(lambda: len(self.owners) == 6)
-        then = self.members["a"].consumer_group_metadata()
-        self.join("b", NEWER)
-        self.settles("CONSUMER", 3, 3)
-        one_of = {name: [TopicPartition(*partition, 4)] for partition, name in self.owners.items()}
+        self.join("a", CONSUMER_PROTOCOL | {"enable.auto.commit": False})
+        self.poll_until(lambda: len(self.owners) == 6)
+        old_metadata = self.members["a"].consumer_group_metadata()
+        self.join("b", CONSUMER_PROTOCOL)
+        self.assert_stable("CONSUMER", 3, 3)
+        offsets_by_member = {name: [TopicPartition(*partition, 4)] for partition, name in self.owners.items()}
         producer = Producer(self.client | {"transactional.id": "t"})
         producer.init_transactions(30)
         producer.begin_transaction()
-        producer.send_offsets_to_transaction(one_of["a"], then, 30)
+        producer.send_offsets_to_transaction(offsets_by_member["a"], old_metadata, 30)
         producer.commit_transaction(30)
-        self.assertEqual(self.members["a"].committed(one_of["a"], 30)[0].offset, 4)
+        self.assertEqual(self.members["a"].committed(offsets_by_member["a"], 30)[0].offset, 4)
         producer.begin_transaction()
         with self.assertRaisesRegex(KafkaException, "ILLEGAL_GENERATION"):
-            producer.send_offsets_to_transaction(one_of["b"], then, 30)
+            producer.send_offsets_to_transaction(offsets_by_member["b"], old_metadata, 30)
 
-    def there_and_back(self, assignor):
+    def upgrade_and_downgrade(self, assignor):
         self.start(1)
         self.join("a", classic(assignor))
-        self.settles("CLASSIC", 6)
-        self.join("b", NEWER)
-        self.settles("CONSUMER", 3, 3)
+        self.assert_stable("CLASSIC", 6)
+        self.join("b", CONSUMER_PROTOCOL)
+        self.assert_stable("CONSUMER", 3, 3)
         self.join("c", classic(assignor))
-        self.settles("CONSUMER", 2, 2, 2)
+        self.assert_stable("CONSUMER", 2, 2, 2)
         self.leave("b")
-        self.settles("CLASSIC", 3, 3)
+        self.assert_stable("CLASSIC", 3, 3)
 
-    def test_a_group_of_eager_members_changes_its_protocol(self):
-        self.there_and_back("range")
+    def test_group_with_eager_members_changes_protocol(self):
+        self.upgrade_and_downgrade("range")
 
-    def test_a_group_of_cooperative_members_changes_its_protocol(self):
-        self.there_and_back("cooperative-sticky")
+    def test_group_with_cooperative_members_changes_protocol(self):
+        self.upgrade_and_downgrade("cooperative-sticky")
 
 
-class ThreeNodes(Case):
-    def test_a_mixed_group_outlives_its_coordinators(self):
+class ThreeNodes(GroupTestCase):
+    def test_mixed_group_outlives_its_coordinators(self):
         self.start(3)
-        self.join("a", NEWER)
+        self.join("a", CONSUMER_PROTOCOL)
         self.join("b", classic("cooperative-sticky"))
-        self.settles("CONSUMER", 3, 3)
+        self.assert_stable("CONSUMER", 3, 3)
         for _ in range(2):
-            node = self.nodes[self.described().coordinator.port]
+            node = self.nodes[self.describe_group().coordinator.port]
             self.moves.clear()
             node.kill9()
-            self.join("c", NEWER)
-            self.settles("CONSUMER", 2, 2, 2)
+            self.join("c", CONSUMER_PROTOCOL)
+            self.assert_stable("CONSUMER", 2, 2, 2)
             self.assertEqual(self.moves, ["c", "c"])
             self.leave("c")
             node.wait_for_port()
             node.spawn()
             self.wait(node)
-            self.settles("CONSUMER", 3, 3)
+            self.assert_stable("CONSUMER", 3, 3)
 
-    def test_a_cluster_that_may_have_older_nodes_refuses(self):
+    def test_consumer_protocol_is_rejected_until_the_cluster_is_upgraded(self):
         self.start(3, "cluster.version.max=4")
-        self.assertIn("version", self.refusal(NEWER))
+        self.assertIn("version", self.join_error(CONSUMER_PROTOCOL))

@@ -1,23 +1,25 @@
-"""What a broker answered, step by step, held against what Kafka did. The head of differences.txt has the form of that file."""
+"""Compares a broker's transcript with Kafka's, step by step. See the header of differences.txt for its
+format.
+"""
 
 import dataclasses
 import difflib
 import re
 
-NOT_SPOKEN = ["not spoken"]
+UNSUPPORTED = ["unsupported"]
 
 
 @dataclasses.dataclass
 class Difference:
-    """One reason, the steps in which it may show, and the lines that it excuses there."""
+    """A known difference: its reason, the steps in which it may occur, and the lines that it allows."""
 
     reason: str
     steps: list = dataclasses.field(default_factory=list)
     lines: list = dataclasses.field(default_factory=list)
 
 
-def steps(path):
-    """The lines under each `$ step`."""
+def read_steps(path):
+    """Returns the response lines under each `$ step` heading of a transcript."""
     found = {}
     for line in path.read_text(encoding="utf-8").splitlines():
         if line.startswith("$ "):
@@ -27,7 +29,7 @@ def steps(path):
     return found
 
 
-def differences(path, program):
+def read_differences(path, program):
     found = []
     for line in path.read_text(encoding="utf-8").splitlines():
         if line.startswith("why "):
@@ -37,9 +39,9 @@ def differences(path, program):
         elif line.startswith(("- ", "+ ")):
             found[-1].lines.append(line)
         elif line and not line.startswith("#"):
-            raise RuntimeError(f"{path.name}: what is this line: {line}")
+            raise RuntimeError(f"{path.name}: unrecognized line: {line}")
     for difference in found:
-        difference.steps = [step for of, step in difference.steps if of == program]
+        difference.steps = [step for owner, step in difference.steps if owner == program]
     return [difference for difference in found if difference.steps]
 
 
@@ -47,27 +49,27 @@ def matches(pattern, text):
     return re.fullmatch(".*".join(map(re.escape, pattern.split("…"))), text) is not None
 
 
-def differing(kafka, ours):
-    for kind, a, b, c, d in difflib.SequenceMatcher(None, kafka, ours, autojunk=False).get_opcodes():
+def diff_lines(kafka, actual):
+    for kind, a, b, c, d in difflib.SequenceMatcher(None, kafka, actual, autojunk=False).get_opcodes():
         if kind != "equal":
             yield from (f"- {line}" for line in kafka[a:b])
-            yield from (f"+ {line}" for line in ours[c:d])
+            yield from (f"+ {line}" for line in actual[c:d])
 
 
-def faults(kafka, ours, listed):
-    """Lines to print: what differs and is not listed, and what is listed and does not differ."""
+def compare(kafka, actual, known):
+    """Returns failure messages for unlisted differences, and for listed ones that no longer occur."""
     found, used = [], set()
-    if list(kafka) != list(ours):
-        return ["FAIL other steps than Kafka was asked; KEEP=1 asks it anew", *differing(list(kafka), list(ours))]
-    # Which APIs are spoken is held by docs/compatibility.md.
-    for step in (step for step in kafka if ours[step] != NOT_SPOKEN):
-        here = [difference for difference in listed if any(matches(pattern, step) for pattern in difference.steps)]
+    if list(kafka) != list(actual):
+        return ["FAIL the steps differ from Kafka's transcript; record it again with KEEP=1", *diff_lines(list(kafka), list(actual))]
+    # The set of supported APIs is checked elsewhere, against docs/reference/compatibility.md.
+    for step in (step for step in kafka if actual[step] != UNSUPPORTED):
+        applicable = [difference for difference in known if any(matches(pattern, step) for pattern in difference.steps)]
         unlisted = []
-        for line in differing(kafka[step], ours[step]):
-            reasons = {each.reason for each in here if any(matches(pattern, line) for pattern in each.lines)}
+        for line in diff_lines(kafka[step], actual[step]):
+            reasons = {known_difference.reason for known_difference in applicable if any(matches(pattern, line) for pattern in known_difference.lines)}
             used |= reasons
             if not reasons:
                 unlisted.append(f"     {line}")
         if unlisted:
-            found += [f"FAIL differs from what Kafka said (-): {step}", *unlisted]
-    return found + [f"FAIL listed, but nothing differs so: {each.reason}" for each in listed if each.reason not in used]
+            found += [f"FAIL differs from Kafka's transcript (-): {step}", *unlisted]
+    return found + [f"FAIL listed difference no longer occurs: {known_difference.reason}" for known_difference in known if known_difference.reason not in used]

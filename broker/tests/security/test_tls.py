@@ -1,4 +1,4 @@
-"""Certificates, the bytes within TLS, and nodes that speak it."""
+"""Certificate handling, data integrity over TLS, and TLS between nodes."""
 
 import random
 import socket
@@ -6,126 +6,126 @@ import ssl
 import struct
 import time
 
-from bed import CA, OWN, PASSWORD, SECRET, SIGNER, TRUSTED, WORK, Case, Node, certificate, command, eventually, file, openssl
+from harness import CA, BROKER_PEM, PASSWORD_FILE, SECRET, SIGNER, CA_CERT, WORK, BrokerTestCase, Node, certificate, run_cli, eventually, write_file, openssl
 from confluent_kafka import admin
-from talk import Talk, request, text
+from raw_client import RawClient, request, string
 
 MUTUAL = {"listener.name.ssl.ssl.client.auth": "required"}
 
 
-class Tls(Case):
-    def test_records_are_the_same_from_memory_and_from_files_however_slowly_they_are_taken(self):
-        node, chance = self.started({}), random.Random(1)
-        lines = "".join(chance.randbytes(chance.choice((1, 700, 8190, 300_000))).hex() + "\n" for _ in range(120))
-        self.assertEqual(command("produce", "t", "-s", node.at("SSL"), "--tls", given=lines)[0], 0)
-        fetch = request(1, 4, struct.pack(">iiiibi", -1, 0, 0, 1 << 25, 0, 1) + text("t") + struct.pack(">iiqi", 1, 0, 0, 1 << 25))
+class Tls(BrokerTestCase):
+    def test_records_are_intact_from_cache_and_disk_with_slow_readers(self):
+        node, rng = self.start_node({}), random.Random(1)
+        lines = "".join(rng.randbytes(rng.choice((1, 700, 8190, 300_000))).hex() + "\n" for _ in range(120))
+        self.assertEqual(run_cli("produce", "t", "-s", node.address("SSL"), "--tls", stdin=lines)[0], 0)
+        fetch = request(1, 4, struct.pack(">iiiibi", -1, 0, 0, 1 << 25, 0, 1) + string("t") + struct.pack(">iiqi", 1, 0, 0, 1 << 25))
         for _ in ("memory", "files"):
-            self.assertTrue(command("consume", "t", "--exit", "-s", node.at("SSL"), "--tls") == (0, lines))
-            plain = Talk(node, "PLAINTEXT").exchange(fetch)
-            for newest, pause in ((ssl.TLSVersion.TLSv1_2, 0.05), (ssl.TLSVersion.TLSv1_3, 1.5)):
-                talk = Talk(node, "SSL", newest=newest)
-                talk.socket.sendall(fetch * 8)
+            self.assertTrue(run_cli("consume", "t", "--exit", "-s", node.address("SSL"), "--tls") == (0, lines))
+            plain = RawClient(node, "PLAINTEXT").exchange(fetch)
+            for max_version, pause in ((ssl.TLSVersion.TLSv1_2, 0.05), (ssl.TLSVersion.TLSv1_3, 1.5)):
+                conn = RawClient(node, "SSL", max_version=max_version)
+                conn.socket.sendall(fetch * 8)
                 time.sleep(pause)
-                for answer in (talk.exchange() for _ in range(8)):
-                    # Behind the head of an answer, whose length may differ.
-                    both = slice(49, min(len(answer), len(plain)))
-                    self.assertTrue(both.stop > 500_000 and answer[both] == plain[both])
+                for response in (conn.exchange() for _ in range(8)):
+                    # Skip the response header, whose length fields may differ.
+                    overlap = slice(49, min(len(response), len(plain)))
+                    self.assertTrue(overlap.stop > 500_000 and response[overlap] == plain[overlap])
             node.broker.stop()
             node.broker.start()
 
-    def test_only_certificates_that_are_vouched_for_and_named_by_a_rule_get_in(self):
-        node = self.started({**MUTUAL, "ssl.principal.mapping.rules": "RULE:^CN=(a.*),O=shop$/$1/"})
-        all = (certificate("ann", CA, key="rsa:2048"), None, certificate("anna", SIGNER), certificate("bob", CA))
-        self.assertEqual([Talk(node, "SSL", own).is_served() for own in all], [True, False, False, False])
-        # Five may be behind its own, and one name twice.
+    def test_client_certificate_must_be_trusted_and_match_a_mapping_rule(self):
+        node = self.start_node({**MUTUAL, "ssl.principal.mapping.rules": "RULE:^CN=(a.*),O=shop$/$1/"})
+        certs = (certificate("ann", CA, key="rsa:2048"), None, certificate("anna", SIGNER), certificate("bob", CA))
+        self.assertEqual([RawClient(node, "SSL", cert).is_served() for cert in certs], [True, False, False, False])
+        # A chain may have at most five certificates after the leaf, and the same subject at most twice.
         others = [certificate(f"other-{number}").with_suffix(".crt").read_text() for number in range(6)]
-        behind = (others[:5], others, [TRUSTED.read_text()] * 2, [TRUSTED.read_text()] * 3)
-        chains = [file(f"chain-{number}.pem", all[0].read_text() + "".join(each)) for number, each in enumerate(behind)]
-        self.assertEqual([Talk(node, "SSL", own).is_served() for own in chains], [True, False, True, False])
+        extras = (others[:5], others, [CA_CERT.read_text()] * 2, [CA_CERT.read_text()] * 3)
+        chains = [write_file(f"chain-{number}.pem", certs[0].read_text() + "".join(item)) for number, item in enumerate(extras)]
+        self.assertEqual([RawClient(node, "SSL", cert).is_served() for cert in chains], [True, False, True, False])
 
-    def test_new_certificates_hold_without_a_restart_and_broken_ones_do_not(self):
-        node = self.started({"ssl.keystore.location": file("changing.pem", OWN.read_text())})
-        old, renewed = Talk(node, "SSL"), certificate("renewed", CA, key="rsa:2048")
-        file("changing.pem", OWN.with_suffix(".key").read_text() + renewed.with_suffix(".crt").read_text())
-        eventually(lambda: "the key is not that of the first certificate" in node.said())
-        self.assertTrue(Talk(node, "SSL").is_served())
-        file("changing.pem", renewed.read_text())
-        eventually(lambda: "renewed" in str(Talk(node, "SSL").socket.getpeercert()["subject"]))
-        self.assertTrue(old.is_served() and node.metric("corelane_certificate_left_seconds") // 86400 == 29)
+    def test_certificates_are_reloaded_and_invalid_ones_ignored(self):
+        node = self.start_node({"ssl.keystore.location": write_file("changing.pem", BROKER_PEM.read_text())})
+        old, renewed = RawClient(node, "SSL"), certificate("renewed", CA, key="rsa:2048")
+        write_file("changing.pem", BROKER_PEM.with_suffix(".key").read_text() + renewed.with_suffix(".crt").read_text())
+        eventually(lambda: "private key does not match the first certificate" in node.log_text())
+        self.assertTrue(RawClient(node, "SSL").is_served())
+        write_file("changing.pem", renewed.read_text())
+        eventually(lambda: "renewed" in str(RawClient(node, "SSL").socket.getpeercert()["subject"]))
+        self.assertTrue(old.is_served() and node.metric("corelane_certificate_expiry_seconds") // 86400 == 29)
 
-    def test_broken_handshakes_end_their_connections_alone(self):
-        node, chance, out = self.started({}), random.Random(1), ssl.MemoryBIO()
+    def test_corrupt_handshake_closes_only_its_own_connection(self):
+        node, rng, out = self.start_node({}), random.Random(1), ssl.MemoryBIO()
         with self.assertRaises(ssl.SSLWantReadError):
             ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), out, server_hostname="x").do_handshake()
         hello = out.read()
-        for at in range(len(hello)):
-            with socket.create_connection(("127.0.0.1", node.ports["SSL"]), 8) as stranger:
-                stranger.sendall(hello[:at] + chance.randbytes(1) + hello[at + 1 :])
-                stranger.shutdown(socket.SHUT_WR)
-                stranger.makefile("rb").read()
+        for pos in range(len(hello)):
+            with socket.create_connection(("127.0.0.1", node.ports["SSL"]), 8) as conn:
+                conn.sendall(hello[:pos] + rng.randbytes(1) + hello[pos + 1 :])
+                conn.shutdown(socket.SHUT_WR)
+                conn.makefile("rb").read()
         self.assertEqual(node.metric('corelane_connections_closed_total{reason="tls"}'), len(hello))
-        self.assertTrue(Talk(node, "SSL").is_served())
+        self.assertTrue(RawClient(node, "SSL").is_served())
 
-    def test_keys_in_values_are_used_and_never_told(self):
-        key, chain = (OWN.with_suffix(ending).read_text().replace("\n", " ") for ending in (".key", ".crt"))
-        node = self.started({"ssl.keystore.location": None, "ssl.keystore.key": key, "ssl.keystore.certificate.chain": chain})
-        client = admin.AdminClient({"bootstrap.servers": node.at("SSL"), "security.protocol": "SSL", "ssl.ca.location": TRUSTED})
-        (told,) = (each.result()["ssl.keystore.key"] for each in client.describe_configs([admin.ConfigResource("broker", "1")]).values())
-        self.assertEqual((told.is_sensitive, told.value, [each.value for each in told.synonyms.values()]), (True, None, [None]))
+    def test_inline_keys_are_used_and_never_disclosed(self):
+        key, chain = (BROKER_PEM.with_suffix(ending).read_text().replace("\n", " ") for ending in (".key", ".crt"))
+        node = self.start_node({"ssl.keystore.location": None, "ssl.keystore.key": key, "ssl.keystore.certificate.chain": chain})
+        client = admin.AdminClient({"bootstrap.servers": node.address("SSL"), "security.protocol": "SSL", "ssl.ca.location": CA_CERT})
+        (entry,) = (item.result()["ssl.keystore.key"] for item in client.describe_configs([admin.ConfigResource("broker", "1")]).values())
+        self.assertEqual((entry.is_sensitive, entry.value, [item.value for item in entry.synonyms.values()]), (True, None, [None]))
 
-    def test_a_start_that_would_protect_less_than_it_seems_is_refused(self):
-        openssl("pkcs12", "-export", "-in", OWN, "-out", "own.p12", "-passout", "pass:x")
-        openssl("pkey", "-in", OWN, "-out", "locked.key", "-aes128", "-passout", "pass:x")
-        for settings, said in (
-            ({"ssl.keystore.location": None}, "TLS needs a file"),
+    def test_insecure_or_unsupported_settings_fail_at_startup(self):
+        openssl("pkcs12", "-export", "-in", BROKER_PEM, "-out", "own.p12", "-passout", "pass:x")
+        openssl("pkey", "-in", BROKER_PEM, "-out", "locked.key", "-aes128", "-passout", "pass:x")
+        for settings, expected in (
+            ({"ssl.keystore.location": None}, "TLS requires a PEM file"),
             ({"ssl.keystore.location": WORK / "own.p12"}, "openssl pkcs12"),
             ({"ssl.keystore.type": "JKS"}, "keytool"),
             ({"ssl.key.location": WORK / "locked.key"}, "openssl pkey"),
             ({"ssl.enabled.protocols": "TLSv1.1"}, "TLSv1.2"),
-            ({**MUTUAL, "ssl.truststore.location": None}, "vouch for clients"),
-            ({"listener.name.tls.ssl.client.auth": "required"}, "no listener of this name"),
-            ({"sasl.enabled.mechanisms": ""}, "one at least"),
-            ({"sasl.enabled.mechanisms": "GSSAPI"}, "none of PLAIN"),
-            ({"sasl.oauthbearer.jwks.endpoint.url": None}, "needs the keys"),
+            ({**MUTUAL, "ssl.truststore.location": None}, "CA certificates for clients"),
+            ({"listener.name.tls.ssl.client.auth": "required"}, "no listener with this name"),
+            ({"sasl.enabled.mechanisms": ""}, "at least one mechanism"),
+            ({"sasl.enabled.mechanisms": "GSSAPI"}, "unsupported mechanism"),
+            ({"sasl.oauthbearer.jwks.endpoint.url": None}, "requires a JWKS URL"),
             ({"listener.name.sasl_ssl.plain.sasl.jaas.config": f'user_a="{SECRET}"'}, "[hidden]"),
-            ({"listener.name.ssl.client.auth": "required"}, "would get in"),
-            ({"sasl.oauthbearer.jwks.endpoint.url": f"https://a:{SECRET}@127.0.0.1/"}, "no password"),
+            ({"listener.name.ssl.client.auth": "required"}, "could allow unauthorized access"),
+            ({"sasl.oauthbearer.jwks.endpoint.url": f"https://a:{SECRET}@127.0.0.1/"}, "must not contain credentials"),
             ({"ssl.keystore.key": f"-----BEGIN PRIVATE KEY-----\nMII{SECRET}"}, "no private key"),
-            ({"principal.builder.class": "shop.Builder"}, "no class of Java"),
-            ({"cluster": "a,b,c", "inter.broker.listener.name": "SASL_SSL"}, "need a secret"),
+            ({"principal.builder.class": "shop.Builder"}, "custom Java classes are not supported"),
+            ({"cluster": "a,b,c", "inter.broker.listener.name": "SASL_SSL"}, "without a secret"),
         ):
             for check in ([], ["--check"]):
-                code, told = command(*Node(settings).options, *check)
-                self.assertTrue(code == 78 and said in told and SECRET not in told, told)
+                code, output = run_cli(*Node(settings).options, *check)
+                self.assertTrue(code == 78 and expected in output and SECRET not in output, output)
 
 
-class Nodes(Case):
-    def test_nodes_replicate_records_and_users_within_mutual_tls(self):
-        nodes = self.three({"listener.name.sasl_ssl.ssl.client.auth": "required"}, {})
-        nodes[0].do("cluster", "wait")
-        nodes[0].do("user", "create", "ann", "--password-file", PASSWORD)
-        nodes[0].do("topic", "create", "t", "--partitions", 3)
-        access, sent = ["--tls-cert", OWN, "--sasl-user", "ann", "--sasl-password-file", PASSWORD], []
+class InterBrokerTls(BrokerTestCase):
+    def test_nodes_replicate_records_and_users_over_mutual_tls(self):
+        nodes = self.spawn_cluster({"listener.name.sasl_ssl.ssl.client.auth": "required"}, {})
+        nodes[0].cli("cluster", "wait")
+        nodes[0].cli("user", "create", "ann", "--password-file", PASSWORD_FILE)
+        nodes[0].cli("topic", "create", "t", "--partitions", 3)
+        credentials, sent = ["--tls-cert", BROKER_PEM, "--sasl-user", "ann", "--sasl-password-file", PASSWORD_FILE], []
         for number, node in enumerate(nodes):
             node.broker.kill9()
             lines = [f"{number}-{line:09000}" for line in range(900)]
-            ended = command("produce", "t", "-s", nodes[number - 1].at("SASL_SSL"), *access, given="\n".join(lines))
-            self.assertEqual(ended[0], 0, ended)
+            result = run_cli("produce", "t", "-s", nodes[number - 1].address("SASL_SSL"), *credentials, stdin="\n".join(lines))
+            self.assertEqual(result[0], 0, result)
             sent += lines
             node.broker.spawn()
-            node.do("cluster", "wait")
-        self.assertTrue(set(nodes[0].do("consume", "t", "--exit").split()) == set(sent))
+            node.cli("cluster", "wait")
+        self.assertTrue(set(nodes[0].cli("consume", "t", "--exit").split()) == set(sent))
         for protocol in ("PLAINTEXT", "SSL", "SASL_PLAINTEXT"):
-            self.assertIsNone(Talk(nodes[0], protocol).exchange(b"\xc0\x1aPR"))
+            self.assertIsNone(RawClient(nodes[0], protocol).exchange(b"\xc0\x1aPR"))
 
-    def test_a_node_is_not_believed_until_its_certificate_is_vouched_for_and_has_its_name(self):
-        nodes = self.three({}, {"ssl.keystore.location": file("third.pem", certificate("forged", SIGNER).read_text())})
-        eventually(lambda: "vouches" in nodes[0].said())
-        file("third.pem", certificate("elsewhere", CA, "DNS:elsewhere").read_text())
-        eventually(lambda: "not valid for name" in nodes[0].said())
-        file("third.pem", OWN.read_text())
-        nodes[2].do("cluster", "wait")
+    def test_peer_certificate_must_be_trusted_and_match_the_host_name(self):
+        nodes = self.spawn_cluster({}, {"ssl.keystore.location": write_file("third.pem", certificate("forged", SIGNER).read_text())})
+        eventually(lambda: "not signed by a trusted CA" in nodes[0].log_text())
+        write_file("third.pem", certificate("elsewhere", CA, "DNS:elsewhere").read_text())
+        eventually(lambda: "not valid for name" in nodes[0].log_text())
+        write_file("third.pem", BROKER_PEM.read_text())
+        nodes[2].cli("cluster", "wait")
 
-    def test_a_node_without_tls_is_named(self):
-        nodes = self.three({}, {"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:PLAINTEXT"})
-        eventually(lambda: "does it speak TLS?" in nodes[0].said())
+    def test_peer_without_tls_is_logged(self):
+        nodes = self.spawn_cluster({}, {"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:PLAINTEXT"})
+        eventually(lambda: "check that it is configured for TLS" in nodes[0].log_text())

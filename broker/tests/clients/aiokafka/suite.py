@@ -1,4 +1,4 @@
-"""aiokafka against the broker at the first argument or $BOOTSTRAP."""
+"""Tests aiokafka against the broker given by the first argument or $BOOTSTRAP."""
 
 import asyncio
 import logging
@@ -13,19 +13,19 @@ from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.structs import OffsetAndMetadata
 
 sys.path.append(str(Path(__file__).parent.parent / "kafka-python"))
-from records import BROKERS, CODECS, CONNECT, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, shapes  # noqa: E402
+from records import BROKERS, CODECS, CONNECT, TIMEOUT_S, REPLICAS, RUN_ID, Checks, Record, assert_same_records, numbered_records, sample_records  # noqa: E402
 
 logging.disable(logging.CRITICAL)
 
 
 def name(n):
-    return f"aiokafka-{n}-{RUN}"
+    return f"aiokafka-{n}-{RUN_ID}"
 
 
-async def eventually(what, holds):
-    deadline = time.monotonic() + PATIENCE_S
-    while not await holds():
-        assert time.monotonic() < deadline, f"not in time: {what}"
+async def eventually(what, condition):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not await condition():
+        assert time.monotonic() < deadline, f"timed out waiting for: {what}"
         await asyncio.sleep(0.02)
 
 
@@ -41,7 +41,7 @@ class Suite:
     def __init__(self, admin):
         self.admin = admin
         if "RESTART_SECONDS" in os.environ:
-            # It asks any node, once, also one that is down.
+            # The admin client picks a random node, even one that is down, and does not retry.
             admin._client.get_random_node = lambda: 1
 
     async def topic(self, n, partitions, configs=None):
@@ -50,14 +50,14 @@ class Suite:
         return unique
 
     async def create(self, unique, partitions, configs=None):
-        answer = await self.admin.create_topics([NewTopic(unique, partitions, REPLICAS, topic_configs=configs or {})])
-        for _, code, *_ in answer.topic_errors:
+        response = await self.admin.create_topics([NewTopic(unique, partitions, REPLICAS, topic_configs=configs or {})])
+        for _, code, *_ in response.topic_errors:
             if code:
                 raise errors.for_code(code)
-        await eventually(f"{unique} is led", lambda: self.led(unique, partitions))
+        await eventually(f"{unique} has leaders", lambda: self.has_leaders(unique, partitions))
 
-    async def led(self, unique, partitions):
-        """With acks=0 a record sent before may be lost."""
+    async def has_leaders(self, unique, partitions):
+        """Returns whether every partition has a leader. Until then, a record sent with acks=0 can be lost."""
         description = (await self.admin.describe_topics([unique]))[0]
         if len(description["partitions"]) != partitions:
             return False
@@ -85,43 +85,43 @@ class Suite:
         async def gone():
             return t not in await self.admin.list_topics()
 
-        await eventually("the topic is gone", gone)
+        await eventually("the topic is deleted", gone)
 
     async def create_partitions(self):
         t = await self.topic("grown", 2)
         await self.admin.create_partitions({t: NewPartitions(5)})
-        await eventually("five partitions", lambda: self.led(t, 5))
+        await eventually("five partitions", lambda: self.has_leaders(t, 5))
         await raises(errors.InvalidPartitionsError, "fewer", self.admin.create_partitions({t: NewPartitions(3)}))
 
     async def configs(self):
         t = await self.topic("configs", 1, {"retention.ms": "123456"})
-        answer = await self.admin.describe_configs([ConfigResource(ConfigResourceType.TOPIC, t)])
-        entries = {entry[0]: entry[1] for response in answer for entry in response.resources[0][4]}
+        response = await self.admin.describe_configs([ConfigResource(ConfigResourceType.TOPIC, t)])
+        entries = {entry[0]: entry[1] for response in response for entry in response.resources[0][4]}
         assert entries["retention.ms"] == "123456" and entries["cleanup.policy"] == "delete", entries
 
-    async def produce_shapes(self, codec, acks, idempotent):
+    async def produce_and_verify(self, codec, acks, idempotent):
         t = await self.topic(f"shapes-{codec}-{acks}-{idempotent}", 3)
         config = {"compression_type": codec, "acks": acks, "enable_idempotence": idempotent}
-        sent = await send(t, shapes(3), **config)
-        sent += await send(t, shapes(3), **config)
-        compare(sent, await read_all(t, 3, len(sent)))
+        sent = await send(t, sample_records(3), **config)
+        sent += await send(t, sample_records(3), **config)
+        assert_same_records(sent, await read_all(t, 3, len(sent)))
 
     async def large(self, codec):
         t = await self.topic(f"large-{codec}", 1)
         sent = []
         for _ in range(3):
             sent += await send(t, [Record(0, time.time_ns().to_bytes(8, "big") * 112_500)], compression_type=codec)
-        compare(sent, await read_all(t, 1, 3))
-        compare(sent, await read_all(t, 1, 3, max_partition_fetch_bytes=100, fetch_max_bytes=100))
+        assert_same_records(sent, await read_all(t, 1, 3))
+        assert_same_records(sent, await read_all(t, 1, 3, max_partition_fetch_bytes=100, fetch_max_bytes=100))
 
     async def many_small(self):
         t = await self.topic("small", 4)
-        sent = await send(t, numbers(4, 10_000), max_batch_size=4096)
-        compare(sent, await read_all(t, 4, len(sent)))
+        sent = await send(t, numbered_records(4, 10_000), max_batch_size=4096)
+        assert_same_records(sent, await read_all(t, 4, len(sent)))
 
     async def auto_create(self):
         t = name("auto")
-        compare(await send(t, [Record(0, b"first")]), await read_all(t, 1, 1))
+        assert_same_records(await send(t, [Record(0, b"first")]), await read_all(t, 1, 1))
 
     async def oversized(self):
         t = await self.topic("oversized", 1)
@@ -132,7 +132,7 @@ class Suite:
     async def by_time(self):
         t = await self.topic("time", 1)
         start = int(time.time() - 3600) * 1000
-        sent = await send(t, numbers(1, 50, start), max_batch_size=300)
+        sent = await send(t, numbered_records(1, 50, start), max_batch_size=300)
         p = TopicPartition(t, 0)
         c = consumer()
         await c.start()
@@ -142,92 +142,92 @@ class Suite:
         assert (await c.offsets_for_times({p: start + 49_001}))[p] is None
         assert (await c.beginning_offsets([p]))[p] == 0 and (await c.end_offsets([p]))[p] == 50
         c.seek(p, 33)
-        compare(sent[33:], await poll(c, 17))
+        assert_same_records(sent[33:], await poll(c, 17))
         await c.seek_to_beginning(p)
-        compare(sent, await poll(c, 50))
+        assert_same_records(sent, await poll(c, 50))
         await c.seek_to_end(p)
         assert await c.position(p) == 50
-        more = await send(t, numbers(1, 3))
-        compare(more, await poll(c, 3))
+        more = await send(t, numbered_records(1, 3))
+        assert_same_records(more, await poll(c, 3))
         await c.stop()
 
     async def delete_records(self):
         t = await self.topic("purged", 1)
-        sent = await send(t, numbers(1, 30))
+        sent = await send(t, numbered_records(1, 30))
         await self.admin.delete_records({TopicPartition(t, 0): RecordsToDelete(before_offset=20)})
-        compare(sent[20:], await read_all(t, 1, 10))
+        assert_same_records(sent[20:], await read_all(t, 1, 10))
 
     async def recreate(self):
         t = await self.topic("reborn", 1)
-        await send(t, numbers(1, 20))
+        await send(t, numbered_records(1, 20))
         await self.admin.delete_topics([t])
 
-        async def made_again():
+        async def recreated():
             try:
                 await self.create(t, 1)
                 return True
             except errors.TopicAlreadyExistsError:
                 return False
 
-        await eventually("made again", made_again)
-        sent = await send(t, numbers(1, 4))
+        await eventually("the topic is recreated", recreated)
+        sent = await send(t, numbered_records(1, 4))
         assert sent[0].offset == 0
-        compare(sent, await read_all(t, 1, 4))
+        assert_same_records(sent, await read_all(t, 1, 4))
 
     async def resume(self):
         t, group = await self.topic("resume", 1), name("resume-group")
-        sent = await send(t, numbers(1, 30))
+        sent = await send(t, numbered_records(1, 30))
         first = await member(t, group)
-        compare(sent, await poll(first, 30))
+        assert_same_records(sent, await poll(first, 30))
         p = TopicPartition(t, 0)
         await first.commit({p: OffsetAndMetadata(17, "a note")})
         await first.stop()
         second = await member(t, group)
-        compare(sent[17:], await poll(second, 13))
+        assert_same_records(sent[17:], await poll(second, 13))
         assert await second.committed(p) == 17
         await second.stop()
         offsets = await self.admin.list_consumer_group_offsets(group)
         assert offsets[p] == OffsetAndMetadata(17, "a note"), offsets
 
-    async def share(self):
+    async def rebalance(self):
         t, group = await self.topic("share", 4), name("share-group")
         first = await member(t, group)
-        await settle("first holds 4", (first, 4))
+        await wait_for_assignment("first member owns 4 partitions", (first, 4))
         second = await member(t, group)
-        await settle("each holds 2", (first, 2), (second, 2))
-        sent = await send(t, numbers(4, 80))
+        await wait_for_assignment("each member owns 2 partitions", (first, 2), (second, 2))
+        sent = await send(t, numbered_records(4, 80))
         got = []
 
-        async def all_came():
-            got.extend(await polled(first) + await polled(second))
+        async def all_received():
+            got.extend(await poll_once(first) + await poll_once(second))
             return len(got) >= 80
 
-        await eventually("80 records", all_came)
-        compare(sent, got)
+        await eventually("80 records", all_received)
+        assert_same_records(sent, got)
         await first.commit()
         await second.commit()
         await second.stop()
-        assert await settle("first holds 4 again", (first, 4)) == [], "committed records came again"
-        more = await send(t, numbers(4, 20))
-        compare(more, await poll(first, 20))
+        assert await wait_for_assignment("first member owns 4 partitions again", (first, 4)) == [], "committed records were redelivered"
+        more = await send(t, numbered_records(4, 20))
+        assert_same_records(more, await poll(first, 20))
         await first.stop()
 
     async def static_member(self):
         t, group = await self.topic("static", 4), name("static-group")
         first = await member(t, group, group_instance_id="one")
         second = await member(t, group, group_instance_id="two")
-        await settle("each holds 2", (first, 2), (second, 2))
+        await wait_for_assignment("each member owns 2 partitions", (first, 2), (second, 2))
         before = second.assignment()
         await second.stop()
-        back = await member(t, group, group_instance_id="two")
-        await settle("the member is back", (first, 2), (back, 2))
-        assert back.assignment() == before
-        await back.stop()
+        restarted = await member(t, group, group_instance_id="two")
+        await wait_for_assignment("the static member has rejoined", (first, 2), (restarted, 2))
+        assert restarted.assignment() == before
+        await restarted.stop()
         await first.stop()
 
 
 async def send(t, records, **config):
-    """Sends and fills in the offsets that the broker answered."""
+    """Sends the records and stores the offsets that the broker returned in them."""
     config = {"linger_ms": 5, "max_request_size": 8_000_000, **config}
     producer = AIOKafkaProducer(**CONNECT, **config)
     await producer.start()
@@ -236,7 +236,7 @@ async def send(t, records, **config):
             await producer.send(t, r.value, r.key, r.partition, r.timestamp, r.headers or None) for r in records
         ]
         for record, future in zip(records, futures):
-            metadata = await asyncio.wait_for(future, PATIENCE_S)
+            metadata = await asyncio.wait_for(future, TIMEOUT_S)
             if metadata is not None and config.get("acks") != 0:
                 record.offset = metadata.offset
     finally:
@@ -246,7 +246,9 @@ async def send(t, records, **config):
 
 class Consumer(AIOKafkaConsumer):
     async def stop(self):
-        """aiokafka 0.14 cancels a fetch that waits for a node that is down, and lets that escape before it closes its connections."""
+        """Works around aiokafka 0.14, which raises CancelledError before closing its connections if a fetch
+        is waiting for a node that is down.
+        """
         try:
             await super().stop()
         except asyncio.CancelledError:
@@ -267,7 +269,7 @@ async def member(t, group, **config):
     return c
 
 
-async def polled(c, timeout_ms=50):
+async def poll_once(c, timeout_ms=50):
     batches = await c.getmany(timeout_ms=timeout_ms)
     return [
         Record(m.partition, m.value, m.key, list(m.headers), m.timestamp, m.offset)
@@ -278,9 +280,9 @@ async def polled(c, timeout_ms=50):
 
 async def poll(c, count):
     records = []
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while len(records) < count and time.monotonic() < deadline:
-        records.extend(await polled(c, 100))
+        records.extend(await poll_once(c, 100))
     assert len(records) == count, f"records consumed: expected {count}, got {len(records)}"
     return records
 
@@ -295,14 +297,15 @@ async def read_all(t, partitions, count, **config):
         await c.stop()
 
 
-async def settle(what, *wanted):
-    """Polls the members in turn until they hold the wanted numbers of partitions; what came meanwhile."""
+async def wait_for_assignment(what, *expected):
+    """Polls each (consumer, count) until it owns `count` partitions. Returns the records received meanwhile.
+    """
     records = []
 
     async def settled():
-        for c, _ in wanted:
-            records.extend(await polled(c, 20))
-        return all(len(c.assignment()) == count for c, count in wanted)
+        for c, _ in expected:
+            records.extend(await poll_once(c, 20))
+        return all(len(c.assignment()) == count for c, count in expected)
 
     await eventually(what, settled)
     return records
@@ -314,23 +317,23 @@ async def main():
     await admin.start()
     suite = Suite(admin)
     await checks.run_async("describe cluster", suite.describe_cluster)
-    await checks.run_async("create, refuse and delete topics", suite.topics)
+    await checks.run_async("create and delete topics; reject invalid ones", suite.topics)
     await checks.run_async("create partitions", suite.create_partitions)
     await checks.run_async("describe topic configs", suite.configs)
     for codec in CODECS:
         for acks in (1, "all") if "RESTART_SECONDS" in os.environ else (0, 1, "all"):
-            await checks.run_async(f"produce {codec} acks={acks}", suite.produce_shapes, codec, acks, False)
-        await checks.run_async(f"produce {codec} idempotent", suite.produce_shapes, codec, "all", True)
+            await checks.run_async(f"produce {codec} acks={acks}", suite.produce_and_verify, codec, acks, False)
+        await checks.run_async(f"produce {codec} idempotent", suite.produce_and_verify, codec, "all", True)
         await checks.run_async(f"produce {codec} 900 KB records", suite.large, codec)
     await checks.run_async("many small records keep their order", suite.many_small)
     await checks.run_async("auto-create by produce", suite.auto_create)
-    await checks.run_async("record over max.message.bytes is refused", suite.oversized)
-    await checks.run_async("offsets by time, positions", suite.by_time)
-    await checks.run_async("delete records moves the beginning", suite.delete_records)
-    await checks.run_async("a topic deleted and made again holds only new records", suite.recreate)
-    await checks.run_async("commit, and a new member resumes after it", suite.resume)
-    await checks.run_async("two members share partitions, one leaves", suite.share)
-    await checks.run_async("a static member returns to its partitions", suite.static_member)
+    await checks.run_async("record over max.message.bytes is rejected", suite.oversized)
+    await checks.run_async("offset lookup by timestamp, and seeking", suite.by_time)
+    await checks.run_async("DeleteRecords advances the log start offset", suite.delete_records)
+    await checks.run_async("a recreated topic has only new records", suite.recreate)
+    await checks.run_async("a new member resumes from the committed offset", suite.resume)
+    await checks.run_async("two members share partitions, one leaves", suite.rebalance)
+    await checks.run_async("a restarted static member keeps its partitions", suite.static_member)
     await admin.close()
     checks.close()
 

@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// failure is thrown by the functions below and ends the suite in check.
+// failure is the panic value of a failed assertion. It is recovered in check.
 type failure string
 
 var passed int
 
-// check runs one named check; the first that fails ends the program.
+// check runs one named check and exits if it fails.
 func check(name string, body func()) {
 	start := time.Now()
 	defer func() {
@@ -35,12 +35,12 @@ func must(err error, what string) {
 	}
 }
 
-func that(condition bool, format string, args ...any) {
+func require(condition bool, format string, args ...any) {
 	if !condition {
 		panic(failure(fmt.Sprintf(format, args...)))
 	}
 }
 
-func same[T comparable](expected, got T, what string) {
-	that(expected == got, "%s: expected %v, got %v", what, expected, got)
+func requireEqual[T comparable](expected, got T, what string) {
+	require(expected == got, "%s: expected %v, got %v", what, expected, got)
 }

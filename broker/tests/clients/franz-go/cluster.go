@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
-const patience = 20 * time.Second
+const timeout = 20 * time.Second
 
 var (
 	bootstrap string
@@ -23,7 +23,7 @@ var (
 	admin     *kadm.Client
 )
 
-func within(d time.Duration) context.Context {
+func withTimeout(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	time.AfterFunc(d+time.Second, cancel)
 	return ctx
@@ -52,21 +52,21 @@ func topic(n string, partitions int32) string {
 
 func topicWith(n string, partitions int32, configs map[string]*string) string {
 	unique := name(n)
-	_, err := admin.CreateTopic(within(patience), partitions, -1, configs, unique)
+	_, err := admin.CreateTopic(withTimeout(timeout), partitions, -1, configs, unique)
 	must(err, "create "+unique)
-	led(unique, int(partitions))
+	awaitLeaders(unique, int(partitions))
 	return unique
 }
 
-// led waits until every partition answers: with acks=0 a record sent before may be lost.
-func led(topic string, partitions int) {
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		offsets, err := admin.ListEndOffsets(within(patience), topic)
+// awaitLeaders waits until every partition has a leader. Until then, a record sent with acks=0 can be lost.
+func awaitLeaders(topic string, partitions int) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		offsets, err := admin.ListEndOffsets(withTimeout(timeout), topic)
 		if err == nil && offsets.Error() == nil && len(offsets[topic]) == partitions {
 			return
 		}
 	}
-	that(false, "%s is not led", topic)
+	require(false, "%s has partitions without a leader", topic)
 }
 
 func randomBytes(n int) []byte {
@@ -75,8 +75,8 @@ func randomBytes(n int) []byte {
 	return b
 }
 
-// shapes holds keyed and keyless records, null and empty values, headers with repeated keys and null values.
-func shapes(topic string, partitions int) []*kgo.Record {
+// sampleRecords returns records with and without keys, null and empty values, and repeated and null headers.
+func sampleRecords(topic string, partitions int) []*kgo.Record {
 	start := time.Now().Add(-time.Hour).Truncate(time.Millisecond)
 	var records []*kgo.Record
 	for i := 0; i < 24; i++ {
@@ -101,23 +101,23 @@ func shapes(topic string, partitions int) []*kgo.Record {
 }
 
 func send(c *kgo.Client, records []*kgo.Record) {
-	for _, result := range c.ProduceSync(within(patience), records...) {
+	for _, result := range c.ProduceSync(withTimeout(timeout), records...) {
 		must(result.Err, "produce")
 	}
 }
 
-// poll returns the next count records, or fails when they do not come in time.
+// poll returns the next count records, or fails on timeout.
 func poll(c *kgo.Client, count int) []*kgo.Record {
-	ctx := within(patience)
+	ctx := withTimeout(timeout)
 	var records []*kgo.Record
 	for len(records) < count && ctx.Err() == nil {
 		fetches := c.PollFetches(ctx)
 		for _, e := range fetches.Errors() {
-			that(ctx.Err() != nil, "fetch %s-%d: %v", e.Topic, e.Partition, e.Err)
+			require(ctx.Err() != nil, "fetch %s-%d: %v", e.Topic, e.Partition, e.Err)
 		}
 		records = append(records, fetches.Records()...)
 	}
-	same(count, len(records), "records consumed")
+	requireEqual(count, len(records), "records consumed")
 	return records
 }
 
@@ -127,13 +127,14 @@ func readAll(topic string, count int, opts ...kgo.Opt) []*kgo.Record {
 	return poll(c, count)
 }
 
-// compare: each record sent is in its partition in order, equal to the last byte, and offsets have no gap.
-func compare(sent, got []*kgo.Record, offsetsKnown bool) {
-	same(len(sent), len(got), "count")
+// assertSameRecords checks that each partition has exactly the sent records, in order and with consecutive
+// offsets.
+func assertSameRecords(sent, got []*kgo.Record, offsetsKnown bool) {
+	requireEqual(len(sent), len(got), "count")
 	read := map[int32][]*kgo.Record{}
 	for _, r := range got {
 		if list := read[r.Partition]; len(list) > 0 {
-			same(list[len(list)-1].Offset+1, r.Offset, "next offset")
+			requireEqual(list[len(list)-1].Offset+1, r.Offset, "next offset")
 		}
 		read[r.Partition] = append(read[r.Partition], r)
 	}
@@ -141,24 +142,24 @@ func compare(sent, got []*kgo.Record, offsetsKnown bool) {
 	for _, s := range sent {
 		index := next[s.Partition]
 		next[s.Partition]++
-		that(index < len(read[s.Partition]), "partition %d lacks record %d", s.Partition, index)
+		require(index < len(read[s.Partition]), "partition %d lacks record %d", s.Partition, index)
 		g := read[s.Partition][index]
 		where := fmt.Sprintf("record %d of partition %d", index, s.Partition)
 		if offsetsKnown {
-			same(s.Offset, g.Offset, where+" offset")
+			requireEqual(s.Offset, g.Offset, where+" offset")
 		}
-		equal(s.Key, g.Key, where+" key")
-		equal(s.Value, g.Value, where+" value")
-		same(s.Timestamp.UnixMilli(), g.Timestamp.UnixMilli(), where+" timestamp")
-		same(len(s.Headers), len(g.Headers), where+" headers")
+		requireSameBytes(s.Key, g.Key, where+" key")
+		requireSameBytes(s.Value, g.Value, where+" value")
+		requireEqual(s.Timestamp.UnixMilli(), g.Timestamp.UnixMilli(), where+" timestamp")
+		requireEqual(len(s.Headers), len(g.Headers), where+" headers")
 		for i := range s.Headers {
-			same(s.Headers[i].Key, g.Headers[i].Key, where+" header key")
-			equal(s.Headers[i].Value, g.Headers[i].Value, where+" header value")
+			requireEqual(s.Headers[i].Key, g.Headers[i].Key, where+" header key")
+			requireSameBytes(s.Headers[i].Value, g.Headers[i].Value, where+" header value")
 		}
 	}
 }
 
-// equal tells null from empty.
-func equal(expected, got []byte, what string) {
-	that(bytes.Equal(expected, got) && (expected == nil) == (got == nil), "%s differs", what)
+// requireSameBytes compares two byte slices and distinguishes null from empty.
+func requireSameBytes(expected, got []byte, what string) {
+	require(bytes.Equal(expected, got) && (expected == nil) == (got == nil), "%s differs", what)
 }

@@ -10,14 +10,14 @@ import (
 
 func consumeChecks() {
 	check("offsets and consuming by timestamp", byTime)
-	check("start at beginning, end and an offset", positions)
-	check("a waiting fetch is answered when a record arrives", longPoll)
-	check("delete records moves the beginning", deleteRecords)
-	check("a topic deleted and made again holds only new records", recreate)
+	check("start at beginning, end and an offset", startOffsets)
+	check("a long-polling fetch returns when a record arrives", longPoll)
+	check("DeleteRecords advances the log start offset", deleteRecords)
+	check("a recreated topic has only new records", recreate)
 	check("leader epoch end offsets", epochs)
 }
 
-// fill puts count numbers into partition 0, one second apart.
+// fill produces count numbered records to partition 0, with timestamps one second apart.
 func fill(t string, count int) ([]*kgo.Record, time.Time) {
 	c := client(kgo.ProducerBatchMaxBytes(1024))
 	defer c.Close()
@@ -31,7 +31,7 @@ func fill(t string, count int) ([]*kgo.Record, time.Time) {
 	return sent, start
 }
 
-func from(t string, offset kgo.Offset, opts ...kgo.Opt) *kgo.Client {
+func consumerAt(t string, offset kgo.Offset, opts ...kgo.Opt) *kgo.Client {
 	partitions := map[string]map[int32]kgo.Offset{t: {0: offset}}
 	return client(append(opts, kgo.ConsumePartitions(partitions))...)
 }
@@ -40,44 +40,44 @@ func byTime() {
 	t := topic("time", 1)
 	sent, start := fill(t, 50)
 	for _, c := range []struct{ at, offset int64 }{{0, 0}, {42_000, 42}, {42_001, 43}, {49_001, 50}} {
-		listed, err := admin.ListOffsetsAfterMilli(within(patience), start.UnixMilli()+c.at, t)
+		listed, err := admin.ListOffsetsAfterMilli(withTimeout(timeout), start.UnixMilli()+c.at, t)
 		must(err, "offsets by time")
 		offset, _ := listed.Lookup(t, 0)
 		must(offset.Err, "offsets by time")
-		same(c.offset, offset.Offset, "offset at "+strconv.FormatInt(c.at, 10))
+		requireEqual(c.offset, offset.Offset, "offset at "+strconv.FormatInt(c.at, 10))
 	}
-	c := from(t, kgo.NewOffset().AfterMilli(start.UnixMilli()+30_500))
+	c := consumerAt(t, kgo.NewOffset().AfterMilli(start.UnixMilli()+30_500))
 	defer c.Close()
-	compare(sent[31:], poll(c, 19), true)
+	assertSameRecords(sent[31:], poll(c, 19), true)
 }
 
-func positions() {
+func startOffsets() {
 	t := topic("positions", 1)
 	sent, _ := fill(t, 50)
-	c := from(t, kgo.NewOffset().AtStart())
+	c := consumerAt(t, kgo.NewOffset().AtStart())
 	defer c.Close()
-	compare(sent, poll(c, 50), true)
+	assertSameRecords(sent, poll(c, 50), true)
 	c.SetOffsets(map[string]map[int32]kgo.EpochOffset{t: {0: {Epoch: -1, Offset: 33}}})
-	compare(sent[33:], poll(c, 17), true)
-	end := from(t, kgo.NewOffset().AtEnd())
+	assertSameRecords(sent[33:], poll(c, 17), true)
+	end := consumerAt(t, kgo.NewOffset().AtEnd())
 	defer end.Close()
-	end.PollFetches(within(300 * time.Millisecond))
+	end.PollFetches(withTimeout(300 * time.Millisecond))
 	more, _ := fill(t, 3)
-	compare(more, poll(end, 3), true)
-	relative := from(t, kgo.NewOffset().AtEnd().Relative(-5))
+	assertSameRecords(more, poll(end, 3), true)
+	relative := consumerAt(t, kgo.NewOffset().AtEnd().Relative(-5))
 	defer relative.Close()
-	same(int64(48), poll(relative, 5)[0].Offset, "five before the end")
+	requireEqual(int64(48), poll(relative, 5)[0].Offset, "five before the end")
 }
 
 func longPoll() {
 	t := topic("long-poll", 1)
-	c := from(t, kgo.NewOffset().AtStart(), kgo.FetchMaxWait(5*time.Second))
+	c := consumerAt(t, kgo.NewOffset().AtStart(), kgo.FetchMaxWait(5*time.Second))
 	defer c.Close()
-	c.PollFetches(within(300 * time.Millisecond))
+	c.PollFetches(withTimeout(300 * time.Millisecond))
 	sent, _ := fill(t, 1)
 	start := time.Now()
-	compare(sent, poll(c, 1), true)
-	that(time.Since(start) < 2*time.Second, "the parked fetch took %v", time.Since(start))
+	assertSameRecords(sent, poll(c, 1), true)
+	require(time.Since(start) < 2*time.Second, "the parked fetch took %v", time.Since(start))
 }
 
 func deleteRecords() {
@@ -85,28 +85,28 @@ func deleteRecords() {
 	sent, _ := fill(t, 50)
 	offsets := kadm.Offsets{}
 	offsets.AddOffset(t, 0, 20, -1)
-	responses, err := admin.DeleteRecords(within(patience), offsets)
+	responses, err := admin.DeleteRecords(withTimeout(timeout), offsets)
 	must(err, "delete records")
 	must(responses[t][0].Err, "delete records")
-	same(int64(20), responses[t][0].LowWatermark, "low watermark")
-	compare(sent[20:], readAll(t, 30), true)
+	requireEqual(int64(20), responses[t][0].LowWatermark, "low watermark")
+	assertSameRecords(sent[20:], readAll(t, 30), true)
 }
 
 func recreate() {
 	t := topic("reborn", 1)
 	fill(t, 30)
-	_, err := admin.DeleteTopic(within(patience), t)
+	_, err := admin.DeleteTopic(withTimeout(timeout), t)
 	must(err, "delete")
-	for deadline := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
-		if _, err = admin.CreateTopic(within(patience), 1, -1, nil, t); err == nil {
+	for deadline := time.Now().Add(timeout); ; time.Sleep(20 * time.Millisecond) {
+		if _, err = admin.CreateTopic(withTimeout(timeout), 1, -1, nil, t); err == nil {
 			break
 		}
-		that(time.Now().Before(deadline), "create again: %v", err)
+		require(time.Now().Before(deadline), "create again: %v", err)
 	}
-	led(t, 1)
+	awaitLeaders(t, 1)
 	sent, _ := fill(t, 4)
-	same(int64(0), sent[0].Offset, "first offset of the new topic")
-	compare(sent, readAll(t, 4), true)
+	requireEqual(int64(0), sent[0].Offset, "first offset of the new topic")
+	assertSameRecords(sent, readAll(t, 4), true)
 }
 
 func epochs() {
@@ -114,8 +114,8 @@ func epochs() {
 	fill(t, 5)
 	request := kadm.OffsetForLeaderEpochRequest{}
 	request.Add(t, 0, readAll(t, 5)[0].LeaderEpoch)
-	responses, err := admin.OffsetForLeaderEpoch(within(patience), request)
+	responses, err := admin.OffsetForLeaderEpoch(withTimeout(timeout), request)
 	must(err, "offset for leader epoch")
 	must(responses[t][0].Err, "offset for leader epoch")
-	same(int64(5), responses[t][0].EndOffset, "end of the epoch")
+	requireEqual(int64(5), responses[t][0].EndOffset, "end of the epoch")
 }

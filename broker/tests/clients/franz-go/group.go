@@ -11,14 +11,14 @@ import (
 )
 
 func groupChecks() {
-	check("commit, and a new member resumes after it", resume)
-	check("two members share partitions, one leaves (range)", func() { share("range", kgo.RangeBalancer()) })
-	check("two members share partitions, one leaves (cooperative)", func() { share("sticky", kgo.CooperativeStickyBalancer()) })
-	check("a static member returns to its partitions", staticMember)
+	check("a new member resumes from the committed offset", resume)
+	check("two members share partitions, one leaves (range)", func() { rebalance("range", kgo.RangeBalancer()) })
+	check("two members share partitions, one leaves (cooperative)", func() { rebalance("sticky", kgo.CooperativeStickyBalancer()) })
+	check("a restarted static member keeps its partitions", staticMember)
 	check("offsets committed and fetched by the admin client", adminCommit)
 }
 
-// member is a group consumer that polls by itself and keeps what it holds and what came.
+// member is a group consumer that polls in the background and tracks its assignment and the records received.
 type member struct {
 	client   *kgo.Client
 	mutex    sync.Mutex
@@ -59,7 +59,7 @@ func join(group, t string, opts ...kgo.Opt) *member {
 	return m
 }
 
-func (m *member) held() (held []int32, records, changes int) {
+func (m *member) snapshot() (held []int32, records, changes int) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
 	for p := int32(0); p < 100; p++ {
@@ -75,18 +75,18 @@ func (m *member) leave() {
 	<-m.done
 }
 
-func settle(what string, holds func() bool) {
-	for deadline := time.Now().Add(patience); !holds(); time.Sleep(10 * time.Millisecond) {
-		that(time.Now().Before(deadline), "not in time: %s", what)
+func waitUntil(what string, condition func() bool) {
+	for deadline := time.Now().Add(timeout); !condition(); time.Sleep(10 * time.Millisecond) {
+		require(time.Now().Before(deadline), "timed out waiting for: %s", what)
 	}
 }
 
-func holds(m *member, partitions int) bool {
-	held, _, _ := m.held()
+func owns(m *member, partitions int) bool {
+	held, _, _ := m.snapshot()
 	return len(held) == partitions
 }
 
-func numbers(t string, partitions, count int) []*kgo.Record {
+func produceNumbers(t string, partitions, count int) []*kgo.Record {
 	c := client()
 	defer c.Close()
 	var sent []*kgo.Record
@@ -101,35 +101,35 @@ func resume() {
 	t, group := topic("resume", 1), name("resume-group")
 	sent, _ := fill(t, 40)
 	first := join(group, t)
-	settle("40 records", func() bool { _, records, _ := first.held(); return records == 40 })
-	must(first.client.CommitRecords(within(patience), sent[24]), "commit")
+	waitUntil("40 records", func() bool { _, records, _ := first.snapshot(); return records == 40 })
+	must(first.client.CommitRecords(withTimeout(timeout), sent[24]), "commit")
 	first.leave()
 	second := join(group, t)
-	settle("15 records", func() bool { _, records, _ := second.held(); return records >= 15 })
-	compare(sent[25:], second.records, true)
+	waitUntil("15 records", func() bool { _, records, _ := second.snapshot(); return records >= 15 })
+	assertSameRecords(sent[25:], second.records, true)
 	second.leave()
 }
 
-func share(label string, balancer kgo.GroupBalancer) {
+func rebalance(label string, balancer kgo.GroupBalancer) {
 	t, group := topic("share-"+label, 4), name("share-group-"+label)
 	first := join(group, t, kgo.Balancers(balancer))
-	settle("first holds 4", func() bool { return holds(first, 4) })
+	waitUntil("first member owns 4 partitions", func() bool { return owns(first, 4) })
 	second := join(group, t, kgo.Balancers(balancer))
-	settle("each holds 2", func() bool { return holds(first, 2) && holds(second, 2) })
-	sent := numbers(t, 4, 100)
-	settle("100 records", func() bool {
-		_, a, _ := first.held()
-		_, b, _ := second.held()
+	waitUntil("each member owns 2 partitions", func() bool { return owns(first, 2) && owns(second, 2) })
+	sent := produceNumbers(t, 4, 100)
+	waitUntil("100 records", func() bool {
+		_, a, _ := first.snapshot()
+		_, b, _ := second.snapshot()
 		return a+b == 100 && a > 0 && b > 0
 	})
-	compare(sent, append(append([]*kgo.Record{}, first.records...), second.records...), true)
-	must(first.client.CommitUncommittedOffsets(within(patience)), "commit")
-	must(second.client.CommitUncommittedOffsets(within(patience)), "commit")
+	assertSameRecords(sent, append(append([]*kgo.Record{}, first.records...), second.records...), true)
+	must(first.client.CommitUncommittedOffsets(withTimeout(timeout)), "commit")
+	must(second.client.CommitUncommittedOffsets(withTimeout(timeout)), "commit")
 	second.leave()
-	settle("first holds 4 again", func() bool { return holds(first, 4) })
-	_, before, _ := first.held()
-	numbers(t, 4, 20)
-	settle("20 more records", func() bool { _, records, _ := first.held(); return records == before+20 })
+	waitUntil("first member owns 4 partitions again", func() bool { return owns(first, 4) })
+	_, before, _ := first.snapshot()
+	produceNumbers(t, 4, 20)
+	waitUntil("20 more records", func() bool { _, records, _ := first.snapshot(); return records == before+20 })
 	first.leave()
 }
 
@@ -137,17 +137,17 @@ func staticMember() {
 	t, group := topic("static", 4), name("static-group")
 	first := join(group, t, kgo.InstanceID("one"))
 	second := join(group, t, kgo.InstanceID("two"))
-	settle("each holds 2", func() bool { return holds(first, 2) && holds(second, 2) })
-	before, _, _ := second.held()
-	_, _, changes := first.held()
+	waitUntil("each member owns 2 partitions", func() bool { return owns(first, 2) && owns(second, 2) })
+	before, _, _ := second.snapshot()
+	_, _, changes := first.snapshot()
 	second.leave()
-	back := join(group, t, kgo.InstanceID("two"))
-	settle("the member is back", func() bool { return holds(back, 2) })
-	after, _, _ := back.held()
-	that(before[0] == after[0] && before[1] == after[1], "expected %v, got %v", before, after)
-	_, _, now := first.held()
-	same(changes, now, "changes of the other member")
-	back.leave()
+	restarted := join(group, t, kgo.InstanceID("two"))
+	waitUntil("the static member has rejoined", func() bool { return owns(restarted, 2) })
+	after, _, _ := restarted.snapshot()
+	require(before[0] == after[0] && before[1] == after[1], "expected %v, got %v", before, after)
+	_, _, now := first.snapshot()
+	requireEqual(changes, now, "changes of the other member")
+	restarted.leave()
 	first.leave()
 }
 
@@ -155,12 +155,12 @@ func adminCommit() {
 	t, group := topic("admin-commit", 2), name("admin-commit-group")
 	offsets := kadm.Offsets{}
 	offsets.Add(kadm.Offset{Topic: t, Partition: 1, At: 7, LeaderEpoch: -1, Metadata: "a note"})
-	responses, err := admin.CommitOffsets(within(patience), group, offsets)
+	responses, err := admin.CommitOffsets(withTimeout(timeout), group, offsets)
 	must(err, "commit")
 	must(responses.Error(), "commit")
-	fetched, err := admin.FetchOffsets(within(patience), group)
+	fetched, err := admin.FetchOffsets(withTimeout(timeout), group)
 	must(err, "fetch")
-	same(1, len(fetched[t]), "partitions with an offset")
-	same(int64(7), fetched[t][1].At, "offset")
-	same("a note", fetched[t][1].Metadata, "metadata")
+	requireEqual(1, len(fetched[t]), "partitions with an offset")
+	requireEqual(int64(7), fetched[t][1].At, "offset")
+	requireEqual("a note", fetched[t][1].Metadata, "metadata")
 }

@@ -1,4 +1,4 @@
-// The franz-go client against the broker at $BOOTSTRAP (or the first argument).
+// Tests the franz-go client against the broker given by the first argument or $BOOTSTRAP.
 package main
 
 import (
@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
-// How many brokers the cluster has.
+// brokerCount is the expected number of brokers in the cluster.
 var brokerCount = 1
 
 func main() {

@@ -24,30 +24,30 @@ func produceChecks() {
 		for _, level := range levels {
 			check(fmt.Sprintf("produce %s acks=%s", codec, level), func() {
 				opts := []kgo.Opt{kgo.RequiredAcks(acks[level]), kgo.DisableIdempotentWrite()}
-				produceShapes(codec+"-"+level, level != "0", append(opts, kgo.ProducerBatchCompression(codecs[codec]))...)
+				produceAndVerify(codec+"-"+level, level != "0", append(opts, kgo.ProducerBatchCompression(codecs[codec]))...)
 			})
 		}
 		check("produce "+codec+" idempotent", func() {
-			produceShapes(codec+"-idempotent", true, kgo.ProducerBatchCompression(codecs[codec]))
+			produceAndVerify(codec+"-idempotent", true, kgo.ProducerBatchCompression(codecs[codec]))
 		})
 		check("produce "+codec+" 900 KB records", func() { large(codec) })
 	}
 	check("many small records keep their order", manySmall)
-	check("keys go to their murmur2 partition", placement)
+	check("keys go to their murmur2 partition", keyPartitioning)
 	check("auto-create by produce", autoCreate)
-	check("record over max.message.bytes is refused", oversized)
+	check("record over max.message.bytes is rejected", oversized)
 }
 
-func produceShapes(label string, offsetsKnown bool, opts ...kgo.Opt) {
+func produceAndVerify(label string, offsetsKnown bool, opts ...kgo.Opt) {
 	t := topic("shapes-"+label, 3)
 	c := client(opts...)
 	defer c.Close()
-	sent := shapes(t, 3)
+	sent := sampleRecords(t, 3)
 	send(c, sent)
-	more := shapes(t, 3)
+	more := sampleRecords(t, 3)
 	send(c, more)
 	sent = append(sent, more...)
-	compare(sent, readAll(t, len(sent)), offsetsKnown)
+	assertSameRecords(sent, readAll(t, len(sent)), offsetsKnown)
 }
 
 func large(codec string) {
@@ -56,13 +56,13 @@ func large(codec string) {
 	defer c.Close()
 	var sent []*kgo.Record
 	for i := 0; i < 4; i++ {
-		// One a batch: two would be over the broker's limit.
+		// Send one record per batch, because two would exceed max.message.bytes.
 		r := &kgo.Record{Topic: t, Value: randomBytes(900_000)}
 		send(c, []*kgo.Record{r})
 		sent = append(sent, r)
 	}
-	compare(sent, readAll(t, len(sent)), true)
-	compare(sent, readAll(t, len(sent), kgo.FetchMaxBytes(100), kgo.FetchMaxPartitionBytes(100)), true)
+	assertSameRecords(sent, readAll(t, len(sent)), true)
+	assertSameRecords(sent, readAll(t, len(sent), kgo.FetchMaxBytes(100), kgo.FetchMaxPartitionBytes(100)), true)
 }
 
 func manySmall() {
@@ -74,10 +74,10 @@ func manySmall() {
 		sent = append(sent, &kgo.Record{Topic: t, Partition: int32(i % 4), Value: []byte(strconv.Itoa(i))})
 	}
 	send(c, sent)
-	compare(sent, readAll(t, len(sent)), true)
+	assertSameRecords(sent, readAll(t, len(sent)), true)
 }
 
-func placement() {
+func keyPartitioning() {
 	t := topic("placement", 7)
 	c := client(kgo.RecordPartitioner(kgo.StickyKeyPartitioner(nil)))
 	defer c.Close()
@@ -86,18 +86,18 @@ func placement() {
 		sent = append(sent, &kgo.Record{Topic: t, Key: []byte(fmt.Sprintf("user-%d", i%30)), Value: randomBytes(20)})
 	}
 	send(c, sent)
-	compare(sent, readAll(t, len(sent)), true)
+	assertSameRecords(sent, readAll(t, len(sent)), true)
 	byKey := map[string]int32{}
 	for _, r := range sent {
 		before, seen := byKey[string(r.Key)]
-		that(!seen || before == r.Partition, "key %s in two partitions", r.Key)
+		require(!seen || before == r.Partition, "key %s in two partitions", r.Key)
 		byKey[string(r.Key)] = r.Partition
 	}
-	// The Java client's partition of the same keys.
-	same(int32(javaPartition([]byte("user-7"), 7)), byKey["user-7"], "partition of user-7")
+	// The Java client must choose the same partition for this key.
+	requireEqual(int32(javaPartition([]byte("user-7"), 7)), byKey["user-7"], "partition of user-7")
 }
 
-// javaPartition is Kafka's Utils.murmur2, positive, modulo the number of partitions.
+// javaPartition computes the partition of a key as the Java client does, with Utils.murmur2.
 func javaPartition(key []byte, partitions int) int {
 	const m, r = 0x5bd1e995, 24
 	h := uint32(0x9747b28c) ^ uint32(len(key))
@@ -130,16 +130,16 @@ func autoCreate() {
 	defer c.Close()
 	sent := []*kgo.Record{{Topic: t, Value: []byte("first")}}
 	send(c, sent)
-	compare(sent, readAll(t, 1), true)
+	assertSameRecords(sent, readAll(t, 1), true)
 }
 
 func oversized() {
 	t := topic("oversized", 1)
 	c := client(kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer c.Close()
-	err := c.ProduceSync(within(patience), &kgo.Record{Topic: t, Value: randomBytes(2_000_000)}).FirstErr()
-	fails(kerr.MessageTooLarge, err, "2 MB record")
+	err := c.ProduceSync(withTimeout(timeout), &kgo.Record{Topic: t, Value: randomBytes(2_000_000)}).FirstErr()
+	assertFails(kerr.MessageTooLarge, err, "2 MB record")
 	sent := []*kgo.Record{{Topic: t, Value: []byte("small")}}
 	send(c, sent)
-	same(int64(0), sent[0].Offset, "offset after the refusal")
+	requireEqual(int64(0), sent[0].Offset, "offset after the rejected record")
 }

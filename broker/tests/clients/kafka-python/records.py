@@ -1,4 +1,4 @@
-"""Checks that print a line each, and records compared to the last byte; shared with the aiokafka suite."""
+"""Check runner and record comparison, shared by the kafka-python and aiokafka suites."""
 
 import os
 import ssl
@@ -7,22 +7,22 @@ import time
 import traceback
 from dataclasses import dataclass, field
 
-PATIENCE_S = 20
+TIMEOUT_S = 20
 BOOTSTRAP = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("BOOTSTRAP", "127.0.0.1:9092")
 CONNECT = {"bootstrap_servers": BOOTSTRAP}
 if "CA_FILE" in os.environ:
     CONNECT |= {"security_protocol": "SASL_SSL", "ssl_context": ssl.create_default_context(cafile=os.environ["CA_FILE"])}
     CONNECT |= {"sasl_mechanism": "SCRAM-SHA-256", "sasl_plain_username": "suite", "sasl_plain_password": "secret"}
-# How many brokers the cluster has.
+# The expected number of brokers in the cluster.
 BROKERS = int(os.environ.get("BROKERS", "1"))
 REPLICAS = int(os.environ.get("REPLICAS", "1"))
-RUN = format(int(time.time() * 1000), "x")
+RUN_ID = format(int(time.time() * 1000), "x")
 CODECS = [None, "gzip", "snappy", "lz4", "zstd"]
 
 
 @dataclass
 class Record:
-    """As sent, or as received; the offset is None where the broker gave none."""
+    """A sent or received record. `offset` is None if the broker did not return one."""
 
     partition: int
     value: bytes | None
@@ -33,7 +33,7 @@ class Record:
 
 
 class Checks:
-    """Counts what passed; the first check that fails ends the program with its cause."""
+    """Runs checks and counts the successes. The first failure prints its traceback and exits."""
 
     def __init__(self):
         self.passed = 0
@@ -68,8 +68,8 @@ class Checks:
         print(f"{self.passed} passed, 0 failed")
 
 
-def shapes(partitions):
-    """Keyed and keyless records, null and empty values, headers with repeated keys."""
+def sample_records(partitions):
+    """Returns records with and without keys, null and empty values, and repeated header keys."""
     start = int(time.time() * 1000) - 3_600_000
     records = []
     for i in range(24):
@@ -82,26 +82,26 @@ def shapes(partitions):
     return records
 
 
-def numbers(partitions, count, start_ms=None):
-    """Values 0..count in turn over the partitions, one second apart from start_ms."""
+def numbered_records(partitions, count, start_ms=None):
+    """Returns `count` numbered records, spread round-robin over the partitions and one second apart."""
     return [
         Record(i % partitions, str(i).encode(), timestamp=None if start_ms is None else start_ms + i * 1000)
         for i in range(count)
     ]
 
 
-def compare(sent, got):
-    """Each record sent is in its partition in order, equal in every field, and offsets have no gap."""
+def assert_same_records(sent, got):
+    """Asserts that each partition has exactly the sent records, in order and with consecutive offsets."""
     assert len(sent) == len(got), f"count: expected {len(sent)}, got {len(got)}"
     read = {}
     for g in got:
         before = read.setdefault(g.partition, [])
         assert not before or before[-1].offset + 1 == g.offset, f"offset {g.offset} after {before[-1].offset}"
         before.append(g)
-    taken = {}
+    next_index = {}
     for s in sent:
-        index = taken.get(s.partition, 0)
-        taken[s.partition] = index + 1
+        index = next_index.get(s.partition, 0)
+        next_index[s.partition] = index + 1
         g = read[s.partition][index]
         where = f"record {index} of partition {s.partition}"
         assert s.offset is None or s.offset == g.offset, f"{where}: offset {s.offset}, got {g.offset}"

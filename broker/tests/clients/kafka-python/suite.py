@@ -1,4 +1,4 @@
-"""kafka-python against the broker at the first argument or $BOOTSTRAP."""
+"""Tests kafka-python against the broker given by the first argument or $BOOTSTRAP."""
 
 import logging
 import os
@@ -9,20 +9,20 @@ from kafka import errors
 from kafka.admin import ConfigResource, ConfigResourceType
 from kafka.structs import OffsetAndMetadata
 
-from records import BROKERS, CODECS, CONNECT, PATIENCE_S, REPLICAS, RUN, Checks, Record, compare, numbers, raises, shapes
+from records import BROKERS, CODECS, CONNECT, TIMEOUT_S, REPLICAS, RUN_ID, Checks, Record, assert_same_records, numbered_records, raises, sample_records
 
 logging.disable(logging.CRITICAL)
 admin = KafkaAdminClient(**CONNECT)
 
 
 def name(n):
-    return f"kafka-python-{n}-{RUN}"
+    return f"kafka-python-{n}-{RUN_ID}"
 
 
-def eventually(what, holds):
-    deadline = time.monotonic() + PATIENCE_S
-    while not holds():
-        assert time.monotonic() < deadline, f"not in time: {what}"
+def eventually(what, condition):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting for: {what}"
         time.sleep(0.01)
 
 
@@ -34,16 +34,16 @@ def topic(n, partitions, configs=None):
 
 
 def send(t, records, **config):
-    """Sends and fills in the offsets that the broker answered."""
+    """Sends the records and stores the offsets that the broker returned in them."""
     config = {"linger_ms": 5, "max_request_size": 8_000_000, **config}
     producer = KafkaProducer(**CONNECT, **config)
     try:
         futures = [
             producer.send(t, r.value, r.key, r.headers or None, r.partition, r.timestamp) for r in records
         ]
-        producer.flush(PATIENCE_S)
+        producer.flush(TIMEOUT_S)
         for record, future in zip(records, futures):
-            metadata = future.get(PATIENCE_S)
+            metadata = future.get(TIMEOUT_S)
             record.offset = metadata.offset if config.get("acks") != 0 else None
     finally:
         producer.close()
@@ -59,16 +59,16 @@ def record_of(m):
     return Record(m.partition, m.value, m.key, list(m.headers), m.timestamp, m.offset)
 
 
-def polled(c, timeout_ms=100):
+def poll_once(c, timeout_ms=100):
     return [record_of(m) for messages in c.poll(timeout_ms=timeout_ms).values() for m in messages]
 
 
 def poll(c, count):
     records = []
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while len(records) < count and time.monotonic() < deadline:
-        # It returns when there are some. One that ends before the join it began may forget the assignment.
-        records.extend(polled(c, 1000))
+        # Use a long timeout: a poll that returns in the middle of a join can lose the assignment.
+        records.extend(poll_once(c, 1000))
     assert len(records) == count, f"records consumed: expected {count}, got {len(records)}"
     return records
 
@@ -100,7 +100,7 @@ def topics():
     raises(errors.InvalidPartitionsError, "0 partitions", admin.create_topics,
            {name("zero"): {"num_partitions": 0, "replication_factor": 1}})
     admin.delete_topics([t])
-    eventually("the topic is gone", lambda: t not in admin.list_topics())
+    eventually("the topic is deleted", lambda: t not in admin.list_topics())
     raises(errors.UnknownTopicOrPartitionError, "delete unknown", admin.delete_topics, [name("never")])
 
 
@@ -113,8 +113,8 @@ def create_partitions():
 
 def config_value(t, key):
     resource = ConfigResource(ConfigResourceType.TOPIC, t)
-    answer = admin.describe_configs([resource], config_filter="all")
-    entry = answer["topic"][t][key]
+    response = admin.describe_configs([resource], config_filter="all")
+    entry = response["topic"][t][key]
     return entry["value"] if isinstance(entry, dict) else entry
 
 
@@ -126,11 +126,11 @@ def configs():
     eventually("7200000", lambda: config_value(t, "retention.ms") == "7200000")
 
 
-def produce_shapes(codec, **config):
+def produce_and_verify(codec, **config):
     t = topic(f"shapes-{codec}-{config['acks']}-{config['enable_idempotence']}", 3)
-    sent = send(t, shapes(3), compression_type=codec, **config)
-    sent += send(t, shapes(3), compression_type=codec, **config)
-    compare(sent, read_all(t, 3, len(sent)))
+    sent = send(t, sample_records(3), compression_type=codec, **config)
+    sent += send(t, sample_records(3), compression_type=codec, **config)
+    assert_same_records(sent, read_all(t, 3, len(sent)))
 
 
 def large(codec):
@@ -138,30 +138,30 @@ def large(codec):
     sent = []
     for _ in range(3):
         sent += send(t, [Record(0, time.time_ns().to_bytes(8, "big") * 112_500)], compression_type=codec)
-    compare(sent, read_all(t, 1, 3))
-    compare(sent, read_all(t, 1, 3, max_partition_fetch_bytes=100, fetch_max_bytes=100))
+    assert_same_records(sent, read_all(t, 1, 3))
+    assert_same_records(sent, read_all(t, 1, 3, max_partition_fetch_bytes=100, fetch_max_bytes=100))
 
 
 def many_small():
     t = topic("small", 4)
-    sent = send(t, numbers(4, 10_000), batch_size=4096)
-    compare(sent, read_all(t, 4, len(sent)))
+    sent = send(t, numbered_records(4, 10_000), batch_size=4096)
+    assert_same_records(sent, read_all(t, 4, len(sent)))
 
 
-def placement():
+def key_partitioning():
     t = topic("placement", 7)
     producer = KafkaProducer(**CONNECT)
     futures = [producer.send(t, b"x", b"user-%d" % (i % 30)) for i in range(300)]
     producer.close()
-    answered = [f.get(PATIENCE_S).partition for f in futures]
+    reported = [f.get(TIMEOUT_S).partition for f in futures]
     found = {(r.key, r.partition) for r in read_all(t, 7, 300)}
-    assert found == {(b"user-%d" % (i % 30), p) for i, p in enumerate(answered)}
+    assert found == {(b"user-%d" % (i % 30), p) for i, p in enumerate(reported)}
     assert len(found) == 30, "each key in one partition"
 
 
 def auto_create():
     t = name("auto")
-    compare(send(t, [Record(0, b"first")]), read_all(t, 1, 1))
+    assert_same_records(send(t, [Record(0, b"first")]), read_all(t, 1, 1))
 
 
 def oversized():
@@ -173,7 +173,7 @@ def oversized():
 def by_time():
     t = topic("time", 1)
     start = int(time.time() - 3600) * 1000
-    sent = send(t, numbers(1, 50, start), batch_size=300)
+    sent = send(t, numbered_records(1, 50, start), batch_size=300)
     p = TopicPartition(t, 0)
     c = consumer()
     c.assign([p])
@@ -182,39 +182,39 @@ def by_time():
     assert c.offsets_for_times({p: start + 49_001})[p] is None
     assert (c.beginning_offsets([p])[p], c.end_offsets([p])[p]) == (0, 50)
     c.seek(p, 33)
-    compare(sent[33:], poll(c, 17))
+    assert_same_records(sent[33:], poll(c, 17))
     c.seek_to_beginning(p)
-    compare(sent, poll(c, 50))
+    assert_same_records(sent, poll(c, 50))
     c.seek_to_end(p)
     assert c.position(p) == 50
-    more = send(t, numbers(1, 3))
-    compare(more, poll(c, 3))
+    more = send(t, numbered_records(1, 3))
+    assert_same_records(more, poll(c, 3))
     c.close()
 
 
 def delete_records():
     t = topic("purged", 1)
-    sent = send(t, numbers(1, 30))
+    sent = send(t, numbered_records(1, 30))
     admin.delete_records({TopicPartition(t, 0): 20})
-    compare(sent[20:], read_all(t, 1, 10))
+    assert_same_records(sent[20:], read_all(t, 1, 10))
 
 
 def recreate():
     t = topic("reborn", 1)
-    send(t, numbers(1, 20))
+    send(t, numbered_records(1, 20))
     admin.delete_topics([t])
 
-    def made_again():
+    def recreated():
         try:
             admin.create_topics({t: {"num_partitions": 1, "replication_factor": REPLICAS}}, wait_for_metadata=True)
             return True
         except errors.TopicAlreadyExistsError:
             return False
 
-    eventually("made again", made_again)
-    sent = send(t, numbers(1, 4))
+    eventually("the topic is recreated", recreated)
+    sent = send(t, numbered_records(1, 4))
     assert sent[0].offset == 0
-    compare(sent, read_all(t, 1, 4))
+    assert_same_records(sent, read_all(t, 1, 4))
 
 
 def member(t, group, **config):
@@ -223,15 +223,16 @@ def member(t, group, **config):
     return c
 
 
-def settle(what, *wanted):
-    """Polls the members in turn until they hold the wanted numbers of partitions; what came meanwhile."""
+def wait_for_assignment(what, *expected):
+    """Polls each (consumer, count) until it owns `count` partitions. Returns the records received meanwhile.
+    """
     records = []
 
     def settled():
-        for c, _ in wanted:
-            # A poll that ends before the join it began may forget the assignment.
-            records.extend(polled(c, 300))
-        return all(len(c.assignment()) == count for c, count in wanted)
+        for c, _ in expected:
+            # A poll that returns in the middle of a join can lose the assignment.
+            records.extend(poll_once(c, 300))
+        return all(len(c.assignment()) == count for c, count in expected)
 
     eventually(what, settled)
     return records
@@ -239,41 +240,41 @@ def settle(what, *wanted):
 
 def resume():
     t, group = topic("resume", 1), name("resume-group")
-    sent = send(t, numbers(1, 30))
+    sent = send(t, numbered_records(1, 30))
     first = member(t, group)
-    compare(sent, poll(first, 30))
+    assert_same_records(sent, poll(first, 30))
     p = TopicPartition(t, 0)
     first.commit({p: OffsetAndMetadata(17, "a note", -1)})
     first.close()
     second = member(t, group)
-    compare(sent[17:], poll(second, 13))
+    assert_same_records(sent[17:], poll(second, 13))
     assert second.committed(p) == 17
     second.close()
-    answer = admin.list_group_offsets({group: None})[group][p]
-    assert (answer.offset, answer.metadata) == (17, "a note"), answer
+    response = admin.list_group_offsets({group: None})[group][p]
+    assert (response.offset, response.metadata) == (17, "a note"), response
 
 
-def share():
+def rebalance():
     t, group = topic("share", 4), name("share-group")
     first = member(t, group)
-    settle("first holds 4", (first, 4))
+    wait_for_assignment("first member owns 4 partitions", (first, 4))
     second = member(t, group)
-    settle("each holds 2", (first, 2), (second, 2))
-    sent = send(t, numbers(4, 80))
+    wait_for_assignment("each member owns 2 partitions", (first, 2), (second, 2))
+    sent = send(t, numbered_records(4, 80))
     got = []
 
-    def all_came():
-        got.extend(polled(first, 20) + polled(second, 20))
+    def all_received():
+        got.extend(poll_once(first, 20) + poll_once(second, 20))
         return len(got) >= 80
 
-    eventually("80 records", all_came)
-    compare(sent, got)
+    eventually("80 records", all_received)
+    assert_same_records(sent, got)
     first.commit()
     second.commit()
     second.close()
-    assert settle("first holds 4 again", (first, 4)) == [], "committed records came again"
-    more = send(t, numbers(4, 20))
-    compare(more, poll(first, 20))
+    assert wait_for_assignment("first member owns 4 partitions again", (first, 4)) == [], "committed records were redelivered"
+    more = send(t, numbered_records(4, 20))
+    assert_same_records(more, poll(first, 20))
     first.close()
 
 
@@ -281,39 +282,39 @@ def static_member():
     t, group = topic("static", 4), name("static-group")
     first = member(t, group, group_instance_id="one")
     second = member(t, group, group_instance_id="two")
-    settle("each holds 2", (first, 2), (second, 2))
+    wait_for_assignment("each member owns 2 partitions", (first, 2), (second, 2))
     before = second.assignment()
     second.close()
-    back = member(t, group, group_instance_id="two")
-    settle("the member is back", (first, 2), (back, 2))
-    assert back.assignment() == before
-    back.close()
+    restarted = member(t, group, group_instance_id="two")
+    wait_for_assignment("the static member has rejoined", (first, 2), (restarted, 2))
+    assert restarted.assignment() == before
+    restarted.close()
     first.close()
 
 
 def main():
     checks = Checks()
     checks.run("describe cluster", describe_cluster)
-    checks.run("create, describe, refuse and delete topics", topics)
+    checks.run("create, describe and delete topics; reject invalid ones", topics)
     checks.run("create partitions", create_partitions)
     checks.run("describe and alter topic configs", configs)
     for codec in CODECS:
         for acks in (1, "all") if "RESTART_SECONDS" in os.environ else (0, 1, "all"):
             config = {"acks": acks, "enable_idempotence": False}
-            checks.run(f"produce {codec} acks={acks}", lambda: produce_shapes(codec, **config))
+            checks.run(f"produce {codec} acks={acks}", lambda: produce_and_verify(codec, **config))
         idempotent = {"acks": "all", "enable_idempotence": True}
-        checks.run(f"produce {codec} idempotent", lambda: produce_shapes(codec, **idempotent))
+        checks.run(f"produce {codec} idempotent", lambda: produce_and_verify(codec, **idempotent))
         checks.run(f"produce {codec} 900 KB records", large, codec)
     checks.run("many small records keep their order", many_small)
-    checks.run("keys go to one partition each", placement)
+    checks.run("each key maps to one partition", key_partitioning)
     checks.run("auto-create by produce", auto_create)
-    checks.run("record over max.message.bytes is refused", oversized)
-    checks.run("offsets by time, positions", by_time)
-    checks.run("delete records moves the beginning", delete_records)
-    checks.run("a topic deleted and made again holds only new records", recreate)
-    checks.run("commit, and a new member resumes after it", resume)
-    checks.run("two members share partitions, one leaves", share)
-    checks.run("a static member returns to its partitions", static_member)
+    checks.run("record over max.message.bytes is rejected", oversized)
+    checks.run("offset lookup by timestamp, and seeking", by_time)
+    checks.run("DeleteRecords advances the log start offset", delete_records)
+    checks.run("a recreated topic has only new records", recreate)
+    checks.run("a new member resumes from the committed offset", resume)
+    checks.run("two members share partitions, one leaves", rebalance)
+    checks.run("a restarted static member keeps its partitions", static_member)
     admin.close()
     checks.close()
 

@@ -6,7 +6,7 @@
   <version>1</version>
   <dependencies>
     <dependency>
-      <!-- ConfigCommand is here, the other commands in kafka-tools, which it needs. -->
+      <!-- Provides ConfigCommand. The other commands are in kafka-tools, which comes in as a dependency. -->
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka_2.13</artifactId>
       <version>4.3.1</version>

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Apache Kafka's own command line tools against the broker at the first argument or $BOOTSTRAP.
+# Tests Apache Kafka's command-line tools against the broker given by the first argument or $BOOTSTRAP.
 set -euo pipefail
 cd "$(dirname "$0")"
 source ../checks.sh
 
 T=tools-$RUN
 
-# tool CLASS ARGS...: a JVM that lives for a second needs no second compiler.
+# tool CLASS ARGS...: runs a tool, with JVM options that favor startup time.
 tool() {
     timeout 40 java -Xmx256m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto \
         -Dorg.slf4j.simpleLogger.defaultLogLevel=error -cp 'target/lib/*' "$@"
@@ -114,7 +114,7 @@ delete_topic() {
 }
 
 check "BrokerApiVersionsCommand" api_versions
-check "TopicCommand creates, lists, describes and refuses" create_describe
+check "TopicCommand creates, lists, describes and rejects a duplicate" create_describe
 check "TopicCommand adds partitions" alter_partitions
 check "ConfigCommand sets, describes and resets" alter_configs
 check "ConsoleProducer and ConsoleConsumer with a group" console

@@ -1,8 +1,8 @@
 'use strict'
 
-/** Runs named checks one after another; the first that fails ends the program with its cause. */
 let passed = 0
 
+/** Runs one named check. A failure prints its cause and exits. */
 async function check(name, body) {
   const start = Date.now()
   try {
@@ -21,8 +21,8 @@ function close() {
   console.log(`${passed} passed, 0 failed`)
 }
 
-/** The promise must fail with this error type of the protocol. */
-async function fails(type, what, promise) {
+/** Asserts that the promise rejects with the given Kafka error type. */
+async function assertFails(type, what, promise) {
   try {
     await promise
   } catch (error) {
@@ -33,4 +33,4 @@ async function fails(type, what, promise) {
   throw new Error(`${what}: expected ${type}, got success`)
 }
 
-module.exports = { check, close, fails }
+module.exports = { check, close, assertFails }

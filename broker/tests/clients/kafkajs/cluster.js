@@ -5,10 +5,10 @@ const crypto = require('node:crypto')
 const { Kafka, logLevel, CompressionTypes, CompressionCodecs } = require('kafkajs')
 const snappy = require('kafkajs-snappy')
 
-const PATIENCE_MS = 20000
+const TIMEOUT_MS = 20000
 const run = Date.now().toString(36)
 const broker = process.argv[2] || process.env.BOOTSTRAP || '127.0.0.1:9092'
-// How many brokers the cluster has.
+// The expected number of brokers in the cluster.
 const brokerCount = Number(process.env.BROKERS || 1)
 
 CompressionCodecs[CompressionTypes.Snappy] = snappy
@@ -29,24 +29,24 @@ const name = n => `kafkajs-${n}-${run}`
 const pause = ms => new Promise(resolve => setTimeout(resolve, ms))
 const bytes = n => crypto.randomBytes(n)
 
-async function eventually(what, holds) {
-  const deadline = Date.now() + PATIENCE_MS
-  while (!(await holds())) {
-    if (Date.now() > deadline) throw new Error(`not in time: ${what}`)
+async function eventually(what, condition) {
+  const deadline = Date.now() + TIMEOUT_MS
+  while (!(await condition())) {
+    if (Date.now() > deadline) throw new Error(`timed out waiting for: ${what}`)
     await pause(10)
   }
 }
 
-/** A new topic, led: with acks=0 a record sent before may be lost. */
+/** Creates a topic and waits for its leaders. Until then, a record sent with acks=0 can be lost. */
 async function topic(n, partitions, configEntries = []) {
   const unique = name(n)
   await admin.createTopics({ topics: [{ topic: unique, numPartitions: partitions, replicationFactor: Number(process.env.REPLICAS || 1), configEntries }] })
-  await led(unique, partitions)
+  await awaitLeaders(unique, partitions)
   return unique
 }
 
-async function led(unique, partitions) {
-  await eventually(`${unique} is led`, async () => {
+async function awaitLeaders(unique, partitions) {
+  await eventually(`${unique} has leaders`, async () => {
     try {
       return (await admin.fetchTopicOffsets(unique)).length === partitions
     } catch {
@@ -55,8 +55,8 @@ async function led(unique, partitions) {
   })
 }
 
-/** Keyed and keyless records, null and empty values, headers with values that repeat. */
-function shapes(partitions) {
+/** Returns records with and without keys, null and empty values, and repeated headers. */
+function sampleRecords(partitions) {
   const start = Date.now() - 3600000
   return Array.from({ length: 24 }, (_, i) => ({
     partition: i % partitions,
@@ -67,32 +67,35 @@ function shapes(partitions) {
   }))
 }
 
-/** Where leaders move, one for each partition: KafkaJS drops what moves to a broker that has answered that send already (docs/clients.md). */
-function sends(messages) {
+/**
+ * Splits messages into one send per partition when nodes are being restarted. KafkaJS drops records whose
+ * partition moves to a broker that has already responded to the same send (see docs/guides/clients.md).
+ */
+function splitSends(messages) {
   if (!process.env.RESTART_SECONDS) return [messages]
-  const place = m => m.partition ?? m.key?.toString() ?? m
-  return [...new Set(messages.map(place))].map(each => messages.filter(m => place(m) === each))
+  const routingKey = m => m.partition ?? m.key?.toString() ?? m
+  return [...new Set(messages.map(routingKey))].map(key => messages.filter(m => routingKey(m) === key))
 }
 
-/** The answers. What the client has dropped fails here, and so is not taken for a loss of the broker. */
-async function sendBy(producer, request) {
-  const answers = []
-  for (const messages of sends(request.messages)) {
-    answers.push(...((await producer.send({ ...request, messages })) || []))
+/** Sends and returns the responses. Fails if the client dropped records, so that the broker is not blamed. */
+async function sendWith(producer, request) {
+  const responses = []
+  for (const messages of splitSends(request.messages)) {
+    responses.push(...((await producer.send({ ...request, messages })) || []))
   }
   for (const { partition } of request.acks === 0 ? [] : request.messages) {
-    assert.ok(partition === undefined || answers.some(a => a.partition === partition), `no answer for partition ${partition}`)
+    assert.ok(partition === undefined || responses.some(a => a.partition === partition), `no response for partition ${partition}`)
   }
-  return answers
+  return responses
 }
 
-/** Sends and fills in the offset that the broker answered, where it did. */
+/** Sends the messages and stores the offsets that the broker returned, if any, in them. */
 async function send(topicName, messages, producerConfig = {}, sendConfig = {}) {
   const producer = kafka.producer({ allowAutoTopicCreation: false, ...producerConfig })
   await producer.connect()
   try {
-    const answers = await sendBy(producer, { topic: topicName, messages, ...sendConfig })
-    const next = new Map(answers.map(a => [a.partition, BigInt(a.baseOffset)]))
+    const responses = await sendWith(producer, { topic: topicName, messages, ...sendConfig })
+    const next = new Map(responses.map(a => [a.partition, BigInt(a.baseOffset)]))
     for (const message of messages) {
       const offset = next.get(message.partition)
       if (offset === undefined || offset < 0n) continue
@@ -105,7 +108,7 @@ async function send(topicName, messages, producerConfig = {}, sendConfig = {}) {
   return messages
 }
 
-/** A group member that keeps what it received and which partitions it holds. */
+/** A group member that tracks its assignment and the records received. */
 class Member {
   constructor(groupId, config = {}) {
     this.consumer = kafka.consumer({
@@ -123,7 +126,7 @@ class Member {
       this.assigned = Object.values(payload.memberAssignment).flat().sort()
     })
     this.consumer.on(this.consumer.events.CRASH, ({ payload }) => {
-      // This is how it looks for a coordinator that has gone.
+      // KafkaJS crashes and restarts the consumer to rediscover a coordinator that went down.
       if (!(process.env.RESTART_SECONDS && payload.restart)) this.crash = payload.error
     })
   }
@@ -155,7 +158,7 @@ class Member {
 
 async function readAll(topicName, count, config = {}) {
   const member = new Member(`${topicName}-reader-${bytes(4).toString('hex')}`, config)
-  // It commits nothing, so it begins anew when its coordinator has moved.
+  // This reader commits no offsets, so it starts over whenever it rejoins after a coordinator change.
   if (process.env.RESTART_SECONDS) member.consumer.on(member.consumer.events.GROUP_JOIN, () => (member.records = []))
   await member.start(topicName)
   try {
@@ -165,8 +168,8 @@ async function readAll(topicName, count, config = {}) {
   }
 }
 
-/** Each record sent is in its partition in order, equal to the last byte, and offsets have no gap. */
-function compare(sent, got) {
+/** Asserts that each partition has exactly the sent records, in order and with consecutive offsets. */
+function assertSameRecords(sent, got) {
   assert.equal(got.length, sent.length, 'count')
   const read = new Map()
   for (const record of got) {
@@ -190,6 +193,6 @@ function compare(sent, got) {
 }
 
 module.exports = {
-  admin, brokerCount, bytes, compare, CompressionTypes, eventually, kafka, led, Member, name, pause, readAll, send, sendBy,
-  shapes, topic,
+  admin, brokerCount, bytes, assertSameRecords, CompressionTypes, eventually, kafka, awaitLeaders, Member, name, pause, readAll, send, sendWith,
+  sampleRecords, topic,
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# kcat against the broker at the first argument or $BOOTSTRAP.
+# Tests kcat against the broker given by the first argument or $BOOTSTRAP.
 set -euo pipefail
 cd "$(dirname "$0")"
 source ../checks.sh
@@ -15,12 +15,13 @@ metadata() {
     grep -q '"brokers":\[{"id":[0-9]*,"name":"' "$WORK/meta.json"
 }
 
-# produce CODEC ACKS: keys, values and two batches, then all of it back in order
+# round_trip CODEC ACKS IDEMPOTENT: produces keyed records in several batches and reads them back in order.
 round_trip() {
     local t file=$WORK/$1-$2 codec=$1
     t=$(topic "$1-$2-$3")
     seq -f "key-%g:a value of the run with $codec" 1 500 >"$file.in"
-    # The first record makes the topic; with acks=0 it would be lost before there is a leader.
+    # The first record creates the topic. It uses acks=all, because with acks=0 it would be lost if there is
+    # no leader yet.
     head -n 1 "$file.in" | "${K[@]}" -P -t "$t" -K: -X acks=all
     sed -n 2,251p "$file.in" | "${K[@]}" -P -t "$t" -K: -z "$codec" -X acks="$2" -X enable.idempotence="$3"
     tail -n +252 "$file.in" | "${K[@]}" -P -t "$t" -K: -z "$codec" -X acks="$2" -X enable.idempotence="$3"
@@ -77,7 +78,7 @@ by_offset_and_time() {
     contains "offset 50" "$WORK/query"
 }
 
-# A group reads to the end and commits on leaving; the next member of the group gets only what is new.
+# A member commits its offset when it leaves, and the next member resumes from there.
 group() {
     local t g
     t=$(topic group)
@@ -105,8 +106,8 @@ for codec in none gzip snappy lz4 zstd; do
     check "produce $codec 900 KB records" large "$codec"
 done
 check "headers, null and empty values" headers_and_nulls
-check "record over max.message.bytes is refused" oversized
+check "record over max.message.bytes is rejected" oversized
 check "consume by offset and by time" by_offset_and_time
-check "a group resumes after its commit" group
-check "an unknown topic is unknown" unknown_topic
+check "a group resumes from its committed offset" group
+check "consuming an unknown topic fails" unknown_topic
 echo "$passed passed, 0 failed"

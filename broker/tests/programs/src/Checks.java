@@ -3,38 +3,38 @@ package programs;
 import java.io.PrintStream;
 import java.util.Objects;
 
-/** Named checks, one after another; the first that fails ends the program. */
+/** Assertions and named checks. The first failing check ends the program. */
 final class Checks {
     interface Body {
         void run() throws Exception;
     }
 
-    /** Taken before the tools get a System.out of their own. */
+    /** The original standard output, saved before {@link ToolRunner} replaces it. */
     static final PrintStream OUT = System.out;
-    /** Generous, for a machine that is busy with other things. */
+    /** The timeout for all waits, long enough for a heavily loaded machine. */
     static final long WAIT_MS_MAX = 120_000;
 
     static void check(String name, Body body) throws Exception {
-        long begun = System.currentTimeMillis();
+        long startMs = System.currentTimeMillis();
         try {
             body.run();
         } catch (Exception | AssertionError cause) {
             throw new Exception(name, cause);
         }
-        OUT.printf("ok   %s (%d ms)%n", name, System.currentTimeMillis() - begun);
+        OUT.printf("ok   %s (%d ms)%n", name, System.currentTimeMillis() - startMs);
     }
 
-    static void that(boolean condition, String message) {
+    static void assertTrue(boolean condition, String message) {
         if (!condition) {
             throw new AssertionError(message);
         }
     }
 
-    static void same(Object expected, Object got, String what) {
-        if (Objects.equals(expected, got)) {
+    static void assertEquals(Object expected, Object actual, String what) {
+        if (Objects.equals(expected, actual)) {
             return;
         }
-        String left = String.valueOf(expected), right = String.valueOf(got);
+        String left = String.valueOf(expected), right = String.valueOf(actual);
         int equal = 0;
         while (equal < Math.min(left.length(), right.length()) && left.charAt(equal) == right.charAt(equal)) {
             equal++;
@@ -42,16 +42,16 @@ final class Checks {
         throw new AssertionError(what + ": expected " + around(left, equal) + ", got " + around(right, equal));
     }
 
-    /** Tries until no AssertionError comes. Any other failure is final. */
+    /** Retries {@code body} until it throws no AssertionError. Any other exception fails immediately. */
     static void eventually(Body body) throws Exception {
-        long end = System.currentTimeMillis() + WAIT_MS_MAX;
+        long deadline = System.currentTimeMillis() + WAIT_MS_MAX;
         for (long pause = 20; ; pause = Math.min(pause * 2, 1000)) {
             try {
                 body.run();
                 return;
             } catch (AssertionError notYet) {
-                Child.allAlive();
-                if (System.currentTimeMillis() > end) {
+                ChildJvm.assertAllAlive();
+                if (System.currentTimeMillis() > deadline) {
                     throw notYet;
                 }
             }
@@ -59,8 +59,8 @@ final class Checks {
         }
     }
 
-    /** What no waiting can mend. */
-    static void always(boolean condition, String message) {
+    /** Asserts a condition that waiting cannot fix, so {@link #eventually} does not retry it. */
+    static void assertInvariant(boolean condition, String message) {
         if (!condition) {
             throw new IllegalStateException(message);
         }

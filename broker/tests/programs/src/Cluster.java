@@ -1,8 +1,8 @@
 package programs;
 
-import static programs.Checks.always;
+import static programs.Checks.assertInvariant;
 import static programs.Checks.eventually;
-import static programs.Checks.same;
+import static programs.Checks.assertEquals;
 
 import java.net.Socket;
 import java.io.DataInputStream;
@@ -27,14 +27,14 @@ import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
 import org.apache.kafka.common.requests.*;
 import org.apache.kafka.common.serialization.*;
 
-/** A broker, and what all programs do with one. */
+/** A connection to the broker under test, with helpers that all programs share. */
 final class Cluster {
-    /** Settings of a topic that is compacted as soon as a segment is closed, at the least size that there is. */
-    static final String EAGER = "segment.bytes=1048576 min.cleanable.dirty.ratio=0";
-    /** Keys of the records of {@link #seal} begin so. */
+    /** Topic configs for the smallest allowed segments, which are compacted as soon as they are closed. */
+    static final String EAGER_COMPACTION = "segment.bytes=1048576 min.cleanable.dirty.ratio=0";
+    /** The key prefix of the records that {@link #seal} writes. */
     static final String FILLER = "filler-";
-    /** 2023-11-14T22:13:20Z: where the times of records begin that must be the same in each run. */
-    static final long LONG_AGO = 1_700_000_000_000L;
+    /** The base (2023-11-14T22:13:20Z) of record timestamps that must be the same in every run. */
+    static final long FIXED_TIMESTAMP_MS = 1_700_000_000_000L;
 
     final String bootstrap;
     final Admin admin;
@@ -48,10 +48,10 @@ final class Cluster {
         admin = Admin.create(Map.of("bootstrap.servers", bootstrap));
     }
 
-    /** "a=1 b=2" */
+    /** Parses configs of the form "a=1 b=2". */
     static Map<String, String> settings(String text) {
         Map<String, String> settings = new HashMap<>();
-        Arrays.stream(text.split(" ")).filter(each -> !each.isEmpty()).map(each -> each.split("=", 2))
+        Arrays.stream(text.split(" ")).filter(item -> !item.isEmpty()).map(item -> item.split("=", 2))
             .forEach(pair -> settings.put(pair[0], pair[1]));
         return settings;
     }
@@ -65,17 +65,17 @@ final class Cluster {
     }
 
     KafkaConsumer<String, String> consumer(String settings) {
-        String always = "enable.auto.commit=false auto.offset.reset=earliest allow.auto.create.topics=false fetch.max.wait.ms=20 ";
-        return new KafkaConsumer<>(client(always + settings), new StringDeserializer(), new StringDeserializer());
+        String defaults = "enable.auto.commit=false auto.offset.reset=earliest allow.auto.create.topics=false fetch.max.wait.ms=20 ";
+        return new KafkaConsumer<>(client(defaults + settings), new StringDeserializer(), new StringDeserializer());
     }
 
-    /** A member that has its partitions; it stays one until it is closed. */
+    /** Joins a group and waits for an assignment. The consumer stays in the group until it is closed. */
     KafkaConsumer<String, String> member(String group, String topic) throws Exception {
         KafkaConsumer<String, String> member = consumer("client.id=member group.id=" + group);
         member.subscribe(List.of(topic));
         eventually(() -> {
             member.poll(Duration.ofMillis(100));
-            Checks.that(!member.assignment().isEmpty(), "no partitions for " + group);
+            Checks.assertTrue(!member.assignment().isEmpty(), "no partitions for " + group);
         });
         return member;
     }
@@ -91,41 +91,43 @@ final class Cluster {
     }
 
     /**
-     * Kafka answers a change before its broker knows of it. It works through changes in order, so when it tells of the second of
-     * two more, it is through with all before them. Corelane gets no such grace.
+     * Waits until Kafka has applied all earlier metadata changes.
+     *
+     * <p>Kafka acknowledges a change before its broker has applied it. Changes are applied in order, so once
+     * two further changes are visible, all earlier ones are complete. Corelane must not need this wait.
      */
     void settle() throws Exception {
-        if (Main.told("broker").equals("corelane") && bootstrap.equals(Main.told("bootstrap"))) {
+        if (Main.property("broker").equals("corelane") && bootstrap.equals(Main.property("bootstrap"))) {
             return;
         }
         for (String value : List.of("1", "2")) {
             set("is-it-there", "retention.bytes=" + value);
-            eventually(() -> same(value, setting("is-it-there", "retention.bytes"), "a change"));
+            eventually(() -> assertEquals(value, setting("is-it-there", "retention.bytes"), "the probe config"));
         }
     }
 
-    /** Null if there is no such topic. */
+    /** Returns the value of a topic config, or null if the topic does not exist. */
     String setting(String topic, String name) throws Exception {
         try {
             return admin.describeConfigs(List.of(topic(topic))).all().get().get(topic(topic)).get(name).value();
-        } catch (ExecutionException refusal) {
-            if (refusal.getCause() instanceof UnknownTopicOrPartitionException) {
+        } catch (ExecutionException error) {
+            if (error.getCause() instanceof UnknownTopicOrPartitionException) {
                 return null;
             }
-            throw refusal;
+            throw error;
         }
     }
 
     List<TopicPartition> partitions(String topic) {
-        return reader().partitionsFor(topic).stream().map(each -> each.partition()).sorted()
+        return reader().partitionsFor(topic).stream().map(item -> item.partition()).sorted()
             .map(index -> new TopicPartition(topic, index)).toList();
     }
 
-    long offset(TopicPartition partition, OffsetSpec which) throws Exception {
-        return admin.listOffsets(Map.of(partition, which)).partitionResult(partition).get().offset();
+    long offset(TopicPartition partition, OffsetSpec spec) throws Exception {
+        return admin.listOffsets(Map.of(partition, spec)).partitionResult(partition).get().offset();
     }
 
-    /** -1 if the group has none. */
+    /** Returns the group's committed offset, or -1 if it has none. */
     long committed(String group, TopicPartition partition) throws Exception {
         OffsetAndMetadata found = admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get().get(partition);
         return found == null ? -1 : found.offset();
@@ -139,14 +141,17 @@ final class Cluster {
         return partitions(topic).stream().flatMap(partition -> read(partition, -1).stream()).toList();
     }
 
-    /** From an offset (-1: the first) until the position is the end, as Connect and Streams read; without fillers. */
+    /**
+     * Reads from an offset (-1 for the log start) to the log end, as Connect and Streams do. Omits filler
+     * records.
+     */
     List<ConsumerRecord<String, String>> read(TopicPartition partition, long from) {
         reader().assign(List.of(partition));
         reader.seek(partition, from < 0 ? reader.beginningOffsets(List.of(partition)).get(partition) : from);
-        long end = reader.endOffsets(List.of(partition)).get(partition), until = System.currentTimeMillis() + Checks.WAIT_MS_MAX;
+        long end = reader.endOffsets(List.of(partition)).get(partition), deadline = System.currentTimeMillis() + Checks.WAIT_MS_MAX;
         List<ConsumerRecord<String, String>> records = new ArrayList<>();
         while (reader.position(partition) < end) {
-            always(System.currentTimeMillis() < until, partition + ": a reader stands still at " + reader.position(partition) + " of " + end);
+            assertInvariant(System.currentTimeMillis() < deadline, partition + ": the consumer is stuck at " + reader.position(partition) + " of " + end);
             reader.poll(Duration.ofMillis(100)).forEach(records::add);
         }
         reader.unsubscribe();
@@ -154,7 +159,10 @@ final class Cluster {
         return records;
     }
 
-    /** With segments of 1 MiB, all that was written before is in closed segments afterwards. */
+    /**
+     * Writes filler records, so that all earlier records of a topic with 1 MiB segments are in closed
+     * segments.
+     */
     void seal(TopicPartition partition) throws Exception {
         if (filler == null) {
             filler = producer("linger.ms=0");
@@ -164,22 +172,22 @@ final class Cluster {
             for (int position = 0; position < value.length; position++) {
                 value[position] = (char) (random.nextInt() >>> 25);
             }
-            filler.send(new ProducerRecord<>(partition.topic(), partition.partition(), LONG_AGO - 1000, FILLER + fillers++, new String(value))).get();
+            filler.send(new ProducerRecord<>(partition.topic(), partition.partition(), FIXED_TIMESTAMP_MS - 1000, FILLER + fillers++, new String(value))).get();
         }
     }
 
-    /** Returns their offsets, when all are acknowledged. */
+    /** Sends the records and returns their offsets once all are acknowledged. */
     static List<Long> write(KafkaProducer<String, String> producer, List<ProducerRecord<String, String>> records) throws Exception {
         List<Future<RecordMetadata>> sent = records.stream().map(producer::send).toList();
         producer.flush();
         List<Long> offsets = new ArrayList<>();
-        for (Future<RecordMetadata> each : sent) {
-            offsets.add(each.get().offset());
+        for (Future<RecordMetadata> item : sent) {
+            offsets.add(item.get().offset());
         }
         return offsets;
     }
 
-    /** One request for which Kafka's clients have no method. */
+    /** Sends a raw request, for cases that Kafka's clients have no method for. */
     AbstractResponse call(AbstractRequest request) throws Exception {
         RequestHeader header = new RequestHeader(request.apiKey(), request.version(), "programs", 1);
         ByteBuffer frame = request.serializeWithHeader(header);
@@ -193,15 +201,15 @@ final class Cluster {
         }
     }
 
-    /** SIGKILL and a new start, by `run`. */
-    void killAndStart() throws Exception {
+    /** Asks the {@code run} script to kill the broker with SIGKILL and restart it, and waits until it has. */
+    void killAndRestart() throws Exception {
         Checks.OUT.println("? kill and start the broker");
-        always(System.in.read() == '\n', "the broker did not start again");
+        assertInvariant(System.in.read() == '\n', "the broker did not restart");
     }
 
     private void set(String topic, String settings) throws Exception {
         List<AlterConfigOp> operations = settings(settings).entrySet().stream()
-            .map(each -> new AlterConfigOp(new ConfigEntry(each.getKey(), each.getValue()), AlterConfigOp.OpType.SET)).toList();
+            .map(item -> new AlterConfigOp(new ConfigEntry(item.getKey(), item.getValue()), AlterConfigOp.OpType.SET)).toList();
         admin.incrementalAlterConfigs(Map.of(topic(topic), operations)).all().get();
     }
 

@@ -1,7 +1,7 @@
 package programs;
 
 import static programs.Checks.*;
-import static programs.Cluster.LONG_AGO;
+import static programs.Cluster.FIXED_TIMESTAMP_MS;
 
 import java.util.*;
 import java.util.concurrent.ExecutionException;
@@ -17,37 +17,42 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.header.Header;
 import org.apache.kafka.common.header.internals.RecordHeader;
 
-/** The same records to each broker; what compaction leaves is held against a model, and its digest against Kafka's. */
+/**
+ * Compacts a fixed set of records. Checks the result against a model, and records its digest for comparison.
+ */
 final class Compacted {
     private static final List<String> CODECS = List.of("none", "gzip", "snappy", "lz4", "zstd");
-    private static final String COMPACT = "cleanup.policy=compact " + Cluster.EAGER;
+    private static final String COMPACT = "cleanup.policy=compact " + Cluster.EAGER_COMPACTION;
 
-    private record Kept(long offset, long timestamp, String key, String value, List<Header> headers) {
-        static Kept of(ConsumerRecord<String, String> read) {
-            return new Kept(read.offset(), read.timestamp(), read.key(), read.value(), List.of(read.headers().toArray()));
+    private record StoredRecord(long offset, long timestamp, String key, String value, List<Header> headers) {
+        static StoredRecord of(ConsumerRecord<String, String> read) {
+            return new StoredRecord(read.offset(), read.timestamp(), read.key(), read.value(), List.of(read.headers().toArray()));
         }
     }
 
-    /** A partition, and all that was ever written to it. */
+    /** A partition and a model of every record written to it. */
     private final class Log {
         final TopicPartition partition;
-        final TreeMap<Long, Kept> written = new TreeMap<>();
+        final TreeMap<Long, StoredRecord> written = new TreeMap<>();
         final Random random;
-        long firstTimestamp = LONG_AGO;
+        long firstTimestamp = FIXED_TIMESTAMP_MS;
 
         Log(String topic, int index) {
             partition = new TopicPartition(topic, index);
             random = new Random(partition.toString().hashCode());
         }
 
-        /** Keys that come often, rarely and once; tombstones, empty values, an empty key; times that go back and forth. */
+        /**
+         * Writes frequent, rare and unique keys, tombstones, empty keys and values, and out-of-order
+         * timestamps.
+         */
         void write(KafkaProducer<String, String> producer, int count) throws Exception {
             List<ProducerRecord<String, String>> records = new ArrayList<>();
             for (int number = written.size(); number < written.size() + count; number++) {
-                int chance = random.nextInt(100);
-                String key = chance < 2 ? "once-" + number : chance < 3 ? "" : "key-" + random.nextInt(chance < 60 ? 10 : 300);
-                chance = random.nextInt(100);
-                String value = chance < 15 ? null : chance < 20 ? "" : ("value-" + number).repeat(1 + random.nextInt(60));
+                int roll = random.nextInt(100);
+                String key = roll < 2 ? "once-" + number : roll < 3 ? "" : "key-" + random.nextInt(roll < 60 ? 10 : 300);
+                roll = random.nextInt(100);
+                String value = roll < 15 ? null : roll < 20 ? "" : ("value-" + number).repeat(1 + random.nextInt(60));
                 List<Header> headers = number % 3 == 0 ? List.of(new RecordHeader("number", ("" + number).getBytes())) : List.of();
                 long timestamp = firstTimestamp + 10L * number - random.nextInt(50);
                 records.add(new ProducerRecord<>(partition.topic(), partition.partition(), timestamp, key, value, headers));
@@ -57,51 +62,58 @@ final class Compacted {
 
         void write(KafkaProducer<String, String> producer, List<ProducerRecord<String, String>> records) throws Exception {
             Iterator<Long> offsets = Cluster.write(producer, records).iterator();
-            for (ProducerRecord<String, String> each : records) {
+            for (ProducerRecord<String, String> item : records) {
                 long offset = offsets.next();
-                written.put(offset, new Kept(offset, each.timestamp(), each.key(), each.value(), List.of(each.headers().toArray())));
+                written.put(offset, new StoredRecord(offset, item.timestamp(), item.key(), item.value(), List.of(item.headers().toArray())));
             }
         }
 
-        /** The last record of each key, if it is of those that stay. */
-        List<Kept> last(Predicate<Kept> stays) {
-            Map<String, Kept> byKey = new HashMap<>();
-            written.values().forEach(each -> byKey.put(each.key, each));
+        /** Returns the latest record of each key, if it satisfies {@code retained}. */
+        List<StoredRecord> last(Predicate<StoredRecord> retained) {
+            Map<String, StoredRecord> byKey = new HashMap<>();
+            written.values().forEach(item -> byKey.put(item.key, item));
             byKey.remove(null);
-            return byKey.values().stream().filter(stays).sorted(Comparator.comparing(Kept::offset)).toList();
+            return byKey.values().stream().filter(retained).sorted(Comparator.comparing(StoredRecord::offset)).toList();
         }
 
-        /** Also in the middle of a pass: nothing but what was written, in order, and the table that it adds up to. */
-        List<Kept> read() {
-            List<Kept> read = cluster.read(partition, -1).stream().filter(each -> each.key() != null).map(Kept::of).toList();
-            Map<String, Kept> table = new HashMap<>();
+        /**
+         * Reads the partition and checks what must hold even during compaction: it has only records that were
+         * written, in order, and they yield the latest value of every key.
+         */
+        List<StoredRecord> read() {
+            List<StoredRecord> read = cluster.read(partition, -1).stream().filter(item -> item.key() != null).map(StoredRecord::of).toList();
+            Map<String, StoredRecord> table = new HashMap<>();
             long before = -1;
-            for (Kept each : read) {
-                always(each.offset > before && each.equals(written.get(each.offset)), partition + " has " + each + " after " + before);
-                before = each.offset;
-                table.put(each.key, each);
+            for (StoredRecord item : read) {
+                assertInvariant(item.offset > before && item.equals(written.get(item.offset)), partition + " has " + item + " after " + before);
+                before = item.offset;
+                table.put(item.key, item);
             }
-            for (Kept last : last(each -> true)) {
-                Kept found = table.get(last.key);
-                always(last.equals(found) || last.value == null && found == null, partition + " has " + found + " in place of " + last);
+            for (StoredRecord last : last(item -> true)) {
+                StoredRecord found = table.get(last.key);
+                assertInvariant(last.equals(found) || last.value == null && found == null, partition + " has " + found + " instead of " + last);
             }
             return read;
         }
 
-        void becomes(Predicate<Kept> stays) throws Exception {
-            eventually(() -> same(last(stays), read(), partition.toString()));
-            List<Kept> left = read();
-            String text = left.stream().map(each -> each.offset + " " + each.key + " " + each.value).collect(Collectors.joining("\n"));
-            Transcript.say("what is left of " + partition, String.format("%d of %d records, %d tombstones, digest %08x, log start %d",
-                left.size(), written.size(), left.stream().filter(each -> each.value == null).count(), text.hashCode(),
+        /**
+         * Waits until the partition has only the latest records that satisfy {@code retained}, and records a
+         * digest.
+         */
+        void awaitCompaction(Predicate<StoredRecord> retained) throws Exception {
+            eventually(() -> assertEquals(last(retained), read(), partition.toString()));
+            List<StoredRecord> remaining = read();
+            String text = remaining.stream().map(item -> item.offset + " " + item.key + " " + item.value).collect(Collectors.joining("\n"));
+            Transcript.recordStep("compacted contents of " + partition, String.format("%d of %d records, %d tombstones, digest %08x, log start %d",
+                remaining.size(), written.size(), remaining.stream().filter(item -> item.value == null).count(), text.hashCode(),
                 cluster.offset(partition, OffsetSpec.earliest())));
         }
     }
 
     private final Cluster cluster;
-    /** Idempotent, one for each codec. */
+    /** One idempotent producer per codec. */
     private final List<KafkaProducer<String, String>> producers;
-    /** One for each codec, and one with all of them. */
+    /** One partition per codec, plus one that mixes all codecs. */
     private final List<Log> table = new ArrayList<>();
 
     Compacted(Cluster cluster) {
@@ -119,34 +131,34 @@ final class Compacted {
         young.firstTimestamp = System.currentTimeMillis() - 60_000;
         young.write(producers.get(0), 1000);
         cluster.seal(young.partition);
-        // Never dirty enough, and its segment never full.
+        // This topic never reaches its dirty ratio and never fills a segment.
         cluster.create("overdue", 1, "cleanup.policy=compact min.cleanable.dirty.ratio=1 max.compaction.lag.ms=1000");
         Log overdue = new Log("overdue", 0);
         overdue.firstTimestamp = young.firstTimestamp;
         overdue.write(producers.get(0), 1000);
 
-        check("the last record of each key stays, with offset, time and headers, in each codec", this::round);
-        check("a second pass joins what is new to what was clean", this::round);
-        check("offsets and times that are gone lead to the next record", this::seek);
-        check("records without a key are refused, and their batch with them", this::withoutKey);
-        check("tombstones go after delete.retention.ms, and no value comes back", this::tombstones);
-        check("a topic that becomes compacted loses old values, and its start can be deleted", this::switched);
-        check("records younger than min.compaction.lag.ms stay, and go without it", () -> {
-            same(List.copyOf(young.written.values()), young.read(), "young");
+        check("the latest record of each key keeps its offset, timestamp and headers, with every codec", this::writeAndCompact);
+        check("a second pass merges new records with the compacted ones", this::writeAndCompact);
+        check("seeking to a removed offset or timestamp returns the next record", this::seek);
+        check("a batch with a keyless record is rejected entirely", this::withoutKey);
+        check("tombstones are removed after delete.retention.ms, and deleted values do not reappear", this::tombstones);
+        check("enabling compaction removes old values, and DeleteRecords still works", this::enableCompaction);
+        check("min.compaction.lag.ms protects recent records until it is lowered", () -> {
+            assertEquals(List.copyOf(young.written.values()), young.read(), "young");
             cluster.alter("young", "min.compaction.lag.ms=0");
-            young.becomes(each -> true);
+            young.awaitCompaction(item -> true);
         });
-        check("records older than max.compaction.lag.ms are compacted, whatever ratio and segment say", () -> {
+        check("max.compaction.lag.ms forces compaction regardless of dirty ratio and segment size", () -> {
             eventually(() -> {
                 Cluster.write(producers.get(0), List.of(new ProducerRecord<>("overdue", Cluster.FILLER, "closes the segment")));
-                same(overdue.last(each -> true), overdue.read(), "overdue");
+                assertEquals(overdue.last(item -> true), overdue.read(), "overdue");
             });
-            overdue.becomes(each -> true);
+            overdue.awaitCompaction(item -> true);
         });
-        check("a producer whose records are all gone goes on, also after a kill", this::afterKill);
+        check("a producer whose records were all compacted away can continue, even after a broker kill", this::afterKill);
     }
 
-    private void round() throws Exception {
+    private void writeAndCompact() throws Exception {
         for (int index = 0; index < CODECS.size(); index++) {
             table.get(index).write(producers.get(index), index == 0 ? 6000 : 2000);
             table.get(CODECS.size()).write(producers.get(index), 400);
@@ -155,19 +167,19 @@ final class Compacted {
             cluster.seal(log.partition);
         }
         for (Log log : table) {
-            log.becomes(each -> true);
+            log.awaitCompaction(item -> true);
         }
     }
 
     private void seek() throws Exception {
         for (Log log : List.of(table.get(0), table.get(CODECS.size()))) {
-            List<Kept> left = log.last(each -> true);
+            List<StoredRecord> remaining = log.last(item -> true);
             for (long offset : List.of(0L, 777L, 1999L, 3500L)) {
-                Kept next = left.stream().filter(each -> each.offset >= offset).findFirst().orElseThrow();
-                same(next, Kept.of(cluster.read(log.partition, offset).get(0)), "the first from " + offset);
+                StoredRecord next = remaining.stream().filter(item -> item.offset >= offset).findFirst().orElseThrow();
+                assertEquals(next, StoredRecord.of(cluster.read(log.partition, offset).get(0)), "the first record from offset " + offset);
                 long time = log.written.get(offset).timestamp;
-                Kept later = left.stream().filter(each -> each.timestamp >= time).findFirst().orElseThrow();
-                same(later.offset, cluster.offset(log.partition, OffsetSpec.forTimestamp(time)), log.partition + " at " + time);
+                StoredRecord later = remaining.stream().filter(item -> item.timestamp >= time).findFirst().orElseThrow();
+                assertEquals(later.offset, cluster.offset(log.partition, OffsetSpec.forTimestamp(time)), log.partition + " at " + time);
             }
         }
     }
@@ -178,23 +190,23 @@ final class Compacted {
             try (KafkaProducer<String, String> producer = cluster.producer("linger.ms=60000 compression.type=" + codec)) {
                 List<Future<RecordMetadata>> sent = new ArrayList<>();
                 for (String key : Arrays.asList("a", null, "b")) {
-                    sent.add(producer.send(new ProducerRecord<>("keyless", 0, key, "refused")));
+                    sent.add(producer.send(new ProducerRecord<>("keyless", 0, key, "rejected")));
                 }
                 producer.flush();
-                List<String> answers = new ArrayList<>();
-                for (Future<RecordMetadata> each : sent) {
+                List<String> responses = new ArrayList<>();
+                for (Future<RecordMetadata> item : sent) {
                     try {
-                        answers.add("taken at " + each.get().offset());
-                    } catch (ExecutionException refusal) {
-                        answers.add(Transcript.refusal(refusal));
+                        responses.add("accepted at " + item.get().offset());
+                    } catch (ExecutionException error) {
+                        responses.add(Transcript.describeError(error));
                     }
                 }
-                Transcript.say("a batch of a, no key, b; codec " + codec, answers);
+                Transcript.recordStep("a batch of a, no key, b; codec " + codec, responses);
                 Cluster.write(producer, List.of(new ProducerRecord<>("keyless", "c", codec)));
             }
         }
-        same(List.of("0 none", "1 zstd"), cluster.read("keyless").stream().map(each -> each.offset() + " " + each.value()).toList(), "the log");
-        Transcript.ask("delete records of a compacted topic", () ->
+        assertEquals(List.of("0 none", "1 zstd"), cluster.read("keyless").stream().map(item -> item.offset() + " " + item.value()).toList(), "the log");
+        Transcript.recordCall("delete records of a compacted topic", () ->
             cluster.admin.deleteRecords(Map.of(new TopicPartition("keyless", 0), RecordsToDelete.beforeOffset(1))).all().get());
     }
 
@@ -205,42 +217,42 @@ final class Compacted {
             log.write(producer, 1000);
         }
         eventually(() -> {
-            // Kafka looks at a log again only when more of it is dirty.
+            // Kafka cleans a log again only when it has new dirty segments.
             cluster.seal(log.partition);
-            same(log.last(each -> each.value != null), log.read(), "without tombstones");
+            assertEquals(log.last(item -> item.value != null), log.read(), "without tombstones");
         });
-        log.becomes(each -> each.value != null);
+        log.awaitCompaction(item -> item.value != null);
     }
 
-    private void switched() throws Exception {
-        cluster.create("switched", 1, "retention.ms=-1 compression.type=lz4 " + Cluster.EAGER);
+    private void enableCompaction() throws Exception {
+        cluster.create("switched", 1, "retention.ms=-1 compression.type=lz4 " + Cluster.EAGER_COMPACTION);
         Log log = new Log("switched", 0);
-        log.write(producers.get(0), List.of(new ProducerRecord<>("switched", 0, LONG_AGO, null, "no key")));
+        log.write(producers.get(0), List.of(new ProducerRecord<>("switched", 0, FIXED_TIMESTAMP_MS, null, "no key")));
         log.write(producers.get(1), 2000);
         cluster.seal(log.partition);
-        same(log.written.size(), cluster.read("switched").size(), "records before");
+        assertEquals(log.written.size(), cluster.read("switched").size(), "records before");
         cluster.alter("switched", "cleanup.policy=compact,delete");
-        log.becomes(each -> true);
-        Transcript.say("records without a key that are left", cluster.read("switched").stream().filter(each -> each.key() == null).count());
+        log.awaitCompaction(item -> true);
+        Transcript.recordStep("remaining keyless records", cluster.read("switched").stream().filter(item -> item.key() == null).count());
         cluster.admin.deleteRecords(Map.of(log.partition, RecordsToDelete.beforeOffset(1000))).all().get();
         log.written.headMap(1000L).clear();
-        log.becomes(each -> true);
+        log.awaitCompaction(item -> true);
     }
 
     private void afterKill() throws Exception {
         cluster.create("overwritten", 1, COMPACT);
         Log log = new Log("overwritten", 0);
         for (int index = 0; index < 2; index++) {
-            log.write(producers.get(index), List.of(new ProducerRecord<>("overwritten", 0, LONG_AGO, "key", "of " + index)));
+            log.write(producers.get(index), List.of(new ProducerRecord<>("overwritten", 0, FIXED_TIMESTAMP_MS, "key", "of " + index)));
         }
         cluster.seal(log.partition);
-        log.becomes(each -> true);
-        cluster.killAndStart();
-        for (Log each : table) {
-            each.becomes(record -> true);
+        log.awaitCompaction(item -> true);
+        cluster.killAndRestart();
+        for (Log item : table) {
+            item.awaitCompaction(record -> true);
         }
-        log.write(producers.get(0), List.of(new ProducerRecord<>("overwritten", 0, LONG_AGO, "key", "again")));
+        log.write(producers.get(0), List.of(new ProducerRecord<>("overwritten", 0, FIXED_TIMESTAMP_MS, "key", "again")));
         cluster.seal(log.partition);
-        log.becomes(each -> true);
+        log.awaitCompaction(item -> true);
     }
 }

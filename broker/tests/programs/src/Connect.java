@@ -14,7 +14,9 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.common.TopicPartition;
 
-/** A distributed worker copies a file through a topic into another file, and is killed while lines come. */
+/**
+ * A distributed Connect worker copies a file through a topic into another file, and is killed while copying.
+ */
 final class Connect {
     private static final List<String> INTERNAL = List.of("connect-configs", "connect-offsets", "connect-status");
     private static final TopicPartition LINES = new TopicPartition("lines", 0);
@@ -24,7 +26,7 @@ final class Connect {
     private final HttpClient http = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
     private final ObjectMapper json = new ObjectMapper();
     private final List<String> lines = new ArrayList<>();
-    private Child worker;
+    private ChildJvm worker;
     private int committedCount;
 
     Connect(Cluster cluster) {
@@ -48,26 +50,26 @@ final class Connect {
             plugin.discovery=service_load
             scheduled.rebalance.max.delay.ms=0
             consumer.session.timeout.ms=10000
-            """.formatted(cluster.bootstrap, Main.told("port")));
-        check("the worker makes its topics, and copies a file", this::begin);
-        check("its offsets, configurations and states are compacted under it", this::compacted);
-        check("killed while lines come, it goes on where it had committed", this::killed);
-        check("what was changed, stopped and deleted before the kill still is", () -> {
-            same("500", rest("GET", "connectors/source/config", null).path("batch.size").asText(), "the last configuration");
-            same("STOPPED", rest("GET", "connectors/stopped/status", null).at("/connector/state").asText(), "the state");
+            """.formatted(cluster.bootstrap, Main.property("port")));
+        check("the worker creates its internal topics and copies a file", this::startAndCopy);
+        check("the offset, config and status topics are compacted while the worker runs", this::compacted);
+        check("after a kill, the worker resumes from its committed offsets", this::killed);
+        check("connector updates, stops and deletions survive the kill", () -> {
+            assertEquals("500", rest("GET", "connectors/source/config", null).path("batch.size").asText(), "the last configuration");
+            assertEquals("STOPPED", rest("GET", "connectors/stopped/status", null).at("/connector/state").asText(), "the state");
             Set<String> names = new TreeSet<>();
             rest("GET", "connectors", null).forEach(name -> names.add(name.asText()));
-            same(Set.of("sink", "source", "stopped"), names, "connectors");
-            worker.loggedNoError();
+            assertEquals(Set.of("sink", "source", "stopped"), names, "connectors");
+            worker.assertNoErrorsLogged();
         });
-        check("the offsets of a sink are reset, and it writes the topic once more", this::reset);
+        check("after an offset reset, the sink writes the whole topic again", this::reset);
     }
 
-    private void begin() throws Exception {
+    private void startAndCopy() throws Exception {
         append(5000);
         start("worker-1");
         for (String topic : INTERNAL) {
-            Transcript.say(topic, cluster.partitions(topic).size() + " partitions, " + cluster.setting(topic, "cleanup.policy"));
+            Transcript.recordStep(topic, cluster.partitions(topic).size() + " partitions, " + cluster.setting(topic, "cleanup.policy"));
             cluster.alter(topic, "segment.ms=1000 min.cleanable.dirty.ratio=0");
         }
         source("source", IN, 1000);
@@ -78,13 +80,13 @@ final class Connect {
         rest("PUT", "connectors/stopped/stop", null);
         rest("DELETE", "connectors/deleted", null);
         source("source", IN, 500);
-        eventually(() -> same(lines, copied(), "the copy"));
+        eventually(() -> assertEquals(lines, copied(), "the copy"));
     }
 
     private void compacted() throws Exception {
         for (String topic : INTERNAL) {
             eventually(() -> {
-                // Segments are closed by what is written after them.
+                // Keep writing, because a segment rolls only on a later append.
                 append(100);
                 rest("PUT", "connectors/stopped/pause", null);
                 rest("PUT", "connectors/stopped/stop", null);
@@ -92,53 +94,54 @@ final class Connect {
                 for (TopicPartition partition : cluster.partitions(topic)) {
                     written += cluster.offset(partition, OffsetSpec.latest());
                 }
-                that(cluster.read(topic).size() < written, topic + " has all that was written");
+                assertTrue(cluster.read(topic).size() < written, topic + " is not compacted yet");
             });
         }
         eventually(() -> {
-            same(Files.size(IN), rest("GET", "connectors/source/offsets", null).at("/offsets/0/offset/position").asLong(), "the source's position");
-            same((long) lines.size(), cluster.committed("connect-sink", LINES), "the sink's offset");
+            assertEquals(Files.size(IN), rest("GET", "connectors/source/offsets", null).at("/offsets/0/offset/position").asLong(), "the source's position");
+            assertEquals((long) lines.size(), cluster.committed("connect-sink", LINES), "the sink's offset");
         });
         committedCount = lines.size();
     }
 
     private void killed() throws Exception {
-        worker.loggedNoError();
+        worker.assertNoErrorsLogged();
         eventually(() -> {
             append(2000);
-            that(cluster.offset(LINES, OffsetSpec.latest()) > committedCount, "no new line is in the topic");
+            assertTrue(cluster.offset(LINES, OffsetSpec.latest()) > committedCount, "no new line is in the topic");
         });
         worker.kill();
-        // A line that the kill tore is the file's, not the broker's.
+        // Drop a partial last line. The kill tore it in the sink's file, so it is not the broker's fault.
         String whole = Files.readString(OUT);
         Files.writeString(OUT, whole.substring(0, whole.lastIndexOf('\n') + 1));
         append(5000);
         start("worker-2");
-        // Where a batch is full at the file's end, the source keeps the rest of what it has read until the file grows.
+        // If a batch fills up at the end of the file, the source holds back its remaining lines until the
+        // file grows.
         String last = lines.get(lines.size() - 1);
         eventually(() -> {
             append(1);
-            that(copied().contains(last), last + " is not copied");
+            assertTrue(copied().contains(last), last + " is not copied");
         });
-        // At least once: what was not committed may come twice.
-        eventually(() -> same(lines, copied().stream().distinct().toList(), "the copy"));
+        // Delivery is at least once, so uncommitted lines may be duplicated.
+        eventually(() -> assertEquals(lines, copied().stream().distinct().toList(), "the copy"));
         Set<String> committed = Set.copyOf(lines.subList(0, committedCount));
-        same((long) committedCount, copied().stream().filter(committed::contains).count(), "copies of committed lines");
+        assertEquals((long) committedCount, copied().stream().filter(committed::contains).count(), "copies of committed lines");
     }
 
     private void reset() throws Exception {
         rest("PUT", "connectors/sink/stop", null);
-        eventually(() -> same(0, rest("GET", "connectors/sink/status", null).path("tasks").size(), "tasks"));
+        eventually(() -> assertEquals(0, rest("GET", "connectors/sink/status", null).path("tasks").size(), "tasks"));
         rest("DELETE", "connectors/sink/offsets", null);
         Files.delete(OUT);
         rest("PUT", "connectors/sink/resume", null);
-        eventually(() -> same(cluster.offset(LINES, OffsetSpec.latest()), (long) copied().size(), "lines"));
-        same(lines, copied().stream().distinct().toList(), "the copy");
+        eventually(() -> assertEquals(cluster.offset(LINES, OffsetSpec.latest()), (long) copied().size(), "lines"));
+        assertEquals(lines, copied().stream().distinct().toList(), "the copy");
     }
 
     private void start(String name) throws Exception {
-        worker = new Child(name, "org.apache.kafka.connect.cli.ConnectDistributed", "worker.properties");
-        eventually(() -> same("healthy", once("GET", "health", null).path("status").asText(), "the worker"));
+        worker = new ChildJvm(name, "org.apache.kafka.connect.cli.ConnectDistributed", "worker.properties");
+        eventually(() -> assertEquals("healthy", restOnce("GET", "health", null).path("status").asText(), "the worker"));
     }
 
     private void source(String name, Path file, int batch) throws Exception {
@@ -158,23 +161,23 @@ final class Connect {
         return Files.exists(OUT) ? Files.readAllLines(OUT) : List.of();
     }
 
-    /** A worker refuses while its group rebalances. */
+    /** Calls the REST API with retries, because a worker rejects requests while its group rebalances. */
     private JsonNode rest(String method, String path, Object body) throws Exception {
-        JsonNode[] answer = new JsonNode[1];
-        eventually(() -> answer[0] = once(method, path, body));
-        return answer[0];
+        JsonNode[] response = new JsonNode[1];
+        eventually(() -> response[0] = restOnce(method, path, body));
+        return response[0];
     }
 
-    private JsonNode once(String method, String path, Object body) throws Exception {
-        HttpRequest request = HttpRequest.newBuilder(URI.create("http://127.0.0.1:" + Main.told("port") + "/" + path))
+    private JsonNode restOnce(String method, String path, Object body) throws Exception {
+        HttpRequest request = HttpRequest.newBuilder(URI.create("http://127.0.0.1:" + Main.property("port") + "/" + path))
             .timeout(Duration.ofMillis(WAIT_MS_MAX)).header("content-type", "application/json")
             .method(method, HttpRequest.BodyPublishers.ofString(body == null ? "" : json.writeValueAsString(body))).build();
         try {
             HttpResponse<String> response = http.send(request, HttpResponse.BodyHandlers.ofString());
-            that(response.statusCode() < 300, method + " " + path + ": " + response.body());
+            assertTrue(response.statusCode() < 300, method + " " + path + ": " + response.body());
             return json.readTree(response.body());
-        } catch (IOException notThere) {
-            throw new AssertionError(method + " " + path, notThere);
+        } catch (IOException unreachable) {
+            throw new AssertionError(method + " " + path, unreachable);
         }
     }
 }

@@ -1,10 +1,10 @@
 package programs;
 
-import static programs.Checks.always;
+import static programs.Checks.assertInvariant;
 import static programs.Checks.check;
 import static programs.Checks.eventually;
-import static programs.Checks.same;
-import static programs.Checks.that;
+import static programs.Checks.assertEquals;
+import static programs.Checks.assertTrue;
 
 import java.time.Duration;
 import java.util.*;
@@ -15,26 +15,29 @@ import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.*;
 
-/** Java's consumers in a group that goes from the classic protocol to the newer and back, and what Kafka's tools say of it. */
+/**
+ * Migrates a group of Java consumers from the classic protocol to KIP-848 and back, and records Kafka's
+ * tools' view of it.
+ */
 final class Groups {
     private static final int PARTITIONS = 6;
 
     private final Cluster cluster;
-    private final Tool tool = new Tool();
+    private final ToolRunner tool = new ToolRunner();
     private final Map<TopicPartition, String> owners = new ConcurrentHashMap<>();
-    private final Queue<String> read = new ConcurrentLinkedQueue<>(), faults = new ConcurrentLinkedQueue<>();
+    private final Queue<String> read = new ConcurrentLinkedQueue<>(), errors = new ConcurrentLinkedQueue<>();
     private final Map<String, Member> members = new TreeMap<>();
     private int written;
 
     private final class Member extends Thread implements ConsumerRebalanceListener {
         private final KafkaConsumer<String, String> consumer;
-        private volatile boolean ends;
+        private volatile boolean stopping;
 
         Member(String name, String settings) {
             super(name);
             consumer = cluster.consumer("group.id=shop enable.auto.commit=true auto.commit.interval.ms=200 client.id=" + name + " " + settings);
             members.put(name, this);
-            setUncaughtExceptionHandler((thread, cause) -> faults.add(name + ": " + cause));
+            setUncaughtExceptionHandler((thread, cause) -> errors.add(name + ": " + cause));
             start();
         }
 
@@ -44,14 +47,14 @@ final class Groups {
             } else {
                 consumer.subscribe(List.of("orders"), this);
             }
-            while (!ends) {
+            while (!stopping) {
                 consumer.poll(Duration.ofMillis(100)).forEach(record -> read.add(record.value()));
             }
             consumer.close();
         }
 
         @Override public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
-            partitions.stream().filter(each -> owners.put(each, getName()) != null).forEach(each -> faults.add(each + " has two owners"));
+            partitions.stream().filter(item -> owners.put(item, getName()) != null).forEach(item -> errors.add(item + " has two owners"));
         }
 
         @Override public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
@@ -59,7 +62,7 @@ final class Groups {
         }
 
         @Override public void onPartitionsLost(Collection<TopicPartition> partitions) {
-            faults.add(getName() + " has lost " + partitions);
+            errors.add(getName() + " lost " + partitions);
         }
     }
 
@@ -69,33 +72,36 @@ final class Groups {
 
     void run() throws Exception {
         String classic = "heartbeat.interval.ms=200 partition.assignment.strategy=" + CooperativeStickyAssignor.class.getName();
-        String newer = "group.protocol=consumer group.remote.assignor=range group.instance.id=";
+        String consumerProtocol = "group.protocol=consumer group.remote.assignor=range group.instance.id=";
         cluster.create("orders", PARTITIONS, "");
         step("a classic group", GroupType.CLASSIC, () -> new Member("old", classic));
-        step("a member of the newer protocol joins it", GroupType.CONSUMER, () -> new Member("new", newer + "a"));
-        step("one with an expression", GroupType.CONSUMER, () -> new Member("pattern", newer + "b"));
-        step("the broker is killed", GroupType.CONSUMER, cluster::killAndStart);
+        step("a member with the consumer protocol joins", GroupType.CONSUMER, () -> new Member("new", consumerProtocol + "a"));
+        step("a member with a regex subscription joins", GroupType.CONSUMER, () -> new Member("pattern", consumerProtocol + "b"));
+        step("the broker is killed", GroupType.CONSUMER, cluster::killAndRestart);
         tools("groups", "--list", "--list --group-type consumer", "--list --group-type classic");
         tools("consumer-groups", "--list --type --state", "--list --state reconciling");
         tools("consumer-groups --group shop", "--describe", "--describe --members", "--describe --state", "--delete",
             "--delete-offsets --topic orders:0", "--reset-offsets --to-earliest --topic orders:0 --execute");
-        step("an operator removes both, and it is classic again", GroupType.CLASSIC, () -> {
-            end("new", "pattern");
+        step("an operator removes both, and the group downgrades to classic", GroupType.CLASSIC, () -> {
+            stopMembers("new", "pattern");
             var both = List.of(new MemberToRemove("a"), new MemberToRemove("b"));
             cluster.admin.removeMembersFromConsumerGroup("shop", new RemoveMembersFromConsumerGroupOptions(both)).all().get();
         });
-        step("the empty group changes its protocol, and keeps its positions", GroupType.CONSUMER, () -> {
-            end("old");
+        step("the empty group changes protocol and keeps its committed offsets", GroupType.CONSUMER, () -> {
+            stopMembers("old");
             new Member("last", "group.protocol=consumer");
         });
         tools("consumer-groups --group shop --describe --verbose", "--members", "--state");
-        end("last");
+        stopMembers("last");
         tools("consumer-groups --group shop", "--describe --state --verbose", "--reset-offsets --to-earliest --topic orders:0 --execute",
             "--delete-offsets --topic orders:1", "--describe", "--delete");
         tools("groups", "--list");
     }
 
-    /** Afterwards all have equal parts, and each record was read once and is committed. */
+    /**
+     * Applies a change, then checks that the assignment is balanced and each record was read once and
+     * committed.
+     */
     private void step(String name, GroupType type, Checks.Body change) throws Exception {
         check(name, () -> {
             change.run();
@@ -103,30 +109,30 @@ final class Groups {
                 Cluster.write(producer, IntStream.range(0, 10 * PARTITIONS).mapToObj(n -> new ProducerRecord<>("orders", n % PARTITIONS, "", "" + written++)).toList());
             }
             eventually(() -> {
-                always(faults.isEmpty(), faults.toString());
-                that(members.keySet().stream().allMatch(each -> Collections.frequency(owners.values(), each) == PARTITIONS / members.size()), owners.toString());
+                assertInvariant(errors.isEmpty(), errors.toString());
+                assertTrue(members.keySet().stream().allMatch(item -> Collections.frequency(owners.values(), item) == PARTITIONS / members.size()), owners.toString());
                 var group = cluster.admin.describeConsumerGroups(List.of("shop")).all().get().get("shop");
-                same(List.of(type, GroupState.STABLE), List.of(group.type(), group.groupState()), "the group");
+                assertEquals(List.of(type, GroupState.STABLE), List.of(group.type(), group.groupState()), "the group");
                 for (TopicPartition partition : owners.keySet()) {
-                    same((long) written / PARTITIONS, cluster.committed("shop", partition), "position");
+                    assertEquals((long) written / PARTITIONS, cluster.committed("shop", partition), "committed offset");
                 }
             });
-            same(List.of(written, written), List.of(read.size(), Set.copyOf(read).size()), "records read, and different ones");
+            assertEquals(List.of(written, written), List.of(read.size(), Set.copyOf(read).size()), "records read, and distinct records");
         });
     }
 
-    private void end(String... names) throws Exception {
+    private void stopMembers(String... names) throws Exception {
         for (String name : names) {
-            members.get(name).ends = true;
+            members.get(name).stopping = true;
             members.remove(name).join();
         }
     }
 
-    /** Lines come in the order of member ids, which chance makes. */
-    private void tools(String command, String... endings) throws Exception {
-        for (String ending : endings) {
-            List<String> words = List.of((command + " " + ending + " --bootstrap-server " + cluster.bootstrap).split(" "));
-            Transcript.say(command + " " + ending, tool.run(words.get(0), words.subList(1, words.size())).stream()
+    /** Runs a tool once with each suffix. Sorts the output, because it is ordered by random member IDs. */
+    private void tools(String command, String... suffixes) throws Exception {
+        for (String suffix : suffixes) {
+            List<String> args = List.of((command + " " + suffix + " --bootstrap-server " + cluster.bootstrap).split(" "));
+            Transcript.recordStep(command + " " + suffix, tool.run(args.get(0), args.subList(1, args.size())).stream()
                 .map(line -> line.replaceAll(" ([\\w-]{22}|old-\\S+) +(?=(\\w +)?/)", " ID ").replaceAll("\\s+", " ")).sorted().toList());
         }
     }

@@ -2,13 +2,13 @@ package programs;
 
 import java.io.PrintStream;
 
-/** One program against one broker, in a folder of its own; `run` says where things are in properties. */
+/** Runs one program against one broker, in its own working directory. The {@code run} script starts it. */
 public final class Main {
     public static void main(String[] arguments) {
         PrintStream out = Checks.OUT;
         int status = 0;
         try {
-            Cluster cluster = new Cluster(told("bootstrap"));
+            Cluster cluster = new Cluster(property("bootstrap"));
             switch (arguments[0]) {
                 case "compacted" -> new Compacted(cluster).run();
                 case "heartbeats" -> new Heartbeats(cluster).run();
@@ -19,11 +19,11 @@ public final class Main {
                 case "transactions" -> new Transactions(cluster).run();
                 case "exactly-once" -> new Streams(cluster).runExactlyOnce();
                 case "acls" -> new Acls(cluster).run();
-                case "rights" -> new Rights(cluster).run();
+                case "permissions" -> new Permissions(cluster).run();
                 case "verifiable" -> new Verifiable(cluster).run();
                 case "connect" -> new Connect(cluster).run();
                 case "streams" -> new Streams(cluster).run();
-                case "mirror" -> new Mirror(new Cluster(told("source")), cluster).run();
+                case "mirror" -> new Mirror(new Cluster(property("source")), cluster).run();
                 default -> throw new IllegalArgumentException(arguments[0]);
             }
         } catch (Throwable cause) {
@@ -31,12 +31,13 @@ public final class Main {
             cause.printStackTrace(out);
             status = 1;
         }
-        Child.killAll();
+        ChildJvm.killAll();
         out.flush();
         Runtime.getRuntime().halt(status);
     }
 
-    static String told(String name) {
+    /** Returns a parameter that the {@code run} script passed as a system property. */
+    static String property(String name) {
         return System.getProperty("programs." + name);
     }
 }

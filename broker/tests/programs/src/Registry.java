@@ -14,14 +14,16 @@ import org.apache.kafka.common.protocol.*;
 import org.apache.kafka.common.requests.*;
 
 /**
- * Not a registry, but the calls that Confluent's Schema Registry 8 makes, in its order: it makes or checks its topic, finds the
- * end by writing a NOOP, reads up to each of its own writes, and elects a leader in a group of the protocol type "sr".
+ * Makes the calls of Confluent Schema Registry 8, in the same order. The registry itself does not run.
+ *
+ * <p>It creates or validates its topic, finds the log end by writing a NOOP, reads back each of its writes,
+ * and elects a leader in a group with the protocol type "sr".
  */
 final class Registry {
     private static final String TOPIC = "_schemas", GROUP = "schema-registry", NOOP = "{\"keytype\":\"NOOP\",\"magic\":0}";
     private static final TopicPartition PARTITION = new TopicPartition(TOPIC, 0);
 
-    /** One life of a registry. */
+    /** The store of one registry process, from startup to shutdown. */
     private final class Store implements AutoCloseable {
         final Map<String, String> table = new TreeMap<>();
         final KafkaProducer<String, String> producer = cluster.producer("acks=-1 enable.idempotence=true");
@@ -30,14 +32,14 @@ final class Registry {
 
         Store() throws Exception {
             if (cluster.admin.listTopics().names().get().contains(TOPIC)) {
-                same(1, cluster.admin.describeTopics(Set.of(TOPIC)).allTopicNames().get().get(TOPIC).partitions().size(), "partitions");
-                same("compact", cluster.setting(TOPIC, "cleanup.policy"), "cleanup.policy");
+                assertEquals(1, cluster.admin.describeTopics(Set.of(TOPIC)).allTopicNames().get().get(TOPIC).partitions().size(), "partitions");
+                assertEquals("compact", cluster.setting(TOPIC, "cleanup.policy"), "cleanup.policy");
             } else {
                 short replicas = (short) Math.min(3, cluster.admin.describeCluster().nodes().get().size());
                 cluster.admin.createTopics(Set.of(new NewTopic(TOPIC, 1, replicas).configs(Map.of("cleanup.policy", "compact")))).all().get();
                 cluster.settle();
             }
-            same(1, reader.partitionsFor(TOPIC).size(), "partitions");
+            assertEquals(1, reader.partitionsFor(TOPIC).size(), "partitions");
             reader.assign(List.of(PARTITION));
             reader.seekToBeginning(List.of(PARTITION));
             put(NOOP, null);
@@ -45,8 +47,8 @@ final class Registry {
 
         void put(String key, String value) throws Exception {
             long written = producer.send(new ProducerRecord<>(TOPIC, 0, key, value)).get().offset();
-            for (long until = System.currentTimeMillis() + WAIT_MS_MAX; offset < written; ) {
-                that(System.currentTimeMillis() < until, "the reader is at " + offset + ", not at " + written);
+            for (long deadline = System.currentTimeMillis() + WAIT_MS_MAX; offset < written; ) {
+                assertTrue(System.currentTimeMillis() < deadline, "the reader is at " + offset + ", not at " + written);
                 for (ConsumerRecord<String, String> record : reader.poll(Duration.ofMillis(100))) {
                     offset = record.offset();
                     count++;
@@ -56,7 +58,7 @@ final class Registry {
                 }
             }
             model.compute(key, (ignored, old) -> value);
-            same(model, table, "the registry's table");
+            assertEquals(model, table, "the registry's table");
         }
 
         @Override
@@ -74,8 +76,8 @@ final class Registry {
     }
 
     void run() throws Exception {
-        check("a leader is elected, and hears its own assignment", this::elect);
-        check("schemas are registered, deleted softly and for good; each write is read back", () -> {
+        check("a leader is elected and receives its assignment", this::elect);
+        check("schemas are registered, soft-deleted and hard-deleted, and each write is read back", () -> {
             try (Store store = new Store()) {
                 for (int id = 0; id < 30; id++) {
                     String key = "{\"keytype\":\"SCHEMA\",\"subject\":\"s" + id % 5 + "\",\"version\":" + (1 + id / 5) + ",\"magic\":1}";
@@ -92,38 +94,38 @@ final class Registry {
             }
         });
         check("the topic is compacted", () -> {
-            cluster.alter(TOPIC, Cluster.EAGER);
+            cluster.alter(TOPIC, Cluster.EAGER_COMPACTION);
             cluster.seal(PARTITION);
-            // 30 schemas or their tombstones, the configuration, the NOOP.
-            eventually(() -> same(32, cluster.read(TOPIC).size(), "records"));
-            Transcript.say("offsets that are left", cluster.read(TOPIC).stream().map(ConsumerRecord::offset).toList().toString());
+            // 30 schemas or their tombstones, the config record and the NOOP.
+            eventually(() -> assertEquals(32, cluster.read(TOPIC).size(), "records"));
+            Transcript.recordStep("remaining offsets", cluster.read(TOPIC).stream().map(ConsumerRecord::offset).toList().toString());
         });
-        check("a new start finds the same schemas", () -> {
+        check("a restarted registry loads the same schemas", () -> {
             try (Store store = new Store()) {
-                Transcript.say("a new start", store.table.size() + " entries from " + store.count + " records, up to " + store.offset);
+                Transcript.recordStep("restart", store.table.size() + " entries from " + store.count + " records, up to " + store.offset);
             }
         });
     }
 
     private void elect() throws Exception {
         FindCoordinatorRequest find = new FindCoordinatorRequest.Builder(new FindCoordinatorRequestData().setCoordinatorKeys(List.of(GROUP))).build((short) 4);
-        eventually(() -> same(Set.of(Errors.NONE), cluster.call(find).errorCounts().keySet(), "a coordinator"));
+        eventually(() -> assertEquals(Set.of(Errors.NONE), cluster.call(find).errorCounts().keySet(), "a coordinator"));
         JoinGroupRequestData join = new JoinGroupRequestData().setGroupId(GROUP).setProtocolType("sr").setSessionTimeoutMs(60_000).setRebalanceTimeoutMs(300_000);
         join.protocols().add(new JoinGroupRequestData.JoinGroupRequestProtocol().setName("v0").setMetadata("{\"host\":\"a\"}".getBytes()));
         eventually(() -> {
             JoinGroupResponse first = (JoinGroupResponse) cluster.call(new JoinGroupRequest.Builder(join).build((short) 9));
-            same(Errors.MEMBER_ID_REQUIRED, first.error(), "the first join");
+            assertEquals(Errors.MEMBER_ID_REQUIRED, first.error(), "the first join");
             join.setMemberId(first.data().memberId());
         });
         JoinGroupResponseData joined = (JoinGroupResponseData) cluster.call(new JoinGroupRequest.Builder(join).build((short) 9)).data();
-        same(join.memberId(), joined.leader(), "the leader");
-        same("{\"host\":\"a\"}", new String(joined.members().get(0).metadata()), "what the leader is told");
+        assertEquals(join.memberId(), joined.leader(), "the leader");
+        assertEquals("{\"host\":\"a\"}", new String(joined.members().get(0).metadata()), "the member metadata sent to the leader");
         SyncGroupRequestData sync = new SyncGroupRequestData().setGroupId(GROUP).setMemberId(join.memberId())
             .setGenerationId(joined.generationId()).setProtocolType("sr").setProtocolName("v0");
         sync.assignments().add(new SyncGroupRequestData.SyncGroupRequestAssignment().setMemberId(join.memberId()).setAssignment("a leads".getBytes()));
-        same("a leads", new String(((SyncGroupResponseData) cluster.call(new SyncGroupRequest.Builder(sync).build((short) 5)).data()).assignment()), "the assignment");
+        assertEquals("a leads", new String(((SyncGroupResponseData) cluster.call(new SyncGroupRequest.Builder(sync).build((short) 5)).data()).assignment()), "the assignment");
         HeartbeatRequestData beat = new HeartbeatRequestData().setGroupId(GROUP).setMemberId(join.memberId()).setGenerationId(joined.generationId());
-        same(Set.of(Errors.NONE), cluster.call(new HeartbeatRequest.Builder(beat).build((short) 4)).errorCounts().keySet(), "a heartbeat");
-        Transcript.ask("groups", () -> cluster.admin.listGroups().all().get());
+        assertEquals(Set.of(Errors.NONE), cluster.call(new HeartbeatRequest.Builder(beat).build((short) 4)).errorCounts().keySet(), "a heartbeat");
+        Transcript.recordCall("groups", () -> cluster.admin.listGroups().all().get());
     }
 }

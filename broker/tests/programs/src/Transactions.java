@@ -16,13 +16,16 @@ import org.apache.kafka.common.requests.*;
 import org.apache.kafka.common.utils.Utils;
 import org.apache.kafka.coordinator.transaction.generated.*;
 
-/** Every request of a transactional producer in every state, in both protocols; what readers get; and the operator's tools. */
+/**
+ * Sends every request of a transactional producer in every state, with transaction protocols 1 and 2. Also
+ * covers what consumers see, and kafka-transactions.
+ */
 final class Transactions {
     private static final List<String> STATES = List.of("timed out", "new", "open", "committed", "aborted", "replaced");
-    private static final List<String> REQUESTS = List.of("init", "add", "produce", "position", "commit", "abort");
+    private static final List<String> REQUESTS = List.of("init", "add", "produce", "offset commit", "commit", "abort");
 
     private final Cluster cluster;
-    private final Tool tool = new Tool();
+    private final ToolRunner tool = new ToolRunner();
 
     Transactions(Cluster cluster) {
         this.cluster = cluster;
@@ -34,18 +37,18 @@ final class Transactions {
         }
         cluster.commit("first", new TopicPartition("any", 0), 0);
         cluster.admin.fenceProducers(List.of("first")).all().get();
-        check("the operator's tools", this::tools);
-        check("what readers get", this::reads);
-        check("positions", this::positions);
-        check("what no producer sends", this::oddities);
-        check("each request in each state", this::table);
+        check("kafka-transactions", this::tools);
+        check("fetches at both isolation levels", this::reads);
+        check("transactional offset commits", this::offsetCommits);
+        check("invalid requests", this::invalidRequests);
+        check("each request in each state", this::stateMatrix);
     }
 
-    private void table() throws Exception {
-        Map<String, Map<String, Writer>> all = new LinkedHashMap<>();
+    private void stateMatrix() throws Exception {
+        Map<String, Map<String, TxnProducer>> all = new LinkedHashMap<>();
         for (String state : STATES) {
             for (int protocol : List.of(1, 2)) {
-                // With the epoch that it had before, or the one that the coordinator has now.
+                // Use either the producer's original epoch or the coordinator's current one.
                 for (String epoch : List.of("old", "present")) {
                     String step = state + ", protocol " + protocol + ", " + epoch + " epoch";
                     for (String request : REQUESTS) {
@@ -55,57 +58,57 @@ final class Transactions {
             }
         }
         for (var step : all.entrySet()) {
-            Map<String, String> answers = new LinkedHashMap<>();
-            for (var each : step.getValue().entrySet()) {
-                Writer writer = each.getValue();
-                eventually(() -> that(!step.getKey().startsWith("timed") || writer.settled().state() == TransactionState.COMPLETE_ABORT, "still open"));
-                short present = (short) writer.settled().producerEpoch();
-                if (step.getKey().contains("present") && present != writer.epoch) {
-                    writer.epoch = present;
-                    writer.sequence = 0;
+            Map<String, String> responses = new LinkedHashMap<>();
+            for (var item : step.getValue().entrySet()) {
+                TxnProducer producer = item.getValue();
+                eventually(() -> assertTrue(!step.getKey().startsWith("timed") || producer.awaitMarkers().state() == TransactionState.COMPLETE_ABORT, "still open"));
+                short present = (short) producer.awaitMarkers().producerEpoch();
+                if (step.getKey().contains("present") && present != producer.epoch) {
+                    producer.epoch = present;
+                    producer.sequence = 0;
                 }
-                answers.put(each.getKey(), switch (each.getKey()) {
-                    case "init" -> writer.init(600_000);
-                    case "add" -> writer.add("any");
-                    case "produce" -> writer.produce("any");
-                    case "position" -> writer.position(writer.name, 1);
-                    default -> writer.end(each.getKey().equals("commit"));
+                responses.put(item.getKey(), switch (item.getKey()) {
+                    case "init" -> producer.init(600_000);
+                    case "add" -> producer.add("any");
+                    case "produce" -> producer.produce("any");
+                    case "offset commit" -> producer.commitOffset(producer.name, 1);
+                    default -> producer.end(item.getKey().equals("commit"));
                 });
             }
-            Transcript.say(step.getKey(), answers);
+            Transcript.recordStep(step.getKey(), responses);
         }
     }
 
-    private Writer inState(String name, int protocol, String state) throws Exception {
-        Writer writer = new Writer(name, protocol, state.equals("timed out") ? 4_000 : 600_000);
+    private TxnProducer inState(String name, int protocol, String state) throws Exception {
+        TxnProducer producer = new TxnProducer(name, protocol, state.equals("timed out") ? 4_000 : 600_000);
         if (!state.equals("new")) {
-            writer.begin("any");
+            producer.begin("any");
         }
         switch (state) {
-            case "committed", "aborted" -> writer.end(state.equals("committed"));
-            case "replaced" -> new Writer(name, protocol, 600_000);
+            case "committed", "aborted" -> producer.end(state.equals("committed"));
+            case "replaced" -> new TxnProducer(name, protocol, 600_000);
             default -> { }
         }
-        return writer;
+        return producer;
     }
 
     private void reads() throws Exception {
-        Writer first = new Writer("one", 1, 600_000), second = new Writer("two", 2, 600_000);
+        TxnProducer first = new TxnProducer("one", 1, 600_000), second = new TxnProducer("two", 2, 600_000);
         first.begin("read");
         second.begin("read");
         fetch("both open", 0);
         second.end(false);
-        second.settled();
-        fetch("the later is aborted", 0);
+        second.awaitMarkers();
+        fetch("the second transaction is aborted", 0);
         first.end(true);
-        first.settled();
+        first.awaitMarkers();
         first.begin("read");
-        fetch("the earlier is committed, another open", 0);
-        cluster.killAndStart();
-        first.settled();
+        fetch("the first transaction is committed, a third is open", 0);
+        cluster.killAndRestart();
+        first.awaitMarkers();
         fetch("after a kill", 0);
-        Transcript.say("it goes on", List.of(first.produce("read"), first.end(false), first.settled().state()));
-        fetch("from behind the first abort", 3);
+        Transcript.recordStep("the producer continues", List.of(first.produce("read"), first.end(false), first.awaitMarkers().state()));
+        fetch("from after the first abort", 3);
         List<String> records = new ArrayList<>();
         for (RecordBatch batch : FetchResponse.recordsOrFail(fetched("__transaction_state", Utils.abs("two".hashCode()) % 4, 0, 0)).batches()) {
             for (var record : batch) {
@@ -116,14 +119,14 @@ final class Transactions {
                 }
             }
         }
-        Transcript.say("__transaction_state", records);
+        Transcript.recordStep("__transaction_state", records);
     }
 
     private FetchResponseData.PartitionData fetched(String topic, int index, long from, int isolation) throws Exception {
         var partition = new FetchRequestData.FetchPartition().setPartition(index).setFetchOffset(from).setPartitionMaxBytes(1 << 20);
-        var asked = new FetchRequestData().setIsolationLevel((byte) isolation)
+        var request = new FetchRequestData().setIsolationLevel((byte) isolation)
             .setTopics(List.of(new FetchRequestData.FetchTopic().setTopic(topic).setPartitions(List.of(partition))));
-        return ((FetchResponse) call(asked, 12)).data().responses().get(0).partitions().get(0);
+        return ((FetchResponse) call(request, 12)).data().responses().get(0).partitions().get(0);
     }
 
     private void fetch(String step, long from) throws Exception {
@@ -132,7 +135,7 @@ final class Transactions {
             var found = fetched("read", 0, from, isolation);
             var options = new ListOffsetsOptions(org.apache.kafka.common.IsolationLevel.forId((byte) isolation));
             var latest = cluster.admin.listOffsets(Map.of(new TopicPartition("read", 0), OffsetSpec.latest()), options).all().get();
-            Object aborted = found.abortedTransactions() == null ? null : found.abortedTransactions().stream().map(each -> each.firstOffset()).toList();
+            Object aborted = found.abortedTransactions() == null ? null : found.abortedTransactions().stream().map(item -> item.firstOffset()).toList();
             lines.add("isolation " + isolation + ": latest " + latest.values().iterator().next().offset() + ", stable " + found.lastStableOffset()
                 + " of " + found.highWatermark() + ", aborted " + aborted);
             for (RecordBatch batch : FetchResponse.recordsOrFail(found).batches()) {
@@ -141,113 +144,113 @@ final class Transactions {
                 lines.add(batch.baseOffset() + ": " + kind + ", epoch " + batch.producerEpoch() + ", sequence " + batch.baseSequence() + ", " + batch.sizeInBytes() + " bytes");
             }
         }
-        Transcript.say(step, lines);
+        Transcript.recordStep(step, lines);
     }
 
-    private void positions() throws Exception {
-        Callable<String> position = () -> {
+    private void offsetCommits() throws Exception {
+        Callable<String> committedOffsets = () -> {
             List<String> both = new ArrayList<>();
             for (boolean stable : List.of(false, true)) {
                 var topic = new OffsetFetchRequestData.OffsetFetchRequestTopic().setName("any").setPartitionIndexes(List.of(0));
-                var asked = new OffsetFetchRequestData().setGroupId("shared").setRequireStable(stable).setTopics(List.of(topic));
-                var found = ((OffsetFetchResponse) call(asked, 7)).data().topics().get(0).partitions().get(0);
+                var request = new OffsetFetchRequestData().setGroupId("shared").setRequireStable(stable).setTopics(List.of(topic));
+                var found = ((OffsetFetchResponse) call(request, 7)).data().topics().get(0).partitions().get(0);
                 both.add(found.committedOffset() + " " + Errors.forCode(found.errorCode()));
             }
             return both.toString();
         };
-        List<Writer> writers = new ArrayList<>();
+        List<TxnProducer> producers = new ArrayList<>();
         for (int offset = 1; offset <= 4; offset++) {
-            writers.add(new Writer("mover-" + offset, 2, 600_000));
-            Transcript.say("a transaction has position " + offset, List.of(writers.get(offset - 1).position("shared", offset), position.call()));
+            producers.add(new TxnProducer("mover-" + offset, 2, 600_000));
+            Transcript.recordStep("a transaction commits offset " + offset, List.of(producers.get(offset - 1).commitOffset("shared", offset), committedOffsets.call()));
             if (offset == 1) {
                 cluster.commit("shared", new TopicPartition("any", 0), 10);
             }
         }
-        cluster.killAndStart();
+        cluster.killAndRestart();
         for (int offset : List.of(1, 3, 4, 2)) {
-            Writer writer = writers.get(offset - 1);
-            Transcript.say("that of " + offset + " ends", List.of(writer.end(offset != 4), writer.settled().state(), position.call()));
+            TxnProducer producer = producers.get(offset - 1);
+            Transcript.recordStep("the transaction with offset " + offset + " ends", List.of(producer.end(offset != 4), producer.awaitMarkers().state(), committedOffsets.call()));
         }
     }
 
-    private void oddities() throws Exception {
-        Writer writer = new Writer("odd", 1, 600_000);
-        Transcript.say("time-outs of 0 and a day", List.of(writer.init(0), writer.init(86_400_000)));
-        Transcript.say("a topic that is not there", writer.add("any", "none"));
-        writer.begin("any");
+    private void invalidRequests() throws Exception {
+        TxnProducer producer = new TxnProducer("odd", 1, 600_000);
+        Transcript.recordStep("timeouts of 0 and one day", List.of(producer.init(0), producer.init(86_400_000)));
+        Transcript.recordStep("an unknown topic", producer.add("any", "none"));
+        producer.begin("any");
         SimpleRecord record = new SimpleRecord(new byte[1]);
-        Transcript.say("a plain batch inside", writer.send("any", "odd", MemoryRecords.withIdempotentRecords(Compression.NONE, writer.id, writer.epoch, 1, record)));
-        Transcript.say("no transactional id", writer.send("any", null, writer.batch()));
-        Transcript.say("another's transactional id", writer.send("read", "first", writer.batch()));
-        Transcript.say("another's transactional id, where it is open", writer.send("any", "first", writer.batch()));
-        Transcript.say("a plain batch elsewhere", writer.send("read", null, MemoryRecords.withIdempotentRecords(Compression.NONE, writer.id, (short) 99, 0, record)));
-        Transcript.say("a marker", writer.send("any", "odd",
-            MemoryRecords.withEndTransactionMarker(writer.id, writer.epoch, new EndTransactionMarker(ControlRecordType.COMMIT, 0))));
+        Transcript.recordStep("a non-transactional batch inside a transaction", producer.send("any", "odd", MemoryRecords.withIdempotentRecords(Compression.NONE, producer.id, producer.epoch, 1, record)));
+        Transcript.recordStep("no transactional id", producer.send("any", null, producer.batch()));
+        Transcript.recordStep("another producer's transactional id", producer.send("read", "first", producer.batch()));
+        Transcript.recordStep("another producer's transactional id, on a partition of the transaction", producer.send("any", "first", producer.batch()));
+        Transcript.recordStep("a non-transactional batch on another partition", producer.send("read", null, MemoryRecords.withIdempotentRecords(Compression.NONE, producer.id, (short) 99, 0, record)));
+        Transcript.recordStep("a marker", producer.send("any", "odd",
+            MemoryRecords.withEndTransactionMarker(producer.id, producer.epoch, new EndTransactionMarker(ControlRecordType.COMMIT, 0))));
         cluster.create("brief", 1, "");
-        writer.add("brief");
+        producer.add("brief");
         cluster.admin.deleteTopics(List.of("brief")).all().get();
-        Transcript.say("a topic is deleted meanwhile", List.of(writer.end(true), writer.settled().state()));
-        writer.id++;
-        Transcript.say("another producer id", List.of(writer.add("any"), writer.produce("any"), writer.end(true), writer.init(1000)));
+        Transcript.recordStep("a topic is deleted meanwhile", List.of(producer.end(true), producer.awaitMarkers().state()));
+        producer.id++;
+        Transcript.recordStep("another producer id", List.of(producer.add("any"), producer.produce("any"), producer.end(true), producer.init(1000)));
     }
 
     private void tools() throws Exception {
-        Writer writer = new Writer("hangs", 2, 600_000);
-        writer.begin("hung");
+        TxnProducer producer = new TxnProducer("hangs", 2, 600_000);
+        producer.begin("hung");
         for (String line : List.of("list", "list --transactional-id-pattern h.*s", "list --transactional-id-pattern ang", "list --transactional-id-pattern (",
                 "list --duration-filter 500000", "describe --transactional-id hangs", "describe-producers --topic hung --partition 0",
                 "find-hanging --topic hung --max-transaction-timeout 0", "abort --topic hung --partition 0 --start-offset 5",
                 "abort --topic hung --partition 0 --start-offset 0", "describe-producers --topic hung --partition 0",
                 "forceTerminateTransaction --transactionalId hangs", "describe --transactional-id hangs")) {
             List<String> printed = tool.run("transactions", List.of(("--bootstrap-server " + cluster.bootstrap + " " + line).split(" ")));
-            Transcript.say("transactions " + line, printed.stream().map(each -> each.replaceAll("\\s+", " ")
+            Transcript.recordStep("transactions " + line, printed.stream().map(item -> item.replaceAll("\\s+", " ")
                 .replaceAll("^((?:hangs|first) 1) \\d+", "$1 ID").replaceAll("^1 hangs \\d+", "1 hangs ID").replaceAll("^\\d+(?= \\d)", "ID").replaceAll("\\d{13}( \\d+(?= hung))?", "TIME")).sorted().toList());
         }
     }
 
-    /** Until the answer is no "not yet". */
-    private AbstractResponse call(ApiMessage asked, int version) throws Exception {
-        AbstractResponse[] answer = {null};
-        Set<Errors> passing = Set.of(Errors.CONCURRENT_TRANSACTIONS, Errors.COORDINATOR_LOAD_IN_PROGRESS, Errors.NOT_COORDINATOR,
+    /** Sends a request, and retries while the response has a retriable error. */
+    private AbstractResponse call(ApiMessage request, int version) throws Exception {
+        AbstractResponse[] response = {null};
+        Set<Errors> retriable = Set.of(Errors.CONCURRENT_TRANSACTIONS, Errors.COORDINATOR_LOAD_IN_PROGRESS, Errors.NOT_COORDINATOR,
             Errors.COORDINATOR_NOT_AVAILABLE, Errors.NOT_LEADER_OR_FOLLOWER, Errors.NOT_ENOUGH_REPLICAS);
         eventually(() -> {
-            var bytes = MessageUtil.toByteBufferAccessor(asked, (short) version);
-            answer[0] = cluster.call(AbstractRequest.parseRequest(ApiKeys.forId(asked.apiKey()), (short) version, bytes).request);
-            that(Collections.disjoint(answer[0].errorCounts().keySet(), passing), answer[0].toString());
+            var bytes = MessageUtil.toByteBufferAccessor(request, (short) version);
+            response[0] = cluster.call(AbstractRequest.parseRequest(ApiKeys.forId(request.apiKey()), (short) version, bytes).request);
+            assertTrue(Collections.disjoint(response[0].errorCounts().keySet(), retriable), response[0].toString());
         });
-        return answer[0];
+        return response[0];
     }
 
-    private String codes(ApiMessage asked, int version) throws Exception {
-        return String.join(" ", call(asked, version).errorCounts().keySet().stream().map(Errors::name).sorted().toList());
+    private String codes(ApiMessage request, int version) throws Exception {
+        return String.join(" ", call(request, version).errorCounts().keySet().stream().map(Errors::name).sorted().toList());
     }
 
-    /** A producer that keeps its first epoch, unless it is given another. */
-    private final class Writer {
+    /** A producer that keeps its first epoch unless the test assigns another. */
+    private final class TxnProducer {
         final String name;
-        final boolean isSecond;
+        final boolean isProtocolV2;
         long id = -1;
         short epoch = -1;
         int sequence;
 
-        Writer(String name, int protocol, int timeoutMs) throws Exception {
+        TxnProducer(String name, int protocol, int timeoutMs) throws Exception {
             this.name = name;
-            isSecond = protocol == 2;
+            isProtocolV2 = protocol == 2;
             init(timeoutMs);
         }
 
         String init(int timeoutMs) throws Exception {
-            var asked = new InitProducerIdRequestData().setTransactionalId(name).setTransactionTimeoutMs(timeoutMs).setProducerId(id).setProducerEpoch(epoch);
-            var given = ((InitProducerIdResponse) call(asked, 4)).data();
+            var request = new InitProducerIdRequestData().setTransactionalId(name).setTransactionTimeoutMs(timeoutMs).setProducerId(id).setProducerEpoch(epoch);
+            var response = ((InitProducerIdResponse) call(request, 4)).data();
             if (id < 0) {
-                id = given.producerId();
-                epoch = given.producerEpoch();
+                id = response.producerId();
+                epoch = response.producerEpoch();
             }
-            return Errors.forCode(given.errorCode()) + " " + given.producerEpoch();
+            return Errors.forCode(response.errorCode()) + " " + response.producerEpoch();
         }
 
         void begin(String topic) throws Exception {
-            if (!isSecond) {
+            if (!isProtocolV2) {
                 add(topic);
             }
             produce(topic);
@@ -263,38 +266,38 @@ final class Transactions {
         }
 
         String produce(String topic) throws Exception {
-            String said = send(topic, name, batch());
+            String result = send(topic, name, batch());
             sequence++;
-            return said;
+            return result;
         }
 
         String send(String topic, String transactionalId, MemoryRecords records) throws Exception {
-            var asked = new ProduceRequestData().setTransactionalId(transactionalId).setAcks((short) -1).setTimeoutMs(60_000);
-            asked.topicData().add(new ProduceRequestData.TopicProduceData().setName(topic)
+            var request = new ProduceRequestData().setTransactionalId(transactionalId).setAcks((short) -1).setTimeoutMs(60_000);
+            request.topicData().add(new ProduceRequestData.TopicProduceData().setName(topic)
                 .setPartitionData(List.of(new ProduceRequestData.PartitionProduceData().setRecords(records))));
-            return codes(asked, isSecond ? 12 : 10);
+            return codes(request, isProtocolV2 ? 12 : 10);
         }
 
-        String position(String group, long offset) throws Exception {
+        String commitOffset(String group, long offset) throws Exception {
             var partition = new TxnOffsetCommitRequestData.TxnOffsetCommitRequestPartition().setCommittedOffset(offset);
             return codes(new TxnOffsetCommitRequestData().setTransactionalId(name).setGroupId(group).setProducerId(id).setProducerEpoch(epoch)
-                .setTopics(List.of(new TxnOffsetCommitRequestData.TxnOffsetCommitRequestTopic().setName("any").setPartitions(List.of(partition)))), isSecond ? 5 : 4);
+                .setTopics(List.of(new TxnOffsetCommitRequestData.TxnOffsetCommitRequestTopic().setName("any").setPartitions(List.of(partition)))), isProtocolV2 ? 5 : 4);
         }
 
         String end(boolean commits) throws Exception {
-            var asked = new EndTxnRequestData().setTransactionalId(name).setProducerId(id).setProducerEpoch(epoch).setCommitted(commits);
-            var told = ((EndTxnResponse) call(asked, isSecond ? 5 : 4)).data();
-            return Errors.forCode(told.errorCode()) + " " + told.producerEpoch();
+            var request = new EndTxnRequestData().setTransactionalId(name).setProducerId(id).setProducerEpoch(epoch).setCommitted(commits);
+            var response = ((EndTxnResponse) call(request, isProtocolV2 ? 5 : 4)).data();
+            return Errors.forCode(response.errorCode()) + " " + response.producerEpoch();
         }
 
-        /** When no markers are on their way. */
-        TransactionDescription settled() throws Exception {
-            TransactionDescription[] told = {null};
+        /** Waits until no transaction markers are pending, and returns the transaction's description. */
+        TransactionDescription awaitMarkers() throws Exception {
+            TransactionDescription[] response = {null};
             eventually(() -> {
-                told[0] = cluster.admin.describeTransactions(List.of(name)).description(name).get();
-                that(!told[0].state().name().startsWith("PREPARE"), "markers are missing");
+                response[0] = cluster.admin.describeTransactions(List.of(name)).description(name).get();
+                assertTrue(!response[0].state().name().startsWith("PREPARE"), "markers are missing");
             });
-            return told[0];
+            return response[0];
         }
     }
 }

@@ -12,42 +12,43 @@ import java.util.stream.Collectors;
 
 import org.apache.kafka.common.KafkaException;
 
-/** What the broker answered, without what is another in each run: ports, folders and ids that chance makes. */
+/** Records the broker's responses, with ports, directories and random IDs replaced by placeholders. */
 final class Transcript {
     private static final Map<String, Integer> COUNTS = new HashMap<>();
 
-    /** An answer or a refusal; each item of a collection is a line. */
-    static void ask(String step, Callable<Object> call) throws Exception {
+    /** Makes a call and records its result or its error. */
+    static void recordCall(String step, Callable<Object> call) throws Exception {
         try {
-            Object answer = call.call();
-            say(step, answer == null ? "done" : answer);
-        } catch (ExecutionException | KafkaException refusal) {
-            say(step, refusal(refusal));
+            Object response = call.call();
+            recordStep(step, response == null ? "done" : response);
+        } catch (ExecutionException | KafkaException error) {
+            recordStep(step, describeError(error));
         }
     }
 
-    static String refusal(Exception refusal) {
-        Throwable cause = refusal instanceof ExecutionException ? refusal.getCause() : refusal;
+    static String describeError(Exception error) {
+        Throwable cause = error instanceof ExecutionException ? error.getCause() : error;
         return cause.getClass().getSimpleName() + ": " + cause.getMessage();
     }
 
-    static void say(String step, Object answer) throws IOException {
+    /** Records one step. Each element of a collection becomes one line. */
+    static void recordStep(String step, Object response) throws IOException {
         StringBuilder text = new StringBuilder();
-        Object items = answer instanceof Map<?, ?> map ? map.entrySet() : answer;
-        if (items instanceof Iterable<?> each) {
-            each.forEach(item -> text.append(item).append('\n'));
+        Object items = response instanceof Map<?, ?> map ? map.entrySet() : response;
+        if (items instanceof Iterable<?> iterable) {
+            iterable.forEach(item -> text.append(item).append('\n'));
         } else {
             text.append(items);
         }
-        String lines = steady(text.toString()).lines().map(line -> line.strip().replaceAll("\\s+", " "))
+        String lines = normalize(text.toString()).lines().map(line -> line.strip().replaceAll("\\s+", " "))
             .filter(line -> !line.isEmpty()).map(line -> "  " + line + "\n").collect(Collectors.joining());
         int count = COUNTS.merge(step, 1, Integer::sum);
-        Files.writeString(Path.of("said.txt"), "$ " + steady(step) + (count > 1 ? " #" + count : "") + "\n" + lines,
+        Files.writeString(Path.of("transcript.txt"), "$ " + normalize(step) + (count > 1 ? " #" + count : "") + "\n" + lines,
             StandardOpenOption.CREATE, StandardOpenOption.APPEND);
     }
 
-    private static String steady(String text) {
-        return text.replace(Main.told("log.dir"), "LOG_DIR")
+    private static String normalize(String text) {
+        return text.replace(Main.property("log.dir"), "LOG_DIR")
             .replaceAll("127\\.0\\.0\\.1:\\d+", "HOST:PORT")
             .replaceAll("\\p{XDigit}{8}(-\\p{XDigit}{4}){3}-\\p{XDigit}{12}", "UUID")
             .replaceAll("Epoch: \\d+", "Epoch: N")

@@ -3,10 +3,10 @@ package programs;
 import java.util.Arrays;
 import java.util.List;
 
-/** Kafka's own clients for tests, and its tool for the quorum. */
+/** Runs Kafka's verifiable producer and consumer, and kafka-metadata-quorum. */
 final class Verifiable {
     private final Cluster cluster;
-    private final Tool tool = new Tool();
+    private final ToolRunner tool = new ToolRunner();
 
     Verifiable(Cluster cluster) {
         this.cluster = cluster;
@@ -22,18 +22,21 @@ final class Verifiable {
         run("metadata-quorum", "describe --replication", "(\\s)[1-9]\\d*");
     }
 
-    /** In a JVM of its own, for it says the last when that ends. The fields of its lines come in any order. */
+    /**
+     * Runs a client in its own JVM, because it prints its last lines at JVM exit. Sorts each line's fields,
+     * whose order varies.
+     */
     private void client(String name, String line) throws Exception {
         String command = "java -XX:TieredStopAtLevel=1 org.apache.kafka.tools." + name + " --bootstrap-server " + cluster.bootstrap + " " + line;
         ProcessBuilder builder = new ProcessBuilder(command.split(" ")).redirectError(ProcessBuilder.Redirect.DISCARD);
         builder.environment().put("CLASSPATH", System.getProperty("java.class.path"));
-        Transcript.say(name + " " + line, builder.start().inputReader().lines().map(each -> Arrays.stream(each.split("[]\\[{},]+"))
+        Transcript.recordStep(name + " " + line, builder.start().inputReader().lines().map(item -> Arrays.stream(item.split("[]\\[{},]+"))
             .filter(field -> !field.isEmpty() && !field.matches(".*(timestamp|throughput).*")).sorted().toList()).toList());
     }
 
-    /** Of what `varies`, the first group stays. */
+    /** Runs a tool, and replaces each match of {@code varies} with its first group and a placeholder. */
     private void run(String name, String line, String varies) throws Exception {
         List<String> printed = tool.run(name, List.of(("--bootstrap-server " + cluster.bootstrap + " " + line).split(" ")));
-        Transcript.say(name + " " + line, printed.stream().map(each -> each.replaceAll(varies, "$1 N")).toList());
+        Transcript.recordStep(name + " " + line, printed.stream().map(item -> item.replaceAll(varies, "$1 N")).toList());
     }
 }

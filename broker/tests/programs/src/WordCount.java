@@ -10,11 +10,11 @@ import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.processor.StateRestoreListener;
 
-/** The application that {@link Streams} starts and kills. It says how many records it restores. */
+/** The application that {@link Streams} starts and kills. It prints how many records it restores. */
 public final class WordCount implements StateRestoreListener {
     public static void main(String[] arguments) {
         Properties settings = new Properties();
-        // Without a cache each count is a record of the changelog.
+        // With the cache disabled, every count update is written to the changelog.
         settings.putAll(Cluster.settings("application.id=count bootstrap.servers=" + arguments[0] + " state.dir=state "
             + "commit.interval.ms=500 repartition.purge.interval.ms=500 statestore.cache.max.bytes=0 session.timeout.ms=10000"));
         settings.put("processing.guarantee", arguments.length > 1 ? arguments[1] : "at_least_once");

@@ -16,9 +16,10 @@ import org.apache.flink.streaming.api.checkpoint.CheckpointedFunction;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 
 /**
- * A job that copies NAME-in to NAME-out exactly once, on a Flink within this JVM: Copy NAME INCREMENTING|POOLING
+ * A job that copies NAME-in to NAME-out exactly once, on a Flink cluster embedded in this JVM.
  *
- * <p>Its settings are flink.properties and client.properties in the working folder.
+ * <p>Usage: {@code Copy NAME INCREMENTING|POOLING}. It reads flink.properties and client.properties from the
+ * working directory.
  */
 public final class Copy {
     public static void main(String[] arguments) throws Exception {
@@ -48,8 +49,8 @@ public final class Copy {
     }
 
     /**
-     * A task beside the sink, steered by files. It fails a checkpoint for each {@code fail}. It renames {@code hold} to {@code held}, and
-     * keeps a checkpoint from completing until that is gone.
+     * A task that injects faults when control files appear. A file named {@code fail} fails one checkpoint. A
+     * file named {@code hold} is renamed to {@code held} and blocks the checkpoint until it is deleted.
      */
     public static final class Faults implements MapFunction<String, String>, CheckpointedFunction {
         @Override
@@ -63,7 +64,7 @@ public final class Copy {
         @Override
         public void snapshotState(FunctionSnapshotContext context) throws Exception {
             if (Files.deleteIfExists(Path.of("fail"))) {
-                throw new IllegalStateException("told to fail");
+                throw new IllegalStateException("injected failure");
             }
             if (Files.exists(Path.of("hold"))) {
                 var held = Files.move(Path.of("hold"), Path.of("held"));

@@ -2,7 +2,7 @@ package suite;
 
 import java.util.Objects;
 
-/** Runs named checks one after another; the first that fails ends the program with its cause. */
+/** Runs named checks in order. The first failure prints its cause and exits. */
 final class Checks {
     interface Body {
         void run() throws Exception;
@@ -29,20 +29,22 @@ final class Checks {
         System.out.printf("%d passed, 0 failed%n", passed);
     }
 
-    static void that(boolean condition, String message) {
+    static void assertTrue(boolean condition, String message) {
         if (!condition) {
             throw new AssertionError(message);
         }
     }
 
-    static void same(Object expected, Object got, String what) {
-        if (!Objects.equals(expected, got)) {
-            throw new AssertionError(what + ": expected " + expected + ", got " + got);
+    static void assertEquals(Object expected, Object actual, String what) {
+        if (!Objects.equals(expected, actual)) {
+            throw new AssertionError(what + ": expected " + expected + ", got " + actual);
         }
     }
 
-    /** The class of the broker's error, unwrapped from the future that carried it. */
-    static void fails(Class<? extends Throwable> expected, String what, Body body) {
+    /**
+     * Asserts that {@code body} throws the expected exception, directly or as the cause of a failed future.
+     */
+    static void assertThrows(Class<? extends Throwable> expected, String what, Body body) {
         try {
             body.run();
         } catch (Throwable thrown) {

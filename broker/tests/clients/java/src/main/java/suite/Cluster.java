@@ -22,15 +22,15 @@ import org.apache.kafka.common.header.internals.RecordHeader;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
-/** The broker under test and what the suite remembers of the records it sent there. */
+/** Creates clients and topics on the cluster under test, and sends and verifies records. */
 final class Cluster {
-    /** How many brokers the cluster has. */
+    /** The expected number of brokers in the cluster. */
     static final int BROKERS = Integer.parseInt(System.getenv().getOrDefault("BROKERS", "1"));
-    /** Of a topic whose creator names no number. */
+    /** The cluster's default replication factor. */
     static final int REPLICAS = Integer.parseInt(System.getenv().getOrDefault("REPLICAS", "1"));
-    static final Duration PATIENCE = Duration.ofSeconds(20);
+    static final Duration TIMEOUT = Duration.ofSeconds(20);
 
-    /** A record and where the broker said it went; {@code acked} is null for acks=0. */
+    /** A sent record and its acknowledgment, which has no offset with acks=0. */
     record Sent(ProducerRecord<byte[], byte[]> record, RecordMetadata acked) {}
 
     final String bootstrap;
@@ -66,7 +66,7 @@ final class Cluster {
 
     KafkaConsumer<byte[], byte[]> consumer(Map<String, Object> extra) {
         Map<String, Object> config = config(Map.of("auto.offset.reset", "earliest", "enable.auto.commit", false));
-        // A consumer's close waits for its last fetch.
+        // Keep fetches short, because closing a consumer waits for its last fetch.
         config.put("fetch.max.wait.ms", 50);
         config.putAll(extra);
         return new KafkaConsumer<>(config, new ByteArrayDeserializer(), new ByteArrayDeserializer());
@@ -92,10 +92,10 @@ final class Cluster {
         return bytes;
     }
 
-    /** Every shape of record: keyed, keyless, null and empty values, headers with null and repeated keys. */
-    List<ProducerRecord<byte[], byte[]>> shapes(String topic, int partitions, String label) {
+    /** Returns records with and without keys, null and empty values, and repeated and null headers. */
+    List<ProducerRecord<byte[], byte[]>> sampleRecords(String topic, int partitions, String label) {
         List<ProducerRecord<byte[], byte[]>> records = new ArrayList<>();
-        // Not older: retention deletes by the records' own time.
+        // Use recent timestamps, because retention deletes by record timestamp.
         long start = System.currentTimeMillis() - 3_600_000;
         for (int i = 0; i < 24; i++) {
             byte[] key = i % 3 == 0 ? null : (label + "-key-" + i).getBytes(StandardCharsets.UTF_8);
@@ -122,7 +122,7 @@ final class Cluster {
         return sent;
     }
 
-    /** All of a topic from its beginning until {@code count} records came; fails when they do not come in time. */
+    /** Reads {@code count} records from the beginning of a topic, or fails on timeout. */
     List<ConsumerRecord<byte[], byte[]>> readAll(String topic, int partitions, int count) {
         List<TopicPartition> assigned = new ArrayList<>();
         for (int p = 0; p < partitions; p++) {
@@ -137,45 +137,45 @@ final class Cluster {
 
     static List<ConsumerRecord<byte[], byte[]>> poll(KafkaConsumer<byte[], byte[]> consumer, int count) {
         List<ConsumerRecord<byte[], byte[]>> records = new ArrayList<>();
-        long deadline = System.nanoTime() + PATIENCE.toNanos();
+        long deadline = System.nanoTime() + TIMEOUT.toNanos();
         while (records.size() < count && System.nanoTime() < deadline) {
             consumer.poll(Duration.ofMillis(100)).forEach(records::add);
         }
-        Checks.same(count, records.size(), "records consumed");
+        Checks.assertEquals(count, records.size(), "records consumed");
         return records;
     }
 
-    /** Each record sent is at its partition and offset, equal to the last byte, and offsets run without a gap. */
-    static void compare(List<Sent> sent, List<ConsumerRecord<byte[], byte[]>> got) {
-        Checks.same(sent.size(), got.size(), "count");
+    /** Asserts that each partition has exactly the sent records, in order and with consecutive offsets. */
+    static void assertSameRecords(List<Sent> sent, List<ConsumerRecord<byte[], byte[]>> actual) {
+        Checks.assertEquals(sent.size(), actual.size(), "count");
         Map<Integer, List<ConsumerRecord<byte[], byte[]>>> byPartition = new HashMap<>();
-        got.forEach(r -> byPartition.computeIfAbsent(r.partition(), p -> new ArrayList<>()).add(r));
+        actual.forEach(r -> byPartition.computeIfAbsent(r.partition(), p -> new ArrayList<>()).add(r));
         Map<Integer, Integer> next = new HashMap<>();
         for (Sent s : sent) {
             int partition = s.acked().partition();
             int index = next.merge(partition, 1, Integer::sum) - 1;
             List<ConsumerRecord<byte[], byte[]>> read = byPartition.getOrDefault(partition, List.of());
-            Checks.that(index < read.size(), "partition " + partition + " has only " + read.size() + " records");
-            compare(s, read.get(index), index);
+            Checks.assertTrue(index < read.size(), "partition " + partition + " has only " + read.size() + " records");
+            assertSameRecords(s, read.get(index), index);
         }
         byPartition.values().forEach(list -> {
             for (int i = 1; i < list.size(); i++) {
-                Checks.same(list.get(i - 1).offset() + 1, list.get(i).offset(), "next offset");
+                Checks.assertEquals(list.get(i - 1).offset() + 1, list.get(i).offset(), "next offset");
             }
         });
     }
 
-    private static void compare(Sent s, ConsumerRecord<byte[], byte[]> got, int index) {
-        String where = "record " + index + " of partition " + got.partition();
+    private static void assertSameRecords(Sent s, ConsumerRecord<byte[], byte[]> actual, int index) {
+        String where = "record " + index + " of partition " + actual.partition();
         if (s.acked().hasOffset()) {
-            Checks.same(s.acked().offset(), got.offset(), where + " offset");
+            Checks.assertEquals(s.acked().offset(), actual.offset(), where + " offset");
         }
-        Checks.that(Arrays.equals(s.record().key(), got.key()), where + " key");
-        Checks.that(Arrays.equals(s.record().value(), got.value()), where + " value");
+        Checks.assertTrue(Arrays.equals(s.record().key(), actual.key()), where + " key");
+        Checks.assertTrue(Arrays.equals(s.record().value(), actual.value()), where + " value");
         if (s.record().timestamp() != null) {
-            Checks.same(s.record().timestamp(), got.timestamp(), where + " timestamp");
+            Checks.assertEquals(s.record().timestamp(), actual.timestamp(), where + " timestamp");
         }
-        Checks.same(Arrays.asList(s.record().headers().toArray()), Arrays.asList(got.headers().toArray()),
+        Checks.assertEquals(Arrays.asList(s.record().headers().toArray()), Arrays.asList(actual.headers().toArray()),
             where + " headers");
     }
 }

@@ -17,7 +17,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 
-/** Consumer groups of the classic protocol: sharing, rebalances, commits, static members. */
+/** Checks consumer groups with the classic protocol: assignment, rebalances, commits and static membership. */
 final class GroupChecks {
     private final Cluster cluster;
 
@@ -26,18 +26,18 @@ final class GroupChecks {
     }
 
     void run(Checks checks) {
-        checks.check("commit, and a new consumer resumes after it", this::resume);
+        checks.check("a new consumer resumes from the committed offset", this::resume);
         checks.check("commits keep metadata and leader epoch, unknown groups have none", this::metadata);
         checks.check("auto-commit on close", this::autoCommit);
         for (String assignor : List.of("RangeAssignor", "CooperativeStickyAssignor")) {
-            checks.check("two members share partitions, one leaves (" + assignor + ")", () -> share(assignor));
+            checks.check("two members share partitions, one leaves (" + assignor + ")", () -> rebalance(assignor));
         }
         checks.check("a static member returns without a rebalance", this::staticMember);
-        checks.check("a silent member is removed after its session", this::sessionTimeout);
+        checks.check("a silent member is removed after its session timeout", this::sessionTimeout);
         checks.check("a commit of a removed member fails", this::fencedCommit);
-        checks.check("two groups read the same topic apart", this::independent);
+        checks.check("two groups read the same topic independently", this::independent);
         checks.check("a pattern subscription sees a new topic", this::pattern);
-        checks.check("commit without a group's members (assign)", this::standalone);
+        checks.check("commit with manual assignment", this::standalone);
     }
 
     private void fill(String topic, int partitions, int count) throws Exception {
@@ -70,10 +70,10 @@ final class GroupChecks {
         try (KafkaConsumer<byte[], byte[]> consumer = member(group, Map.of())) {
             consumer.subscribe(List.of(topic));
             for (ConsumerRecord<byte[], byte[]> record : Cluster.poll(consumer, 20)) {
-                Checks.that(seen.add(new String(record.value())), "twice: " + new String(record.value()));
+                Checks.assertTrue(seen.add(new String(record.value())), "duplicate record: " + new String(record.value()));
             }
         }
-        Checks.same(40, seen.size(), "different records");
+        Checks.assertEquals(40, seen.size(), "distinct records");
     }
 
     private void metadata() throws Exception {
@@ -87,10 +87,10 @@ final class GroupChecks {
         }
         Map<TopicPartition, OffsetAndMetadata> offsets =
             cluster.admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get();
-        Checks.same(Map.of(p, new OffsetAndMetadata(3, java.util.Optional.of(0), "a note")), offsets, "offsets");
+        Checks.assertEquals(Map.of(p, new OffsetAndMetadata(3, java.util.Optional.of(0), "a note")), offsets, "offsets");
         try (KafkaConsumer<byte[], byte[]> consumer = member(cluster.name("other-group"), Map.of())) {
             Map<TopicPartition, OffsetAndMetadata> none = consumer.committed(Set.of(p));
-            Checks.same(null, none.get(p), "offset of a group that never committed");
+            Checks.assertEquals(null, none.get(p), "offset of a group that never committed");
         }
     }
 
@@ -103,14 +103,14 @@ final class GroupChecks {
             Cluster.poll(consumer, 15);
         }
         TopicPartition p = new TopicPartition(topic, 0);
-        Checks.same(15L, cluster.admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get().get(p)
+        Checks.assertEquals(15L, cluster.admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get().get(p)
             .offset(), "committed");
     }
 
-    /** Polls all members in turn until their assignments have the wanted sizes. */
+    /** Polls the members in turn until their assignments have the given sizes. */
     @SafeVarargs
-    private static void settle(int[] sizes, KafkaConsumer<byte[], byte[]>... members) {
-        long deadline = System.nanoTime() + Cluster.PATIENCE.toNanos();
+    private static void awaitAssignments(int[] sizes, KafkaConsumer<byte[], byte[]>... members) {
+        long deadline = System.nanoTime() + Cluster.TIMEOUT.toNanos();
         while (System.nanoTime() < deadline) {
             boolean settled = true;
             for (int i = 0; i < members.length; i++) {
@@ -121,14 +121,14 @@ final class GroupChecks {
                 return;
             }
         }
-        StringBuilder got = new StringBuilder();
+        StringBuilder actual = new StringBuilder();
         for (KafkaConsumer<byte[], byte[]> member : members) {
-            got.append(member.assignment()).append(' ');
+            actual.append(member.assignment()).append(' ');
         }
-        throw new AssertionError("assignments did not settle: " + got);
+        throw new AssertionError("assignments did not settle: " + actual);
     }
 
-    private void share(String assignor) throws Exception {
+    private void rebalance(String assignor) throws Exception {
         String topic = cluster.topic("share-" + assignor, 4);
         String group = cluster.name("share-group-" + assignor);
         Map<String, Object> config = Map.of("partition.assignment.strategy",
@@ -136,25 +136,25 @@ final class GroupChecks {
         KafkaConsumer<byte[], byte[]> first = member(group, config);
         KafkaConsumer<byte[], byte[]> second = member(group, config);
         first.subscribe(List.of(topic));
-        settle(new int[] {4}, first);
+        awaitAssignments(new int[] {4}, first);
         second.subscribe(List.of(topic));
-        settle(new int[] {2, 2}, first, second);
+        awaitAssignments(new int[] {2, 2}, first, second);
         Set<TopicPartition> all = new HashSet<>(first.assignment());
         all.addAll(second.assignment());
-        Checks.same(4, all.size(), "partitions of both");
+        Checks.assertEquals(4, all.size(), "partitions of both");
         fill(topic, 4, 100);
         Set<String> seen = new HashSet<>();
-        long deadline = System.nanoTime() + Cluster.PATIENCE.toNanos();
+        long deadline = System.nanoTime() + Cluster.TIMEOUT.toNanos();
         while (seen.size() < 100 && System.nanoTime() < deadline) {
             for (KafkaConsumer<byte[], byte[]> member : List.of(first, second)) {
-                member.poll(Duration.ofMillis(20)).forEach(r -> Checks.that(seen.add(new String(r.value())), "twice"));
+                member.poll(Duration.ofMillis(20)).forEach(r -> Checks.assertTrue(seen.add(new String(r.value())), "duplicate record"));
             }
         }
-        Checks.same(100, seen.size(), "records of both");
+        Checks.assertEquals(100, seen.size(), "records of both");
         first.commitSync();
         second.commitSync();
         second.close();
-        settle(new int[] {4}, first);
+        awaitAssignments(new int[] {4}, first);
         fill(topic, 4, 20);
         Cluster.poll(first, 20);
         first.close();
@@ -175,35 +175,35 @@ final class GroupChecks {
             @Override
             public void onPartitionsAssigned(java.util.Collection<TopicPartition> partitions) {}
         });
-        settle(new int[] {4}, first);
+        awaitAssignments(new int[] {4}, first);
         second.subscribe(List.of(topic));
-        settle(new int[] {2, 2}, first, second);
+        awaitAssignments(new int[] {2, 2}, first, second);
         Set<TopicPartition> before = second.assignment();
         int seen = rebalances.get();
         second.close();
-        KafkaConsumer<byte[], byte[]> back = member(group, Map.of("group.instance.id", "two"));
-        back.subscribe(List.of(topic));
-        settle(new int[] {2, 2}, first, back);
-        Checks.same(before, back.assignment(), "assignment of the member that came back");
-        Checks.same(seen, rebalances.get(), "rebalances of the other member");
-        back.close();
+        KafkaConsumer<byte[], byte[]> restarted = member(group, Map.of("group.instance.id", "two"));
+        restarted.subscribe(List.of(topic));
+        awaitAssignments(new int[] {2, 2}, first, restarted);
+        Checks.assertEquals(before, restarted.assignment(), "assignment of the restarted member");
+        Checks.assertEquals(seen, rebalances.get(), "rebalances of the other member");
+        restarted.close();
         first.close();
     }
 
     private void sessionTimeout() throws Exception {
         String topic = cluster.topic("silent", 2);
         String group = cluster.name("silent-group");
-        // max.poll.interval.ms makes the client leave by itself; a static member does not leave, its session ends.
+        // A static member sends no LeaveGroup when it closes, so only its session timeout removes it.
         KafkaConsumer<byte[], byte[]> silent = member(group, Map.of("group.instance.id", "silent"));
         KafkaConsumer<byte[], byte[]> other = member(group, Map.of());
         silent.subscribe(List.of(topic));
-        settle(new int[] {2}, silent);
+        awaitAssignments(new int[] {2}, silent);
         silent.close();
         long start = System.nanoTime();
         other.subscribe(List.of(topic));
-        settle(new int[] {2}, other);
+        awaitAssignments(new int[] {2}, other);
         long ms = (System.nanoTime() - start) / 1_000_000;
-        Checks.that(ms > 1500, "the session of the silent member ended early, after " + ms + " ms");
+        Checks.assertTrue(ms > 1500, "the session of the silent member ended early, after " + ms + " ms");
         other.close();
     }
 
@@ -212,9 +212,9 @@ final class GroupChecks {
         String group = cluster.name("fenced-group");
         KafkaConsumer<byte[], byte[]> late = member(group, Map.of("max.poll.interval.ms", 500));
         late.subscribe(List.of(topic));
-        settle(new int[] {2}, late);
+        awaitAssignments(new int[] {2}, late);
         Thread.sleep(1200);
-        Checks.fails(CommitFailedException.class, "commit after leaving",
+        Checks.assertThrows(CommitFailedException.class, "commit after leaving",
             () -> late.commitSync(Map.of(new TopicPartition(topic, 0), new OffsetAndMetadata(1))));
         late.close();
     }
@@ -235,7 +235,7 @@ final class GroupChecks {
         cluster.topic("pattern-" + cluster.run + "-x", 1);
         try (KafkaConsumer<byte[], byte[]> consumer = member(cluster.name("pattern-group"), Map.of())) {
             consumer.subscribe(java.util.regex.Pattern.compile("java-pattern-" + cluster.run + "-.*"));
-            settle(new int[] {1}, consumer);
+            awaitAssignments(new int[] {1}, consumer);
             String later = cluster.topic("pattern-" + cluster.run + "-y", 1);
             fill(later, 1, 5);
             Cluster.poll(consumer, 5);
@@ -254,7 +254,7 @@ final class GroupChecks {
         }
         try (KafkaConsumer<byte[], byte[]> consumer = member(group, Map.of())) {
             consumer.assign(List.of(p));
-            Checks.same(6L, Cluster.poll(consumer, 4).get(0).offset(), "first offset after the commit");
+            Checks.assertEquals(6L, Cluster.poll(consumer, 4).get(0).offset(), "first offset after the commit");
         }
     }
 }

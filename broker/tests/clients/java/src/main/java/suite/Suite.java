@@ -1,6 +1,6 @@
 package suite;
 
-/** The Java client against the broker at BOOTSTRAP (or the first argument). */
+/** Tests the Java client against the broker given by the first argument or $BOOTSTRAP. */
 public final class Suite {
     private Suite() {}
 

@@ -15,24 +15,26 @@ import org.apache.kafka.common.protocol.types.Schema;
 import org.apache.kafka.common.record.internal.*;
 import org.apache.kafka.common.requests.*;
 
-/** A connection of the user ann that sends any request in any version, from a text with its fields. */
-final class Talk implements AutoCloseable {
+/**
+ * A connection, authenticated as the user ann, that sends any request in any version from a JSON description.
+ */
+final class RawClient implements AutoCloseable {
     private static final ObjectMapper JSON = new ObjectMapper().enable(Feature.ALLOW_UNQUOTED_FIELD_NAMES, Feature.ALLOW_SINGLE_QUOTES);
-    private final Socket socket = new Socket("127.0.0.1", Integer.parseInt(Main.told("login.port")));
+    private final Socket socket = new Socket("127.0.0.1", Integer.parseInt(Main.property("sasl.port")));
 
-    Talk() throws Exception {
+    RawClient() throws Exception {
         socket.setSoTimeout(60_000);
-        ask(ApiKeys.SASL_HANDSHAKE, 1, "mechanism:'PLAIN'");
-        ask(ApiKeys.SASL_AUTHENTICATE, 1, "auth_bytes:" + JSON.writeValueAsString("\0ann\0secret"));
+        call(ApiKeys.SASL_HANDSHAKE, 1, "mechanism:'PLAIN'");
+        call(ApiKeys.SASL_AUTHENTICATE, 1, "auth_bytes:" + JSON.writeValueAsString("\0ann\0secret"));
     }
 
-    ApiMessage ask(ApiKeys api, int number, String fields) throws Exception {
+    ApiMessage call(ApiKeys api, int number, String fields) throws Exception {
         short version = (short) number;
         ApiMessage request = api.messageType.newRequest();
         fill(request, version, JSON.readTree("{" + fields + "}"));
         RequestHeader header = new RequestHeader(api, version, "talk", 1);
-        ByteBuffer sent = RequestUtils.serialize(header.data(), header.headerVersion(), request, version);
-        socket.getOutputStream().write(ByteBuffer.allocate(4 + sent.remaining()).putInt(sent.remaining()).put(sent).array());
+        ByteBuffer frame = RequestUtils.serialize(header.data(), header.headerVersion(), request, version);
+        socket.getOutputStream().write(ByteBuffer.allocate(4 + frame.remaining()).putInt(frame.remaining()).put(frame).array());
         try {
             DataInputStream in = new DataInputStream(socket.getInputStream());
             return AbstractResponse.parseResponse(ByteBuffer.wrap(in.readNBytes(in.readInt())), header).data();
@@ -46,12 +48,12 @@ final class Talk implements AutoCloseable {
         socket.close();
     }
 
-    /** A field that no version has is an error. */
+    /** Sets the fields that this version has and skips the others. Fails on a field that no version has. */
     private static Object fill(Object message, short version, JsonNode fields) throws Exception {
         Schema schema = ((Schema[]) message.getClass().getField("SCHEMAS").get(null))[version];
         for (var field : fields.properties()) {
             String name = "set" + field.getKey().replace("_", "");
-            Method setter = Arrays.stream(message.getClass().getMethods()).filter(each -> each.getName().equalsIgnoreCase(name))
+            Method setter = Arrays.stream(message.getClass().getMethods()).filter(item -> item.getName().equalsIgnoreCase(name))
                 .findAny().orElseThrow(() -> new NoSuchMethodException(name + " of " + message));
             if (schema.get(field.getKey()) != null) {
                 setter.invoke(message, value(setter.getGenericParameterTypes()[0], version, field.getValue()));
@@ -61,25 +63,25 @@ final class Talk implements AutoCloseable {
     }
 
     @SuppressWarnings("unchecked")
-    private static Object value(Type type, short version, JsonNode said) throws Exception {
-        if (said.isNull()) {
+    private static Object value(Type type, short version, JsonNode json) throws Exception {
+        if (json.isNull()) {
             return null;
-        } else if (said.isObject()) {
-            return fill(((Class<?>) type).getConstructor().newInstance(), version, said);
-        } else if (said.isArray()) {
-            var all = type instanceof Class<?> keyed ? (Collection<Object>) keyed.getConstructor().newInstance() : new ArrayList<>();
+        } else if (json.isObject()) {
+            return fill(((Class<?>) type).getConstructor().newInstance(), version, json);
+        } else if (json.isArray()) {
+            var elements = type instanceof Class<?> keyed ? (Collection<Object>) keyed.getConstructor().newInstance() : new ArrayList<>();
             Type list = type instanceof Class<?> keyed ? keyed.getGenericSuperclass() : type;
-            for (JsonNode each : said) {
-                all.add(value(((ParameterizedType) list).getActualTypeArguments()[0], version, each));
+            for (JsonNode item : json) {
+                elements.add(value(((ParameterizedType) list).getActualTypeArguments()[0], version, item));
             }
-            return all;
+            return elements;
         } else if (type == BaseRecords.class) {
             SimpleRecord record = new SimpleRecord(System.currentTimeMillis(), new byte[1]);
-            return said.asText().equals("plain") ? MemoryRecords.withRecords(Compression.NONE, record)
+            return json.asText().equals("plain") ? MemoryRecords.withRecords(Compression.NONE, record)
                 : MemoryRecords.withTransactionalRecords(Compression.NONE, 999999, (short) 0, 0, record);
         } else if (type == Uuid.class) {
-            return Uuid.fromString(said.asText());
+            return Uuid.fromString(json.asText());
         }
-        return type == byte[].class ? said.asText().getBytes() : JSON.treeToValue(said, (Class<?>) type);
+        return type == byte[].class ? json.asText().getBytes() : JSON.treeToValue(json, (Class<?>) type);
     }
 }

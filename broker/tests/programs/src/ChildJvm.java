@@ -7,13 +7,13 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 
-/** A program in a JVM of its own, which can be killed. */
-final class Child {
-    private static final List<Child> RUNNING = new ArrayList<>();
+/** A program that runs in its own JVM, so that it can be killed. */
+final class ChildJvm {
+    private static final List<ChildJvm> RUNNING = new ArrayList<>();
     private final Process process;
     private final Path log;
 
-    Child(String name, String... mainAndArguments) throws IOException {
+    ChildJvm(String name, String... mainAndArguments) throws IOException {
         List<String> command = new ArrayList<>(List.of("java", "-Xmx384m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
             "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Djava.io.tmpdir=" + new File("").getAbsolutePath(),
             "-cp", System.getProperty("java.class.path")));
@@ -27,27 +27,27 @@ final class Child {
         return Files.readAllLines(log);
     }
 
-    /** A program that gets by with errors in its log has not run unchanged. */
-    void loggedNoError() throws IOException {
-        Checks.same(List.of(), lines().stream().filter(line -> line.contains("] ERROR ")).toList(), "errors in " + log);
+    /** Asserts that the program logged no errors. Succeeding despite errors does not count as compatible. */
+    void assertNoErrorsLogged() throws IOException {
+        Checks.assertEquals(List.of(), lines().stream().filter(line -> line.contains("] ERROR ")).toList(), "errors in " + log);
     }
 
-    /** SIGKILL. */
+    /** Kills the process with SIGKILL. */
     void kill() {
         RUNNING.remove(this);
         process.destroyForcibly().onExit().join();
     }
 
     static void killAll() {
-        List.copyOf(RUNNING).forEach(Child::kill);
+        List.copyOf(RUNNING).forEach(ChildJvm::kill);
     }
 
-    static void allAlive() throws IOException {
-        for (Child child : RUNNING) {
+    static void assertAllAlive() throws IOException {
+        for (ChildJvm child : RUNNING) {
             if (!child.process.isAlive()) {
-                List<String> said = child.lines().stream().filter(line -> !line.startsWith("\t")).toList();
-                throw new IllegalStateException("ended by itself, see " + child.log + ":\n"
-                    + String.join("\n", said.subList(Math.max(0, said.size() - 8), said.size())));
+                List<String> output = child.lines().stream().filter(line -> !line.startsWith("\t")).toList();
+                throw new IllegalStateException("exited unexpectedly, see " + child.log + ":\n"
+                    + String.join("\n", output.subList(Math.max(0, output.size() - 8), output.size())));
             }
         }
     }

@@ -8,8 +8,8 @@ import java.util.Map;
 
 import org.apache.kafka.common.utils.Exit;
 
-/** Runs the main class of one of Kafka's tools in this JVM, and takes what it prints and its exit status. */
-final class Tool {
+/** Runs one of Kafka's command-line tools inside this JVM, and captures its output and exit status. */
+final class ToolRunner {
     private static final String TOOLS = "org.apache.kafka.tools.";
     private static final Map<String, String> CLASSES = Map.ofEntries(
         Map.entry("topics", TOOLS + "TopicCommand"),
@@ -31,13 +31,13 @@ final class Tool {
     private final ByteArrayOutputStream printed = new ByteArrayOutputStream();
     private Integer status;
 
-    Tool() {
-        // The log has taken the old System.err, and keeps to it.
+    ToolRunner() {
+        // The logger has cached the original System.err, so log lines are not captured.
         PrintStream stream = new PrintStream(printed, true);
         System.setOut(stream);
         System.setErr(stream);
         Exit.setExitProcedure((code, message) -> {
-            // Some catch what is thrown here, and exit once more.
+            // Some tools catch the error thrown here and exit again. Only the first exit counts.
             if (status == null) {
                 status = code;
                 stream.print((message == null ? "" : "\n" + message) + "\0");
@@ -46,7 +46,7 @@ final class Tool {
         });
     }
 
-    /** The lines that it printed, without the frames of stack traces, and its status unless that is 0. */
+    /** Returns the tool's output without stack frames, followed by its exit status if that is not 0. */
     List<String> run(String name, List<String> arguments) throws Exception {
         printed.reset();
         status = null;

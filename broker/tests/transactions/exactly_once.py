@@ -1,5 +1,9 @@
-"""Copiers move numbered records from one topic to another, with their positions in the same transaction. In each round a copier or a
-node is killed or paused. A reader of what is committed, meanwhile and afterwards, must get each record once; and nothing may stay open."""
+"""Verifies exactly-once processing while clients and nodes fail.
+
+Copiers move numbered records from one topic to another and commit their offsets in the same transaction. Each
+round kills a copier, or kills or pauses nodes. A read_committed consumer must see every record exactly once,
+both during and after the run, and no transaction may remain open.
+"""
 
 import argparse
 import os
@@ -19,42 +23,43 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 TARGET = pathlib.Path(os.environ["TARGET"])
 BINARY = os.environ.pop("CORELANE_BIN", TARGET / "release/corelane")
-COPIERS, OUT = 3, 4
-# Records that wait for each copier, so that it is at work whenever something happens.
-AHEAD = 300
+COPIERS, OUTPUT_PARTITIONS = 3, 4
+# Records kept waiting for each copier, so that it is busy whenever a fault is injected.
+BACKLOG = 300
 
 
 class Reader:
     def __init__(self, settings):
         self.consumer = Consumer(settings | {"group.id": "reader", "enable.auto.commit": False, "isolation.level": "read_committed", "check.crcs": True})
-        self.consumer.assign([TopicPartition("out", index, 0) for index in range(OUT)])
+        self.consumer.assign([TopicPartition("out", index, 0) for index in range(OUTPUT_PARTITIONS)])
         self.seen = [set() for _ in range(COPIERS)]
 
     def read(self):
-        for each in self.consumer.consume(10_000, 0.05):
-            if not each.error():
-                copier, number = map(int, each.value().split())
-                assert number not in self.seen[copier], f"{each.value()} comes again, at {each.offset()} of out-{each.partition()}"
+        """Consumes the available records and returns the number seen so far from each copier."""
+        for record in self.consumer.consume(10_000, 0.05):
+            if not record.error():
+                copier, number = map(int, record.value().split())
+                assert number not in self.seen[copier], f"duplicate record {record.value()} at offset {record.offset()} of out-{record.partition()}"
                 self.seen[copier].add(number)
-        return [len(each) for each in self.seen]
+        return [len(numbers) for numbers in self.seen]
 
 
-class World:
+class Scenario:
     def __init__(self, arguments, work):
         ports = [arguments.port + 10 * index for index in range(arguments.nodes)]
         self.servers, self.work, self.has_java = ",".join(f"127.0.0.1:{port}" for port in ports), work, arguments.java
         options = ["--cores", "2", "--set", "storage.volatile=true", *(["--cluster", self.servers] if len(ports) > 1 else [])]
         self.nodes, self.copiers = [Corelane(work, port, BINARY, options) for port in ports], {}
         self.settings = {"bootstrap.servers": self.servers, "reconnect.backoff.max.ms": 300, "log_level": 2}
-        self.written, self.gave_up = [0] * COPIERS, 0
+        self.written, self.copier_failures = [0] * COPIERS, 0
 
     def start(self):
         for step in (Corelane.spawn, Corelane.wait):
             for node in self.nodes:
                 step(node)
         admin = AdminClient(self.settings)
-        for made in admin.create_topics([NewTopic("in", COPIERS), NewTopic("out", OUT)]).values():
-            made.result()
+        for future in admin.create_topics([NewTopic("in", COPIERS), NewTopic("out", OUTPUT_PARTITIONS)]).values():
+            future.result()
         self.producer, self.reader = Producer(self.settings | {"enable.idempotence": True, "message.timeout.ms": 0}), Reader(self.settings)
         for index in range(COPIERS):
             self.start_copier(index)
@@ -69,56 +74,56 @@ class World:
         with open(self.work / f"copier-{index}.log", "ab") as log:
             self.copiers[index] = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=log)
 
-    def work_until(self, what, is_done, ahead=AHEAD):
-        end = time.monotonic() + 120
+    def run_until(self, goal, is_done, backlog=BACKLOG):
+        deadline = time.monotonic() + 120
         while not is_done(counts := self.reader.read()):
-            assert time.monotonic() < end, f"{what}: {counts} of {self.written} are copied"
-            assert all(node.process is None or node.process.poll() is None for node in self.nodes), "a node has ended"
-            # Else reports of deliveries fill its queue.
+            assert time.monotonic() < deadline, f"timed out waiting until {goal}: copied {counts} of {self.written}"
+            assert all(node.process is None or node.process.poll() is None for node in self.nodes), "a node exited unexpectedly"
+            # Serve delivery reports, which would otherwise fill the producer's queue.
             self.producer.poll(0)
             for index, count in enumerate(counts):
-                while self.written[index] < count + ahead:
+                while self.written[index] < count + backlog:
                     self.producer.produce("in", f"{index} {self.written[index]}", str(self.written[index]), index)
                     self.written[index] += 1
-                # Kafka's ends when it has what there was at its start.
+                # Kafka's copier exits once it has copied the records that existed when it started.
                 if (code := self.copiers[index].poll()) is not None:
-                    self.gave_up += code != 0
+                    self.copier_failures += code != 0
                     self.start_copier(index)
 
-    def work_for(self, seconds):
-        end = time.monotonic() + seconds
-        self.work_until("time passes", lambda _: time.monotonic() > end)
+    def run_for(self, seconds):
+        deadline = time.monotonic() + seconds
+        self.run_until("the delay has elapsed", lambda _: time.monotonic() > deadline)
 
     def round(self):
         before = self.reader.read()
-        self.work_until("all copiers go on", lambda counts: all(now > then for now, then in zip(counts, before)))
-        self.work_for(random.random() / 3)
-        index, node, trouble = random.randrange(COPIERS), random.choice(self.nodes), random.choice(["copier", "kill", "kill", "all", "pause"])
-        if trouble in ("copier", "all"):
+        self.run_until("all copiers make progress", lambda counts: all(now > then for now, then in zip(counts, before)))
+        self.run_for(random.random() / 3)
+        index, node, fault = random.randrange(COPIERS), random.choice(self.nodes), random.choice(["copier", "kill", "kill", "all", "pause"])
+        if fault in ("copier", "all"):
             self.copiers[index].kill()
             self.copiers[index].wait()
             self.start_copier(index)
-        if trouble == "pause":
+        if fault == "pause":
             node.process.send_signal(signal.SIGSTOP)
-            self.work_for(random.random() * 3)
+            self.run_for(random.random() * 3)
             node.process.send_signal(signal.SIGCONT)
-        elif trouble != "copier":
-            victims = self.nodes if trouble == "all" else [node]
-            for each in victims:
-                each.kill9()
-            self.work_for(random.random())
-            for each in victims:
-                each.wait_for_port()
-                each.spawn()
+        elif fault != "copier":
+            victims = self.nodes if fault == "all" else [node]
+            for victim in victims:
+                victim.kill9()
+            self.run_for(random.random())
+            for victim in victims:
+                victim.wait_for_port()
+                victim.spawn()
 
-    def judge(self):
+    def verify(self):
         for self.reader in (self.reader, Reader(self.settings)):
-            self.work_until("all is copied", lambda counts: counts == self.written, ahead=0)
-        # Only behind all that was ever open.
-        for index in range(OUT):
+            self.run_until("all records are copied", lambda counts: counts == self.written, backlog=0)
+        # These records become visible only after every earlier transaction has ended.
+        for index in range(OUTPUT_PARTITIONS):
             self.producer.produce("out", f"0 {-1 - index}", partition=index)
-        self.written[0] += OUT
-        self.work_until("nothing is open", lambda counts: counts == self.written, ahead=0)
+        self.written[0] += OUTPUT_PARTITIONS
+        self.run_until("no transaction is open", lambda counts: counts == self.written, backlog=0)
 
 
 def main():
@@ -127,24 +132,24 @@ def main():
     parser.add_argument("--rounds", type=int, default=8)
     parser.add_argument("--seed", type=int, default=int(time.time()))
     parser.add_argument("--port", type=int, default=19892)
-    parser.add_argument("--java", action="store_true", help="one copier is Kafka's own, which speaks the second protocol")
+    parser.add_argument("--java", action="store_true", help="use Kafka's TransactionalMessageCopier (transaction protocol v2) as one copier")
     arguments, work = parser.parse_args(), pathlib.Path(tempfile.mkdtemp(prefix="transactions-"))
-    print(f"seed {arguments.seed}; logs stay in {work} if this fails", flush=True)
+    print(f"seed {arguments.seed}; on failure, logs are kept in {work}", flush=True)
     random.seed(arguments.seed)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    world = World(arguments, work)
+    scenario = Scenario(arguments, work)
     try:
-        world.start()
+        scenario.start()
         for _ in range(arguments.rounds):
-            world.round()
-        world.judge()
+            scenario.round()
+        scenario.verify()
     finally:
-        for copier in world.copiers.values():
+        for copier in scenario.copiers.values():
             copier.kill()
-        for node in world.nodes:
+        for node in scenario.nodes:
             node.kill9()
-    assert not world.gave_up, f"all came once, but copiers gave up {world.gave_up} times"
-    print(f"{arguments.rounds} rounds on {arguments.nodes} nodes: each of {sum(world.written)} records came once")
+    assert not scenario.copier_failures, f"every record arrived exactly once, but copiers failed {scenario.copier_failures} times"
+    print(f"{arguments.rounds} rounds on {arguments.nodes} nodes: each of {sum(scenario.written)} records arrived exactly once")
     shutil.rmtree(work)
 
 

@@ -1,0 +1,81 @@
+"""CLI and client helpers. The brokers come from ../security/harness.py."""
+
+import json
+import os
+import pathlib
+import subprocess
+import tempfile
+import threading
+
+from harness import BINARY, WORK, run_cli, eventually
+from confluent_kafka import Producer
+
+os.environ["XDG_CONFIG_HOME"] = str(WORK)
+
+
+def cli_json_lines(node, line, stdin=""):
+    """Runs a CLI command with --json and returns the values that it printed."""
+    result = subprocess.run([BINARY, *line.split(), "--json", "-s", node.address("PLAINTEXT")], input=stdin, capture_output=True, text=True, timeout=90)
+    assert result.returncode == 0, result.stderr
+    return [json.loads(row) for row in result.stdout.splitlines()]
+
+
+def cli_json(node, line):
+    return cli_json_lines(node, line)[0]
+
+
+def run(*args):
+    subprocess.run(args, check=True, capture_output=True)
+
+
+def small_disk(case):
+    """Mounts a 400 MB file system for the duration of the test and returns its path."""
+    disk = pathlib.Path(tempfile.mkdtemp(dir=WORK))
+    image = disk.with_suffix(".img")
+    run("mkfs.ext4", "-q", image, "400M")
+    run("mount", "-o", "loop", image, disk)
+    case.addCleanup(run, "umount", "--lazy", disk)
+    return disk
+
+
+def admin_address(node):
+    return f"127.0.0.1:{node.broker.port + 5}"
+
+
+def await_ready(nodes):
+    eventually(lambda: all(run_cli("health", "--ready", "-a", admin_address(node))[0] == 0 for node in nodes))
+
+
+def transactional(node, name, timeout_ms=600_000):
+    settings = {"transactional.id": name, "transaction.timeout.ms": timeout_ms, "linger.ms": 0, "retry.backoff.ms": 5, "log_level": 0}
+    producer = Producer({"bootstrap.servers": node.address("PLAINTEXT"), **settings})
+    producer.init_transactions(60)
+    return producer
+
+
+def leave_open(producer, topic, text):
+    """Begins a transaction, writes one record and returns the producer without committing."""
+    producer.begin_transaction()
+    producer.produce(topic, text, partition=0)
+    assert producer.flush(60) == 0
+    return producer
+
+
+class BackgroundLoop(threading.Thread):
+    """Calls `step` with 0, 1, 2, ... until the test ends. `done` counts the completed calls."""
+
+    def __init__(self, case, step, pause=0):
+        super().__init__()
+        self.step, self.pause, self.done, self.stopping = step, pause, 0, threading.Event()
+        case.addCleanup(self.stop)
+        self.start()
+
+    def run(self):
+        while not self.stopping.wait(self.pause):
+            self.step(self.done)
+            self.done += 1
+
+    def stop(self):
+        assert self.is_alive() or self.stopping.is_set(), "the background load failed"
+        self.stopping.set()
+        self.join()
