@@ -13,7 +13,8 @@ export function dialog(title, ...children) {
   return node;
 }
 
-export const closeButton = (name) => h("button", { type: "button", onclick: ({ target }) => target.closest("dialog").close() }, name);
+export const closeButton = (name) =>
+  h("button", { type: "button", onclick: ({ target }) => target.closest("dialog").close() }, name);
 
 /**
  * Returns a button that opens a confirmation dialog for a CLI command. `spec` has these properties:
@@ -27,14 +28,35 @@ export const closeButton = (name) => h("button", { type: "button", onclick: ({ t
  * - `redirect`: the route to open after success.
  */
 export function action(name, title, spec) {
-  return h("button", { type: "button", class: spec.warning && "danger", "aria-label": title.startsWith(name) && title, onclick: () => confirmAction(name, title, spec) }, name);
+  return h(
+    "button",
+    {
+      type: "button",
+      class: spec.warning && "danger",
+      "aria-label": title.startsWith(name) && title,
+      onclick: () => confirmAction(name, title, spec),
+    },
+    name,
+  );
 }
 
 function confirmAction(name, title, { fields = [], args, input, preview, warning, redirect }) {
-  const [commandText, errorBox, outcome] = [h("pre"), h("p", { class: "error", role: "alert" }), h("div", { class: "stack", role: "status" })];
+  const [commandText, errorBox, outcome] = [
+    h("pre"),
+    h("p", { class: "error", role: "alert" }),
+    h("div", { class: "stack", role: "status" }),
+  ];
   const [submit, close] = [h("button", { type: "submit", class: warning && "danger" }), closeButton("Cancel")];
   const inputs = h("div", { class: "stack" }, warning && h("p", {}, warning), (fields.call?.() ?? fields).map(field));
-  const node = dialog(title, inputs, h("small", {}, "Equivalent command:"), commandText, outcome, errorBox, h("div", { class: "bar" }, close, submit));
+  const node = dialog(
+    title,
+    inputs,
+    h("small", {}, "Equivalent command:"),
+    commandText,
+    outcome,
+    errorBox,
+    h("div", { class: "bar" }, close, submit),
+  );
   const form = node.firstChild;
   let previewRows;
   const isDryRun = () => preview && !previewRows;
@@ -51,7 +73,10 @@ function confirmAction(name, title, { fields = [], args, input, preview, warning
   form.onsubmit = async (event) => {
     event.preventDefault();
     submit.disabled = inputs.inert = true;
-    const run = runCommand(args(formValues(form), previewRows), { input: input?.(formValues(form)), id: Math.floor(Math.random() * 2 ** 53) });
+    const run = runCommand(args(formValues(form), previewRows), {
+      input: input?.(formValues(form)),
+      id: Math.floor(Math.random() * 2 ** 53),
+    });
     const { code, stderr, values } = await run.catch((error) => ({ stderr: error.message }));
     submit.disabled = inputs.inert = false;
     errorBox.textContent = code === 0 ? "" : stderr;

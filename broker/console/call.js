@@ -15,24 +15,42 @@ export const session = { about: null, login: null };
  */
 export async function runCommand(args, { input, id, signal } = {}) {
   const body = JSON.stringify({ words: args.map(String), login: session.login, input, id });
-  const response = await fetch("console/call", { method: "POST", headers: { "content-type": "application/json" }, body, signal }).catch(() => {
+  const response = await fetch("console/call", {
+    method: "POST",
+    headers: { "content-type": "application/json" },
+    body,
+    signal,
+  }).catch(() => {
     throw new Error("Cannot reach the broker.");
   });
   const text = await response.text();
   if (!response.ok) throw new Error(text);
-  const [{ code, said }, ...values] = text.split("\n").slice(0, -1).map((line) => JSON.parse(line));
-  const limitNotice = code === null ? "The command exceeded the console's time or size limit. Run it in a terminal instead." : "";
+  const [{ code, said }, ...values] = text
+    .split("\n")
+    .slice(0, -1)
+    .map((line) => JSON.parse(line));
+  const limitNotice =
+    code === null ? "The command exceeded the console's time or size limit. Run it in a terminal instead." : "";
   return { code, values, stderr: (said.replace(/^corelane: /gm, "") + limitNotice).trim() };
 }
 
 /** Returns the arguments for a command-line option, or none if its value is empty or false. */
-export const option = (name, value) => (value === "" || value == null || value === false ? [] : value === true ? [name] : /^-/.test(value) ? [`${name}=${value}`] : [name, value]);
+export const option = (name, value) =>
+  value === "" || value == null || value === false
+    ? []
+    : value === true
+      ? [name]
+      : /^-/.test(value)
+        ? [`${name}=${value}`]
+        : [name, value];
 
 /**
  * Builds an argument list. Clients choose the names, so names that start with a dash are placed after `--`.
  */
 export const command = (verb, names = [], ...options) =>
-  names.some((name) => /^-/.test(name)) ? [...verb.split(" "), ...options.flat(), "--", ...names] : [...verb.split(" "), ...names, ...options.flat()];
+  names.some((name) => /^-/.test(name))
+    ? [...verb.split(" "), ...options.flat(), "--", ...names]
+    : [...verb.split(" "), ...names, ...options.flat()];
 
 /** Formats a command so that it can be pasted into a shell. */
 export function commandLine(args, input) {

@@ -5,43 +5,98 @@ import { command, option } from "./call.js";
 import { table, statusLabel } from "./view.js";
 
 const RESOURCES = { Topic: "--topic", Group: "--group", TransactionalId: "--transactional-id", Cluster: "--cluster" };
-const resourceArgs = (entry) => [...option(RESOURCES[entry.resource], entry.resource === "Cluster" || entry.name), ...option("--prefix", entry.prefix), ...option("--host", entry.host)];
+const resourceArgs = (entry) => [
+  ...option(RESOURCES[entry.resource], entry.resource === "Cluster" || entry.name),
+  ...option("--prefix", entry.prefix),
+  ...option("--host", entry.host),
+];
 /** Returns the options that identify a quota. An empty name is a valid name, distinct from an absent one. */
-const quotaEntityArgs = (entry) => [["--user", entry.user], ["--client-id", entry.client_id]].flatMap(([name, value]) => (value === "" ? [name, ""] : option(name, value)));
+const quotaEntityArgs = (entry) =>
+  [
+    ["--user", entry.user],
+    ["--client-id", entry.client_id],
+  ].flatMap(([name, value]) => (value === "" ? [name, ""] : option(name, value)));
 
 export function connections() {
-  const list = table("Client connections", ["address", "user", "client_id", "broker", "listener", "age_ms", "idle_ms", { key: "traffic_bytes", bar: true }]);
-  const refresh = async (read) => list.show((await read(["connection", "list"]))[0].sort((a, b) => b.traffic_bytes - a.traffic_bytes));
+  const list = table("Client connections", [
+    "address",
+    "user",
+    "client_id",
+    "broker",
+    "listener",
+    "age_ms",
+    "idle_ms",
+    { key: "traffic_bytes", bar: true },
+  ]);
+  const refresh = async (read) =>
+    list.show((await read(["connection", "list"]))[0].sort((a, b) => b.traffic_bytes - a.traffic_bytes));
   return { title: "Connections", parts: [list], refresh };
 }
 
 export function users() {
   const userActions = ({ user }) => [
-    action("Reset password", `Reset password for ${user}`, { warning: "The current password stops working.", args: () => command("user password", [user]) }),
-    action("Delete", `Delete user ${user}`, { warning: "The user can no longer authenticate. The user's ACLs are not deleted.", args: () => command("user delete", [user]) }),
+    action("Reset password", `Reset password for ${user}`, {
+      warning: "The current password stops working.",
+      args: () => command("user password", [user]),
+    }),
+    action("Delete", `Delete user ${user}`, {
+      warning: "The user can no longer authenticate. The user's ACLs are not deleted.",
+      args: () => command("user delete", [user]),
+    }),
   ];
-  const create = action("Create", "Create a user", { fields: [{ name: "user", label: "Name", required: true }], args: (form) => command("user create", [form.user]) });
+  const create = action("Create", "Create a user", {
+    fields: [{ name: "user", label: "Name", required: true }],
+    args: (form) => command("user create", [form.user]),
+  });
   const list = table("Users", ["user", "mechanisms", { title: "Actions", show: userActions }], { tools: [create] });
   const add = action("Add", "Add an ACL", {
     fields: [
       { name: "user", label: "User", placeholder: "* matches all users", required: true },
       { name: "permission", label: "Permission", choices: ["allow", "deny"] },
-      { name: "operations", label: "Operations", placeholder: "read,write,create,delete,alter,describe or all", required: true },
+      {
+        name: "operations",
+        label: "Operations",
+        placeholder: "read,write,create,delete,alter,describe or all",
+        required: true,
+      },
       { name: "resource", label: "Resource", choices: Object.keys(RESOURCES) },
       { name: "name", label: "Resource name", placeholder: "* matches all resources" },
       { name: "prefix", label: "Prefix match", type: "checkbox" },
       { name: "host", label: "Host", placeholder: "any" },
     ],
-    args: (form) => command(`acl ${form.permission}`, [form.user, form.operations.replaceAll(" ", "")], resourceArgs(form)),
+    args: (form) =>
+      command(`acl ${form.permission}`, [form.user, form.operations.replaceAll(" ", "")], resourceArgs(form)),
   });
   const patternLabel = (acl) => acl.name + (acl.prefix ? "…" : "");
   const aclActions = (acl) =>
-    action("Delete", `Delete ACL: ${acl.permission} ${acl.user} ${acl.operation} on ${acl.resource} ${patternLabel(acl)} from ${acl.host}`, {
-      warning: "The change takes effect immediately, including for connected clients.",
-      args: () => command("acl delete", [acl.user, acl.operation], option("--deny", acl.permission === "Deny"), resourceArgs(acl)),
-    });
+    action(
+      "Delete",
+      `Delete ACL: ${acl.permission} ${acl.user} ${acl.operation} on ${acl.resource} ${patternLabel(acl)} from ${acl.host}`,
+      {
+        warning: "The change takes effect immediately, including for connected clients.",
+        args: () =>
+          command(
+            "acl delete",
+            [acl.user, acl.operation],
+            option("--deny", acl.permission === "Deny"),
+            resourceArgs(acl),
+          ),
+      },
+    );
   const permission = { key: "permission", show: (acl) => statusLabel(acl.permission === "Allow", acl.permission) };
-  const acls = table("ACLs", ["user", permission, "operation", "resource", { key: "name", show: patternLabel }, "host", { title: "Actions", show: aclActions }], { tools: [add] });
+  const acls = table(
+    "ACLs",
+    [
+      "user",
+      permission,
+      "operation",
+      "resource",
+      { key: "name", show: patternLabel },
+      "host",
+      { title: "Actions", show: aclActions },
+    ],
+    { tools: [add] },
+  );
   async function refresh(read) {
     list.show(...(await read(["user", "list"])));
     acls.show(...(await read(["acl", "list"])));
@@ -57,10 +112,29 @@ export function quotas() {
       { name: "produce", label: "Produce rate", placeholder: "10MiB/s" },
       { name: "consume", label: "Consume rate", placeholder: "50MiB/s" },
     ],
-    args: (form) => command("quota set", [], option("--user", form.user), option("--client-id", form.client), option("--produce", form.produce), option("--consume", form.consume)),
+    args: (form) =>
+      command(
+        "quota set",
+        [],
+        option("--user", form.user),
+        option("--client-id", form.client),
+        option("--produce", form.produce),
+        option("--consume", form.consume),
+      ),
   });
-  const remove = (row) => action("Delete", `Delete the quota of ${quotaEntityArgs(row).join(" ").replaceAll("--", "")}`, { args: () => command("quota delete", [], quotaEntityArgs(row)) });
-  const rates = [{ key: "producer_byte_rate", title: "Produce rate" }, { key: "consumer_byte_rate", title: "Consume rate" }];
+  const remove = (row) =>
+    action("Delete", `Delete the quota of ${quotaEntityArgs(row).join(" ").replaceAll("--", "")}`, {
+      args: () => command("quota delete", [], quotaEntityArgs(row)),
+    });
+  const rates = [
+    { key: "producer_byte_rate", title: "Produce rate" },
+    { key: "consumer_byte_rate", title: "Consume rate" },
+  ];
   const list = table("Client quotas (per broker)", ["user", "client_id", ...rates, { title: "Actions", show: remove }]);
-  return { title: "Quotas", tools: [set], parts: [list], refresh: async (read) => list.show(...(await read(["quota", "list"]))) };
+  return {
+    title: "Quotas",
+    tools: [set],
+    parts: [list],
+    refresh: async (read) => list.show(...(await read(["quota", "list"]))),
+  };
 }

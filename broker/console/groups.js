@@ -11,11 +11,19 @@ const lagHistory = (id) => lagHistories.get(id) ?? lagHistories.set(id, []).get(
 
 export function groups(id) {
   if (id !== undefined) return group(id);
-  const list = table("Consumer groups", [{ key: "group", show: (row) => link("groups", row.group) }, { key: "lag", bar: true }, "state", "members", "protocol", "topics"]);
+  const list = table("Consumer groups", [
+    { key: "group", show: (row) => link("groups", row.group) },
+    { key: "lag", bar: true },
+    "state",
+    "members",
+    "protocol",
+    "topics",
+  ]);
   async function refresh(read) {
     const [rows] = await read(["group", "list"]);
     rows.sort((a, b) => b.lag - a.lag);
-    for (const { group, lag } of rows) if (lagHistories.size < LAG_HISTORIES_MAX || lagHistories.has(group)) addSample(lagHistory(group), [lag]);
+    for (const { group, lag } of rows)
+      if (lagHistories.size < LAG_HISTORIES_MAX || lagHistories.has(group)) addSample(lagHistory(group), [lag]);
     list.show(rows);
   }
   return { title: "Groups", parts: [list], refresh };
@@ -23,7 +31,14 @@ export function groups(id) {
 
 function group(id) {
   const [summary, lag] = [tiles(), chart("Consumer lag", ["records"], count, lagHistory(id))];
-  const partitions = table("Partitions", [{ key: "topic", show: (row) => link("topics", row.topic) }, "partition", "position", "end", { key: "lag", bar: true }, "member"]);
+  const partitions = table("Partitions", [
+    { key: "topic", show: (row) => link("topics", row.topic) },
+    "partition",
+    "position",
+    "end",
+    { key: "lag", bar: true },
+    "member",
+  ]);
   const members = table("Members", ["member", "instance_id", "client_id", "host", "partitions"]);
   const tools = [
     action("Reset offsets", `Reset offsets of ${id}`, {
@@ -35,15 +50,36 @@ function group(id) {
       ],
       args: (form, previewRows) =>
         previewRows
-          ? command("group reset", [id], option("--to", previewRows.map((row) => `${row.topic}/${row.partition}=${row.new_position}`).join()), "--yes")
-          : command("group reset", [id], option("--to", form.position), option("--topic", form.topic), option("--partition", form.partition), "--dry-run"),
+          ? command(
+              "group reset",
+              [id],
+              option("--to", previewRows.map((row) => `${row.topic}/${row.partition}=${row.new_position}`).join()),
+              "--yes",
+            )
+          : command(
+              "group reset",
+              [id],
+              option("--to", form.position),
+              option("--topic", form.topic),
+              option("--partition", form.partition),
+              "--dry-run",
+            ),
       preview: ["topic", "partition", "position", "new_position", "change"],
     }),
-    action("Delete", `Delete ${id}`, { warning: "The group's committed offsets are deleted permanently.", args: () => command("group delete", [id]), redirect: route("groups") }),
+    action("Delete", `Delete ${id}`, {
+      warning: "The group's committed offsets are deleted permanently.",
+      args: () => command("group delete", [id]),
+      redirect: route("groups"),
+    }),
   ];
   async function refresh(read) {
     const [description] = await read(command("group describe", [id]));
-    summary.show({ State: description.state, Lag: count(description.lag), Members: count(description.members.length), Protocol: description.protocol });
+    summary.show({
+      State: description.state,
+      Lag: count(description.lag),
+      Members: count(description.members.length),
+      Protocol: description.protocol,
+    });
     lag.add(description.lag);
     partitions.show(description.partitions);
     members.show(description.members);
@@ -52,12 +88,26 @@ function group(id) {
 }
 
 export function transactions() {
-  const warning = "The transaction's records will never be visible to read_committed consumers, and its producer must be reinitialized.";
-  const abort = ({ id, state }) => state === "Ongoing" && action("Abort", `Abort the transaction of ${id}`, { warning, args: () => command("transactions abort", [id]) });
-  const list = table("Transactional IDs", [{ key: "id", title: "Transactional ID" }, "state", { key: "open_for_ms", bar: true }, "timeout_ms", "topics", { title: "Actions", show: abort }]);
+  const warning =
+    "The transaction's records will never be visible to read_committed consumers, and its producer must be reinitialized.";
+  const abort = ({ id, state }) =>
+    state === "Ongoing" &&
+    action("Abort", `Abort the transaction of ${id}`, { warning, args: () => command("transactions abort", [id]) });
+  const list = table("Transactional IDs", [
+    { key: "id", title: "Transactional ID" },
+    "state",
+    { key: "open_for_ms", bar: true },
+    "timeout_ms",
+    "topics",
+    { title: "Actions", show: abort },
+  ]);
   async function refresh(read) {
     const [rows] = await read(["transactions", "list"]);
-    list.show(rows.map((row) => ({ ...row, topics: row.topics.map((item) => item.topic) })).sort((a, b) => b.open_for_ms - a.open_for_ms));
+    list.show(
+      rows
+        .map((row) => ({ ...row, topics: row.topics.map((item) => item.topic) }))
+        .sort((a, b) => b.open_for_ms - a.open_for_ms),
+    );
   }
   return { title: "Transactions", parts: [list], refresh };
 }

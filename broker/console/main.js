@@ -14,12 +14,17 @@ import { route, field, h, formValues } from "./view.js";
 
 const REFRESH_MS = 2000;
 const PAGES = { overview, topics, groups, transactions, connections, users, quotas, nodes, settings };
-const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) => document.querySelector(item));
+const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
+  document.querySelector(item),
+);
 let [inFlight, timer, current] = [];
 
 function showPage() {
   document.querySelector("dialog")?.remove();
-  const [requested, ...rest] = location.hash.slice(2).split("/").map((part) => new URLSearchParams(`part=${part}`).get("part"));
+  const [requested, ...rest] = location.hash
+    .slice(2)
+    .split("/")
+    .map((part) => new URLSearchParams(`part=${part}`).get("part"));
   const name = Object.hasOwn(PAGES, requested) ? requested : "overview";
   const needsLogin = session.about.mechanisms.length > 0 && !session.login;
   const page = needsLogin ? login() : PAGES[name](...rest);
@@ -28,7 +33,12 @@ function showPage() {
   [nav.hidden, logout.hidden, document.title] = [needsLogin, !session.login, `${page.title} · Corelane`];
   about.textContent = [session.login?.user, session.about.server, session.about.version].filter(Boolean).join(" · ");
   for (const item of nav.children) item.ariaCurrent = item.hash === route(name) ? "page" : null;
-  main.replaceChildren(h("div", { class: "bar" }, heading, page.tools ?? []), current.errorBox, current.noticeBox, ...page.parts);
+  main.replaceChildren(
+    h("div", { class: "bar" }, heading, page.tools ?? []),
+    current.errorBox,
+    current.noticeBox,
+    ...page.parts,
+  );
   (needsLogin ? main.querySelector("input") : heading).focus();
   refreshNow();
 }
@@ -41,7 +51,11 @@ function refreshNow() {
 async function refresh() {
   inFlight?.abort();
   clearTimeout(timer);
-  const [{ signal }, { page, errorBox, noticeBox }, startedAt] = [(inFlight = new AbortController()), current, performance.now()];
+  const [{ signal }, { page, errorBox, noticeBox }, startedAt] = [
+    (inFlight = new AbortController()),
+    current,
+    performance.now(),
+  ];
   const [errors, notices] = [new Set(), new Set()];
   async function read(args) {
     const { code, stderr, values } = await runCommand(args, { signal });
@@ -51,14 +65,18 @@ async function refresh() {
   }
   await page.refresh?.(read).catch((error) => errors.add(error.message));
   if (signal.aborted) return;
-  for (const [node, messages] of [[errorBox, errors], [noticeBox, notices]]) {
+  for (const [node, messages] of [
+    [errorBox, errors],
+    [noticeBox, notices],
+  ]) {
     const text = [...messages].join("\n").trim();
     if (node.textContent !== text) node.textContent = text;
   }
   main.ariaBusy = null;
   // Pages that are slow to load refresh less often.
   const delayMs = Math.max(REFRESH_MS, Math.min(10 * (performance.now() - startedAt), 10 * REFRESH_MS));
-  const isPaused = () => document.hidden || pause.ariaPressed === "true" || document.querySelector("dialog") || page.isPaused?.();
+  const isPaused = () =>
+    document.hidden || pause.ariaPressed === "true" || document.querySelector("dialog") || page.isPaused?.();
   const schedule = () => (timer = setTimeout(() => (isPaused() ? schedule() : refresh()), delayMs));
   schedule();
 }
@@ -66,7 +84,13 @@ async function refresh() {
 function login() {
   const fields = [
     { name: "user", label: "User", autocomplete: "username", required: true },
-    { name: "password", label: "Password or token", type: "password", autocomplete: "current-password", required: true },
+    {
+      name: "password",
+      label: "Password or token",
+      type: "password",
+      autocomplete: "current-password",
+      required: true,
+    },
     { name: "mechanism", label: "Mechanism", choices: session.about.mechanisms },
   ];
   const form = h("form", { class: "stack" }, fields.map(field), h("button", { type: "submit" }, "Log in"));
@@ -93,7 +117,11 @@ theme.onclick = () => {
 };
 pause.onclick = () => (pause.ariaPressed = pause.ariaPressed !== "true");
 logout.onclick = () => location.reload();
-nav.append(...Object.keys(PAGES).map((name) => h("a", { href: route(name) }, name === "users" ? "Users and ACLs" : name[0].toUpperCase() + name.slice(1))));
+nav.append(
+  ...Object.keys(PAGES).map((name) =>
+    h("a", { href: route(name) }, name === "users" ? "Users and ACLs" : name[0].toUpperCase() + name.slice(1)),
+  ),
+);
 session.about = await (await fetch("console/about")).json();
 addEventListener("hashchange", showPage);
 addEventListener("changed", refreshNow);

@@ -10,19 +10,50 @@ const STATES = { lagging: "out of sync", leader: "leader", follower: "follower" 
 
 /** Draws one marker for each replica that `node` hosts among `partitions`. */
 function replicas(partitions, node) {
-  const stateOf = (partition) => (partition.leader === node ? "leader" : partition.in_sync.includes(node) ? "follower" : "lagging");
-  const byState = Object.groupBy(partitions.filter((partition) => partition.replicas.includes(node)), stateOf);
+  const stateOf = (partition) =>
+    partition.leader === node ? "leader" : partition.in_sync.includes(node) ? "follower" : "lagging";
+  const byState = Object.groupBy(
+    partitions.filter((partition) => partition.replicas.includes(node)),
+    stateOf,
+  );
   const states = Object.keys(STATES).filter((state) => byState[state]);
   const hosted = states.flatMap((state) => byState[state]);
-  const drawn = hosted.slice(0, REPLICAS_DRAWN_MAX).map((partition) => h("span", { class: `replica ${stateOf(partition)}`, title: `partition ${partition.partition}: ${STATES[stateOf(partition)]}` }));
+  const drawn = hosted
+    .slice(0, REPLICAS_DRAWN_MAX)
+    .map((partition) =>
+      h("span", {
+        class: `replica ${stateOf(partition)}`,
+        title: `partition ${partition.partition}: ${STATES[stateOf(partition)]}`,
+      }),
+    );
   const label = states.map((state) => `${byState[state].length} ${STATES[state]}`).join(", ") || "none";
-  return h("div", { class: "replicas", role: "img", "aria-label": label }, drawn, hosted.length > drawn.length && h("small", {}, `+${hosted.length - drawn.length}`));
+  return h(
+    "div",
+    { class: "replicas", role: "img", "aria-label": label },
+    drawn,
+    hosted.length > drawn.length && h("small", {}, `+${hosted.length - drawn.length}`),
+  );
 }
 
 export function nodes() {
-  const state = { key: "up", title: "State", show: (row) => statusLabel(row.up, (row.up ? "up" : "down") + (row.leaving ? ", decommissioning" : "")) };
-  const list = table("All nodes", ["node", state, "address", "role", "rack", { key: "leads", bar: true }, "replicas", "in_sync"]);
-  const legend = Object.entries(STATES).map(([state, label]) => h("small", {}, h("span", { class: `replica ${state}` }), ` ${label}`));
+  const state = {
+    key: "up",
+    title: "State",
+    show: (row) => statusLabel(row.up, (row.up ? "up" : "down") + (row.leaving ? ", decommissioning" : "")),
+  };
+  const list = table("All nodes", [
+    "node",
+    state,
+    "address",
+    "role",
+    "rack",
+    { key: "leads", bar: true },
+    "replicas",
+    "in_sync",
+  ]);
+  const legend = Object.entries(STATES).map(([state, label]) =>
+    h("small", {}, h("span", { class: `replica ${state}` }), ` ${label}`),
+  );
   const balance = action("Balance", "Balance replicas and leaders", {
     args: (_, previewRows) => command("cluster balance", [], previewRows ? [] : "--dry-run"),
     preview: ["topic", "partition", "replicas", "new_replicas"],
@@ -35,11 +66,23 @@ export function nodes() {
     if (map.dataset.nodes !== ids.join()) {
       map.dataset.nodes = ids.join();
       const columns = ids.map((id) => ({ title: `Node ${id}`, show: (row) => replicas(row.partitions, id) }));
-      map.replaceChildren(table("Replica map", [{ key: "topic", show: (row) => link("topics", row.topic) }, ...columns], { tools: legend }));
+      map.replaceChildren(
+        table("Replica map", [{ key: "topic", show: (row) => link("topics", row.topic) }, ...columns], {
+          tools: legend,
+        }),
+      );
     }
     const underReplicated = (partition) => partition.in_sync.length < partition.replicas.length;
-    const topics = [...Map.groupBy(partitions, (partition) => partition.topic)].map(([topic, partitions]) => ({ topic, partitions, underReplicated: partitions.some(underReplicated) }));
-    map.firstChild.show(topics.sort((a, b) => b.underReplicated - a.underReplicated || a.topic.startsWith("__") - b.topic.startsWith("__")));
+    const topics = [...Map.groupBy(partitions, (partition) => partition.topic)].map(([topic, partitions]) => ({
+      topic,
+      partitions,
+      underReplicated: partitions.some(underReplicated),
+    }));
+    map.firstChild.show(
+      topics.sort(
+        (a, b) => b.underReplicated - a.underReplicated || a.topic.startsWith("__") - b.topic.startsWith("__"),
+      ),
+    );
   }
   return { title: "Nodes", tools: [balance], parts: [list, map], refresh };
 }
@@ -48,11 +91,13 @@ export function nodes() {
 export function settingsPanel(scopeArgs) {
   let rows = [];
   const actions = ({ setting, changeable, from }) => [
-    changeable && action("Change", `Change ${setting}`, {
-      fields: () => [{ name: "value", label: "Value", value: rows.find((row) => row.setting === setting).value }],
-      args: (form) => command("config set", [`${setting}=${form.value}`], scopeArgs),
-    }),
-    from === (scopeArgs.length ? "topic" : "cluster") && action("Unset", `Unset ${setting}`, { args: () => command("config unset", [setting], scopeArgs) }),
+    changeable &&
+      action("Change", `Change ${setting}`, {
+        fields: () => [{ name: "value", label: "Value", value: rows.find((row) => row.setting === setting).value }],
+        args: (form) => command("config set", [`${setting}=${form.value}`], scopeArgs),
+      }),
+    from === (scopeArgs.length ? "topic" : "cluster") &&
+      action("Unset", `Unset ${setting}`, { args: () => command("config unset", [setting], scopeArgs) }),
   ];
   const list = table("All settings", ["setting", "value", "from", { title: "Actions", show: actions }]);
   async function refresh(read) {

@@ -7,13 +7,20 @@ const history = { traffic: [], records: [], produce: [], disk: [] };
 
 async function scrape() {
   const lines = (await (await fetch("metrics")).text()).split("\n").filter((line) => line.startsWith("corelane_"));
-  return new Map(lines.map((line) => [line.slice("corelane_".length, line.lastIndexOf(" ")), Number(line.slice(line.lastIndexOf(" ")))]));
+  return new Map(
+    lines.map((line) => [
+      line.slice("corelane_".length, line.lastIndexOf(" ")),
+      Number(line.slice(line.lastIndexOf(" "))),
+    ]),
+  );
 }
 
 /** Estimates p50 and p99, in milliseconds, from the increase of a histogram's buckets between two scrapes. */
 function quantiles(deltas, name, label = "") {
   const cumulative = new Map();
-  for (const [series, delta] of deltas.filter(([series]) => series.startsWith(`${name}_bucket`) && series.includes(label))) {
+  for (const [series, delta] of deltas.filter(
+    ([series]) => series.startsWith(`${name}_bucket`) && series.includes(label),
+  )) {
     const bound = Number(series.match(/le="([^"]+)"/)[1].replace("Inf", "Infinity"));
     cumulative.set(bound, (cumulative.get(bound) ?? 0) + delta);
   }
@@ -33,8 +40,17 @@ export function overview() {
   const records = chart("Record rate (this node)", ["in"], (rate) => `${count(rate)}/s`, history.records);
   const produce = chart("Produce latency", ["p50", "p99"], duration, history.produce);
   const disk = chart("fsync latency", ["p50", "p99"], duration, history.disk);
-  const diskUsage = ({ free_bytes, disk_bytes }) => (disk_bytes ? [`${size(free_bytes)} free of ${size(disk_bytes)}`, usageBar(disk_bytes - free_bytes, disk_bytes)] : "–");
-  const brokers = table("Brokers", ["broker", "address", { key: "leads", bar: true }, { key: "records_bytes", title: "Data" }, { key: "free_bytes", title: "Disk", show: diskUsage }]);
+  const diskUsage = ({ free_bytes, disk_bytes }) =>
+    disk_bytes
+      ? [`${size(free_bytes)} free of ${size(disk_bytes)}`, usageBar(disk_bytes - free_bytes, disk_bytes)]
+      : "–";
+  const brokers = table("Brokers", [
+    "broker",
+    "address",
+    { key: "leads", bar: true },
+    { key: "records_bytes", title: "Data" },
+    { key: "free_bytes", title: "Disk", show: diskUsage },
+  ]);
   let previous;
   async function refresh(read) {
     const [[status], metrics] = await Promise.all([read(["status"]), scrape().catch(() => new Map())]);
@@ -63,5 +79,9 @@ export function overview() {
     }
     previous = metrics;
   }
-  return { title: "Overview", parts: [summary, h("div", { class: "charts" }, traffic, records, produce, disk), brokers], refresh };
+  return {
+    title: "Overview",
+    parts: [summary, h("div", { class: "charts" }, traffic, records, produce, disk), brokers],
+    refresh,
+  };
 }

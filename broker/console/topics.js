@@ -20,7 +20,13 @@ export function topics(name, tab) {
     dispatchEvent(new Event("changed"));
   };
   const loadAll = h("button", { hidden: true, onclick: () => reload(filter, null) }, "Load all topics");
-  const columns = [{ key: "topic", show: (row) => link("topics", row.topic) }, "partitions", "replicas", "records", { key: "size_bytes", bar: true }];
+  const columns = [
+    { key: "topic", show: (row) => link("topics", row.topic) },
+    "partitions",
+    "replicas",
+    "records",
+    { key: "size_bytes", bar: true },
+  ];
   const list = table("All topics", columns, { tools: [loadAll], onfilter: (text) => reload(text, limit) });
   const create = action("Create", "Create a topic", {
     fields: [
@@ -29,7 +35,14 @@ export function topics(name, tab) {
       { name: "replicas", label: "Replication factor", type: "number", min: 1, placeholder: "broker default" },
       { name: "settings", label: "Settings (one per line)", lines: 2, placeholder: "retention.ms=86400000" },
     ],
-    args: (form) => command("topic create", [form.topic], option("--partitions", form.partitions), option("--replicas", form.replicas), optionPerLine("--config", form.settings)),
+    args: (form) =>
+      command(
+        "topic create",
+        [form.topic],
+        option("--partitions", form.partitions),
+        option("--replicas", form.replicas),
+        optionPerLine("--config", form.settings),
+      ),
   });
   async function refresh(read) {
     const [rows] = await read(command("topic list", [filter], option("--count", limit && limit + 1)));
@@ -40,20 +53,32 @@ export function topics(name, tab) {
 }
 
 function partitions() {
-  const inSync = (row) => statusLabel(row.in_sync.length === row.replicas.length, `${row.in_sync.length} of ${row.replicas.length}`);
+  const inSync = (row) =>
+    statusLabel(row.in_sync.length === row.replicas.length, `${row.in_sync.length} of ${row.replicas.length}`);
   const leader = { key: "leader", show: (row) => row.leader ?? statusLabel(false, "none") };
-  const list = table("Partitions", ["partition", "start", "end", { key: "size_bytes", bar: true }, leader, "replicas", { key: "in_sync", show: inSync }]);
+  const list = table("Partitions", [
+    "partition",
+    "start",
+    "end",
+    { key: "size_bytes", bar: true },
+    leader,
+    "replicas",
+    { key: "in_sync", show: inSync },
+  ]);
   return { parts: [list], refresh: (_, topic) => list.show(topic.partitions) };
 }
 
 function topic(name, requestedTab) {
   const tabs = { Records: records, Partitions: partitions, Settings: () => settingsPanel(option("--topic", name)) };
   const chosen = Object.keys(tabs).find((tab) => tab.toLowerCase() === requestedTab) ?? "Records";
-  const links = Object.keys(tabs).map((tab) => h("a", { href: route("topics", name, tab.toLowerCase()), "aria-current": tab === chosen && "page" }, tab));
+  const links = Object.keys(tabs).map((tab) =>
+    h("a", { href: route("topics", name, tab.toLowerCase()), "aria-current": tab === chosen && "page" }, tab),
+  );
   const [summary, tab] = [tiles(), tabs[chosen](name)];
   async function refresh(read) {
     const [topic] = await read(command("topic describe", [name]));
-    const total = (key) => (topic.partitions.some((row) => row[key] == null) ? null : sum(topic.partitions, (row) => row[key]));
+    const total = (key) =>
+      topic.partitions.some((row) => row[key] == null) ? null : sum(topic.partitions, (row) => row[key]);
     summary.show({
       Records: count(total("end") && total("end") - total("start")),
       Size: size(total("size_bytes")),
@@ -62,7 +87,13 @@ function topic(name, requestedTab) {
     });
     await tab.refresh(read, topic);
   }
-  return { title: name, tools: tools(name), parts: [summary, h("nav", { "aria-label": "Topic tabs" }, links), ...tab.parts], refresh, isPaused: tab.isPaused };
+  return {
+    title: name,
+    tools: tools(name),
+    parts: [summary, h("nav", { "aria-label": "Topic tabs" }, links), ...tab.parts],
+    refresh,
+    isPaused: tab.isPaused,
+  };
 }
 
 function tools(name) {
@@ -76,7 +107,16 @@ function tools(name) {
         partition("by key"),
         { name: "tombstone", label: "Send an empty value as a tombstone", type: "checkbox" },
       ],
-      args: (form) => command("produce", [name], "--whole", option("--key", form.key), optionPerLine("--header", form.headers), option("--partition", form.partition), option("--tombstones", form.tombstone)),
+      args: (form) =>
+        command(
+          "produce",
+          [name],
+          "--whole",
+          option("--key", form.key),
+          optionPerLine("--header", form.headers),
+          option("--partition", form.partition),
+          option("--tombstones", form.tombstone),
+        ),
       input: (form) => form.value,
     }),
     action("Add partitions", `Add partitions to ${name}`, {
@@ -86,13 +126,32 @@ function tools(name) {
     }),
     action("Trim", `Trim ${name}`, {
       warning: "The records are deleted permanently.",
-      fields: [{ name: "before", label: "Delete records before", placeholder: POSITION_HINT, required: true }, partition("all")],
+      fields: [
+        { name: "before", label: "Delete records before", placeholder: POSITION_HINT, required: true },
+        partition("all"),
+      ],
       args: (form, previewRows) =>
         previewRows
-          ? command("topic trim", [name], option("--before", previewRows.map((row) => `${name}/${row.partition}=${row.new_start}`).join()), option("--id", previewRows[0]?.topic_id), "--yes")
-          : command("topic trim", [name], option("--before", form.before), option("--partition", form.partition), "--dry-run"),
+          ? command(
+              "topic trim",
+              [name],
+              option("--before", previewRows.map((row) => `${name}/${row.partition}=${row.new_start}`).join()),
+              option("--id", previewRows[0]?.topic_id),
+              "--yes",
+            )
+          : command(
+              "topic trim",
+              [name],
+              option("--before", form.before),
+              option("--partition", form.partition),
+              "--dry-run",
+            ),
       preview: ["partition", "start", "new_start", "records_deleted"],
     }),
-    action("Delete", `Delete ${name}`, { warning: "The topic and all its records are deleted permanently.", args: () => command("topic delete", [name]), redirect: route("topics") }),
+    action("Delete", `Delete ${name}`, {
+      warning: "The topic and all its records are deleted permanently.",
+      args: () => command("topic delete", [name]),
+      redirect: route("topics"),
+    }),
   ];
 }

@@ -21,7 +21,10 @@ const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
 /** Creates an element. Attributes that start with "on" become handlers; null and false values are skipped. */
 export function h(tag, attributes = {}, ...children) {
-  const node = document.createElementNS(["svg", "polyline"].includes(tag) ? "http://www.w3.org/2000/svg" : "http://www.w3.org/1999/xhtml", tag);
+  const node = document.createElementNS(
+    ["svg", "polyline"].includes(tag) ? "http://www.w3.org/2000/svg" : "http://www.w3.org/1999/xhtml",
+    tag,
+  );
   for (const [name, value] of Object.entries(attributes)) {
     if (name.startsWith("on")) node[name] = value;
     else if (value != null && value !== false) node.setAttribute(name, value === true ? "" : value);
@@ -43,7 +46,12 @@ export function size(bytes) {
 }
 
 export function duration(ms) {
-  const [unit, name] = [[864e5, "d"], [36e5, "h"], [6e4, "min"], [1e3, "s"]].find(([unit]) => ms >= unit) ?? [1, "ms"];
+  const [unit, name] = [
+    [864e5, "d"],
+    [36e5, "h"],
+    [6e4, "min"],
+    [1e3, "s"],
+  ].find(([unit]) => ms >= unit) ?? [1, "ms"];
   return ms == null ? "–" : `${count(ms / unit)} ${name}`;
 }
 
@@ -67,7 +75,11 @@ export function patch(parent, children) {
 /** Returns a row of summary tiles. `show(values)` updates it from an object of labels and values. */
 export function tiles() {
   const node = h("dl", { class: "tiles" });
-  node.show = (values) => patch(node, Object.entries(values).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+  node.show = (values) =>
+    patch(
+      node,
+      Object.entries(values).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+    );
   return node;
 }
 
@@ -77,18 +89,31 @@ export function tiles() {
  */
 export function field({ label, choices, lines, value, ...rest }) {
   const options = (choices ?? []).map((choice) => h("option", {}, choice));
-  const control = h(choices ? "select" : lines ? "textarea" : "input", { autocomplete: "off", autocapitalize: "off", spellcheck: "false", rows: lines, ...rest }, options);
+  const control = h(
+    choices ? "select" : lines ? "textarea" : "input",
+    { autocomplete: "off", autocapitalize: "off", spellcheck: "false", rows: lines, ...rest },
+    options,
+  );
   if (value != null) control.value = value;
   return h("label", {}, rest.type === "checkbox" ? [control, label] : [label, control]);
 }
 
-export const formValues = (form) => Object.fromEntries([...form.elements].map((item) => [item.name, item.type === "checkbox" ? item.checked : item.value]));
+export const formValues = (form) =>
+  Object.fromEntries(
+    [...form.elements].map((item) => [item.name, item.type === "checkbox" ? item.checked : item.value]),
+  );
 
 function cell({ key, show, bar }, row, max) {
   const value = row[key];
   if (show) return show(row);
   if (typeof value !== "number") return (Array.isArray(value) ? value.join(", ") : value) || "–";
-  const text = /_bytes$/.test(key) ? size(value) : /_rate$/.test(key) ? `${size(value)}/s` : /_ms$/.test(key) ? duration(value) : count(value);
+  const text = /_bytes$/.test(key)
+    ? size(value)
+    : /_rate$/.test(key)
+      ? `${size(value)}/s`
+      : /_ms$/.test(key)
+        ? duration(value)
+        : count(value);
   return [text, bar && usageBar(value, max)];
 }
 
@@ -105,9 +130,24 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     change();
     draw();
   };
-  const sortBy = (key) => withRedraw(() => ([page, sortKey, direction] = [0, key, sortKey === key ? -direction : typeof rows[0]?.[key] === "number" ? -1 : 1]));
+  const sortBy = (key) =>
+    withRedraw(
+      () =>
+        ([page, sortKey, direction] = [
+          0,
+          key,
+          sortKey === key ? -direction : typeof rows[0]?.[key] === "number" ? -1 : 1,
+        ]),
+    );
   const headers = columns.map(({ key, title }) => {
-    const name = title ?? COLUMN_TITLES[key] ?? key[0].toUpperCase() + key.slice(1).replace(/_(bytes|ms)$/, "").replaceAll("_", " ");
+    const name =
+      title ??
+      COLUMN_TITLES[key] ??
+      key[0].toUpperCase() +
+        key
+          .slice(1)
+          .replace(/_(bytes|ms)$/, "")
+          .replaceAll("_", " ");
     return h("th", { scope: "col" }, key ? h("button", { type: "button", onclick: sortBy(key) }, name) : name);
   });
   const filter = h("input", { type: "search", placeholder: "Filter", "aria-label": `Filter ${title}`, hidden: true });
@@ -115,29 +155,75 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     page = 0;
     onfilter?.(filter.value);
   });
-  const [previous, next] = [["Previous", -1], ["Next", 1]].map(([name, step]) => h("button", { type: "button", hidden: true, onclick: withRedraw(() => (page += step)) }, name));
+  const [previous, next] = [
+    ["Previous", -1],
+    ["Next", 1],
+  ].map(([name, step]) =>
+    h("button", { type: "button", hidden: true, onclick: withRedraw(() => (page += step)) }, name),
+  );
   const [body, pageInfo] = [h("tbody"), h("small")];
-  const container = h("div", { class: "rows", tabindex: 0, role: "group", "aria-label": title, hidden: true }, h("table", {}, h("thead", {}, h("tr", {}, headers)), body));
+  const container = h(
+    "div",
+    { class: "rows", tabindex: 0, role: "group", "aria-label": title, hidden: true },
+    h("table", {}, h("thead", {}, h("tr", {}, headers)), body),
+  );
 
   function draw() {
     const query = filter.value.toLowerCase();
-    const matching = rows.filter((row) => !query || columns.some(({ key }) => String(row[key] ?? "").toLowerCase().includes(query)));
-    if (sortKey) matching.sort(({ [sortKey]: a }, { [sortKey]: b }) => direction * (typeof (a ?? b) === "number" ? a - b : compareText(a ?? "", b ?? "")));
+    const matching = rows.filter(
+      (row) =>
+        !query ||
+        columns.some(({ key }) =>
+          String(row[key] ?? "")
+            .toLowerCase()
+            .includes(query),
+        ),
+    );
+    if (sortKey)
+      matching.sort(
+        ({ [sortKey]: a }, { [sortKey]: b }) =>
+          direction * (typeof (a ?? b) === "number" ? a - b : compareText(a ?? "", b ?? "")),
+      );
     page = Math.max(0, Math.min(page, Math.ceil(matching.length / PAGE_SIZE) - 1));
     const [first, end] = [page * PAGE_SIZE, Math.min(matching.length, (page + 1) * PAGE_SIZE)];
-    const cellClasses = columns.map(({ key }) => (matching.some((row) => typeof row[key] === "number") ? "number" : ""));
+    const cellClasses = columns.map(({ key }) =>
+      matching.some((row) => typeof row[key] === "number") ? "number" : "",
+    );
     const maxima = columns.map(({ key, bar }) => bar && rows.reduce((max, row) => Math.max(max, row[key] ?? 0), 0));
     const tooltip = (value) => typeof value === "string" && value.length > 24 && value.slice(0, 1000);
-    const cells = (row) => columns.map((column, index) => h("td", { class: cellClasses[index], title: tooltip(row[column.key]) }, cell(column, row, maxima[index])));
-    patch(body, matching.slice(first, end).map((row) => h("tr", {}, line(row))));
-    headers.forEach((head, index) => Object.assign(head, { className: cellClasses[index], ariaSort: columns[index].key !== sortKey ? null : direction > 0 ? "ascending" : "descending" }));
+    const cells = (row) =>
+      columns.map((column, index) =>
+        h("td", { class: cellClasses[index], title: tooltip(row[column.key]) }, cell(column, row, maxima[index])),
+      );
+    patch(
+      body,
+      matching.slice(first, end).map((row) => h("tr", {}, line(row))),
+    );
+    headers.forEach((head, index) =>
+      Object.assign(head, {
+        className: cellClasses[index],
+        ariaSort: columns[index].key !== sortKey ? null : direction > 0 ? "ascending" : "descending",
+      }),
+    );
     [container.hidden, previous.disabled, next.disabled] = [!matching.length, !page, end === matching.length];
     filter.hidden &&= rows.length < 10;
     previous.hidden = next.hidden = matching.length <= PAGE_SIZE;
-    pageInfo.textContent = !matching.length ? (query ? "No matches among the loaded rows." : empty) : next.hidden ? "" : `${count(first + 1)} to ${count(end)} of ${count(matching.length)}`;
+    pageInfo.textContent = !matching.length
+      ? query
+        ? "No matches among the loaded rows."
+        : empty
+      : next.hidden
+        ? ""
+        : `${count(first + 1)} to ${count(end)} of ${count(matching.length)}`;
   }
 
-  const node = h("section", {}, h("div", { class: "bar" }, h("h2", {}, title), filter, tools), container, h("div", { class: "bar" }, previous, next, pageInfo));
+  const node = h(
+    "section",
+    {},
+    h("div", { class: "bar" }, h("h2", {}, title), filter, tools),
+    container,
+    h("div", { class: "bar" }, previous, next, pageInfo),
+  );
   node.show = (newRows) => withRedraw(() => (rows = newRows))();
   return node;
 }
@@ -154,14 +240,34 @@ export function chart(title, names, format, samples) {
     const top = Math.max(0, ...samples.flatMap((sample) => sample.values));
     const line = (_, series) => {
       const known = samples.filter(({ values }) => values[series] != null);
-      const points = known.map(({ index, values }) => `${100 - (100 * (last.at - index)) / span},${100 - (100 * values[series]) / (top || 1)}`);
-      return h("polyline", { class: `series-${series}`, points: [samples.length > 1 ? points[0] : points[0]?.replace("100", "0"), ...points].join(" ") });
+      const points = known.map(
+        ({ index, values }) => `${100 - (100 * (last.at - index)) / span},${100 - (100 * values[series]) / (top || 1)}`,
+      );
+      return h("polyline", {
+        class: `series-${series}`,
+        points: [samples.length > 1 ? points[0] : points[0]?.replace("100", "0"), ...points].join(" "),
+      });
     };
-    const legend = (name, index) => h("b", { class: `series-${index}` }, `${["━", "┅"][index]} ${name} ${last.values[index] == null ? "–" : format(last.values[index])}`);
+    const legend = (name, index) =>
+      h(
+        "b",
+        { class: `series-${index}` },
+        `${["━", "┅"][index]} ${name} ${last.values[index] == null ? "–" : format(last.values[index])}`,
+      );
     patch(header, [h("h2", {}, title), ...names.map(legend)]);
     plot.replaceChildren(
       h("small", {}, format(top)),
-      h("svg", { class: "plot", viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title}: maximum ${format(top)}` }, names.map(line)),
+      h(
+        "svg",
+        {
+          class: "plot",
+          viewBox: "0 0 100 100",
+          preserveAspectRatio: "none",
+          role: "img",
+          "aria-label": `${title}: maximum ${format(top)}`,
+        },
+        names.map(line),
+      ),
       h("small", { class: "axis" }, h("span", {}, `${duration(span)} ago`), h("span", {}, "now")),
     );
   }

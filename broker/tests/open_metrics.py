@@ -13,7 +13,9 @@ RECORDS = 20000
 
 
 def scrape(url):
-    with urllib.request.urlopen(urllib.request.Request(url, headers={"Accept": "application/openmetrics-text"})) as response:
+    with urllib.request.urlopen(
+        urllib.request.Request(url, headers={"Accept": "application/openmetrics-text"})
+    ) as response:
         content_type = response.headers["content-type"]
         assert content_type.startswith("application/openmetrics-text; version=1.0.0"), content_type
         families = list(text_string_to_metric_families(response.read().decode()))

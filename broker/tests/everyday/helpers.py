@@ -15,7 +15,13 @@ os.environ["XDG_CONFIG_HOME"] = str(WORK)
 
 def cli_json_lines(node, line, stdin=""):
     """Runs a CLI command with --json and returns the values that it printed."""
-    result = subprocess.run([BINARY, *line.split(), "--json", "-s", node.address("PLAINTEXT")], input=stdin, capture_output=True, text=True, timeout=90)
+    result = subprocess.run(
+        [BINARY, *line.split(), "--json", "-s", node.address("PLAINTEXT")],
+        input=stdin,
+        capture_output=True,
+        text=True,
+        timeout=90,
+    )
     assert result.returncode == 0, result.stderr
     return [json.loads(row) for row in result.stdout.splitlines()]
 
@@ -47,7 +53,13 @@ def await_ready(nodes):
 
 
 def transactional(node, name, timeout_ms=600_000):
-    settings = {"transactional.id": name, "transaction.timeout.ms": timeout_ms, "linger.ms": 0, "retry.backoff.ms": 5, "log_level": 0}
+    settings = {
+        "transactional.id": name,
+        "transaction.timeout.ms": timeout_ms,
+        "linger.ms": 0,
+        "retry.backoff.ms": 5,
+        "log_level": 0,
+    }
     producer = Producer({"bootstrap.servers": node.address("PLAINTEXT"), **settings})
     producer.init_transactions(60)
     return producer

@@ -20,7 +20,9 @@ def probe(conn):
 
 
 def group_list_call(password):
-    return json.dumps({"words": ["group", "list"], "login": {"mechanism": "PLAIN", "user": "pat", "password": password}}).encode()
+    return json.dumps(
+        {"words": ["group", "list"], "login": {"mechanism": "PLAIN", "user": "pat", "password": password}}
+    ).encode()
 
 
 class AdminPort(BrokerTestCase):
@@ -29,14 +31,21 @@ class AdminPort(BrokerTestCase):
 
     def test_pending_console_calls_with_pipelined_data_do_not_delay_health_probes(self):
         call = group_list_call("wrong")
-        self.probe_during_flood(600, b"POST /console/call HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%bG" % (len(call), call))
+        self.probe_during_flood(
+            600,
+            b"POST /console/call HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%bG"
+            % (len(call), call),
+        )
 
     def probe_during_flood(self, count, payload):
         node, stopped = self.start_node({}), threading.Event()
 
         def flood():
             while not stopped.wait(0.1):
-                with contextlib.suppress(OSError), socket.create_connection(admin_address(node).split(":"), 5, ("127.0.0.2", 0)) as conn:
+                with (
+                    contextlib.suppress(OSError),
+                    socket.create_connection(admin_address(node).split(":"), 5, ("127.0.0.2", 0)) as conn,
+                ):
                     conn.sendall(payload)
                     while conn.recv(1 << 20):
                         pass
@@ -59,12 +68,31 @@ class AdminPort(BrokerTestCase):
         huge_assignment = bytes(2) + one + string("t") + struct.pack(">2000002i", 2_000_000, *range(2_000_000), -1)
         for group in map(string, "ab"):
             conn, responses = RawClient(node, "PLAINTEXT"), []
-            join = request(11, 0, group + struct.pack(">i", 600_000) + string("") + string("consumer") + one + string("range") + sized(bytes(10)))
+            join = request(
+                11,
+                0,
+                group
+                + struct.pack(">i", 600_000)
+                + string("")
+                + string("consumer")
+                + one
+                + string("range")
+                + sized(bytes(10)),
+            )
             conn.exchange(request(10, 0, group))
             eventually(lambda: responses.append(conn.exchange(join)) or responses[-1][4:6] == bytes(2))
             generation, member = responses[-1][6:10], responses[-1][17 : 19 + responses[-1][18]]
-            self.assertEqual(conn.exchange(request(14, 0, group + generation + member + one + member + sized(huge_assignment)))[4:6], bytes(2))
-        response = urllib.request.urlopen(urllib.request.Request(f"http://{admin_address(node)}/console/call", group_list_call(SECRET), {"content-type": "application/json"}))
+            self.assertEqual(
+                conn.exchange(request(14, 0, group + generation + member + one + member + sized(huge_assignment)))[4:6],
+                bytes(2),
+            )
+        response = urllib.request.urlopen(
+            urllib.request.Request(
+                f"http://{admin_address(node)}/console/call",
+                group_list_call(SECRET),
+                {"content-type": "application/json"},
+            )
+        )
         self.assertEqual(json.loads(response.readline()), {"code": 0, "said": ""})
 
     def test_node_waiting_to_join_is_live_but_not_ready(self):

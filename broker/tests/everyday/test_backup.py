@@ -11,7 +11,12 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from helpers import BackgroundLoop, await_ready, transactional, cli_json, cli_json_lines
 
 PARTITIONS = 4
-SMALL = {"commit.log.bytes": 32 << 20, "log.segment.bytes": 1 << 20, "log.retention.check.interval.ms": 200, "log.cleaner.backoff.ms": 200}
+SMALL = {
+    "commit.log.bytes": 32 << 20,
+    "log.segment.bytes": 1 << 20,
+    "log.retention.check.interval.ms": 200,
+    "log.cleaner.backoff.ms": 200,
+}
 
 
 def payload(number):
@@ -61,10 +66,17 @@ class Backups(BrokerTestCase):
         # Initializing the transactional ID aborts any transaction that was open at the time of the backup.
         transactional(node, "t")
         found = sorted(node.cli("consume", "chain", "--exit").split())
-        self.assertTrue(len(found) >= links and found == [payload(number) for number in range(len(found))], "the chain has a gap or lacks acknowledged writes")
+        self.assertTrue(
+            len(found) >= links and found == [payload(number) for number in range(len(found))],
+            "the chain has a gap or lacks acknowledged writes",
+        )
         committed = cli_json(node, "group describe g")["partitions"][0]["position"]
         found = sorted(node.cli("consume", "whole", "--exit", "--committed").split())
-        self.assertTrue(committed >= transactions and found == sorted([payload(number) for number in range(committed)] * PARTITIONS), "transactions were not restored atomically")
+        self.assertTrue(
+            committed >= transactions
+            and found == sorted([payload(number) for number in range(committed)] * PARTITIONS),
+            "transactions were not restored atomically",
+        )
         for topic in node.cli("topic", "list").split():
             cli_json_lines(node, f"produce {topic} --key k", "more")
             self.assertIn("more", node.cli("consume", topic, "--exit"))
@@ -92,14 +104,25 @@ class Backups(BrokerTestCase):
         node, backup = self.start_node(SMALL), WORK / "damaged"
         cli_json_lines(node, "produce t", "a")
         data = ["--data", node.broker.data]
-        self.assertEqual([run_cli("backup", *args)[0] for args in (["create", backup, *data], ["check", backup])], [0, 0])
+        self.assertEqual(
+            [run_cli("backup", *args)[0] for args in (["create", backup, *data], ["check", backup])], [0, 0]
+        )
         for verb in ("create", "restore"):
             self.assertIn("not empty", run_cli("backup", verb, backup, *data)[1])
         with open(next(backup.glob("files/topics/t-0*/*.log")), "r+b") as segment:
             segment.write(b"x")
         for args in (["check", backup], ["restore", backup, "--data", "half"]):
             self.assertIn(".log is corrupt", run_cli("backup", *args)[1])
-        code, output = run_cli("--data", "half", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--set", "storage.volatile=true")
+        code, output = run_cli(
+            "--data",
+            "half",
+            "--listen",
+            "127.0.0.1:0",
+            "--set",
+            "admin.listener=none",
+            "--set",
+            "storage.volatile=true",
+        )
         self.assertTrue(code != 0 and "format" in output, output)
 
     def test_backup_of_a_corrupt_data_directory_fails(self):
@@ -107,7 +130,10 @@ class Backups(BrokerTestCase):
         cli_json_lines(node, "produce needle", "a")
         data = node.broker.data
         self.assertEqual(run_cli("backup", "create", "healthy", "--data", data)[0], 0)
-        for files, corrupt in (("metadata/*.log", lambda previous: previous.replace(b"needle", b"noodle")), ("topics/needle*/*.log", lambda previous: previous[:9])):
+        for files, corrupt in (
+            ("metadata/*.log", lambda previous: previous.replace(b"needle", b"noodle")),
+            ("topics/needle*/*.log", lambda previous: previous[:9]),
+        ):
             path = next(data.glob(files))
             path.write_bytes(corrupt(previous := path.read_bytes()))
             code, output = run_cli("backup", "create", "corrupt", "--data", data)
@@ -119,8 +145,15 @@ class Backups(BrokerTestCase):
         self.addCleanup(shutil.rmtree, home)
         os.chown(home, 9092, 9092)
         self.assertEqual(run_cli("backup", "create", "deep", "--data", node.broker.data)[0], 0)
-        subprocess.run([BINARY, "backup", "restore", WORK / "deep", "--data", f"{home}/new/newer/data"], check=True, capture_output=True, umask=0o077)
-        found = subprocess.run(["find", "new/newer/data", "!", "-writable"], user=9092, group=9092, cwd=home, capture_output=True)
+        subprocess.run(
+            [BINARY, "backup", "restore", WORK / "deep", "--data", f"{home}/new/newer/data"],
+            check=True,
+            capture_output=True,
+            umask=0o077,
+        )
+        found = subprocess.run(
+            ["find", "new/newer/data", "!", "-writable"], user=9092, group=9092, cwd=home, capture_output=True
+        )
         self.assertEqual(found.stdout + found.stderr, b"")
 
     def test_backup_succeeds_after_a_corrupt_segment_is_trimmed(self):
@@ -132,7 +165,11 @@ class Backups(BrokerTestCase):
         # Read the segment once, so that the next read uses the zero-copy path.
         node.cli("consume", "t", "--exit")
         os.truncate(min(node.broker.data.glob("topics/t-0*/*.log")), 50_000)
-        with subprocess.Popen([BINARY, "consume", "t", "-s", node.address("PLAINTEXT")], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as reader:
+        with subprocess.Popen(
+            [BINARY, "consume", "t", "-s", node.address("PLAINTEXT")],
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        ) as reader:
             time.sleep(1)
             reader.kill()
         cli_json_lines(node, "topic trim t --before 25 --yes")

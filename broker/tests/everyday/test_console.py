@@ -1,5 +1,4 @@
-"""Tests the console in Chromium: checks each page with axe (WCAG 2.2 AA) and verifies each button's effect.
-"""
+"""Tests the console in Chromium: checks each page with axe (WCAG 2.2 AA) and verifies each button's effect."""
 
 import http.client
 import json
@@ -16,7 +15,10 @@ from playwright.sync_api import expect, sync_playwright
 from helpers import BackgroundLoop, admin_address, await_ready, leave_open, transactional, cli_json, cli_json_lines
 
 PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/settings groups groups/billing transactions connections users quotas nodes settings".split()
-WITH_ACLS = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS;User:pat"}
+WITH_ACLS = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS;User:pat",
+}
 AXE = (TARGET / "everyday/node_modules/axe-core/axe.min.js").read_text()
 MARKUP = "--json <img src=x>'/%"
 # Navigates to a page and returns the milliseconds until it is rendered.
@@ -62,7 +64,9 @@ class Console(BrokerTestCase):
     def check_accessibility(self, name):
         """Saves a screenshot, and asserts that the page passes axe and does not scroll horizontally."""
         self.page.screenshot(path=TARGET / f"everyday/{name.replace('/', '-')}.png")
-        violations = self.page.evaluate("axe.run({ runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa'], resultTypes: ['violations'] }).then((all) => all.violations)")
+        violations = self.page.evaluate(
+            "axe.run({ runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa'], resultTypes: ['violations'] }).then((all) => all.violations)"
+        )
         self.assertEqual([(item["id"], item["nodes"][0]["html"]) for item in violations], [], name)
         self.assertTrue(self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), name)
 
@@ -87,11 +91,24 @@ class Console(BrokerTestCase):
     def test_every_page_renders_and_is_accessible_on_a_cluster_with_traffic(self):
         nodes = self.spawn_cluster(WITH_ACLS | {"cores": 1, "console.listener.name": "SASL_SSL"}, {})
         await_ready(nodes)
-        for line in ("topic create orders -p 6", "topic create payments -p 12", "group reset billing -t orders --to 0 -y", "user create till", "acl allow till write --topic orders", "quota set --user till --produce 10MiB/s"):
+        for line in (
+            "topic create orders -p 6",
+            "topic create payments -p 12",
+            "group reset billing -t orders --to 0 -y",
+            "user create till",
+            "acl allow till write --topic orders",
+            "quota set --user till --produce 10MiB/s",
+        ):
             cli_json_lines(nodes[0], line)
         leave_open(transactional(nodes[0], "ledger"), "payments", "x")
         producer = Producer({"bootstrap.servers": nodes[0].address("PLAINTEXT"), "client.id": "till-1", "log_level": 0})
-        BackgroundLoop(self, lambda number: producer.produce("orders", json.dumps({"order": number, "total": number % 97}), f"customer-{number % 31}"), 0.1)
+        BackgroundLoop(
+            self,
+            lambda number: producer.produce(
+                "orders", json.dumps({"order": number, "total": number % 97}), f"customer-{number % 31}"
+            ),
+            0.1,
+        )
         self.open_console(nodes[0])
         self.log_in("pat", "wrong")
         self.check_accessibility("login")
@@ -101,7 +118,11 @@ class Console(BrokerTestCase):
             self.page.set_viewport_size({"width": width, "height": 860})
             for page in PAGES:
                 self.navigate(page)
-                self.assertEqual((self.page.locator(".error").text_content(), self.page.locator("tbody tr").count() > 0), ("", True), page)
+                self.assertEqual(
+                    (self.page.locator(".error").text_content(), self.page.locator("tbody tr").count() > 0),
+                    ("", True),
+                    page,
+                )
                 self.check_accessibility(f"{variant}-{page}")
             self.press("Theme")
         self.page.set_viewport_size({"width": 1280, "height": 860})
@@ -119,20 +140,35 @@ class Console(BrokerTestCase):
         self.run_action("Create", topic="orders", partitions="1", settings="retention.ms=-1")
         self.page.get_by_role("link", name="orders").click()
         command_line = self.run_action("Produce", key=MARKUP, value='{"n":12345678901234567890}', headers="a=b")
-        script = f'corelane() {{ {BINARY} "$@"; }}; ' + command_line.replace(node.address("SASL_PLAINTEXT"), node.address("PLAINTEXT"))
+        script = f'corelane() {{ {BINARY} "$@"; }}; ' + command_line.replace(
+            node.address("SASL_PLAINTEXT"), node.address("PLAINTEXT")
+        )
         subprocess.run(["sh", "-c", script], check=True, capture_output=True)
-        self.assertEqual(node.cli("consume", "orders", "-e", "--format", "%k%v%h"), (MARKUP + '{"n":12345678901234567890}a=b') * 2)
+        self.assertEqual(
+            node.cli("consume", "orders", "-e", "--format", "%k%v%h"), (MARKUP + '{"n":12345678901234567890}a=b') * 2
+        )
         self.browse_records(node)
         self.run_action("Add partitions", count="2")
-        self.assertIn("orders/0=10 ", self.run_action("Trim", before="-52", partition="0"), "the command must use the previewed offsets")
+        self.assertIn(
+            "orders/0=10 ",
+            self.run_action("Trim", before="-52", partition="0"),
+            "the command must use the previewed offsets",
+        )
         self.assertEqual([item["start"] for item in cli_json(node, "topic describe orders")["partitions"]], [10, 0, 0])
-        for page, key, scope in (("topics/orders/settings", "retention.bytes", "--topic orders"), ("settings", "log.retention.bytes", "")):
+        for page, key, scope in (
+            ("topics/orders/settings", "retention.bytes", "--topic orders"),
+            ("settings", "log.retention.bytes", ""),
+        ):
             self.navigate(page)
             self.page.get_by_role("searchbox").fill(key)
             for verb, fields, expected in (("Change", {"value": "9000000"}, "9000000"), ("Unset", {}, "-1")):
                 self.run_action(f"{verb} {key}", **fields)
                 self.assertEqual(cli_json(node, f"config get {key} {scope}")[0]["value"], expected)
-        subprocess.run([BINARY, *"group reset -t orders --to end -y -s".split(), node.address("PLAINTEXT"), "--", MARKUP], check=True, capture_output=True)
+        subprocess.run(
+            [BINARY, *"group reset -t orders --to end -y -s".split(), node.address("PLAINTEXT"), "--", MARKUP],
+            check=True,
+            capture_output=True,
+        )
         self.navigate("groups")
         self.page.get_by_role("link", name=MARKUP).click()
         self.run_action("Reset", position="-7")
@@ -175,7 +211,9 @@ class Console(BrokerTestCase):
         with self.page.expect_response(lambda response: "consume" in (response.request.post_data or "")):
             self.press("Follow")
         self.press("Pause")
-        cli_json_lines(node, "produce orders -k :", "".join(f"key-{number % 10}:late-{number}.\n" for number in range(60)))
+        cli_json_lines(
+            node, "produce orders -k :", "".join(f"key-{number % 10}:late-{number}.\n" for number in range(60))
+        )
         self.page.wait_for_timeout(2500)
         expect(rows).to_have_count(2)
         for button, first in (("Pause", "late-59."), ("Next", "late-9."), ("Previous", "late-59."), ("Value", MARKUP)):
@@ -190,19 +228,43 @@ class Console(BrokerTestCase):
     def test_console_rejects_unauthenticated_calls_cross_site_requests_and_file_access(self):
         def call(node, line, **headers):
             conn = http.client.HTTPConnection(admin_address(node))
-            conn.request("POST", "/console/call", json.dumps({"words": line.split()}), {"content-type": "application/json", **headers})
+            conn.request(
+                "POST",
+                "/console/call",
+                json.dumps({"words": line.split()}),
+                {"content-type": "application/json", **headers},
+            )
             return conn.getresponse().read().decode()
 
         node = self.start_node({})
         self.assertIn("requires authentication", call(node, f"topic list -s {node.address('PLAINTEXT')}"))
-        for line in ("produce t /etc/passwd", "user create x --password-file /etc/passwd", "man x", "debug", "cluster recover --lost 1", "console-call", ""):
+        for line in (
+            "produce t /etc/passwd",
+            "user create x --password-file /etc/passwd",
+            "man x",
+            "debug",
+            "cluster recover --lost 1",
+            "console-call",
+            "",
+        ):
             self.assertIn("not available in the console", call(node, line))
-        for name, text in (("host", "localhost.example"), ("x-forwarded-for", "10.0.0.1"), ("content-type", "text/plain")):
+        for name, text in (
+            ("host", "localhost.example"),
+            ("x-forwarded-for", "10.0.0.1"),
+            ("content-type", "text/plain"),
+        ):
             self.assertNotIn('"code"', call(node, "status", **{name: text}))
         self.assertLess(len(call(node, "x" * 200_000)), 40_000, "a large unread response would block other clients")
         self.assertIn("is disabled", call(self.start_node({"console": "off"}), "status"))
         # As in a container, the advertised address is not reachable from the broker itself.
-        node = Node(dict.fromkeys(SETTINGS) | {"console": "open", "listeners": "PLAINTEXT://:0", "advertised.listeners": "PLAINTEXT://nowhere.invalid:1"})
+        node = Node(
+            dict.fromkeys(SETTINGS)
+            | {
+                "console": "open",
+                "listeners": "PLAINTEXT://:0",
+                "advertised.listeners": "PLAINTEXT://nowhere.invalid:1",
+            }
+        )
         self.addCleanup(node.destroy)
         node.broker.spawn()
         await_ready([node])
@@ -213,7 +275,9 @@ class Console(BrokerTestCase):
     def test_every_page_renders_within_200_ms(self):
         node = self.start_node(WITH_ACLS | {"log.level": "info"})
         client = AdminClient({"bootstrap.servers": node.address("PLAINTEXT")})
-        for future in client.create_topics([NewTopic(f"topic-{number}", 1) for number in range(int(os.environ["TOPICS"]))]).values():
+        for future in client.create_topics(
+            [NewTopic(f"topic-{number}", 1) for number in range(int(os.environ["TOPICS"]))]
+        ).values():
             future.result()
         cli_json_lines(node, "produce orders", "a record\n" * 1000)
         cli_json_lines(node, "group reset billing -t orders --to 0 -y")

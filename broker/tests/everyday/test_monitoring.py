@@ -24,20 +24,37 @@ class Monitoring(BrokerTestCase):
     def start_prometheus(self, nodes):
         self.prometheus = f"127.0.0.1:{free_port()}"
         write_file("alerts.yml", re.sub(r"for: \w+", "for: 0s", RULES))
-        settings = (MONITORING_DIR / "prometheus.yml").read_text().replace("15s", "500ms").replace('["127.0.0.1:9644"]', json.dumps(list(map(admin_address, nodes))))
-        args = ["--config.file", write_file("prometheus.yml", settings), "--storage.tsdb.path", WORK / "series", "--web.listen-address", self.prometheus]
+        settings = (
+            (MONITORING_DIR / "prometheus.yml")
+            .read_text()
+            .replace("15s", "500ms")
+            .replace('["127.0.0.1:9644"]', json.dumps(list(map(admin_address, nodes))))
+        )
+        args = [
+            "--config.file",
+            write_file("prometheus.yml", settings),
+            "--storage.tsdb.path",
+            WORK / "series",
+            "--web.listen-address",
+            self.prometheus,
+        ]
         server = subprocess.Popen(["prometheus", *args], stderr=subprocess.DEVNULL)
         self.addCleanup(lambda: (server.kill(), server.wait()))
         eventually(lambda: len(self.query("corelane_ready == 1")) == len(nodes))
 
     def query(self, text):
         try:
-            return json.load(urllib.request.urlopen(f"http://{self.prometheus}/api/v1/query?query={urllib.parse.quote(text)}"))["data"]["result"]
+            return json.load(
+                urllib.request.urlopen(f"http://{self.prometheus}/api/v1/query?query={urllib.parse.quote(text)}")
+            )["data"]["result"]
         except OSError:
             return []
 
     def fired(self):
-        return {item["metric"]["alertname"].removeprefix("Corelane") for item in self.query('max_over_time(ALERTS{alertstate="firing"}[1h])')}
+        return {
+            item["metric"]["alertname"].removeprefix("Corelane")
+            for item in self.query('max_over_time(ALERTS{alertstate="firing"}[1h])')
+        }
 
     def await_alerts(self, *names):
         with contextlib.suppress(AssertionError):
@@ -47,7 +64,9 @@ class Monitoring(BrokerTestCase):
     def test_every_alert_fires_and_every_dashboard_panel_has_data(self):
         disk, pem = small_disk(self), WORK / "expiring.pem"
         shutil.copy(WORK / "broker.pem", pem)
-        standalone = self.start_node({"log.dirs": disk / "data", "commit.log.bytes": 32 << 20, "cores": 1, "ssl.keystore.location": pem})
+        standalone = self.start_node(
+            {"log.dirs": disk / "data", "commit.log.bytes": 32 << 20, "cores": 1, "ssl.keystore.location": pem}
+        )
         nodes = self.spawn_cluster({"cores": 1}, {})
         await_ready(nodes)
         self.start_prometheus([standalone, *nodes])
@@ -60,17 +79,31 @@ class Monitoring(BrokerTestCase):
         eventually(lambda: self.query("corelane_group_lag_records == 0"))
         cli_json_lines(nodes[0], "produce wide -k :", "".join(f"{key}:x\n" for key in range(2000)))
         leave_open(transactional(nodes[0], "late", 3000), "single", "x")
-        write_file(pem.name, openssl("req", "-x509", "-key", "broker.key", "-days", 3, "-subj", "/CN=x").decode() + (WORK / "broker.key").read_text())
+        write_file(
+            pem.name,
+            openssl("req", "-x509", "-key", "broker.key", "-days", 3, "-subj", "/CN=x").decode()
+            + (WORK / "broker.key").read_text(),
+        )
         cli_json_lines(standalone, "produce t", "a")
         run("fsfreeze", "--freeze", disk)
         threading.Timer(2, run, ["fsfreeze", "--unfreeze", disk]).start()
         cli_json_lines(standalone, "produce t", "b")
         self.await_alerts("GroupFallsBehind", "TransactionsTimeOut", "CertificateExpires", "DiskSlow")
         eventually(lambda: self.query('corelane_group_lag_records{group="g",topic="wide"} == 2000'))
-        self.assertIn("not supported on cluster nodes", run_cli("backup", "create", "none", "--data", nodes[0].broker.data)[1])
+        self.assertIn(
+            "not supported on cluster nodes", run_cli("backup", "create", "none", "--data", nodes[0].broker.data)[1]
+        )
         for panel in json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]:
             for target in panel["targets"]:
-                self.assertTrue(self.query(target["expr"].replace("$job", "corelane").replace("$instance", ".*").replace("$__rate_interval", "5m")), target)
+                self.assertTrue(
+                    self.query(
+                        target["expr"]
+                        .replace("$job", "corelane")
+                        .replace("$instance", ".*")
+                        .replace("$__rate_interval", "5m")
+                    ),
+                    target,
+                )
 
         nodes[2].broker.stop()
         while "Restarts" not in self.fired():
@@ -82,7 +115,9 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         self.await_alerts(*re.findall(r"alert: Corelane(\w+)", RULES))
-        eventually(lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin_address(standalone)}"}}'))
+        eventually(
+            lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin_address(standalone)}"}}')
+        )
 
     def test_lag_metrics_keep_the_largest_series_and_pass_promtool_for_any_group_name(self):
         node = self.start_node({"metrics.lag.series.max": 2})
@@ -91,7 +126,11 @@ class Monitoring(BrokerTestCase):
             cli_json_lines(node, f"produce t -p {partition}", "a\nb\nc\n")
         for group, position in (('a"\\\nb', "-3"), ("small", "-1"), ("next", "-2"), ("x" * 300, "-3")):
             node.cli("group", "reset", group, "-t", "t", "--to", position, "-y")
-        eventually(lambda: (node.metric("corelane_group_lag_series_omitted"), node.metric("corelane_group_lag_records")) == (2, 10))
+        eventually(
+            lambda: (
+                (node.metric("corelane_group_lag_series_omitted"), node.metric("corelane_group_lag_records")) == (2, 10)
+            )
+        )
         page = urllib.request.urlopen(f"http://{admin_address(node)}/metrics").read()
         result = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True)
         self.assertEqual((result.returncode, result.stderr), (0, b""))

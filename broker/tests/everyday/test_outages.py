@@ -14,7 +14,15 @@ from helpers import await_ready, leave_open, run, small_disk, transactional, cli
 
 class Outages(BrokerTestCase):
     def test_transactional_offsets_are_sent_once_the_group_coordinator_returns(self):
-        nodes = self.spawn_cluster({"cores": 1, "min.insync.replicas": 1, "offsets.topic.replication.factor": 1, "offsets.topic.num.partitions": 1}, {})
+        nodes = self.spawn_cluster(
+            {
+                "cores": 1,
+                "min.insync.replicas": 1,
+                "offsets.topic.replication.factor": 1,
+                "offsets.topic.num.partitions": 1,
+            },
+            {},
+        )
         await_ready(nodes)
         consumer = Consumer({"bootstrap.servers": nodes[0].address("PLAINTEXT"), "group.id": "g", "log_level": 0})
         self.addCleanup(consumer.close)
@@ -32,7 +40,9 @@ class Outages(BrokerTestCase):
         coordinator.broker.kill9()
         producers = [old, leave_open(transactional(other, "new"), "t", "a")]
         # Use threads, because librdkafka ignores the timeout of this call (librdkafka issue 5456).
-        senders = [threading.Thread(target=item.send_offsets_to_transaction, args=offsets, daemon=True) for item in producers]
+        senders = [
+            threading.Thread(target=item.send_offsets_to_transaction, args=offsets, daemon=True) for item in producers
+        ]
         for sender in senders:
             sender.start()
         # Wait until librdkafka has used up its three coordinator lookups.
@@ -49,10 +59,17 @@ class Outages(BrokerTestCase):
         await_ready(nodes)
         admin = AdminClient({"bootstrap.servers": first.address("PLAINTEXT"), "log_level": 0})
         assignments = {"__consumer_offsets": [[3]], "__transaction_state": [[1]], "t": [[1]]}
-        for future in admin.create_topics([NewTopic(name, 1, replica_assignment=item) for name, item in assignments.items()]).values():
+        for future in admin.create_topics(
+            [NewTopic(name, 1, replica_assignment=item) for name, item in assignments.items()]
+        ).values():
             future.result()
         # kcat exits when all its connections are closed.
-        members = [subprocess.Popen(["kcat", "-q", "-b", first.address("PLAINTEXT"), "-G", "g", "t"], stderr=subprocess.DEVNULL) for _ in range(4)]
+        members = [
+            subprocess.Popen(
+                ["kcat", "-q", "-b", first.address("PLAINTEXT"), "-G", "g", "t"], stderr=subprocess.DEVNULL
+            )
+            for _ in range(4)
+        ]
         for member in members:
             self.addCleanup(member.kill)
         eventually(lambda: len(admin.describe_consumer_groups(["g"])["g"].result().members) == 4)
@@ -85,8 +102,15 @@ class Outages(BrokerTestCase):
         await_ready(nodes)
         settings = {"bootstrap.servers": first.address("PLAINTEXT"), "log_level": 0}
         admin, filler = AdminClient(settings), Producer(settings | {"retries": 0})
-        assignments = {"__transaction_state": [[3, 1, 2]], "trimmed": [[3, 1, 2]], "wide": [[1, 2]] * 100, "filled": [[3]]}
-        for future in admin.create_topics([NewTopic(name, len(item), replica_assignment=item) for name, item in assignments.items()]).values():
+        assignments = {
+            "__transaction_state": [[3, 1, 2]],
+            "trimmed": [[3, 1, 2]],
+            "wide": [[1, 2]] * 100,
+            "filled": [[3]],
+        }
+        for future in admin.create_topics(
+            [NewTopic(name, len(item), replica_assignment=item) for name, item in assignments.items()]
+        ).values():
             future.result()
         cli_json_lines(first, "topic alter trimmed -c max.message.bytes=1000")
         cli_json_lines(first, "produce trimmed", "a")
@@ -101,14 +125,22 @@ class Outages(BrokerTestCase):
             (wide.flush if is_last else wide.commit_transaction)(60)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         errors = []
-        eventually(lambda: filler.produce("filled", "x" * 500_000, on_delivery=lambda error, _: errors.append(error)) or filler.flush(60) or any(errors))
+        eventually(
+            lambda: (
+                filler.produce("filled", "x" * 500_000, on_delivery=lambda error, _: errors.append(error))
+                or filler.flush(60)
+                or any(errors)
+            )
+        )
         with self.subTest("the coordinator is due to write a snapshot"):
             wide.commit_transaction(30)
         with self.subTest("the leader receives only a transaction marker"):
             transactional(first, "empty")
 
     def test_two_nodes_can_be_decommissioned_concurrently(self):
-        *_, third = nodes = self.spawn_cluster({"cores": 1, "min.insync.replicas": 1, "default.replication.factor": 1}, {})
+        *_, third = nodes = self.spawn_cluster(
+            {"cores": 1, "min.insync.replicas": 1, "default.replication.factor": 1}, {}
+        )
         await_ready(nodes)
         cli_json_lines(third, "topic create t -p 30")
         with ThreadPoolExecutor() as pool:

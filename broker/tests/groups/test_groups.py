@@ -52,7 +52,9 @@ class GroupTestCase(unittest.TestCase):
         self.addCleanup(work.cleanup)
         ports = [free_port() for _ in range(count)]
         servers = ",".join(f"127.0.0.1:{port}" for port in ports)
-        options = [arg for line in (*SETTINGS, *settings) for arg in ("--set", line)] + ["--cluster", servers] * (count > 1)
+        options = [arg for line in (*SETTINGS, *settings) for arg in ("--set", line)] + ["--cluster", servers] * (
+            count > 1
+        )
         self.nodes = {port: Corelane(work.name, port, BINARY, options) for port in ports}
         for node in self.nodes.values():
             self.addCleanup(node.wipe)
@@ -67,7 +69,9 @@ class GroupTestCase(unittest.TestCase):
     def wait(self, node):
         if len(self.nodes) == 1:
             return node.wait()
-        return subprocess.run([BINARY, "cluster", "wait", "-s", node.listen], check=True, capture_output=True, timeout=90)
+        return subprocess.run(
+            [BINARY, "cluster", "wait", "-s", node.listen], check=True, capture_output=True, timeout=90
+        )
 
     def create(self, topic, partitions):
         self.admin.create_topics([NewTopic(topic, partitions)])[topic].result()
@@ -86,7 +90,13 @@ class GroupTestCase(unittest.TestCase):
         def lost(_, partitions):
             self.errors.append(f"{name} lost {partitions}")
 
-        defaults = {"group.id": "shop", "client.id": name, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 100, "fetch.wait.max.ms": 50}
+        defaults = {
+            "group.id": "shop",
+            "client.id": name,
+            "auto.offset.reset": "earliest",
+            "auto.commit.interval.ms": 100,
+            "fetch.wait.max.ms": 50,
+        }
         self.members[name] = Consumer(self.client | defaults | settings)
         self.members[name].subscribe([topic], assigned, revoked, lost)
 
@@ -109,7 +119,10 @@ class GroupTestCase(unittest.TestCase):
     def poll_until(self, condition):
         deadline = time.monotonic() + 40
         while not condition():
-            self.assertTrue(not self.errors and time.monotonic() < deadline, (self.errors, self.owners, len(self.read), self.written))
+            self.assertTrue(
+                not self.errors and time.monotonic() < deadline,
+                (self.errors, self.owners, len(self.read), self.written),
+            )
             for member in self.members.values():
                 for record in member.consume(100, 0.01):
                     # Consumers of a deleted topic receive an error for it, which is expected.
@@ -118,10 +131,15 @@ class GroupTestCase(unittest.TestCase):
                     (self.errors if record.error() else self.read).append(record.error() or int(record.value()))
 
     def assert_stable(self, group_type, *counts):
-        """Waits until the members own `counts` partitions, then produces to all partitions and consumes them.
-        """
+        """Waits until the members own `counts` partitions, then produces to all partitions and consumes them."""
         has_counts = lambda: sorted(map(list(self.owners.values()).count, self.members)) == sorted(counts)
-        self.poll_until(lambda: has_counts() and (group := self.describe_group()) and (group.type.name, group.state.name) == (group_type, "STABLE"))
+        self.poll_until(
+            lambda: (
+                has_counts()
+                and (group := self.describe_group())
+                and (group.type.name, group.state.name) == (group_type, "STABLE")
+            )
+        )
         for partition in list(range(6)) * 5:
             self.producer.produce("orders", str(self.written), partition=partition)
             self.written += 1
@@ -169,7 +187,16 @@ class OneNode(GroupTestCase):
     def test_regex_subscription_tracks_authorized_topics(self):
         self.start(1, "authorizer.class.name=StandardAuthorizer", "allow.everyone.if.no.acl.found=true")
         self.create("orders-of-others", 1)
-        only_ann = ["acl", "allow", "ann", "read", "--topic", "orders-of-others", "-s", self.client["bootstrap.servers"]]
+        only_ann = [
+            "acl",
+            "allow",
+            "ann",
+            "read",
+            "--topic",
+            "orders-of-others",
+            "-s",
+            self.client["bootstrap.servers"],
+        ]
         subprocess.run([BINARY, *only_ann], check=True, capture_output=True)
         # Avoid nested repetitions: librdkafka also compiles the regex, and would exhaust the machine's
         # memory.

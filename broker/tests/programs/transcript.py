@@ -60,16 +60,27 @@ def compare(kafka, actual, known):
     """Returns failure messages for unlisted differences, and for listed ones that no longer occur."""
     found, used = [], set()
     if list(kafka) != list(actual):
-        return ["FAIL the steps differ from Kafka's transcript; record it again with KEEP=1", *diff_lines(list(kafka), list(actual))]
+        return [
+            "FAIL the steps differ from Kafka's transcript; record it again with KEEP=1",
+            *diff_lines(list(kafka), list(actual)),
+        ]
     # The set of supported APIs is checked elsewhere, against docs/reference/compatibility.md.
     for step in (step for step in kafka if actual[step] != UNSUPPORTED):
         applicable = [difference for difference in known if any(matches(pattern, step) for pattern in difference.steps)]
         unlisted = []
         for line in diff_lines(kafka[step], actual[step]):
-            reasons = {known_difference.reason for known_difference in applicable if any(matches(pattern, line) for pattern in known_difference.lines)}
+            reasons = {
+                known_difference.reason
+                for known_difference in applicable
+                if any(matches(pattern, line) for pattern in known_difference.lines)
+            }
             used |= reasons
             if not reasons:
                 unlisted.append(f"     {line}")
         if unlisted:
             found += [f"FAIL differs from Kafka's transcript (-): {step}", *unlisted]
-    return found + [f"FAIL listed difference no longer occurs: {known_difference.reason}" for known_difference in known if known_difference.reason not in used]
+    return found + [
+        f"FAIL listed difference no longer occurs: {known_difference.reason}"
+        for known_difference in known
+        if known_difference.reason not in used
+    ]

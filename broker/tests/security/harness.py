@@ -38,7 +38,20 @@ def certificate(name, signer=None, host="IP:127.0.0.1", key="ec"):
     key_options = ["-pkeyopt", "ec_paramgen_curve:P-256"] if key == "ec" else []
     ca_options = ["-CA", signer, "-CAkey", signer, "-addext", "basicConstraints=CA:FALSE"] if signer else []
     files = ["-keyout", f"{name}.key", "-out", f"{name}.crt"]
-    openssl("req", "-x509", "-newkey", key, *key_options, "-nodes", "-subj", f"/O=shop/CN={name}", "-addext", f"subjectAltName={host}", *ca_options, *files)
+    openssl(
+        "req",
+        "-x509",
+        "-newkey",
+        key,
+        *key_options,
+        "-nodes",
+        "-subj",
+        f"/O=shop/CN={name}",
+        "-addext",
+        f"subjectAltName={host}",
+        *ca_options,
+        *files,
+    )
     pem = WORK / f"{name}.pem"
     pem.write_bytes(pem.with_suffix(".key").read_bytes() + pem.with_suffix(".crt").read_bytes())
     return pem
@@ -51,7 +64,9 @@ SIGNER = certificate("signer", key="rsa:2048")
 
 
 def base64url(value):
-    return base64.urlsafe_b64encode(value if isinstance(value, bytes) else json.dumps(value).encode()).decode().rstrip("=")
+    return (
+        base64.urlsafe_b64encode(value if isinstance(value, bytes) else json.dumps(value).encode()).decode().rstrip("=")
+    )
 
 
 def jwks(key_id):
@@ -60,7 +75,14 @@ def jwks(key_id):
 
 
 def token(key_id="one", seconds=600, **claims):
-    claims = {"iss": "shop", "aud": "broker", "sub": "ann", "iat": int(time.time()), "exp": int(time.time() + seconds), **claims}
+    claims = {
+        "iss": "shop",
+        "aud": "broker",
+        "sub": "ann",
+        "iat": int(time.time()),
+        "exp": int(time.time() + seconds),
+        **claims,
+    }
     signed = f"{base64url({'alg': 'RS256', 'kid': key_id})}.{base64url(claims)}"
     return f"{signed}.{base64url(openssl('dgst', '-sha256', '-sign', SIGNER, stdin=signed.encode()))}"
 
@@ -91,7 +113,9 @@ def eventually(condition):
 
 def run_cli(*args, stdin=""):
     """Runs `corelane` and returns its exit code and its combined stdout and stderr."""
-    result = subprocess.run([BINARY, *map(str, args)], input=stdin, capture_output=True, text=True, timeout=90, cwd=WORK)
+    result = subprocess.run(
+        [BINARY, *map(str, args)], input=stdin, capture_output=True, text=True, timeout=90, cwd=WORK
+    )
     return result.returncode, result.stdout + result.stderr
 
 
@@ -115,7 +139,11 @@ SETTINGS = {
     "sasl.oauthbearer.jwks.endpoint.url": JWKS_URL,
     "sasl.oauthbearer.expected.issuer": "shop",
     "sasl.oauthbearer.expected.audience": "broker",
-    **{f"listener.name.{name}.{key}": value for name in ("sasl_ssl", "sasl_plaintext") for key, value in LISTENER_SETTINGS.items()},
+    **{
+        f"listener.name.{name}.{key}": value
+        for name in ("sasl_ssl", "sasl_plaintext")
+        for key, value in LISTENER_SETTINGS.items()
+    },
 }
 os.environ["SSL_CERT_FILE"] = str(CA_CERT)
 
@@ -130,7 +158,9 @@ class Node:
         settings = {"listeners": listeners, "advertised.listeners": listeners, **SETTINGS, **overrides}
         lines = "".join(f"{key}={value}\n" for key, value in settings.items() if value is not None)
         if os.environ.get("KAFKA"):
-            os.environ["JAVA_TOOL_OPTIONS"] = f"-XX:TieredStopAtLevel=1 -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={JWKS_URL}"
+            os.environ["JAVA_TOOL_OPTIONS"] = (
+                f"-XX:TieredStopAtLevel=1 -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={JWKS_URL}"
+            )
             lines += f"listeners={listeners},CONTROLLER://127.0.0.1:{port + 1}\ninter.broker.listener.name=PLAINTEXT\n"
             lines += f"listener.security.protocol.map=CONTROLLER:PLAINTEXT,{','.join(f'{name}:{name}' for name in self.ports)}\n"
             self.broker = ConfiguredKafka(TARGET / "compare", port, "4.3.1", lines)
@@ -180,7 +210,10 @@ class BrokerTestCase(unittest.TestCase):
     def spawn_cluster(self, settings, last_node_settings):
         """Spawns a three-node cluster without waiting for it to become ready."""
         ports = [free_port() for _ in range(3)]
-        shared = {"cluster": ",".join(f"127.0.0.1:{port + 4}" for port in ports), "cluster.secret.file": write_file("secret", SECRET * 2)}
+        shared = {
+            "cluster": ",".join(f"127.0.0.1:{port + 4}" for port in ports),
+            "cluster.secret.file": write_file("secret", SECRET * 2),
+        }
         shared |= {"inter.broker.listener.name": "SASL_SSL", "min.insync.replicas": 2, **settings}
         nodes = [Node(shared | overrides, port) for port, overrides in zip(ports, ({}, {}, last_node_settings))]
         for node in nodes:

@@ -23,7 +23,9 @@ def request(key, version, body=b"", client="talk"):
 
 
 class RawClient:
-    def __init__(self, node, protocol="SASL_SSL", client_cert=None, max_version=ssl.TLSVersion.TLSv1_3, source="127.0.0.1"):
+    def __init__(
+        self, node, protocol="SASL_SSL", client_cert=None, max_version=ssl.TLSVersion.TLSv1_3, source="127.0.0.1"
+    ):
         self.socket = socket.create_connection(("127.0.0.1", node.ports[protocol]), 30, (source, 0))
         if protocol.endswith("SSL"):
             context = ssl.create_default_context(cafile=CA_CERT)
@@ -50,8 +52,7 @@ class RawClient:
         return struct.unpack_from(">h", self.exchange(request(17, version, string(mechanism))), 4)[0]
 
     def sasl_authenticate(self, message):
-        """Sends SaslAuthenticate. Returns the error code, and either the SASL response or the error message.
-        """
+        """Sends SaslAuthenticate. Returns the error code, and either the SASL response or the error message."""
         response = self.exchange(request(36, 1, sized(message.encode())))
         code, length = struct.unpack_from(">hh", response, 4)
         self.lifetime_ms = int.from_bytes(response[-8:], "big")
@@ -74,7 +75,9 @@ class RawClient:
             return code, challenge
         mid_exchange()
         self.server_first, sha = dict(part.split("=", 1) for part in challenge.split(",")), f"sha{bits}"
-        salted = hashlib.pbkdf2_hmac(sha, password.encode(), base64.b64decode(self.server_first["s"]), int(self.server_first["i"]))
+        salted = hashlib.pbkdf2_hmac(
+            sha, password.encode(), base64.b64decode(self.server_first["s"]), int(self.server_first["i"])
+        )
         key, final_message = hmac.digest(salted, b"Client Key", sha), f"c=biws,r={self.server_first['r']}"
         signed = f"n={user},r=abc,{challenge},{final_message}".encode()
         proof = bytes(a ^ b for a, b in zip(key, hmac.digest(hashlib.new(sha, key).digest(), signed, sha)))

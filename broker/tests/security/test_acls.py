@@ -50,7 +50,12 @@ def parse_fetch(response):
 
 def create_acls(conn, rules):
     """Creates an ACL for each (topic, principal, host, operation) and returns the error codes."""
-    body = array([b"\2" + string(name) + b"\3" + string(principal) + string(host) + bytes([operation, 3]) for name, principal, host, operation in rules])
+    body = array(
+        [
+            b"\2" + string(name) + b"\3" + string(principal) + string(host) + bytes([operation, 3])
+            for name, principal, host, operation in rules
+        ]
+    )
     response, pos, codes = conn.exchange(request(30, 1, body)), 12, []
     while pos < len(response):
         code, length = struct.unpack_from(">hh", response, pos)
@@ -99,7 +104,11 @@ class Acls(BrokerTestCase):
         first.exchange(request(10, 0, string("g")))
         described = lambda: first.exchange(request(15, 0, array([string("g")])))
         eventually(lambda: b"Dead" in described())
-        join = request(11, 0, string("g") + struct.pack(">i", 60_000) + string("") + string("any") + array([string("p") + sized(b"")]))
+        join = request(
+            11,
+            0,
+            string("g") + struct.pack(">i", 60_000) + string("") + string("any") + array([string("p") + sized(b"")]),
+        )
         member = re.search(rb"talk-[-\w]{36}", first.exchange(join))[0].decode()
         pat.socket.sendall(join)
         eventually(lambda: b"PreparingRebalance" in described())
@@ -122,7 +131,16 @@ class Acls(BrokerTestCase):
             ("topic describe shop-a", 0, "not authorized to describe the topic's settings"),
             ("status", 0, "2 topics"),
             ("consume shop-a --group g --exit", 1, "authori"),
-            *((line, 1, "authori") for line in ("produce other", "produce new", "consume other --exit", "topic delete other", "topic create new")),
+            *(
+                (line, 1, "authori")
+                for line in (
+                    "produce other",
+                    "produce new",
+                    "consume other --exit",
+                    "topic delete other",
+                    "topic create new",
+                )
+            ),
             *((line, 1, "authori") for line in ("user delete ann", "acl list", "acl allow pat all --cluster")),
             ("acl allow pat write --group g", 2, "none of these"),
             ("acl deny pat read --topic shop*", 2, "--prefix"),
@@ -134,9 +152,15 @@ class Acls(BrokerTestCase):
         self.assertEqual(node.cli("consume", "other", "--exit"), "kept\n")
         acl(node, "deny pat write --topic shop-a")
         self.assertEqual(len(acl(node, "list pat --topic shop-a").splitlines()), 4)
-        self.assertEqual(acl(node, "delete pat write --prefix --topic shop-"), "deleted: Allow User:pat to Write Topic prefix shop- from *\n")
+        self.assertEqual(
+            acl(node, "delete pat write --prefix --topic shop-"),
+            "deleted: Allow User:pat to Write Topic prefix shop- from *\n",
+        )
         acl(node, "delete pat")
-        self.assertEqual(acl(node, "list"), "Allow User:* to Describe Topic other from *\nDeny User:pat to Write Topic shop-a from *\n")
+        self.assertEqual(
+            acl(node, "list"),
+            "Allow User:* to Describe Topic other from *\nDeny User:pat to Write Topic shop-a from *\n",
+        )
 
     def test_allow_everyone_if_no_acl_found_and_create_acls_does_not_lock_itself_out(self):
         node = self.start_node(ENFORCED | {"allow.everyone.if.no.acl.found": "true"})
@@ -158,7 +182,9 @@ class Acls(BrokerTestCase):
         node.broker.stop()
         output = node.log_text()
         times = [int(item) for item in re.findall(r'audit: .* user="pat".* times=(\d+)', output)]
-        self.assertTrue(sum(times) == 802 and len(times) < 50 and "\nforged" not in output and "x" * 300 not in output, times)
+        self.assertTrue(
+            sum(times) == 802 and len(times) < 50 and "\nforged" not in output and "x" * 300 not in output, times
+        )
         self.assertIn('refused user="paul" client=127.0.0.1 operation=Read resource=Topic name="t" times=1', output)
         for change in ("set a password of user ann", "created ACL: Allow User:pat to Read Topic t from *"):
             self.assertIn(f'changed user="ANONYMOUS" client=127.0.0.1 change="{change}"', output)
@@ -166,10 +192,23 @@ class Acls(BrokerTestCase):
     def test_acls_are_validated_and_limited(self):
         node = self.start_node(ENFORCED)
         conn = RawClient(node, "PLAINTEXT")
-        invalid = [("", "User:a", "*", 3), ("t", "a", "*", 3), ("t", "User:a", "*", 1), ("t", "User:a", "*", 99), ("t" * 5000, "User:a", "*", 3)]
+        invalid = [
+            ("", "User:a", "*", 3),
+            ("t", "a", "*", 3),
+            ("t", "User:a", "*", 1),
+            ("t", "User:a", "*", 99),
+            ("t" * 5000, "User:a", "*", 3),
+        ]
         self.assertEqual(create_acls(conn, invalid), [INVALID_REQUEST] * 5)
-        self.assertEqual(create_acls(conn, [("t", "User:a", f"::{number % 1001}", 3) for number in range(1002)]), [0] * 1000 + [POLICY_VIOLATION, 0])
-        codes = [code for part in range(21) for code in create_acls(conn, [(f"{number:<4000}", f"User:{part}", "*", 3) for number in range(200)])]
+        self.assertEqual(
+            create_acls(conn, [("t", "User:a", f"::{number % 1001}", 3) for number in range(1002)]),
+            [0] * 1000 + [POLICY_VIOLATION, 0],
+        )
+        codes = [
+            code
+            for part in range(21)
+            for code in create_acls(conn, [(f"{number:<4000}", f"User:{part}", "*", 3) for number in range(200)])
+        ]
         self.assertEqual((set(codes[:4000]), codes[-1]), ({0}, POLICY_VIOLATION))
         for operation, code in ((1, POLICY_VIOLATION), (0, INVALID_REQUEST)):
             response = conn.exchange(request(31, 1, array([struct.pack(">bhbhhbb", 1, -1, 1, -1, -1, operation, 1)])))
@@ -179,7 +218,9 @@ class Acls(BrokerTestCase):
         self.assertEqual(len(acl(node, "list").splitlines()), 1000 + codes.count(0))
 
     def test_ineffective_authorizer_settings_are_reported(self):
-        self.assert_exit(run_cli(*Node(ENFORCED | {"super.users": "User:a,User:b"}).options, "--check"), 78, "User:admin;")
+        self.assert_exit(
+            run_cli(*Node(ENFORCED | {"super.users": "User:a,User:b"}).options, "--check"), 78, "User:admin;"
+        )
         node = self.start_node({"super.users": "User:a"})
         self.assertIn("ACLs are not enforced", node.log_text())
         self.assert_exit(cli_as_pat(node, "acl list"), 1, "authorizer.class.name is not set")
@@ -188,8 +229,15 @@ class Acls(BrokerTestCase):
         nodes = self.spawn_cluster(ENFORCED, {})
         nodes[0].cli("cluster", "wait")
         nodes[0].cli("topic", "create", "t", "--partitions", 3)
-        for grant in ("describe --cluster", "describe-configs --cluster", "describe --topic *", "describe-configs --topic *"):
-            self.assert_exit(cli_as_pat(nodes[0], "cluster may-stop 1"), 1, "not authorized to describe the whole cluster")
+        for grant in (
+            "describe --cluster",
+            "describe-configs --cluster",
+            "describe --topic *",
+            "describe-configs --topic *",
+        ):
+            self.assert_exit(
+                cli_as_pat(nodes[0], "cluster may-stop 1"), 1, "not authorized to describe the whole cluster"
+            )
             acl(nodes[0], f"allow pat {grant}")
         acl(nodes[1], "allow pat read,write --topic t")
         eventually(lambda: all("Write" in acl(node, "list") for node in nodes))
@@ -204,21 +252,38 @@ class Acls(BrokerTestCase):
     def test_acls_are_rejected_until_the_cluster_is_upgraded(self):
         node = self.spawn_cluster(ENFORCED | {"cluster.version.max": 4}, {})[0]
         node.cli("cluster", "wait")
-        self.assert_exit(run_cli("acl", "allow", "pat", "all", "--cluster", "-s", node.address("PLAINTEXT")), 1, "cluster upgrade")
+        self.assert_exit(
+            run_cli("acl", "allow", "pat", "all", "--cluster", "-s", node.address("PLAINTEXT")), 1, "cluster upgrade"
+        )
 
     def test_security_guide_sets_up_tls_scram_and_acls_in_five_commands(self):
         page = (pathlib.Path(__file__).parents[3] / "docs/operations/security.md").read_text()
         address, work_dir = f"127.0.0.1:{free_port()}", WORK / "page"
-        before, start, after, trial = re.findall(r"```sh\n(.*?)```", page.replace("127.0.0.1:9092", address).replace("\\\n", ""), re.S)[:4]
+        before, start, after, trial = re.findall(
+            r"```sh\n(.*?)```", page.replace("127.0.0.1:9092", address).replace("\\\n", ""), re.S
+        )[:4]
         self.assertEqual((before + start + after).count("\n"), 5)
         work_dir.mkdir()
         env = {"PATH": f"{pathlib.Path(BINARY).parent}:{os.environ['PATH']}", "CORELANE_CORES": "1"}
-        shell = {"shell": True, "cwd": work_dir, "text": True, "env": env | {"CORELANE_ADMIN_LISTENER": "none", "CORELANE_STORAGE_VOLATILE": "true"}}
+        shell = {
+            "shell": True,
+            "cwd": work_dir,
+            "text": True,
+            "env": env | {"CORELANE_ADMIN_LISTENER": "none", "CORELANE_STORAGE_VOLATILE": "true"},
+        }
         for serve, lines in ((f"corelane --listen {address}", before), (start, after + trial)):
             with subprocess.Popen(f"exec {serve}", **shell, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as broker:
                 try:
                     self.assertTrue(any("is ready" in line for line in broker.stdout))
-                    result = subprocess.run(f'set -e; corelane() {{ command corelane "$@" -s {address}; }}\n{lines}', **shell, capture_output=True, timeout=90)
+                    result = subprocess.run(
+                        f'set -e; corelane() {{ command corelane "$@" -s {address}; }}\n{lines}',
+                        **shell,
+                        capture_output=True,
+                        timeout=90,
+                    )
                 finally:
                     broker.terminate()
-        self.assertTrue(result.stdout.endswith("hello\n") and result.returncode == 1 and "authorization failed" in result.stderr, result)
+        self.assertTrue(
+            result.stdout.endswith("hello\n") and result.returncode == 1 and "authorization failed" in result.stderr,
+            result,
+        )

@@ -53,14 +53,23 @@ def batch_of(value_bytes):
 
 def produce(batches):
     """Builds a Produce request whose batches alternate between two partitions."""
-    return request(0, 3, struct.pack(">hhi", -1, -1, 9000) + array([string("t") + array([struct.pack(">i", i % 2) + item for i, item in enumerate(batches)])]))
+    return request(
+        0,
+        3,
+        struct.pack(">hhi", -1, -1, 9000)
+        + array([string("t") + array([struct.pack(">i", i % 2) + item for i, item in enumerate(batches)])]),
+    )
 
 
 class TxnProducer:
     """A transactional producer with its own connection and client ID."""
 
     def __init__(self, node, address, name):
-        self.conn, self.name, self.client = RawClient(node, "PLAINTEXT", source=f"127.0.0.{address}"), name, str(next(CLIENT_IDS))
+        self.conn, self.name, self.client = (
+            RawClient(node, "PLAINTEXT", source=f"127.0.0.{address}"),
+            name,
+            str(next(CLIENT_IDS)),
+        )
         self.call(10, 1, b"\1")
         response = self.call(22, 0, struct.pack(">i", 600_000))
         self.is_initialized, self.id_and_epoch = response[8:10] == bytes(2), response[10:20]
@@ -69,7 +78,9 @@ class TxnProducer:
         return self.conn.exchange(request(key, version, string(self.name) + body, self.client))
 
     def add_partitions(self, partitions):
-        return self.call(24, 0, self.id_and_epoch + array([string("t") + array([struct.pack(">i", item) for item in partitions])]))[-2:] == bytes(2)
+        return self.call(
+            24, 0, self.id_and_epoch + array([string("t") + array([struct.pack(">i", item) for item in partitions])])
+        )[-2:] == bytes(2)
 
 
 class Isolation(BrokerTestCase):
@@ -86,7 +97,9 @@ class Isolation(BrokerTestCase):
             conn = RawClient(node, "PLAINTEXT", source="127.0.0.2").socket
             conn.setblocking(False)
             conn.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, max(16384, len(sent)))
-            selector.register(conn, selectors.EVENT_READ | selectors.EVENT_WRITE, [b"", memoryview(sent * (1 + 20_000 // len(sent)))])
+            selector.register(
+                conn, selectors.EVENT_READ | selectors.EVENT_WRITE, [b"", memoryview(sent * (1 + 20_000 // len(sent)))]
+            )
 
         def pump():
             with contextlib.suppress(ConnectionError):
@@ -136,12 +149,23 @@ class Isolation(BrokerTestCase):
             response = other.exchange(request(9, 7, b"\0\2g\2\2%b\2\0\0\0\0\0\1\0" % topic))
             return struct.unpack_from(">q5xh", response, 17)
 
-        create = request(19, 2, array([string("u") + struct.pack(">ihii", 1, 1, 0, 0)]) + struct.pack(">i?", 9000, False))
+        create = request(
+            19, 2, array([string("u") + struct.pack(">ihii", 1, 1, 0, 0)]) + struct.pack(">i?", 9000, False)
+        )
         other.exchange(create)
         other.exchange(request(10, 0, string("g")))
         eventually(commits)
         late.call(25, 0, late.id_and_epoch + string("g"))
-        late.conn.socket.sendall(request(28, 0, string("late") + string("g") + late.id_and_epoch + array([topic_offsets("t", 10_000, 1), topic_offsets("u", 1, 9)])))
+        late.conn.socket.sendall(
+            request(
+                28,
+                0,
+                string("late")
+                + string("g")
+                + late.id_and_epoch
+                + array([topic_offsets("t", 10_000, 1), topic_offsets("u", 1, 9)]),
+            )
+        )
         self.assertTrue(any(committed(b"t") != (-1, 0) for _ in range(100_000)))
         other.exchange(request(20, 1, array([string("u")]) + struct.pack(">i", 9000)))
         other.exchange(create)
@@ -157,7 +181,9 @@ class Isolation(BrokerTestCase):
         ann.conn.exchange(request(10, 0, string("g")))
 
         def commit_in_txn(offset):
-            return ann.call(28, 0, string("g") + ann.id_and_epoch + array([topic_offsets("t", 100, offset)]))[-2:] == bytes(2)
+            return ann.call(28, 0, string("g") + ann.id_and_epoch + array([topic_offsets("t", 100, offset)]))[
+                -2:
+            ] == bytes(2)
 
         eventually(lambda: ann.call(25, 0, ann.id_and_epoch + string("g")) and commit_in_txn(0))
         self.assertTrue(all(map(commit_in_txn, range(1000))))
@@ -166,7 +192,9 @@ class Isolation(BrokerTestCase):
         node.broker.start()
         ann.conn = RawClient(node, "PLAINTEXT")
         eventually(lambda: ann.call(26, 0, ann.id_and_epoch + b"\1")[-2:] == bytes(2))
-        offset_fetch = request(9, 1, string("g") + array([string("t") + array([struct.pack(">i", item) for item in range(100)])]))
+        offset_fetch = request(
+            9, 1, string("g") + array([string("t") + array([struct.pack(">i", item) for item in range(100)])])
+        )
         eventually(lambda: ann.conn.exchange(offset_fetch).count(struct.pack(">q", 999)) == 100)
 
     def test_transaction_can_be_aborted_after_the_maximum_timeout_is_lowered(self):
@@ -185,7 +213,11 @@ class Isolation(BrokerTestCase):
         writers[0].conn.exchange(request(10, 0, string("g")))
         for sent in (
             request(65, 0, b"\0\x65" + b"".join(b"\3%02d" % item for item in range(100)) + b"\0"),
-            request(28, 0, string("eve") + string("g" * 30_000) + writers[-1].id_and_epoch + array([topic_offsets("t", 5000, 1)])),
+            request(
+                28,
+                0,
+                string("eve") + string("g" * 30_000) + writers[-1].id_and_epoch + array([topic_offsets("t", 5000, 1)]),
+            ),
         ):
             with self.subTest(sent[5]):
                 before = node.metric(cross_shard_calls)
@@ -200,14 +232,21 @@ class Isolation(BrokerTestCase):
         # Each backup pauses appends briefly, which builds up a queue.
         for number in range(4):
             self.assertEqual(run_cli("backup", "create", f"in-line-{number}", "--data", node.broker.data)[0], 0)
-        same_partition, other_partition = map(statistics.median, zip(*([timeit(lambda: TxnProducer(node, 1, name), number=1) for name in ("aa", "ab")] for _ in range(9))))
+        same_partition, other_partition = map(
+            statistics.median,
+            zip(*([timeit(lambda: TxnProducer(node, 1, name), number=1) for name in ("aa", "ab")] for _ in range(9))),
+        )
         self.assertLess(same_partition, 10 * other_partition + 0.1)
 
     def test_queued_wide_offset_commits_do_not_starve_other_clients(self):
         node = self.start_with_topic({"cores": 1}, 10_000)
         bob = RawClient(node, "PLAINTEXT")
         bob.exchange(request(10, 0, string("g")))
-        self.flood(node, [commit("e" * 1024, topic_offsets("t", 200, 1))] * 1000 + [commit("e" * 1024, topic_offsets("t", 10_000, 1))] * 12)
+        self.flood(
+            node,
+            [commit("e" * 1024, topic_offsets("t", 200, 1))] * 1000
+            + [commit("e" * 1024, topic_offsets("t", 10_000, 1))] * 12,
+        )
         self.assertLess(timeit(lambda: bob.exchange(commit("g", topic_offsets("t", 3000, 1))), number=3), 15)
 
     def test_rejected_batches_need_few_cross_shard_calls(self):
@@ -243,8 +282,13 @@ class Isolation(BrokerTestCase):
     def test_requests_blocked_on_a_stuck_transaction_do_not_starve_new_transactions(self):
         first, second, third = nodes = self.spawn_cluster({"cores": 1, "min.insync.replicas": 1}, {})
         eventually(lambda: all(run_cli("cluster", "status", "-s", node.address("PLAINTEXT"))[0] == 0 for node in nodes))
-        admin, leaders = AdminClient({"bootstrap.servers": first.address("PLAINTEXT"), "log_level": 0}), {"__transaction_state": 1, "__consumer_offsets": 2, "t": 3}
-        for future in admin.create_topics([NewTopic(name, 1, replica_assignment=[[node]]) for name, node in leaders.items()] + [NewTopic("u", 1)]).values():
+        admin, leaders = (
+            AdminClient({"bootstrap.servers": first.address("PLAINTEXT"), "log_level": 0}),
+            {"__transaction_state": 1, "__consumer_offsets": 2, "t": 3},
+        )
+        for future in admin.create_topics(
+            [NewTopic(name, 1, replica_assignment=[[node]]) for name, node in leaders.items()] + [NewTopic("u", 1)]
+        ).values():
             future.result()
         eventually(lambda: TxnProducer(first, 2, "eve").is_initialized)
         eve = TxnProducer(first, 2, "eve")
@@ -253,7 +297,9 @@ class Isolation(BrokerTestCase):
         eve.call(26, 0, eve.id_and_epoch + b"\0")
 
         def txn_offset_commit(producer):
-            return request(28, 0, string(producer.name) + string("g") + producer.id_and_epoch + array([topic_offsets("u", 1, 1)]))
+            return request(
+                28, 0, string(producer.name) + string("g") + producer.id_and_epoch + array([topic_offsets("u", 1, 1)])
+            )
 
         self.flood(second, [txn_offset_commit(eve)] * 5000 + [request(18, 0)] * 500)
         accepted = 0

@@ -10,7 +10,20 @@ import threading
 import time
 
 import confluent_kafka
-from harness import BROKER_PEM, PASSWORD_FILE, SECRET, CA_CERT, BrokerTestCase, Node, run_cli, base64url, eventually, write_file, jwks, token
+from harness import (
+    BROKER_PEM,
+    PASSWORD_FILE,
+    SECRET,
+    CA_CERT,
+    BrokerTestCase,
+    Node,
+    run_cli,
+    base64url,
+    eventually,
+    write_file,
+    jwks,
+    token,
+)
 from confluent_kafka import admin
 from raw_client import RawClient, request, sized, string
 
@@ -19,6 +32,7 @@ AUTH_OK = (0, "")
 
 class KafkaParity(BrokerTestCase):
     """Behavior that must match Apache Kafka's. With KAFKA=1 these tests run against Kafka."""
+
     @classmethod
     def setUpClass(cls):
         cls.node = Node({"listener.name.sasl_plaintext.plain.connections.max.reauth.ms": 3000})
@@ -29,13 +43,23 @@ class KafkaParity(BrokerTestCase):
 
     def test_each_mechanism_authenticates_with_and_without_tls(self):
         for protocol in ("SASL_SSL", "SASL_PLAINTEXT"):
-            for authenticate in (RawClient.plain, RawClient.scram, lambda conn: conn.scram(bits=512), lambda conn: conn.bearer(token())):
+            for authenticate in (
+                RawClient.plain,
+                RawClient.scram,
+                lambda conn: conn.scram(bits=512),
+                lambda conn: conn.bearer(token()),
+            ):
                 conn = RawClient(self.node, protocol)
                 self.assertEqual((authenticate(conn), conn.is_served()), (AUTH_OK, True))
 
     def test_wrong_password_fails_after_a_delay_and_closes_the_connection(self):
-        scram_error = "Authentication failed during authentication due to invalid credentials with SASL mechanism SCRAM-SHA-256"
-        for authenticate, message in ((RawClient.plain, "Authentication failed: Invalid username or password"), (RawClient.scram, scram_error)):
+        scram_error = (
+            "Authentication failed during authentication due to invalid credentials with SASL mechanism SCRAM-SHA-256"
+        )
+        for authenticate, message in (
+            (RawClient.plain, "Authentication failed: Invalid username or password"),
+            (RawClient.scram, scram_error),
+        ):
             for wrong in ({"password": SECRET + "x"}, {"user": SECRET}):
                 conn, started_at = RawClient(self.node), time.monotonic()
                 self.assertEqual((authenticate(conn, **wrong), conn.is_served()), ((58, message), False))
@@ -44,7 +68,15 @@ class KafkaParity(BrokerTestCase):
     def test_invalid_tokens_are_rejected(self):
         header, claims, signature = token().split(".")
         forged = (f"{base64url({'alg': 'none'})}.{claims}.", f"{header}.{token(sub='root').split('.')[1]}.{signature}")
-        for wrong in (token(seconds=-60), token(aud="other"), token(iss="other"), token("two"), token(sub=None), "x", *forged):
+        for wrong in (
+            token(seconds=-60),
+            token(aud="other"),
+            token(iss="other"),
+            token("two"),
+            token(sub=None),
+            "x",
+            *forged,
+        ):
             conn = RawClient(self.node)
             self.assertEqual((conn.bearer(wrong), conn.is_served()), ((58, '{"status":"invalid_token"}'), False))
 
@@ -52,7 +84,9 @@ class KafkaParity(BrokerTestCase):
         self.assertFalse(RawClient(self.node).is_served())
         conn = RawClient(self.node)
         self.assertEqual((conn.sasl_handshake("GSSAPI"), conn.is_served()), (33, False))
-        self.assertEqual([RawClient(self.node, protocol).sasl_handshake("PLAIN") for protocol in ("PLAINTEXT", "SSL")], [34, 34])
+        self.assertEqual(
+            [RawClient(self.node, protocol).sasl_handshake("PLAIN") for protocol in ("PLAINTEXT", "SSL")], [34, 34]
+        )
 
     def test_handshake_v0_uses_raw_sasl_tokens(self):
         for password, expected in ((SECRET, (b"", True)), ("x", (None, False))):
@@ -70,7 +104,10 @@ class KafkaParity(BrokerTestCase):
         self.assertTrue(conn.bearer(token(seconds=100)) == AUTH_OK and 90_000 < conn.lifetime_ms <= 100_000)
 
     def test_invalid_scram_changes_return_kafkas_error_codes(self):
-        client, kind = admin.AdminClient({"bootstrap.servers": self.node.address("PLAINTEXT")}), admin.ScramMechanism.SCRAM_SHA_256
+        client, kind = (
+            admin.AdminClient({"bootstrap.servers": self.node.address("PLAINTEXT")}),
+            admin.ScramMechanism.SCRAM_SHA_256,
+        )
 
         def upsert(iterations):
             return admin.UserScramCredentialUpsertion("bo", admin.ScramCredentialInfo(kind, iterations), b"x")
@@ -80,7 +117,10 @@ class KafkaParity(BrokerTestCase):
             return error and error.args[0].code()
 
         deletion = admin.UserScramCredentialDeletion("bo", kind)
-        self.assertEqual([code(upsert(4095)), code(upsert(16385)), code(deletion), code(upsert(8192)), code(deletion, upsert(4096))], [93, 93, 91, None, 92])
+        self.assertEqual(
+            [code(upsert(4095)), code(upsert(16385)), code(deletion), code(upsert(8192)), code(deletion, upsert(4096))],
+            [93, 93, 91, None, 92],
+        )
         eventually(lambda: RawClient(self.node).scram("bo", "x") == AUTH_OK)
 
 
@@ -98,10 +138,14 @@ class Sasl(BrokerTestCase):
         node.broker.kill9()
         node.broker.start()
         self.assertEqual((salts(), RawClient(node).plain("ann")), (before, AUTH_OK))
-        self.assertFalse(any(SECRET.encode() in item.read_bytes() for item in (node.broker.data / "metadata").iterdir()))
+        self.assertFalse(
+            any(SECRET.encode() in item.read_bytes() for item in (node.broker.data / "metadata").iterdir())
+        )
         password = node.cli("user", "password", "ann").split()[0]
         self.assertEqual([RawClient(node).scram(password=item)[0] for item in (SECRET, password)], [58, 0])
-        self.assertEqual(RawClient(node).scram(password=password, mid_exchange=lambda: node.cli("user", "delete", "ann"))[0], 58)
+        self.assertEqual(
+            RawClient(node).scram(password=password, mid_exchange=lambda: node.cli("user", "delete", "ann"))[0], 58
+        )
         self.assertEqual(node.cli("user", "list"), "")
 
     def test_unexpected_frames_close_the_connection_at_every_sasl_step(self):
@@ -111,7 +155,12 @@ class Sasl(BrokerTestCase):
         for sent in [request(key, 3, bytes(9)) for key in range(95) if key != 18] + garbage + [too_long, peer_magic]:
             for steps in range(3):
                 conn = RawClient(node, "SASL_PLAINTEXT")
-                self.assertFalse(steps > 0 and conn.sasl_handshake("SCRAM-SHA-256") or steps > 1 and conn.sasl_authenticate("n,,n=ann,r=x")[0])
+                self.assertFalse(
+                    steps > 0
+                    and conn.sasl_handshake("SCRAM-SHA-256")
+                    or steps > 1
+                    and conn.sasl_authenticate("n,,n=ann,r=x")[0]
+                )
                 self.assertIsNone(conn.exchange(sent), sent)
         self.assertEqual(node.metric("corelane_logins_total"), 0)
 
@@ -143,7 +192,9 @@ class Sasl(BrokerTestCase):
             node.broker.start(["prlimit", f"--nofile={descriptors}"])
             authenticated, address = [RawClient(node) for _ in range(60)], ("127.0.0.1", node.ports["SASL_SSL"])
             self.assertEqual({conn.plain() for conn in authenticated}, {AUTH_OK})
-            unauthenticated = [socket.create_connection(address, 30, (f"127.0.1.{1 + number % 100}", 0)) for number in range(1200)]
+            unauthenticated = [
+                socket.create_connection(address, 30, (f"127.0.1.{1 + number % 100}", 0)) for number in range(1200)
+            ]
             started_at = time.monotonic()
             self.assertEqual((RawClient(node).plain(), {conn.is_served() for conn in authenticated}), (AUTH_OK, {True}))
             self.assertLess(time.monotonic() - started_at, 9)
@@ -169,14 +220,23 @@ class Sasl(BrokerTestCase):
     def test_evicted_connections_stop_waiting_for_password_hashing(self):
         self.addCleanup((node := Node({"cores": 1})).destroy)
         node.broker.start(["prlimit", "--nofile=1024"])
-        client, slow = admin.AdminClient({"bootstrap.servers": node.address("PLAINTEXT")}), admin.ScramCredentialInfo(admin.ScramMechanism.SCRAM_SHA_512, 16384)
-        client.alter_user_scram_credentials([admin.UserScramCredentialUpsertion("slow", slow, SECRET.encode())])["slow"].result()
+        client, slow = (
+            admin.AdminClient({"bootstrap.servers": node.address("PLAINTEXT")}),
+            admin.ScramCredentialInfo(admin.ScramMechanism.SCRAM_SHA_512, 16384),
+        )
+        client.alter_user_scram_credentials([admin.UserScramCredentialUpsertion("slow", slow, SECRET.encode())])[
+            "slow"
+        ].result()
         max_open_fds = 0
         for number in range(2000):
             conn = RawClient(node, "SASL_PLAINTEXT", source=f"127.0.1.{1 + number % 200}")
             self.addCleanup(conn.socket.close)
             conn.exchange(request(17, 1, string("PLAIN")) + request(36, 1, sized(b"\0slow\0guess")))
-            max_open_fds = max_open_fds if number % 50 else max(max_open_fds, len(os.listdir(f"/proc/{node.broker.process.pid}/fd")))
+            max_open_fds = (
+                max_open_fds
+                if number % 50
+                else max(max_open_fds, len(os.listdir(f"/proc/{node.broker.process.pid}/fd")))
+            )
         self.assertLess(max_open_fds, 900)
 
     def test_unauthenticated_connections_cannot_hold_the_only_connection_slot(self):
@@ -199,7 +259,9 @@ class Sasl(BrokerTestCase):
         conn, one = RawClient(node, "SASL_PLAINTEXT"), struct.pack(">i", 1)
         conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         # The response repeats the long topic names, so it does not fit in the socket buffers.
-        produce = request(0, 8, struct.pack(">hhii", -1, 1, 0, 200) + (string("x" * 30_000) + one + struct.pack(">ii", 0, -1)) * 200)
+        produce = request(
+            0, 8, struct.pack(">hhii", -1, 1, 0, 200) + (string("x" * 30_000) + one + struct.pack(">ii", 0, -1)) * 200
+        )
         self.assertEqual(conn.plain(), AUTH_OK)
         conn.socket.sendall(produce + request(20, 1, one + string("kept") + struct.pack(">i", 9000)))
         time.sleep(12.5)
@@ -214,7 +276,10 @@ class Sasl(BrokerTestCase):
 
     def test_password_guessing_does_not_delay_other_addresses(self):
         node = self.start_node({"connection.failed.authentication.delay.ms": 0})
-        storm, other = [RawClient(node, "SASL_PLAINTEXT") for _ in range(1500)], RawClient(node, "SASL_PLAINTEXT", source="127.0.0.2")
+        storm, other = (
+            [RawClient(node, "SASL_PLAINTEXT") for _ in range(1500)],
+            RawClient(node, "SASL_PLAINTEXT", source="127.0.0.2"),
+        )
         for conn in storm:
             conn.socket.sendall(request(17, 1, b"\0\5PLAIN") + request(36, 1, sized(b"\0ann\0guess")))
         self.assertEqual(other.plain("ann"), AUTH_OK)
@@ -232,17 +297,29 @@ class Sasl(BrokerTestCase):
         context.load_cert_chain(BROKER_PEM)
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        node = self.start_node({"listener.name.sasl_ssl.sasl.oauthbearer.jwks.endpoint.url": f"https://127.0.0.1:{server.server_port}/"})
+        node = self.start_node(
+            {"listener.name.sasl_ssl.sasl.oauthbearer.jwks.endpoint.url": f"https://127.0.0.1:{server.server_port}/"}
+        )
         self.assertEqual(RawClient(node).bearer(token()), AUTH_OK)
         served.append(jwks("two"))
         eventually(lambda: RawClient(node).bearer(token("two")) == AUTH_OK)
-        self.assertEqual((RawClient(node).bearer(token())[0], len(fetched), fetched[1] - fetched[0] >= 10), (58, 2, True))
+        self.assertEqual(
+            (RawClient(node).bearer(token())[0], len(fetched), fetched[1] - fetched[0] >= 10), (58, 2, True)
+        )
 
     def test_librdkafka_reauthenticates_while_producing(self):
         node = self.start_node({"connections.max.reauth.ms": 2000})
         node.cli("topic", "create", "t")
-        shared = {"bootstrap.servers": node.address("SASL_SSL"), "security.protocol": "SASL_SSL", "ssl.ca.location": CA_CERT, "enable.idempotence": True}
-        mechanisms = [{"sasl.mechanism": name, "sasl.username": "ann", "sasl.password": SECRET} for name in ("PLAIN", "SCRAM-SHA-512")]
+        shared = {
+            "bootstrap.servers": node.address("SASL_SSL"),
+            "security.protocol": "SASL_SSL",
+            "ssl.ca.location": CA_CERT,
+            "enable.idempotence": True,
+        }
+        mechanisms = [
+            {"sasl.mechanism": name, "sasl.username": "ann", "sasl.password": SECRET}
+            for name in ("PLAIN", "SCRAM-SHA-512")
+        ]
         mechanisms.append({"sasl.mechanism": "OAUTHBEARER", "oauth_cb": lambda _: (token(), time.time() + 600)})
         producers = [confluent_kafka.Producer(shared | mechanism) for mechanism in mechanisms]
         for number in range(1500):
@@ -250,7 +327,9 @@ class Sasl(BrokerTestCase):
             producers[number % 3].poll(0)
             time.sleep(0.003)
         self.assertEqual([item.flush(30) for item in producers], [0] * 3)
-        self.assertEqual(sorted(int(line[-9:]) for line in node.cli("consume", "t", "--exit").split()), list(range(1500)))
+        self.assertEqual(
+            sorted(int(line[-9:]) for line in node.cli("consume", "t", "--exit").split()), list(range(1500))
+        )
         self.assertGreaterEqual(node.metric("corelane_logins_total"), 9)
 
     def test_cli_authenticates_or_reports_the_missing_option(self):

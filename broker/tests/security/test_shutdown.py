@@ -28,7 +28,10 @@ def long_produce(topics):
 class Shutdown(BrokerTestCase):
     def assert_reset(self, conn):
         """Asserts a TCP reset. Reads below the TLS layer, which does not distinguish a reset from a close."""
-        with socket.fromfd(conn.socket.fileno(), socket.AF_INET, socket.SOCK_STREAM) as tcp, self.assertRaises(ConnectionResetError):
+        with (
+            socket.fromfd(conn.socket.fileno(), socket.AF_INET, socket.SOCK_STREAM) as tcp,
+            self.assertRaises(ConnectionResetError),
+        ):
             tcp.settimeout(30)
             while tcp.recv(9000):
                 pass
@@ -44,7 +47,9 @@ class Shutdown(BrokerTestCase):
                 conn = RawClient(node, protocol)
                 if is_reauthentication:
                     self.assertEqual(conn.scram(), AUTH_OK)
-                self.assertEqual((conn.scram(mid_exchange=lambda: begin_shutdown(node)), conn.is_served()), (AUTH_OK, False))
+                self.assertEqual(
+                    (conn.scram(mid_exchange=lambda: begin_shutdown(node)), conn.is_served()), (AUTH_OK, False)
+                )
                 self.assert_clean_exit(node)
 
     def test_unauthenticated_connections_do_not_delay_shutdown(self):
@@ -73,7 +78,10 @@ class Shutdown(BrokerTestCase):
 
     def test_connections_are_reset_until_the_node_is_ready(self):
         ports = [free_port() for _ in range(3)]
-        cluster = {"cluster": ",".join(f"127.0.0.1:{port + 2}" for port in ports), "cluster.secret.file": write_file("secret", SECRET * 2)}
+        cluster = {
+            "cluster": ",".join(f"127.0.0.1:{port + 2}" for port in ports),
+            "cluster.secret.file": write_file("secret", SECRET * 2),
+        }
         node = Node(cluster | {"inter.broker.listener.name": "SSL"}, ports[0])
         self.addCleanup(node.destroy)
         node.broker.spawn()

@@ -6,7 +6,22 @@ import ssl
 import struct
 import time
 
-from harness import CA, BROKER_PEM, PASSWORD_FILE, SECRET, SIGNER, CA_CERT, WORK, BrokerTestCase, Node, certificate, run_cli, eventually, write_file, openssl
+from harness import (
+    CA,
+    BROKER_PEM,
+    PASSWORD_FILE,
+    SECRET,
+    SIGNER,
+    CA_CERT,
+    WORK,
+    BrokerTestCase,
+    Node,
+    certificate,
+    run_cli,
+    eventually,
+    write_file,
+    openssl,
+)
 from confluent_kafka import admin
 from raw_client import RawClient, request, string
 
@@ -18,7 +33,9 @@ class Tls(BrokerTestCase):
         node, rng = self.start_node({}), random.Random(1)
         lines = "".join(rng.randbytes(rng.choice((1, 700, 8190, 300_000))).hex() + "\n" for _ in range(120))
         self.assertEqual(run_cli("produce", "t", "-s", node.address("SSL"), "--tls", stdin=lines)[0], 0)
-        fetch = request(1, 4, struct.pack(">iiiibi", -1, 0, 0, 1 << 25, 0, 1) + string("t") + struct.pack(">iiqi", 1, 0, 0, 1 << 25))
+        fetch = request(
+            1, 4, struct.pack(">iiiibi", -1, 0, 0, 1 << 25, 0, 1) + string("t") + struct.pack(">iiqi", 1, 0, 0, 1 << 25)
+        )
         for _ in ("memory", "files"):
             self.assertTrue(run_cli("consume", "t", "--exit", "-s", node.address("SSL"), "--tls") == (0, lines))
             plain = RawClient(node, "PLAINTEXT").exchange(fetch)
@@ -40,7 +57,10 @@ class Tls(BrokerTestCase):
         # A chain may have at most five certificates after the leaf, and the same subject at most twice.
         others = [certificate(f"other-{number}").with_suffix(".crt").read_text() for number in range(6)]
         extras = (others[:5], others, [CA_CERT.read_text()] * 2, [CA_CERT.read_text()] * 3)
-        chains = [write_file(f"chain-{number}.pem", certs[0].read_text() + "".join(item)) for number, item in enumerate(extras)]
+        chains = [
+            write_file(f"chain-{number}.pem", certs[0].read_text() + "".join(item))
+            for number, item in enumerate(extras)
+        ]
         self.assertEqual([RawClient(node, "SSL", cert).is_served() for cert in chains], [True, False, True, False])
 
     def test_certificates_are_reloaded_and_invalid_ones_ignored(self):
@@ -68,10 +88,19 @@ class Tls(BrokerTestCase):
 
     def test_inline_keys_are_used_and_never_disclosed(self):
         key, chain = (BROKER_PEM.with_suffix(ending).read_text().replace("\n", " ") for ending in (".key", ".crt"))
-        node = self.start_node({"ssl.keystore.location": None, "ssl.keystore.key": key, "ssl.keystore.certificate.chain": chain})
-        client = admin.AdminClient({"bootstrap.servers": node.address("SSL"), "security.protocol": "SSL", "ssl.ca.location": CA_CERT})
-        (entry,) = (item.result()["ssl.keystore.key"] for item in client.describe_configs([admin.ConfigResource("broker", "1")]).values())
-        self.assertEqual((entry.is_sensitive, entry.value, [item.value for item in entry.synonyms.values()]), (True, None, [None]))
+        node = self.start_node(
+            {"ssl.keystore.location": None, "ssl.keystore.key": key, "ssl.keystore.certificate.chain": chain}
+        )
+        client = admin.AdminClient(
+            {"bootstrap.servers": node.address("SSL"), "security.protocol": "SSL", "ssl.ca.location": CA_CERT}
+        )
+        (entry,) = (
+            item.result()["ssl.keystore.key"]
+            for item in client.describe_configs([admin.ConfigResource("broker", "1")]).values()
+        )
+        self.assertEqual(
+            (entry.is_sensitive, entry.value, [item.value for item in entry.synonyms.values()]), (True, None, [None])
+        )
 
     def test_insecure_or_unsupported_settings_fail_at_startup(self):
         openssl("pkcs12", "-export", "-in", BROKER_PEM, "-out", "own.p12", "-passout", "pass:x")
@@ -109,7 +138,9 @@ class InterBrokerTls(BrokerTestCase):
         for number, node in enumerate(nodes):
             node.broker.kill9()
             lines = [f"{number}-{line:09000}" for line in range(900)]
-            result = run_cli("produce", "t", "-s", nodes[number - 1].address("SASL_SSL"), *credentials, stdin="\n".join(lines))
+            result = run_cli(
+                "produce", "t", "-s", nodes[number - 1].address("SASL_SSL"), *credentials, stdin="\n".join(lines)
+            )
             self.assertEqual(result[0], 0, result)
             sent += lines
             node.broker.spawn()
@@ -119,7 +150,9 @@ class InterBrokerTls(BrokerTestCase):
             self.assertIsNone(RawClient(nodes[0], protocol).exchange(b"\xc0\x1aPR"))
 
     def test_peer_certificate_must_be_trusted_and_match_the_host_name(self):
-        nodes = self.spawn_cluster({}, {"ssl.keystore.location": write_file("third.pem", certificate("forged", SIGNER).read_text())})
+        nodes = self.spawn_cluster(
+            {}, {"ssl.keystore.location": write_file("third.pem", certificate("forged", SIGNER).read_text())}
+        )
         eventually(lambda: "not signed by a trusted CA" in nodes[0].log_text())
         write_file("third.pem", certificate("elsewhere", CA, "DNS:elsewhere").read_text())
         eventually(lambda: "not valid for name" in nodes[0].log_text())
@@ -127,5 +160,10 @@ class InterBrokerTls(BrokerTestCase):
         nodes[2].cli("cluster", "wait")
 
     def test_peer_without_tls_is_logged(self):
-        nodes = self.spawn_cluster({}, {"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:PLAINTEXT"})
+        nodes = self.spawn_cluster(
+            {},
+            {
+                "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:PLAINTEXT"
+            },
+        )
         eventually(lambda: "check that it is configured for TLS" in nodes[0].log_text())

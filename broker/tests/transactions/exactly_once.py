@@ -30,7 +30,15 @@ BACKLOG = 300
 
 class Reader:
     def __init__(self, settings):
-        self.consumer = Consumer(settings | {"group.id": "reader", "enable.auto.commit": False, "isolation.level": "read_committed", "check.crcs": True})
+        self.consumer = Consumer(
+            settings
+            | {
+                "group.id": "reader",
+                "enable.auto.commit": False,
+                "isolation.level": "read_committed",
+                "check.crcs": True,
+            }
+        )
         self.consumer.assign([TopicPartition("out", index, 0) for index in range(OUTPUT_PARTITIONS)])
         self.seen = [set() for _ in range(COPIERS)]
 
@@ -39,7 +47,9 @@ class Reader:
         for record in self.consumer.consume(10_000, 0.05):
             if not record.error():
                 copier, number = map(int, record.value().split())
-                assert number not in self.seen[copier], f"duplicate record {record.value()} at offset {record.offset()} of out-{record.partition()}"
+                assert number not in self.seen[copier], (
+                    f"duplicate record {record.value()} at offset {record.offset()} of out-{record.partition()}"
+                )
                 self.seen[copier].add(number)
         return [len(numbers) for numbers in self.seen]
 
@@ -48,7 +58,13 @@ class Scenario:
     def __init__(self, arguments, work):
         ports = [arguments.port + 10 * index for index in range(arguments.nodes)]
         self.servers, self.work, self.has_java = ",".join(f"127.0.0.1:{port}" for port in ports), work, arguments.java
-        options = ["--cores", "2", "--set", "storage.volatile=true", *(["--cluster", self.servers] if len(ports) > 1 else [])]
+        options = [
+            "--cores",
+            "2",
+            "--set",
+            "storage.volatile=true",
+            *(["--cluster", self.servers] if len(ports) > 1 else []),
+        ]
         self.nodes, self.copiers = [Corelane(work, port, BINARY, options) for port in ports], {}
         self.settings = {"bootstrap.servers": self.servers, "reconnect.backoff.max.ms": 300, "log_level": 2}
         self.written, self.copier_failures = [0] * COPIERS, 0
@@ -60,7 +76,10 @@ class Scenario:
         admin = AdminClient(self.settings)
         for future in admin.create_topics([NewTopic("in", COPIERS), NewTopic("out", OUTPUT_PARTITIONS)]).values():
             future.result()
-        self.producer, self.reader = Producer(self.settings | {"enable.idempotence": True, "message.timeout.ms": 0}), Reader(self.settings)
+        self.producer, self.reader = (
+            Producer(self.settings | {"enable.idempotence": True, "message.timeout.ms": 0}),
+            Reader(self.settings),
+        )
         for index in range(COPIERS):
             self.start_copier(index)
 
@@ -68,7 +87,14 @@ class Scenario:
         command = [sys.executable, "copier.py", self.servers, str(index)]
         if self.has_java and index == 0:
             jars = packages.maven(TARGET / "programs/copier", ["org.apache.kafka:kafka-tools:4.3.1"])
-            command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{jars}/*", "org.apache.kafka.tools.TransactionalMessageCopier"]
+            command = [
+                "java",
+                "-XX:TieredStopAtLevel=1",
+                "-XX:+UseSerialGC",
+                "-cp",
+                f"{jars}/*",
+                "org.apache.kafka.tools.TransactionalMessageCopier",
+            ]
             command += f"--broker-list {self.servers} --input-topic in --input-partition 0 --output-topic out --consumer-group copier-0".split()
             command += "--transactional-id copier-0 --transaction-size 10 --enable-random-aborts".split()
         with open(self.work / f"copier-{index}.log", "ab") as log:
@@ -78,7 +104,9 @@ class Scenario:
         deadline = time.monotonic() + 120
         while not is_done(counts := self.reader.read()):
             assert time.monotonic() < deadline, f"timed out waiting until {goal}: copied {counts} of {self.written}"
-            assert all(node.process is None or node.process.poll() is None for node in self.nodes), "a node exited unexpectedly"
+            assert all(node.process is None or node.process.poll() is None for node in self.nodes), (
+                "a node exited unexpectedly"
+            )
             # Serve delivery reports, which would otherwise fill the producer's queue.
             self.producer.poll(0)
             for index, count in enumerate(counts):
@@ -98,7 +126,11 @@ class Scenario:
         before = self.reader.read()
         self.run_until("all copiers make progress", lambda counts: all(now > then for now, then in zip(counts, before)))
         self.run_for(random.random() / 3)
-        index, node, fault = random.randrange(COPIERS), random.choice(self.nodes), random.choice(["copier", "kill", "kill", "all", "pause"])
+        index, node, fault = (
+            random.randrange(COPIERS),
+            random.choice(self.nodes),
+            random.choice(["copier", "kill", "kill", "all", "pause"]),
+        )
         if fault in ("copier", "all"):
             self.copiers[index].kill()
             self.copiers[index].wait()
@@ -132,7 +164,11 @@ def main():
     parser.add_argument("--rounds", type=int, default=8)
     parser.add_argument("--seed", type=int, default=int(time.time()))
     parser.add_argument("--port", type=int, default=19892)
-    parser.add_argument("--java", action="store_true", help="use Kafka's TransactionalMessageCopier (transaction protocol v2) as one copier")
+    parser.add_argument(
+        "--java",
+        action="store_true",
+        help="use Kafka's TransactionalMessageCopier (transaction protocol v2) as one copier",
+    )
     arguments, work = parser.parse_args(), pathlib.Path(tempfile.mkdtemp(prefix="transactions-"))
     print(f"seed {arguments.seed}; on failure, logs are kept in {work}", flush=True)
     random.seed(arguments.seed)
@@ -148,8 +184,12 @@ def main():
             copier.kill()
         for node in scenario.nodes:
             node.kill9()
-    assert not scenario.copier_failures, f"every record arrived exactly once, but copiers failed {scenario.copier_failures} times"
-    print(f"{arguments.rounds} rounds on {arguments.nodes} nodes: each of {sum(scenario.written)} records arrived exactly once")
+    assert not scenario.copier_failures, (
+        f"every record arrived exactly once, but copiers failed {scenario.copier_failures} times"
+    )
+    print(
+        f"{arguments.rounds} rounds on {arguments.nodes} nodes: each of {sum(scenario.written)} records arrived exactly once"
+    )
     shutil.rmtree(work)
 
 

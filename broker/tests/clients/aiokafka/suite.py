@@ -13,7 +13,19 @@ from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.structs import OffsetAndMetadata
 
 sys.path.append(str(Path(__file__).parent.parent / "kafka-python"))
-from records import BROKERS, CODECS, CONNECT, TIMEOUT_S, REPLICAS, RUN_ID, Checks, Record, assert_same_records, numbered_records, sample_records  # noqa: E402
+from records import (
+    BROKERS,
+    CODECS,
+    CONNECT,
+    TIMEOUT_S,
+    REPLICAS,
+    RUN_ID,
+    Checks,
+    Record,
+    assert_same_records,
+    numbered_records,
+    sample_records,
+)  # noqa: E402
 
 logging.disable(logging.CRITICAL)
 
@@ -207,7 +219,9 @@ class Suite:
         await first.commit()
         await second.commit()
         await second.stop()
-        assert await wait_for_assignment("first member owns 4 partitions again", (first, 4)) == [], "committed records were redelivered"
+        assert await wait_for_assignment("first member owns 4 partitions again", (first, 4)) == [], (
+            "committed records were redelivered"
+        )
         more = await send(t, numbered_records(4, 20))
         assert_same_records(more, await poll(first, 20))
         await first.stop()
@@ -232,9 +246,7 @@ async def send(t, records, **config):
     producer = AIOKafkaProducer(**CONNECT, **config)
     await producer.start()
     try:
-        futures = [
-            await producer.send(t, r.value, r.key, r.partition, r.timestamp, r.headers or None) for r in records
-        ]
+        futures = [await producer.send(t, r.value, r.key, r.partition, r.timestamp, r.headers or None) for r in records]
         for record, future in zip(records, futures):
             metadata = await asyncio.wait_for(future, TIMEOUT_S)
             if metadata is not None and config.get("acks") != 0:
@@ -298,8 +310,7 @@ async def read_all(t, partitions, count, **config):
 
 
 async def wait_for_assignment(what, *expected):
-    """Polls each (consumer, count) until it owns `count` partitions. Returns the records received meanwhile.
-    """
+    """Polls each (consumer, count) until it owns `count` partitions. Returns the records received meanwhile."""
     records = []
 
     async def settled():

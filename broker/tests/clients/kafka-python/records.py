@@ -11,7 +11,10 @@ TIMEOUT_S = 20
 BOOTSTRAP = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("BOOTSTRAP", "127.0.0.1:9092")
 CONNECT = {"bootstrap_servers": BOOTSTRAP}
 if "CA_FILE" in os.environ:
-    CONNECT |= {"security_protocol": "SASL_SSL", "ssl_context": ssl.create_default_context(cafile=os.environ["CA_FILE"])}
+    CONNECT |= {
+        "security_protocol": "SASL_SSL",
+        "ssl_context": ssl.create_default_context(cafile=os.environ["CA_FILE"]),
+    }
     CONNECT |= {"sasl_mechanism": "SCRAM-SHA-256", "sasl_plain_username": "suite", "sasl_plain_password": "secret"}
 # The expected number of brokers in the cluster.
 BROKERS = int(os.environ.get("BROKERS", "1"))

@@ -9,7 +9,20 @@ from kafka import errors
 from kafka.admin import ConfigResource, ConfigResourceType
 from kafka.structs import OffsetAndMetadata
 
-from records import BROKERS, CODECS, CONNECT, TIMEOUT_S, REPLICAS, RUN_ID, Checks, Record, assert_same_records, numbered_records, raises, sample_records
+from records import (
+    BROKERS,
+    CODECS,
+    CONNECT,
+    TIMEOUT_S,
+    REPLICAS,
+    RUN_ID,
+    Checks,
+    Record,
+    assert_same_records,
+    numbered_records,
+    raises,
+    sample_records,
+)
 
 logging.disable(logging.CRITICAL)
 admin = KafkaAdminClient(**CONNECT)
@@ -38,9 +51,7 @@ def send(t, records, **config):
     config = {"linger_ms": 5, "max_request_size": 8_000_000, **config}
     producer = KafkaProducer(**CONNECT, **config)
     try:
-        futures = [
-            producer.send(t, r.value, r.key, r.headers or None, r.partition, r.timestamp) for r in records
-        ]
+        futures = [producer.send(t, r.value, r.key, r.headers or None, r.partition, r.timestamp) for r in records]
         producer.flush(TIMEOUT_S)
         for record, future in zip(records, futures):
             metadata = future.get(TIMEOUT_S)
@@ -95,10 +106,18 @@ def topics():
     one = {"num_partitions": 1, "replication_factor": 1}
     raises(errors.TopicAlreadyExistsError, "existing", admin.create_topics, {t: one})
     raises(errors.InvalidTopicError, "invalid name", admin.create_topics, {"no spaces": one})
-    raises(errors.InvalidReplicationFactorError, "99 replicas", admin.create_topics,
-           {name("factor"): {"num_partitions": 1, "replication_factor": 99}})
-    raises(errors.InvalidPartitionsError, "0 partitions", admin.create_topics,
-           {name("zero"): {"num_partitions": 0, "replication_factor": 1}})
+    raises(
+        errors.InvalidReplicationFactorError,
+        "99 replicas",
+        admin.create_topics,
+        {name("factor"): {"num_partitions": 1, "replication_factor": 99}},
+    )
+    raises(
+        errors.InvalidPartitionsError,
+        "0 partitions",
+        admin.create_topics,
+        {name("zero"): {"num_partitions": 0, "replication_factor": 1}},
+    )
     admin.delete_topics([t])
     eventually("the topic is deleted", lambda: t not in admin.list_topics())
     raises(errors.UnknownTopicOrPartitionError, "delete unknown", admin.delete_topics, [name("never")])
@@ -224,8 +243,7 @@ def member(t, group, **config):
 
 
 def wait_for_assignment(what, *expected):
-    """Polls each (consumer, count) until it owns `count` partitions. Returns the records received meanwhile.
-    """
+    """Polls each (consumer, count) until it owns `count` partitions. Returns the records received meanwhile."""
     records = []
 
     def settled():
@@ -272,7 +290,9 @@ def rebalance():
     first.commit()
     second.commit()
     second.close()
-    assert wait_for_assignment("first member owns 4 partitions again", (first, 4)) == [], "committed records were redelivered"
+    assert wait_for_assignment("first member owns 4 partitions again", (first, 4)) == [], (
+        "committed records were redelivered"
+    )
     more = send(t, numbered_records(4, 20))
     assert_same_records(more, poll(first, 20))
     first.close()
