@@ -1,6 +1,5 @@
-"""The brokers: how each is set up, started, stopped and killed. Every process that is ended here was started here."""
+"""Starts, stops and kills Corelane and Apache Kafka processes."""
 
-import os
 import pathlib
 import shutil
 import signal
@@ -11,11 +10,14 @@ import time
 from . import host
 from .protocol import Client, ProtocolError
 
-# What the JVM of a production broker is told (Kafka's own kafka-run-class.sh), with logs kept short.
-JVM = (
-    "-server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent "
-    "-Djava.awt.headless=true -Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
+# The production JVM options from Kafka's kafka-run-class.sh, with logging reduced to warnings.
+JVM_OPTIONS = (
+    "-server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 "
+    "-XX:+ExplicitGCInvokesConcurrent -Djava.awt.headless=true -Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
 ).split()
+
+# Created to check that a broker is ready. Expected outputs in broker/tests/ contain this name.
+PROBE_TOPIC = "is-it-there"
 
 PROPERTIES = """process.roles=broker,controller
 node.id=1
@@ -43,8 +45,22 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0<
 """
 
 
+def wait_until_port_is_free(port):
+    """Waits up to 30 s for a port. The kernel may need a moment to close the sockets of a killed process."""
+    for attempt in range(300):
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind(("127.0.0.1", port))
+                return
+            except OSError as error:
+                if attempt == 299:
+                    raise RuntimeError(f"port {port} is already in use: {error}") from error
+        time.sleep(0.1)
+
+
 class Broker:
-    """One broker on this machine, on one port, with one data folder."""
+    """A local broker process with its own port, data directory and log file under `work`."""
 
     name = ""
 
@@ -56,35 +72,25 @@ class Broker:
         self.work.mkdir(parents=True, exist_ok=True)
 
     def command(self):
-        """What starts the broker."""
+        """Returns the command line that starts the broker."""
         raise NotImplementedError
 
     def prepare(self):
-        """What an empty data folder needs before the first start."""
+        """Initializes an empty data directory, if the broker needs that before its first start."""
 
     @property
     def pid(self):
         return self.process.pid
 
     def spawn(self, prefix=()):
-        """Starts the process and does not wait for it."""
+        """Starts the process without waiting for it to be ready. `prefix` is a wrapper command such as taskset."""
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 [*prefix, *self.command()], stdout=log, stderr=log, stdin=subprocess.DEVNULL, cwd=self.work
             )
 
     def wait_for_port(self):
-        """Nobody else may have the port; what a killed broker had open may take the kernel a moment."""
-        for attempt in range(300):
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind(("127.0.0.1", self.port))
-                    return
-                except OSError as error:
-                    if attempt == 299:
-                        raise RuntimeError(f"port {self.port} is taken: {error}") from error
-            time.sleep(0.1)
+        wait_until_port_is_free(self.port)
 
     def start(self, prefix=()):
         self.wait_for_port()
@@ -94,55 +100,56 @@ class Broker:
         return self
 
     def wait(self, seconds=120):
-        """Until a connection is taken and requests are answered."""
-        end = time.monotonic() + seconds
+        """Waits until the broker can create a topic."""
+        deadline = time.monotonic() + seconds
         while True:
             try:
                 with self.client() as client:
-                    client.create_topic("is-it-there", 1, may_exist=True)
+                    client.create_topic(PROBE_TOPIC, 1, may_exist=True)
                     return
             except (OSError, ProtocolError) as error:
-                if self.process.poll() is not None or time.monotonic() > end:
-                    raise RuntimeError(f"{self.name} did not start, see {self.log}: {error}") from error
+                if self.process.poll() is not None or time.monotonic() > deadline:
+                    raise RuntimeError(f"{self.name} did not start; see {self.log}: {error}") from error
                 time.sleep(0.02)
 
     def client(self):
         return Client(self.port)
 
-    def end(self, number):
+    def signal_and_wait(self, signal_number):
         if self.process is not None and self.process.poll() is None:
-            self.process.send_signal(number)
+            self.process.send_signal(signal_number)
             self.process.wait(120)
         self.process = None
 
     def stop(self):
-        self.end(signal.SIGTERM)
+        self.signal_and_wait(signal.SIGTERM)
 
     def kill9(self):
-        self.end(signal.SIGKILL)
+        self.signal_and_wait(signal.SIGKILL)
 
     def wipe(self):
-        self.end(signal.SIGKILL)
+        """Kills the broker and deletes its data directory."""
+        self.signal_and_wait(signal.SIGKILL)
         shutil.rmtree(self.data, ignore_errors=True)
 
-    def first_acknowledged(self, topic, prefix=()):
-        """Starts the broker; seconds from the start of the process to the first acknowledged record."""
-        begun = time.monotonic()
+    def time_to_first_ack(self, topic, prefix=()):
+        """Starts the broker and returns the seconds until it acknowledges its first record."""
+        started = time.monotonic()
         self.spawn(prefix)
         while True:
             try:
                 with self.client() as client:
                     client.create_topic(topic, 1, may_exist=True)
                     client.produce(topic, b"first")
-                    return time.monotonic() - begun
+                    return time.monotonic() - started
             except (OSError, ProtocolError) as error:
-                if self.process.poll() is not None or time.monotonic() - begun > 300:
-                    raise RuntimeError(f"{self.name} did not start, see {self.log}: {error}") from error
+                if self.process.poll() is not None or time.monotonic() - started > 300:
+                    raise RuntimeError(f"{self.name} did not start; see {self.log}: {error}") from error
                 time.sleep(0.002)
 
 
 class Corelane(Broker):
-    """Corelane with its default settings; only address, folder and the missing admin port are said."""
+    """Corelane with default settings and the admin listener disabled. `options` are extra command-line arguments."""
 
     name = "corelane"
 
@@ -152,15 +159,15 @@ class Corelane(Broker):
         self.listen = f"127.0.0.1:{port}"
 
     def command(self):
-        where = ["--data", str(self.data), "--listen", self.listen, "--set", "admin.listener=none"]
-        return [self.binary, *where, *self.options]
+        basics = ["--data", str(self.data), "--listen", self.listen, "--set", "admin.listener=none"]
+        return [self.binary, *basics, *self.options]
 
     def version(self):
         return host.output(self.binary, "--version")
 
 
 class Kafka(Broker):
-    """Apache Kafka from Maven Central: KRaft, one node that is broker and controller."""
+    """Apache Kafka from Maven Central, as a single KRaft node that is both broker and controller."""
 
     name = "kafka"
 
@@ -171,7 +178,7 @@ class Kafka(Broker):
         self.properties = self.work / f"kafka-{port}.properties"
 
     def set_up(self):
-        """Fetches Kafka, once."""
+        """Downloads the Kafka jars unless they are already present."""
         if any(self.jars.glob(f"kafka_2.13-{self.release}.jar")):
             return
         pom = self.work / "pom.xml"
@@ -181,10 +188,10 @@ class Kafka(Broker):
         try:
             subprocess.run(command, check=True)
         except (OSError, subprocess.CalledProcessError) as error:
-            raise RuntimeError(f"Kafka {self.release} cannot be fetched (Java 17 and Maven are needed): {error}") from error
+            raise RuntimeError(f"cannot download Kafka {self.release} (needs Java 17 and Maven): {error}") from error
 
     def java(self, heap, main, *arguments):
-        return ["java", f"-Xmx{heap}", f"-Xms{heap}", *JVM, "-cp", f"{self.jars}/*", main, *arguments]
+        return ["java", f"-Xmx{heap}", f"-Xms{heap}", *JVM_OPTIONS, "-cp", f"{self.jars}/*", main, *arguments]
 
     def prepare(self):
         text = PROPERTIES.format(port=self.port, controller=self.port + 1, data=self.data)
@@ -192,17 +199,17 @@ class Kafka(Broker):
         self.format_data()
 
     def format_data(self):
-        """Gives an empty folder its cluster id."""
+        """Formats the data directory with a cluster ID, as kafka-storage.sh does."""
         if not (self.data / "meta.properties").exists():
-            format_ = ["format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", str(self.properties)]
-            done = subprocess.run(
-                self.java("256m", "kafka.tools.StorageTool", *format_), capture_output=True, text=True, check=False
+            format_args = ["format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", str(self.properties)]
+            result = subprocess.run(
+                self.java("256m", "kafka.tools.StorageTool", *format_args), capture_output=True, text=True, check=False
             )
-            if done.returncode:
-                raise RuntimeError(f"Kafka's storage cannot be formatted: {done.stdout}{done.stderr}")
+            if result.returncode:
+                raise RuntimeError(f"failed to format Kafka's data directory: {result.stdout}{result.stderr}")
 
     def command(self):
         return self.java(self.heap, "kafka.Kafka", str(self.properties))
 
     def version(self):
-        return f"Apache Kafka {self.release}, {os.path.basename(self.jars)}, -Xmx{self.heap}"
+        return f"Apache Kafka {self.release}, {self.jars.name}, -Xmx{self.heap}"

@@ -1,6 +1,7 @@
-"""A report's folder: a run file (loadgen/RUN_FORMAT.md) for each sample, and report.json, which says what to show of them.
+"""Writes a report directory, from which `perf-reports report DIR` generates tables and charts.
 
-No table, chart or page is made here: `perf-reports report FOLDER` makes them.
+The directory holds one run file per sample in runs/ (see loadgen/RUN_FORMAT.md) and a manifest, report.json, that
+describes the layout. The manifest calls workloads "rows", variants "sides" and metrics "figures".
 """
 
 import datetime
@@ -11,11 +12,10 @@ import subprocess
 import sys
 import time
 
-from . import host
+from . import host, script
 
-ROOT = pathlib.Path(__file__).resolve().parents[3]
-# What the tools here call a figure, and what a run file does.
-NAMES = {
+# Maps the metric names of these scripts to those of run files.
+RUN_FILE_NAMES = {
     "n": "records",
     "s": "seconds",
     "MB_s": "value_mb_per_s",
@@ -31,112 +31,136 @@ NAMES = {
 }
 
 
-class Mixed(RuntimeError):
-    """The folder's report is of another script, machine or scale."""
+class SetupMismatch(RuntimeError):
+    """The directory already holds a report from another script, machine or scale."""
 
 
-def named(figure):
-    return NAMES.get(figure, figure)
+def run_file_name(metric):
+    return RUN_FILE_NAMES.get(metric, metric)
 
 
-def add_options(parser, out="a new one under --work"):
-    parser.add_argument("--out", type=pathlib.Path, help=f"folder of the report ({out})")
-    parser.add_argument("--perf-reports", type=program, default=str(ROOT / "target/release/perf-reports"), help="the binary that makes the pages")
+def add_report_options(parser, default_out="a new directory under --work"):
+    parser.add_argument("--out", type=pathlib.Path, help=f"report directory ({default_out})")
+    parser.add_argument(
+        "--perf-reports",
+        type=script.binary,
+        default=str(script.DIST_DIR / "perf-reports"),
+        help="perf-reports binary, which generates the pages (target/dist/perf-reports)",
+    )
 
 
-def program(path):
-    """Better missed before an hour of measuring than after it."""
-    if not pathlib.Path(path).is_file():
-        sys.exit(f"{path} is missing: cargo build --release -p perf-reports, or say where it is with --perf-reports")
-    return pathlib.Path(path).resolve()
+def open_script_report(args, title, columns, rows, variants):
+    """Opens the running script's report and discards earlier samples of `rows`.
 
-
-def begin(arguments, title, figures, rows, sides):
-    """The report of the script that runs. `rows`: name -> title and the figures to draw; `sides`: name -> what it is."""
-    script = pathlib.Path(sys.argv[0]).name
-    arguments.work.mkdir(parents=True, exist_ok=True)
-    folder = arguments.out or arguments.work / f"{time.strftime('%Y-%m-%d-%H%M%S')}-{script}"
-    made = Report(folder, f"{title}, {datetime.date.today()}", figures, {"script": script, "host": host.describe(arguments.work)})
-    made.head["text"].append(f"Its options: {' '.join(sys.argv[1:]) or 'none'}.")
-    for name, (words, chief) in rows.items():
-        made.row(name, words, chief)
-        made.forget(name)
-    for name, about in sides.items():
-        made.side(name, about=about)
-    return made
+    `rows` maps each row name to (title, charted metrics), and `variants` maps each variant name to a description.
+    """
+    name = pathlib.Path(sys.argv[0]).name
+    args.work.mkdir(parents=True, exist_ok=True)
+    directory = args.out or args.work / f"{time.strftime('%Y-%m-%d-%H%M%S')}-{name}"
+    setup = {"script": name, "host": host.describe(args.work)}
+    report = Report(directory, f"{title}, {datetime.date.today()}", columns, setup)
+    report.manifest["text"].append(f"Command-line options: {' '.join(sys.argv[1:]) or 'none'}.")
+    for row, (row_title, charted) in rows.items():
+        report.set_row(row, row_title, charted)
+        report.discard_samples(row)
+    for variant, description in variants.items():
+        report.set_variant(variant, about=description)
+    return report
 
 
 class Report:
-    """Calls into one folder gather there, if their `setup` (script, host, and scale where there is one) is the same."""
+    """A report directory. Several invocations can add to it if their `setup` (script, host, scale) is the same."""
 
-    def __init__(self, folder, title, figures, setup):
-        self.folder, self.path, machine = folder, folder / "report.json", setup["host"]
-        self.head = {"kind": "report", "format": 1, "title": title, "setup": setup, "sides": [], "rows": []}
-        if self.path.exists():
-            self.head = json.loads(self.path.read_text(encoding="utf-8"))
-            if other := [name for name in setup if self.head["setup"].get(name) != setup[name]]:
-                raise Mixed(f"{folder} has other runs ({', '.join(other)} differ); choose another folder with --out")
-        self.head["figures"] = [(named(figure), heading, digits) for figure, heading, digits in figures]
-        self.head["text"] = [
-            f"Made by perf-reports/compare/{setup['script']} on {machine['cores']} cores ({machine['cpu']}), {machine['memory_mb']:,} MB, "
-            f"Linux {machine['kernel']}, {machine['filesystem']} on {machine['device']}; clients and brokers share the cores. Java: {machine['java']}."
+    def __init__(self, directory, title, columns, setup):
+        self.directory, self.manifest_path, machine = directory, directory / "report.json", setup["host"]
+        self.manifest = {"kind": "report", "format": 1, "title": title, "setup": setup, "sides": [], "rows": []}
+        if self.manifest_path.exists():
+            self.manifest = json.loads(self.manifest_path.read_text(encoding="utf-8"))
+            if different := [key for key in setup if self.manifest["setup"].get(key) != setup[key]]:
+                raise SetupMismatch(
+                    f"{directory} holds runs with a different {', '.join(different)}; use another directory for --out"
+                )
+        self.manifest["figures"] = [(run_file_name(metric), heading, digits) for metric, heading, digits in columns]
+        self.manifest["text"] = [
+            f"Measured by perf-reports/compare/{setup['script']} on {machine['cores']} cores ({machine['cpu']}) with "
+            f"{machine['memory_mb']:,} MB of memory, Linux {machine['kernel']}, and {machine['filesystem']} on "
+            f"{machine['device']}. Clients and brokers share the cores. Java: {machine['java']}."
         ]
         if setup.get("scale", 1) != 1:
-            self.head["text"].insert(0, f"A TRIAL, NOT A REPORT: records were scaled by {setup['scale']:g}.")
+            self.manifest["text"].insert(0, f"TRIAL RUN: record counts were scaled by {setup['scale']:g}.")
 
-    def row(self, name, title, chief, without=(), targets=()):
-        bounds = [{**vars(target), "figure": named(target.figure)} for target in targets]
-        self.entry("rows", name).update(title=title, chief=list(map(named, chief)), without=list(map(named, without)), targets=bounds)
+    def set_row(self, name, title, charted, hidden=(), targets=()):
+        """Defines a row. `charted` metrics get a chart, and `hidden` metrics are left out of its table."""
+        self.entry("rows", name).update(
+            title=title,
+            chief=list(map(run_file_name, charted)),
+            without=list(map(run_file_name, hidden)),
+            targets=[{**vars(target), "figure": run_file_name(target.figure)} for target in targets],
+        )
 
-    def side(self, name, **what):
-        self.entry("sides", name).update(what)
+    def set_variant(self, name, **fields):
+        self.entry("sides", name).update(fields)
 
-    def entry(self, among, name):
-        if not any(entry["name"] == name for entry in self.head[among]):
-            self.head[among].append({"name": name})
-        return next(entry for entry in self.head[among] if entry["name"] == name)
+    def entry(self, section, name):
+        """Returns the named entry of "rows" or "sides" in the manifest, adding it if necessary."""
+        if not any(entry["name"] == name for entry in self.manifest[section]):
+            self.manifest[section].append({"name": name})
+        return next(entry for entry in self.manifest[section] if entry["name"] == name)
 
-    def forget(self, row):
-        """A row that is run again takes the place of what there was."""
-        for path in self.folder.glob(f"runs/{row}.*.*.json"):
+    def discard_samples(self, row):
+        for path in self.directory.glob(f"runs/{row}.*.*.json"):
             path.unlink()
 
-    def add(self, row, side, of_round, sample):
-        """Keeps a sample at once, should a later one break off."""
-        self.side(side)
-        self.write()
-        name = ".".join(re.sub(r"[^\w-]+", "-", str(part)) for part in (row, side, of_round))
-        run = run_file(self.head["setup"], {"row": row, "broker": side, "round": str(of_round)}, sample)
-        (self.folder / f"runs/{name}.json").write_text(json.dumps(run, ensure_ascii=False) + "\n", encoding="utf-8")
+    def add_sample(self, row, variant, round_id, sample):
+        """Writes the sample to disk immediately, so that it survives a later failure."""
+        self.set_variant(variant)
+        self.write_manifest()
+        name = ".".join(re.sub(r"[^\w-]+", "-", str(part)) for part in (row, variant, round_id))
+        run = run_file(self.manifest["setup"], {"row": row, "broker": variant, "round": str(round_id)}, sample)
+        (self.directory / f"runs/{name}.json").write_text(json.dumps(run, ensure_ascii=False) + "\n", encoding="utf-8")
 
-    def write(self):
-        (self.folder / "runs").mkdir(parents=True, exist_ok=True)
-        self.path.write_text(json.dumps(self.head, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+    def write_manifest(self):
+        (self.directory / "runs").mkdir(parents=True, exist_ok=True)
+        self.manifest_path.write_text(json.dumps(self.manifest, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
 
-    def show(self, perf_reports):
-        """Has the pages made and the tables printed."""
-        self.write()
-        subprocess.run([perf_reports, "report", self.folder], check=True)
-        print(f"\n{self.folder / 'index.html'}")
+    def render(self, perf_reports):
+        """Runs `perf-reports report`, which writes the pages and prints the tables."""
+        self.write_manifest()
+        subprocess.run([perf_reports, "report", self.directory], check=True)
+        print(f"\n{self.directory / 'index.html'}")
 
 
 def run_file(setup, notes, sample):
-    """The numbers of a sample are the results, all else is notes. Unless it says when it `started`, it has just ended."""
+    """Converts a sample to a run file. Numbers become results, and all other values become notes.
+
+    A sample without a "started" timestamp is assumed to have just finished.
+    """
     sample, machine = {name: value for name, value in sample.items() if value is not None}, setup["host"]
     started = sample.pop("started", time.time() - sample.get("wall_s", 0))
-    # A payload of a thousand letters says nothing.
-    line = re.sub("x{90,}", lambda payload: f"<{len(payload[0])}B>", sample.pop("command", "")).split()
-    results = {named(name): value for name, value in sample.items() if type(value) in (int, float)}
-    said = {name: value if isinstance(value, str) else json.dumps(value) for name, value in sample.items() if named(name) not in results}
+    started_at = datetime.datetime.fromtimestamp(started, datetime.timezone.utc).isoformat(timespec="milliseconds")
+    # redis-benchmark takes its payload on the command line. Record only the payload's length.
+    command_line = re.sub("x{90,}", lambda payload: f"<{len(payload[0])}B>", sample.pop("command", "")).split()
+    results = {run_file_name(name): value for name, value in sample.items() if type(value) in (int, float)}
+    sample_notes = {
+        name: value if isinstance(value, str) else json.dumps(value)
+        for name, value in sample.items()
+        if run_file_name(name) not in results
+    }
     return {
         "format": 1,
         "tool": {"name": "compare", "version": setup["script"]},
         "command": notes["row"],
-        "command_line": line,
-        "started_at": datetime.datetime.fromtimestamp(started, datetime.timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "command_line": command_line,
+        "started_at": started_at.replace("+00:00", "Z"),
         "started_unix_ms": int(started * 1000),
-        "notes": {**said, **notes},
-        "host": {"name": "unknown", "kernel": machine["kernel"], "cpu_model": machine["cpu"], "cores": machine["cores"], "memory_bytes": machine["memory_mb"] * 10**6},
+        "notes": {**sample_notes, **notes},
+        "host": {
+            "name": "unknown",
+            "kernel": machine["kernel"],
+            "cpu_model": machine["cpu"],
+            "cores": machine["cores"],
+            "memory_bytes": machine["memory_mb"] * 10**6,
+        },
         "broker": {},
         "parts": [{"name": notes["row"], "settings": {"scale": setup.get("scale", 1)}, "results": results}],
         "usage": {},

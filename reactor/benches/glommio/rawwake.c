@@ -1,5 +1,7 @@
-// The same as lost_wakeup/ on one plain io_uring a shard, with a timeout of 500 us: no wake-up is lost.
-// cc -O2 -o rawwake rawwake.c -luring -lpthread && ./rawwake
+// The control for lost_wakeup/: the same test with one plain io_uring per thread and a 500 us timeout.
+// It loses no wake-ups.
+//
+//   cc -O2 -o rawwake rawwake.c -luring -lpthread && ./rawwake
 #define _GNU_SOURCE
 #include <liburing.h>
 #include <poll.h>

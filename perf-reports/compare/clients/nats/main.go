@@ -1,8 +1,10 @@
-// A load client for NATS JetStream: natsload URL produce|consume|latency STREAM RECORDS SIZE ARGUMENT
+// A load generator for NATS JetStream. It prints its results as one line of JSON.
 //
-// produce: asynchronous publishes, ARGUMENT of them unacknowledged; latency is from publishing to the acknowledgement.
-// consume: reads RECORDS in batches of ARGUMENT. latency: ARGUMENT records per second, each timed from when it was due
-// until a consumer has it. Prints one line of JSON.
+// Usage: natsload URL produce|consume|latency STREAM RECORDS SIZE ARGUMENT
+//
+//   - produce publishes asynchronously with ARGUMENT messages in flight, and measures the time to each acknowledgement.
+//   - consume reads RECORDS messages in batches of ARGUMENT.
+//   - latency publishes ARGUMENT messages per second, and measures from each intended send time until delivery.
 package main
 
 import (
@@ -26,7 +28,7 @@ func must(err error) {
 	}
 }
 
-func number(text string) int {
+func parseInt(text string) int {
 	value, err := strconv.Atoi(text)
 	must(err)
 	return value
@@ -44,11 +46,13 @@ func payload(size int) []byte {
 	return letters
 }
 
-func report(records, bytes int, took time.Duration, latencies []float64) {
-	result := map[string]any{"records": records, "bytes": bytes, "seconds": took.Seconds()}
+func report(records, bytes int, elapsed time.Duration, latencies []float64) {
+	result := map[string]any{"records": records, "bytes": bytes, "seconds": elapsed.Seconds()}
 	if len(latencies) > 0 {
 		sort.Float64s(latencies)
-		at := func(part float64) float64 { return latencies[min(int(part*float64(len(latencies))), len(latencies)-1)] }
+		at := func(quantile float64) float64 {
+			return latencies[min(int(quantile*float64(len(latencies))), len(latencies)-1)]
+		}
 		result["p50_ms"], result["p99_ms"] = at(.5), at(.99)
 		result["p999_ms"], result["max_ms"] = at(.999), at(1)
 	}
@@ -64,15 +68,15 @@ func produce(stream nats.JetStreamContext, name string, records, size, inFlight 
 	body := payload(size)
 	latencies := make([]float64, 0, records)
 	waiting, done := make(chan pending, inFlight), make(chan bool)
-	begun := time.Now()
+	started := time.Now()
 	go func() {
-		for one := range waiting {
+		for publish := range waiting {
 			select {
 			case <-one.future.Ok():
 			case err := <-one.future.Err():
 				must(err)
 			}
-			latencies = append(latencies, float64(time.Since(one.sent).Nanoseconds())/1e6)
+			latencies = append(latencies, float64(time.Since(publish.sent).Nanoseconds())/1e6)
 		}
 		close(done)
 	}()
@@ -84,23 +88,23 @@ func produce(stream nats.JetStreamContext, name string, records, size, inFlight 
 	}
 	close(waiting)
 	<-done
-	report(records, records*size, time.Since(begun), latencies)
+	report(records, records*size, time.Since(started), latencies)
 }
 
 func consume(stream nats.JetStreamContext, name string, records, batch int) {
-	begun := time.Now()
+	started := time.Now()
 	subscription, err := stream.PullSubscribe(name+".*", "", nats.DeliverAll(), nats.AckNone())
 	must(err)
-	got, bytes := 0, 0
-	for got < records {
+	received, bytes := 0, 0
+	for received < records {
 		messages, err := subscription.Fetch(min(batch, records-got), nats.MaxWait(10*time.Second))
 		must(err)
-		got += len(messages)
+		received += len(messages)
 		for _, message := range messages {
 			bytes += len(message.Data)
 		}
 	}
-	report(got, bytes, time.Since(begun), nil)
+	report(received, bytes, time.Since(started), nil)
 }
 
 func latency(stream nats.JetStreamContext, name string, records, size, rate int) {
@@ -115,9 +119,9 @@ func latency(stream nats.JetStreamContext, name string, records, size, rate int)
 	}, nats.DeliverNew(), nats.OrderedConsumer())
 	must(err)
 	body := payload(size)
-	begun := time.Now()
+	started := time.Now()
 	for i := range records {
-		due := begun.Add(time.Duration(float64(i) * 1e9 / float64(rate)))
+		due := started.Add(time.Duration(float64(i) * 1e9 / float64(rate)))
 		time.Sleep(time.Until(due))
 		record := append([]byte(nil), body...)
 		binary.LittleEndian.PutUint64(record, uint64(due.UnixNano()))
@@ -129,14 +133,14 @@ func latency(stream nats.JetStreamContext, name string, records, size, rate int)
 	case <-time.After(time.Minute):
 		must(fmt.Errorf("%d of %d records arrived", len(latencies), records))
 	}
-	report(records, records*size, time.Since(begun), latencies)
+	report(records, records*size, time.Since(started), latencies)
 }
 
 func main() {
 	if len(os.Args) != 7 {
 		must(fmt.Errorf("usage: natsload URL produce|consume|latency STREAM RECORDS SIZE ARGUMENT"))
 	}
-	name, records, size, argument := os.Args[3], number(os.Args[4]), number(os.Args[5]), number(os.Args[6])
+	name, records, size, argument := os.Args[3], parseInt(os.Args[4]), parseInt(os.Args[5]), parseInt(os.Args[6])
 	connection, err := nats.Connect(os.Args[1])
 	must(err)
 	stream, err := connection.JetStream(nats.PublishAsyncMaxPending(max(argument, 1)), nats.MaxWait(30*time.Second))
@@ -153,6 +157,6 @@ func main() {
 	case "latency":
 		latency(stream, name, records, size, argument)
 	default:
-		must(fmt.Errorf("no such mode: %s", os.Args[2]))
+		must(fmt.Errorf("unknown mode: %s", os.Args[2]))
 	}
 }

@@ -1,8 +1,11 @@
-// A load client for Redis streams, for what redis-benchmark cannot do: redisload ADDRESS consume|latency KEY RECORDS SIZE ARGUMENT
+// A load generator for the Redis Streams workloads that redis-benchmark cannot run. It prints its results as one line
+// of JSON.
 //
-// consume: reads RECORDS from the streams KEY0 to KEY5 with XREAD COUNT ARGUMENT. latency: XADD of ARGUMENT records per
-// second to KEY0, each timed from when it was due until XREAD BLOCK on a connection of its own has it. Prints one line of
-// JSON.
+// Usage: redisload ADDRESS consume|latency KEY RECORDS SIZE ARGUMENT
+//
+//   - consume reads RECORDS entries from the streams KEY0 to KEY5 with XREAD COUNT ARGUMENT.
+//   - latency adds ARGUMENT entries per second to KEY0, and measures from each intended send time until XREAD BLOCK
+//     returns the entry on a second connection.
 package main
 
 import (
@@ -28,13 +31,13 @@ func must(err error) {
 	}
 }
 
-func number(text string) int {
+func parseInt(text string) int {
 	value, err := strconv.Atoi(text)
 	must(err)
 	return value
 }
 
-// connection speaks RESP2.
+// connection is a minimal RESP2 client.
 type connection struct {
 	socket net.Conn
 	reader *bufio.Reader
@@ -46,46 +49,48 @@ func dial(address string) *connection {
 	return &connection{socket, bufio.NewReaderSize(socket, 1<<20)}
 }
 
-func (to *connection) send(words ...string) {
+func (c *connection) send(words ...string) {
 	var out bytes.Buffer
 	fmt.Fprintf(&out, "*%d\r\n", len(words))
 	for _, word := range words {
 		fmt.Fprintf(&out, "$%d\r\n%s\r\n", len(word), word)
 	}
-	_, err := to.socket.Write(out.Bytes())
+	_, err := c.socket.Write(out.Bytes())
 	must(err)
 }
 
-// bulk is handed the bytes of each bulk string; they are valid until it returns.
-func (to *connection) answer(scratch *[]byte, bulk func([]byte)) {
-	line, err := to.reader.ReadSlice('\n')
+// readResponse reads one response and calls bulk for each bulk string. The bytes are valid only during the call.
+func (c *connection) readResponse(scratch *[]byte, bulk func([]byte)) {
+	line, err := c.reader.ReadSlice('\n')
 	must(err)
 	kind, rest := line[0], string(line[1:len(line)-2])
 	switch kind {
 	case '-':
 		must(errors.New(rest))
 	case '$':
-		if length := number(rest); length >= 0 {
+		if length := parseInt(rest); length >= 0 {
 			if cap(*scratch) < length+2 {
 				*scratch = make([]byte, length+2)
 			}
 			body := (*scratch)[:length+2]
-			_, err := io.ReadFull(to.reader, body)
+			_, err := io.ReadFull(c.reader, body)
 			must(err)
 			bulk(body[:length])
 		}
 	case '*':
-		for range max(number(rest), 0) {
-			to.answer(scratch, bulk)
+		for range max(parseInt(rest), 0) {
+			c.readResponse(scratch, bulk)
 		}
 	}
 }
 
-func report(records, total int, took time.Duration, latencies []float64) {
-	result := map[string]any{"records": records, "bytes": total, "seconds": took.Seconds()}
+func report(records, total int, elapsed time.Duration, latencies []float64) {
+	result := map[string]any{"records": records, "bytes": total, "seconds": elapsed.Seconds()}
 	if len(latencies) > 0 {
 		sort.Float64s(latencies)
-		at := func(part float64) float64 { return latencies[min(int(part*float64(len(latencies))), len(latencies)-1)] }
+		at := func(quantile float64) float64 {
+			return latencies[min(int(quantile*float64(len(latencies))), len(latencies)-1)]
+		}
 		result["p50_ms"], result["p99_ms"] = at(.5), at(.99)
 		result["p999_ms"], result["max_ms"] = at(.999), at(1)
 	}
@@ -105,48 +110,48 @@ func isID(word []byte) bool {
 	return true
 }
 
-// read asks once and returns the last id of the stream and how many values of `size` bytes or more there were.
-func (to *connection) read(key, after string, options []string, scratch *[]byte, each func([]byte)) (string, int) {
-	to.send(append(append([]string{"XREAD"}, options...), "STREAMS", key, after)...)
+// read sends one XREAD and calls onValue for each entry. It returns the last entry ID and the number of entries.
+func (c *connection) read(key, after string, options []string, scratch *[]byte, onValue func([]byte)) (string, int) {
+	c.send(append(append([]string{"XREAD"}, options...), "STREAMS", key, after)...)
 	last, values := after, 0
-	to.answer(scratch, func(word []byte) {
+	c.readResponse(scratch, func(word []byte) {
 		switch {
 		case isID(word):
 			last = string(word)
 		case len(word) > 1 && string(word) != key:
 			values++
-			each(word)
+			onValue(word)
 		}
 	})
 	return last, values
 }
 
 func consume(address, key string, records, batch int) {
-	from := dial(address)
+	reader := dial(address)
 	var scratch []byte
-	begun := time.Now()
-	got, total, options := 0, 0, []string{"COUNT", strconv.Itoa(batch)}
+	started := time.Now()
+	received, total, options := 0, 0, []string{"COUNT", strconv.Itoa(batch)}
 	ids := make([]string, streams)
 	for i := range ids {
 		ids[i] = "0-0"
 	}
-	for got < records {
-		before := got
+	for received < records {
+		before := received
 		for i := range ids {
 			if ids[i] == "" {
 				continue
 			}
-			last, values := from.read(key+strconv.Itoa(i), ids[i], options, &scratch, func(value []byte) { total += len(value) })
+			last, values := reader.read(key+strconv.Itoa(i), ids[i], options, &scratch, func(value []byte) { total += len(value) })
 			ids[i] = last
-			if got += values; values < batch {
+			if received += values; values < batch {
 				ids[i] = ""
 			}
 		}
-		if got == before {
-			must(fmt.Errorf("the streams end after %d records", got))
+		if received == before {
+			must(fmt.Errorf("the streams end after %d records", received))
 		}
 	}
-	report(got, total, time.Since(begun), nil)
+	report(received, total, time.Since(started), nil)
 }
 
 func latency(address, key string, records, size, rate int) {
@@ -169,13 +174,13 @@ func latency(address, key string, records, size, rate int) {
 	go func() {
 		var scratch []byte
 		for range records {
-			writer.answer(&scratch, func([]byte) {})
+			writer.readResponse(&scratch, func([]byte) {})
 		}
 	}()
 	filler := string(bytes.Repeat([]byte{'x'}, size-19))
-	begun := time.Now()
+	started := time.Now()
 	for i := range records {
-		due := begun.Add(time.Duration(float64(i) * 1e9 / float64(rate)))
+		due := started.Add(time.Duration(float64(i) * 1e9 / float64(rate)))
 		time.Sleep(time.Until(due))
 		writer.send("XADD", key, "*", "v", strconv.FormatInt(due.UnixNano(), 10)+filler)
 	}
@@ -184,20 +189,20 @@ func latency(address, key string, records, size, rate int) {
 	case <-time.After(time.Minute):
 		must(fmt.Errorf("%d of %d records arrived", len(latencies), records))
 	}
-	report(records, records*size, time.Since(begun), latencies)
+	report(records, records*size, time.Since(started), latencies)
 }
 
 func main() {
 	if len(os.Args) != 7 {
 		must(errors.New("usage: redisload ADDRESS consume|latency KEY RECORDS SIZE ARGUMENT"))
 	}
-	key, records, size, argument := os.Args[3], number(os.Args[4]), number(os.Args[5]), number(os.Args[6])
+	key, records, size, argument := os.Args[3], parseInt(os.Args[4]), parseInt(os.Args[5]), parseInt(os.Args[6])
 	switch os.Args[2] {
 	case "consume":
 		consume(os.Args[1], key, records, argument)
 	case "latency":
 		latency(os.Args[1], key, records, size, argument)
 	default:
-		must(fmt.Errorf("no such mode: %s", os.Args[2]))
+		must(fmt.Errorf("unknown mode: %s", os.Args[2]))
 	}
 }

@@ -17,32 +17,34 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /**
- * A load client for RocketMQ, for what its own benchmarks do not give (a rate to send at, percentiles, the time that a
- * backlog takes): RocketLoad NAME_SERVER consume|latency TOPIC RECORDS SIZE ARGUMENT
+ * A load generator for the RocketMQ workloads that its own benchmarks do not cover. It prints its results as one line
+ * of JSON.
  *
- * <p>consume: reads RECORDS in batches of ARGUMENT, timed from the first batch. latency: sends ARGUMENT records per second,
- * each timed from when it was due until a consumer has it. Prints one line of JSON.
+ * <p>Usage: RocketLoad NAME_SERVER consume|latency TOPIC RECORDS SIZE ARGUMENT
+ *
+ * <p>consume reads RECORDS messages in batches of ARGUMENT, timed from the first batch. latency sends ARGUMENT messages
+ * per second, and measures from each intended send time until delivery.
  */
 public class RocketLoad {
     static final int WARM_UP_SECONDS = 3;
 
-    interface Each {
+    interface BatchHandler {
         void batch(List<MessageExt> messages);
     }
 
-    static DefaultMQPushConsumer consumer(String[] arguments, int batch, Each each) throws Exception {
+    static DefaultMQPushConsumer consumer(String[] arguments, int batch, BatchHandler handler) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("load-" + System.nanoTime());
         consumer.setNamesrvAddr(arguments[0]);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setConsumeMessageBatchMaxSize(batch);
-        // Else it may sit half a minute until the broker knows of it.
+        // With the default intervals, the broker may take 30 s to learn about the consumer.
         consumer.setHeartbeatBrokerInterval(1000);
         consumer.setPollNameServerInterval(1000);
         consumer.subscribe(arguments[2], "*");
         consumer.registerMessageListener(
                 (org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently)
                         (messages, context) -> {
-                            each.batch(messages);
+                            handler.batch(messages);
                             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
                         });
         consumer.start();
@@ -50,35 +52,35 @@ public class RocketLoad {
     }
 
     static void consume(String[] arguments, int records, int batch) throws Exception {
-        AtomicInteger got = new AtomicInteger();
+        AtomicInteger received = new AtomicInteger();
         AtomicLong bytes = new AtomicLong();
-        AtomicLong begun = new AtomicLong();
+        AtomicLong started = new AtomicLong();
         AtomicLong last = new AtomicLong();
         CountDownLatch done = new CountDownLatch(1);
         consumer(arguments, batch, messages -> {
-            begun.compareAndSet(0, System.nanoTime());
+            started.compareAndSet(0, System.nanoTime());
             long size = 0;
             for (MessageExt message : messages) {
                 size += message.getBody().length;
             }
             bytes.addAndGet(size);
             last.set(System.nanoTime());
-            if (got.addAndGet(messages.size()) >= records) {
+            if (received.addAndGet(messages.size()) >= records) {
                 done.countDown();
             }
         });
         if (!done.await(100, TimeUnit.SECONDS)) {
-            throw new IllegalStateException(got + " of " + records + " records arrived");
+            throw new IllegalStateException(received + " of " + records + " records arrived");
         }
-        print(got.get(), bytes.get(), last.get() - begun.get(), "");
+        print(received.get(), bytes.get(), last.get() - started.get(), "");
     }
 
-    /** Sends records at a rate, each with the time at which it is due; returns when the first was. */
+    /** Sends messages at a fixed rate, each carrying its intended send time. Returns the start time in nanoseconds. */
     static long send(DefaultMQProducer producer, String topic, int records, int size, int rate, AtomicInteger failed)
             throws Exception {
-        long begun = System.nanoTime();
+        long started = System.nanoTime();
         for (int i = 0; i < records; i++) {
-            long due = begun + (long) (i * 1e9 / rate);
+            long due = started + (long) (i * 1e9 / rate);
             for (long left = due - System.nanoTime(); left > 0; left = due - System.nanoTime()) {
                 LockSupport.parkNanos(left);
             }
@@ -95,25 +97,25 @@ public class RocketLoad {
                 }
             });
         }
-        return begun;
+        return started;
     }
 
     static void latency(String[] arguments, int records, int size, int rate) throws Exception {
         long[] latencies = new long[records];
-        AtomicInteger before = new AtomicInteger();
-        AtomicInteger got = new AtomicInteger();
+        AtomicInteger warmUpReceived = new AtomicInteger();
+        AtomicInteger received = new AtomicInteger();
         AtomicInteger failed = new AtomicInteger();
-        AtomicLong from = new AtomicLong(Long.MAX_VALUE);
+        AtomicLong measureFrom = new AtomicLong(Long.MAX_VALUE);
         CountDownLatch done = new CountDownLatch(1);
         consumer(arguments, 32, messages -> {
             long now = System.nanoTime();
             for (MessageExt message : messages) {
                 long due = ByteBuffer.wrap(message.getBody()).getLong();
-                if (due < from.get()) {
-                    before.incrementAndGet();
+                if (due < measureFrom.get()) {
+                    warmUpReceived.incrementAndGet();
                     continue;
                 }
-                int index = got.getAndIncrement();
+                int index = received.getAndIncrement();
                 if (index < records) {
                     latencies[index] = now - due;
                 }
@@ -125,35 +127,35 @@ public class RocketLoad {
         DefaultMQProducer producer = new DefaultMQProducer("load");
         producer.setNamesrvAddr(arguments[0]);
         producer.start();
-        // Until the consumer has its queues; then what a Java client needs to be warm, and what is still on its way.
+        // Send until the consumer has been assigned its queues, warm up the JVM, and wait for those messages to arrive.
         int sent = 0;
-        for (int i = 0; i < 300 && before.get() == 0; i++) {
+        for (int i = 0; i < 300 && warmUpReceived.get() == 0; i++) {
             send(producer, arguments[2], 10, size, 100, failed);
             sent += 10;
         }
         send(producer, arguments[2], WARM_UP_SECONDS * rate, size, rate, failed);
         sent += WARM_UP_SECONDS * rate;
-        for (int i = 0; i < 500 && before.get() < sent; i++) {
+        for (int i = 0; i < 500 && warmUpReceived.get() < sent; i++) {
             Thread.sleep(10);
         }
-        from.set(System.nanoTime());
-        long begun = send(producer, arguments[2], records, size, rate, failed);
+        measureFrom.set(System.nanoTime());
+        long started = send(producer, arguments[2], records, size, rate, failed);
         if (!done.await(30, TimeUnit.SECONDS) || failed.get() > 0) {
-            throw new IllegalStateException(got + " of " + records + " records arrived, " + failed + " failed");
+            throw new IllegalStateException(received + " of " + records + " records arrived, " + failed + " failed");
         }
-        long took = System.nanoTime() - begun;
+        long elapsed = System.nanoTime() - started;
         Arrays.sort(latencies);
-        String more = ",\"sent\":" + (sent + records);
+        String extraFields = ",\"sent\":" + (sent + records);
         for (String[] part : new String[][] {{"p50", "0.5"}, {"p99", "0.99"}, {"p999", "0.999"}, {"max", "1"}}) {
             int index = Math.min((int) (Double.parseDouble(part[1]) * records), records - 1);
-            more += String.format(Locale.ROOT, ",\"%s_ms\":%.3f", part[0], latencies[index] / 1e6);
+            extraFields += String.format(Locale.ROOT, ",\"%s_ms\":%.3f", part[0], latencies[index] / 1e6);
         }
-        print(records, (long) records * size, took, more);
+        print(records, (long) records * size, elapsed, extraFields);
     }
 
-    static void print(int records, long bytes, long nanoseconds, String more) {
-        String form = "{\"records\":%d,\"bytes\":%d,\"seconds\":%.6f%s}%n";
-        System.out.print(String.format(Locale.ROOT, form, records, bytes, nanoseconds / 1e9, more));
+    static void print(int records, long bytes, long nanoseconds, String extraFields) {
+        String template = "{\"records\":%d,\"bytes\":%d,\"seconds\":%.6f%s}%n";
+        System.out.print(String.format(Locale.ROOT, template, records, bytes, nanoseconds / 1e9, extraFields));
         System.out.flush();
     }
 
@@ -175,7 +177,7 @@ public class RocketLoad {
             System.err.println(error);
             System.exit(1);
         }
-        // Threads of the clients are left as they are.
+        // Exit without waiting for the client threads.
         System.exit(0);
     }
 }

@@ -1,1 +1,1 @@
-"""Comparison of Corelane with brokers of other kinds on one machine. See `compare --help`, under --peers."""
+"""The brokers that `compare --peers` benchmarks Corelane against. See `compare --help`."""

@@ -1,11 +1,11 @@
-"""Fetches what a peer consists of from public packages into a folder, by the ordinary clients; nothing is installed."""
+"""Downloads Debian, Maven and Go packages into a directory, without installing them on the system."""
 
 import os
 import pathlib
 import shutil
 import subprocess
 
-from .peer import CannotDo
+from .peer import PeerError
 
 POM = """<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>corelane</groupId><artifactId>jars</artifactId><version>1</version><dependencies>
@@ -16,88 +16,90 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0<
 
 def run(command, **options):
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=900, **options)
+        result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=900, **options)
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise CannotDo(f"`{command[0]}` cannot be run: {error}") from error
-    if done.returncode:
-        said = (done.stderr or done.stdout).strip().splitlines()
-        raise CannotDo(f"`{' '.join(map(str, command[:4]))} …` failed: {said[-1] if said else done.returncode}")
-    return done.stdout
+        raise PeerError(f"cannot run `{command[0]}`: {error}") from error
+    if result.returncode:
+        lines = (result.stderr or result.stdout).strip().splitlines()
+        raise PeerError(f"`{' '.join(map(str, command[:4]))} …` failed: {lines[-1] if lines else result.returncode}")
+    return result.stdout
 
 
-def whole(folder, fill):
-    """Fills a folder, once; one that was left half filled is filled anew."""
-    folder = pathlib.Path(folder)
-    if not folder.exists():
-        half = folder.with_name(folder.name + ".part")
-        shutil.rmtree(half, ignore_errors=True)
-        half.mkdir(parents=True)
-        fill(half)
-        half.rename(folder)
-    return folder
+def create_once(directory, populate):
+    """Creates a directory with `populate` unless it exists. A temporary name keeps partial results from being used."""
+    directory = pathlib.Path(directory)
+    if not directory.exists():
+        staging = directory.with_name(directory.name + ".part")
+        shutil.rmtree(staging, ignore_errors=True)
+        staging.mkdir(parents=True)
+        populate(staging)
+        staging.rename(directory)
+    return directory
 
 
-def debian(folder, roots, also=()):
-    """Unpacks packages of Debian, with all packages named like `also` that the roots depend on. Returns the folder."""
+def debian(directory, roots, also=()):
+    """Extracts the Debian packages `roots`, and their dependencies whose names start with a prefix in `also`."""
 
-    def fill(half):
+    def populate(staging):
         if not shutil.which("apt-get") or not shutil.which("dpkg-deb"):
-            raise CannotDo("apt-get and dpkg-deb are needed (Debian or Ubuntu)")
+            raise PeerError("apt-get and dpkg-deb are required (Debian or Ubuntu)")
         names = set(roots)
         if also:
-            shallow = ["recommends", "suggests", "conflicts", "breaks", "replaces", "enhances"]
-            options = ["--recurse", *(f"--no-{kind}" for kind in shallow)]
+            ignored = ["recommends", "suggests", "conflicts", "breaks", "replaces", "enhances"]
+            options = ["--recurse", *(f"--no-{kind}" for kind in ignored)]
             lines = run(["apt-cache", "depends", *options, *roots]).splitlines()
             names |= {line for line in lines if line.startswith(tuple(also))}
-        packages = half / "packages"
+        packages = staging / "packages"
         packages.mkdir()
         run(["apt-get", "download", "-q", *sorted(names)], cwd=packages)
         for package in sorted(packages.glob("*.deb")):
-            run(["dpkg-deb", "-x", str(package), str(half)])
+            run(["dpkg-deb", "-x", str(package), str(staging)])
         shutil.rmtree(packages)
 
-    return whole(folder, fill)
+    return create_once(directory, populate)
 
 
-def maven(folder, coordinates):
-    """The jars of artifacts and all they need. Each is group:artifact:version."""
+def maven(directory, coordinates):
+    """Downloads Maven artifacts, given as group:artifact:version, with their runtime dependencies."""
 
-    def fill(half):
+    def populate(staging):
         if not shutil.which("mvn"):
-            raise CannotDo("Maven and Java 17 are needed")
-        parts = (one.split(":") for one in coordinates)
+            raise PeerError("Maven and Java 17 are required")
+        parts = (coordinate.split(":") for coordinate in coordinates)
         lines = "\n".join(
-            f"<dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version></dependency>"
+            f"<dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId>"
+            f"<version>{version}</version></dependency>"
             for group, artifact, version in parts
         )
-        pom = half / "pom.xml"
+        pom = staging / "pom.xml"
         pom.write_text(POM.format(dependencies=lines), encoding="ascii")
-        run(["mvn", "-q", "-B", "-f", str(pom), "dependency:copy-dependencies", f"-DoutputDirectory={half}", "-DincludeScope=runtime"])
+        goal = ["dependency:copy-dependencies", f"-DoutputDirectory={staging}", "-DincludeScope=runtime"]
+        run(["mvn", "-q", "-B", "-f", str(pom), *goal])
 
-    return whole(folder, fill)
+    return create_once(directory, populate)
 
 
-def go_program(folder, module, version):
-    """A program of a Go module, at a version."""
+def go_program(directory, module, version):
+    """Builds the program of a Go module at the given version."""
 
-    def fill(half):
+    def populate(staging):
         if not shutil.which("go"):
-            raise CannotDo("Go is needed")
-        run(["go", "install", f"{module}@{version}"], env={**os.environ, "GOBIN": str(half)})
+            raise PeerError("Go is required")
+        run(["go", "install", f"{module}@{version}"], env={**os.environ, "GOBIN": str(staging)})
 
-    return whole(folder, fill)
+    return create_once(directory, populate)
 
 
-def go_client(folder, source, requires=()):
-    """Builds one of our clients; the folder holds the program under its own name."""
+def go_client(directory, source, requires=()):
+    """Builds one of the Go programs in clients/ and returns the path of the binary."""
 
-    def fill(half):
+    def populate(staging):
         if not shutil.which("go"):
-            raise CannotDo("Go is needed")
-        shutil.copy(source, half / "main.go")
-        run(["go", "mod", "init", "load"], cwd=half)
+            raise PeerError("Go is required")
+        shutil.copy(source, staging / "main.go")
+        run(["go", "mod", "init", "load"], cwd=staging)
         for module in requires:
-            run(["go", "get", module], cwd=half)
-        run(["go", "build", "-o", "load", "."], cwd=half)
+            run(["go", "get", module], cwd=staging)
+        run(["go", "build", "-o", "load", "."], cwd=staging)
 
-    return whole(folder, fill) / "load"
+    return create_once(directory, populate) / "load"

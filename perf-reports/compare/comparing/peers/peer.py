@@ -1,4 +1,4 @@
-"""What all peers have in common: a process (or two) with a data folder, in one of two settings, and what rows ask of it."""
+"""The base class for peers, the brokers that `compare --peers` measures."""
 
 import contextlib
 import dataclasses
@@ -6,79 +6,78 @@ import os
 import pathlib
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from typing import Callable
+
+from ..brokers import wait_until_port_is_free
 
 KIB = 1024
 PARTITIONS = 6
 END_TO_END_RATE = 1000
 END_TO_END_SECONDS = 8
 
-
-# The order in which reports name them.
-ORDER = ("corelane", "kafka", "redis-streams", "nats", "rabbitmq", "rocketmq")
+REPORT_ORDER = ("corelane", "kafka", "redis-streams", "nats", "rabbitmq", "rocketmq")
 
 
-class CannotDo(Exception):
-    """A peer that cannot be set up, or a row that it cannot do: one sentence for the report."""
+class PeerError(Exception):
+    """A peer could not be set up or could not run a workload. The message is shown in the report."""
 
 
 @dataclasses.dataclass
-class Place:
-    """Where a peer may be: a folder, a first port of ten, and how much of the usual numbers of records to use."""
-
+class PeerConfig:
     work: pathlib.Path
+    # The first of ten ports that the peer may use.
     port: int
+    # Multiplier for record counts.
     scale: float = 1.0
 
 
 @dataclasses.dataclass
 class Load:
-    """A command that loads a peer, and how its output is read."""
+    """A load generator command and the parser for its output."""
 
     command: list
-    read: Callable[[str], dict]
-    size: int
-    # Where figures are in a file that the command writes, not in its output.
+    parse: Callable[[str], dict]
+    record_bytes: int
+    # The file to parse, if the command does not print its results.
     output: pathlib.Path | None = None
-    # For tools that never end: after so many seconds they are told to.
+    # When to terminate a command that does not exit by itself.
     seconds: float | None = None
     environment: dict = dataclasses.field(default_factory=dict)
-    # Asked after the run, where the tool does not say how many records it wrote.
-    records: Callable[[], int] | None = None
+    # Queries the broker for the number of records written, if the command does not report it.
+    count_records: Callable[[], int] | None = None
 
 
-def family(pids):
-    """Processes with their children and theirs, parents first."""
+def process_tree(pids):
+    """Returns `pids` and all their descendants, parents first."""
     children = {}
     for stat in pathlib.Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):
             parent = stat.read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()[1]
             children.setdefault(int(parent), []).append(int(stat.parent.name))
-    found = list(pids)
-    for pid in found:
-        found += children.get(pid, [])
-    return found
+    tree = list(pids)
+    for pid in tree:
+        tree += children.get(pid, [])
+    return tree
 
 
 class Peer:
-    """One broker in one of two settings. Subclasses say how it is started, asked and loaded."""
+    """A broker with either its recommended or its durable settings. Subclasses define how to start and load it."""
 
     name = ""
-    # What an acknowledgement means and what else is set: for the report.
-    recommended = ""
+    # Descriptions of the two configurations for the report, including what an acknowledgement guarantees.
+    recommended_settings = ""
     durable_settings = ""
-    # How many records the warm-up and the rows write, by setting: (recommended, durable).
+    # Maps each workload to its record counts: (with recommended settings, with durable settings).
     records = {}
-    # What its process is, where it is not fetched; reports name it without the path.
+    # The path of a locally built broker. Reports show the peer's name instead.
     binary = None
 
-    def __init__(self, place, durable=False):
-        self.place, self.durable = place, durable
-        self.folder = place.work / f"{self.variant}-run"
-        self.data, self.log = self.folder / "data", self.folder / "log"
+    def __init__(self, config, durable=False):
+        self.config, self.durable = config, durable
+        self.directory = config.work / f"{self.variant}-run"
+        self.data, self.log = self.directory / "data", self.directory / "log"
         self.processes, self.commands = [], []
 
     @property
@@ -87,62 +86,55 @@ class Peer:
 
     @property
     def settings(self):
-        return self.durable_settings if self.durable else self.recommended
+        return self.durable_settings if self.durable else self.recommended_settings
 
-    def count(self, row):
-        of_row = self.records[row]
-        return max(1000, int(of_row[1 if self.durable else 0] * self.place.scale))
+    def record_count(self, workload):
+        recommended, durable = self.records[workload]
+        return max(1000, int((durable if self.durable else recommended) * self.config.scale))
 
-    # --- what subclasses give
+    # --- Methods for subclasses to override
 
     def set_up(self):
-        """Fetches and builds, once. Raises CannotDo."""
+        """Downloads and builds the peer unless that was done before. Raises PeerError on failure."""
 
     def version(self):
         raise NotImplementedError
 
+    def prepare(self):
+        """Writes configuration and formats storage. This does not count toward startup time."""
+
     def spawn(self):
-        """Starts the processes and waits for nothing."""
+        """Starts the processes without waiting for them to be ready."""
         raise NotImplementedError
 
-    def first_message(self):
-        """Connects and has one message of 5 bytes acknowledged; OSError as long as nobody listens."""
+    def send_first_message(self):
+        """Sends a 5-byte message and waits for its acknowledgement. Raises OSError until the broker is ready."""
         raise NotImplementedError
 
     def warm_ups(self):
-        """What runs before anything is measured, one after the other."""
-        self.before("warm-up")
+        """Yields the loads to run before any measurement."""
+        self.prepare_workload("warm-up")
         yield self.produce("warm-up", KIB)
 
-    def before(self, row):
-        """What a row needs that is not measured: a topic, say."""
+    def prepare_workload(self, workload):
+        """Does a workload's unmeasured set-up, such as creating its topic."""
 
-    def produce(self, row, size):
+    def produce(self, workload, size):
+        """Returns a load that produces records of `size` bytes at maximum throughput."""
         raise NotImplementedError
 
     def consume(self):
-        """Reads what the row produce-1k wrote."""
+        """Returns a load that consumes the records of the produce-1k workload."""
         raise NotImplementedError
 
     def end_to_end(self):
+        """Returns a load that measures end-to-end latency at END_TO_END_RATE records per second."""
         raise NotImplementedError
 
-    # --- processes
-
-    def prepare(self):
-        """What an empty folder needs before the start; not part of the time that the start takes."""
+    # --- Process management
 
     def wait_for_port(self):
-        for attempt in range(300):
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind(("127.0.0.1", self.place.port))
-                    return
-                except OSError as error:
-                    if attempt == 299:
-                        raise RuntimeError(f"port {self.place.port} is taken: {error}") from error
-            time.sleep(0.1)
+        wait_until_port_is_free(self.config.port)
 
     def launch(self, command, environment=None):
         self.commands.append(list(map(str, command)))
@@ -152,45 +144,47 @@ class Peer:
                 stdout=log,
                 stderr=log,
                 stdin=subprocess.DEVNULL,
-                cwd=self.folder,
+                cwd=self.directory,
                 env={**os.environ, **(environment or {})},
                 start_new_session=True,
             )
         self.processes.append(process)
 
     def start(self):
-        """Starts on an empty folder; seconds from there to the first acknowledged message."""
+        """Starts the peer with an empty data directory and returns the seconds until its first acknowledgement."""
         self.wipe()
         self.data.mkdir(parents=True)
         self.commands = []
         self.wait_for_port()
         self.prepare()
-        begun = time.monotonic()
+        started = time.monotonic()
         self.spawn()
         while True:
             try:
-                self.first_message()
-                return time.monotonic() - begun
+                self.send_first_message()
+                return time.monotonic() - started
             except OSError as error:
-                ended = [process for process in self.processes if process.poll() is not None]
-                if ended or time.monotonic() - begun > 120:
-                    raise CannotDo(f"it did not start within 120 s, its last words: {self.last_words()} ({error})") from error
+                has_exited = any(process.poll() is not None for process in self.processes)
+                if has_exited or time.monotonic() - started > 120:
+                    raise PeerError(
+                        f"the broker did not start ({error}); last log line: {self.last_log_line()}"
+                    ) from error
                 time.sleep(0.002)
 
-    def last_words(self):
+    def last_log_line(self):
         lines = self.log.read_text(encoding="utf-8", errors="replace").strip().splitlines() if self.log.exists() else []
         return lines[-1][:200] if lines else "none"
 
     def pids(self):
-        """Whose CPU and memory count."""
+        """Returns the processes whose CPU time and memory are measured."""
         return [process.pid for process in self.processes]
 
     def wipe(self):
-        """Ends what was started here, with all that it has started, and removes its data."""
-        for pid in reversed(family(process.pid for process in self.processes if process.poll() is None)):
+        """Kills the peer's processes and their descendants, and deletes its directory."""
+        for pid in reversed(process_tree(process.pid for process in self.processes if process.poll() is None)):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         for process in self.processes:
             process.wait(60)
         self.processes = []
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)

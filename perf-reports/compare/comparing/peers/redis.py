@@ -1,27 +1,31 @@
-"""Redis streams: redis-benchmark writes, a small client of ours reads."""
+"""Redis Streams. redis-benchmark produces, and clients/redis consumes and measures latency."""
 
 import pathlib
 
 from .. import host
-from . import messages, packages, parse
+from . import packages, parse, probes
 from .peer import END_TO_END_RATE, END_TO_END_SECONDS, KIB, Load, Peer
 
 CLIENT = pathlib.Path(__file__).resolve().parents[2] / "clients" / "redis" / "main.go"
-# What redis-benchmark makes of __rand_int__ below 6, without the last digit.
-STREAM = "{row}:" + "0" * 11
+# redis-benchmark expands __rand_int__ to 12 digits. This is the stream key without the last digit.
+STREAM_PREFIX = "{workload}:" + "0" * 11
 CONNECTIONS, PIPELINE, STREAMS = 10, 100, 6
 
 
 class Redis(Peer):
     name = "redis-streams"
-    recommended = "appendonly yes, appendfsync everysec: acknowledges before fsync, up to a second of it can be lost"
-    durable_settings = "appendonly yes, appendfsync always: fsync before each batch of answers"
-    records = {"warm-up": (100_000, 50_000), "produce-1k": (800_000, 600_000), "produce-100b": (1_500_000, 1_000_000)}
+    recommended_settings = "appendonly yes, appendfsync everysec: acknowledges before fsync and can lose up to a second"
+    durable_settings = "appendonly yes, appendfsync always: fsync before each batch of responses"
+    records = {
+        "warm-up": (100_000, 50_000),
+        "produce-1k": (800_000, 600_000),
+        "produce-100b": (1_500_000, 1_000_000),
+    }
 
-    def __init__(self, place, durable=False):
-        super().__init__(place, durable)
-        self.files = place.work / "redis"
-        self.client = place.work / "redis-client" / "load"
+    def __init__(self, config, durable=False):
+        super().__init__(config, durable)
+        self.files = config.work / "redis"
+        self.client = config.work / "redis-client" / "load"
 
     def set_up(self):
         packages.debian(self.files, ["redis-server", "redis-tools", "liblzf1", "libjemalloc2", "libatomic1"])
@@ -35,36 +39,41 @@ class Redis(Peer):
 
     def version(self):
         paths = self.libraries()["LD_LIBRARY_PATH"]
-        said = host.output("env", f"LD_LIBRARY_PATH={paths}", self.program("redis-server"), "--version")
-        return "Redis " + said.split("v=")[1].split()[0]
+        output = host.output("env", f"LD_LIBRARY_PATH={paths}", self.program("redis-server"), "--version")
+        return "Redis " + output.split("v=")[1].split()[0]
 
     def spawn(self):
-        where = ["--port", self.place.port, "--bind", "127.0.0.1", "--dir", self.data]
+        basics = ["--port", self.config.port, "--bind", "127.0.0.1", "--dir", self.data]
         sync = ["--appendonly", "yes", "--appendfsync", "always" if self.durable else "everysec"]
-        self.launch([self.program("redis-server"), *where, *sync], self.libraries())
+        self.launch([self.program("redis-server"), *basics, *sync], self.libraries())
 
-    def first_message(self):
-        messages.redis(self.place.port, "XADD", "first", "*", "v", "first")
+    def send_first_message(self):
+        probes.redis(self.config.port, "XADD", "first", "*", "v", "first")
 
-    def before(self, row):
-        # It keeps all streams in memory: what the next row does not read is let go.
-        keep = STREAM.format(row="produce-1k") if row == "consume" else None
-        keys = [STREAM.format(row=of) + str(number) for of in ("warm-up", "produce-1k", "produce-100b") for number in range(STREAMS)]
-        messages.redis(self.place.port, "DEL", *(key for key in keys if not keep or not key.startswith(keep)), "end-to-end0")
+    def prepare_workload(self, workload):
+        # Redis keeps all streams in memory, so delete the ones that this workload does not read.
+        keep = STREAM_PREFIX.format(workload="produce-1k") if workload == "consume" else None
+        keys = [STREAM_PREFIX.format(workload=name) + str(number) for name in self.records for number in range(STREAMS)]
+        unused = [key for key in keys if not keep or not key.startswith(keep)]
+        probes.redis(self.config.port, "DEL", *unused, "end-to-end0")
 
-    def produce(self, row, size):
-        records = self.count(row)
-        flat_out = ["-n", records, "-c", CONNECTIONS, "-P", PIPELINE, "-r", STREAMS, "--csv"]
-        words = ["XADD", f"{row}:__rand_int__", "*", "v", "x" * size]
-        command = [self.program("redis-benchmark"), "-h", "127.0.0.1", "-p", self.place.port, *flat_out, *words]
-        return Load(command, lambda text: parse.redis_benchmark(text, records, size), size, environment=self.libraries())
+    def produce(self, workload, size):
+        records = self.record_count(workload)
+        load = ["-n", records, "-c", CONNECTIONS, "-P", PIPELINE, "-r", STREAMS, "--csv"]
+        words = ["XADD", f"{workload}:__rand_int__", "*", "v", "x" * size]
+        command = [self.program("redis-benchmark"), "-h", "127.0.0.1", "-p", self.config.port, *load, *words]
+        return Load(
+            command, lambda text: parse.redis_benchmark(text, records, size), size, environment=self.libraries()
+        )
 
-    def ours(self, mode, key, records, argument):
-        command = [self.client, f"127.0.0.1:{self.place.port}", mode, key, records, KIB, argument]
-        return Load(command, lambda text: parse.own_client(text, KIB, mode == "latency"), KIB)
+    def run_client(self, mode, key, records, argument):
+        command = [self.client, f"127.0.0.1:{self.config.port}", mode, key, records, KIB, argument]
+        return Load(command, lambda text: parse.bundled_client(text, KIB, mode == "latency"), KIB)
 
     def consume(self):
-        return self.ours("consume", STREAM.format(row="produce-1k"), self.count("produce-1k"), 1000)
+        return self.run_client(
+            "consume", STREAM_PREFIX.format(workload="produce-1k"), self.record_count("produce-1k"), 1000
+        )
 
     def end_to_end(self):
-        return self.ours("latency", "end-to-end", END_TO_END_RATE * END_TO_END_SECONDS, END_TO_END_RATE)
+        return self.run_client("latency", "end-to-end", END_TO_END_RATE * END_TO_END_SECONDS, END_TO_END_RATE)

@@ -1,6 +1,6 @@
-"""As much of each peer's protocol as it takes to have one message acknowledged: Redis, NATS, AMQP 0-9-1, RocketMQ.
+"""Minimal Redis, NATS, AMQP 0-9-1 and RocketMQ clients, used for readiness probes and workload set-up.
 
-Each opens a connection, asks, and closes it; whatever is not a yes is an OSError.
+Every failure, including an error response from the broker, is raised as an OSError.
 """
 
 import contextlib
@@ -14,16 +14,16 @@ CLONE_NEWNET = 0x40000000
 TIMEOUT = 30
 
 
-class Refused(OSError):
-    """The peer said no, or something that is not understood."""
+class ProbeError(OSError):
+    """The broker returned an error or an unexpected response."""
 
 
-def exactly(connection, count):
+def read_exactly(connection, count):
     out = b""
     while len(out) < count:
         part = connection.recv(count - len(out))
         if not part:
-            raise ConnectionError("the peer has closed the connection")
+            raise ConnectionError("the broker closed the connection")
         out += part
     return out
 
@@ -38,44 +38,44 @@ def connect(port):
 
 
 def redis(port, *words):
-    """One command in RESP2; the first line of the answer, and what follows it in the first packet."""
+    """Sends one RESP2 command and returns the first chunk of the response."""
     with connect(port) as connection:
         parts = [word.encode() for word in words]
         connection.sendall(b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts))
-        answer = connection.recv(65536)
-        if not answer or answer[:1] == b"-":
-            # -LOADING, too, while it reads its log.
-            raise Refused(answer.decode().strip() or "no answer")
-        return answer.decode()
+        response = connection.recv(65536)
+        if not response or response[:1] == b"-":
+            # This includes -LOADING, which Redis returns while it replays its log.
+            raise ProbeError(response.decode().strip() or "no response")
+        return response.decode()
 
 
 # --- NATS
 
 
 class Nats:
-    """A connection that asks and takes one answer at a time."""
+    """A NATS connection with one request in flight at a time."""
 
     def __init__(self, port):
         self.socket = connect(port)
         self.lines = self.socket.makefile("rb")
         if not self.lines.readline().startswith(b"INFO"):
             self.close()
-            raise Refused("no INFO")
-        self.socket.sendall(b'CONNECT {"verbose":false,"headers":false}\r\nSUB answers 1\r\n')
+            raise ProbeError("the server did not send INFO")
+        self.socket.sendall(b'CONNECT {"verbose":false,"headers":false}\r\nSUB replies 1\r\n')
 
     def request(self, subject, body):
-        self.socket.sendall(b"PUB %s answers %d\r\n%s\r\n" % (subject.encode(), len(body), body))
+        self.socket.sendall(b"PUB %s replies %d\r\n%s\r\n" % (subject.encode(), len(body), body))
         while True:
             line = self.lines.readline()
             if line.startswith(b"PING"):
                 self.socket.sendall(b"PONG\r\n")
             elif line.startswith(b"MSG"):
-                answer = json.loads(self.lines.read(int(line.split()[-1]) + 2))
-                if "error" in answer:
-                    raise Refused(answer["error"]["description"])
-                return answer
+                response = json.loads(self.lines.read(int(line.split()[-1]) + 2))
+                if "error" in response:
+                    raise ProbeError(response["error"]["description"])
+                return response
             elif not line or line.startswith(b"-ERR"):
-                raise Refused(line.decode().strip() or "no answer")
+                raise ProbeError(line.decode().strip() or "no response")
 
     def close(self):
         self.lines.close()
@@ -83,14 +83,14 @@ class Nats:
 
 
 def nats(port, stream):
-    """Makes a stream on disk and has one message acknowledged."""
+    """Creates a file-backed stream, publishes one message and waits for its acknowledgement."""
     connection = Nats(port)
     try:
         settings = {"name": stream, "subjects": [f"{stream}.*"], "storage": "file", "num_replicas": 1}
         connection.request(f"$JS.API.STREAM.CREATE.{stream}", json.dumps(settings).encode())
-        answer = connection.request(f"{stream}.0", b"first")
-        if answer.get("stream") != stream:
-            raise Refused(json.dumps(answer))
+        response = connection.request(f"{stream}.0", b"first")
+        if response.get("stream") != stream:
+            raise ProbeError(json.dumps(response))
     finally:
         connection.close()
 
@@ -113,7 +113,7 @@ def long_string(data):
 
 
 class Amqp:
-    """A connection with one channel."""
+    """An AMQP 0-9-1 connection with one channel."""
 
     def __init__(self, port):
         self.socket = connect(port)
@@ -129,7 +129,7 @@ class Amqp:
         plain = long_string(b"\x00guest\x00guest")
         self.method(0, START_OK, long_string(b"") + short_string("PLAIN") + plain + short_string("en_US"))
         tune = self.expect(TUNE)
-        # What it proposes, but no heartbeats.
+        # Accept the server's channel and frame limits, and disable heartbeats.
         self.method(0, TUNE_OK, tune[:6] + b"\x00\x00")
         self.method(0, OPEN, short_string("/") + b"\x00\x00")
         self.expect(OPEN_OK)
@@ -139,15 +139,15 @@ class Amqp:
     def frame(self, kind, channel, body):
         self.socket.sendall(struct.pack(">BHI", kind, channel, len(body)) + body + bytes([FRAME_END]))
 
-    def method(self, channel, which, arguments):
-        self.frame(FRAME_METHOD, channel, struct.pack(">HH", *which) + arguments)
+    def method(self, channel, method_id, arguments):
+        self.frame(FRAME_METHOD, channel, struct.pack(">HH", *method_id) + arguments)
 
-    def expect(self, which):
-        """The arguments of the next method, which has to be this one."""
-        kind, _, length = struct.unpack(">BHI", exactly(self.socket, 7))
-        body = exactly(self.socket, length + 1)
-        if kind != FRAME_METHOD or struct.unpack(">HH", body[:4]) != which:
-            raise Refused(f"frame {kind} {body[:80]!r} instead of method {which}")
+    def expect(self, method_id):
+        """Reads the next frame, checks that it is the expected method, and returns its arguments."""
+        kind, _, length = struct.unpack(">BHI", read_exactly(self.socket, 7))
+        body = read_exactly(self.socket, length + 1)
+        if kind != FRAME_METHOD or struct.unpack(">HH", body[:4]) != method_id:
+            raise ProbeError(f"expected method {method_id}, got frame {kind}: {body[:80]!r}")
         return body[4:-1]
 
     def declare(self, queue, kind):
@@ -169,7 +169,7 @@ class Amqp:
 
 
 def amqp(port, queue, kind):
-    """Declares a durable queue of a kind and has one persistent message confirmed."""
+    """Declares a durable queue of type `kind`, publishes one persistent message and waits for its confirm."""
     connection = Amqp(port)
     try:
         connection.declare(queue, kind)
@@ -185,45 +185,52 @@ READ_WRITE = "6"
 
 
 def rocketmq(port, code, fields, body=b""):
-    """One request of its remoting protocol, with a header in JSON; the fields of the answer."""
+    """Sends one remoting protocol request with a JSON header, and returns the response's extFields."""
     header = {"code": code, "language": "OTHER", "version": 0, "opaque": 1, "flag": 0, "extFields": fields}
-    said = json.dumps(header).encode()
+    encoded = json.dumps(header).encode()
     with connect(port) as connection:
-        connection.sendall(struct.pack(">II", 4 + len(said) + len(body), len(said)) + said + body)
-        length, header_length = struct.unpack(">II", exactly(connection, 8))
-        rest = exactly(connection, length - 4)
-    answer = json.loads(rest[: header_length & 0xFFFFFF])
-    if answer["code"]:
-        raise Refused(f"{answer['code']}: {answer.get('remark')}")
-    return answer.get("extFields", {})
+        connection.sendall(struct.pack(">II", 4 + len(encoded) + len(body), len(encoded)) + encoded + body)
+        length, header_length = struct.unpack(">II", read_exactly(connection, 8))
+        rest = read_exactly(connection, length - 4)
+    response = json.loads(rest[: header_length & 0xFFFFFF])
+    if response["code"]:
+        raise ProbeError(f"{response['code']}: {response.get('remark')}")
+    return response.get("extFields", {})
 
 
-def rocketmq_topic(port, topic, queues):
+def rocketmq_create_topic(port, topic, queues):
     names = {"topic": topic, "defaultTopic": "TBW102", "readQueueNums": str(queues), "writeQueueNums": str(queues)}
-    more = {"perm": READ_WRITE, "topicFilterType": "SINGLE_TAG", "topicSysFlag": "0", "order": "false"}
-    rocketmq(port, UPDATE_TOPIC, {**names, **more})
+    extra = {"perm": READ_WRITE, "topicFilterType": "SINGLE_TAG", "topicSysFlag": "0", "order": "false"}
+    rocketmq(port, UPDATE_TOPIC, {**names, **extra})
 
 
 def rocketmq_send(port, topic):
     names = {"producerGroup": "first", "topic": topic, "defaultTopic": "TBW102", "defaultTopicQueueNums": "1"}
-    more = {"queueId": "0", "sysFlag": "0", "bornTimestamp": "0", "flag": "0", "reconsumeTimes": "0", "unitMode": "false"}
-    rocketmq(port, SEND_MESSAGE, {**names, **more, "batch": "false"}, b"first")
+    extra = {
+        "queueId": "0",
+        "sysFlag": "0",
+        "bornTimestamp": "0",
+        "flag": "0",
+        "reconsumeTimes": "0",
+        "unitMode": "false",
+    }
+    rocketmq(port, SEND_MESSAGE, {**names, **extra, "batch": "false"}, b"first")
 
 
-def rocketmq_messages(port, topic, queues):
-    """How many messages a topic has."""
-    asked = ({"topic": topic, "queueId": str(queue)} for queue in range(queues))
-    return sum(int(rocketmq(port, GET_MAX_OFFSET, fields)["offset"]) for fields in asked)
+def rocketmq_message_count(port, topic, queues):
+    """Returns the number of messages in a topic."""
+    requests = ({"topic": topic, "queueId": str(queue)} for queue in range(queues))
+    return sum(int(rocketmq(port, GET_MAX_OFFSET, fields)["offset"]) for fields in requests)
 
 
 @contextlib.contextmanager
-def network_of(name):
-    """Sockets that are made here are in a network namespace; this thread alone."""
+def network_namespace(name):
+    """Moves the calling thread into the named network namespace for the duration of the block."""
     libc = ctypes.CDLL(None, use_errno=True)
-    with open("/proc/thread-self/ns/net", "rb") as ours, open(f"/run/netns/{name}", "rb") as theirs:
-        if libc.setns(theirs.fileno(), CLONE_NEWNET):
+    with open("/proc/thread-self/ns/net", "rb") as original, open(f"/run/netns/{name}", "rb") as target:
+        if libc.setns(target.fileno(), CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         try:
             yield
         finally:
-            libc.setns(ours.fileno(), CLONE_NEWNET)
+            libc.setns(original.fileno(), CLONE_NEWNET)

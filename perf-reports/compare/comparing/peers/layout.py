@@ -1,0 +1,115 @@
+"""Defines the columns, charts and text of the `compare --peers` report, and adds finished runs to it."""
+
+from ..layout import RESOURCE_NOTE
+from ..report import Report, run_file_name
+from .peer import REPORT_ORDER
+from .rounds import WORKLOADS
+
+# (metric, heading, decimal places)
+COLUMNS = [
+    ("s", "seconds", 3),
+    ("start_mb", "RSS MB", 0),
+    ("rec_s", "records/s", 0),
+    ("MB_s", "MB/s", 1),
+    ("cpu_s_per_gb", "broker CPU s/GB", 2),
+    ("cpu_s_per_million", "broker CPU s/million records", 2),
+    ("p50_ms", "p50 ms", 2),
+    ("p99_ms", "p99 ms", 2),
+    ("mean_ms", "mean ms", 2),
+    ("records_per_request", "records/request", 0),
+    ("peak_mb", "peak RSS MB", 0),
+    ("device_flushes", "device flushes", 0),
+    ("stolen_percent", "steal time %", 1),
+]
+# The metrics that get a chart and a ratio to Corelane, by workload.
+CHARTED = {"start": ["s"], "memory": ["start_mb"], "end-to-end": ["cpu_s_per_million", "p50_ms", "p99_ms"]}
+CHARTED_BY_DEFAULT = ["rec_s", "cpu_s_per_million"]
+# The metrics to leave out of each table. The throughput of end-to-end is an input, not a result.
+HIDDEN = {"start": [], "end-to-end": ["s", "rec_s", "MB_s", "cpu_s_per_gb", "mean_ms"]}
+HIDDEN_BY_DEFAULT = ["s"]
+# The panels of chart.svg: (workload, metric, title, unit)
+PANELS = [
+    ("produce-1k", "MB_s", "Produce throughput, 1 KiB", "MB/s, higher is better"),
+    ("produce-1k", "cpu_s_per_gb", "Broker CPU for produce", "s per GB, lower is better"),
+    ("end-to-end", "p99_ms", "End-to-end p99 at 1,000/s", "ms, lower is better"),
+]
+# Indexed by a variant's "group" in the manifest.
+LEGEND = [
+    "Corelane: fsync before each acknowledgement",
+    "durable settings: fsync before each acknowledgement",
+    "recommended settings: may acknowledge before fsync",
+]
+INTRODUCTION = [
+    "Each round starts with Corelane. Every broker runs alone on the machine and starts with an empty data directory. "
+    "Ratios are Corelane's value divided by the other broker's, so a ratio above 1 favors Corelane for throughput, "
+    "and a ratio below 1 favors it for CPU, time and memory.",
+    f"{RESOURCE_NOTE} Device flushes are counted by the kernel for the whole disk, and show which brokers fsync "
+    "before acknowledging. Dirty pages are flushed before each workload and are not counted.",
+]
+# How each peer is loaded. The report includes the entries for the peers that it contains.
+CLIENT_NOTES = {
+    "corelane": "Corelane and Kafka: loadgen with one thread, 128 KiB batches, 5 ms linger and 5 requests in flight. "
+    "Latency counts from the intended send time at a fixed rate, and from the hand-off to the producer otherwise.",
+    "redis-streams": "Redis: redis-benchmark with 10 connections and pipelines of 100 commands, one entry per command, "
+    "to six streams. The consume and end-to-end workloads use clients/redis.",
+    "nats": "NATS: clients/nats, which uses the official Go library, with 1,000 publishes in flight.",
+    "rabbitmq": "RabbitMQ: PerfTest with one publisher, up to 1,000 unconfirmed messages and no batching, and one "
+    "consumer that acknowledges 100 messages at a time. Latency counts from the actual send time, so it is subject to "
+    "coordinated omission.",
+    "rocketmq": "RocketMQ: its BatchProducer benchmark with eight threads and 100 KB batches for 12.5 s. Throughput "
+    "covers the last 10 s, and there are no percentiles. The consume and end-to-end workloads use clients/rocketmq, "
+    "whose consumer acknowledges every batch. RocketMQ maps its files, so its RSS includes page cache.",
+}
+
+
+def open_report(directory, date, setup, go_version):
+    """Creates or reopens the report."""
+    title = f"Corelane compared with other brokers, {date}"
+    report = Report(directory, title, COLUMNS, {"script": "compare --peers", **setup})
+    report.manifest["text"][-1] += f" Go: {go_version}."
+    report.manifest["text"] += INTRODUCTION
+    report.manifest.setdefault("clients", [])
+    report.manifest["overview"] = {
+        "title": f"Single broker, {setup['host']['cores']} cores shared with the client; medians, log scale",
+        "panels": [
+            {"row": row, "figure": run_file_name(metric), "title": heading, "unit": unit}
+            for row, metric, heading, unit in PANELS
+        ],
+        "legend": LEGEND,
+    }
+    for workload in WORKLOADS:
+        name = workload.name
+        report.set_row(name, workload.title, CHARTED.get(name, CHARTED_BY_DEFAULT), HIDDEN.get(name, HIDDEN_BY_DEFAULT))
+    return report
+
+
+def add_variant(report, variant, description, commands):
+    """Adds a variant, keeping the variants in REPORT_ORDER with recommended settings before durable ones."""
+    group = 0 if variant == "corelane" else 1 if variant.endswith("-durable") else 2
+    report.set_variant(variant, about=description, commands=commands, group=group)
+    rank = {name: index for index, name in enumerate(REPORT_ORDER)}
+    variants = report.manifest["sides"]
+    variants.sort(key=lambda entry: (rank.get(entry["name"].removesuffix("-durable"), len(rank)), entry["name"]))
+    present = {entry["name"] for entry in variants}
+    report.manifest["clients"] = [note for name, note in CLIENT_NOTES.items() if name in present]
+
+
+def add_run(report, run, round_id, commit):
+    """Adds the samples and failures of a PeerRun, replacing local paths with placeholders."""
+    peer = run.peer
+    placeholders = {peer.config.work: "WORK", getattr(peer, "loadgen", None): "loadgen", peer.binary: peer.name}
+
+    def hide_paths(text):
+        for path, placeholder in placeholders.items():
+            text = text.replace(str(path), placeholder) if path else text
+        return text
+
+    commands = [hide_paths(" ".join(command)) for command in peer.commands]
+    add_variant(report, peer.variant, f"{peer.version()}; {peer.settings}", commands)
+    for sample in run.samples:
+        command = hide_paths(sample.get("command", ""))
+        report.add_sample(sample["row"], peer.variant, round_id, {**sample, "command": command, "commit": commit})
+    for workload_name, message in run.failures.items():
+        remarks = report.entry("rows", workload_name).setdefault("remarks", [])
+        remarks.append(f"{peer.variant}, round {round_id}: {hide_paths(message)}")
+    report.write_manifest()
