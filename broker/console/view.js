@@ -197,7 +197,7 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
       );
     patch(
       body,
-      matching.slice(first, end).map((row) => h("tr", {}, line(row))),
+      matching.slice(first, end).map((row) => h("tr", {}, cells(row))),
     );
     headers.forEach((head, index) =>
       Object.assign(head, {
